@@ -1,4 +1,5 @@
 /** The scheduler's driver at a root that trusts every worker, and has neither a parent nor blobs. */
+import { tasksOn } from '../../test/support/tasks.ts'
 import {
   SchedulerDriver,
   type SchedulerDriverDeps,
@@ -8,6 +9,7 @@ export const loneDriver = (
   deps: Pick<SchedulerDriverDeps, 'clock' | 'log' | 'journal' | 'actions' | 'signer'>,
 ): SchedulerDriver =>
   new SchedulerDriver({
+    tasks: tasksOn(deps.clock),
     ...deps,
     isTrusted: () => true,
     mayBuild: () => true,

@@ -1,7 +1,7 @@
 /** Runs the daemon's background tasks, retries failed runs with a backoff, and knows which tasks keep failing. */
 import { backoffMs, type BackoffOptions } from './backoff.ts'
 import type { Clock, Timer } from './clock.ts'
-import { MeshError, messageOf } from './errors.ts'
+import { hasCode, MeshError, messageOf } from './errors.ts'
 import type { Random } from './random.ts'
 
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 }
@@ -22,7 +22,8 @@ export interface TaskOptions {
   readonly afterMs?: number
   /** The delay after a successful run that returns none. By default the task waits for `wake`. */
   readonly everyMs?: number
-  readonly backoff?: BackoffOptions
+  /** A success resets the backoff, but not within `calmMs` of a failure. */
+  readonly backoff?: BackoffOptions & { readonly calmMs?: number }
   /** Selects errors that are retried but not reported, such as an outage that the status already shows. */
   readonly isExpected?: (error: unknown) => boolean
 }
@@ -36,6 +37,10 @@ export interface BackgroundTask extends AsyncDisposable {
   /** Ends the task without waiting for the current run. */
   stop(): void
 }
+
+/** For `isExpected`: the other node is unreachable, stopping, busy, or too old for the call. */
+export const isPeerUnavailable = (error: unknown): boolean =>
+  hasCode(error, 'MESH0108', 'MESH0117', 'MESH0120', 'MESH0303', 'MESH0505', 'MESH0601')
 
 export interface TaskFailure {
   readonly task: string
@@ -105,6 +110,8 @@ class Task implements BackgroundTask {
   /** What was requested during the current run. */
   #requested: 'wake' | 'retry' | undefined
   #retryCount = 0
+  #isBackingOff = false
+  #failedAtMs = -Infinity
   /** The unexpected errors since the last success. */
   #failures: { count: number; readonly sinceWallMs: number } | undefined
 
@@ -123,7 +130,7 @@ class Task implements BackgroundTask {
 
   wake(): void {
     if (this.#isRunning) this.#requested ??= 'wake'
-    else if (this.#retryCount === 0) this.#begin()
+    else if (!this.#isBackingOff) this.#begin()
   }
 
   retryNow(): void {
@@ -165,7 +172,9 @@ class Task implements BackgroundTask {
   }
 
   #succeeded(): void {
-    this.#retryCount = 0
+    this.#isBackingOff = false
+    const calmMs = this.#options.backoff?.calmMs ?? 0
+    if (this.#deps.clock.nowMs() - this.#failedAtMs >= calmMs) this.#retryCount = 0
     if (this.#failures === undefined) return
     this.#failures = undefined
     this.#deps.failing.delete(this)
@@ -175,6 +184,8 @@ class Task implements BackgroundTask {
   #failed(error: unknown): void {
     const { clock, log, failing } = this.#deps
     const task = this.#name
+    this.#isBackingOff = true
+    this.#failedAtMs = clock.nowMs()
     if (this.#options.isExpected?.(error) === true)
       return log.debug({ task, reason: messageOf(error) }, 'background task was put off')
     const failures = (this.#failures ??= { count: 0, sinceWallMs: Math.floor(clock.wallMs()) })

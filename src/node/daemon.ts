@@ -6,6 +6,7 @@
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
+import { isDiskFull } from '../base/errors.ts'
 import { BackgroundTasks } from '../base/background-tasks.ts'
 import type { Clock, Timer } from '../base/clock.ts'
 import { lazyResource } from '../base/on-demand.ts'
@@ -43,7 +44,9 @@ import { ResultInvalidator } from './machine/result-invalidator.ts'
 const SPARE_AFTER_MS = 60_000
 
 /** Starts a node; resolves when it is ready. Throws the errors of configuration, store and listeners. */
-export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Daemon> {
+export async function startDaemon(given: DaemonDeps, config: Config): Promise<Daemon> {
+  const tasks = new BackgroundTasks({ ...given, log: given.log.child({ component: 'tasks' }) })
+  const deps = { ...given, tasks }
   if (config.ha.urls.length > 0 || isEnrolledInEtcd(config.data)) {
     const { startElectedRoot } = await import('./elected-root.ts')
     return startElectedRoot(deps, config, (elected, shared) =>
@@ -54,11 +57,10 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
   return startOn({ ...deps, config, state, roots: undefined })
 }
 
-async function startOn(given: Omit<StartupContext, 'stack' | 'tasks'>): Promise<Daemon> {
+async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
-  const tasks = new BackgroundTasks({ ...given, log: given.log.child({ component: 'tasks' }) })
   try {
-    const startup: StartupContext = { ...given, stack, tasks }
+    const startup: StartupContext = { ...given, stack }
     const parts = await openNodeComponents(startup)
     const handOver = Promise.withResolvers<HandOver>()
     const opened = await openOwner(startup, parts, handOver.promise)
@@ -75,10 +77,10 @@ async function startOn(given: Omit<StartupContext, 'stack' | 'tasks'>): Promise<
     const ready = await publish(startup, parts)
     void parts.worker?.measure()
     // Added last, so that no retry starts while the components close.
-    stack.use(tasks)
+    stack.use(given.tasks)
     return daemonOf(startup, parts, opened, { ready, handOver: handing })
   } catch (error) {
-    stack.use(tasks)
+    stack.use(given.tasks)
     await stack.disposeAsync()
     throw await explainDiskStartupError(error, given.config.data)
   }
@@ -126,14 +128,14 @@ function openOwner(
 }
 
 function openCaches(
-  { clock, random, log, config }: StartupContext,
+  { clock, log, tasks, config }: StartupContext,
   parts: NodeComponents,
 ): Promise<LazyCaches> {
   const { members, coordinatorProxy, listeners, record } = parts
   return openLazyCaches(
     {
       ...parts,
-      ...{ clock, random, log: log.child({ component: 'caches' }) },
+      ...{ clock, tasks, log: log.child({ component: 'caches' }) },
       authenticator: members.authenticator,
       standingOf: (peerId) => members.peerAuthorizer.standingOf(peerId),
       self: record,
@@ -146,13 +148,14 @@ function openCaches(
 }
 
 async function openSaver(
-  { clock, random, log }: StartupContext,
+  { clock, random, log, tasks }: StartupContext,
   { bucket, store, blobs, coordinatorProxy, record }: NodeComponents,
   caches: LazyCaches,
 ): Promise<BucketSaver | undefined> {
   if (bucket === undefined) return undefined
   return new (await import('./bucket/bucket-saver.ts')).BucketSaver({
     ...{ clock, random, log: log.child({ component: 'bucket' }), bucket, store, blobs, caches },
+    tasks,
     self: record(),
     ask: (path, body) => coordinatorProxy.ask(path, body),
   })
@@ -281,7 +284,7 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 
 /** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
-  { clock, log, config, stack }: StartupContext,
+  { log, tasks, config, stack }: StartupContext,
   { coordinatorProxy, signer, store, chunks, actions, catalog, blobs, worker }: NodeComponents,
   { local }: OpenedCoordinator,
 ): void {
@@ -298,7 +301,7 @@ function keepInStep(
     Object.values(outputs).some((output) => output.kind !== 'symlink' && isGone(output))
   const takeBack = stack.use(
     new ResultInvalidator({
-      clock,
+      tasks,
       log: log.child({ component: 'results' }),
       actions,
       name: config.name,
@@ -371,7 +374,7 @@ async function takePart(
 
 /** Writes and updates node.json, which `mesh` reads to find the daemon. */
 async function publish(
-  { clock, log, config, stack }: StartupContext,
+  { clock, log, tasks, config, stack }: StartupContext,
   { directory, signer, host, listeners, rootCopies }: NodeComponents,
 ): Promise<DaemonInfoFile> {
   const tell = async (file: DaemonInfoFile): Promise<void> => {
@@ -393,31 +396,30 @@ async function publish(
   let published = JSON.stringify(ready)
   stack.use(
     heartbeat(clock, () => {
-      rootCopies
-        ?.beat()
-        .catch((error: unknown) => log.warn({ err: error }, 'no other root was looked for'))
+      if (rootCopies !== undefined) tasks.run('duplicate-root-check', () => rootCopies.beat())
       const now = describe()
       if (JSON.stringify(now) === published) return
       published = JSON.stringify(now)
       log.info({ listen: now.listen, http: now.http }, 'this machine has other addresses')
-      tell(now).catch((error: unknown) => log.warn({ err: error }, 'addresses not published'))
+      tasks.run('address-file', () => tell(now))
     }),
   )
   return ready
 }
 
 function daemonOf(
-  { clock, log, config, stack, roots }: StartupContext,
+  { clock, tasks, config, stack, roots }: StartupContext,
   { directory, members, worker, localWorker, power }: NodeComponents,
   { local, finder, broadcaster }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: DaemonInfoFile; readonly handOver: HandOver },
 ): Daemon {
-  const spare = clock.setTimer(SPARE_AFTER_MS, () => {
-    reserveSpareSpace(config.data).catch((error: unknown) =>
-      log.warn({ err: error }, 'no spare disk space was reserved'),
-    )
-  })
-  stack.defer(() => spare.cancel())
+  stack.use(
+    tasks.start('spare-space', () => reserveSpareSpace(config.data), {
+      afterMs: SPARE_AFTER_MS,
+      backoff: { firstMs: SPARE_AFTER_MS, maxMs: 60 * SPARE_AFTER_MS },
+      isExpected: isDiskFull,
+    }),
+  )
   const running = (): number => worker?.builds.running.length ?? 0
   const isStore = config.roles.includes('store')
   const planned = new PlannedStop({
@@ -462,6 +464,7 @@ function daemonOf(
   }
 }
 
+/** `beat` changes the scheduler's state, so an exception ends the process. Work that can fail goes to `tasks.run`. */
 function heartbeat(clock: Clock, beat: () => void): Disposable {
   let timer: Timer
   const arm = (): void => {

@@ -3,6 +3,7 @@
  * election. When it loses its term, the process restarts as a standby, so that no stale state stays in memory.
  */
 import { tmpdir } from 'node:os'
+import type { BackgroundTasks } from '../base/background-tasks.ts'
 import { sleep } from '../base/clock.ts'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { keepAlive } from '../base/keep-alive.ts'
@@ -33,6 +34,8 @@ const DEPOSED_STOP_MS = 1_000
 /** Maximum time before a stopping leader gives up its etcd lease. */
 const RESIGN_MS = 5_000
 
+type RootDeps = DaemonDeps & { readonly tasks: BackgroundTasks }
+
 type Lead = (
   config: Config,
   shared: { readonly state: DurableState; readonly roots: RootCluster },
@@ -40,7 +43,7 @@ type Lead = (
 
 /** Starts a root as leader or standby. Propagates errors from `openCandidate` and `lead`. */
 export async function startElectedRoot(
-  deps: DaemonDeps,
+  deps: RootDeps,
   config: Config,
   lead: Lead,
 ): Promise<Daemon> {
@@ -152,7 +155,7 @@ export async function startElectedRoot(
 }
 
 async function leadWith(
-  deps: DaemonDeps,
+  deps: RootDeps,
   config: Config,
   {
     candidate,
@@ -172,7 +175,7 @@ async function leadWith(
     await makeAuthority(deps, identityDirectory(data))
   await storeIdentity(data, state.files)
   const roots = new Leadership(deps, candidate, { term, name: config.name })
-  if (config.ha.compactsHistory) void roots.compactHistory()
+  if (config.ha.compactsHistory) roots.compactHistory(deps.tasks)
   // Permissions are tied to names, so the root uses the same name on every machine.
   const name = memberNameOf(state.members.rows, candidate.identity.peerId) ?? config.name
   const daemon = await lead({ ...config, name }, { state, roots })

@@ -198,7 +198,7 @@ interface Self {
 }
 
 async function openSelf(
-  { clock, random, log, config, stack, state, roots }: StartupContext,
+  { clock, random, log, tasks, config, stack, state, roots }: StartupContext,
   directory: NodeDirectory,
 ): Promise<Self> {
   const version = packageVersion()
@@ -206,7 +206,7 @@ async function openSelf(
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
     await openMembershipServices(
-      { clock, random, log: log.child({ component: 'members' }), signer, state, roots },
+      { clock, random, log: log.child({ component: 'members' }), tasks, signer, state, roots },
       config,
       {
         audit: join(config.data, 'audit'),
@@ -252,6 +252,7 @@ async function openSelf(
     {
       clock,
       log: log.child({ component: 'caches' }),
+      tasks,
       trustStore: members.trust.trustStore,
       ask: (path, body) => coordinatorProxy.ask(path, body),
     },
@@ -417,6 +418,7 @@ async function openWork(
       {
         clock,
         log,
+        tasks: startup.tasks,
         store,
         blobs,
         chunks,

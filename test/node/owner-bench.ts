@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import type { z } from 'zod'
+import { tasksOn } from '../support/tasks.ts'
 import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { MachineRegistry } from '../../src/node/power/machine-registry.ts'
@@ -80,6 +81,7 @@ export class Bench implements AsyncDisposable {
       http: null,
     })
     const owner = new SchedulerDriver({
+      tasks: tasksOn(clock),
       clock,
       log,
       journal,

@@ -1,4 +1,5 @@
 /** A replicator for tests of its goals. */
+import { tasksOn } from './tasks.ts'
 import type { Clock } from '../../src/base/clock.ts'
 import {
   failedCopiesOf,
@@ -12,4 +13,4 @@ import { log } from '../store/support.ts'
 export const replicatorOn = (
   clock: Clock,
   toStore: CopyBlobsFunction = async (entries) => failedCopiesOf(entries, NO_STORE_NODE_MESSAGE),
-): Replicator => new Replicator({ clock, log, toStore }, 'self')
+): Replicator => new Replicator({ clock, log, tasks: tasksOn(clock), toStore }, 'self')

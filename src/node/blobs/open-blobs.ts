@@ -1,6 +1,7 @@
 /** Sets up a node's blob services: chunk index, partial downloads, transfers and replication. */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
@@ -23,6 +24,7 @@ export interface BlobServicesDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
   readonly workers: FileWorkers
   readonly host: Host
@@ -94,7 +96,10 @@ export async function openBlobServices(
     (await blobs.index.stores(signal)).toSorted((a, b) => rankOf(a) - rankOf(b)),
   )
   const replicator = stack.use(
-    new Replicator({ clock, log: log.child({ component: 'replicator' }), toStore }, config.name),
+    new Replicator(
+      { clock, log: log.child({ component: 'replicator' }), tasks: deps.tasks, toStore },
+      config.name,
+    ),
   )
   if (!config.roles.includes('mirror'))
     return { chunks, blobs, offers, replicator, mirror: undefined }

@@ -4,6 +4,7 @@
  * the retries and the counts.
  */
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import { deadline, sleep, type Clock, type Timer } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
@@ -62,6 +63,7 @@ export interface CopyCounts {
 interface ReplicatorDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly toStore: CopyBlobsFunction
 }
 
@@ -162,48 +164,34 @@ export class Replicator implements Disposable {
 
   /** Calls `goal.repair` now, and again on `wake`, on node changes, after a failure, and periodically. */
   watch(goal: ReplicationGoal): ReplicationGoalHandle {
-    const { clock } = this.#deps
-    const ended = new AbortController()
-    const signal = AbortSignal.any([ended.signal, this.#lifetime.signal])
-    const wakeUp = new ConditionVariable(clock)
-    let isDue = false
-    const run = async (): Promise<void> => {
-      for (let failureCount = 0; !signal.aborted;) {
-        if (goal.gatherMs !== undefined)
-          await sleep(clock, goal.gatherMs, signal).catch(() => undefined)
-        isDue = false
-        failureCount = (await this.#repair(goal, signal)) ? 0 : failureCount + 1
-        const retryMs = failureCount === 0 ? Infinity : copyRetryMs(failureCount)
-        if (await wakeUp.until(() => isDue, Math.min(retryMs, goal.roundMs ?? ROUND_MS), signal))
-          failureCount = 0
-      }
+    const { clock, tasks } = this.#deps
+    let incompleteCount = 0
+    let isGathering = false
+    const run = async (ended: AbortSignal): Promise<number> => {
+      isGathering = true
+      if (goal.gatherMs !== undefined) await sleep(clock, goal.gatherMs, ended)
+      isGathering = false
+      // Copies that are still missing are no failure of the task: `state` reports them.
+      incompleteCount = (await goal.repair(ended)) ? 0 : incompleteCount + 1
+      const retryMs = incompleteCount === 0 ? Infinity : copyRetryMs(incompleteCount)
+      return Math.min(retryMs, goal.roundMs ?? ROUND_MS)
     }
-    // Defer the first run: `watch` may be called from the goal's constructor.
-    const running = Promise.resolve().then(run)
+    const task = tasks.start(`${goal.reason}-copies`, run)
+    if (this.#lifetime.signal.aborted) task.stop()
     const watched: ReplicationGoalHandle = {
-      wake() {
-        isDue = true
-        wakeUp.ring()
-      },
+      // Deferred, so that the goal does not run inside the change that wakes it.
+      wake: () =>
+        queueMicrotask(() => {
+          incompleteCount = 0
+          if (!isGathering) task.retryNow()
+        }),
       [Symbol.asyncDispose]: async () => {
         this.#goals.delete(goal)
-        ended.abort(new MeshError('MESH0108', 'the node is stopping'))
-        await running
+        await task[Symbol.asyncDispose]()
       },
     }
     this.#goals.set(goal, watched)
     return watched
-  }
-
-  async #repair(goal: ReplicationGoal, signal: AbortSignal): Promise<boolean> {
-    try {
-      signal.throwIfAborted()
-      return await goal.repair(signal)
-    } catch (error) {
-      if (!signal.aborted)
-        this.#deps.log.warn({ err: error, reason: goal.reason }, 'copies were not compared')
-      return false
-    }
   }
 
   /** To be called when a node has connected or left: copies may be lost, and failed ones may succeed now. */
@@ -256,6 +244,7 @@ export class Replicator implements Disposable {
 
   [Symbol.dispose](): void {
     this.#changeTimer?.cancel()
+    for (const watched of this.#goals.values()) void watched[Symbol.asyncDispose]()
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
   }
 }

@@ -1,7 +1,7 @@
 /** The background task of a store node that lists, writes and garbage-collects its bucket. Builds never wait for it. */
 import type { Logger } from 'pino'
-import { backoffMs } from '../../base/backoff.ts'
-import { sleep, type Clock } from '../../base/clock.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
@@ -38,9 +38,8 @@ const LISTING_MS_MAX = 600_000
 /** Maximum time that another node's hand-over waits for a listing. After that, it sends its blobs instead. */
 const CONFIRM_MS = 5_000
 const OBJECTS_PER_REQUEST = 1_000
-const RETRY = { firstMs: 1_000, maxMs: 30_000 }
-/** Time without failures after which the retry backoff is reset. */
-const CALM_MS = 120_000
+/** A bucket that refuses only writes lets the rounds without any succeed, hence `calmMs`. */
+const RETRY = { firstMs: 1_000, maxMs: 30_000, calmMs: 120_000 }
 /** Rate limit for partly filled packs, to avoid many small objects. Outputs and cache entries are limited separately. */
 const SMALL_PACKS = { perSecond: 1 / 20, burst: 8 }
 const BLOBS_PER_SAVE = 100_000
@@ -49,6 +48,7 @@ export interface BucketSaverDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly bucket: OpenBucket
   readonly store: FsBlobStore
   readonly blobs: Pick<BlobTransfers, 'fromBucket'>
@@ -82,7 +82,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   readonly #holds: BucketHoldController
   readonly #caches: CacheSaver
   readonly #workPoller: BucketWorkPoller
-  #running: Promise<unknown> | undefined
+  #tasks: readonly BackgroundTask[] = []
   /** The error of the last bucket maintenance run, if it failed. */
   #failure: unknown
   #areCachesBehind = false
@@ -131,7 +131,13 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   }
 
   start(): void {
-    this.#running ??= Promise.all([this.#run(), this.#workPoller.run()])
+    const saving = this.#deps.tasks.start('bucket-save', (signal) => this.#run(signal), {
+      everyMs: 0,
+      backoff: RETRY,
+      // `state` reports each failure as a problem of the bucket.
+      isExpected: () => true,
+    })
+    this.#tasks = [saving, this.#workPoller.start()]
   }
 
   state(): BucketState {
@@ -275,28 +281,23 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     return this.#holds.release(digest, this.#lifetime.signal)
   }
 
-  async #run(): Promise<void> {
-    const { clock, random, log, bucket } = this.#deps
-    const { signal } = this.#lifetime
-    let failed = { count: 0, atMs: -Infinity }
-    while (!signal.aborted)
-      try {
-        const hasMore = await this.#queue.run(() => this.#round(signal))
-        if (this.#failure !== undefined) log.info('the bucket works again')
-        this.#failure = undefined
-        if (this.#workPoller.batch === undefined) this.#workPoller.changed()
-        if (!hasMore && this.#workPoller.batch === undefined)
-          await bucket.wakeUp.wait(ROUND_MS, signal)
-        if (bucket.reader.failure !== undefined) throw bucket.reader.failure
-      } catch (error) {
-        if (signal.aborted) return
-        if (this.#failure === undefined) log.warn({ reason: messageOf(error) }, 'the bucket failed')
-        this.#failure = error
-        this.#workPoller.changed()
-        const atMs = clock.nowMs()
-        failed = { count: atMs - failed.atMs < CALM_MS ? failed.count + 1 : 1, atMs }
-        await sleep(clock, backoffMs(random, failed.count, RETRY), signal).catch(() => undefined)
-      }
+  async #run(signal: AbortSignal): Promise<void> {
+    const { log, bucket } = this.#deps
+    try {
+      const hasMore = await this.#queue.run(() => this.#round(signal))
+      if (this.#failure !== undefined) log.info('the bucket works again')
+      this.#failure = undefined
+      if (this.#workPoller.batch === undefined) this.#workPoller.changed()
+      if (!hasMore && this.#workPoller.batch === undefined)
+        await bucket.wakeUp.wait(ROUND_MS, signal)
+      if (bucket.reader.failure !== undefined) throw bucket.reader.failure
+    } catch (error) {
+      if (signal.aborted) return
+      if (this.#failure === undefined) log.warn({ reason: messageOf(error) }, 'the bucket failed')
+      this.#failure = error
+      this.#workPoller.changed()
+      throw error
+    }
   }
 
   /** Runs one round of bucket maintenance. Returns true if more work is ready. */
@@ -406,7 +407,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    await this.#running
+    await Promise.all(this.#tasks.map((task) => task[Symbol.asyncDispose]()))
     await this.#queue.settled()
   }
 }

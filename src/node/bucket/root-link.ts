@@ -1,6 +1,11 @@
 /** A store node's calls to the root about its bucket: it reports the state, and takes batches of outputs to save. */
 import type { Logger } from 'pino'
-import { sleep, type Clock } from '../../base/clock.ts'
+import {
+  isPeerUnavailable,
+  type BackgroundTask,
+  type BackgroundTasks,
+} from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
@@ -16,12 +21,13 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const REPORT_MS = 4_000
-const RETRY_MS = 1_000
+const RETRY = { firstMs: 1_000, maxMs: 2_000 }
 const OLD_ROOT_MS = 20_000
 
 interface RootLinkDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly selfId: string
   readonly ask: AskJson
   readonly report: () => Pick<
@@ -64,21 +70,27 @@ export class BucketWorkPoller {
     this.#wakeUp.ring()
   }
 
-  /** Reports to the root and polls for work until the signal aborts. Never rejects. */
-  async run(): Promise<void> {
-    const { clock, log, signal } = this.#deps
-    while (!signal.aborted)
-      try {
-        const hasWaited = await this.#turn()
-        if (!hasWaited && this.#done === undefined) await this.#wakeUp.wait(REPORT_MS, signal)
-      } catch (error) {
-        log.debug({ reason: messageOf(error) }, 'the root was not asked for outputs to save')
-        this.images = undefined
-        this.savesCaches = true
-        this.isRootOld = hasCode(error, 'MESH0601')
-        if (this.isRootOld) this.#deps.quota.update(undefined)
-        await sleep(clock, this.isRootOld ? OLD_ROOT_MS : RETRY_MS, signal).catch(() => undefined)
-      }
+  /** Starts to report to the root and to poll for work. */
+  start(): BackgroundTask {
+    return this.#deps.tasks.start('bucket-report', (signal) => this.#poll(signal), {
+      backoff: RETRY,
+      isExpected: isPeerUnavailable,
+    })
+  }
+
+  async #poll(signal: AbortSignal): Promise<number> {
+    try {
+      const hasWaited = await this.#turn()
+      if (!hasWaited && this.#done === undefined) await this.#wakeUp.wait(REPORT_MS, signal)
+      return 0
+    } catch (error) {
+      this.images = undefined
+      this.savesCaches = true
+      this.isRootOld = hasCode(error, 'MESH0601')
+      if (!this.isRootOld) throw error
+      this.#deps.quota.update(undefined)
+      return OLD_ROOT_MS
+    }
   }
 
   /** Reports the bucket's state to the root and receives upload work. Returns true if the call was a long poll. */

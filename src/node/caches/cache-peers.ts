@@ -1,9 +1,7 @@
 /** Keeps a link to each of the other nodes that serve caches, and fetches blobs from those that are connected. */
-import type { Logger } from 'pino'
-import { backoffMs } from '../../base/backoff.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
-import { MeshError, messageOf } from '../../base/errors.ts'
-import type { Random } from '../../base/random.ts'
+import { MeshError } from '../../base/errors.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import {
@@ -36,13 +34,12 @@ interface Wanted {
   link: CacheLink | undefined
   /** Whether at least one dial has finished, successfully or not. */
   wasDialled: boolean
-  readonly unwanted: AbortController
+  readonly task: BackgroundTask
 }
 
 export interface CachePeersDeps {
   readonly clock: Clock
-  readonly random: Random
-  readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly host: Pick<Host, 'open'>
   readonly plane: Pick<DataPlane, 'find'>
   readonly blobs: Pick<BlobTransfers, 'fetcher' | 'sourcesOf' | 'fromBucket'>
@@ -52,42 +49,34 @@ export interface CachePeersDeps {
 export class CachePeers implements Disposable {
   readonly #deps: CachePeersDeps
   readonly #wanted = new Map<string, Wanted>()
-  readonly #redial: ConditionVariable
   readonly #dialled: ConditionVariable
   readonly #lifetime = new AbortController()
 
   constructor(deps: CachePeersDeps) {
     this.#deps = deps
-    this.#redial = new ConditionVariable(deps.clock)
     this.#dialled = new ConditionVariable(deps.clock)
   }
 
   /** Connects to these nodes, and to no others. */
   want(nodes: readonly CatalogNode[]): void {
     const ids = new Set(nodes.map(({ record }) => record.peerId))
-    for (const [peerId, { unwanted, link }] of this.#wanted) {
+    for (const [peerId, { task, link }] of this.#wanted) {
       if (ids.has(peerId)) continue
-      unwanted.abort()
+      task.stop()
       link?.close()
       this.#wanted.delete(peerId)
     }
     for (const node of this.#lifetime.signal.aborted ? [] : nodes) {
       const known = this.#wanted.get(node.record.peerId)
       if (known !== undefined) known.node = node
-      else
-        void this.#keepLinked({
-          node,
-          link: undefined,
-          wasDialled: false,
-          unwanted: new AbortController(),
-        })
+      else this.#add(node)
     }
     this.redial()
   }
 
   /** Retries failed dials now. Call this when a peer connects, since its connection may be the only route to it. */
   redial(): void {
-    this.#redial.ring()
+    for (const { link, task } of this.#wanted.values()) if (link === undefined) task.retryNow()
   }
 
   /** The connected cache nodes, in the order in which the caller listed them. */
@@ -108,32 +97,37 @@ export class CachePeers implements Disposable {
     return fitting()
   }
 
-  async #keepLinked(wanted: Wanted): Promise<void> {
-    const { clock, random, log, host, plane, onLink } = this.#deps
-    const { signal } = wanted.unwanted
+  #add(node: CatalogNode): void {
+    const task = this.#deps.tasks.start('cache-link', (signal) => this.#link(wanted, signal), {
+      backoff: REDIAL,
+      everyMs: REDIAL.firstMs,
+      // The status of the caches lists the nodes in `unreached`.
+      isExpected: () => true,
+    })
+    const wanted: Wanted = { node, link: undefined, wasDialled: false, task }
+    this.#wanted.set(node.record.peerId, wanted)
+  }
+
+  /** Connects, and waits until the link closes. A short-lived link counts as a failure. */
+  async #link(wanted: Wanted, signal: AbortSignal): Promise<void> {
+    const { clock, host, plane, onLink } = this.#deps
     const { peerId, name } = wanted.node.record
-    this.#wanted.set(peerId, wanted)
-    for (let failures = 1; !signal.aborted; failures++) {
-      try {
-        const addresses = plane.find(wanted.node.record)?.addresses ?? []
-        const options = { frameBytesMax: CACHE_FRAME_BYTES_MAX, signal }
-        const channel = await host.open({ peerId, addresses }, CACHE_PROTOCOL, options)
-        wanted.link = new CacheLink(clock, channel, name)
-      } catch (error) {
-        log.debug({ node: name, reason: messageOf(error) }, 'node with caches was not reached')
-      }
+    try {
+      const addresses = plane.find(wanted.node.record)?.addresses ?? []
+      const options = { frameBytesMax: CACHE_FRAME_BYTES_MAX, signal }
+      const channel = await host.open({ peerId, addresses }, CACHE_PROTOCOL, options)
+      wanted.link = new CacheLink(clock, channel, name)
+    } finally {
       wanted.wasDialled = true
       this.#dialled.ring()
-      if (wanted.link !== undefined) {
-        const sinceMs = clock.nowMs()
-        if (signal.aborted) wanted.link.close()
-        else onLink({ node: wanted.node, link: wanted.link })
-        await wanted.link.closed
-        wanted.link = undefined
-        if (clock.nowMs() - sinceMs > REDIAL.maxMs) failures = 1
-      }
-      await this.#redial.wait(backoffMs(random, failures, REDIAL), signal)
     }
+    const sinceMs = clock.nowMs()
+    if (signal.aborted) wanted.link.close()
+    else onLink({ node: wanted.node, link: wanted.link })
+    await wanted.link.closed
+    wanted.link = undefined
+    if (clock.nowMs() - sinceMs <= REDIAL.maxMs)
+      throw new MeshError('MESH0505', `the connection to ${name} was lost`)
   }
 
   /**

@@ -1,7 +1,11 @@
 /** Counts what this node's clients do with caches, and reports it to the root with the state of its replica. */
-import type { Logger } from 'pino'
-import type { Clock, Timer } from '../../base/clock.ts'
-import { messageOf } from '../../base/errors.ts'
+import {
+  isPeerUnavailable,
+  type BackgroundTask,
+  type BackgroundTasks,
+} from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode } from '../../base/errors.ts'
 import {
   TRAFFIC_COUNTS_MAX,
   type CacheReport,
@@ -21,13 +25,13 @@ const DELAY_MS = 200
 /** Minimum interval between a cache replica's reports. Other nodes, which may be thousands, report less often. */
 const REPLICA_GAP_MS = 1_000
 const GAP_MS = 5_000
-const RETRY_MS = 10_000
+const RETRY = { firstMs: 5_000, maxMs: 10_000 }
 /** Maximum number of per-user rows. Further users are merged into one row per cache and tool. */
 const USERS_MAX = TRAFFIC_COUNTS_MAX / 5
 
 interface ReporterDeps {
   readonly clock: Clock
-  readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly ask: AskJson
   readonly replicaState: () => Promise<ReplicaState | undefined>
 }
@@ -38,15 +42,19 @@ export class CacheReporter implements Disposable {
   readonly #deps: ReporterDeps
   readonly #selfId: string
   #counts = new Map<string, TrafficCount>()
-  #timer: Timer | undefined
-  #isSending = false
-  #isDue = false
-  #isClosed = false
+  readonly #task: BackgroundTask
+  /** When the first change occurred that is not reported yet. */
+  #changedAtMs: number | undefined
   #notBeforeMs = 0
 
   constructor(deps: ReporterDeps, selfId: string) {
     this.#deps = deps
     this.#selfId = selfId
+    this.#task = deps.tasks.start('cache-report', () => this.#send(), {
+      afterMs: Infinity,
+      backoff: RETRY,
+      isExpected: (error) => isPeerUnavailable(error) || hasCode(error, 'MESH0603'),
+    })
   }
 
   count(of: Omit<TrafficCount, 'traffic'>, traffic: Partial<Traffic>): void {
@@ -70,46 +78,42 @@ export class CacheReporter implements Disposable {
   }
 
   due(): void {
-    this.#isDue = true
-    if (this.#timer !== undefined || this.#isSending || this.#isClosed) return
-    const { clock } = this.#deps
-    const delayMs = Math.max(DELAY_MS, this.#notBeforeMs - clock.nowMs())
-    this.#timer = clock.setTimer(delayMs, () => void this.#send())
+    if (this.#changedAtMs !== undefined) return
+    this.#changedAtMs = this.#deps.clock.nowMs()
+    this.#task.wake()
   }
 
-  async #send(): Promise<void> {
-    const { clock, log, ask, replicaState } = this.#deps
+  /** Sends a report if one is due, and returns the time until the next. */
+  async #send(): Promise<number> {
+    const { clock, ask, replicaState } = this.#deps
+    const dueAtMs = Math.max((this.#changedAtMs ?? Infinity) + DELAY_MS, this.#notBeforeMs)
+    if (dueAtMs > clock.nowMs()) return dueAtMs - clock.nowMs()
+    const changedAtMs = this.#changedAtMs
     const counts = [...this.#counts.values()]
     this.#counts = new Map()
-    this.#timer = undefined
-    this.#isDue = false
-    this.#isSending = true
+    this.#changedAtMs = undefined
     try {
       const replica = await replicaState()
       const report: CacheReport = { node: this.#selfId, counts, ...(replica && { replica }) }
       if (counts.length > 0 || replica !== undefined)
         await ask(...encodeCall('POST /api/cache-report', { body: report }))
       this.#notBeforeMs = clock.nowMs() + (replica === undefined ? GAP_MS : REPLICA_GAP_MS)
+      return Infinity
     } catch (error) {
-      log.debug({ reason: messageOf(error) }, 'the use of caches was not reported')
       for (const counted of counts) this.#add(counted, counted.traffic)
-      this.#notBeforeMs = clock.nowMs() + RETRY_MS
-      this.#isDue = true
+      this.#changedAtMs = changedAtMs
+      throw error
     }
-    this.#isSending = false
-    if (this.#isDue) this.due()
   }
 
   /** Cancels the retry delay and schedules a report. Called when a new catalog shows that the root is reachable. */
   rootAnswered(): void {
-    this.#timer?.cancel()
-    this.#timer = undefined
     this.#notBeforeMs = 0
     this.due()
+    this.#task.retryNow()
   }
 
   [Symbol.dispose](): void {
-    this.#isClosed = true
-    this.#timer?.cancel()
+    this.#task.stop()
   }
 }

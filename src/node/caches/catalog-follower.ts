@@ -5,8 +5,13 @@
 import { mkdirSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import type { Logger } from 'pino'
+import {
+  isPeerUnavailable,
+  type BackgroundTask,
+  type BackgroundTasks,
+} from '../../base/background-tasks.ts'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import { replaceFileAsync } from '../../io/fs/replace-file.ts'
@@ -27,7 +32,7 @@ import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
-const RETRY_MS = 5_000
+const RETRY = { firstMs: 2_000, maxMs: 5_000 }
 /** Poll interval for a version 0.1 root, which has no catalog. */
 const OLD_ROOT_MS = 10 * 60_000
 /** Timeout for a catalog refresh that a client triggers. Such refreshes are at least `REFRESH_GAP_MS` apart. */
@@ -51,6 +56,7 @@ export interface IndexedCacheCatalog {
 interface FollowerDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
   readonly trustStore: TrustStore | undefined
   /** Sends an API request to the root as this node. */
@@ -64,13 +70,12 @@ export class CacheCatalogPoller implements AsyncDisposable {
   readonly #file: string
   readonly #selfId: string
   readonly #lifetime = new AbortController()
-  readonly #wakeUp: ConditionVariable
   readonly #synced: ConditionVariable
   #unconfirmedUntilMs = -Infinity
   #current: IndexedCacheCatalog | undefined
   #endpoint: () => EndpointUrls | undefined = () => undefined
   #onChange: () => Promise<void> = async () => undefined
-  #isFollowing = false
+  #following: BackgroundTask | undefined
   /** Whether a long poll is pending at the root, which means that the local catalog is current. */
   #isWaiting = false
   #askedAtMs = -Infinity
@@ -81,7 +86,6 @@ export class CacheCatalogPoller implements AsyncDisposable {
     this.#deps = deps
     this.#file = options.file
     this.#selfId = options.selfId
-    this.#wakeUp = new ConditionVariable(deps.clock)
     this.#synced = new ConditionVariable(deps.clock)
     this.#current = this.#read()
   }
@@ -110,11 +114,13 @@ export class CacheCatalogPoller implements AsyncDisposable {
   }
 
   follow(): void {
-    if (this.#isFollowing) return
-    this.#isFollowing = true
+    if (this.#following !== undefined || this.#lifetime.signal.aborted) return
     if (this.#current !== undefined)
       this.#unconfirmedUntilMs = this.#deps.clock.nowMs() + FIRST_SYNC_MS
-    void this.#follow()
+    this.#following = this.#deps.tasks.start('cache-catalog', () => this.#poll(), {
+      backoff: RETRY,
+      isExpected: (error) => isPeerUnavailable(error) || hasCode(error, 'MESH0603'),
+    })
   }
 
   /** Waits briefly for the root's first answer: the copy from the disk may have tokens that were revoked since. */
@@ -125,7 +131,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Polls the root now. Call this when the node gets a new parent. */
   wake(): void {
-    this.#wakeUp.ring()
+    this.#following?.retryNow()
   }
 
   /**
@@ -155,18 +161,15 @@ export class CacheCatalogPoller implements AsyncDisposable {
     }
   }
 
-  async #follow(): Promise<void> {
-    const { signal } = this.#lifetime
-    while (!signal.aborted) {
-      let againMs: number
-      try {
-        againMs = await raceWithAbort(this.#sync({ mayWait: this.#isWaiting }), signal)
-      } catch (error) {
-        this.#deps.log.debug({ reason: messageOf(error) }, 'the catalog of caches was not read')
-        againMs = hasCode(error, 'MESH0601') ? OLD_ROOT_MS : RETRY_MS
-      }
+  async #poll(): Promise<number> {
+    try {
+      const againMs = await this.#sync({ mayWait: this.#isWaiting })
       this.#isWaiting = againMs === 0
-      if (againMs > 0) await this.#wakeUp.wait(againMs, signal)
+      return againMs
+    } catch (error) {
+      this.#isWaiting = false
+      if (hasCode(error, 'MESH0601')) return OLD_ROOT_MS
+      throw error
     }
   }
 
@@ -245,6 +248,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    this.#following?.stop()
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     await this.#applied
   }

@@ -1,5 +1,6 @@
 /** Starts replication, blob copying and sweeping on a node that has a cache index replica, or a stale one to remove. */
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
 import { truncateText } from '../../base/shortened.ts'
 import { messageOf } from '../../base/errors.ts'
@@ -54,6 +55,7 @@ export function openCacheReplica(
   deps: KeeperBlobFetcherDeps & {
     readonly clock: Clock
     readonly log: Logger
+    readonly tasks: BackgroundTasks
     readonly store: FsBlobStore
     readonly catalog: CacheCatalogPoller
     readonly cacheIndex: CacheIndex
@@ -83,13 +85,8 @@ export function openCacheReplica(
     if (table.isRefilling && others.every(({ node }) => replication.hasRead(node.record.peerId)))
       await table.endRefill()
   }
-  let confirming: Promise<void> | undefined
-  const onRead = (): void => {
-    confirming ??= actions
-      .confirmReplacements()
-      .catch((error: unknown) => log.warn({ err: error }, 'replaced results were not confirmed'))
-      .finally(() => (confirming = undefined))
-  }
+  const onRead = (): void =>
+    deps.tasks.run('result-confirmation', () => actions.confirmReplacements())
   replica.onChange = deps.onChange
   const copier = openKeeper({ ...deps, table, grown: replica.grown })
   const replication: Replication = new Replication({
@@ -102,7 +99,6 @@ export function openCacheReplica(
     onRead,
   })
   const sweeper = new CacheSweeper({ ...deps, table, cacheSet, replica })
-  const running = sweeper.run(lifetime.signal)
   const watching = store.onSpace(deps.onChange)
   const followed = new WeakSet<CachePeer['link']>()
   const holdingOf = async (cache: string): Promise<ReplicaCacheUsage> => {
@@ -154,7 +150,7 @@ export function openCacheReplica(
     async [Symbol.asyncDispose]() {
       lifetime.abort()
       watching[Symbol.dispose]()
-      await Promise.all([running, copier[Symbol.asyncDispose]()])
+      await Promise.all([sweeper[Symbol.asyncDispose](), copier[Symbol.asyncDispose]()])
     },
   }
 }

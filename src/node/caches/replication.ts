@@ -3,9 +3,9 @@
  * Entries that it merges enter its own log, so they also spread when their origin is lost. A call for further changes
  * confirms the earlier ones, and a write waits briefly for that.
  */
-import type { Logger } from 'pino'
-import { sleep, type Clock } from '../../base/clock.ts'
-import { hasCode, messageOf } from '../../base/errors.ts'
+import { isPeerUnavailable, type BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
+import { hasCode } from '../../base/errors.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import type { Replica } from '../../store/caches/replica.ts'
@@ -43,7 +43,7 @@ interface Follower {
 
 interface ReplicationDeps {
   readonly clock: Clock
-  readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly table: EntryTable
   readonly cacheSet: LocalCacheSet
   readonly replica: Replica
@@ -83,23 +83,20 @@ export class Replication {
 
   /** Reads the peer's log for as long as both nodes have an index and the link lasts. Never rejects. */
   async follow({ node, link }: CachePeer): Promise<void> {
-    const { clock, log, cacheSet, onChange } = this.#deps
-    const { peerId, name } = node.record
-    const ended = new AbortController()
-    void link.closed.then(() => ended.abort())
-    while (!ended.signal.aborted)
-      try {
-        if (cacheSet.isReplica() && cacheSet.isReplica(peerId)) await this.#pull({ node, link })
-        else await sleep(clock, RETRY_MS, ended.signal)
-      } catch (error) {
-        // A permission error is expected, and not logged, until the peer has the cache catalog that lists this node.
-        if (!ended.signal.aborted && !hasCode(error, 'MESH0603'))
-          log.debug(
-            { node: name, reason: messageOf(error) },
-            'entries of caches were not replicated',
-          )
-        await sleep(clock, RETRY_MS, ended.signal).catch(() => undefined)
-      }
+    const { tasks, cacheSet, onChange } = this.#deps
+    const { peerId } = node.record
+    const pull = async (): Promise<number> => {
+      if (!cacheSet.isReplica() || !cacheSet.isReplica(peerId)) return RETRY_MS
+      await this.#pull({ node, link })
+      return 0
+    }
+    const task = tasks.start('cache-replication', pull, {
+      backoff: { firstMs: RETRY_MS, maxMs: 2 * RETRY_MS },
+      // The peer denies permission until it has the cache catalog that lists this node.
+      isExpected: (error) => isPeerUnavailable(error) || hasCode(error, 'MESH0603'),
+    })
+    await link.closed
+    await task[Symbol.asyncDispose]()
     this.#caughtUp.delete(peerId)
     onChange()
   }

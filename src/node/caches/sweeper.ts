@@ -3,8 +3,7 @@
  * unreferenced values from the store.
  */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
-import { ConditionVariable } from '../../io/async/condition-variable.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import { isCacheEntryCleared } from '../../store/caches/entry-rules.ts'
 import type { Replica } from '../../store/caches/replica.ts'
@@ -18,8 +17,8 @@ const SWEEP_MS = 60_000
 const VALUES_BATCH = 10_000
 
 interface SweeperDeps {
-  readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly table: EntryTable
   readonly cacheSet: LocalCacheSet
   readonly replica: Pick<Replica, 'trim'>
@@ -29,41 +28,40 @@ interface SweeperDeps {
   readonly onChange: () => void
 }
 
-export class CacheSweeper {
+export class CacheSweeper implements AsyncDisposable {
   readonly #deps: SweeperDeps
-  readonly #wakeUp: ConditionVariable
-  #isDue = false
+  readonly #task: BackgroundTask
+  readonly #lifetime = new AbortController()
+  readonly #onShortage: Disposable
 
   constructor(deps: SweeperDeps) {
     this.#deps = deps
-    this.#wakeUp = new ConditionVariable(deps.clock)
+    this.#task = deps.tasks.start('cache-sweep', (signal) => this.#sweep(signal), {
+      everyMs: SWEEP_MS,
+    })
+    // Also sweep when disk space is short: a busy cache drops values faster than the store would evict them.
+    this.#onShortage = deps.store.onShortage(() =>
+      this.#sweepValues(this.#lifetime.signal, { isUrgent: true }).catch(() => this.#task.wake()),
+    )
   }
 
   /** Triggers a sweep. Call this when the catalog has changed. */
   wake(): void {
-    this.#isDue = true
-    this.#wakeUp.ring()
+    this.#task.retryNow()
   }
 
-  /** Sweeps repeatedly until the signal aborts. Never rejects. */
-  async run(signal: AbortSignal): Promise<void> {
-    const warn = (error: unknown): void => {
-      if (!signal.aborted) this.#deps.log.warn({ err: error }, 'caches were not swept')
-    }
-    // Also sweep when disk space is short: a busy cache drops values faster than the store would evict them.
-    using _ = this.#deps.store.onShortage(() =>
-      this.#sweepValues(signal, { isUrgent: true }).catch(warn),
-    )
-    while (!signal.aborted) {
-      this.#isDue = false
-      try {
-        await this.#followClock().catch(warn)
-        await this.#sweepEntries(signal)
-        await this.#sweepValues(signal, { isUrgent: false })
-      } catch (error) {
-        warn(error)
-      }
-      await this.#wakeUp.until(() => this.#isDue, SWEEP_MS, signal)
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort()
+    this.#onShortage[Symbol.dispose]()
+    await this.#task[Symbol.asyncDispose]()
+  }
+
+  async #sweep(signal: AbortSignal): Promise<void> {
+    try {
+      await this.#followClock()
+    } finally {
+      await this.#sweepEntries(signal)
+      await this.#sweepValues(signal, { isUrgent: false })
     }
   }
 

@@ -339,15 +339,13 @@ class LocalCoordinator implements Coordinator {
     this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.jobMetrics.jobs })
     this.#parts.children.heartbeat()
     this.#keepNodes()
-    this.#parts.api.power
-      .beat()
-      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'machines are not followed'))
-    this.#parts.ephemeral
-      ?.beat()
-      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'members are not forgotten'))
+    const { tasks } = this.#deps
+    const { api, ephemeral, leaseSets } = this.#parts
+    tasks.run('machine-power', () => api.power.beat())
+    if (ephemeral !== undefined) tasks.run('ephemeral-members', () => ephemeral.beat())
     this.#indexOutputs()
     this.#parts.sources.compare()
-    this.#parts.leaseSets.beat(this.#lifetime.signal)
+    if (leaseSets.isDue) tasks.run('blob-leases', () => leaseSets.refresh(this.#lifetime.signal))
     this.pulls.beat()
     this.bucket.beat()
   }
@@ -356,11 +354,13 @@ class LocalCoordinator implements Coordinator {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs - this.#keptAtMs < KEEP_NODES_MS) return
     this.#keptAtMs = nowMs
-    void this.#knownNodes.keep(this.driver.scheduler)
+    this.#deps.tasks.run('node-list-save', () => this.#knownNodes.keep(this.driver.scheduler))
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#knownNodes.keep(this.driver.scheduler)
+    await this.#knownNodes
+      .keep(this.driver.scheduler)
+      .catch((error: unknown) => this.#deps.log.debug({ err: error }, 'known nodes not written'))
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     this.#parts.effects[Symbol.dispose]()
     this.#parts.children.close()

@@ -170,7 +170,7 @@ export async function openCoordinator(
 }
 
 function openFinder(
-  { clock, log, host, members, seed }: OpenCoordinatorDeps,
+  { clock, log, tasks, host, members, seed }: OpenCoordinatorDeps,
   { data }: Config,
 ): RootFinder {
   const termAt = async (address: string, root: string): Promise<number | undefined> => {
@@ -187,6 +187,7 @@ function openFinder(
     {
       clock,
       log: log.child({ component: 'uplink' }),
+      tasks,
       isListening,
       termAt,
       cut: (peerId) => host.cut(peerId),

@@ -3,8 +3,9 @@
  * retained, advertised in the node's environments and optionally published by name.
  */
 import type { Logger } from 'pino'
-import { sleep, type Clock } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
+import { isPeerUnavailable, type BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { describeImage, type ImageDescription } from '../../files/image/describe.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
@@ -19,13 +20,14 @@ import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { DeclaredImage } from '../config/image-settings.ts'
 import { encodeCall } from '../../wire/routes/route-call.ts'
 
-/** Retry delay for an image directory that cannot be read, e.g. while it is being created. */
-const AGAIN_MS = 60_000
-const OWNER_AGAIN_MS = 5_000
+/** An image directory may be unreadable for a while, such as while it is being created. */
+const IMPORT_RETRY = { firstMs: 30_000, maxMs: 60_000 }
+const PUBLISH_RETRY = { firstMs: 2_000, maxMs: 5_000 }
 
 export interface DeclaredImagesDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly store: Pick<FsBlobStore, 'putFile' | 'put' | 'open' | 'leases'>
   readonly self: NodeRef
   /** Sends an API request to the coordinator as this node's user. Never throws. */
@@ -42,15 +44,14 @@ export interface ReadyImage {
 
 export class DeclaredImages implements AsyncDisposable {
   readonly #deps: DeclaredImagesDeps
-  readonly #declared: readonly DeclaredImage[]
-  readonly #lifetime = new AbortController()
+  readonly #waiting: Set<DeclaredImage>
+  readonly #tasks = new AsyncDisposableStack()
   readonly #held = new DisposableStack()
   #ready: readonly ReadyImage[] = []
-  #working: Promise<void> = Promise.resolve()
 
   constructor(deps: DeclaredImagesDeps, declared: readonly DeclaredImage[]) {
     this.#deps = deps
-    this.#declared = declared
+    this.#waiting = new Set(declared)
   }
 
   get ready(): readonly ReadyImage[] {
@@ -59,37 +60,38 @@ export class DeclaredImages implements AsyncDisposable {
 
   /** Starts importing the images, one at a time in configuration order. */
   start(): void {
-    this.#working = this.#takeAll().catch((error: unknown) => {
-      if (!this.#lifetime.signal.aborted)
-        this.#deps.log.error({ err: error }, 'declared images were given up')
-    })
+    this.#tasks.use(
+      this.#deps.tasks.start('image-import', (signal) => this.#takeAll(signal), {
+        backoff: IMPORT_RETRY,
+      }),
+    )
   }
 
-  async #takeAll(): Promise<void> {
-    const publishing: Promise<void>[] = []
-    let waiting: readonly DeclaredImage[] = this.#declared
-    while (waiting.length > 0) {
-      const failed: DeclaredImage[] = []
-      for (const declared of waiting) {
-        const image = await this.#take(declared)
-        if (image === undefined) failed.push(declared)
-        else if (declared.publish) {
-          const published = this.#publish(declared.name, image)
-          // Awaited below. Avoid an unhandled rejection if the node stops before that.
-          published.catch(() => undefined)
-          publishing.push(published)
-        }
+  async #takeAll(signal: AbortSignal): Promise<void> {
+    const problems: string[] = []
+    for (const declared of this.#waiting)
+      try {
+        const image = await this.#take(declared, signal)
+        this.#waiting.delete(declared)
+        if (!declared.publish || this.#tasks.disposed) continue
+        this.#tasks.use(
+          this.#deps.tasks.start('image-naming', () => this.#publish(declared.name, image), {
+            backoff: PUBLISH_RETRY,
+            isExpected: isPeerUnavailable,
+          }),
+        )
+      } catch (error) {
+        signal.throwIfAborted()
+        problems.push(`the image ${declared.name} could not be read: ${messageOf(error)}`)
       }
-      waiting = failed
-      if (failed.length > 0) await sleep(this.#deps.clock, AGAIN_MS, this.#lifetime.signal)
-    }
-    await Promise.all(publishing)
+    if (problems.length > 0) throw new MeshError('MESH0207', problems.join('; '))
   }
 
-  /** Imports one image. On failure, logs the error and returns undefined. */
-  async #take({ name, path, system }: DeclaredImage): Promise<ImageDescription | undefined> {
+  async #take(
+    { name, path, system }: DeclaredImage,
+    signal: AbortSignal,
+  ): Promise<ImageDescription> {
     const { log, store, clock } = this.#deps
-    const { signal } = this.#lifetime
     const leftOut = new SkippedFiles()
     const beganAtMs = clock.nowMs()
     let fileCount = 0
@@ -104,64 +106,52 @@ export class DeclaredImages implements AsyncDisposable {
       },
     }
     log.info({ image: name, path }, 'image is being read')
-    try {
-      const entry = await readDirectory({ sink, leftOut }, path, { skipsUnreadable: true, signal })
-      if (entry.kind !== 'dir') throw new MeshError('MESH0207', `${path} is no directory`)
-      const { digest, size } = entry
-      this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
-      const image = await describeImage(blobReadFunctionOf(store), entry, system)
-      const stored = imageNameOf(name)
-      const others = this.#ready.filter((ready) => ready.name !== stored)
-      this.#ready = [...others, { name: stored, system: image.system, digest }]
-      this.#deps.onChange()
-      const { sizeBytes } = image
-      const ms = clock.nowMs() - beganAtMs
-      log.info(
-        { image: name, digest, system: image.system, sizeBytes, fileCount, ms },
-        'image is ready',
-      )
-      if (leftOut.line !== undefined)
-        log.info({ image: name, note: leftOut.line }, 'not all was taken')
-      return image
-    } catch (error) {
-      signal.throwIfAborted()
-      log.warn({ err: error, image: name, path }, 'image could not be read')
-      return undefined
-    }
+    const entry = await readDirectory({ sink, leftOut }, path, { skipsUnreadable: true, signal })
+    if (entry.kind !== 'dir') throw new MeshError('MESH0207', `${path} is no directory`)
+    const { digest, size } = entry
+    this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
+    const image = await describeImage(blobReadFunctionOf(store), entry, system)
+    const stored = imageNameOf(name)
+    const others = this.#ready.filter((ready) => ready.name !== stored)
+    this.#ready = [...others, { name: stored, system: image.system, digest }]
+    this.#deps.onChange()
+    const { sizeBytes } = image
+    const ms = clock.nowMs() - beganAtMs
+    log.info(
+      { image: name, digest, system: image.system, sizeBytes, fileCount, ms },
+      'image is ready',
+    )
+    if (leftOut.line !== undefined)
+      log.info({ image: name, note: leftOut.line }, 'not all was taken')
+    return image
   }
 
-  /** Registers the image's name, retrying until the coordinator responds. Never reassigns an existing name. */
+  /** Registers the image's name. Never reassigns an existing name. */
   async #publish(name: string, image: ImageDescription): Promise<void> {
-    const { log, clock, ask, self } = this.#deps
-    const { signal } = this.#lifetime
+    const { log, ask, self } = this.#deps
     const { peerId, name: node } = self
     const order: PutImageRequest = { ...image, from: { peerId, name: node }, isNew: true }
-    for (;;) {
-      const { status, body } = await ask(
-        ...encodeCall('POST /api/images/{id}', { id: name, body: order }),
-      )
-      signal.throwIfAborted()
-      if (status === 200) {
-        log.info({ image: name, digest: image.digest }, 'image has its name')
-        return
-      }
-      const problem = problemOf(body)
-      // A refusal is final; retry only if the coordinator is unavailable or busy.
-      if (status < 500 && status !== 429) {
-        log.warn(
-          { image: name, digest: image.digest, reason: problem },
-          'image was not named: it is used here under its digest alone',
-        )
-        return
-      }
-      log.debug({ image: name, reason: problem }, 'image is not named yet')
-      await sleep(clock, OWNER_AGAIN_MS, signal)
+    const { status, body } = await ask(
+      ...encodeCall('POST /api/images/{id}', { id: name, body: order }),
+    )
+    if (status === 200) {
+      log.info({ image: name, digest: image.digest }, 'image has its name')
+      return
     }
+    const problem = problemOf(body)
+    // A refusal is final; retry only if the coordinator is unavailable or busy.
+    if (status < 500 && status !== 429) {
+      log.warn(
+        { image: name, digest: image.digest, reason: problem },
+        'image was not named: it is used here under its digest alone',
+      )
+      return
+    }
+    throw new MeshError('MESH0120', `the image ${name} is not named yet: ${problem}`)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    await this.#working
+    await this.#tasks.disposeAsync()
     this.#held.dispose()
   }
 }

@@ -4,8 +4,9 @@
  * (scheduler/work/freshness.ts).
  */
 import type { Logger } from 'pino'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { messageOf } from '../../base/errors.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import type {
   FileWatcher,
   HostFilesScan,
@@ -22,12 +23,12 @@ const SCAN_WAIT_MS = 20_000
 /** Interval of periodic scans, which find new mounts. `UNWATCHED_RESCAN_MS` applies if inotify misses directories. */
 const RESCAN_MS = 10 * 60_000
 const UNWATCHED_RESCAN_MS = 30_000
-/** The wait before a watcher that was killed is started again. */
-const RESTART_MS = 1_000
+const RESTART = { firstMs: 2_000, maxMs: 10 * 60_000 }
 
 export interface HostFilesMonitorDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly startWatcher: (listener: HostFileChangeListener) => Promise<FileWatcher>
   /** Rehashes the host's programs. A change of host files is reported only afterwards, with the new program digests. */
   readonly readPrograms: () => Promise<void>
@@ -48,28 +49,52 @@ export class HostFilesMonitor implements Disposable {
   #pauseMs = PAUSE_MS
   #timer: Timer | undefined
   #failure: string | undefined
-  #isDisposed = false
+  #task: BackgroundTask | undefined
 
   constructor(deps: HostFilesMonitorDeps) {
     this.#deps = deps
     this.#unknownSinceMs = deps.clock.nowMs()
   }
 
-  /** Starts the watcher and the first scan. Never rejects. */
-  async start(): Promise<void> {
+  /** Starts the watcher and the first scan. */
+  start(): void {
+    this.#task = this.#deps.tasks.start('file-watcher', (signal) => this.#startWatcher(signal), {
+      backoff: RESTART,
+      // `problems` reports a watcher that cannot start.
+      isExpected: () => this.#failure !== undefined,
+    })
+  }
+
+  /** Succeeds once the new watcher has scanned the files. */
+  async #startWatcher(signal: AbortSignal): Promise<void> {
+    this.#timer?.cancel()
+    const first = Promise.withResolvers<string | undefined>()
     try {
       this.#watcher = await this.#deps.startWatcher({
         changed: (path) => this.#onChanged(path),
-        scanned: (scan) => void this.#onScanned(scan),
-        ended: (reason) => this.#onEnded(reason),
+        scanned: (scan) => {
+          first.resolve(undefined)
+          void this.#onScanned(scan)
+        },
+        ended: (reason) => {
+          first.resolve(reason)
+          this.#onEnded(reason)
+        },
       })
     } catch (error) {
-      this.#failure = messageOf(error)
-      this.#deps.log.warn({ reason: this.#failure }, 'the files of the machine cannot be watched')
+      const reason = messageOf(error)
+      if (reason !== this.#failure)
+        this.#deps.log.warn({ reason }, 'the files of the machine cannot be watched')
+      this.#failure = reason
       this.#deps.onChange()
+      throw error
     }
-    if (this.#isDisposed) this.#watcher?.[Symbol.dispose]()
-    else this.scan()
+    this.#failure = undefined
+    if (signal.aborted) return this.#watcher[Symbol.dispose]()
+    this.scan()
+    const reason = await first.promise
+    if (reason !== undefined)
+      throw new MeshError('MESH0505', `the file watcher has ended: ${reason}`)
   }
 
   /** The state to report in sync messages; undefined if the watcher is unavailable. */
@@ -149,8 +174,7 @@ export class HostFilesMonitor implements Disposable {
     this.#watcher = undefined
     this.#isScanning = false
     this.#forget()
-    this.#pauseMs = Math.min(PAUSE_MS_MAX, Math.max(RESTART_MS, 2 * this.#pauseMs))
-    this.#later(this.#pauseMs, () => void this.start())
+    this.#later(RESTART.firstMs / 2, () => this.#task?.wake())
   }
 
   #forget(): void {
@@ -165,7 +189,7 @@ export class HostFilesMonitor implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#isDisposed = true
+    this.#task?.stop()
     this.#timer?.cancel()
     this.#watcher?.[Symbol.dispose]()
     this.#watcher = undefined

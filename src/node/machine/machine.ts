@@ -6,7 +6,8 @@
 import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
-import type { Clock, Timer } from '../../base/clock.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import type { Executor } from '../../worker/executor/executor.ts'
 import {
@@ -44,6 +45,7 @@ const PROGRAMS_MS = 10_000
 export interface MachineDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly executor: Executor
 }
 
@@ -105,7 +107,7 @@ export class Machine implements Disposable {
   #diskBytes: number
   #nodesAtMs = -Infinity
   #programsAtMs: number
-  #timer: Timer | undefined
+  #task: BackgroundTask | undefined
   /** The running probe. `#next` is one queued probe, shared by all callers that arrive meanwhile. */
   #looking: Promise<void> | undefined
   #next: Promise<void> | undefined
@@ -152,7 +154,11 @@ export class Machine implements Disposable {
     const machine = new Machine(deps, options, { probe, userland, facts, custom })
     for (const notice of machine.offered.notices) deps.log.warn({ notice }, NOTICE)
     machine.#tellObstacle()
-    machine.#arm()
+    machine.#task = deps.tasks.start('machine-probe', () => machine.#lookInTurn(), {
+      afterMs: LOOK_MS,
+      everyMs: LOOK_MS,
+      backoff: { firstMs: PROGRAMS_MS, maxMs: LOOK_MS },
+    })
     return machine
   }
 
@@ -208,15 +214,20 @@ export class Machine implements Disposable {
 
   /** Probes the machine. Resolves after a probe that started no earlier than this call. Never rejects. */
   look(): Promise<void> {
+    // The machine offers what the last successful probe found, while the task retries.
+    return this.#lookInTurn().catch(() => this.#task?.wake())
+  }
+
+  #lookInTurn(): Promise<void> {
     if (this.#looking === undefined) {
       this.#looking = this.#look().finally(() => {
         this.#looking = undefined
       })
       return this.#looking
     }
-    this.#next ??= this.#looking.then(() => {
+    this.#next ??= Promise.allSettled([this.#looking]).then(() => {
       this.#next = undefined
-      return this.look()
+      return this.#lookInTurn()
     })
     return this.#next
   }
@@ -276,28 +287,21 @@ export class Machine implements Disposable {
     const { data, declared, factPaths } = this.#options
     const { signal } = this.#end
     if (signal.aborted) return
-    this.#timer?.cancel()
-    try {
-      const [facts, custom] = await Promise.all([
-        this.#probe({ data, directory: data, systems: declared.systems }),
-        collectCustomFacts(executor, { paths: factPaths, directory: join(data, 'facts'), signal }),
-        this.#userland.look(),
-      ])
-      this.#facts = facts
-      this.#custom = custom
-      const before = this.#offered
-      this.#tellChanges()
-      this.#shown = this.#show()
-      this.#diskBytes = this.#offered.diskBytes
-      for (const notice of this.#offered.notices)
-        if (!before.notices.includes(notice)) log.warn({ notice }, NOTICE)
-      if (this.#offered.obstacle !== before.obstacle) this.#tellObstacle()
-      this.#onChange()
-    } catch (error) {
-      // Keep offering the results of the last successful probe.
-      if (!signal.aborted) log.warn({ err: error }, 'the machine could not be probed')
-    }
-    this.#arm()
+    const [facts, custom] = await Promise.all([
+      this.#probe({ data, directory: data, systems: declared.systems }),
+      collectCustomFacts(executor, { paths: factPaths, directory: join(data, 'facts'), signal }),
+      this.#userland.look(),
+    ])
+    this.#facts = facts
+    this.#custom = custom
+    const before = this.#offered
+    this.#tellChanges()
+    this.#shown = this.#show()
+    this.#diskBytes = this.#offered.diskBytes
+    for (const notice of this.#offered.notices)
+      if (!before.notices.includes(notice)) log.warn({ notice }, NOTICE)
+    if (this.#offered.obstacle !== before.obstacle) this.#tellObstacle()
+    this.#onChange()
   }
 
   /** Recomputes the resources that this machine offers, and logs changes. Returns whether there were any. */
@@ -335,14 +339,9 @@ export class Machine implements Disposable {
     return describeMachine({ facts, offered, custom, macs: networkCards(), vms })
   }
 
-  #arm(): void {
-    if (!this.#end.signal.aborted)
-      this.#timer = this.#deps.clock.setTimer(LOOK_MS, () => void this.look())
-  }
-
   [Symbol.dispose](): void {
     this.#end.abort()
-    this.#timer?.cancel()
+    this.#task?.stop()
   }
 }
 

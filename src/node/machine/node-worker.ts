@@ -4,6 +4,7 @@
  */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
 import { memoizeLast } from '../../base/memoize-last.ts'
 import { formatSize, plural } from '../../base/units.ts'
@@ -56,6 +57,7 @@ import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 export interface NodeWorkerDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
   readonly blobs: BlobTransfers
   readonly chunks: ChunkIndex
@@ -86,7 +88,7 @@ export async function openNodeWorker(
   const { clock, log, store, workers, executor } = deps
   const machine = stack.use(
     await Machine.open(
-      { clock, log, executor },
+      { clock, log, tasks: deps.tasks, executor },
       { data: config.data, initialProbe: deps.initialProbe, ...machineOptions(config) },
     ),
   )
@@ -170,6 +172,7 @@ export class NodeWorker implements AsyncDisposable {
     this.#hostFiles = new HostFilesMonitor({
       clock,
       log,
+      tasks: deps.tasks,
       startWatcher: (listener) =>
         startFileWatcher({ data: config.data, ignored: config.ignoreChanges }, listener),
       readPrograms: async () => {
@@ -182,6 +185,7 @@ export class NodeWorker implements AsyncDisposable {
       {
         clock,
         log: log.child({ component: 'images' }),
+        tasks: deps.tasks,
         store,
         self: { peerId: signer.peerId, name: config.name },
         ask: deps.order,
@@ -261,7 +265,7 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   async start(): Promise<void> {
-    void this.#hostFiles.start()
+    this.#hostFiles.start()
     await this.#policy.start()
     await this.builds.start()
   }

@@ -66,9 +66,9 @@ export class StoreSpaceMonitor implements Disposable {
 function describeShortage(space: StoreSpaceReport, directory: string): string {
   const { freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, lowInodes } = space
   if (lowInodes !== undefined)
-    return `${directory} has ${lowInodes.free} inodes free: no new jobs until well over ${lowInodes.floor} are`
+    return `${directory} has ${lowInodes.free} inodes free: no new jobs until well over ${lowInodes.floor} are free`
   return quotaBytes === undefined || freeBytes < floorBytes
-    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are`
+    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are free`
     : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
 }
 

@@ -1,6 +1,7 @@
 /** The leader's management of the roots: listing, handover, removal and etcd compaction. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
@@ -181,16 +182,26 @@ export class Leadership implements RootCluster {
     })
   }
 
-  /** Compacts etcd's history periodically until the term is lost. Never rejects. */
-  async compactHistory(): Promise<void> {
+  /** Compacts etcd's history periodically until the term is lost. */
+  compactHistory(tasks: BackgroundTasks): void {
     const { election } = this.#candidate
     const { lost } = this.#term
+    if (lost.aborted) return
     // Start at revision 1: that compaction removes nothing, but shows at once whether etcd permits compaction.
-    for (let revision = 1; !lost.aborted;) {
-      await this.#compact(revision)
-      revision = election.state.revision
-      await election.changed.until(() => false, HISTORY_MS, lost)
+    let revision = 1
+    const compact = async (): Promise<void> => {
+      try {
+        await this.#compact(revision)
+      } finally {
+        // After a restore, etcd may never reach the revision that has failed.
+        revision = election.state.revision
+      }
     }
+    const task = tasks.start('etcd-compaction', compact, {
+      everyMs: HISTORY_MS,
+      backoff: { firstMs: HISTORY_MS, maxMs: HISTORY_MS },
+    })
+    lost.addEventListener('abort', () => task.stop())
   }
 
   async #compact(revision: number): Promise<void> {
@@ -198,10 +209,9 @@ export class Leadership implements RootCluster {
     const reason = await this.#candidate.keyspace.client
       .call('KV/Compact', encode(set(proto.COMPACTION_REQUEST.revision, revision)), CALL_MS)
       .then(() => undefined, messageOf)
-    // "Already compacted" counts as success. Only a denied permission is recorded; the election reports outages.
+    // "Already compacted" counts as success.
     if (reason === undefined || reason.includes('has been compacted')) this.#uncompacted = undefined
-    else if (!reason.includes('permission denied'))
-      log.warn({ reason }, 'the history of etcd was not compacted')
+    else if (!reason.includes('permission denied')) throw new MeshError('MESH0117', reason)
     else if (this.#uncompacted === undefined) {
       log.error({ reason }, 'etcd does not let this user compact its history')
       this.#uncompacted = `etcd does not let this user compact its history, which grows until etcd is full (${reason}); start etcd with --auto-compaction-retention=5m, and the roots with --etcd-compact=false`

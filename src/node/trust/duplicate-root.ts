@@ -80,8 +80,8 @@ export class DuplicateRootDetector {
   async beat(): Promise<void> {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#earlier.length === 0 || nowMs - this.#lookedAtMs < LOOK_MS) return
-    this.#lookedAtMs = nowMs
     this.#other = await this.#look()
+    this.#lookedAtMs = nowMs
   }
 
   problems(): string[] {

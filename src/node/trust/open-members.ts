@@ -1,5 +1,7 @@
 /** Wires up a node's membership and authorization components around one shared `NodeTrustState`. */
 import type { Logger } from 'pino'
+import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
+import { isPeerUnavailable, type BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
@@ -57,6 +59,7 @@ export async function openMembershipServices(
     readonly clock: Clock
     readonly random: Random
     readonly log: Logger
+    readonly tasks: BackgroundTasks
     readonly signer: Signer
     readonly state: DurableState
     /** The root cluster; set only on the leader of several roots. */
@@ -204,10 +207,11 @@ export async function openMembershipServices(
     own,
     beat(certify) {
       neighbours?.beat()
-      settings?.beat().catch(unapplied)
-      trust
-        .beat(certify)
-        .catch((error: unknown) => log.warn({ err: error }, 'certificate could not be renewed yet'))
+      if (settings !== undefined) deps.tasks.run('mesh-settings', () => settings.beat())
+      deps.tasks.run('certificate-renewal', () => trust.beat(certify), {
+        backoff: { firstMs: HEARTBEAT_MS, maxMs: HEARTBEAT_MS },
+        isExpected: isPeerUnavailable,
+      })
     },
     async [Symbol.asyncDispose]() {
       await audit[Symbol.asyncDispose]()

@@ -4,6 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
+import { tasksOn } from '../../support/tasks.ts'
 import type { DeclaredImage } from '../../../src/node/config/image-settings.ts'
 import { DeclaredImages } from '../../../src/node/machine/declared-images.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
@@ -44,6 +45,7 @@ test('declared-images: are stored, pinned and advertised, and published once the
   const declared = [make('one'), { ...make('two'), publish: false, system: 'x86_64-linux' }]
   const images = new DeclaredImages(
     {
+      tasks: tasksOn(clock),
       clock,
       log,
       store,
@@ -91,6 +93,7 @@ test('declared-images: a missing directory is retried, but a rejected name is no
   let asks = 0
   const images = new DeclaredImages(
     {
+      tasks: tasksOn(clock),
       clock,
       log,
       store,

@@ -5,6 +5,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import pino from 'pino'
+import { turnOver } from '../../store/support.ts'
+import { tasksOn } from '../../support/tasks.ts'
 import { openHostEnvironment } from '../../../src/worker/host/host-environment.ts'
 import { probedProperty } from '../../../src/worker/probe/machine-property.ts'
 import type { BuildCapabilities } from '../../../src/worker/probe/machine-facts.ts'
@@ -43,10 +45,12 @@ async function open(
   let probes = 0
   let gate: Promise<void> = Promise.resolve()
   let error: Error | undefined
+  const log = pino({}, { write: (line: string) => void logs.push(JSON.parse(line)) })
   const machine = await Machine.open(
     {
+      tasks: tasksOn(clock, log),
       clock,
-      log: pino({}, { write: (line: string) => void logs.push(JSON.parse(line)) }),
+      log,
       executor: builds.executor,
     },
     { data, declared: { features: [] }, factPaths: [], ...options },
@@ -155,8 +159,8 @@ test('machine: after a failed probe, the node keeps offering its previous resour
   node.fail(new Error('out of processes'))
   await node.machine.look()
   assert.equal(node.machine.offered.cpus.value, 8)
-  assert.equal(said(node.logs, 'the machine could not be probed').length, 1)
-  assert.deepEqual(node.clock.pendingMs(), [600_000])
+  while (said(node.logs, 'background task failed').length === 0) await turnOver()
+  assert.deepEqual(node.clock.pendingMs(), [10_000])
   node.fail(undefined)
   node.become({ memoryBytes: probedProperty(5, 'x') })
   await node.machine.look()

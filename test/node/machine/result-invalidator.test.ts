@@ -1,6 +1,7 @@
 /** Tests invalidating results after a build input was corrupted: locally at once, and at the coordinator when it is reachable. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { tasksOn } from '../../support/tasks.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { ResultInvalidator } from '../../../src/node/machine/result-invalidator.ts'
 import type { Invalidation } from '../../../src/wire/jobs/invalidation.ts'
@@ -21,7 +22,7 @@ function setUp(): Scene {
   const here: Invalidation[] = []
   const told: unknown[] = []
   const takeBack = new ResultInvalidator({
-    clock,
+    tasks: tasksOn(clock),
     log,
     actions: { withdraw: async (_name, doubt) => here.push(doubt) },
     name: 'w1',

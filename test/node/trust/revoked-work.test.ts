@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { tasksOn } from '../../support/tasks.ts'
 import type { Grant } from '../../../src/scheduler/state/events.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
 import { SchedulerDriver } from '../../../src/node/coordinator/driver/driver.ts'
@@ -69,6 +70,7 @@ class Root implements AsyncDisposable {
       ),
     )
     const owner = new SchedulerDriver({
+      tasks: tasksOn(clock),
       clock,
       log,
       journal,

@@ -60,24 +60,14 @@ interface Sent {
 export class BlobRetentionLeases {
   readonly #deps: BlobRetentionLeasesDeps
   readonly #sent = new Map<string, Sent>()
-  #refreshing: Promise<void> | undefined
   #refreshedAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: BlobRetentionLeasesDeps) {
     this.#deps = deps
   }
 
-  /** Starts a refresh if one is due. Never throws. */
-  beat(signal: AbortSignal): void {
-    if (this.#refreshing !== undefined) return
-    if (this.#deps.clock.nowMs() - this.#refreshedAtMs < REFRESH_MS) return
-    this.#refreshing = this.refresh(signal)
-      .catch((error: unknown) => {
-        if (!signal.aborted) this.#deps.log.warn({ err: error }, 'lease sets were not sent')
-      })
-      .finally(() => {
-        this.#refreshing = undefined
-      })
+  get isDue(): boolean {
+    return this.#deps.clock.nowMs() - this.#refreshedAtMs >= REFRESH_MS
   }
 
   /** Sends each node the changes to the set of blobs that it must keep. */

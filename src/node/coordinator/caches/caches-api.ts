@@ -1,6 +1,7 @@
 /** The root's API for named caches: see wire/caches/caches.ts for users, and wire/caches/cache-catalog.ts for nodes. */
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
+import type { BackgroundTasks } from '../../../base/background-tasks.ts'
 import { deadline } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { lazyResource, type LazyResource } from '../../../base/on-demand.ts'
@@ -62,6 +63,7 @@ export interface CachesApiDeps extends Pick<
   CacheCatalogPublisherDeps,
   'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'isLeaving' | 'hasBucket' | 'signal'
 > {
+  readonly tasks: BackgroundTasks
   readonly random: Random
   readonly documents: Documents
   readonly trust: NodeTrustState
@@ -172,9 +174,10 @@ class CachesApi implements AsyncDisposable {
   }
 
   beat(): void {
-    void this.#catalogPublisher.place()
-    this.#cacheRegistry.storeAgain().catch(() => undefined)
-    this.#history.beat()
+    const { tasks } = this.#deps
+    tasks.run('cache-placement', () => this.#catalogPublisher.placeOrThrow())
+    tasks.run('cache-list-save', () => this.#cacheRegistry.storeAgain())
+    if (this.#history.isDue) tasks.run('cache-history-save', () => this.#history.store())
   }
 
   /** Chooses the keepers now, and returns all nodes that serve caches. */
@@ -395,7 +398,11 @@ class CachesApi implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#following[Symbol.dispose]()
     await this.logins[Symbol.asyncDispose]()
-    await this.#history.store()
+    await this.#history
+      .store()
+      .catch((error: unknown) =>
+        this.#deps.log.warn({ err: error }, 'the history of caches was not stored'),
+      )
   }
 }
 

@@ -1,6 +1,7 @@
 /** Serves the root's cache catalog to nodes, collects their reports, and chooses the nodes that serve caches. */
 import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 import type { Clock } from '../../../base/clock.ts'
 import { memoizeLast } from '../../../base/memoize-last.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
@@ -87,7 +88,7 @@ export class CacheCatalogPublisher {
   readonly #confirmed: ConditionVariable
   readonly #eagerCalls = new TokenBuckets(EAGER_CALLS)
   #waiting = new Set<string>()
-  #placing: Promise<void> = Promise.resolve()
+  readonly #placing = new SerialQueue()
   readonly #sign = memoizeLast((state: CacheState, ..._changes: readonly unknown[]) =>
     this.#signed(state),
   )
@@ -220,10 +221,13 @@ export class CacheCatalogPublisher {
   /** Recomputes which nodes serve caches. Never rejects. */
   place(): Promise<void> {
     const { log } = this.#deps
-    this.#placing = this.#placing
-      .then(() => this.#place())
-      .catch((error: unknown) => log.warn({ err: error }, 'the nodes for caches were not stored'))
-    return this.#placing
+    return this.placeOrThrow().catch((error: unknown) =>
+      log.warn({ err: error }, 'the nodes for caches were not stored'),
+    )
+  }
+
+  placeOrThrow(): Promise<void> {
+    return this.#placing.run(() => this.#place())
   }
 
   async #place(): Promise<void> {

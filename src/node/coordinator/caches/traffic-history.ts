@@ -5,6 +5,7 @@
 import { readFile } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode } from '../../../base/errors.ts'
 import { replaceFileAsync } from '../../../io/fs/replace-file.ts'
@@ -45,7 +46,7 @@ export class TrafficHistory {
   /** Non-empty intervals by cache name, oldest first. */
   #caches = new Map<string, Record<TrafficTimeRange, Step[]>>()
   #changedAtMs: number | undefined
-  #storing: Promise<void> = Promise.resolve()
+  readonly #storing = new SerialQueue()
 
   constructor({ clock, log }: { readonly clock: Clock; readonly log: Logger }, file: string) {
     this.#clock = clock
@@ -142,21 +143,24 @@ export class TrafficHistory {
     }
   }
 
-  /** Writes the file if it has been out of date for a while. */
-  beat(): void {
-    if (this.#clock.nowMs() - (this.#changedAtMs ?? Infinity) >= STORE_MS) void this.store()
+  /** Whether the file has been out of date for a while. */
+  get isDue(): boolean {
+    return this.#clock.nowMs() - (this.#changedAtMs ?? Infinity) >= STORE_MS
   }
 
-  /** Writes the history file if it has changed. Never rejects. */
+  /** Writes the history file if it has changed. */
   store(): Promise<void> {
-    if (this.#changedAtMs === undefined) return this.#storing
-    this.#changedAtMs = undefined
-    this.#storing = this.#storing
-      .then(() => replaceFileAsync(this.#file, JSON.stringify([...this.#caches]), 0o600))
-      .catch((error: unknown) =>
-        this.#log.warn({ err: error }, 'the history of caches was not stored'),
-      )
-    return this.#storing
+    return this.#storing.run(async () => {
+      const changedAtMs = this.#changedAtMs
+      if (changedAtMs === undefined) return
+      this.#changedAtMs = undefined
+      try {
+        await replaceFileAsync(this.#file, JSON.stringify([...this.#caches]), 0o600)
+      } catch (error) {
+        this.#changedAtMs = changedAtMs
+        throw error
+      }
+    })
   }
 }
 

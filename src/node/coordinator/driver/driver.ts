@@ -7,6 +7,7 @@
  */
 import { getHeapStatistics } from 'node:v8'
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../../base/background-tasks.ts'
 import { preciseNowMs, sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { EventRateMeter } from '../../../base/rate.ts'
@@ -86,6 +87,7 @@ const PROGRAMS_LOOK_MS = 20
 export interface SchedulerDriverDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly journal: Journal
   readonly actions: ActionCache
   /** Returns whether a result is still trusted; its builder may have been revoked. */
@@ -157,6 +159,7 @@ export class SchedulerDriver {
   #batch = newBatch()
   #isFlushing = false
   #isCompacting = false
+  #onCompaction: ((compacting: Promise<void>) => void) | undefined
   #syncedSeq = 0
   readonly #timer: DeadlineTimer
   #isStopped = false
@@ -212,14 +215,14 @@ export class SchedulerDriver {
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
 
-  async #compactMeanwhile(compact: () => Promise<void>): Promise<void> {
+  /** Compacts the journal after the next batch, since only `#flush` knows when the state is fully journaled. */
+  async #compactMeanwhile(): Promise<void> {
     this.#isCompacting = true
     try {
-      await compact()
-    } catch (error) {
-      if (!this.#isStopped) this.#deps.log.warn({ err: error }, 'journal could not be compacted')
+      await new Promise<void>((resolve) => (this.#onCompaction = resolve))
+    } finally {
+      this.#isCompacting = false
     }
-    this.#isCompacting = false
   }
 
   moment(): EventTime {
@@ -441,10 +444,14 @@ export class SchedulerDriver {
       const batch = this.#batch
       this.#batch = newBatch()
       const seq = this.scheduler.state.factSeq
-      const isDue = !this.#isCompacting && this.#isLong(COMPACT_RUNNING_LENGTH_MIN, 3)
-      const compact = isDue ? this.#compaction() : undefined
+      if (!this.#isCompacting && this.#isLong(COMPACT_RUNNING_LENGTH_MIN, 3))
+        this.#deps.tasks.run('journal-compaction', () => this.#compactMeanwhile())
+      const compact = this.#onCompaction && this.#compaction()
       await this.#write(batch)
-      if (compact !== undefined) void this.#compactMeanwhile(compact)
+      if (compact !== undefined) {
+        this.#onCompaction?.(compact())
+        this.#onCompaction = undefined
+      }
       this.#syncedSeq = seq
       for (const resolve of batch.waiting) resolve()
       for (const [step, ending] of batch.endings)

@@ -54,9 +54,10 @@ export class EphemeralMembers {
       else if (last.isListed || nowMs - last.atMs >= forMs) gone.set(holder, name)
       else seen.set(holder, last)
     }
+    if (gone.size > 0) {
+      await registrar.forget(({ holder }) => gone.has(holder))
+      await endDrains(driver, [...gone.values()], BY)
+    }
     this.#seen = seen
-    if (gone.size === 0) return
-    await registrar.forget(({ holder }) => gone.has(holder))
-    await endDrains(driver, [...gone.values()], BY)
   }
 }

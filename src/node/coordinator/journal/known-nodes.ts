@@ -72,7 +72,7 @@ export class KnownNodesFile {
       }))
   }
 
-  /** Writes the file if something has changed since the last time; on a full disk the file only becomes outdated. */
+  /** Writes the file if something has changed since the last time. */
   async keep({ nodes }: Pick<Scheduler, 'nodes'>): Promise<void> {
     const known = [...nodes.values()]
       .filter(({ environments }) => environments.length > 0)
@@ -91,12 +91,8 @@ export class KnownNodesFile {
       .slice(0, NODES_MAX)
     const text = `${JSON.stringify({ v: 1, nodes: known } satisfies z.input<typeof KnownFile>)}\n`
     if (text === this.#written) return
-    try {
-      await this.#document.write(() => Buffer.from(text))
-      this.#written = text
-    } catch (error) {
-      this.#log.debug({ err: error, path: this.#document.where }, 'known nodes not written')
-    }
+    await this.#document.write(() => Buffer.from(text))
+    this.#written = text
   }
 }
 

@@ -1,5 +1,6 @@
 /** What the local coordinator needs from the rest of the node, and what it passes to the factories of its parts. */
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../../base/background-tasks.ts'
 import type { Clock } from '../../../base/clock.ts'
 import type { Random } from '../../../base/random.ts'
 import type { FairShareOptions } from '../../../scheduler/queue/shares.ts'
@@ -30,6 +31,7 @@ export interface LocalCoordinatorDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly state: DurableState
   readonly actions: ActionCache
   readonly objects: ObjectIndex

@@ -28,6 +28,7 @@ export function createDriver(
 ): SchedulerDriver {
   const { clock, log, actions, blobs, signer, self } = deps
   const driver: SchedulerDriver = new SchedulerDriver({
+    tasks: deps.tasks,
     clock,
     log: log.child({ component: 'owner' }),
     journal,

@@ -5,6 +5,7 @@
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import type { BackgroundTask, BackgroundTasks } from '../../../base/background-tasks.ts'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { readPrivateObject, writePrivate } from '../../../io/fs/private-file.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
@@ -21,6 +22,7 @@ const SEARCHING_MS = 100
 const EAGER_MS = 30_000
 /** Delay after a handshake with a root that listens but is not the leader, such as a paused process. */
 const HANDSHAKE_GAP_MS = 2_000
+const RETRY = { firstMs: CONNECTED_MS, maxMs: HANDSHAKE_GAP_MS }
 
 const Known = RootList.extend({
   peerId: PeerId,
@@ -32,6 +34,7 @@ type Known = z.infer<typeof Known>
 interface FinderDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly isListening: (address: string) => Promise<boolean>
   /** Returns the term of the root at this address; undefined if none responds. */
   readonly termAt: (address: string, peerId: string) => Promise<number | undefined>
@@ -57,7 +60,7 @@ export class RootFinder implements Disposable {
   readonly #directory: string
   #known: Known | undefined
   #uplink: Uplinked | undefined
-  #watching = new AbortController()
+  #watches: readonly BackgroundTask[] = []
   /** The presumed leader's address and its reported term, or 0 if not queried. */
   #found: { readonly address: string; readonly term: number } | undefined
   #dialled = ''
@@ -106,43 +109,47 @@ export class RootFinder implements Disposable {
     this.#teller = this.#uplink?.link()
     this.#watchAll()
     if (isNew)
-      writePrivate(this.#directory, FILE, encodeObject(Known, known)).catch((error: unknown) =>
-        this.#deps.log.warn({ err: error }, 'the addresses of the roots were not stored'),
+      this.#deps.tasks.run('root-list-save', () =>
+        writePrivate(this.#directory, FILE, encodeObject(Known, known)),
       )
   }
 
   #watchAll(): void {
-    this.#watching.abort()
-    const { signal } = (this.#watching = new AbortController())
+    for (const watch of this.#watches) watch.stop()
     const known = this.#known
     if (known === undefined) return
-    for (const { name, places } of known.roots)
-      for (const address of places.flatMap(multiaddrOf))
-        // `#watch` ends by throwing when aborted, so ignore its rejection.
-        this.#watch(known, { name, address }, signal).catch(() => undefined)
+    this.#watches = known.roots.flatMap(({ name, places }) =>
+      places
+        .flatMap(multiaddrOf)
+        .map((address) =>
+          this.#deps.tasks.start(
+            'leader-search',
+            (signal) => this.#probe(known, { name, address }, signal),
+            { backoff: RETRY },
+          ),
+        ),
+    )
   }
 
-  async #watch(known: Known, { name, address }: Place, signal: AbortSignal): Promise<void> {
+  /** Returns the delay until the next probe. */
+  async #probe(known: Known, { name, address }: Place, signal: AbortSignal): Promise<number> {
     const { clock, isListening } = this.#deps
-    for (;;) {
-      const link = this.#uplink?.link()
-      if (link !== undefined) this.#linkedAtMs = clock.nowMs()
-      if (this.#isTold && link?.peerId === known.peerId) this.#teller ??= link
-      const isRival = link !== undefined && link === this.#teller && name !== known.leader
-      const isOpen = (link === undefined || isRival) && (await isListening(address))
-      signal.throwIfAborted()
-      if (link !== this.#uplink?.link()) continue
-      if (!isOpen) {
-        if (link === undefined && this.#found?.address === address) this.#found = undefined
-      } else if (link === undefined && this.#found === undefined) {
-        this.#found = { address, term: 0 }
-        this.#uplink?.redial()
-      } else if (link !== undefined || this.#found?.address !== address)
-        await this.#challenge(known, { name, address }, signal)
-      const isSearching =
-        link === undefined && !isOpen && clock.nowMs() - this.#linkedAtMs < EAGER_MS
-      await sleep(clock, isSearching ? SEARCHING_MS : CONNECTED_MS, signal)
-    }
+    const link = this.#uplink?.link()
+    if (link !== undefined) this.#linkedAtMs = clock.nowMs()
+    if (this.#isTold && link?.peerId === known.peerId) this.#teller ??= link
+    const isRival = link !== undefined && link === this.#teller && name !== known.leader
+    const isOpen = (link === undefined || isRival) && (await isListening(address))
+    signal.throwIfAborted()
+    if (link !== this.#uplink?.link()) return 0
+    if (!isOpen) {
+      if (link === undefined && this.#found?.address === address) this.#found = undefined
+    } else if (link === undefined && this.#found === undefined) {
+      this.#found = { address, term: 0 }
+      this.#uplink?.redial()
+    } else if (link !== undefined || this.#found?.address !== address)
+      await this.#challenge(known, { name, address }, signal)
+    const isSearching = link === undefined && !isOpen && clock.nowMs() - this.#linkedAtMs < EAGER_MS
+    return isSearching ? SEARCHING_MS : CONNECTED_MS
   }
 
   /** Switches to this root if it reports a later term. An open port is not enough: a paused root has one too. */
@@ -163,6 +170,6 @@ export class RootFinder implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#watching.abort()
+    for (const watch of this.#watches) watch.stop()
   }
 }

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { pino } from 'pino'
+import { tasksOn } from '../../../support/tasks.ts'
 import { sleep } from '../../../../src/base/clock.ts'
 import { RootFinder } from '../../../../src/node/coordinator/uplink/root-finder.ts'
 import type { PeerLink } from '../../../../src/node/links/peer-link.ts'
@@ -23,6 +24,7 @@ function memberOf(
   const portOf = (address: string): number => Number(address.split('/')[4])
   const finder = new RootFinder(
     {
+      tasks: tasksOn(clock),
       clock,
       log: pino({ level: 'silent' }),
       isListening: async (address) => states.has(portOf(address)),
