@@ -295,6 +295,9 @@ export class Scheduler {
       case 'power':
         liveness.power(event)
         return
+      case 'power-managed':
+        this.#parts.goneNodes.setPowerManaged(event.peerIds)
+        return
       case 'remembered':
         liveness.remember(event.nodes)
         return

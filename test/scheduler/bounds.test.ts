@@ -137,6 +137,18 @@ test('bounds: nodes that have left are forgotten, revoked ones first @slow', () 
   assert.equal(there?.entry.state, 'ready')
 })
 
+test('bounds: an offline node stays known for as long as its machine is power-managed', () => {
+  const world = new World()
+  const [managed, other] = [world.node('managed'), world.node('other')]
+  world.apply({ type: 'power-managed', peerIds: [managed.entry.peerId] })
+  for (const node of [managed, other]) node.down()
+  world.pass(30 * OFFLINE_NODE_RETENTION_MS, OFFLINE_NODE_RETENTION_MS)
+  assert.deepEqual([...world.scheduler.nodes.keys()], [managed.entry.peerId])
+  world.apply({ type: 'power-managed', peerIds: [] })
+  world.pass(1_000)
+  assert.equal(world.scheduler.nodes.size, 0)
+})
+
 test('bounds: an ephemeral node is forgotten after its timeout, or immediately after a clean stop', () => {
   const world = new World()
   const tags = ['arm-lab', 'ephemeral-2h']

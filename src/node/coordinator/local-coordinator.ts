@@ -57,8 +57,7 @@ export async function openLocalCoordinator(
   )
   const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, hello)
   await coordinator.driver.start()
-  const nodes = knownNodes.read(deps.clock.wallMs())
-  coordinator.driver.apply({ type: 'remembered', nodes })
+  coordinator.driver.apply({ type: 'remembered', nodes: knownNodes.read() })
   return coordinator
 }
 

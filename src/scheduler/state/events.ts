@@ -91,6 +91,8 @@ export type Event =
   | { type: 'image'; fact: ImageJournalRecord }
   /** The power state of an offline node has changed. */
   | { type: 'power'; peerId: string; state: OfflineState; note: string }
+  /** All nodes whose machines the root can power on. */
+  | { type: 'power-managed'; peerIds: readonly string[] }
   /** Nodes that were known before the restart. */
   | { type: 'remembered'; nodes: readonly LastSeenNode[] }
   /** Asks the nodes which of these programs they have. */
@@ -121,7 +123,10 @@ export type OperatorAction =
   /** Overrides one derivation's CPU count; null removes the override. */
   | { readonly kind: 'size'; readonly target: OperatorActionTarget; readonly cpus: number | null }
 
-export interface LastSeenNode extends Pick<NodeEntry, 'record' | 'environments' | 'capacity'> {
+export interface LastSeenNode extends Pick<
+  NodeEntry,
+  'record' | 'environments' | 'capacity' | 'facts'
+> {
   readonly seenWallMs: number
   readonly ephemeralMs?: number | undefined
 }

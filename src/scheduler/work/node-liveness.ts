@@ -58,7 +58,7 @@ export class NodeLiveness {
 
   /** Restores the nodes known before a restart as offline, with their last known capabilities. */
   remember(nodes: readonly LastSeenNode[]): void {
-    for (const { record, environments, capacity, seenWallMs, ephemeralMs } of nodes) {
+    for (const { record, environments, capacity, facts, seenWallMs, ephemeralMs } of nodes) {
       const isRevoked = this.#context.state.nodeFacts.revoked.has(record.peerId)
       if (this.#context.nodes.has(record.peerId) || isRevoked) continue
       const node = this.#newNode(record, { version: { mesh: '', protocols: [] }, boot: '' })
@@ -69,6 +69,7 @@ export class NodeLiveness {
       node.lastSeenWall = seenWallMs
       node.environments = environments
       node.capacity = capacity
+      node.facts = facts
       node.ephemeralMs = ephemeralMs
       this.#context.nodes.set(record.peerId, node)
       this.#reserveLive(node)

@@ -4,6 +4,7 @@
  */
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
+import { sameLists } from '../../../base/same-lists.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type { NodeState } from '../../../wire/api/api.ts'
 import type {
@@ -58,6 +59,8 @@ export class MachineController {
   /** Promise chain that serializes changes to drains. */
   #last: Promise<unknown> = Promise.resolve()
   #isGathering = false
+  /** The nodes that were last reported to the scheduler as power-managed. */
+  #managed: readonly string[] = []
 
   constructor(deps: MachineControllerDeps) {
     this.#deps = deps
@@ -138,14 +141,22 @@ export class MachineController {
   /** Updates machine states, runs autoscaling and announces pending commands. Called once per heartbeat. */
   async beat(): Promise<void> {
     const machineRegistry = this.#deps.machines
-    if (machineRegistry === undefined || machineRegistry.machines.length === 0) return
+    if (machineRegistry === undefined || machineRegistry.machines.length === 0)
+      return this.#reportManaged([])
     await this.alone(async () => {
       const nodeOn = this.nodesHere()
+      this.#reportManaged(machineRegistry.machines.flatMap((one) => nodeOn(one)?.peerId ?? []))
       for (const machine of machineRegistry.machines)
         await this.#follow(machine.name, nodeOn(machine))
       await this.#scale(nodeOn)
     })
     this.#tell(machineRegistry.machines.flatMap(({ name }) => machineRegistry.nextOf(name) ?? []))
+  }
+
+  #reportManaged(peerIds: readonly string[]): void {
+    if (sameLists(peerIds, this.#managed)) return
+    this.#managed = peerIds
+    this.#deps.driver.apply({ type: 'power-managed', peerIds })
   }
 
   alone<T>(work: () => Promise<T>): Promise<T> {
@@ -172,7 +183,12 @@ export class MachineController {
   /** Returns a function that finds a machine's node in the local scheduler. */
   nodesHere(): FindNode {
     return machineToNodeLookup(
-      this.#deps.driver.scheduler.nodes.values(),
+      // Of a reinstalled machine's offline nodes, the lookup must find the latest.
+      [...this.#deps.driver.scheduler.nodes.values()].toSorted(
+        (a, b) =>
+          Number(a.connected) - Number(b.connected) ||
+          (a.connected ? 0 : b.lastSeenWall - a.lastSeenWall),
+      ),
       ({ record, facts, connected }) => ({ name: record.name, facts, isThere: connected }),
     )
   }

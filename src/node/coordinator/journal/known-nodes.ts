@@ -7,13 +7,14 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { LastSeenNode } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { OFFLINE_NODE_RETENTION_MS } from '../../../scheduler/work/offline-node-reaper.ts'
 import { EnvironmentJson } from '../../../wire/jobs/environment.ts'
 import { NodeName, PeerId } from '../../../wire/core/names.ts'
 import { Role } from '../../../wire/trust/roles.ts'
 import type { Document } from '../../state/documents.ts'
+import { MachineFact } from '../../../wire/machines/machine-fact.ts'
+import { MAC_ADDRESSES_PROPERTY } from '../../power/machine-state.ts'
 
-/** Maximum number of nodes stored; the most recently seen are kept. */
+/** Maximum number of nodes stored; powered-off machines and then the most recently seen are kept. */
 const NODES_MAX = 2_000
 /** Precision of a connected node's last-seen time, so that not every message rewrites the file. */
 const SEEN_STEP_MS = 10 * 60_000
@@ -33,6 +34,8 @@ const KnownFile = z.object({
         capacity: z.object({ cpus: amount, memoryBytes: amount, diskBytes: amount }),
         seenWallMs: amount,
         ephemeralMs: amount.optional(),
+        /** The MAC addresses, which link a node to a power-managed machine of another name. */
+        facts: z.array(MachineFact).max(1).optional(),
       }),
     )
     .max(NODES_MAX),
@@ -48,8 +51,8 @@ export class KnownNodesFile {
     this.#log = log
   }
 
-  /** Returns the nodes seen within `OFFLINE_NODE_RETENTION_MS`; empty if the file is missing or unreadable. */
-  read(nowWallMs: number): LastSeenNode[] {
+  /** Returns the stored nodes; empty if the file is missing or unreadable. */
+  read(): LastSeenNode[] {
     const path = this.#document.where
     let bytes: Uint8Array | undefined
     try {
@@ -63,20 +66,19 @@ export class KnownNodesFile {
       this.#log.warn({ path }, 'nodes of before the restart not read: damaged file')
       return []
     }
-    return read.data.nodes
-      .filter(({ seenWallMs }) => nowWallMs - seenWallMs < OFFLINE_NODE_RETENTION_MS)
-      .map(({ peerId, name, roles, ephemeralMs, ...rest }) => ({
-        ...rest,
-        ephemeralMs,
-        record: { peerId, name, roles, addresses: [], http: null },
-      }))
+    return read.data.nodes.map(({ peerId, name, roles, ephemeralMs, ...rest }) => ({
+      ...rest,
+      ephemeralMs,
+      record: { peerId, name, roles, addresses: [], http: null },
+    }))
   }
 
   /** Writes the file if something has changed since the last time. */
   async keep({ nodes }: Pick<Scheduler, 'nodes'>): Promise<void> {
+    const rankOf = (peerId: string): number => Number(nodes.get(peerId)?.state === 'sleeping')
     const known = [...nodes.values()]
       .filter(({ environments }) => environments.length > 0)
-      .map(({ record, environments, capacity, connected, lastSeenWall, ephemeralMs }) => ({
+      .map(({ record, environments, capacity, connected, lastSeenWall, ephemeralMs, facts }) => ({
         peerId: record.peerId,
         name: record.name,
         roles: record.roles,
@@ -86,8 +88,9 @@ export class KnownNodesFile {
           ? Math.floor(lastSeenWall / SEEN_STEP_MS) * SEEN_STEP_MS
           : lastSeenWall,
         ...(ephemeralMs === undefined ? {} : { ephemeralMs }),
+        facts: facts?.filter(({ name }) => name === MAC_ADDRESSES_PROPERTY).slice(0, 1),
       }))
-      .toSorted((a, b) => b.seenWallMs - a.seenWallMs)
+      .toSorted((a, b) => rankOf(b.peerId) - rankOf(a.peerId) || b.seenWallMs - a.seenWallMs)
       .slice(0, NODES_MAX)
     const text = `${JSON.stringify({ v: 1, nodes: known } satisfies z.input<typeof KnownFile>)}\n`
     if (text === this.#written) return
