@@ -127,7 +127,7 @@ const TABLE = {
     'the certificate has expired',
     EXIT.denied,
     false,
-    'Certificates are renewed while a node is connected or a login is used. This member did neither for as long as its certificate was valid, or the CA key (`mesh-node authority`) was replaced in the meantime. Join or log in again with a new token: `mesh token create`. A bearer token ends with the certificate in it: make another with `mesh token pass`.',
+    'The root renews most expired certificates, but not this one. If the message gives no reason, the member, the root or a node between them has version 0.4 or earlier. Join or log in again with a new token: `mesh token create`. A bearer token ends with the certificate in it: make another with `mesh token pass`.',
   ),
   MESH0115: entry(
     'two machines use one identity',

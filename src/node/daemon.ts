@@ -7,7 +7,7 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../base/errors.ts'
-import { BackgroundTasks } from '../base/background-tasks.ts'
+import { BackgroundTasks, type TaskRun } from '../base/background-tasks.ts'
 import type { Clock, Timer } from '../base/clock.ts'
 import { lazyResource } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
@@ -42,6 +42,8 @@ import { ResultInvalidator } from './machine/result-invalidator.ts'
 
 /** Delay before disk space is reserved for the next start, so that short-lived nodes skip the write. */
 const SPARE_AFTER_MS = 60_000
+/** Pause after joining again: a parent's refusal stays on record until the next dial. */
+const REJOIN_GAP_MS = 60_000
 
 /** Starts a node; resolves when it is ready. Throws the errors of configuration, store and listeners. */
 export async function startDaemon(given: DaemonDeps, config: Config): Promise<Daemon> {
@@ -57,7 +59,9 @@ export async function startDaemon(given: DaemonDeps, config: Config): Promise<Da
   return startOn({ ...deps, config, state, roots: undefined })
 }
 
-async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
+async function startOn(
+  given: Pick<DaemonDeps, 'restart'> & Omit<StartupContext, 'stack'>,
+): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
     const startup: StartupContext = { ...given, stack }
@@ -78,7 +82,9 @@ async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
     void parts.worker?.measure()
     // Added last, so that no retry starts while the components close.
     stack.use(given.tasks)
-    return daemonOf(startup, parts, opened, { ready, handOver: handing })
+    const daemon = daemonOf(startup, parts, opened, { ready, handOver: handing })
+    rejoinWhenRefused(startup, parts, opened, () => void daemon.stop().finally(given.restart))
+    return daemon
   } catch (error) {
     stack.use(given.tasks)
     await stack.disposeAsync()
@@ -370,6 +376,33 @@ async function takePart(
       }
     }),
   )
+}
+
+/** Falls back to the join token file whenever a parent refuses this node's certificate as expired. */
+function rejoinWhenRefused(
+  { clock, log, config, stack, tasks }: StartupContext,
+  { members: { trust }, seed, signer }: NodeComponents,
+  { coordinator }: OpenedCoordinator,
+  restart: () => void,
+): void {
+  const file = config.joinTokenFile
+  if (file === undefined || trust.membership === undefined) return
+  const run: TaskRun = async (signal) => {
+    const parents = coordinator.parents()
+    if (
+      parents.some(({ connected }) => connected) ||
+      !parents.some(({ code }) => code === 'MESH0114')
+    )
+      return HEARTBEAT_MS
+    const { rejoin } = await import('./program/join/rejoin.ts')
+    const identity = { seed, signer, peerId: signer.peerId }
+    if ((await rejoin({ clock, log, trust }, { file, identity, signal })).needsRestart) {
+      log.warn('the join token gave this node another name or other roles, so it starts again')
+      restart()
+    }
+    return REJOIN_GAP_MS
+  }
+  stack.use(tasks.start('rejoin', run))
 }
 
 /** Writes and updates node.json, which `mesh` reads to find the daemon. */

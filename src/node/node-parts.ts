@@ -206,7 +206,16 @@ async function openSelf(
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
     await openMembershipServices(
-      { clock, random, log: log.child({ component: 'members' }), tasks, signer, state, roots },
+      {
+        clock,
+        random,
+        log: log.child({ component: 'members' }),
+        tasks,
+        signer,
+        state,
+        roots,
+        certify: (request, signal) => coordinatorProxy.certify(request, signal),
+      },
       config,
       {
         audit: join(config.data, 'audit'),
@@ -227,7 +236,7 @@ async function openSelf(
           { clock, random, log },
           { identity: identityDirectory(config.data), peerId },
         )
-  const coordinatorProxy = new CoordinatorProxy(peerId, members.authenticator)
+  const coordinatorProxy: CoordinatorProxy = new CoordinatorProxy(peerId, members.authenticator)
   const power = stack.use(
     new PowerController({
       ...{ clock, random, log: log.child({ component: 'power' }) },

@@ -11,9 +11,11 @@ import {
   Handshake,
   HandshakeResponse,
   refusalError,
+  type IssuedCertificate,
   type JoinResponse,
 } from '../../wire/trust/handshake.ts'
 import type { JoinToken } from '../../wire/trust/join-token.ts'
+import { signRenewalProof } from '../../wire/trust/renewal-proof.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
@@ -95,6 +97,29 @@ export async function handshakeAsMember(
   return answer.type === 'welcome' ? answer.roots : undefined
 }
 
+/** Exchanges an expired certificate for a new one, which it verifies. Throws the server's error. */
+export async function renewExpiredCertificate(
+  talk: Talk,
+  {
+    trustStore,
+    certificate,
+  }: { readonly trustStore: TrustStore; readonly certificate: JoinResponse['certificate'] },
+): Promise<IssuedCertificate> {
+  const { clock, signer, url } = talk
+  const renewal = signRenewalProof(signer, trustStore.mesh, clock.wallMs())
+  const { answer } = await greet(talk, { certificate, renewal })
+  if (answer.type === 'refused')
+    throw refused(answer, url.host, 'the node there does not admit you')
+  if (answer.type !== 'renewed')
+    throw new MeshError(
+      'MESH0114',
+      `your certificate has expired, and ${url.host} is too old to renew it`,
+    )
+  trustStore.take(answer.renewed.successions)
+  trustStore.judge(answer.renewed.certificate, signer.peerId, clock.wallMs())
+  return answer.renewed
+}
+
 /** Converts a rejection to an error. Drops the server's hints on rejoining, which apply only to daemons. */
 function refused(
   answer: Extract<HandshakeResponse, { readonly type: 'refused' }>,
@@ -107,7 +132,7 @@ function refused(
 
 async function greet(
   { clock, agent, url, signer }: Talk,
-  more: Pick<Handshake, 'join' | 'certificate'>,
+  more: Pick<Handshake, 'join' | 'certificate' | 'renewal'>,
 ): Promise<{ readonly answer: HandshakeResponse; readonly speaker: string }> {
   const server = await agent.certificate()
   const words: Handshake = {

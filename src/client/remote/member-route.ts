@@ -3,11 +3,7 @@ import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import { signerOfSeed, type Signer } from '../../wire/core/signature.ts'
-import {
-  isRenewalDue,
-  verifyCertificateSignature,
-  type Certificate,
-} from '../../wire/trust/certificate.ts'
+import { isRenewalDue, readCertificate, type Certificate } from '../../wire/trust/certificate.ts'
 import {
   READ_ONLY_PROOF_SCOPE,
   CALL_PROOF_TTL_MS,
@@ -24,7 +20,12 @@ import { printLines, type Context } from '../invocation/context.ts'
 import type { HttpTarget, OutgoingCall, DaemonTransport } from './route.ts'
 import { LOGIN_HINTS } from './handshake.ts'
 import { writeLogin, type StoredLogin } from './login-file.ts'
-import { connectToFirstNode, type NodeConnection, type MemberIdentity } from './node-connection.ts'
+import {
+  connectToFirstNode,
+  renewAtFirstNode,
+  type NodeConnection,
+  type MemberIdentity,
+} from './node-connection.ts'
 import { fetchRenewedCertificate, saveRenewedCertificate } from './renew-login.ts'
 
 const NONCE_BYTES = 8
@@ -75,16 +76,19 @@ export class SignedHttpsTransport implements DaemonTransport {
    */
   static async open(
     context: Context,
-    login: StoredLogin,
+    stored: StoredLogin,
     url: URL | undefined,
   ): Promise<SignedHttpsTransport> {
     const { clock, env } = context
-    const signer = signerOfSeed(login.seed)
-    const { trustStore, says } = openLogin(login, signer.peerId, clock.wallMs())
-    const visitor = { clock, signer, trustStore, certificate: login.certificate }
+    const signer = signerOfSeed(stored.seed)
     const urls = url
       ? [url]
-      : [...new Set([login.url, ...(login.roots ?? [])])].map((one) => new URL(one))
+      : [...new Set([stored.url, ...(stored.roots ?? [])])].map((one) => new URL(one))
+    const login = (await renewIfExpired(context, stored, signer, urls)) ?? stored
+    // Ignore write errors: the next command can renew the old login again.
+    if (login !== stored) await saveRenewedCertificate(context, login).catch(() => undefined)
+    const { trustStore, says } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
+    const visitor = { clock, signer, trustStore, certificate: login.certificate }
     const nodeConnection = await connectToFirstNode(visitor, urls, {
       signal: new AbortController().signal,
     })
@@ -136,11 +140,11 @@ export class SignedHttpsTransport implements DaemonTransport {
   /** Renews the member's certificate. On failure the old one stays in use. */
   async #renew(): Promise<void> {
     const { clock, stderr } = this.#context
-    const { signer, says: before } = this.#member
+    const { signer, says: before, login: old } = this.#member
     try {
-      const login = await fetchRenewedCertificate(this.#context, this.#member.login, (asked) =>
-        this.#aim(asked),
-      )
+      const login =
+        (await renewIfExpired(this.#context, old, signer, [this.#nodeConnection.url])) ??
+        (await fetchRenewedCertificate(this.#context, old, (asked) => this.#aim(asked)))
       const { trustStore } = this.#memberIdentity
       trustStore.take(login.successions)
       this.#member = {
@@ -224,16 +228,24 @@ export class SignedHttpsTransport implements DaemonTransport {
   }
 }
 
-function openLogin(
+/** Returns the login with a new certificate if its own has expired, and otherwise undefined. */
+async function renewIfExpired(
+  { clock }: Context,
   login: StoredLogin,
-  holder: string,
-  wallMs: number,
-): ReturnType<typeof verifyJoinResponse> {
+  signer: Signer,
+  urls: readonly URL[],
+): Promise<StoredLogin | undefined> {
+  const { certificate } = login
+  const { name, notAfterWallMs } = readCertificate(certificate)
+  if (clock.wallMs() <= notAfterWallMs) return undefined
+  const { trustStore } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
   try {
-    return verifyJoinResponse(login, holder, wallMs, 'kept')
+    return {
+      ...login,
+      ...(await renewAtFirstNode({ clock, signer, trustStore, certificate }, urls)),
+    }
   } catch (error) {
     if (!hasCode(error, 'MESH0114')) throw error
-    const { name } = verifyCertificateSignature(login.certificate)
     const freeing = `to keep your name, an operator frees it first: mesh nodes revoke ${name}, then mesh nodes forget ${name}`
     throw new MeshError('MESH0114', messageOf(error), { hints: [...LOGIN_HINTS, freeing] })
   }

@@ -3,10 +3,11 @@ import type { Clock } from '../../base/clock.ts'
 import { connectErrorText } from '../../base/connect-reason.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
+import type { IssuedCertificate } from '../../wire/trust/handshake.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
-import { handshakeAsMember, TLS_PASSTHROUGH_HINT } from './handshake.ts'
+import { handshakeAsMember, renewExpiredCertificate, TLS_PASSTHROUGH_HINT } from './handshake.ts'
 import type { StoredLogin } from './login-file.ts'
 import { TlsAgent } from './tls-agent.ts'
 
@@ -51,12 +52,41 @@ export async function connectToFirstNode(
     })
     return (nodeConnection = await raceWithAbort(Promise.any(meetings), signal))
   } catch (error) {
-    if (!(error instanceof AggregateError)) throw error
-    throw error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0]
+    throw mostTelling(error)
   } finally {
     for (const { agent } of tries) if (agent !== nodeConnection?.agent) agent.destroy()
   }
 }
+
+/** Asks all URLs in parallel to replace an expired certificate. Throws like `connectToFirstNode`. */
+export async function renewAtFirstNode(
+  memberIdentity: MemberIdentity,
+  urls: readonly URL[],
+): Promise<IssuedCertificate> {
+  const talks = urls.map((url) => ({
+    ...memberIdentity,
+    url,
+    agent: new TlsAgent(memberIdentity, url),
+  }))
+  try {
+    return await Promise.any(
+      talks.map((talk) =>
+        renewExpiredCertificate(talk, memberIdentity).catch((error: unknown) => {
+          throw toUnreachableError(error, talk.url)
+        }),
+      ),
+    )
+  } catch (error) {
+    throw mostTelling(error)
+  } finally {
+    for (const { agent } of talks) agent.destroy()
+  }
+}
+
+const mostTelling = (error: unknown): unknown =>
+  error instanceof AggregateError
+    ? (error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0])
+    : error
 
 /** Converts network and TLS errors to MESH0120 with the node's address. Returns other errors unchanged. */
 export function toUnreachableError(error: unknown, url: URL): unknown {

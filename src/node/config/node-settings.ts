@@ -105,7 +105,8 @@ export const NodeSettings = z.strictObject({
     env: 'MESH_JOIN_TOKEN_FILE',
     schema: Path.optional(),
     help: 'file with a join token for the first start',
-    meaning: 'a join token for the unattended first start of a machine',
+    meaning:
+      'a join token for the unattended first start of a machine, and for a certificate that the root does not renew',
     toConfig: (joinTokenFile) => ({ joinTokenFile }),
   }),
   'shared-socket': setting({

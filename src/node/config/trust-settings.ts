@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { VERIFICATION_BUILDS_MAX } from '../../wire/jobs/derivation.ts'
+import { EXPIRED_MEMBER_MS } from '../../wire/api/members.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
 import {
   MemberPattern,
@@ -21,6 +22,8 @@ const isLife = (text: string): boolean => {
   const ms = parseDuration(text)
   return ms !== undefined && ms >= CERTIFICATE_MS_MIN && ms <= CERTIFICATE_MS_MAX
 }
+
+const graceMsOf = (text: string): number | undefined => (text === 'none' ? 0 : parseDuration(text))
 
 export const TrustSettings = z.strictObject({
   builders: setting({
@@ -88,9 +91,26 @@ export const TrustSettings = z.strictObject({
       .max(64)
       .refine(isLife, 'expected a duration from 1m to 3650d such as "30d"')
       .default('30d'),
-    help: 'certificate validity: how long a member may be offline',
-    meaning: 'on a root: lifetime of member certificates, and so how long a member may be offline',
+    help: 'lifetime of member certificates',
+    meaning: 'on a root: lifetime of member certificates',
     toConfig: (text) => ({ certificateMs: checked(parseDuration(text)) }),
+  }),
+  'renewal-grace': setting({
+    flag: '--renewal-grace TIME',
+    env: 'MESH_RENEWAL_GRACE',
+    schema: z
+      .string()
+      .max(64)
+      .refine(
+        (text) => (graceMsOf(text) ?? Infinity) <= EXPIRED_MEMBER_MS,
+        'expected "none", or a duration up to 400d such as "90d"',
+      )
+      .default('400d'),
+    help: 'renew certificates this long after their expiry, or none',
+    meaning:
+      'on a root: how long after its expiry a certificate [can be renewed](security.md#returning-after-an-absence), or `none`',
+    isLive: true,
+    toConfig: (text) => ({ renewalGraceMs: checked(graceMsOf(text)) }),
   }),
   oidc: OidcSettings,
   login: LoginSettings,

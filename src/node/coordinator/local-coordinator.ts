@@ -23,7 +23,6 @@ import {
   childCallHandler,
   type ApiCall,
   type Coordinator,
-  type CertifiedMember,
   type ForwardedCallContext,
   type EventStreamOptions,
 } from './calls/coordinator.ts'
@@ -40,6 +39,7 @@ import { readSteps } from '../../scheduler/state/archive.ts'
 import { retainedEvents } from './blobs/retained-events.ts'
 import type { LocalCoordinatorDeps, ParentPort } from './parts/coordinator-deps.ts'
 import { createCoordinatorParts, type CoordinatorParts } from './parts/coordinator-parts.ts'
+import type { RenewalRequest } from '../trust/peer-authorizer.ts'
 
 /** Minimum interval between writes of the known-nodes file. */
 const KEEP_NODES_MS = 30_000
@@ -240,11 +240,24 @@ class LocalCoordinator implements Coordinator {
     return mintToken(token, clock.wallMs() + ACCESS_TOKEN_TTL_MS, signer)
   }
 
-  async certify({ holder, certificate }: CertifiedMember): Promise<Uint8Array<ArrayBuffer>> {
+  async certify({
+    holder,
+    certificate,
+    renewal,
+  }: RenewalRequest): Promise<Uint8Array<ArrayBuffer>> {
     const { registrar } = this.#deps.members.trust
     if (registrar === undefined)
       throw new MeshError('MESH0120', 'certificates are renewed by the root, which is unreachable')
-    return registrar.renew(certificate, holder)
+    if (renewal === undefined) return registrar.renew(certificate, holder)
+    const { member, isNew } = await registrar.renewExpired(certificate, renewal)
+    if (isNew)
+      await this.#deps.members.audit.add({
+        by: member.name,
+        did: 'renew-expired',
+        to: member.name,
+        note: member.holder,
+      })
+    return member.certificate
   }
 
   results(keys: readonly Digest[]): Promise<readonly SignedResult[]> {

@@ -8,6 +8,7 @@ import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { Links, PROTOCOLS, type LinkAuthorizer } from '../links/links.ts'
+import type { PeerLink } from '../links/peer-link.ts'
 import { isListening, probeHandshake } from '../links/probe.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
@@ -147,7 +148,13 @@ export async function openCoordinator(
         const others = trust
           .otherAddressesOf(address)
           .filter((other) => !config.parents.includes(other))
-        const link = await links.dial(address, handlers, signal, others)
+        const dial = (): Promise<PeerLink> => links.dial(address, handlers, signal, others)
+        const certificate = trust.certificateBytes
+        const link = await dial().catch((error: unknown) => {
+          // A handshake that renews an expired certificate opens no connection.
+          if (trust.certificateBytes === certificate) throw error
+          return dial()
+        })
         trust
           .learnAddresses(link.remote.record)
           .catch((error: unknown) => log.warn({ err: error }, 'addresses not kept'))

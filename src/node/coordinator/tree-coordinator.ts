@@ -44,7 +44,6 @@ import {
   childCallHandler,
   type ApiCall,
   type Coordinator,
-  type CertifiedMember,
   type ForwardedCallContext,
   type EventStreamOptions,
 } from './calls/coordinator.ts'
@@ -83,6 +82,7 @@ import { UnreportedResults } from './uplink/unreported-results.ts'
 import { rootUnreachableError, queuedRequestView } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import type { RenewalRequest } from '../trust/peer-authorizer.ts'
 
 /** Timeout of a call to the coordinator. */
 const ANSWER_MS = 15_000
@@ -578,10 +578,10 @@ class TreeCoordinator implements Coordinator {
   }
 
   async certify(
-    { holder, certificate }: CertifiedMember,
+    { holder, certificate, renewal }: RenewalRequest,
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
-    const call = { method: 'certify', holder, certificate } as const
+    const call = { method: 'certify', holder, certificate, ...(renewal && { renewal }) } as const
     return (await this.#link().call(call, CertifiedAnswer, { signal })).certificate
   }
 

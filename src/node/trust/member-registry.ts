@@ -13,7 +13,7 @@ export interface MemberRegistry {
   /** Applies a change in memory immediately, and resolves when it is durable. */
   put(change: {
     readonly tokens?: readonly StoredToken[]
-    readonly member?: StoredMember
+    readonly members?: readonly StoredMember[]
     readonly removedTokens?: readonly string[]
     readonly removedMembers?: readonly string[]
   }): Promise<void>
@@ -35,13 +35,18 @@ export function loadMemberRegistry(table: Pick<Table, 'rows' | 'write'>): Member
   return {
     tokens: byId,
     members,
-    async put({ tokens: changed = [], member, removedTokens = [], removedMembers = [] }) {
+    async put({
+      tokens: changed = [],
+      members: written = [],
+      removedTokens = [],
+      removedMembers = [],
+    }) {
       const changes = new Map<string, Uint8Array | null>()
       for (const token of changed) {
         byId.set(token.id, token)
         changes.set(TOKEN + token.id, encodeObject(StoredToken, token))
       }
-      if (member !== undefined) {
+      for (const member of written) {
         members.set(member.holder, member)
         changes.set(MEMBER + member.holder, encodeObject(StoredMember, member))
       }

@@ -37,7 +37,7 @@ interface SettingsDeps {
   readonly audit: Pick<AuditLog, 'add'>
   readonly document: Document
   readonly trustStore: TrustStore
-  readonly registrar: Pick<Registrar, 'setPolicy' | 'certificateMs'>
+  readonly registrar: Pick<Registrar, 'setPolicy' | 'certificateMs' | 'renewalGraceMs'>
   /** All roots, including this one; undefined without etcd. */
   readonly roots: (() => readonly RootSettings[]) | undefined
 }
@@ -162,6 +162,7 @@ export class MeshSettings {
     if (changed.length > 0) this.#config = this.#parse(values)
     this.#values = values
     registrar.certificateMs = this.#config.trust.certificateMs
+    registrar.renewalGraceMs = this.#config.trust.renewalGraceMs
     await registrar.setPolicy(this.#config.trust.policy)
     const store = async (): Promise<void> => {
       await document.write(() => encodeObject(Stored, { v: 1, json: JSON.stringify(values) }))

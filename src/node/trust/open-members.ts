@@ -20,7 +20,7 @@ import type { DurableState } from '../state/durable-state.ts'
 import { AuditLog } from './audit-log.ts'
 import { SecretStore } from './secret-store.ts'
 import { admitsWithoutCertificate } from './admission.ts'
-import { PeerAuthorizer, type PeerAuthorizerOptions } from './peer-authorizer.ts'
+import { PeerAuthorizer, type Renewals, type PeerAuthorizerOptions } from './peer-authorizer.ts'
 import { authorizePeerCall, authorizePeerRecord } from './link-rules.ts'
 import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
@@ -62,6 +62,7 @@ export async function openMembershipServices(
     readonly tasks: BackgroundTasks
     readonly signer: Signer
     readonly state: DurableState
+    readonly certify: Renewals['certify']
     /** The root cluster; set only on the leader of several roots. */
     readonly roots?:
       | {
@@ -124,6 +125,11 @@ export async function openMembershipServices(
       trustStore,
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
+      renewals: {
+        proof: () => trust.renewalProof(),
+        adopt: (issued) => trust.adopt(issued),
+        certify: deps.certify,
+      },
       admits: (peer) => admitsWithoutCertificate(config, peer, { hasJoined, uid: options.uid }),
       roots: roots && (() => roots.list()),
       join:

@@ -1,14 +1,16 @@
 /**
  * Authorizes connections during the handshake. Members are admitted by certificate; other peers only if the operator
- * allows them or they are this user's local processes.
+ * allows them or they are this user's local processes. A member whose certificate has expired is never admitted: the
+ * handshake can only give it a new certificate, with which it dials again.
  */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
-import { MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { addressPrefixOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
+import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import {
@@ -20,6 +22,7 @@ import {
   type JoinResponse,
   type JoinRequest,
   type HandshakeIdentity,
+  type IssuedCertificate,
 } from '../../wire/trust/handshake.ts'
 import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import type { HandshakeHandler, RemoteEnd } from '../links/handshake-encrypter.ts'
@@ -32,17 +35,40 @@ import {
 const PEERS_MAX = 16_384
 /** Rate limit for logging refusals, per address. */
 const REFUSALS = { perSecond: 0.1, burst: 100 }
+/** Rate limit for the renewals that one expired member makes this node request from the root. */
+const RENEWALS = { perSecond: 0.5, burst: 16 }
+const RENEWAL_MS_MAX = 5_000
 /** Errors whose details are sent to the refused peer. Any other refusal reveals no reason. */
 const TOLD: ReadonlySet<ErrorCode> = new Set([
   'MESH0111',
   'MESH0113',
   'MESH0114',
   'MESH0115',
+  'MESH0120',
   'MESH0121',
   'MESH0122',
   'MESH0211',
   'MESH0503',
 ])
+
+export interface RenewalRequest {
+  readonly holder: string
+  readonly certificate: Uint8Array<ArrayBuffer>
+  /** The holder's signed request, if the certificate has expired. */
+  readonly renewal?: Uint8Array<ArrayBuffer> | undefined
+}
+
+export interface Renewals {
+  /** Returns a signed request for a new certificate if this node's has expired. */
+  readonly proof: () => Uint8Array<ArrayBuffer> | undefined
+  /** Verifies a new certificate for this node, and switches to it. */
+  readonly adopt: (issued: IssuedCertificate) => Promise<void>
+  /** Asks the root to renew a certificate. */
+  readonly certify: (
+    request: RenewalRequest,
+    signal: AbortSignal,
+  ) => Promise<Uint8Array<ArrayBuffer>>
+}
 
 export interface PeerAuthorizerDeps {
   readonly clock: Clock
@@ -50,6 +76,8 @@ export interface PeerAuthorizerDeps {
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
   readonly trustStore: TrustStore | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
+  /** Absent if the node takes no part in renewing expired certificates. */
+  readonly renewals?: Renewals
   /** Applies statements signed by the CA. */
   readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
   /** Whether this peer is admitted without a certificate. */
@@ -80,6 +108,7 @@ export class PeerAuthorizer implements HandshakeHandler {
   readonly #options: PeerAuthorizerOptions
   readonly #standings = new BoundedMap<string, PeerPermissions>(PEERS_MAX)
   readonly #refusals = new TokenBuckets(REFUSALS)
+  readonly #renewalRates = new TokenBuckets(RENEWALS)
   /** Why members that were connected earlier are refused now, by peer id. */
   readonly #refused = new BoundedMap<string, string>(PEERS_MAX)
   #checkArrival: (arrival: ConnectingMember) => void = () => undefined
@@ -116,7 +145,8 @@ export class PeerAuthorizer implements HandshakeHandler {
   }
 
   greet(): Handshake {
-    return { v: 1, ...this.#self() }
+    const renewal = this.#deps.renewals?.proof()
+    return { v: 1, ...this.#self(), ...(renewal && { renewal }) }
   }
 
   async answer(greeting: Handshake, from: RemoteEnd): Promise<HandshakeResponse> {
@@ -127,6 +157,8 @@ export class PeerAuthorizer implements HandshakeHandler {
           throw new MeshError('MESH0123', 'this node is not the root: it gives no certificates')
         return { type: 'joined', joined: await join(greeting.join, from.peerId) }
       }
+      const renewed = greeting.renewal && (await this.#renew(greeting, from))
+      if (renewed !== undefined) return { type: 'renewed', renewed }
       const permissions = await this.#judge(greeting, from)
       const { start } = greeting
       const name = permissions.certificate?.name ?? from.peerId
@@ -152,8 +184,47 @@ export class PeerAuthorizer implements HandshakeHandler {
         })
       case 'joined':
         throw new MeshError('MESH0210', `${from.peerId} sent an unexpected response`)
+      case 'renewed':
+        // An unrequested certificate could be an earlier one with other roles.
+        if (this.#deps.renewals?.proof() !== undefined)
+          await this.#deps.renewals.adopt(answer.renewed)
+        throw new MeshError(
+          'MESH0120',
+          `${from.address}: this node has renewed its expired certificate, and dials again`,
+        )
       case 'welcome':
         this.#keep(from.peerId, await this.#judge(answer, from))
+    }
+  }
+
+  /** Gets the peer a new certificate from the root. Returns undefined if the peer shows none of this mesh. */
+  async #renew(
+    { certificate, renewal, wallMs }: Handshake,
+    { peerId: holder }: RemoteEnd,
+  ): Promise<IssuedCertificate | undefined> {
+    const { clock, trustStore, renewals } = this.#deps
+    if (!renewals || !certificate || readCertificate(certificate).mesh !== trustStore?.mesh)
+      return undefined
+    const { name } = trustStore.verifyExpired(certificate, holder)
+    this.#checkClock(name, wallMs)
+    const postponed = (why: string): MeshError =>
+      new MeshError(
+        'MESH0120',
+        `the expired certificate of ${name} cannot be renewed yet: ${why}`,
+        {
+          hints: [`if that lasts, run mesh status on ${this.#options.name}`],
+        },
+      )
+    if (this.#renewalRates.take(holder, clock.nowMs()) > 0) throw postponed('it asks too often')
+    using limit = deadline(clock, RENEWAL_MS_MAX, () => new Error('the root does not answer'))
+    try {
+      return {
+        certificate: await renewals.certify({ holder, certificate, renewal }, limit.signal),
+        successions: [...trustStore.successions],
+      }
+    } catch (error) {
+      if (hasCode(error, 'MESH0113', 'MESH0114', 'MESH0122', 'MESH0210')) throw error
+      throw postponed(messageOf(error))
     }
   }
 
@@ -219,16 +290,19 @@ export class PeerAuthorizer implements HandshakeHandler {
         return FULL_PERMISSIONS
       throw error
     }
+    this.#checkClock(permissions.certificate?.name ?? from.peerId, wallMs)
+    return permissions
+  }
+
+  #checkClock(name: string, wallMs: number): void {
     const aheadMs = wallMs - this.#deps.clock.wallMs()
     if (Math.abs(aheadMs) > CLOCK_SKEW_MS_MAX) {
-      const name = permissions.certificate?.name ?? from.peerId
       throw new MeshError(
         'MESH0122',
         `the clock of ${name} is ${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? 'ahead of' : 'behind'} that of ${this.#options.name}; certificates allow for ${formatDuration(CLOCK_SKEW_MS_MAX)}`,
         { hints: ['set the clock that is wrong: timedatectl set-ntp true'] },
       )
     }
-    return permissions
   }
 
   #checkVersions(

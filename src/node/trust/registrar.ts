@@ -4,6 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
+import { formatDuration } from '../../base/units.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { NodeName } from '../../wire/core/names.ts'
@@ -19,6 +20,7 @@ import {
   type JoinRequest,
 } from '../../wire/trust/handshake.ts'
 import {
+  EXPIRED_MEMBER_MS,
   MEMBERS_MAX,
   TOKENS_MAX,
   TOKEN_USES_LISTED_MAX,
@@ -35,18 +37,18 @@ import {
   type Revocation,
   type CaStatement,
 } from '../../wire/trust/trust-fact.ts'
+import { verifyRenewalProof } from '../../wire/trust/renewal-proof.ts'
 import { wasLostInRestore } from '../../wire/trust/roots.ts'
 import type { RestoreTracker } from '../state/restoration.ts'
 import { belongsToPrincipal } from './denied.ts'
 import { outdatedCaKeyError, type AuthorityKey } from './authority-key.ts'
 import type { MemberRegistry } from './member-registry.ts'
 import { joinTokenStateOf, unusableTokenError } from './token-state.ts'
+import { lateRenewalObstacle, upgradedMembers } from './late-renewal.ts'
 
 const SECRET_BYTES = 16
 /** How far certificates are backdated, for members whose clocks are behind. */
 const BACKDATED_MS = CLOCK_SKEW_MS_MAX
-/** How long a member is remembered after its certificate expires, so that its results stay valid. */
-const FORGET_MS = 400 * 24 * 3600_000
 
 export interface RegistrarDeps {
   readonly clock: Clock
@@ -75,6 +77,8 @@ interface RevocationOrder {
 
 export class Registrar {
   certificateMs: number
+  /** How long after its expiry a certificate may be renewed. */
+  renewalGraceMs = 0
   readonly #deps: RegistrarDeps
   readonly #selfName: () => string
 
@@ -119,24 +123,35 @@ export class Registrar {
   }
 
   /**
-   * Registers the unknown holder of a valid certificate, as after restoring a root from its CA key alone. The member
-   * keeps its name even if another member has taken it since.
+   * Records that a valid certificate is in use, so that its holder may renew it after its expiry. Registers an unknown
+   * holder, as after restoring a root from its CA key alone; it keeps its name even if another member has taken it since.
    */
   async meet(certificate: Certificate, bytes: Uint8Array): Promise<void> {
-    const { register } = this.#deps
+    const { register, trustStore } = this.#deps
     const { holder, name, roles, tags, notBeforeWallMs, notAfterWallMs } = certificate
-    if (register.members.has(holder) || register.members.size >= MEMBERS_MAX) return
-    await register.put({
-      member: {
-        holder,
-        name,
-        roles,
-        tags,
-        joinedAtWallMs: notBeforeWallMs + BACKDATED_MS,
-        certificate: new Uint8Array(bytes),
-        notAfterWallMs,
-      },
-    })
+    const { nowWallMs, restoredAtWallMs: lateRenewal } = this.#now
+    const known = register.members.get(holder)
+    if (known ? known.lateRenewal === lateRenewal : register.members.size >= MEMBERS_MAX) return
+    // A handshake validates the certificate by the time that the peer claims.
+    if (nowWallMs > trustStore.endOf(certificate)) return
+    const member = known ?? {
+      ...{ holder, name, roles, tags, notAfterWallMs },
+      joinedAtWallMs: notBeforeWallMs + BACKDATED_MS,
+      certificate: new Uint8Array(bytes),
+    }
+    await register.put({ members: [{ ...member, lateRenewal }] })
+  }
+
+  /** Decides once, for the members that an older version recorded, whether they may renew after their expiry. */
+  async upgradeMembers(): Promise<void> {
+    const { register } = this.#deps
+    const members = upgradedMembers(register.members.values(), this.#now)
+    if (members.length > 0) await register.put({ members })
+  }
+
+  get #now(): { readonly nowWallMs: number; readonly restoredAtWallMs: number } {
+    const { clock, restoration } = this.#deps
+    return { nowWallMs: clock.wallMs(), restoredAtWallMs: restoration?.lost?.toWallMs ?? 0 }
   }
 
   /** Creates a join token. The secret is returned only here; the registry stores its hash. */
@@ -232,7 +247,8 @@ export class Registrar {
     const state = joinTokenStateOf(token, nowWallMs)
     if (state !== 'usable' && !(state === 'used' && hadIt))
       throw unusableTokenError(token, nowWallMs)
-    if (!hadIt && this.#deps.restoration?.suspends(token) === true)
+    const isRetry = hadIt && nowWallMs <= (before?.notAfterWallMs ?? Infinity)
+    if (!isRetry && this.#deps.restoration?.suspends(token) === true)
       throw new MeshError(
         'MESH0111',
         'this join token is suspended, because the root was restored to an earlier state',
@@ -263,7 +279,7 @@ export class Registrar {
     await register.put({
       ...(hadIt ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
       // Register no member for a standby root: it discards the key with which it joined.
-      ...(token.isStandby ? {} : { member }),
+      ...(token.isStandby ? {} : { members: [member] }),
       removedMembers: [...earlier, ...this.#forgotten(nowWallMs, holder)],
     })
     return { joined: this.#joined(member), isNew: !hadIt, token }
@@ -291,8 +307,41 @@ export class Registrar {
     const said = trustStore.admit(certificate, holder, nowWallMs)
     const { name, roles, tags } = register.members.get(holder) ?? said
     const member = this.#certified({ holder, name, roles, tags }, nowWallMs)
-    await register.put({ member })
+    await register.put({ members: [member] })
     return member.certificate
+  }
+
+  /**
+   * Replaces an expired certificate. A repeated request gets the same one. Throws MESH0114 with the reason for a refusal,
+   * MESH0122 or MESH0210 for a bad proof, and the errors of `TrustStore.verifyExpired`.
+   */
+  async renewExpired(
+    expired: Uint8Array,
+    proof: Uint8Array,
+  ): Promise<{ readonly member: StoredMember; readonly isNew: boolean }> {
+    const { register, trustStore } = this.#deps
+    const now = { ...this.#now, graceMs: this.renewalGraceMs }
+    const { mesh, holder, atWallMs } = verifyRenewalProof(proof)
+    const { name, notAfterWallMs } = trustStore.verifyExpired(expired, holder)
+    if (mesh !== trustStore.mesh)
+      throw new MeshError('MESH0210', `${name} asked another mesh for the renewal`)
+    const skewMs = Math.abs(now.nowWallMs - atWallMs)
+    if (skewMs > CLOCK_SKEW_MS_MAX)
+      throw new MeshError(
+        'MESH0122',
+        `the clock of ${name} is ${formatDuration(skewMs)} off the root's`,
+      )
+    const known = register.members.get(holder)
+    const obstacle = known ? lateRenewalObstacle(known, now) : 'the root does not list the member'
+    if (known === undefined || obstacle !== undefined)
+      throw new MeshError(
+        'MESH0114',
+        `the certificate of ${name} ended at ${new Date(notAfterWallMs).toISOString()} and is not renewed: ${obstacle}`,
+      )
+    if (this.#isFresh(known, now.nowWallMs)) return { member: known, isNew: false }
+    const member = this.#certified(known, now.nowWallMs)
+    await register.put({ members: [member] })
+    return { member, isNew: true }
   }
 
   /** Issues the root's own certificate, with all roles. Throws MESH0104 if another member already has its new name. */
@@ -306,7 +355,7 @@ export class Registrar {
       })
     const own = { holder, name, roles: ROLES, tags: [] }
     const member = this.#certified(own, clock.wallMs())
-    await register.put({ member })
+    await register.put({ members: [member] })
     return member.certificate
   }
 
@@ -391,19 +440,20 @@ export class Registrar {
   }
 
   /**
-   * Removes the revoked or ephemeral members that match the predicate, freeing their names, and returns whether there
-   * were any. Revoked keys stay revoked; an ephemeral member that returns is registered again.
+   * Removes the revoked or ephemeral members that match the predicate, freeing their names. Other matching members
+   * stay, but can return only until their certificates expire. Returns whether any member matched. Revoked keys stay
+   * revoked; an ephemeral member that returns is registered again.
    */
   async forget(isMeant: (member: StoredMember) => boolean): Promise<boolean> {
     const { register, trustStore } = this.#deps
-    const removedMembers = [...register.members.values()].flatMap((member) => {
-      const { holder, tags } = member
-      const mayGo =
-        trustStore.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
-      return mayGo && isMeant(member) ? [holder] : []
+    const meant = [...register.members.values()].filter(isMeant)
+    if (meant.length === 0) return false
+    const mayGo = ({ holder, tags }: StoredMember): boolean =>
+      trustStore.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
+    await register.put({
+      removedMembers: meant.filter(mayGo).map(({ holder }) => holder),
+      members: meant.flatMap((one) => (mayGo(one) ? [] : { ...one, lateRenewal: 'forgotten' })),
     })
-    if (removedMembers.length === 0) return false
-    await register.put({ removedMembers })
     return true
   }
 
@@ -507,6 +557,7 @@ export class Registrar {
       joinedAtWallMs: before?.joinedAtWallMs ?? nowWallMs,
       certificate: signCertificate(certificate, signer),
       notAfterWallMs,
+      lateRenewal: this.#now.restoredAtWallMs,
     }
   }
 
@@ -534,7 +585,8 @@ export class Registrar {
   #forgotten(nowWallMs: number, joining: string): string[] {
     const { members } = this.#deps.register
     const old = [...members.values()].filter(
-      ({ holder, notAfterWallMs }) => holder !== joining && nowWallMs - notAfterWallMs > FORGET_MS,
+      ({ holder, notAfterWallMs }) =>
+        holder !== joining && nowWallMs - notAfterWallMs > EXPIRED_MEMBER_MS,
     )
     if (members.size - old.length >= MEMBERS_MAX)
       throw new MeshError('MESH0211', `the mesh has ${MEMBERS_MAX} members, and that is the limit`)

@@ -21,6 +21,9 @@ import {
   CaStatementBytes,
   type CaStatement,
 } from '../../wire/trust/trust-fact.ts'
+import type { IssuedCertificate } from '../../wire/trust/handshake.ts'
+import { signRenewalProof } from '../../wire/trust/renewal-proof.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { isExternalHost } from '../links/own-hosts.ts'
 import { identityDirectory } from '../process/identity.ts'
@@ -113,6 +116,8 @@ export class NodeTrustState implements AsyncDisposable {
   readonly #options: TrustOptions
   readonly #trustStore: TrustStore | undefined
   readonly #listeners = new Set<(facts: readonly SignedTrustStatement[]) => void>()
+  readonly #membershipWrites = new SerialQueue()
+  #isMembershipUnsaved = false
   readonly #stack = new AsyncDisposableStack()
   #membership: Membership | undefined
   #authority: AuthorityKey | undefined
@@ -187,6 +192,7 @@ export class NodeTrustState implements AsyncDisposable {
     )
     if (trustStore.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
     await this.#registrar.endTokens(trustStore.revocations, { isNew: this.#restoration.isPending })
+    await this.#registrar.upgradeMembers()
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
 
@@ -317,8 +323,16 @@ export class NodeTrustState implements AsyncDisposable {
       ...membership.parents.filter((parent) => !isOfIt(parent)),
     ]
     if (parents.join() === membership.parents.join()) return
-    this.#membership = { ...membership, parents }
-    await writeMembership(this.#options.identity, this.#membership)
+    await this.#saveMembership({ ...membership, parents })
+  }
+
+  async #saveMembership(membership: Membership): Promise<void> {
+    this.#membership = membership
+    await this.#membershipWrites.run(async () => {
+      this.#isMembershipUnsaved = true
+      await writeMembership(this.#options.identity, membership)
+      this.#isMembershipUnsaved = false
+    })
   }
 
   /**
@@ -326,27 +340,45 @@ export class NodeTrustState implements AsyncDisposable {
    * A member gets the new certificate from the root with `ask`.
    */
   async beat(ask: (certificate: Bytes) => Promise<Bytes>, neededMs = 0): Promise<void> {
-    const { clock, signer, log } = this.#deps
+    const { clock, signer } = this.#deps
     if (this.#unsaved !== undefined) await this.#save()
     const held = this.#certificate
     if (held === undefined) return
     const now = { authority: this.#trustStore?.authority, wallMs: clock.wallMs(), neededMs }
-    if (!isRenewalDue(held.says, now)) return
-    const bytes =
-      this.#registrar === undefined
-        ? await ask(held.bytes)
-        : await this.#registrar.ownCertificate(signer.peerId)
-    this.#trustStore?.judge(bytes, signer.peerId, clock.wallMs())
-    if (this.#membership !== undefined) {
-      this.#membership = {
-        ...this.#membership,
-        certificate: bytes,
-        successions: [...(this.#trustStore?.successions ?? [])],
-      }
-      await writeMembership(this.#options.identity, this.#membership)
-    }
-    this.#use(bytes)
+    if (isRenewalDue(held.says, now) && !this.#hasExpired) {
+      const certificate = await (this.#registrar?.ownCertificate(signer.peerId) ?? ask(held.bytes))
+      await this.adopt({ certificate, successions: [] })
+    } else if (this.#isMembershipUnsaved && this.#membership !== undefined)
+      await this.#saveMembership(this.#membership)
+  }
+
+  /** Whether this node is a member whose certificate has expired. Only a handshake can renew that. */
+  get #hasExpired(): boolean {
+    const { certificate, trustStore, membership } = this
+    if (!membership || !certificate || !trustStore) return false
+    return this.#deps.clock.wallMs() > trustStore.endOf(certificate)
+  }
+
+  /** Returns a signed request for a new certificate if this node's has expired. */
+  renewalProof(): Bytes | undefined {
+    const { clock, signer } = this.#deps
+    const mesh = this.#hasExpired ? this.#membership?.mesh : undefined
+    return mesh === undefined ? undefined : signRenewalProof(signer, mesh, clock.wallMs())
+  }
+
+  /** Switches to a new certificate, even if a full disk keeps it from being stored. Throws like `TrustStore.judge`. */
+  async adopt({ certificate, successions }: IssuedCertificate): Promise<void> {
+    const { clock, signer, log } = this.#deps
+    await this.take(successions)
+    this.#trustStore?.judge(certificate, signer.peerId, clock.wallMs())
+    this.#use(certificate)
     log.info({ until: new Date(this.#certificateEnd).toISOString() }, 'certificate renewed')
+    if (this.#membership !== undefined)
+      await this.#saveMembership({
+        ...this.#membership,
+        certificate,
+        successions: [...(this.#trustStore?.successions ?? [])],
+      })
   }
 
   get #certificateEnd(): number {
@@ -368,6 +400,7 @@ export class NodeTrustState implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#saving
+    await this.#membershipWrites.settled()
     await this.#stack.disposeAsync()
   }
 }

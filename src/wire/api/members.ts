@@ -19,6 +19,8 @@ import { ROLES, Role } from '../trust/roles.ts'
 export const TOKENS_MAX = 10_000
 /** Maximum number of stored members; those whose certificates expired first are evicted. */
 export const MEMBERS_MAX = 100_000
+/** How long a member is remembered after its certificate has expired. */
+export const EXPIRED_MEMBER_MS = 400 * 24 * 3600_000
 export const TOKEN_USES_MAX = 100_000
 export const TOKEN_TTL_MS_MAX = 366 * 24 * 3600_000
 export const TOKEN_TTL_MS_DEFAULT = 24 * 3600_000
@@ -65,6 +67,11 @@ export const StoredMember = z.object({
   /** The most recently issued certificate. */
   certificate: CertificateBytes,
   notAfterWallMs: WallMs,
+  /**
+   * Whether the certificate may be renewed after its expiry. A string says why not. A number allows it until the next
+   * restore: it is the time of the last restore before the member had a valid certificate, or 0. Absent up to 0.4.
+   */
+  lateRenewal: z.union([WallMs, z.enum(['forgotten', 'expired-before-upgrade'])]).optional(),
 })
 export type StoredMember = z.infer<typeof StoredMember>
 

@@ -10,6 +10,7 @@ import { NodeName, text } from '../core/names.ts'
 import { RootList, StandbyRootCredentials } from './roots.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'
 import { CaStatementBytes } from './trust-fact.ts'
+import { RenewalProofBytes } from './renewal-proof.ts'
 
 export const HANDSHAKE_BYTES_MAX = 16 * 1024
 /** Maximum size of a response, which may include a long history of CA key rotations. */
@@ -54,7 +55,16 @@ export const JoinResponse = z.object({
 })
 export type JoinResponse = z.infer<typeof JoinResponse>
 
-export const Handshake = z.object({ v: z.literal(1), ...who, join: JoinRequest.optional() })
+const IssuedCertificate = JoinResponse.pick({ certificate: true, successions: true })
+export type IssuedCertificate = z.infer<typeof IssuedCertificate>
+
+export const Handshake = z.object({
+  v: z.literal(1),
+  ...who,
+  join: JoinRequest.optional(),
+  /** Set if the certificate has expired. The response is then `renewed` or `refused`; up to 0.4, nodes ignore this. */
+  renewal: RenewalProofBytes.optional(),
+})
 export type Handshake = z.infer<typeof Handshake>
 
 /** A handshake refusal. Non-members get only the code. */
@@ -67,6 +77,7 @@ const Refused = z.object({
 export const HandshakeResponse = z.discriminatedUnion('type', [
   z.object({ type: z.literal('welcome'), ...who, roots: RootList.optional() }),
   z.object({ type: z.literal('joined'), joined: JoinResponse }),
+  z.object({ type: z.literal('renewed'), renewed: IssuedCertificate }),
   Refused,
 ])
 export type HandshakeResponse = z.infer<typeof HandshakeResponse>

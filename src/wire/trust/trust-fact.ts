@@ -22,6 +22,8 @@ export const CA_STATEMENTS_MAX = REVOCATIONS_MAX + 100
 /** Maximum number of statements per message; verifying them takes about 0.1 s. */
 export const CA_STATEMENT_BATCH_MAX = 256
 export const CA_STATEMENT_BYTES_MAX = 4096
+/** How long the certificates of a possibly stolen CA key stay valid after its replacement. */
+export const REPLACED_OVERLAP_MS = 3600_000
 
 const head = {
   v: z.literal(1),

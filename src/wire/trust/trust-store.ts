@@ -17,6 +17,7 @@ import { shortId } from './short-id.ts'
 import {
   isCaStatementSigned,
   decodeUnverifiedCaStatement,
+  REPLACED_OVERLAP_MS,
   REVOCATIONS_MAX,
   type Policy,
   type Revocation,
@@ -41,6 +42,8 @@ export class TrustStore {
   readonly #revocations = new Map<string, Known<Revocation>>()
   #policy: Known<Policy> | undefined
   #vmPolicy: Known<VmPolicy> | undefined
+  /** The CA keys that were replaced as possibly stolen, and all keys before them. */
+  readonly #distrusted = new Set<string>()
   /** All accepted CA statements (key rotations, revocations and policies), in order. */
   readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: CaStatement }>()
   /** Fingerprint of the CA-signed statements that this node shares with connected nodes. */
@@ -160,6 +163,8 @@ export class TrustStore {
         // Stop sharing the old CA key's revocations and policies, which the new key reissues. They stay in force here.
         for (const [old, { fact: said }] of this.#facts)
           if (said.type !== 'succession' && this.#isTold(said)) this.#fingerprint.exclude(old)
+        if (fact.untilWallMs - fact.atWallMs <= REPLACED_OVERLAP_MS)
+          for (const key of this.#authorities.keys()) this.#distrusted.add(key)
         this.#authorities.set(fact.issuer, { untilWallMs: fact.untilWallMs })
         this.#authorities.set(fact.next, { untilWallMs: Infinity })
         this.#authority = fact.next
@@ -218,11 +223,37 @@ export class TrustStore {
    * connect to renew it. Throws MESH0112 (other mesh), MESH0113 (revoked), MESH0114 (expired) or MESH0210.
    */
   admit(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
+    const certificate = this.#openOf(bytes, peerId)
+    const { name, notAfterWallMs } = certificate
+    const until = this.#authorityEnd(certificate)
+    if (until === undefined || nowWallMs > until + CLOCK_SKEW_MS_MAX)
+      throw untrustedIssuer(name, { isKnown: until !== undefined })
+    if (nowWallMs > notAfterWallMs + CLOCK_SKEW_MS_MAX)
+      throw new MeshError(
+        'MESH0114',
+        `the certificate of ${name} ended ${formatDuration(nowWallMs - notAfterWallMs)} ago, at ${new Date(notAfterWallMs).toISOString()}`,
+      )
+    this.#onAdmitted(certificate, bytes)
+    return certificate
+  }
+
+  /**
+   * Like `admit`, but accepts an expired certificate, also of a CA key that was since rotated as a routine. The result
+   * entitles its holder to nothing but asking for a new one.
+   */
+  verifyExpired(bytes: Uint8Array, peerId: string): Certificate {
+    const certificate = this.#openOf(bytes, peerId)
+    const isKnown = this.#authorityEnd(certificate) !== undefined
+    if (isKnown && !this.#distrusted.has(certificate.issuer)) return certificate
+    throw untrustedIssuer(certificate.name, { isKnown })
+  }
+
+  #openOf(bytes: Uint8Array, peerId: string): Certificate {
     // Check revocation first, so that a revoked peer cannot pose as a member of another mesh.
     const revocation = this.revocationOf(peerId)
     if (revocation !== undefined) throw revoked(revocation)
     const certificate = this.#open(bytes)
-    const { mesh, holder, name, notAfterWallMs } = certificate
+    const { mesh, holder, name } = certificate
     if (mesh !== this.mesh)
       throw new MeshError(
         'MESH0112',
@@ -230,18 +261,6 @@ export class TrustStore {
       )
     if (holder !== peerId)
       throw new MeshError('MESH0210', `the certificate of ${holder} is shown by ${peerId}`)
-    const until = this.#authorityEnd(certificate)
-    if (until === undefined || nowWallMs > until + CLOCK_SKEW_MS_MAX)
-      throw new MeshError(
-        'MESH0114',
-        `the certificate of ${name} is from a CA key that does not sign for this mesh ${until === undefined ? '' : 'any more'}`.trimEnd(),
-      )
-    if (nowWallMs > notAfterWallMs + CLOCK_SKEW_MS_MAX)
-      throw new MeshError(
-        'MESH0114',
-        `the certificate of ${name} ended ${formatDuration(nowWallMs - notAfterWallMs)} ago, at ${new Date(notAfterWallMs).toISOString()}`,
-      )
-    this.#onAdmitted(certificate, bytes)
     return certificate
   }
 
@@ -267,6 +286,12 @@ function read(bytes: Uint8Array): CaStatement | undefined {
   }
 }
 
+const untrustedIssuer = (name: string, { isKnown }: { readonly isKnown: boolean }): MeshError =>
+  new MeshError(
+    'MESH0114',
+    `the certificate of ${name} is from a CA key that does not sign for this mesh${isKnown ? ' any more' : ''}`,
+  )
+
 /** Builds the revocation error, which is also sent to the revoked peer. */
 function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
   const why = reason === '' ? '' : ` (${JSON.stringify(reason)})`
@@ -279,7 +304,7 @@ function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
 
 /**
  * Validates a join response and builds the initial trust state. Throws if the certificate is invalid. A response loaded
- * from disk may have a certificate that is not valid yet.
+ * from disk may have a certificate that is not valid yet, or has expired.
  */
 export function verifyJoinResponse(
   { certificate, successions }: Pick<JoinResponse, 'certificate' | 'successions'>,
@@ -292,6 +317,6 @@ export function verifyJoinResponse(
   const says =
     since === 'now'
       ? trustStore.judge(certificate, holder, wallMs)
-      : trustStore.admit(certificate, holder, wallMs)
+      : trustStore.verifyExpired(certificate, holder)
   return { trustStore, says }
 }

@@ -44,6 +44,7 @@ import { CallerProofBytes } from '../trust/proof.ts'
 import { CA_STATEMENT_BATCH_MAX, CA_STATEMENTS_MAX, CaStatementBytes } from '../trust/trust-fact.ts'
 import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
+import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
@@ -570,7 +571,13 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
    */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
   /** To the parent: renews a member's certificate. Returns `CertifyResponse`. */
-  z.object({ method: z.literal('certify'), holder: PeerId, certificate: CertificateBytes }),
+  z.object({
+    method: z.literal('certify'),
+    holder: PeerId,
+    certificate: CertificateBytes,
+    /** Required if the certificate has expired. */
+    renewal: RenewalProofBytes.optional(),
+  }),
   /** Both ways: exchanges the CA's signed statements. Returns `TrustSyncResponse`. */
   z.object({
     method: z.literal('trust'),

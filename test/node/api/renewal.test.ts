@@ -57,5 +57,13 @@ test('renewal: an actively used login and its bearer tokens keep working after t
     assert.equal((await asAnn((ann) => ann.json(WhoAmI, '/api/whoami'))).user, 'ann')
   }
   assert.deepEqual(context.printed, [])
+
+  // A command that outlasts its certificate, as on a suspended laptop, renews it too.
+  await asAnn(async (ann) => {
+    day = 200
+    await ofRoot()
+    assert.equal((await ann.json(WhoAmI, '/api/whoami')).user, 'ann')
+  })
+  day = 431
   await assert.rejects(SignedHttpsTransport.open(context, idle, undefined), { code: 'MESH0114' })
 })

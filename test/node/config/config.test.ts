@@ -110,6 +110,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     trust: {
       policy: { builders: [], agree: 1, openLogs: false, vm: { members: [], tags: [] } },
       certificateMs: 30 * 24 * 3600 * 1000,
+      renewalGraceMs: 400 * 24 * 3600_000,
       cacheTags: [],
       oidc: [],
       login: [],

@@ -10,6 +10,7 @@ import {
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import type { Certificate } from '../../../src/wire/trust/certificate.ts'
 import type { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
+import { signRenewalProof } from '../../../src/wire/trust/renewal-proof.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { WORK_VERSION } from '../../../src/wire/work/work-messages.ts'
 import { log, StepClock } from '../../store/support.ts'
@@ -59,6 +60,11 @@ class Node {
         certificate: () => certificate,
         take: async (facts) => void this.trustStore.take(facts),
         admits,
+        renewals: {
+          proof: () => undefined,
+          adopt: () => assert.fail('this node has asked for no certificate'),
+          certify: async () => certify({ notAfterWallMs: this.clock.wallMs() + DAY_MS }),
+        },
       },
       { program, name, peerId, start: { id: `b-${name}`, place: `${name}:/data` } },
     )
@@ -287,4 +293,17 @@ test('handshake: a node that missed an authority rotation learns of it from its 
   renewed.trustStore.take([say(SUCCESSION)])
   assert.equal((await behind.keeper.answer(renewed.greeting(), renewed.end)).type, 'welcome')
   assert.equal(NOW_MS, behind.clock.wallMs())
+})
+
+test('handshake: an expired member gets a new certificate but no permissions, and only with its own key', async () => {
+  const [root, member] = [rootOf(), memberOf({ notAfterWallMs: NOW_MS - DAY_MS })]
+  const greeting = member.greeting({ renewal: signRenewalProof(MEMBER, FIRST.peerId, NOW_MS) })
+  const answer = await root.keeper.answer(greeting, member.end)
+  assert.equal(answer.type, 'renewed')
+  assert.equal(root.keeper.standingOf(MEMBER.peerId), undefined)
+  assert.deepEqual(await root.keeper.answer(greeting, new Node(SECOND, 'x').end), SENT_AWAY)
+  await assert.rejects(memberOf().keeper.heard(answer, root.end), { code: 'MESH0120' })
+
+  for (let count = 0; count < 16; count++) await root.keeper.answer(greeting, member.end)
+  assert.match(JSON.stringify(await root.keeper.answer(greeting, member.end)), /asks too often/)
 })

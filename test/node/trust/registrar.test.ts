@@ -29,9 +29,9 @@ class SmallRegister implements MemberRegistry {
   readonly members = new Map<string, StoredMember>()
 
   async put(change: Parameters<MemberRegistry['put']>[0]): Promise<void> {
-    const { tokens = [], member, removedTokens = [], removedMembers = [] } = change
+    const { tokens = [], members = [], removedTokens = [], removedMembers = [] } = change
     for (const token of tokens) this.tokens.set(token.id, token)
-    if (member !== undefined) this.members.set(member.holder, member)
+    for (const member of members) this.members.set(member.holder, member)
     for (const id of removedTokens) this.tokens.delete(id)
     for (const holder of removedMembers) this.members.delete(holder)
   }

@@ -15,6 +15,7 @@ import { problemResponse } from '../../process/problem.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import type { Coordinator } from './coordinator.ts'
 import { queryCoordinator } from './query-coordinator.ts'
+import type { RenewalRequest } from '../../trust/peer-authorizer.ts'
 
 /** Calls the coordinator with this node's identity. */
 export class CoordinatorProxy implements HolderIndex {
@@ -47,6 +48,9 @@ export class CoordinatorProxy implements HolderIndex {
   }
   async token(holder: TokenHolder, signal: AbortSignal): Promise<string> {
     return this.#coordinator.token(holder, { via: undefined, signal })
+  }
+  async certify(request: RenewalRequest, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>> {
+    return this.#coordinator.certify(request, signal)
   }
 
   /** Sends a POST to the coordinator. Never throws: errors are returned as responses. */

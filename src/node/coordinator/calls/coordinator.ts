@@ -33,6 +33,7 @@ import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
 import type { Caller } from '../../trust/principals.ts'
+import type { RenewalRequest } from '../../trust/peer-authorizer.ts'
 
 /** Maximum hops of a call up the tree. Exceeding it indicates a cycle of parents. */
 const HOPS_MAX = 16
@@ -63,11 +64,6 @@ export interface EventStreamOptions extends ForwardedCallContext {
   readonly onPlaces?: (places: BlobLocations) => void
 }
 
-export interface CertifiedMember {
-  readonly holder: string
-  readonly certificate: Uint8Array<ArrayBuffer>
-}
-
 export interface Coordinator extends AsyncDisposable {
   /**
    * Submits a local user's request, and resolves once it is durable here or at the coordinator. Returns the request's
@@ -94,7 +90,7 @@ export interface Coordinator extends AsyncDisposable {
   /** Gets a coordinator's token for this node or a descendant. Throws MESH0120 if no coordinator is reachable. */
   token(holder: TokenHolder, from: Pick<ForwardedCallContext, 'via' | 'signal'>): Promise<string>
   /** Has the root renew the certificate of this node or a descendant. Throws the root's error, or MESH0120. */
-  certify(member: CertifiedMember, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>>
+  certify(member: RenewalRequest, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>>
   /** Requests not yet delivered to the coordinator. */
   readonly waiting: ReadonlyMap<string, RequestWire>
   parents(): readonly ParentStatus[]

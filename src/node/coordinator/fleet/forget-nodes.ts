@@ -17,9 +17,11 @@ export async function forgetNodes(
   const { nodes } = driver.scheduler
   const known = [...nodes.values()]
   const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)
-  if (meant.length === 0) {
+  const isBelow = driver.scheduler.records().some((record) => record.name === name)
+  if (meant.length === 0 && !isBelow) {
     // A node below a relay soon drops off the list when offline, but may still be a member.
     if (await members.forget([name])) {
+      if (members.has(name)) return { nodes: [name], members: [name] }
       await endDrains(driver, [name], callerNameOf(call))
       return { nodes: [name], members: [] }
     }

@@ -199,13 +199,13 @@ export class MembersApi {
     }
   }
 
-  /** Returns whether the peer is a member; revoked members count until `mesh nodes forget` removes them. */
-  has(peerId: string): boolean {
+  /** Returns whether a member has this peer id or name; revoked members count until `mesh nodes forget` removes them. */
+  has(id: string): boolean {
     const { registrar } = this.#deps.trust
-    return registrar?.members.some(({ holder }) => holder === peerId) === true
+    return registrar?.members.some(({ holder, name }) => holder === id || name === id) === true
   }
 
-  /** Removes the revoked and ephemeral members with these names. Returns false if there are none. */
+  /** Applies `Registrar.forget` to the members with these names. Returns false if there are none. */
   async forget(names: readonly string[]): Promise<boolean> {
     const { registrar, trustStore } = this.#deps.trust
     for (const { holder, name } of registrar?.members ?? [])

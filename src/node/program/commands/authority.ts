@@ -7,6 +7,7 @@ import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatDuration } from '../../../base/units.ts'
 import { NODE_FILE, DaemonInfoFile } from '../../../wire/machines/node-file.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
+import { REPLACED_OVERLAP_MS } from '../../../wire/trust/trust-fact.ts'
 import { requestReload } from '../../process/request-reload.ts'
 import { findLockHolder, openNodeDirectory } from '../../process/node-directory.ts'
 import { identityDirectory, openIdentity } from '../../process/identity.ts'
@@ -18,8 +19,6 @@ import { checkCaKeyIsCurrent } from '../../trust/trust.ts'
 import type { LoadedConfig, CommandWithConfig } from './node-command.ts'
 
 const EXPORT_BYTES_MAX = 256 * 1024
-/** How long a possibly compromised CA key stays valid. Members that are offline for longer must join again. */
-const REPLACED_OVERLAP_MS = 3600_000
 
 export const AUTHORITY_COMMANDS: readonly CommandWithConfig[] = [
   {
@@ -93,7 +92,7 @@ async function rotate(
   err(
     [
       `another key signs for the mesh ${shortId(mesh)}: export it, since earlier exports are obsolete`,
-      `members renew their certificates automatically; one that is offline for ${formatDuration(overlapMs)} must join again`,
+      `members renew their certificates automatically${overlapMs > REPLACED_OVERLAP_MS ? '' : `; one that is offline for ${formatDuration(overlapMs)} must join again`}`,
       '',
     ].join('\n'),
   )

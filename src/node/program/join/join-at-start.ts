@@ -26,7 +26,7 @@ export async function joinAtStart(config: Config, system: ProcessServices): Prom
   for (let attempt = 1; ; attempt++) {
     try {
       // Reread the file on each attempt, since the token may have been replaced.
-      const text = await readToken(joinTokenFile)
+      const text = await readTokenFile(joinTokenFile)
       const joined = await joinNode(text, config, system, { hasNewKey: false, isForced: false })
       if (config.log.format === 'pretty')
         system.err(formatJoinResult(joined, config, { runs: true }))
@@ -52,7 +52,7 @@ const isWorthWaiting = (error: unknown, { env }: ProcessServices): error is Mesh
   error.cause !== undefined &&
   env['NOTIFY_SOCKET'] === undefined
 
-async function readToken(path: string): Promise<string> {
+export async function readTokenFile(path: string): Promise<string> {
   let bytes: Uint8Array
   try {
     bytes = await readFile(path)

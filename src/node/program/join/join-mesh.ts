@@ -130,7 +130,7 @@ class Joiner implements HandshakeHandler {
       this.joined = { joined: answer.joined, address }
       throw hasAll()
     }
-    if (answer.type === 'welcome')
+    if (answer.type !== 'refused')
       throw new MeshError('MESH0210', `${address} welcomes whoever wants to join`)
     throw refusalError(answer, address, { message: 'the root refuses this node' })
   }
