@@ -215,6 +215,8 @@ async function openSelf(
         state,
         roots,
         certify: (request, signal) => coordinatorProxy.certify(request, signal),
+        reportTokenUse: (body) =>
+          void coordinatorProxy.order(...encodeCall('POST /api/token-uses', { body })),
       },
       config,
       {

@@ -3,8 +3,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { formatTimeLimit, parseDuration } from '../../base/units.ts'
 import {
-  BUILDS_TOKEN_SCOPE,
-  NIX_CACHE_NAME,
+  TOKEN_SCOPES,
   CACHE_TOKEN_MS_DEFAULT,
   CACHE_TOKEN_MS_MAX,
   CACHE_TOKEN_PREFIX,
@@ -60,11 +59,10 @@ export async function makeCacheToken(
     client
       .call('POST /api/cache-tokens', CacheTokenResponse, { body: order })
       .catch((error: unknown) => {
-        if (![NIX_CACHE_NAME, BUILDS_TOKEN_SCOPE].includes(cache) || !hasCode(error, 'MESH0601'))
-          throw error
+        if (!TOKEN_SCOPES.has(cache) || !hasCode(error, 'MESH0601')) throw error
         throw new MeshError(
           'MESH0604',
-          `the root is too old to make tokens for ${cache === NIX_CACHE_NAME ? 'the Nix cache' : 'the dashboard'}`,
+          `the root is too old to make tokens for ${TOKEN_SCOPES.get(cache)}`,
           {
             hints: ['upgrade the root and the endpoints'],
           },
@@ -98,7 +96,7 @@ export async function listCacheTokens(
   const all = await requireCacheSupport(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
   // Fail on a misspelled cache name instead of printing an empty list.
-  if (tokens.length === 0 && name !== NIX_CACHE_NAME && name !== BUILDS_TOKEN_SCOPE)
+  if (tokens.length === 0 && !TOKEN_SCOPES.has(name))
     await fetchCache(client, name, TIME_RANGE_DEFAULT)
   return printList(context, args, tokens, {
     empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,

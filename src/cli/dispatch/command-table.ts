@@ -854,7 +854,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'cache',
         value: 'NAME',
         completes: 'CACHE',
-        text: 'pass: a token that only reads this cache, mesh.nix or mesh.builds; ls: its tokens',
+        text: 'pass: only read this cache, mesh.nix, mesh.builds or mesh.autoscale; ls: its tokens',
       },
       { name: 'write', text: 'with --cache: it also writes (operators only)' },
       {

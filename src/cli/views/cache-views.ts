@@ -9,7 +9,7 @@ import {
   urlsOf,
 } from '../../views/cache-traffic.ts'
 import {
-  BUILDS_TOKEN_SCOPE,
+  TOKEN_SCOPES,
   type CacheChangeResponse,
   type CacheDetail,
   type CacheNodeView,
@@ -274,5 +274,4 @@ export function cacheTokenRevokedLines({ id, name, cache, mayWrite }: CacheToken
   ].map(printableLine)
 }
 
-const scopeOf = (cache: string): string =>
-  cache === BUILDS_TOKEN_SCOPE ? 'the builds on the dashboard' : `the cache ${cache}`
+const scopeOf = (cache: string): string => TOKEN_SCOPES.get(cache) ?? `the cache ${cache}`

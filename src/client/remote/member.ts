@@ -4,10 +4,14 @@
  */
 import { hash } from 'node:crypto'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { derivedId } from '../../base/random.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { signerOfSeed } from '../../wire/core/signature.ts'
-import { decodeJoinToken, httpsUrlOf, type JoinToken } from '../../wire/trust/join-token.ts'
+import {
+  decodeJoinToken,
+  httpsUrlOf,
+  statelessMemberName,
+  type JoinToken,
+} from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
 import { redeemJoinToken, LOGIN_HINTS } from './handshake.ts'
 import { readLogin, type StoredLogin } from './login-file.ts'
@@ -23,7 +27,7 @@ export async function loadClientIdentity(context: Context): Promise<StoredLogin>
     const seed = new Uint8Array(
       hash('sha256', Buffer.concat([KEY_CONTEXT, token.secret]), 'buffer'),
     )
-    return joinByToken(context, token, { seed, name: derivedId('ci', sha256(token.secret), 8) })
+    return joinByToken(context, token, { seed, name: statelessMemberName(sha256(token.secret)) })
   }
   const login = await readLogin(env)
   if (login !== undefined) return login

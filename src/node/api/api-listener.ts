@@ -32,6 +32,7 @@ import type { LocalCoordinator } from '../coordinator/local-coordinator.ts'
 import type { Caller, CallerAuthenticator, SignedCallKind } from '../trust/principals.ts'
 import type { NodeWorker } from '../machine/node-worker.ts'
 import { checkAccess } from './api-access.ts'
+import { autoscalerTokenIn, checkAutoscalerToken } from './autoscaler-access.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { ApiBackend, IncomingApiRequest } from './http-server.ts'
 import type { BuildLogService } from '../logs/logs.ts'
@@ -93,6 +94,8 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   const { clock, random, log, config, coordinator, store, blobs, worker, authenticator } = parts
   const { web, self, signal: lifetime } = parts
   const bodyLimiter = new RequestBodyLimiter()
+  /** Requests whose autoscaler token was verified. This node asks the coordinator on their behalf. */
+  const ofAutoscalers = new WeakSet<IncomingApiRequest['request']>()
   const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
   const askerOf = (
     { request, by }: IncomingApiRequest,
@@ -105,6 +108,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       case 'shared':
         return { principal: authenticator.shared }
       case 'tcp':
+        if (ofAutoscalers.has(request)) return { principal: authenticator.node }
         return web.askerOf(request, subject, purpose)
     }
   }
@@ -209,6 +213,12 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     }),
     async admit({ request, by }) {
       if (by === 'own') return
+      const token = autoscalerTokenIn(request)
+      if (token !== undefined) {
+        await checkAutoscalerToken(parts.caches, token)
+        ofAutoscalers.add(request)
+        return
+      }
       await bodyLimiter.admit(by === 'tcp' ? memberOfUser(web.admit(request)) : by, request)
     },
     askerOf(from, { verb, path, body, ...route }) {

@@ -44,7 +44,10 @@ export interface ForwardingNode {
 interface AccessDeps {
   readonly clock: Clock
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
-  readonly authenticator: Pick<CallerAuthenticator, 'identify' | 'local' | 'shared'>
+  readonly authenticator: Pick<
+    CallerAuthenticator,
+    'identify' | 'local' | 'shared' | 'noteTokenUse'
+  >
   readonly ask: AskJson
 }
 
@@ -137,6 +140,7 @@ export class CacheAccess {
       const expired = `the cache token expired at ${new Date(notAfterWallMs).toISOString()}`
       throw new MeshError('MESH0607', expired, { hints })
     }
+    this.#deps.authenticator.noteTokenUse({ kind: 'cache', digest, notAfterWallMs })
     return {
       user,
       mayRead: (name) => name === cache,

@@ -9,6 +9,7 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { RootList, StandbyRootCredentials } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
+import type { TokenUse } from '../../wire/trust/token-use.ts'
 import { TrustSyncResponse, type HelloMessage } from '../../wire/work/work-messages.ts'
 import type { Config } from '../config/config.ts'
 import type { LinkAuthorizer } from '../links/links.ts'
@@ -33,6 +34,7 @@ import {
   type PeerPermissions,
 } from './peer-permissions.ts'
 import { openTrust, type NodeTrustState } from './trust.ts'
+import { tokenUseReporter } from './token-use-reporter.ts'
 
 type Bytes = Uint8Array<ArrayBuffer>
 
@@ -63,6 +65,7 @@ export async function openMembershipServices(
     readonly signer: Signer
     readonly state: DurableState
     readonly certify: Renewals['certify']
+    readonly reportTokenUse: (use: TokenUse) => void
     /** The root cluster; set only on the leader of several roots. */
     readonly roots?:
       | {
@@ -182,7 +185,13 @@ export async function openMembershipServices(
   return {
     trust,
     peerAuthorizer,
-    authenticator: new CallerAuthenticator({ ...known, random, name, own }),
+    authenticator: new CallerAuthenticator({
+      ...known,
+      random,
+      name,
+      own,
+      onTokenUse: tokenUseReporter(clock, deps.reportTokenUse),
+    }),
     tickets: new LogTickets(known),
     linkAuthorizer: {
       checkParent(remote) {

@@ -19,6 +19,7 @@ import {
   type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
+import type { TokenUse } from '../../wire/trust/token-use.ts'
 import { isVisitorOf } from './visitors.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
@@ -65,6 +66,7 @@ export interface CallerAuthenticatorDeps {
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly own: () => PeerPermissions
+  readonly onTokenUse?: (use: TokenUse) => void
 }
 
 export class CallerAuthenticator {
@@ -169,17 +171,28 @@ export class CallerAuthenticator {
     const nowWallMs = clock.wallMs()
     if (nowWallMs > said.notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
-    const principal =
-      said.certificate === null || trustStore === undefined
-        ? this.#vouchedFor(said, via)
-        : certified(said, trustStore.admit(said.certificate, said.holder, nowWallMs))
+    const certificate =
+      said.certificate && trustStore?.admit(said.certificate, said.holder, nowWallMs)
+    const principal = certificate ? certified(said, certificate) : this.#vouchedFor(said, via)
     if (principal.grant !== undefined && this.isGrantInForce?.(principal.grant) === false)
       throw new MeshError(
         'MESH0603',
         `the rule or token that admitted ${said.user} is no longer in force`,
         { hints: ['log in again'] },
       )
+    if (said.subject === null) {
+      const notAfterWallMs = Math.min(
+        said.notAfterWallMs,
+        (certificate && trustStore?.endOf(certificate)) ?? Infinity,
+      )
+      this.noteTokenUse({ kind: 'bearer', user: said.user, notAfterWallMs })
+    }
     return { said, principal: attenuated(principal, said) }
+  }
+
+  /** Records that a token was accepted, for the warning before its expiry. */
+  noteTokenUse(use: TokenUse): void {
+    this.#deps.onTokenUse?.(use)
   }
 
   /** A caller without a certificate gets the roles of the child node that forwarded the call, and its name as prefix. */

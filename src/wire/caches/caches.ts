@@ -28,6 +28,14 @@ export const CACHE_PATH = '/cache/'
 export const NIX_CACHE_NAME = 'mesh.nix'
 /** A token for this name opens no cache: it lets a visitor read all builds on the dashboard. */
 export const BUILDS_TOKEN_SCOPE = 'mesh.builds'
+/** A token for this name opens no cache: it lets an external autoscaler call `GET /api/autoscale`. */
+export const AUTOSCALE_TOKEN_SCOPE = 'mesh.autoscale'
+/** The names that no new cache may have, each with what its tokens read. */
+export const TOKEN_SCOPES: ReadonlyMap<string, string> = new Map([
+  [NIX_CACHE_NAME, 'the binary cache of Nix'],
+  [BUILDS_TOKEN_SCOPE, 'the builds on the dashboard'],
+  [AUTOSCALE_TOKEN_SCOPE, 'the demand for machines'],
+])
 
 const label = (what: string): z.ZodString =>
   z

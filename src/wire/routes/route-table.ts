@@ -167,6 +167,7 @@ import {
 } from '../trust/secrets.ts'
 import { SlotReport, SlotReportResponse } from '../work/slot-leases.ts'
 import { get, head, post, type Route } from './route.ts'
+import { TokenUse } from '../trust/token-use.ts'
 
 const BYTES = 'application/octet-stream'
 const CBOR = 'application/vnd.ipld.dag-cbor'
@@ -517,6 +518,7 @@ export const ROUTES_BY_TAG = {
     'POST /api/bucket-turn': post('holdCaches', 'Report a bucket, and wait for outputs to save', BucketPollRequest, BucketPollResponse),
     'POST /api/bucket-bring': post('holdCaches', 'Have outputs copied to a node with a bucket', CopyToNodeRequest, CopyToNodeResponse),
     'POST /api/detours': post('find', 'Report a peer to which there is no direct route', Detour, Empty),
+    'POST /api/token-uses': post('look', 'Report the use of a token that expires soon', TokenUse, Empty),
     'POST /api/cache-report': post('look', 'Report the use of caches', CacheReport, Empty),
     'POST /api/oidc-grants': post('look', 'Exchange an OIDC token for a grant', OidcGrantRequest, OidcGrantResponse),
     'GET /api/oidc-providers': get('answer', 'List the OIDC providers for a browser', LoginProviders),

@@ -8,10 +8,11 @@ import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
-import { sha256 } from '../core/digest.ts'
+import { sha256, type Digest } from '../core/digest.ts'
 import { text } from '../core/names.ts'
 import { peerIdOf, PUBLIC_KEY_BYTES, publicKeyBytes } from '../core/signature.ts'
 import { ROLES, type Role } from './roles.ts'
+import { derivedId } from '../../base/random.ts'
 
 const PREFIX = 'meshjoin1_'
 const CHECKSUM_BYTES = 4
@@ -151,3 +152,6 @@ function damaged(message: string): MeshError {
     ],
   })
 }
+
+/** Returns the name of the member that uses a token as MESH_TOKEN, given the digest of the token's secret. */
+export const statelessMemberName = (secret: Digest): string => derivedId('ci', secret, 8)

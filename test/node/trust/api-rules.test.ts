@@ -45,6 +45,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'GET caches/ID',
     'POST cache-sync',
     'POST cache-report',
+    'POST token-uses',
     'POST oidc-grants',
   ],
   read: [

@@ -8,6 +8,7 @@ import type { CreateCacheTokenRequest } from '../../../wire/caches/caches.ts'
 import {
   BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
+  TOKEN_SCOPES,
   type CacheTokenResponse,
   type CacheTokenView,
 } from '../../../wire/caches/caches.ts'
@@ -49,6 +50,10 @@ export class CacheTokens {
     this.#deps = deps
   }
 
+  get all(): readonly StoredCacheToken[] {
+    return this.#deps.cacheRegistry.state.tokens
+  }
+
   list(principal: Principal): CacheTokenView[] {
     const own = this.#deps.cacheRegistry.state.tokens.filter((token) => mayManage(principal, token))
     return own.map((token) => this.#viewOf(token)).toReversed()
@@ -82,17 +87,16 @@ export class CacheTokens {
       isRevoked: false,
     }
     await cacheRegistry.grant((state) => {
-      if (isForBuilds(state, token)) {
-        if (!hasPermission(call.principal.roles, 'readOthers'))
-          throw permissionDeniedError(call.principal, 'readOthers')
-        if (token.mayWrite)
-          throw new MeshError('MESH0604', `a token for ${BUILDS_TOKEN_SCOPE} can only read`, {
-            hints: ['omit --write'],
-          })
-      } else if (token.cache !== NIX_CACHE_NAME) cacheNamed(state, token.cache)
-      else if (token.mayWrite && !state.caches.some((cache) => cache.name === NIX_CACHE_NAME))
-        throw new MeshError('MESH0604', `a token for ${NIX_CACHE_NAME} can only read`, {
-          hints: ['Nix uploads with the token of a member: mesh token pass'],
+      if (isForBuilds(state, token) && !hasPermission(call.principal.roles, 'readOthers'))
+        throw permissionDeniedError(call.principal, 'readOthers')
+      if (!TOKEN_SCOPES.has(token.cache)) cacheNamed(state, token.cache)
+      else if (token.mayWrite && !state.caches.some((cache) => cache.name === token.cache))
+        throw new MeshError('MESH0604', `a token for ${token.cache} can only read`, {
+          hints: [
+            token.cache === NIX_CACHE_NAME
+              ? 'Nix uploads with the token of a member: mesh token pass'
+              : 'omit --write',
+          ],
         })
       // Reject duplicates: any member can read the token digests in the catalog, and could hijack another's token.
       if (state.tokens.some(({ digest }) => digest === token.digest))

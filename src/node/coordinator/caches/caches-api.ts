@@ -23,8 +23,7 @@ import {
 import type { CacheSettingsRequest, ClearCacheRequest } from '../../../wire/caches/caches.ts'
 import {
   EVICTION_AGE_MS_DEFAULT,
-  BUILDS_TOKEN_SCOPE,
-  NIX_CACHE_NAME,
+  TOKEN_SCOPES,
   CacheName,
   CACHES_MAX,
   QUOTA_BYTES_DEFAULT,
@@ -204,14 +203,10 @@ class CachesApi implements AsyncDisposable {
     call: UserCall,
   ): Promise<CacheChangeResponse> {
     const name = parseWith(CacheName, asked, 'name of a cache')
-    if (name === NIX_CACHE_NAME || name === BUILDS_TOKEN_SCOPE)
-      throw new MeshError(
-        'MESH0604',
-        `the name ${name} stands for ${name === NIX_CACHE_NAME ? 'the binary cache of Nix' : 'the builds on the dashboard'}`,
-        {
-          hints: ['choose another name'],
-        },
-      )
+    if (TOKEN_SCOPES.has(name))
+      throw new MeshError('MESH0604', `the name ${name} stands for ${TOKEN_SCOPES.get(name)}`, {
+        hints: ['choose another name'],
+      })
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = EVICTION_AGE_MS_DEFAULT } = order
     const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
     const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }

@@ -156,6 +156,11 @@ export class LoginsApi implements AsyncDisposable {
     const token = tokens.forBuilds().find((one) => one.digest === digest)
     if (token === undefined)
       throw tokenRefusal('it is unknown, expired, revoked, or made for another purpose')
+    this.#deps.authenticator.noteTokenUse({
+      kind: 'cache',
+      digest: token.digest,
+      notAfterWallMs: token.notAfterWallMs,
+    })
     const lifeMs = token.notAfterWallMs - clock.wallMs()
     return {
       ...this.#admit(visitorNameOf('token', token.name), [], grantIdOf(digest), lifeMs),

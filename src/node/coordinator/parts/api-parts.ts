@@ -25,6 +25,7 @@ export function createApiParts(
 ): ApiParts {
   const { clock, actions, self } = deps
   const { secrets, audit } = deps.members
+  const { registrar } = deps.members.trust
   const { descendantRpc, trustChecker, locator, children, subtreeQueries, copying } = parts
   const { shutdownTracker, images, pulls, storePathIndex, sources, bucket, copies } = parts
   const rateLimits = new MemberRateLimits({ clock, exactMs: preciseNowMs, threadMs: threadCpuMs })
@@ -60,6 +61,7 @@ export function createApiParts(
       signal,
     }),
     members: deps.membersApi,
+    tokens: registrar && (() => ({ join: registrar.tokens, cache: deps.caches().tokens.all })),
     secrets,
     onTags: () => deps.localWorker.changed(),
     machines: deps.members.machines,

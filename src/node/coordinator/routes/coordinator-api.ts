@@ -22,6 +22,7 @@ import { SecretsApi } from './secrets-api.ts'
 import { CpuOverrideApi } from './cpu-override-api.ts'
 import { TopApi } from './top-api.ts'
 import { type UserCall, bodyOf } from '../calls/user-call.ts'
+import { ExpiringTokens } from './expiring-tokens.ts'
 import { Detours } from '../fleet/detours.ts'
 import { parseBody } from '../../../wire/routes/route-body.ts'
 import type { BodyOf } from '../../../wire/routes/route-types.ts'
@@ -40,6 +41,7 @@ export class CoordinatorApi {
       ...deps,
       names,
       detours: new Detours(),
+      expiringTokens: new ExpiringTokens(),
       authorizer: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
       operator: new OperatorApi({ driver, names, selfName }),
       cpuOverrideApi: new CpuOverrideApi({ driver, names }),

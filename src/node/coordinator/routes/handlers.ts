@@ -42,6 +42,7 @@ import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
 import type { OperatorApi } from './operator-api.ts'
 import { listJobs, listRequests, type ListQueryContext } from '../queries/lists.ts'
 import { locateAttemptLog } from '../queries/log-target.ts'
+import type { ExpiringTokens, IssuedTokens } from './expiring-tokens.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
@@ -89,6 +90,8 @@ export interface CoordinatorApiDeps extends Pick<
   readonly storePathIndex: Pick<BuiltStorePathIndex, 'find'>
   readonly uploads: Pick<UploadedStorePathIndex, 'take'>
   readonly members: MembersApi
+  /** Returns the mesh's tokens; absent except at the root. */
+  readonly tokens?: (() => IssuedTokens) | undefined
   /** The secret store; undefined except at the root. */
   readonly secrets: SecretStore | undefined
   /** Called when a secret was set or removed. */
@@ -120,6 +123,7 @@ export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly secretsApi: SecretsApi
   readonly power: PowerApi
   readonly detours: Detours
+  readonly expiringTokens: ExpiringTokens
 }
 
 interface RouteCall<Body> {
@@ -158,7 +162,18 @@ const withoutLogins = (graph: Graph): Graph => ({
 
 export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
-  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies, dashboard, detours }) {
+  async 'GET /api/totals'({
+    driver,
+    self,
+    machines,
+    roots,
+    bucket,
+    copies,
+    dashboard,
+    detours,
+    tokens,
+    expiringTokens,
+  }) {
     const { name, peerId } = self()
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -173,9 +188,14 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
       notices: [
         ...limitedWorkerNotices(driver.scheduler),
         ...detours.notices(driver.scheduler.records(), driver.moment().nowMs),
+        ...(tokens ? expiringTokens.notices(tokens(), driver.moment().wallMs) : []),
       ],
       bucket: await bucket.currentSummary(),
     }
+  },
+  'POST /api/token-uses'({ driver, expiringTokens }, { body }) {
+    expiringTokens.noteUse(body(), driver.moment().wallMs)
+    return {}
   },
   'POST /api/detours'({ driver, detours }, { body, call }) {
     const { node, peer, isBlocked } = body()
