@@ -87,6 +87,7 @@ export class CacheCatalogPublisher {
   readonly #changed: ConditionVariable
   readonly #confirmed: ConditionVariable
   readonly #eagerCalls = new TokenBuckets(EAGER_CALLS)
+  readonly #startedAtMs: number
   #waiting = new Set<string>()
   readonly #placing = new SerialQueue()
   readonly #sign = memoizeLast((state: CacheState, ..._changes: readonly unknown[]) =>
@@ -95,6 +96,7 @@ export class CacheCatalogPublisher {
 
   constructor(deps: CacheCatalogPublisherDeps) {
     this.#deps = deps
+    this.#startedAtMs = deps.clock.nowMs()
     this.#changed = new ConditionVariable(deps.clock)
     this.#confirmed = new ConditionVariable(deps.clock)
     deps.cacheRegistry.onChange(() => this.#changed.ring())
@@ -234,7 +236,7 @@ export class CacheCatalogPublisher {
     const { clock, cacheRegistry, isRevoked } = this.#deps
     const candidates = this.#candidates()
     const members = cacheRegistry.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
-    const now = { nowWallMs: clock.wallMs() }
+    const now = { nowWallMs: clock.wallMs(), uptimeMs: clock.nowMs() - this.#startedAtMs }
     const nodes = chooseCacheNodes(members, candidates, now)
     const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
     this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))

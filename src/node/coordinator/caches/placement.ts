@@ -14,6 +14,8 @@ export const REPLACE_LOST_KEEPER_MS = 30_000
 const SUCCESSOR_MS = 60_000
 /** Time that an offline node stays in the catalog, since it may return with entries that no other node has. */
 export const FORGET_OFFLINE_NODE_MS = 7 * 24 * 3600_000
+/** Time after the root's start in which it drops no offline node: the whole mesh may have been off for weeks. */
+const RETURN_MS = 12 * 3600_000
 
 /** A connected node that has requested the catalog. */
 export interface CacheNodeCandidate {
@@ -71,12 +73,14 @@ function hasSuccessor(
 export function chooseCacheNodes(
   nodes: readonly StoredCacheNode[],
   candidates: ReadonlyMap<string, CacheNodeCandidate>,
-  { nowWallMs }: { readonly nowWallMs: number },
+  { nowWallMs, uptimeMs = Infinity }: { readonly nowWallMs: number; readonly uptimeMs?: number },
 ): StoredCacheNode[] {
   const goneMs = ({ goneAtWallMs = nowWallMs }: StoredCacheNode): number => nowWallMs - goneAtWallMs
   const names = new Set(candidates.values().map(({ record }) => record.name))
+  const mayReturn = (node: StoredCacheNode): boolean =>
+    goneMs(node) < FORGET_OFFLINE_NODE_MS || (node.goneAtWallMs !== 0 && uptimeMs < RETURN_MS)
   const gone = nodes
-    .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_OFFLINE_NODE_MS)
+    .filter((node) => !candidates.has(node.record.peerId) && mayReturn(node))
     .map((node) => ({ ...node, goneAtWallMs: node.goneAtWallMs ?? nowWallMs }))
   // Do not wait for a keeper whose name has reappeared with a new key: its data directory was wiped.
   const awaited = [

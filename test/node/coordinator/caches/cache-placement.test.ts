@@ -112,3 +112,11 @@ test('cache placement: a store node that joins replaces a lost keeper at once', 
     [['b'], ['b', 'c']],
   )
 })
+
+test('cache placement: after the whole mesh was off for months, a keeper that returns late keeps its entries', () => {
+  const [worker, a, b] = [candidate('worker', {}, true), candidate('a'), candidate('b')]
+  const stopped = place(place([], [worker]), [], 1)
+  const nowWallMs = 13 * FORGET_OFFLINE_NODE_MS
+  const started = chooseCacheNodes(stopped, new Map(), { nowWallMs, uptimeMs: 3600_000 })
+  assert.deepEqual(keepers(place(started, [a, b, worker], nowWallMs)), ['a', 'b', 'worker'])
+})
