@@ -54,7 +54,7 @@ export class SignedHttpsTransport implements DaemonTransport {
   #nodeConnection: NodeConnection
   #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
   /** Cached proof of identity, shared by all read-only requests. */
-  #question: { readonly proof: string; readonly madeAtMs: number } | undefined
+  #question: { readonly proof: string; readonly madeAtWallMs: number } | undefined
 
   private constructor(
     context: Context,
@@ -213,11 +213,15 @@ export class SignedHttpsTransport implements DaemonTransport {
   }
 
   #questionProof(): string {
-    const nowMs = this.#context.clock.nowMs()
-    if (this.#question === undefined || nowMs - this.#question.madeAtMs > CALL_PROOF_TTL_MS / 2)
+    // The proof expires by the wall clock, which also advances while the machine is suspended.
+    const wallMs = this.#context.clock.wallMs()
+    if (
+      this.#question === undefined ||
+      wallMs - this.#question.madeAtWallMs > CALL_PROOF_TTL_MS / 2
+    )
       this.#question = {
         proof: this.#prove(READ_ONLY_PROOF_SCOPE, CALL_PROOF_TTL_MS),
-        madeAtMs: nowMs,
+        madeAtWallMs: wallMs,
       }
     return this.#question.proof
   }

@@ -142,7 +142,14 @@ class TreeCoordinator implements Coordinator {
       local,
       answersFor: (request) => this.#answersFor(request),
       isReached: () => this.#uplink.link() !== undefined,
-      handOver: (request, from) => this.handOver(request, from),
+      handOver: (request, from) =>
+        this.handOver(request, from).catch((error: unknown) => {
+          // A queued request may carry a certificate that has expired, and that this node has since renewed.
+          if (!hasCode(error, 'MESH0114') || request.proof === undefined) throw error
+          const proof = deps.authenticator.signAgain(request.proof, signingDigestOfRequest(request))
+          if (proof === undefined) throw error
+          return this.handOver({ ...request, proof }, from)
+        }),
       ask: (path) =>
         this.#askUp({
           verb: 'POST',

@@ -127,6 +127,14 @@ export class CallerAuthenticator {
     return signCallerProof(said, signer)
   }
 
+  /** Repeats this node's signature of `subject` with its current certificate. Returns undefined for any other proof. */
+  signAgain(proof: Uint8Array, subject: Digest): Uint8Array<ArrayBuffer> | undefined {
+    const { signer, certificate } = this.#deps
+    const said = verifyProofSignature(proof)
+    if (said.holder !== signer.peerId || said.subject !== subject) return undefined
+    return signCallerProof({ ...said, certificate: certificate() ?? null }, signer)
+  }
+
   /**
    * Prepares a signature for forwarding. A caller without a certificate has the permissions of the child that admitted
    * it. Ancestors would assume this node's permissions instead, so this node re-signs with the reduced roles.

@@ -19,6 +19,7 @@ import {
   say,
 } from '../../wire/trust/samples.ts'
 import { log } from './meshes.ts'
+import { signRenewalProof } from '../../../src/wire/trust/renewal-proof.ts'
 
 const CERTIFICATE_MS = 30 * DAY_MS
 const OTHER = signerOf('other')
@@ -321,4 +322,31 @@ test('registrar: the name of a revoked member can be reused once the member is f
   assert.equal(says.name, 'w1')
   assert(desk.trustStore.revocationOf(MEMBER.peerId) !== undefined)
   await assert.rejects(desk.join(await desk.token()), { code: 'MESH0113' })
+})
+
+test("registrar: an expired certificate is renewed only for a recent request that its holder's key signed", async () => {
+  const desk = new Desk()
+  const { clock, registrar } = desk
+  registrar.renewalGraceMs = 100 * DAY_MS
+  const { joined, says } = await desk.join(await desk.token())
+  const renew = (signer = MEMBER, mesh = FIRST.peerId, atWallMs = clock.wallMs()) =>
+    registrar.renewExpired(joined.certificate, signRenewalProof(signer, mesh, atWallMs))
+  clock.step(90 * DAY_MS)
+  await assert.rejects(registrar.renew(joined.certificate, MEMBER.peerId), { code: 'MESH0114' })
+  await assert.rejects(renew(FIRST), { code: 'MESH0210' })
+  await assert.rejects(renew(MEMBER, MEMBER.peerId), { code: 'MESH0210' })
+  await assert.rejects(renew(MEMBER, FIRST.peerId, clock.wallMs() - DAY_MS), { code: 'MESH0122' })
+  const { member } = await renew()
+  assert.equal(member.notAfterWallMs, clock.wallMs() + CERTIFICATE_MS)
+  assert.deepEqual(await renew(), { member, isNew: false })
+
+  clock.step(CERTIFICATE_MS + 101 * DAY_MS)
+  await assert.rejects(renew(), { message: /trust.renewal-grace is 100d/ })
+  // A peer whose clock is behind gets its expired certificate this far.
+  await registrar.forget(() => true)
+  await registrar.meet(says, joined.certificate)
+  await assert.rejects(renew(), { message: /mesh nodes forget/ })
+  desk.register.members.clear()
+  await registrar.meet(says, joined.certificate)
+  await assert.rejects(renew(), { message: /does not list the member/ })
 })

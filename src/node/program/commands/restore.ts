@@ -77,6 +77,7 @@ export async function restore(argv: readonly string[], system: ProcessServices):
       : [
           'the backup has no trust.cache-tags, [[trust.oidc]] or [registries]; if the mesh had them, give them again',
         ]),
+    'each member must connect once before its certificate expires, or join again: power on the machines that are off',
     `next, with its other settings such as --role: mesh-node --data ${quoteIfNeeded(data)} --name ${head.root}`,
     ...(areTokensSuspended
       ? [
