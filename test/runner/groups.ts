@@ -25,6 +25,8 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
   ['test/e2e/images', 'each'],
   ['test/e2e/registry', 'each'],
   ['test/e2e/bucket/', 'each'],
+  // These files load the daemon into their own process.
+  ['test/e2e/absence/', 1],
   ['test/e2e/malice', 'each'],
   ['test/e2e/init', 'each'],
   ['test/e2e/shutdown', 'each'],
