@@ -226,6 +226,34 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   [/@ts-(?:ignore|nocheck|expect-error)\b/, /^$/, 'say it in types'],
 ]
 
+/** The daemon's files that loop until a signal aborts, or compute a backoff, without base/background-tasks.ts. */
+const OWN_LOOPS = new Set([
+  // A caller waits for these loops, and gets their errors.
+  'node/api/live/feed',
+  'node/api/live/live',
+  'node/caches/sweeper',
+  'node/coordinator/driver/event-feed',
+  'node/coordinator/driver/result-feed',
+  'node/coordinator/tree-coordinator',
+  'node/logs/local-logs',
+  'node/logs/logs',
+  'node/machine/own-node',
+  'node/program/join/join-at-start',
+  'store/registry/repository',
+  // These back off for each peer or object.
+  'gossip/announcer',
+  'node/bucket/hold-controller',
+  'node/links/parent-dial-schedule',
+  'store/fetch/source-health',
+  // An unexpected error in these ends the process.
+  'node/links/parents',
+  'node/roots/candidate',
+  'node/roots/election',
+  // The root's next heartbeat, or the next start, repeats these.
+  'node/power/power-controller',
+  'store/caches/migration',
+])
+
 /** Packages that the client must never load: each adds at least 100 ms to startup. */
 const HEAVY =
   /^(?:libp2p|@libp2p\/.*|@chainsafe\/.*|level|classic-level|fastify|pino|pino-pretty|prom-client)$/
@@ -425,6 +453,15 @@ test('tidy: src contains no banned calls', () => {
         wrong.push(`${path}: ${found[0]} - ${advice}`)
     }
   }
+  assert.deepEqual(wrong, [])
+})
+
+test('tidy: the daemon leaves its loops and retries to base/background-tasks.ts', () => {
+  const wrong = src
+    .filter(({ path }) => /^src\/(?:node|store|worker|gossip|gateway)\//.test(path))
+    .filter(({ text }) => /\b(?:while|for) \(.*!.*\.aborted|\bbackoffMs\(/.test(codeOf(text)))
+    .map(({ path }) => path)
+    .filter((path) => !OWN_LOOPS.has(path.slice('src/'.length, -'.ts'.length)))
   assert.deepEqual(wrong, [])
 })
 

@@ -46,6 +46,20 @@ groups:
           summary: 'nodes without room on their disks: {{ $value }}'
           description: 'mesh du on them shows what the room is kept for.'
 
+      - alert: MeshCompilesFallBack
+        # A laptop that has lost its network is no fault of the mesh, and MeshNodeDown covers the root.
+        expr: sum by (job, reason) (increase(mesh_compile_fallbacks_total{reason!="unreachable"}[1h])) >= 20
+        annotations:
+          summary: '{{ $value | printf "%.0f" }} compiles fell back to their clients within an hour: {{ $labels.reason }}'
+          description: 'mesh status says why, and mesh requests lists the builds.'
+
+      - alert: MeshTaskFailing
+        expr: max by (member, task) (mesh_task_failing) > 0
+        for: 10m
+        annotations:
+          summary: 'the background task {{ $labels.task }} on {{ $labels.member }} keeps failing'
+          description: 'mesh status shows its error.'
+
       - alert: MeshBucketProblem
         expr: max by (bucket) (mesh_bucket_problems) > 0
         for: 10m

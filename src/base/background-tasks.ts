@@ -46,12 +46,15 @@ export interface TaskFailure {
   readonly task: string
   /** The message of the latest error. */
   readonly error: string
-  readonly sinceWallMs: number
+  /** The time since the first of the consecutive failures. */
+  readonly forMs: number
 }
+
+type FailingTasks = Map<Task, Omit<TaskFailure, 'forMs'> & { readonly sinceMs: number }>
 
 export class BackgroundTasks implements Disposable {
   readonly #deps: TaskDeps
-  readonly #failing = new Map<Task, TaskFailure>()
+  readonly #failing: FailingTasks = new Map()
   readonly #byName = new Map<string, Task>()
   #isDisposed = false
 
@@ -61,7 +64,7 @@ export class BackgroundTasks implements Disposable {
 
   /**
    * Starts a task, which the caller must stop. The first run begins after this call has returned. Operators see `name`,
-   * also as a label of a metric, so it is a constant such as `blob-scrub`.
+   * also as a label of a metric, so it is a constant in kebab case.
    */
   start(name: string, run: TaskRun, options: TaskOptions = {}): BackgroundTask {
     return new Task({ ...this.#deps, failing: this.#failing }, name, run, options)
@@ -88,7 +91,12 @@ export class BackgroundTasks implements Disposable {
 
   /** Returns the tasks that keep failing, one for each name. */
   failing(): TaskFailure[] {
-    return [...new Map(this.#failing.values().map((one) => [one.task, one])).values()]
+    const nowMs = this.#deps.clock.nowMs()
+    const byName = new Map(this.#failing.values().map((one) => [one.task, one]))
+    return [...byName.values()].map(({ sinceMs, ...one }) => ({
+      ...one,
+      forMs: Math.floor(nowMs - sinceMs),
+    }))
   }
 
   /** Stops the tasks of `run`. */
@@ -100,7 +108,7 @@ export class BackgroundTasks implements Disposable {
 
 class Task implements BackgroundTask {
   run: TaskRun
-  readonly #deps: TaskDeps & { readonly failing: Map<Task, TaskFailure> }
+  readonly #deps: TaskDeps & { readonly failing: FailingTasks }
   readonly #name: string
   readonly #options: TaskOptions
   readonly #lifetime = new AbortController()
@@ -113,10 +121,10 @@ class Task implements BackgroundTask {
   #isBackingOff = false
   #failedAtMs = -Infinity
   /** The unexpected errors since the last success. */
-  #failures: { count: number; readonly sinceWallMs: number } | undefined
+  #failures: { count: number; readonly sinceMs: number } | undefined
 
   constructor(
-    deps: TaskDeps & { readonly failing: Map<Task, TaskFailure> },
+    deps: TaskDeps & { readonly failing: FailingTasks },
     name: string,
     run: TaskRun,
     options: TaskOptions,
@@ -188,10 +196,10 @@ class Task implements BackgroundTask {
     this.#failedAtMs = clock.nowMs()
     if (this.#options.isExpected?.(error) === true)
       return log.debug({ task, reason: messageOf(error) }, 'background task was put off')
-    const failures = (this.#failures ??= { count: 0, sinceWallMs: Math.floor(clock.wallMs()) })
+    const failures = (this.#failures ??= { count: 0, sinceMs: clock.nowMs() })
     const count = ++failures.count
     if (count >= FAILING_COUNT)
-      failing.set(this, { task, error: messageOf(error), sinceWallMs: failures.sinceWallMs })
+      failing.set(this, { task, error: messageOf(error), sinceMs: failures.sinceMs })
     // Logging only at powers of two keeps a lasting fault from flooding the log.
     if (Number.isInteger(Math.log2(count)))
       log.warn({ task, count, err: error }, 'background task failed')

@@ -6,6 +6,8 @@
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
+import type { FailingTask } from '../wire/api/node-health.ts'
+import { failingTasksOf, HealthReporter } from './machine/health-reporter.ts'
 import { isDiskFull } from '../base/errors.ts'
 import { BackgroundTasks, type TaskRun } from '../base/background-tasks.ts'
 import type { Clock, Timer } from '../base/clock.ts'
@@ -183,7 +185,7 @@ function openHandOver(
 
 /** Starts serving the user API, and blob and log requests from other nodes. */
 async function openApi(
-  { clock, random, log, config, state, roots }: StartupContext,
+  { clock, random, log, tasks, config, state, roots }: StartupContext,
   parts: NodeComponents & { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
@@ -199,11 +201,14 @@ async function openApi(
     coordinator,
     tickets: members.tickets,
   })
+  const failingTasks = (): FailingTask[] => failingTasksOf(tasks, config.name)
   const source: MetricsSource = {
     version,
     totals: () => local.totals(),
     tally: () => local.driver.jobMetrics,
     waiting: () => local.waitingReasons(),
+    failingTasks: () => [...failingTasks(), ...local.reported.health.failingTasks()],
+    fallbacks: () => local.reported.fallbacks.total,
     traces: () => traces?.counts,
     store: () => ({ ...store.stats(), diskFreeBytes: store.space().freeBytes }),
     transferred: () => ({ sent: blobs.served.bytes, ...blobs.fetcher.totals }),
@@ -264,6 +269,7 @@ async function openApi(
       clientAccess: new ClientAccess(ofDirect),
       worker,
       spaceMonitor: parts.spaceMonitor,
+      failingTasks,
       authenticator: members.authenticator,
       renew: (neededMs) =>
         members.trust.beat(
@@ -333,7 +339,7 @@ function keepInStep(
 
 /** Starts accepting leases and child nodes. */
 async function takePart(
-  { clock, log, config, stack }: StartupContext,
+  { clock, log, tasks, config, stack }: StartupContext,
   parts: NodeComponents,
   { coordinator, links, broadcaster, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
@@ -353,6 +359,12 @@ async function takePart(
   plane.tokens.beat()
   if (worker !== undefined) stack.use(worker.images).start()
   await links.acceptChildren((link) => coordinator.attach(link), signal)
+  const health = new HealthReporter({
+    tasks,
+    spaceMonitor,
+    self: parts.record(),
+    ask: (path, body) => parts.coordinatorProxy.ask(path, body),
+  })
   stack.use(
     heartbeat(clock, () => {
       localWorker.changed()
@@ -365,6 +377,7 @@ async function takePart(
         coordinator.certify({ holder: signer.peerId, certificate }, signal),
       )
       worker?.beat()
+      health.beat()
     }),
   )
   stack.use(

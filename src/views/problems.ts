@@ -2,3 +2,4 @@
 export const WAITING_JOBS_HINT = 'mesh jobs --state waiting'
 export const LOST_NODES_HINT = 'lost: mesh nodes'
 export const DISK_SPACE_HINT = 'mesh du'
+export const FULL_NODES_HINT = 'full: mesh nodes'

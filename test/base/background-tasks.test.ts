@@ -21,7 +21,7 @@ async function delaysOf(clock: ManualClock, count: number): Promise<number[]> {
 }
 
 test('background tasks: a task backs off, and is reported from its third failure until it succeeds', async () => {
-  const clock = new ManualClock(7)
+  const clock = new ManualClock()
   const tasks = tasksOn(clock)
   let count = 0
   const run = async (): Promise<void> => {
@@ -31,7 +31,7 @@ test('background tasks: a task backs off, and is reported from its third failure
   assert.deepEqual(await delaysOf(clock, 1), [1_000])
   assert.deepEqual(tasks.failing(), [])
   assert.deepEqual(await delaysOf(clock, 1), [2_000])
-  assert.deepEqual(tasks.failing(), [{ task: 'sweep', error: 'failure 3', sinceWallMs: 7 }])
+  assert.deepEqual(tasks.failing(), [{ task: 'sweep', error: 'failure 3', forMs: 3_000 }])
   assert.deepEqual(await delaysOf(clock, 7), [4_000, 8_000, 16_000, 32_000, 60_000, 60_000, 500])
   assert.deepEqual(tasks.failing(), [])
 })

@@ -333,6 +333,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
   await client.call('POST /api/token-uses', {
     body: { kind: 'bearer', user: 'ann', notAfterWallMs: 0 },
   })
+  await client.call('POST /api/node-health', { body: { node, tasks: [] } })
   await client.call('POST /api/detours', { body: { node, peer: node, isBlocked: true } })
   await client.call('POST /api/bucket-bring', { body: { node, entries: [] }, error: 403 })
   await client.call('POST /api/nodes/check', { body: { name: 'root' } })

@@ -58,6 +58,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/direct-bytes',
   ],
   'src/compile/build/{cancellation,mesh-contact,watchdog}.ts': ['e2e/cc-fallback'],
+  'src/node/coordinator/fleet/{fallback-tally,health-reports}.ts': ['e2e/unhelpful-mesh'],
   'src/compile/{cc/launcher*,driver/*,local/*}': ['compile/driver/fallback', 'compile/*'],
   'src/compile/{cc/command,cc/inputs,inputs,trace}/*': [
     'e2e/cc-alike',

@@ -1,4 +1,5 @@
 /** Formats the output of `mesh jobs`, `mesh requests` and `mesh status`. */
+import { fallbackNote } from '../../views/fallbacks.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { failureNote, titleOf } from '../../views/build.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
@@ -168,8 +169,8 @@ const isActive = (state: RequestView['state']): boolean =>
 function requestNote(request: RequestView): string {
   const { id, state, held, why, isOpen } = request
   if (held !== undefined && isActive(state)) return heldText(held)
-  const failure = failureNote(request)
-  if (failure !== '') return failure
+  const notes = [fallbackNote(request.fallbacks), failureNote(request)].filter(Boolean)
+  if (notes.length > 0) return (state === 'failed' ? notes.toReversed() : notes).join('; ')
   if (isActive(state) && why !== undefined) return `waiting: ${why.text} (mesh why ${id})`
   return isOpen === true ? 'open for more jobs' : ''
 }

@@ -5,6 +5,7 @@
 import { appendFileSync, existsSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
+import { FallbackReason, fallbackTotalOf, type FallbackCounts } from '../../wire/jobs/fallbacks.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -44,6 +45,8 @@ const CompileLogEntry = z.object({
   cpuMs: z.number().optional(),
   miss: z.string().optional(),
   local: z.string().optional(),
+  /** Set if the compile ran locally because the mesh could not run it. */
+  fallback: FallbackReason.optional(),
   tie: z.string().optional(),
   atWallMs: z.number().optional(),
   /** The time from the call of the compiler until `atWallMs`. */
@@ -110,7 +113,9 @@ export class BuildLog {
     },
   }
   readonly #ownCancels = new BoundedMap<string, true>(OWN_CANCELS_MAX)
+  readonly #id: string
   readonly #path: string
+  readonly #fallbacks: FallbackCounts = {}
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
   readonly #local = new ReasonTally()
@@ -129,6 +134,7 @@ export class BuildLog {
   #lastCompileWallMs = 0
 
   constructor(cacheDirectory: string, id: string) {
+    this.#id = id
     this.#path = join(cacheDirectory, 'builds', id)
   }
 
@@ -207,6 +213,9 @@ export class BuildLog {
       counts: { ...this.#counts },
       misses: this.#misses.list(),
       local: this.#local.list(),
+      ...(fallbackTotalOf(this.#fallbacks) > 0 && {
+        fallbacks: { build: this.#id, counts: { ...this.#fallbacks } },
+      }),
       tied: this.#tied.list(),
       slowest: this.#slowest,
       failed: [...this.#failed],
@@ -260,6 +269,8 @@ export class BuildLog {
       this.#counts[outcome] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)
       if (local !== undefined) this.#local.add(bounded(local), file)
+      if (line.fallback !== undefined)
+        this.#fallbacks[line.fallback] = (this.#fallbacks[line.fallback] ?? 0) + 1
       if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file)
       if (outcome === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
       if (ms !== undefined)

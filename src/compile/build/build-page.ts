@@ -39,7 +39,10 @@ export class BuildPage implements Disposable {
       () => new Error('the root is silent'),
     )
     const ids = new Set([this.#identity.id, ...report.requests])
-    const sent = Promise.all([...ids].map((id) => this.#send({ id, verdict, report })))
+    // The requests of a build that fell back were closed long before its end.
+    const durationMs = report.fallbacks && report.timing?.elapsedMs
+    const timed = durationMs === undefined ? verdict : { ...verdict, durationMs }
+    const sent = Promise.all([...ids].map((id) => this.#send({ id, verdict: timed, report })))
     const isSent = await raceWithAbort(sent, limit.signal).then(
       () => true,
       () => false,

@@ -8,7 +8,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { batched } from '../../io/async/batcher.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
-import { Status } from '../../wire/api/api.ts'
+import { RequestView, Status } from '../../wire/api/api.ts'
 import { CACHE_LOOKUP_JOBS_MAX, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -57,6 +57,7 @@ import type { PlannedCompile } from '../job/planned-compile.ts'
 
 const TICK_MS = 500
 const STATUS_MS = 30_000
+const REPORT_MS = 2_000
 /** Compiles that no build tool started count as one build until they pause for this long. */
 const LOOSE_IDLE_MS = 10_000
 /** A build tool that compiles nothing for this long, such as `make run`, has its request closed. */
@@ -134,6 +135,8 @@ interface Connection {
 }
 
 export class Build {
+  /** The last mesh-wide error, until a worker has run a job again. */
+  refusal: unknown
   readonly log: BuildLog
   /** Removes the credentials of the build's environment from what goes into its report. */
   readonly redactor: Redactor
@@ -420,6 +423,7 @@ export class Build {
       )
     const limitMs = CLOSE_MS[isResident ? 'resident' : this.#watchdog.isSilent ? 'silent' : 'own']
     await withTimeoutFallback<unknown>(context.clock, closing, { limitMs, late: undefined })
+    await this.#reportFallbacks()
     if (isResident && this.#connection) this.log.add({ ended: 'request' })
     this.#connection?.client[Symbol.dispose]()
   }
@@ -437,10 +441,18 @@ export class Build {
     if (this.#cancelled) throw this.#cancelled
     const submittable = this.#deps.derivations.of(job, name)
     try {
-      return await this.#watchdog.guard((stop) => this.#submit(submittable, stop, hooks), signal)
+      const ended = await this.#watchdog.guard(
+        (stop) => this.#submit(submittable, stop, hooks),
+        signal,
+      )
+      if (!ended.cached) this.refusal = undefined
+      return ended
     } catch (error) {
       if (error instanceof CancelledByUser && this.#identity.isBuildTool) this.#cancelled = error
-      if (isMeshWideError(error)) this.#watchdog.reportOutage(error)
+      if (isMeshWideError(error)) {
+        this.refusal = error
+        this.#watchdog.reportOutage(error)
+      }
       const kept = hasCode(error, 'MESH0120') && (await this.#askKeepers(submittable.derivation))
       if (kept) return kept
       throw error
@@ -488,7 +500,11 @@ export class Build {
   ): Promise<RemoteCompileResult> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
-      throw new MeshError('MESH0301', failure.message, { hints: [`mesh explain ${failure.code}`] })
+      throw new MeshError(
+        failure.code === 'MESH0302' ? failure.code : 'MESH0301',
+        failure.message,
+        { hints: [`mesh explain ${failure.code}`] },
+      )
     const out = result.outputs?.['out']
     if (out?.kind !== 'file') return { ...result, bytes: undefined }
     const onProgress = (): void => this.#watchdog.progressed()
@@ -585,8 +601,28 @@ export class Build {
       known && (isSharedAndFull(known) || compileQueue.queue.lacksSlots(known.cpus.total))
     if (this.#isCheckSlow && !compileQueue.isCrowded) this.#uploadMs += TICK_MS
     else if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
-    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) this.#refreshStatus(client)
+    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
+      this.#refreshStatus(client)
+      void this.#reportFallbacks()
+    }
     this.#dispatcher.dispatch()
+  }
+
+  /** The job queue reports only to open requests, and a build that falls back may have none left. Never rejects. */
+  async #reportFallbacks(): Promise<void> {
+    if (this.#connection === undefined || this.#watchdog.isSilent) return
+    const report = this.log.stats()
+    const id = report.requests.at(-1)
+    if (report.fallbacks === undefined || id === undefined) return
+    using limit = deadline(this.#deps.context.clock, REPORT_MS, noRoot)
+    await this.#connection.client
+      .call('POST /api/requests/{id}/report', RequestView, {
+        id,
+        body: { report, isLast: false },
+        isTriedOnce: true,
+        signal: limit.signal,
+      })
+      .catch(() => undefined)
   }
 
   #refreshStatus(client: Client): void {

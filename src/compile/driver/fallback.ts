@@ -4,6 +4,7 @@
  */
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
+import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -34,6 +35,16 @@ export async function allowFallback(compile: Compile, error: unknown): Promise<s
   return reason
 }
 
+/** Classifies the error that made a compile run locally. Returns undefined if the mesh is not the cause. */
+export function fallbackReasonOf(error: unknown): FallbackReason | undefined {
+  if (!(error instanceof MeshError)) return undefined
+  if (hasCode(error, 'MESH0301')) return 'unmatched'
+  if (hasCode(error, 'MESH0302')) return 'unavailable'
+  if (hasCode(error, 'MESH0123', 'MESH0303', 'MESH0603', 'MESH0605')) return 'refused'
+  if (hasCode(error, 'MESH0406')) return 'compiler'
+  return isMeshWideError(error) ? 'unreachable' : 'other'
+}
+
 /** Guesses the source of a command that could not be parsed. */
 export const sourceAmong = (words: readonly string[]): string =>
   words.findLast((word) => /\.(?:c|cc|cpp|cxx|rs)$/.test(word)) ?? '/dev/null'
@@ -46,7 +57,7 @@ export function mayWarn(
   return (ifAccessible(() => statSync(resolve(cwd, source)))?.size ?? 0) >= TRIAL_BYTES_MAX
 }
 
-function reasonOf(error: unknown): string {
+export function reasonOf(error: unknown): string {
   const [reason = ''] = messageOf(error).split('\n')
   const [hint] = error instanceof MeshError ? error.hints : []
   return hint === undefined ? reason : `${reason} (${hint})`

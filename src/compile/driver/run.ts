@@ -1,5 +1,6 @@
 /** One compile: from the local cache, else on the mesh or an idle local CPU, else by running the original command. */
 import { relative, resolve } from 'node:path'
+import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import { MeshError } from '../../base/errors.ts'
 import { afterPendingIo } from '../../io/async/pending-io.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -21,7 +22,7 @@ import {
 } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
-import { allowFallback } from './fallback.ts'
+import { allowFallback, fallbackReasonOf, reasonOf } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
@@ -61,6 +62,7 @@ export class Run<P extends KeyedCompile> {
   readonly #startMs: number
   #wait: CompileLogEntry['wait']
   #miss: string | undefined
+  #fallback: FallbackReason | undefined
   #tie: string | undefined
   /** The split key of the current plan. Computed only after its full key has missed. */
   #split: SplitKey | undefined
@@ -100,6 +102,7 @@ export class Run<P extends KeyedCompile> {
     } catch (error) {
       signal.throwIfAborted()
       const reason = await allowFallback(this.#deps, error)
+      this.#fallback ??= fallbackReasonOf(error)
       const { announced } = this.#language
       if (announced !== undefined) return await this.#runHere(announced, reason)
       return await this.#become(reason)
@@ -135,6 +138,7 @@ export class Run<P extends KeyedCompile> {
       this.#wait = endWait()
       // The failure may be an upload rejected because a file changed after hashing, so check for changed inputs.
       if (!(error instanceof CancelledByUser)) await this.#checkUnchanged(plan)
+      this.#fallback = fallbackReasonOf(error) ?? 'other'
       return await this.#runHere(plan, await allowFallback(this.#deps, error))
     }
     if (placement.where === 'mesh') {
@@ -145,7 +149,11 @@ export class Run<P extends KeyedCompile> {
     const storing = this.#store(plan, placement.result).catch(() => undefined)
     // The resident process writes the cache in the background.
     if (context.gone === undefined) await storing
-    return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
+    // An idle CPU was no choice if the mesh turns this build's jobs down.
+    const { refusal } = build
+    this.#fallback = fallbackReasonOf(refusal)
+    const reasonHere = refusal ? reasonOf(refusal) : placement.wasSent ? WON_RACE : IDLE_CPU
+    return await this.#finish(plan, placement.result, reasonHere)
   }
 
   #explainMiss(plan: P): string {
@@ -240,6 +248,7 @@ export class Run<P extends KeyedCompile> {
     if (failure === undefined)
       throw new MeshError('MESH0403', `the result of the job ${job} cannot be read`)
     await this.#checkUnchanged(plan)
+    this.#fallback = 'failed'
     // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
       return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
@@ -335,6 +344,7 @@ export class Run<P extends KeyedCompile> {
       file: name ?? (near.length < path.length ? near : path),
       ...how,
       local: how.local && build.redactor.text(how.local),
+      fallback: how.outcome === 'local' ? this.#fallback : undefined,
       miss: this.#miss,
       tie: this.#tie && build.redactor.text(this.#tie),
       atWallMs: context.clock.wallMs(),

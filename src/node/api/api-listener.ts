@@ -1,5 +1,6 @@
 /** Connects a node's HTTP API to its backends: the parts of this node, and the coordinator. */
 import type { Logger } from 'pino'
+import type { FailingTask } from '../../wire/api/node-health.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
@@ -75,6 +76,7 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly offers: OfferedBlobs
   readonly clientAccess: ClientAccess
   readonly worker: NodeWorker | undefined
+  readonly failingTasks: () => readonly FailingTask[]
   readonly spaceMonitor: Pick<StoreSpaceMonitor, 'now'>
   readonly authenticator: CallerAuthenticator
   /** Renews this node's certificate if it expires within `neededMs`. */
@@ -128,6 +130,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       copies: parts.local.copies(),
       draining: worker?.isDraining ?? false,
       drain: parts.local.ownDrain,
+      failingTasks: parts.failingTasks(),
       machineProblems: [
         ...(worker?.problems ?? []),
         ...parts.listenerProblems(),

@@ -1,5 +1,7 @@
 /** A node's Prometheus metrics. They use base units and labels of bounded cardinality. */
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
+import { FallbackReason, type FallbackCounts } from '../../wire/jobs/fallbacks.ts'
+import type { FailingTask } from '../../wire/api/node-health.ts'
 import type { DurationHistogram, JobMetrics } from '../coordinator/driver/job-tally.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus, CopyReason } from '../../wire/blobs/copies.ts'
@@ -19,6 +21,9 @@ export interface MetricsSource {
         readonly activeRequests: number
       }
     | undefined
+  /** Returns the failing tasks of this node, and at the root those of all nodes. */
+  failingTasks(): readonly FailingTask[]
+  fallbacks(): FallbackCounts
   tally(): JobMetrics
   waiting(): TopSnapshot['waiting']
   store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
@@ -179,6 +184,24 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     for (const [reason, counts] of source.copyCounts())
       for (const result of ['copied', 'failed'] as const) c.inc({ reason, result }, counts[result])
   })
+  gauge(
+    'mesh_task_failing',
+    '1 for each background task that keeps failing; at the root, those of all nodes.',
+    ['member', 'task'],
+    (g) => {
+      g.reset()
+      for (const { node, task } of source.failingTasks()) g.set({ member: node, task }, 1)
+    },
+  )
+  counter(
+    ['mesh_compile_fallbacks_total'],
+    'Compiles that ran on their clients because the mesh could not run them; at the root.',
+    ['reason'],
+    (c) => {
+      for (const reason of FallbackReason.options)
+        c.inc({ reason }, source.fallbacks()[reason] ?? 0)
+    },
+  )
   gauge('mesh_requests', 'Active requests of this coordinator.', [], (g) =>
     g.set(source.totals()?.activeRequests ?? 0),
   )

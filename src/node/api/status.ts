@@ -1,20 +1,25 @@
 /** The data of `mesh status`: this node's own state, and the coordinator's counts. */
 import type * as z from 'zod'
+import type { FailingTask } from '../../wire/api/node-health.ts'
+import { fallbackNote } from '../../views/fallbacks.ts'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { formatDuration, plural } from '../../base/units.ts'
 import type { Status } from '../../wire/api/api.ts'
 import { BLOCKING_WAIT_REASONS, TopSnapshot } from '../../wire/api/api.ts'
-import { LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
+import { FULL_NODES_HINT, LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
-import { CoordinatorTotals } from '../../wire/api/totals.ts'
+import { CoordinatorTotals, type FullNode } from '../../wire/api/totals.ts'
 import { pathOf, type ApiPath } from '../../wire/routes/route-path.ts'
 
 /** Timeout of the coordinator queries. Status must still respond when the coordinator is unreachable. */
 const OWNER_MS = 5_000
+
+/** How many full nodes, and how many failing tasks, get a line each. */
+const NAMED_MAX = 5
 
 const Waiting = TopSnapshot.pick({ waiting: true })
 
@@ -46,6 +51,7 @@ export async function statusOf(
     /** An operator's drain of this node, set here or at an ancestor. */
     readonly drain: Status['drain']
     readonly machineProblems: readonly string[]
+    readonly failingTasks?: readonly FailingTask[]
   },
 ): Promise<Status> {
   const silence = `the root did not answer within ${OWNER_MS / 1000} s`
@@ -69,6 +75,11 @@ export async function statusOf(
   const bucket = totals?.bucket ?? own.bucket
   const dashboard = totals?.dashboard ?? own.dashboard
   const copies = totals?.copies ?? own.copies
+  const failingTasks = [
+    ...(own.failingTasks ?? []),
+    ...(totals?.failingTasks ?? []).filter(({ node }) => node !== own.record.name),
+  ]
+  const fellBack = fallbackNote(totals?.fallbacks)
   return {
     v: 1,
     name: own.record.name,
@@ -91,13 +102,20 @@ export async function statusOf(
     ...(copies && { copies }),
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
-    // A notice about this machine alone is already among its problems.
-    notices: (totals?.notices ?? []).filter((text) => !text.startsWith(`${own.record.name}: `)),
+    failingTasks,
+    ...(totals?.fallbacks && { fallbacks: totals.fallbacks }),
+    notices: [
+      ...(fellBack === '' ? [] : [`in the last hour, ${fellBack}; see mesh requests`]),
+      // A notice about this machine alone is already among its problems.
+      ...(totals?.notices ?? []).filter((text) => !text.startsWith(`${own.record.name}: `)),
+    ],
     problems: [
       ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),
       ...(totals?.problems ?? []),
       ...own.machineProblems,
+      ...fullNodeProblems(totals?.fullNodes ?? [], nodes.full ?? 0, own.record.name),
+      ...taskProblems(failingTasks),
       ...(bucket?.problems ?? []),
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
       ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', LOST_NODES_HINT),
@@ -110,6 +128,27 @@ export async function statusOf(
     ],
   }
 }
+
+/** Leaves out this node, whose own problems include a full store. */
+function fullNodeProblems(known: readonly FullNode[], count: number, self: string): string[] {
+  const others = known.filter(({ name }) => name !== self)
+  const named = others.slice(0, NAMED_MAX)
+  const restCount = others.length - named.length + Math.max(0, count - known.length)
+  return [
+    ...named.map(({ name, note }) => `${name} is full: ${note}`),
+    ...amiss(restCount, known.length > 0 ? 'further node' : 'node', FULL_NODES_HINT),
+  ]
+}
+
+const taskProblems = (tasks: readonly FailingTask[]): string[] => [
+  ...tasks
+    .slice(0, NAMED_MAX)
+    .map(
+      ({ node, task, forMs, error }) =>
+        `the background task ${task} on ${node} has been failing for ${formatDuration(forMs)}: ${error}`,
+    ),
+  ...amiss(Math.max(0, tasks.length - NAMED_MAX), 'further task', 'failing: mesh status --json'),
+]
 
 const amiss = (count: number, what: string, how: string): string[] =>
   count === 0 ? [] : [`${plural(count, what)} ${count === 1 ? 'is' : 'are'} ${how}`]

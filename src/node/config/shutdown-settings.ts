@@ -4,7 +4,7 @@ import { parseDuration } from '../../base/units.ts'
 import { checked, written } from './setting-schemas.ts'
 import { setting } from './setting.ts'
 
-/** The longest delay of a timer: 2^31 - 1 ms, 24 days. */
+/** About 24 days. */
 const DRAIN_MS_MAX = 2 ** 31 - 1
 
 export const ShutdownSettings = z.strictObject({

@@ -106,6 +106,9 @@ class LocalCoordinator implements Coordinator {
     this.#parent = parent
   }
 
+  get reported(): CoordinatorParts['api']['reported'] {
+    return this.#parts.api.reported
+  }
   get requestCount(): number {
     return this.driver.scheduler.state.requests.size
   }

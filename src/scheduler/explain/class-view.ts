@@ -117,7 +117,8 @@ export class ClassNodeMatchCache {
 export const isWorker = (node: NodeEntry): boolean =>
   node.environments.length > 0 || node.record.roles.includes('worker')
 
-export const isNodeReady = (node: NodeEntry): boolean => node.connected && node.state === 'ready'
+export const isNodeReady = (node: NodeEntry): boolean =>
+  node.connected && node.state === 'ready' && node.bundle?.isUnavailable !== true
 
 /** Formats a summary such as `1/35 building, 3/4 offline could build this`. */
 function briefOf({
@@ -152,9 +153,11 @@ function busyTextOf(present: readonly NodeEntry[]): string {
 function absenceReason(possible: readonly NodeEntry[]): WaitReason {
   const named = possible.map(({ record, state, note }) =>
     // Omit the status note of a node whose connection was lost; it adds nothing to the state.
-    note === '' || state === 'lost'
-      ? `${record.name} (${state})`
-      : `${record.name} (${state}: ${note})`,
+    state === 'ready'
+      ? `${record.name} (no worker below it takes jobs)`
+      : note === '' || state === 'lost'
+        ? `${record.name} (${state})`
+        : `${record.name} (${state}: ${note})`,
   )
   const all = (...states: readonly NodeEntry['state'][]): boolean =>
     possible.every(({ state }) => states.includes(state))

@@ -236,6 +236,7 @@ export function requestView(
     eventTime.nowMs,
   )
   const isActive = request.state === 'active'
+  const fallbacks = request.inParts?.report?.fallbacks
   const rootBytes = isActive
     ? Math.max(0, eventTime.ownBlobBytes - request.rootBytesBefore)
     : request.rootBytes
@@ -268,6 +269,7 @@ export function requestView(
     priority: request.boost ?? request.wire.priority,
     ...heldView(request.hold),
     ...ofParts,
+    ...(fallbacks && { fallbacks: fallbacks.counts }),
     ...(request.inParts?.build && { build: request.inParts.build }),
   }
 }

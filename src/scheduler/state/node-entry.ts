@@ -86,6 +86,8 @@ export interface NodeEntry {
 
 /** The capacity of a relay's subtree, as last reported. */
 export interface SubtreeOffer {
+  /** Whether no worker of the subtree takes jobs, even when its CPUs are free. */
+  readonly isUnavailable?: boolean | undefined
   readonly slots: number
   readonly cpus: { readonly total: number; readonly busy: number }
   /** For each job class key, the environments that could run it. */

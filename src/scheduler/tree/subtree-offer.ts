@@ -178,6 +178,9 @@ function jointOffer(context: SchedulerContext, { classes, heldCount }: Above): O
     capacity,
     bundle: {
       slots: Math.max(0, slots),
+      ...(workers.every(
+        ({ state, bundle }) => state !== 'ready' || bundle?.isUnavailable === true,
+      ) && { isUnavailable: true }),
       cpus,
       offers: offers.slice(0, 2 * ANNOUNCED_JOB_CLASSES_MAX),
     },

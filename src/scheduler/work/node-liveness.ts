@@ -415,7 +415,7 @@ function changesPool(
 
 function offerOf(
   { environments }: SyncMessage,
-  { slots, cpus, offers }: NonNullable<SyncMessage['bundle']>,
+  { slots, cpus, isUnavailable, offers }: NonNullable<SyncMessage['bundle']>,
 ): SubtreeOffer {
   const byClass = new Map<string, SubtreeOfferItem[]>()
   for (const { class: key, environment: index, count, speed, freeInMs } of offers) {
@@ -425,5 +425,5 @@ function offerOf(
     items.push({ environment, count, speed, freeInMs })
     byClass.set(key, items)
   }
-  return { slots, cpus, offers: byClass }
+  return { slots, cpus, isUnavailable, offers: byClass }
 }

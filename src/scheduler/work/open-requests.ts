@@ -1,4 +1,5 @@
 /** Closes an open request when its client sends the final report or a verdict, or times out. */
+import { fallbackTotalOf } from '../../wire/jobs/fallbacks.ts'
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
 import {
@@ -58,7 +59,17 @@ export class OpenRequests {
 
   report(id: string, { report, isLast, share, isInterrupted }: BuildReportRequest): void {
     const request = this.#context.state.requests.get(id)
-    if (request?.inParts?.isOpen !== true) return
+    if (request?.inParts === undefined) return
+    if (!request.inParts.isOpen) {
+      // A client that gives up on the mesh cancels its request before the compiles fall back.
+      const { build = {}, report: known } = request.inParts
+      if (
+        report &&
+        fallbackTotalOf(report.fallbacks?.counts) > fallbackTotalOf(known?.fallbacks?.counts)
+      )
+        this.#context.fact({ type: 'added', request: id, part: id, build, report })
+      return
+    }
     const shares = this.#sharesOf(request)
     if (report !== undefined)
       request.inParts.report = share === undefined ? report : shares.sumWith(share.id, report)

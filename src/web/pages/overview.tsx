@@ -1,7 +1,12 @@
 /** The mesh at a glance: what is wrong, the last requests, what the machines do, and how busy they were. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
-import { LOST_NODES_HINT, DISK_SPACE_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
+import {
+  FULL_NODES_HINT,
+  LOST_NODES_HINT,
+  DISK_SPACE_HINT,
+  WAITING_JOBS_HINT,
+} from '../../views/problems.ts'
 import type { NodeView, RequestView, Status, TopSnapshot } from '../../wire/api/api.ts'
 import type { UtilizationHistory, UtilizationSample, Timeline } from '../../wire/work/timeline.ts'
 import { useLiveResponses, only } from '../live.ts'
@@ -146,7 +151,9 @@ const TROUBLES_SHOWN = 8
 
 /** Returns whether a problem needs its own line, because no job or node entry already covers it. */
 const isOwnLine = (problem: string): boolean =>
-  ![WAITING_JOBS_HINT, LOST_NODES_HINT, DISK_SPACE_HINT].some((end) => problem.endsWith(end))
+  ![WAITING_JOBS_HINT, FULL_NODES_HINT, LOST_NODES_HINT, DISK_SPACE_HINT].some((end) =>
+    problem.endsWith(end),
+  )
 
 function Attention({
   status,
@@ -159,6 +166,7 @@ function Attention({
   const troubles = [
     ...(status?.problems ?? [])
       .filter(isOwnLine)
+      .filter((text) => !nodes.some(({ name }) => text.startsWith(`${name} is full: `)))
       .map((text) => ({ key: text, tone: 'bad', text: <>{text}</> })),
     ...(status?.notices ?? []).map((text) => ({ key: text, tone: 'warn', text: <>{text}</> })),
     ...top.waiting

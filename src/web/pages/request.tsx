@@ -1,6 +1,7 @@
 /** One request: why it failed or what it waits for, what ran when, its graph or its build report, and every job. */
 import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
+import { fallbackNote } from '../../views/fallbacks.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { countsWithoutDownloads, downloadsText, isBuild, titleOf } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
@@ -350,6 +351,7 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
   return (
     <>
       <Head request={request} report={report} />
+      {report?.fallbacks && <p class="notice">{fallbackNote(report.fallbacks.counts)}</p>}
       <BuildDetailsCard request={request} />
       {notices.map((text) => (
         <p key={text} class="notice">

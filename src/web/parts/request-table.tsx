@@ -1,4 +1,5 @@
 /** The table of requests and their outcomes. */
+import { fallbackNote } from '../../views/fallbacks.ts'
 import { formatDuration } from '../../base/units.ts'
 import { countsWithoutDownloads, failureNote, shownCountsOf, titleOf } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
@@ -62,6 +63,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
           </small>
         )}
         <FailureNote request={request} />
+        {request.fallbacks && <span class="warn note">{fallbackNote(request.fallbacks)}</span>}
       </>
     ),
   },

@@ -1,5 +1,7 @@
 /** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
+import { FailingTask } from './node-health.ts'
+import { FallbackCounts } from '../jobs/fallbacks.ts'
 import { BuildDescription } from '../jobs/build-details.ts'
 import { BucketState } from '../blobs/bucket.ts'
 import { ReplicationStatus } from '../blobs/copies.ts'
@@ -288,6 +290,8 @@ export const RequestView = z.object({
   isOpen: z.boolean().optional(),
   /** What the build tool has reported. Absent for a caller who may not read the request. */
   build: BuildDescription.optional(),
+  /** The compiles of a build that fell back to the client; absent if there are none. */
+  fallbacks: FallbackCounts.optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
 
@@ -461,6 +465,10 @@ export const Status = z.object({
   /** Who drained this node, and why; absent if it is not drained. */
   drain: DrainMark.optional(),
   problems: z.array(z.string()),
+  /** Background tasks that keep failing, on any node. The first few also appear in `problems`. */
+  failingTasks: z.array(FailingTask).optional(),
+  /** The compiles that fell back to their clients in the last hour. They also appear in `notices`. */
+  fallbacks: FallbackCounts.optional(),
   /** Conditions that make the mesh slower but may be intended, such as nodes without a direct route. */
   notices: z.array(z.string()).optional(),
 })

@@ -2,6 +2,9 @@
 import * as z from 'zod'
 import { Status } from './api.ts'
 
+const FullNode = z.object({ name: z.string(), note: z.string() })
+export type FullNode = z.infer<typeof FullNode>
+
 export const CoordinatorTotals = z.object({
   nodes: Status.shape.nodes,
   cpus: Status.shape.cpus,
@@ -14,6 +17,9 @@ export const CoordinatorTotals = z.object({
   brokenMachines: z.int().optional(),
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
+  fullNodes: z.array(FullNode).optional(),
+  failingTasks: Status.shape.failingTasks,
+  fallbacks: Status.shape.fallbacks,
   notices: Status.shape.notices,
   dashboard: Status.shape.dashboard,
   bucket: Status.shape.bucket,

@@ -3,6 +3,7 @@
  * each time, so losses and repeats are harmless.
  */
 import * as z from 'zod'
+import { FallbackCounts } from './fallbacks.ts'
 import { PeerId, text } from '../core/names.ts'
 
 const count = z.int().min(0)
@@ -64,6 +65,8 @@ export const BuildReport = z.object({
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
   local: ReasonCounts,
+  /** The local compiles that the mesh should have run. All requests of one `build` report the same counts. */
+  fallbacks: z.object({ build: Text, counts: FallbackCounts }).optional(),
   /** The reasons why checkouts at other paths cannot share results. Older clients omit them, and older roots drop them. */
   tied: ReasonCounts.optional(),
   /** The slowest compiles; `node` is null for the client's machine. */

@@ -3,6 +3,7 @@
  * and clients follow from this table, and so does docs/openapi.json. Clients import only its type: see route-types.ts.
  */
 import * as z from 'zod'
+import { NodeHealth } from '../api/node-health.ts'
 import { BUILD_FIELDS } from '../jobs/build-fields.ts'
 import { LogQuery } from '../logs/log-query.ts'
 import {
@@ -519,6 +520,7 @@ export const ROUTES_BY_TAG = {
     'POST /api/bucket-bring': post('holdCaches', 'Have outputs copied to a node with a bucket', CopyToNodeRequest, CopyToNodeResponse),
     'POST /api/detours': post('find', 'Report a peer to which there is no direct route', Detour, Empty),
     'POST /api/token-uses': post('look', 'Report the use of a token that expires soon', TokenUse, Empty),
+    'POST /api/node-health': post('find', 'Report failing background tasks and a full store', NodeHealth, Empty),
     'POST /api/cache-report': post('look', 'Report the use of caches', CacheReport, Empty),
     'POST /api/oidc-grants': post('look', 'Exchange an OIDC token for a grant', OidcGrantRequest, OidcGrantResponse),
     'GET /api/oidc-providers': get('answer', 'List the OIDC providers for a browser', LoginProviders),

@@ -358,6 +358,8 @@ const Hello = z.object({
 const SubtreeCapacity = z.object({
   /** Total number of jobs that could start now. */
   slots: count,
+  /** Set if all workers of the subtree are full, drained or in quarantine. Relays of 0.4 omit it. */
+  isUnavailable: z.boolean().optional(),
   /** CPU totals of the subtree, for display. */
   cpus: z.object({ total: count, busy: count }),
   offers: z

@@ -67,6 +67,22 @@ const CASES: readonly (readonly [told: Series, minute: number, alert?: string])[
     20,
     'MeshStoresFull',
   ],
+  [{ 'mesh_compile_fallbacks_total{reason="failed"}': '0x5 3x24' }, 10],
+  [{ 'mesh_compile_fallbacks_total{reason="unreachable"}': '0x5 25x24' }, 10],
+  [
+    { 'mesh_compile_fallbacks_total{reason="unavailable"}': '0x5 25x24' },
+    10,
+    'MeshCompilesFallBack',
+  ],
+  [{ 'mesh_task_failing{instance="w1",member="w1",task="blob-scrub"}': '1x5 stale' }, 11],
+  [
+    {
+      'mesh_task_failing{instance="root",member="w1",task="blob-scrub"}': '1x30',
+      'mesh_task_failing{instance="w1",member="w1",task="blob-scrub"}': '1x30',
+    },
+    11,
+    'MeshTaskFailing',
+  ],
   [{ 'mesh_bucket_problems{bucket="b"}': '0x5 1x5 0x20' }, 11],
   [{ 'mesh_bucket_problems{bucket="b"}': '1x30' }, 11, 'MeshBucketProblem'],
   [{ 'mesh_bucket_waiting{bucket="b"}': '0+2000x30' }, 25, 'MeshBucketBehind'],

@@ -16,6 +16,8 @@ const SOURCE: MetricsSource = {
     { class: 'busy', text: 'waiting for free capacity: 1 cpu', count: 3, oldestMs: 2_500 },
     { class: 'busy', text: 'waiting for free capacity: 2 cpus', count: 4, oldestMs: 1_000 },
   ],
+  failingTasks: () => [],
+  fallbacks: () => ({}),
   traces: () => undefined,
   store: () => ({ count: 1, bytes: 2, diskFreeBytes: 9 }),
   transferred: () => ({ sent: 0, peer: 3, mirror: 4, wrong: 5 }),

@@ -84,3 +84,24 @@ test('status: an unresponsive root is reported as a problem after five seconds',
   assert.deepEqual(root, { name: null, peerId: null, connected: false })
   assert.deepEqual(problems, ['the root did not answer within 5 s'])
 })
+
+test('status: names full nodes and failing tasks, and those of this node only once', async () => {
+  const failure = { task: 'blob-scrub', error: 'EIO', forMs: 5_000 }
+  const totals = {
+    ...schedulerTotals(new World().scheduler),
+    root: { name: 'root', peerId: peerOf('root') },
+    fullNodes: ['root', ...'abcdef'.split('')].map((name) => ({ name, note: 'no space' })),
+    failingTasks: ['root', 'w1'].map((node) => ({ node, ...failure })),
+  }
+  const coordinator = {
+    answer: async () => ({ status: 200, body: JSON.stringify({ ...totals, waiting: [] }) }),
+    ...{ parents: () => [], problems: () => [], waiting: new Map() },
+  }
+  const own = { ...OWN, failingTasks: [{ node: 'root', ...failure }] }
+  assert.deepEqual((await statusOf({ clock: new ManualClock(), coordinator }, own)).problems, [
+    ...'abcde'.split('').map((name) => `${name} is full: no space`),
+    '1 further node is full: mesh nodes',
+    'the background task blob-scrub on root has been failing for 5s: EIO',
+    'the background task blob-scrub on w1 has been failing for 5s: EIO',
+  ])
+})

@@ -86,7 +86,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget', 'POST nodes/check'],
   answer: ['GET oidc-providers', 'POST login-starts', 'POST logins', 'POST token-builds'],
-  find: ['POST detours', 'POST hand-over-plan'],
+  find: ['POST detours', 'POST hand-over-plan', 'POST node-health'],
   writeBlobs: ['POST hand-over-offer'],
   slots: ['POST nodes/slots'],
   members: [

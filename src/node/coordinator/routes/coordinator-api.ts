@@ -1,4 +1,6 @@
 /** The part of the API that only the coordinator can serve. Any node may call it on behalf of its users. */
+import { FallbackTally } from '../fleet/fallback-tally.ts'
+import { HealthReports } from '../fleet/health-reports.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { TopSnapshot } from '../../../wire/api/api.ts'
@@ -42,6 +44,8 @@ export class CoordinatorApi {
       names,
       detours: new Detours(),
       expiringTokens: new ExpiringTokens(),
+      health: new HealthReports(deps.clock),
+      fallbacks: new FallbackTally(deps.clock),
       authorizer: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
       operator: new OperatorApi({ driver, names, selfName }),
       cpuOverrideApi: new CpuOverrideApi({ driver, names }),
@@ -53,6 +57,11 @@ export class CoordinatorApi {
 
   get power(): PowerApi {
     return this.#parts.power
+  }
+
+  /** What nodes and builds have reported. */
+  get reported(): Pick<RouteHandlerDeps, 'health' | 'fallbacks'> {
+    return this.#parts
   }
 
   get top(): TopSnapshot {

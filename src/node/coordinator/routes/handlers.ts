@@ -1,4 +1,6 @@
 /** The coordinator's handlers for the routes of wire/routes/route-table.ts. The caller's permission is already checked. */
+import type { FallbackTally } from '../fleet/fallback-tally.ts'
+import type { HealthReports } from '../fleet/health-reports.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { isInPieces, type Request } from '../../../scheduler/state/model.ts'
@@ -124,6 +126,8 @@ export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly power: PowerApi
   readonly detours: Detours
   readonly expiringTokens: ExpiringTokens
+  readonly health: HealthReports
+  readonly fallbacks: FallbackTally
 }
 
 interface RouteCall<Body> {
@@ -162,18 +166,9 @@ const withoutLogins = (graph: Graph): Graph => ({
 
 export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
-  async 'GET /api/totals'({
-    driver,
-    self,
-    machines,
-    roots,
-    bucket,
-    copies,
-    dashboard,
-    detours,
-    tokens,
-    expiringTokens,
-  }) {
+  async 'GET /api/totals'(parts) {
+    const { driver, self, machines, roots, bucket, copies, dashboard, detours } = parts
+    const { tokens, expiringTokens } = parts
     const { name, peerId } = self()
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -190,6 +185,9 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
         ...detours.notices(driver.scheduler.records(), driver.moment().nowMs),
         ...(tokens ? expiringTokens.notices(tokens(), driver.moment().wallMs) : []),
       ],
+      fullNodes: parts.health.fullNodes(driver.scheduler.nodes),
+      failingTasks: parts.health.failingTasks(),
+      fallbacks: parts.fallbacks.lastHour(),
       bucket: await bucket.currentSummary(),
     }
   },
@@ -204,6 +202,13 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     )
     if (one !== undefined && other !== undefined)
       detours.update([one, other], isBlocked, driver.moment().nowMs)
+    return {}
+  },
+  'POST /api/node-health'({ driver, health }, { body, call }) {
+    const told = body()
+    const node = call.principal.holder ?? told.node
+    const record = driver.scheduler.recordOf(node)
+    if (record !== undefined) health.take(record.name, { ...told, node })
     return {}
   },
   'GET /api/top': ({ top }) => top.view(),
@@ -225,7 +230,9 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
 
   // Routes for requests.
   async 'POST /api/builds'(parts, { body, call }) {
-    return viewOf(parts, await updateBuild(parts.driver, body(), call.principal))
+    const update = body()
+    parts.fallbacks.take(update.report?.fallbacks)
+    return viewOf(parts, await updateBuild(parts.driver, update, call.principal))
   },
   async 'POST /api/token-builds'({ driver }, { body }) {
     const told = body()
@@ -299,6 +306,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const order = body()
     if (request.inParts === undefined)
       throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
+    parts.fallbacks.take(order.report?.fallbacks)
     if (order.isLast) await awaitReportedJobLookups(parts.driver, request)
     parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
     if (order.isLast) await parts.driver.synced()
