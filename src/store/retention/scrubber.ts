@@ -88,7 +88,7 @@ export class Scrubber implements AsyncDisposable {
 
   /** A blob that cannot be checked stays a suspect, and does not hold up the others. */
   async #checkSuspects(signal: AbortSignal): Promise<void> {
-    let failure: unknown
+    const errors: unknown[] = []
     for (const digest of Array.from(this.#suspects)) {
       signal.throwIfAborted()
       this.#suspects.delete(digest)
@@ -96,10 +96,10 @@ export class Scrubber implements AsyncDisposable {
         await this.#deps.checkNow(digest)
       } catch (error) {
         this.#suspects.add(digest)
-        failure = error
+        errors.push(error)
       }
     }
-    if (failure !== undefined) throw failure
+    if (errors.length > 0) throw errors[0]
   }
 
   /** Scrubs until the progress is due to be saved, and returns the delay before scrubbing continues. */
