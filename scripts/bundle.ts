@@ -17,6 +17,8 @@ const FOR_NODE = {
   bundle: true,
   platform: 'node',
   target: 'node24',
+  // esbuild's substitute for `using` throws an error that a loop has caught again in each later iteration.
+  supported: { using: true },
   minifySyntax: true,
   minifyWhitespace: true,
   legalComments: 'none',
@@ -97,7 +99,7 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     outfile: script,
     format: 'cjs',
     external: EXTERNAL,
-    supported: { 'dynamic-import': false },
+    supported: { ...FOR_NODE.supported, 'dynamic-import': false },
     banner: { js: SCRIPT_BANNER },
     footer: { js: '})' },
     plugins,

@@ -1,6 +1,7 @@
 /** The bundle must behave like the sources where their implementations differ. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
@@ -19,3 +20,8 @@ for (const [program, ...args] of [
     assert.match(String(plain?.stdout), /"properties"/)
     assert.equal(bundled?.stdout, plain?.stdout)
   })
+
+test('bundle: `using` is left to Node, so that a loop can retry after an error', () => {
+  const code = readFileSync(join(PROGRAMS, '../dist/node/main.cjs'), 'utf8')
+  assert.deepEqual([code.includes('await using '), code.includes('__callDispose')], [true, false])
+})
