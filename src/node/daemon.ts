@@ -18,6 +18,7 @@ import { NODE_FILE, type DaemonInfoFile } from '../wire/machines/node-file.ts'
 import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work/work-messages.ts'
 import { watchStoreChanges } from './blobs/follow-store.ts'
+import { PromisedBlobs } from '../gateway/promised-blobs.ts'
 import { PinReplicationGoal } from './blobs/pin-goal.ts'
 import { DiskOffloadGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
@@ -260,6 +261,12 @@ async function openApi(
       actions: parts.actions,
       trustStore: members.trust.trustStore,
       storeObjects: parts.storeObjects,
+      promised: new PromisedBlobs({
+        clock,
+        random,
+        store,
+        report: (promised) => parts.blobs.index.updateLeases({ promised }),
+      }),
       nixKeys: parts.nixKeys,
       blobs,
       replicator: parts.replicator,
@@ -333,6 +340,10 @@ function keepInStep(
       takeBack: (doubt) => takeBack.take(doubt),
     }),
   )
+  stack.use(
+    store.beforeEviction(() => blobs.index.updateLeases({ syncLeases: { isShort: false } })),
+  )
+  stack.use(store.onShortage(() => blobs.index.updateLeases({ syncLeases: { isShort: true } })))
   for (const { digest, size } of worker?.builds.records?.kept() ?? [])
     announcer.add(digest, size, 'root')
 }

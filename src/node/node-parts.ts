@@ -73,8 +73,8 @@ const COPIED_LOG_BYTES_MAX = 64 * 1024 * 1024
 const CONNECTIONS_MAX = 4_000
 /** Time budget multiplier for relays and cache nodes, which carry traffic on behalf of others. */
 const RELAY_WEIGHT = 8
-/** How long a mirror protects new blobs from eviction. Short, since a mirror can fill up within minutes. */
-const MIRROR_RECENT_MS = 60_000
+/** How long `mesh gc` leaves the new blobs of a mirror. Short, since a mirror can fill up within minutes. */
+const MIRROR_RECENT_MS = 2 * 60_000
 
 /** Dependencies shared by all startup stages. */
 export interface StartupContext {

@@ -1,5 +1,5 @@
 /**
- * The blob store's index in Level: size and last use of each blob, and totals.
+ * The blob store's index in Level: size and last use of each blob, their order of last use, and totals.
  *
  * The index is only a cache and can be rebuilt from the files (fs/recovery.ts). Changes are visible immediately and
  * written in batches. Each batch includes the totals and marks unsynced blobs, so crash recovery needs no full scan.
@@ -27,6 +27,7 @@ import {
   syncWriteAheadLogs,
   type Database,
 } from './open-level.ts'
+import { decodeUse, encodeUse, USE_ORDER_RANGE, useKeyOf, type BlobUse } from './use-order.ts'
 
 /** Maximum number of unwritten changes; beyond it, writers wait. */
 const PENDING_MAX = 10_000
@@ -48,8 +49,9 @@ interface Change {
   base: BlobRecord | undefined
 }
 
-/** Keys: `b` + digest → record; `u` + digest → marker of an unsynced blob; `t` → totals; `v` → format. */
+/** Keys: `b` + digest → record; `u` + digest → marker of an unsynced blob; `t` → totals; `v` → format; `l`: see use-order.ts. */
 const [BLOB, UNSYNCED] = [0x62, 0x75]
+const BLOB_RANGE = { gt: Buffer.of(BLOB), lt: Buffer.of(BLOB + 1) }
 const TOTALS_KEY = Buffer.from('t')
 const FORMAT_KEY = Buffer.from('v')
 const FORMAT = Buffer.from('2')
@@ -68,12 +70,18 @@ export class BlobIndex {
   /** The store's size and count totals as of the last batch written to the database. */
   #written: StoreStats
   #lastUseMs: number
+  #isOrdered: boolean
+  #ordering: Promise<void> | undefined
+  #isClosing = false
+  /** The order has no earlier time. A scan from its very start would step over the keys that evictions have deleted. */
+  #oldestMs = 0
 
   constructor(db: Database, log: Logger) {
     this.#db = db
     this.#reopener = new LevelReopener(db)
     this.#log = log
-    const { stats, lastUseMs } = decodeTotals(db.getSync(TOTALS_KEY))
+    const { stats, lastUseMs, isOrdered } = decodeTotals(db.getSync(TOTALS_KEY))
+    this.#isOrdered = isOrdered
     this.#stats = stats
     this.#written = stats
     this.#lastUseMs = lastUseMs
@@ -176,29 +184,97 @@ export class BlobIndex {
     for (const [digest, { record, base }] of changes) {
       if (record === undefined) batch.del(keyOf(BLOB, digest))
       else batch.put(keyOf(BLOB, digest), encodeRecord(record))
+      if (base !== undefined && base.usedAtMs !== record?.usedAtMs)
+        batch.del(useKeyOf(base.usedAtMs, digest))
+      if (record !== undefined && record.usedAtMs !== base?.usedAtMs) {
+        batch.put(...encodeUse(digest, record))
+        this.#oldestMs = Math.min(this.#oldestMs, record.usedAtMs)
+      }
       const wasMarked = base?.isSynced === false
       const isMarked = record?.isSynced === false
       if (isMarked && !wasMarked) batch.put(keyOf(UNSYNCED, digest), NOTHING)
       if (wasMarked && !isMarked) batch.del(keyOf(UNSYNCED, digest))
     }
-    batch.put(TOTALS_KEY, encodeTotals(stats, this.#lastUseMs))
+    batch.put(TOTALS_KEY, this.#encodeTotals(stats))
     await batch.write()
   }
 
-  /** Flushes pending changes and syncs the database to disk. */
-  async sync(): Promise<void> {
-    await this.flush()
+  #encodeTotals(stats: StoreStats): Uint8Array {
+    return encodeTotals({ stats, lastUseMs: this.#lastUseMs, isOrdered: this.#isOrdered })
+  }
+
+  /** Runs a write between two batches of changes. */
+  async #writeAlone(write: () => Promise<void>): Promise<void> {
     while (this.#writing !== undefined) await this.#writing
     this.#writing = this.#reopener
-      .write(async () => {
-        await syncWriteAheadLogs(this.#db)
-        await this.#db.put(FORMAT_KEY, FORMAT, { sync: true })
-      })
+      .write(write)
       .then(() => 0)
       .finally(() => {
         this.#writing = undefined
       })
     await this.#writing
+  }
+
+  /** Flushes pending changes and syncs the database to disk. */
+  async sync(): Promise<void> {
+    await this.flush()
+    await this.#writeAlone(async () => {
+      await syncWriteAheadLogs(this.#db)
+      await this.#db.put(FORMAT_KEY, FORMAT, { sync: true })
+    })
+  }
+
+  /** Builds the order of last use if an older version has written the index. The index stays usable meanwhile. */
+  async ordered(): Promise<void> {
+    if (this.#isOrdered) return
+    this.#ordering ??= this.#buildOrder().finally(() => {
+      this.#ordering = undefined
+    })
+    await this.#ordering
+  }
+
+  async #buildOrder(): Promise<void> {
+    await this.#writeAlone(() => this.#db.clear(USE_ORDER_RANGE))
+    let gt: Uint8Array = BLOB_RANGE.gt
+    const addNext = async (): Promise<void> => {
+      const rows = await this.#rows({ ...BLOB_RANGE, gt, limit: SCAN_BATCH })
+      const batch = this.#db.batch()
+      for (const row of rows) batch.put(...encodeUse(...decodeRow(row)))
+      gt = rows.at(-1)?.[0] ?? gt
+      this.#isOrdered = rows.length === 0
+      await batch.put(TOTALS_KEY, this.#encodeTotals(this.#written)).write()
+    }
+    while (!this.#isOrdered && !this.#isClosing) {
+      await this.flush()
+      await this.#writeAlone(addNext)
+    }
+  }
+
+  /**
+   * Yields the blobs that were last used up to `untilMs`, oldest first. Recheck each with `find` before acting on it.
+   * This also works on a full disk, though in digest order if the order of last use cannot be built there.
+   */
+  async *oldestFirst(limit: number, untilMs = Infinity): AsyncGenerator<readonly BlobUse[]> {
+    await Promise.allSettled([this.flush(), this.ordered()])
+    const isOrdered = this.#isOrdered
+    const range = isOrdered
+      ? { gt: useKeyOf(Math.max(0, this.#oldestMs - 1)), lt: useKeyOf(untilMs) }
+      : BLOB_RANGE
+    for (let gt: Uint8Array | undefined = range.gt; gt !== undefined;) {
+      const rows: Row[] = await this.#rows({ ...range, gt, limit })
+      const uses = isOrdered
+        ? rows.map(decodeUse)
+        : rows.map(decodeRow).map(([digest, record]) => ({ digest, ...record }))
+      if (isOrdered && gt === range.gt) this.#oldestMs = uses[0]?.usedAtMs ?? this.#oldestMs
+      if (rows.length > 0) yield uses.filter(({ usedAtMs }) => usedAtMs <= untilMs)
+      gt = rows.at(-1)?.[0]
+    }
+  }
+
+  /** Leaves no iterator open, since the database may be reopened after a failed write. */
+  #rows(range: { gt: Uint8Array; lt: Uint8Array; limit: number }): Promise<Row[]> {
+    this.#reopener.check()
+    return this.#db.iterator({ ...range, fillCache: false }).all()
   }
 
   /** Yields a snapshot of the records in digest order. Recheck a record with `find` before acting on it. */
@@ -217,7 +293,7 @@ export class BlobIndex {
       for (;;) {
         const entries = await iterator.nextv(SCAN_BATCH)
         if (entries.length === 0) return
-        yield entries.map(([key, value]) => [digestFromBytes(key.subarray(1)), decodeRecord(value)])
+        yield entries.map(decodeRow)
       }
     } finally {
       await iterator.close()
@@ -231,6 +307,8 @@ export class BlobIndex {
   }
 
   async close(): Promise<void> {
+    this.#isClosing = true
+    await Promise.allSettled([this.#ordering])
     try {
       await this.sync()
     } finally {
@@ -268,6 +346,13 @@ export async function openBlobIndex(
     isNew: true,
   }
 }
+
+type Row = readonly [key: Uint8Array, value: Uint8Array]
+
+const decodeRow = ([key, value]: Row): [Digest, BlobRecord] => [
+  digestFromBytes(key.subarray(1)),
+  decodeRecord(value),
+]
 
 function keyOf(kind: number, digest: Digest): Uint8Array {
   const key = Buffer.allocUnsafe(33)

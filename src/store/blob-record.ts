@@ -45,22 +45,28 @@ export function decodeRecord(value: Uint8Array): BlobRecord {
   }
 }
 
-export function encodeTotals(stats: StoreStats, lastUseMs: number): Uint8Array {
-  const bytes = Buffer.allocUnsafe(24)
+export interface IndexTotals {
+  readonly stats: StoreStats
+  readonly lastUseMs: number
+  /** Whether the order of last use is complete. Versions that do not maintain it drop this flag with their first write. */
+  readonly isOrdered: boolean
+}
+
+export function encodeTotals({ stats, lastUseMs, isOrdered }: IndexTotals): Uint8Array {
+  const bytes = Buffer.allocUnsafe(25)
   bytes.writeDoubleBE(stats.count, 0)
   bytes.writeDoubleBE(stats.bytes, 8)
   bytes.writeDoubleBE(lastUseMs, 16)
+  bytes[24] = isOrdered ? 1 : 0
   return bytes
 }
 
-export function decodeTotals(value: Uint8Array | undefined): {
-  stats: StoreStats
-  lastUseMs: number
-} {
-  if (value === undefined) return { stats: { count: 0, bytes: 0 }, lastUseMs: 0 }
+export function decodeTotals(value: Uint8Array | undefined): IndexTotals {
+  if (value === undefined) return { stats: { count: 0, bytes: 0 }, lastUseMs: 0, isOrdered: true }
   const bytes = Buffer.from(value.buffer, value.byteOffset, value.byteLength)
   return {
     stats: { count: bytes.readDoubleBE(0), bytes: bytes.readDoubleBE(8) },
     lastUseMs: bytes.readDoubleBE(16),
+    isOrdered: bytes[24] === 1,
   }
 }

@@ -33,13 +33,13 @@ import {
   type BlobStoreComponents,
 } from './fs/store-parts.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
-import type { CollectionResult, CollectionOptions } from './retention/collector.ts'
-import type { BlobTotals, RetentionClass } from './retention/gc-plan.ts'
+import type { CollectionResult, CollectionOptions, RetentionClass } from './retention/collector.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobLeases } from './retention/leases.ts'
 import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
-import type { SpaceReservation, StoreSpaceReport } from './retention/space.ts'
+import type { StoreSpaceReport } from './retention/space-manager.ts'
+import type { SpaceReservation } from './retention/space-meter.ts'
 
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
@@ -50,10 +50,10 @@ const IF_THERE = { throwIfNoEntry: false } as const
 
 export interface StoreUsage {
   /** Disk usage by retention class (pinned, leased, recent, idle). A blob counts toward its first match. */
-  readonly classes: Readonly<Record<RetentionClass, BlobTotals>>
-  readonly executables: BlobTotals
-  readonly partial: BlobTotals
-  readonly trash: BlobTotals
+  readonly classes: Readonly<Record<RetentionClass, StoreStats>>
+  readonly executables: StoreStats
+  readonly partial: StoreStats
+  readonly trash: StoreStats
 }
 
 /** A disk-backed blob store with a quota and garbage collection. */
@@ -67,10 +67,18 @@ export interface FsBlobStore extends BlobStore {
   space(): StoreSpaceReport
   /** Subscribes to the store becoming full, or no longer full. */
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable
-  /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
-  onShortage(listener: () => Promise<void>): Disposable
-  /** Called when the disk is low on space or inodes, before recently used blobs are evicted. */
-  onLowDisk(listener: () => Promise<void>): Disposable
+  /** Called before an eviction, to update leases and to remove garbage. Writes that do not fit wait for the listener. */
+  beforeEviction(listener: () => Promise<void>): Disposable
+  /** Called after an eviction, to remove other cached data that has not been used for as long. */
+  afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable
+  /** Called when no eviction can free enough, to give up something else; and again as long as that helps. */
+  onShortage(listener: () => void | Promise<void>): Disposable
+  /** Evicts for a build's declared disk space now, and for what it writes until the result is disposed. */
+  admitBuild(diskBytes: number): Promise<Disposable>
+  /** Returns when the blob that will be evicted next was last used; undefined if the store is empty. */
+  oldestUseWallMs(): Promise<number | undefined>
+  /** Like `read`, but it neither verifies the blob nor counts as a use. */
+  peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
@@ -80,19 +88,19 @@ export interface FsBlobStore extends BlobStore {
   /** Returns up to `countMax` entries that are kept only for other nodes, least recently used first. */
   keptForOthers(countMax: number): Promise<RetainedEntry[]>
   /** Recursively removes entries that other nodes now keep, except blobs still needed locally. */
-  leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals>
+  leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
   /**
-   * Returns the digests of the intact blobs, marks those as used, and drops damaged ones. Unlike `missing` it looks at
-   * each file, and also hashes those that were not hashed within this time.
+   * Returns the digests of the intact blobs, and drops damaged ones. Unlike `missing` it does not count as a use, looks
+   * at each file, and also hashes those that were not hashed within this time.
    */
   verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]>
   /** Resolves when those of the blobs that are stored would survive a power cut. */
   sync(refs: readonly BlobRef[]): Promise<void>
-  /** Evicts blobs early, unless they are pinned, leased, or (without `isUrgent`) recently used. */
-  evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<BlobTotals>
-  /** Runs LRU garbage collection. Runs are serialized; a million blobs take seconds. */
+  /** Evicts blobs early, unless they are pinned, leased, or were just used. */
+  evict(digests: readonly Digest[]): Promise<StoreStats>
+  /** Removes idle blobs for `mesh gc`. It scans all blobs; a million take seconds. */
   collect(request: CollectionOptions): Promise<CollectionResult>
   /** Scans all blobs to compute disk usage; a million take seconds. */
   usage(): Promise<StoreUsage>
@@ -135,6 +143,7 @@ class FileStore implements FsBlobStore {
       reuse: (ref) => this.#reuse(ref),
       reserve: (sizeBytes) => spaceManager.reserve(sizeBytes),
       makeRoom: (sizeBytes) => spaceManager.makeRoom(sizeBytes),
+      lease: () => parts.leases.use(),
       commit: (path, ref) => this.#commit(path, ref),
     })
   }
@@ -195,12 +204,9 @@ class FileStore implements FsBlobStore {
         this.#isSound(record, statSync(layout.blob(digest), IF_THERE)),
     )
     await index.settle()
-    return refs.flatMap(({ digest, size }) => {
-      const record = this.#files.find(digest)
-      if (record?.sizeBytes !== size) return []
-      this.#files.use(digest, record)
-      return digest
-    })
+    return refs.flatMap(({ digest, size }) =>
+      this.#files.find(digest)?.sizeBytes === size ? digest : [],
+    )
   }
 
   async sync(refs: readonly BlobRef[]): Promise<void> {
@@ -283,17 +289,17 @@ class FileStore implements FsBlobStore {
     )
   }
 
-  /** Returns the blob's size if it is stored and intact. */
-  async #soundSizeOf(digest: Digest): Promise<number | undefined> {
-    const record = this.#files.find(digest)
-    if (record === undefined || this.#parts.verifier.isBelieved(record)) return record?.sizeBytes
-    await this.#parts.verifier.checkAll([{ digest, size: record.sizeBytes }])
-    return this.#files.find(digest)?.sizeBytes
+  /** Returns whether the blob is stored and intact, and marks it as used. */
+  async #isStored(ref: BlobRef): Promise<boolean> {
+    return (
+      this.#files.find(ref.digest)?.sizeBytes === ref.size &&
+      (await this.missing([ref])).length === 0
+    )
   }
 
   async put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef> {
     try {
-      if (expected !== undefined && (await this.#soundSizeOf(expected.digest)) === expected.size) {
+      if (expected !== undefined && (await this.#isStored(expected))) {
         await closeUnreadStream(source)
         return expected
       }
@@ -386,6 +392,7 @@ class FileStore implements FsBlobStore {
   async #commit(temporary: string, ref: BlobRef): Promise<void> {
     const isWritten = this.#files.commit(temporary, ref)
     this.#parts.unverified.forget(ref.digest)
+    this.#parts.useClock.wrote(ref.size, this.#parts.meter.capacityBytes)
     this.#parts.spaceManager.wrote(ref.size)
     if (await isWritten) await this.#stored.tell(ref)
   }
@@ -429,19 +436,34 @@ class FileStore implements FsBlobStore {
     return held.move()
   }
   space(): StoreSpaceReport {
-    return this.#parts.meter.space()
+    return this.#parts.spaceManager.space()
   }
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable {
-    return this.#parts.meter.changes.add(listener)
+    return this.#parts.spaceManager.changes.add(listener)
   }
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable {
     return this.#files.gone.add(listener)
   }
-  onShortage(listener: () => Promise<void>): Disposable {
+  onShortage(listener: () => void | Promise<void>): Disposable {
     return this.#parts.spaceManager.shortage.add(listener)
   }
-  onLowDisk(listener: () => Promise<void>): Disposable {
-    return this.#parts.spaceManager.lowDisk.add(listener)
+  beforeEviction(listener: () => Promise<void>): Disposable {
+    return this.#parts.spaceManager.preparation.add(listener)
+  }
+  afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable {
+    return this.#parts.spaceManager.eviction.add(listener)
+  }
+  admitBuild(diskBytes: number): Promise<Disposable> {
+    return this.#parts.spaceManager.admitBuild(diskBytes)
+  }
+  async oldestUseWallMs(): Promise<number | undefined> {
+    const { clock, index, useClock } = this.#parts
+    for await (const [oldest] of index.oldestFirst(1))
+      return oldest && clock.wallMs() - (useClock.nowMs() - oldest.usedAtMs)
+    return undefined
+  }
+  peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
+    return this.#files.readQuietly(digest, bytesMax)
   }
   onStored(listener: (ref: BlobRef) => void): Disposable {
     return this.#stored.add(listener)
@@ -461,18 +483,21 @@ class FileStore implements FsBlobStore {
       .map(({ digest, kind, size }) => ({ digest, kind, size }))
   }
 
-  leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals> {
-    this.#parts.leases.leaveToOthers(entries.map(({ digest }) => digest))
-    return this.#parts.spaceManager.drop(entries, 'moved')
+  leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats> {
+    const { leases, spaceManager, collector } = this.#parts
+    leases.leaveToOthers(entries.map(({ digest }) => digest))
+    return spaceManager.remove((signal) => collector.drop(entries, 'moved', signal))
   }
 
-  evict(digests: readonly Digest[], { isUrgent = false } = {}): Promise<BlobTotals> {
+  evict(digests: readonly Digest[]): Promise<StoreStats> {
+    const { spaceManager, collector } = this.#parts
     const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
-    return this.#parts.spaceManager.drop(entries, isUrgent ? 'displaced' : 'evicted')
+    return spaceManager.remove((signal) => collector.drop(entries, 'evicted', signal))
   }
 
   collect(request: CollectionOptions): Promise<CollectionResult> {
-    return this.#parts.spaceManager.collect(request)
+    const { spaceManager, collector } = this.#parts
+    return spaceManager.remove((signal) => collector.collect(request, signal))
   }
   suspect(digest: Digest): void {
     this.#parts.scrubber.suspect(digest)
@@ -486,7 +511,7 @@ class FileStore implements FsBlobStore {
 
   async usage(): Promise<StoreUsage> {
     const { executables, partials, trash } = this.#parts
-    const { classes } = await this.collect({ freeBytes: 0, takesRecent: false, isDryRun: true })
+    const { classes } = await this.collect({ freeBytes: 0, isDryRun: true })
     return {
       classes,
       executables: executables.stats(),

@@ -51,7 +51,7 @@ import { withTracer } from './attempt/tracer-input.ts'
 import { InputDownloadMeter } from './attempt/input-meter.ts'
 import type { BuildEnd, BuildSpec, IsolationBackend } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/output-redactor.ts'
-import { diskLimitOf } from './executor/limit-failure.ts'
+import { diskLimitOf, type BuildDiskSpace } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
@@ -88,8 +88,9 @@ export interface WorkerDeps extends LogArchiverDeps {
   /** Pins entries in the store, recursively, until the result is disposed. */
   readonly hold: (entries: readonly Entry[]) => Disposable
   readonly signer: Signer
-  /** Returns the free disk space, and the amount that the store tries to keep free. */
-  readonly space?: () => { readonly freeBytes: number; readonly floorBytes: number }
+  readonly space?: () => BuildDiskSpace
+  /** Frees this much of the disk, and more as the build fills it, until the result is disposed. */
+  readonly admitBuild?: (diskBytes: number) => Promise<Disposable>
   /** Resolves when the store has space for `sizeBytes`, or when waiting cannot help. */
   readonly untilRoom?: (sizeBytes: number, signal: AbortSignal) => Promise<void>
   readonly speed?: () => number
@@ -137,6 +138,8 @@ export class Worker {
   /** The running attempts that are jobs of slots. The scheduler sees only the slots. */
   readonly #inSlots = new WeakSet<Attempt>()
   readonly #finished = new Map<string, FinishedAttempt>()
+  /** Protects the outputs of each attempt until the coordinator knows them, and can lease them. */
+  readonly #heldOutputs = new Map<string, Disposable>()
   readonly #tasks = new Set<Promise<void>>()
   /** Outputs of recent jobs, oldest first. */
   readonly #made: { readonly atMs: number; readonly entries: readonly Entry[] }[] = []
@@ -243,10 +246,16 @@ export class Worker {
     this.#cancel(orders.cancel)
     this.#trimLeased()
     this.#share()
+    for (const id of orders.ack) if (this.#finished.has(id)) this.#releaseOutputs(id)
     const ackedCount = orders.ack.filter((id) => this.#finished.delete(id)).length
     // While an attempt runs, acknowledgements need no report of their own: its next report covers them.
     if (orders.grants.length > 0 || (ackedCount > 0 && this.#running.size === 0))
       this.#changedSoon()
+  }
+
+  #releaseOutputs(attempt: string): void {
+    this.#heldOutputs.get(attempt)?.[Symbol.dispose]()
+    this.#heldOutputs.delete(attempt)
   }
 
   #cancel(attempts: readonly string[]): void {
@@ -422,6 +431,7 @@ export class Worker {
     using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
     attempt.credentials = credentials
+    using _disk = await this.#deps.admitBuild?.(lease.diskBytes)
     signal.throwIfAborted()
     attempt.enter('building')
     const { inputs, image, overlay } = laid
@@ -436,7 +446,7 @@ export class Worker {
     attempt.measured = resourceUsageOf(done, usage, speed?.())
     attempt.enter('uploading')
     this.#share()
-    await this.#checkRoom(attempt, done.end)
+    await this.#checkRoom(attempt, done)
     const outcome = outcomeOfBuildEnd(done, {
       lease,
       limits: attempt.limits,
@@ -490,12 +500,17 @@ export class Worker {
   }
 
   /** Throws MESH0503 if the build failed while the disk was full, which is not the build's fault. */
-  async #checkRoom({ directory, lease, beganAtMs }: Attempt, end: BuildEnd): Promise<void> {
+  async #checkRoom(
+    { directory, lease, beganAtMs }: Attempt,
+    { end, diskBytes = 0 }: { readonly end: BuildEnd; readonly diskBytes?: number | undefined },
+  ): Promise<void> {
     if (rulesOutResourceExhaustion(end)) return
     const { freeBytes } = await diskSpace(directory)
     if (freeBytes < DISK_FULL_BYTES) this.#diskFullAtMs = this.#deps.clock.nowMs()
     // Also blame the disk if it was full at any time since this build began: the space may have been freed since.
     else if (this.#diskFullAtMs < beganAtMs) return
+    // The build wrote faster than blobs were evicted. Its files still exist, so a retry here gets twice the space.
+    using _ = await this.#deps.admitBuild?.(diskBytes)
     const told = end.kind === 'infrastructure' ? `: ${end.message}` : ''
     throw new MeshError(
       'MESH0503',
@@ -508,6 +523,8 @@ export class Worker {
     action: Action,
     { outputs, usage }: Extract<AttemptEnd, { kind: 'stored' }>,
   ): Promise<AttemptOutcome> {
+    if (!this.#inSlots.has(attempt))
+      this.#heldOutputs.set(attempt.id, this.#deps.hold(Object.values(outputs)))
     const log = await this.#keptLogs.keepBuilt(attempt)
     this.#made.push({ atMs: this.#deps.clock.nowMs(), entries: Object.values(outputs) })
     if (this.#made.length > MADE_MAX) this.#made.shift()

@@ -176,7 +176,7 @@ test(
       const nodes = await desk.ask(z.array(NodeView), '/api/nodes')
       return nodes?.find(({ name, state }) => name === 'w1' && state === 'full')
     })
-    assert.match(node.note, /w1 has [\d.]+ MiB free: no new jobs until well over 12 MiB are/)
+    assert.match(node.note, /w1 has [\d.]+ MiB free: no new jobs until 12 MiB are/)
     assert.match((await desk.mesh('nodes')).stdout, /w1 +full .*MiB free/)
     assert.match((await there.mesh('status')).stdout, /! .*w1 has .* no new jobs until .*: mesh du/)
     desk.write(

@@ -20,6 +20,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
   'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
+  'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,session-objects.ts,lacking-copies.ts}':
+    ['e2e/eviction', 'e2e/soak/soak'],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [

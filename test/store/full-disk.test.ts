@@ -43,6 +43,7 @@ onSmallDisk(8e6, 'full-disk: a put fails cleanly, and the store recovers', async
   {
     await using store = await openFsBlobStore({ clock: systemClock(), log }, { directory })
     const small = await store.put(bytesOf(100_000))
+    using _ = store.leases.use([{ ...small, kind: 'file' }])
     await assert.rejects(store.put(inPieces(bytesOf(10_000_000))), { code: 'MESH0503' })
     await assert.rejects(store.put(bytesOf(10_000_000)), { code: 'MESH0503' })
     assert.deepEqual(readdirSync(join(directory, 'tmp')), [])
@@ -84,6 +85,24 @@ onSmallDisk(
   },
 )
 
+onSmallDisk(
+  64e6,
+  'full-disk: blobs are evicted although another program has left no byte for the index',
+  async (directory) => {
+    const clock = new StepClock()
+    await using store = await openFsBlobStore({ clock, log }, { directory })
+    const refs: BlobRef[] = []
+    for (let at = 0; at < 300; at++) refs.push(await store.put(bytesOf(100_000, at + 1)))
+    await store.sync(refs)
+    fillUp(directory, 0)
+    using _ = await store.admitBuild(1)
+    assert(statfsSync(directory).bavail * 4096 >= 16e6)
+    await store.put(bytesOf(1000))
+    assert.equal(store.space().state, 'ok')
+    assert(store.stats().count > 100)
+  },
+)
+
 onSmallDisk(40e6, 'full-disk: the index recovers when space is freed', async (directory) => {
   const options = { directory: join(directory, 'index') }
   const record = { sizeBytes: 1, usedAtMs: 1, isSynced: false, checkedAtMs: 1 }
@@ -115,7 +134,7 @@ onSmallDisk(40e6, 'full-disk: the index recovers when space is freed', async (di
 
 onSmallDisk(
   64e6,
-  'full-disk: with few inodes, trees go first, then blobs, and then the store is full',
+  'full-disk: with few inodes, trees and blobs go, and then the store is full',
   async (directory) => {
     assert.equal(spawnSync('mount', ['-o', 'remount,nr_inodes=1000', directory]).status, 0)
     const clock = new StepClock()
@@ -135,10 +154,10 @@ onSmallDisk(
       }
     }
     const hasInodes = (): boolean => statfsSync(directory).ffree >= 50
-    using _ = store.onLowDisk(async () => remove('trees'))
+    using _ = store.onShortage(() => remove('trees'))
     for (let at = 0; at < 30; at++) await store.put(bytesOf(100, at + 1))
     await store.sync([refOf(bytesOf(100, 1))])
-    useInodes('trees', 40)
+    useInodes('trees', 10)
     await until(hasInodes)
     assert.equal(store.stats().count, 30)
     useInodes('others', 40)
@@ -146,10 +165,7 @@ onSmallDisk(
     assert(store.stats().count > 0 && store.stats().count <= 20)
     useInodes('more', 10)
     await until(() => store.stats().count === 0 && monitor.now.state === 'full')
-    assert.match(
-      monitor.now.note,
-      /^\/data has \d\d inodes free: no new jobs until well over 50 are/,
-    )
+    assert.match(monitor.now.note, /^\/data has \d\d inodes free: no new jobs until 50 are/)
     remove('others')
     await until(() => monitor.now.state === 'ok')
   },

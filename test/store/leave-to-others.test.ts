@@ -65,6 +65,6 @@ test('leave-to-others: a blob handed to another node keeps its retention lease, 
   assert.equal(store.leases.stats().entryCount, 1)
   await store.put(bytesOf(1_000))
   clock.step(2 * HOUR_MS)
-  const { evicted } = await store.collect({ freeBytes: Infinity, takesRecent: false })
+  const { evicted } = await store.collect({ freeBytes: Infinity })
   assert.equal(evicted.count, 1)
 })

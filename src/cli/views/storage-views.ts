@@ -16,7 +16,7 @@ import { table } from '../../client/text/table.ts'
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',
   leased: 'needed by jobs and requests',
-  recent: 'used within the last hour (mirrors: 2 minutes)',
+  recent: 'used within the last hour (mirrors: 2 minutes); evicted after idle blobs',
   idle: 'evicted first when space is needed',
   partial: 'partial downloads; resumed later',
   executables: 'executable copies for builds',
@@ -55,14 +55,17 @@ export function storageLines(storage: Storage, style: Style): string[] {
 /** Why the store is full: the disk, or else the quota. */
 function whyFull({ quotaBytes, usedBytes, freeBytes, floorBytes }: DiskUsageView): string {
   return quotaBytes === null || freeBytes < floorBytes
-    ? `this node takes no new jobs until well over ${formatSize(floorBytes)} are free on its disk`
+    ? `this node takes no new jobs until ${formatSize(floorBytes)} are free on its disk`
     : `the store has ${formatSize(usedBytes)} of the ${formatSize(quotaBytes)} that its quota allows, and this node takes no new jobs until it has less`
 }
 
 function howToFree({ space, classes }: Storage): string {
   if (classes.idle.bytes > 0) return `mesh gc frees ${formatSize(classes.idle.bytes)}`
-  const more = space.freeBytes < space.floorBytes ? 'free disk space' : 'raise the quota'
-  return `mesh gc frees nothing: ${more}, or add a store node, to which a worker can move the blobs that requests need`
+  const more =
+    space.quotaBytes === null || space.freeBytes < space.floorBytes
+      ? 'free disk space'
+      : 'raise the quota'
+  return `mesh gc frees nothing: ${more}, remove pins, or add a store node, to which a worker can move the blobs that requests need`
 }
 
 const meaningOf = (name: string): string => MEANINGS[isClass(name) ? name : 'idle']

@@ -22,6 +22,8 @@ const QUESTION_BLOBS_MAX = 10_000
 const UPLOAD_BLOBS_MAX = 2_000_000
 /** Uploads larger than this print a notice. */
 const NOTICED_BYTES = 16 * 1024 * 1024
+/** Uploads larger than this are checked for completeness, which costs a round trip. */
+const RECHECKED_BYTES = 1024 * 1024
 
 interface Candidate {
   readonly path: string
@@ -92,10 +94,8 @@ export class Upload {
 
   /** Uploads the blobs that the daemon lacks, with a notice if the upload is large. */
   async send(client: Client, onNotice: (text: string) => void = () => undefined): Promise<void> {
-    const { blobs } = this
-    for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
-      const asked = blobs.slice(at, at + QUESTION_BLOBS_MAX).map(({ ref }) => ref)
-      const missing = await client.call('POST /api/blobs/missing', Digests, { body: asked })
+    let sentBytes = 0
+    for await (const missing of this.#missingAt(client)) {
       const bytes = missing.reduce(
         (sum, digest) => sum + (this.#blobs.get(digest)?.ref.size ?? 0),
         0,
@@ -110,7 +110,29 @@ export class Upload {
         else small.push(blob)
       }
       await uploadBatches(client, small)
+      sentBytes += bytes
     }
+    if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.#checkComplete(client)
+  }
+
+  async *#missingAt(client: Client): AsyncGenerator<readonly Digest[]> {
+    const { blobs } = this
+    for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
+      const asked = blobs.slice(at, at + QUESTION_BLOBS_MAX).map(({ ref }) => ref)
+      yield await client.call('POST /api/blobs/missing', Digests, { body: asked })
+    }
+  }
+
+  /** Throws MESH0503 if the store has evicted the first blobs to make room for the last. */
+  async #checkComplete(client: Client): Promise<void> {
+    const { length } = (await Array.fromAsync(this.#missingAt(client))).flat()
+    if (length === 0) return
+    const totalBytes = this.blobs.reduce((sum, { ref }) => sum + ref.size, 0)
+    throw new MeshError(
+      'MESH0503',
+      `the store has no room for these ${formatSize(totalBytes)}: it evicted ${plural(length, 'blob')} of them during the upload`,
+      { hints: ['see mesh du, and raise store.quota or free disk space'] },
+    )
   }
 }
 

@@ -75,6 +75,11 @@ export interface ExecutionResultCacheDeps {
   readonly hosts: () => Promise<readonly string[] | undefined>
 }
 
+interface FoundResult extends BlobRef {
+  /** The blobs that the result names. */
+  readonly refs: readonly BlobRef[]
+}
+
 interface Reader {
   /** The client's text encoding; unknown for HTTP clients. */
   readonly encoding?: ClientEncoding
@@ -136,7 +141,7 @@ export class ExecutionResultCache {
   }
 
   /** Looks up an action's `ActionResult`, and returns it as a blob in the local store. Any failure is a cache miss. */
-  find(cache: NamedCacheHandle, action: Digest, reader: Reader): Promise<BlobRef | undefined> {
+  find(cache: NamedCacheHandle, action: Digest, reader: Reader): Promise<FoundResult | undefined> {
     return this.#find(cache, action, reader).catch(() => undefined)
   }
 
@@ -144,7 +149,7 @@ export class ExecutionResultCache {
     cache: NamedCacheHandle,
     action: Digest,
     { encoding, mayExecute }: Reader,
-  ): Promise<BlobRef | undefined> {
+  ): Promise<FoundResult | undefined> {
     const [value] = await cache.find([executionResultKey(action)], { isRead: true })
     if (value?.headers === undefined) return undefined
     const stored = Stored.parse(
@@ -154,7 +159,8 @@ export class ExecutionResultCache {
     // The name may now refer to another image. Report a miss, so that the client's Execute call resolves it again.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined
-    return (await findResultBlobs({ store: this.#deps.store, cache }, value.blob)) && value.blob
+    const refs = await findResultBlobs({ store: this.#deps.store, cache }, value.blob)
+    return refs && { ...value.blob, refs }
   }
 
   async #isCurrent({ jobs, output, hosts: before, traits }: Stored): Promise<boolean> {

@@ -96,7 +96,7 @@ class Session {
       case 'IsValidPath':
         return this.#forPath(async (path) => [(await this.#store.validPaths([path])).length])
       case 'AddTempRoot':
-        // Recently used paths are kept anyway.
+        // Each path is kept from the moment at which the client learns that it is valid.
         return this.#forPath(async () => [1])
       case 'EnsurePath':
         return this.#forPath((path) =>
@@ -223,9 +223,10 @@ class Session {
         batch.push(await data.object(only ?? (await data.pathInfo()), store))
         // Concurrent uploads share their queries to the coordinator.
         if (left === 1 || batch.length === LOOKUPS_AT_ONCE)
-          await mapLimited(batch.splice(0), LOOKUPS_AT_ONCE, (object) =>
-            objects.upload(object, announce, this.#client.signal),
-          )
+          await mapLimited(batch.splice(0), LOOKUPS_AT_ONCE, async (object) => {
+            await objects.upload(object, announce, this.#client.signal)
+            this.#deps.keep([object.path])
+          })
       }
     })
   }

@@ -28,7 +28,7 @@ const LOG_DELAY_MS = 250
 /** Maximum number of log streams of one request. Further logs wait for their turn. */
 const NIX_LOGS_AT_ONCE = 64
 
-interface Deps {
+interface Deps extends Pick<ServeDeps, 'keep'> {
   readonly clock: Clock
   readonly random: Random
   readonly objects: NixObjectStore
@@ -74,7 +74,7 @@ export async function followBuild(
       )
       const outputs = Object.values(ended.outputs).flatMap((named) => Object.values(named))
       await mapLimited(outputs, LOOKUPS_AT_ONCE, async (output) => {
-        if (output.kind === 'dir') await objects.built(output, signal)
+        if (output.kind === 'dir') deps.keep(await objects.built(output, signal))
       })
       await logs.finish()
       return ended

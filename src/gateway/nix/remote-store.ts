@@ -78,6 +78,7 @@ export class RemoteStore {
       if (kind === 'mesh' && !(await objects.findServed(hashPartOfPath(path), this.#signal)))
         found.delete(path)
     })
+    this.#deps.keep(found.keys())
     return found
   }
 
@@ -93,6 +94,7 @@ export class RemoteStore {
     const upstream = here ? undefined : await objects.upstream(hashPartOfPath(path))
     const found = here ?? upstream
     if (found?.path !== path) return undefined
+    this.#deps.keep([path])
     const upload = here ? await objects.uploadInfo(here) : upstream && uploadInfoOf(upstream)
     const signatures = [...new Set(upload?.signatures).add(sign(fingerprintOf(found)))]
     return { ...found, upload: { ...upload, signatures } }

@@ -70,11 +70,12 @@ class Session {
   }
 
   async #queryValidPaths(): Promise<void> {
-    await this.#reader.number() // The `lock` flag is ignored: recently used paths are kept anyway.
+    await this.#reader.number() // The `lock` flag is ignored: valid paths are kept in any case.
     await this.#reader.number() // The `substitute` flag is ignored: paths are substituted on demand.
     const paths = await this.#reader.texts()
     // Nix uploads what a failing upstream cannot confirm.
     const found = await this.#deps.objects.locate(paths, this.#client.signal, { fallback: true })
+    this.#deps.keep(found.keys())
     await this.#send([paths.filter((path) => found.has(path))])
   }
 
@@ -115,11 +116,14 @@ class Session {
     const { store, objects, announce } = this.#deps
     const object = await this.#reader.object(await this.#reader.pathInfo(), store)
     await objects.upload(object, announce, this.#client.signal)
+    this.#deps.keep([object.path])
     await this.#send([1])
   }
 
-  #findAll(paths: readonly string[]): Promise<Map<string, LocatedStoreObject>> {
-    return this.#deps.objects.findAll(paths, this.#client.signal)
+  async #findAll(paths: readonly string[]): Promise<Map<string, LocatedStoreObject>> {
+    const found = await this.#deps.objects.findAll(paths, this.#client.signal)
+    this.#deps.keep(found.keys())
+    return found
   }
 
   async #buildDerivation(): Promise<void> {

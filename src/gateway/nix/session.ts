@@ -30,6 +30,8 @@ export interface ServeDeps {
     submission: { readonly graph: Graph; readonly takesCopy: boolean },
     observer: BuildObserver,
   ) => Promise<RequestView>
+  /** Protects valid paths from eviction until the session ends. */
+  readonly keep: (paths: Iterable<string>) => void
   readonly announce: UploadReporter
   /** Signs with the key of this node's binary cache. */
   readonly sign: (text: string) => string

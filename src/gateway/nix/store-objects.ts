@@ -133,6 +133,12 @@ export class NixObjectStore {
     return found
   }
 
+  /** Returns the contents and the closure of a path that was just looked up or added. */
+  entriesOf(path: string): Entry[] {
+    const known = this.#known.get(hashPartOfPath(path))
+    return known === undefined ? [] : [known.entry, known.place.entry]
+  }
+
   /** The signatures, deriver and content address with which these contents were uploaded. */
   async uploadInfo(object: StoreObject): Promise<UploadedNarinfoFields | undefined> {
     const { clock, index } = this.#deps
@@ -464,9 +470,11 @@ export class NixObjectStore {
     }
   }
 
-  async built(closure: BlobRef, signal: AbortSignal): Promise<void> {
-    const place = await this.load(closure, signal)
-    for (const path of place?.objects.keys() ?? []) this.#lost.delete(hashPartOfPath(path))
+  /** Returns the paths of the closure. */
+  async built(closure: BlobRef, signal: AbortSignal): Promise<string[]> {
+    const paths = [...((await this.load(closure, signal))?.objects.keys() ?? [])]
+    for (const path of paths) this.#lost.delete(hashPartOfPath(path))
+    return paths
   }
 }
 

@@ -16,6 +16,7 @@ import { JobQueue } from '../../jobs/job-queue.ts'
 import { cancelJob, type JobOutcome, type Job } from '../../jobs/port.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
@@ -34,6 +35,8 @@ import {
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRootConverter, MissingBlobsError, type DirEntry } from './input-roots.ts'
 import type { InvocationTracker, ReapiConnection, Invocation } from './invocations.ts'
+import { asFiles, type InvocationBlobs } from './invocation-blobs.ts'
+import { isBlobEntry } from '../../store/incomplete-entries.ts'
 import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
 import {
@@ -71,6 +74,7 @@ export interface ExecutionDeps extends ResponseDeps, DeferredOutputDeps {
   readonly random: Random
   readonly executed: Pick<ExecutionResultCache, 'add' | 'find'>
   readonly invocations: InvocationTracker
+  readonly invocationBlobs: Pick<InvocationBlobs, 'enter'>
   /** Shares watcher counts between endpoints, since a client may reattach to its operation at another one. */
   readonly watchers: {
     share(countOf: (operation: string) => number): void
@@ -158,6 +162,11 @@ export class ExecutionService {
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
+  /** To be called when blobs have left the store, since converted input roots may refer to them. */
+  forgetConversions(): void {
+    for (const { roots } of this.#speakers.values()) roots.forget()
+  }
+
   /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
   lookedUp({ user, headers, connection }: ReapiClient): () => void {
     const invocation = this.#deps.invocations.of(user, parseClientMetadata(headers), connection)
@@ -225,6 +234,12 @@ export class ExecutionService {
       isFresh,
     })
     const { derivation } = action
+    using blobs = this.#deps.invocationBlobs.enter(caller.invocation, client.connection)
+    blobs.keep(
+      inputsOf(derivation)
+        .flatMap((input) => (input.kind === 'entry' ? input.entry : []))
+        .filter(isBlobEntry),
+    )
     const graph = {
       v: 1,
       name: caller.request,
@@ -510,6 +525,8 @@ export class ExecutionService {
       { ...finished, name },
       signal,
     )
+    using blobs = this.#deps.invocationBlobs.enter(caller.invocation, client.connection)
+    blobs.promise(asFiles(result.refs))
     await this.#remember(operation, finished, result)
     return bytes
   }

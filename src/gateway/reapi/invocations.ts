@@ -18,9 +18,9 @@ import type { ClientMetadata } from './request-metadata.ts'
 /** An invocation without an unfinished action ends after this time without a call. It may be busy with local actions. */
 const QUIET_MS = 30_000
 /** Idle timeout of an invocation without connections. It is not zero, because recc reconnects for each action. */
-const DISCONNECTED_MS = 2_000
+export const DISCONNECTED_MS = 2_000
 /** Maximum number of active invocations. Beyond it, each action gets its own request. */
-const INVOCATIONS_MAX = 1_000
+export const INVOCATIONS_MAX = 1_000
 
 interface Deps {
   readonly clock: Clock

@@ -29,6 +29,10 @@ import {
   SHA256,
   requireSha256,
 } from './messages.ts'
+import type { BuildBlobs } from '../promised-blobs.ts'
+import { asFiles, withPromises } from './invocation-blobs.ts'
+import type { ReapiConnection } from './invocations.ts'
+import type { EncodedActionResult } from './local-result-cache.ts'
 import { listReferencedBlobs } from './named-blobs.ts'
 import { parseClientMetadata } from './request-metadata.ts'
 import { cacheScopedCas, findResult } from './named-cache.ts'
@@ -60,11 +64,26 @@ export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
   /** Authenticates and authorizes a call. Rejects if the caller is unknown or lacks the permission. */
   readonly admit: (call: Call, needs: OperationName) => Promise<Admitted>
   readonly uploads: Uploads
+  readonly connectionOf: (call: Call) => ReapiConnection
+  /** Subscribes to removals from the store. */
+  readonly onGone: (listener: () => void) => void
 }
 
 export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
   const { store, uploads } = deps
   const executions = new ExecutionService(deps)
+  deps.onGone(() => executions.forgetConversions())
+  const promises = new WeakMap<Call, BuildBlobs>()
+  const promisesOf = (call: Call): BuildBlobs => {
+    const blobs =
+      promises.get(call) ??
+      deps.invocationBlobs.enter(
+        parseClientMetadata(call.headers).invocation,
+        deps.connectionOf(call),
+      )
+    promises.set(call, blobs)
+    return blobs
+  }
   const callers = new WeakMap<Call, Admitted>()
   const admittedOf = (call: Call): Admitted => {
     const admitted = callers.get(call)
@@ -127,7 +146,9 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           signal: call.signal,
         })
         if (built !== undefined) countHit?.()
-        const bytes = built ?? (cache && (await findResult({ store, cache }, digest))?.bytes)
+        const { bytes, refs = [] } =
+          built ?? (cache && (await findResult({ store, cache }, digest))) ?? {}
+        promisesOf(call).promise(asFiles(refs))
         cache?.count('bazel', bytes ? { hits: 1, readBytes: bytes.byteLength } : { misses: 1 })
         if (bytes !== undefined) return bytes
         // The mesh's action cache may still have the result; Execute checks that.
@@ -198,10 +219,10 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     ],
     ...blobMethods(async (call, instance) => {
       const { client, cacheNamed } = admittedOf(call)
-      if (client !== undefined) return memberCas(call)
+      if (client !== undefined) return withPromises(memberCas(call), () => promisesOf(call))
       const cache = await cacheNamed(instance)
       assert(cache !== undefined)
-      return cacheScopedCas({ store, cache })
+      return withPromises(cacheScopedCas({ store, cache }), () => promisesOf(call))
     }, uploads),
     ...downloadMethods({ ...deps, clientOf }),
   ]
@@ -220,7 +241,11 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
             })
           )
         callers.set(call, admitted)
-        yield* method(call)
+        try {
+          yield* method(call)
+        } finally {
+          promises.get(call)?.[Symbol.dispose]()
+        }
       }
       return [path, checked]
     }),
@@ -243,19 +268,20 @@ async function builtResult(
     readonly encoding: ClientEncoding
     readonly user: string | undefined
   },
-): Promise<Uint8Array | undefined> {
+): Promise<EncodedActionResult | undefined> {
   // A result that goes into a named cache needs its files here.
   const areHeld = async (refs: readonly BlobRef[]): Promise<boolean> =>
     cache?.mayWrite !== true && deferred.areHeld(refs, signal)
-  const remembered = async (): Promise<Uint8Array | undefined> => {
+  const remembered = async (): Promise<EncodedActionResult | undefined> => {
     const result =
       user === undefined ? undefined : await resultCache.find(action, { encoding, user }, areHeld)
     if (result !== undefined) await executed.add(cache, action, result)
-    return result?.bytes
+    return result
   }
   const blob =
     cache && (await executed.find(cache, action, { encoding, mayExecute: user !== undefined }))
-  return (blob && (await readStoredMessage(store, blob))) ?? (await remembered())
+  const bytes = blob && (await readStoredMessage(store, blob))
+  return (blob && bytes && { bytes, refs: blob.refs }) ?? (await remembered())
 }
 
 /** Ignores cache outages, which must not fail a build, but rethrows authentication and permission errors. */

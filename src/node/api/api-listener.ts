@@ -5,6 +5,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { NarinfoSigningKeys } from '../../gateway/nix/cache-key.ts'
+import type { PromisedBlobs } from '../../gateway/promised-blobs.ts'
 import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
@@ -67,6 +68,7 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly storeDirectory: string
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
+  readonly promised: PromisedBlobs
   readonly storeObjects: NixObjectStore
   readonly nixKeys: NarinfoSigningKeys
   readonly blobs: BlobTransfers
@@ -330,6 +332,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       random,
       store,
       objects: parts.storeObjects,
+      promised: parts.promised,
       sign: parts.nixKeys.nix.sign,
     }),
     takers: () => worker?.takers,

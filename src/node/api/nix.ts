@@ -6,6 +6,8 @@ import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
 import { followBuild } from '../../gateway/nix/follow-build.ts'
 import type { ServeDeps } from '../../gateway/nix/session.ts'
+import type { PromisedBlobs } from '../../gateway/promised-blobs.ts'
+import { pathKeeperOf } from '../../gateway/nix/session-objects.ts'
 import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
 import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
@@ -30,6 +32,7 @@ export interface NixEndpoint {
   readonly random: Random
   readonly store: BlobStore
   readonly objects: NixObjectStore
+  readonly promised: PromisedBlobs
   readonly sign: ServeDeps['sign']
 }
 
@@ -109,16 +112,21 @@ export function addNixRoutes(
       tell,
       signal: gone,
     }
-    const { clock, random, store, objects, sign } = endpoint()
+    const { clock, random, store, objects, promised, sign } = endpoint()
+    const blobs = promised.open()
+    const keep = pathKeeperOf(objects, blobs)
     const requests = requestsOf(request)
     const build: ServeDeps['build'] = (submission, observer) =>
-      followBuild({ clock, random, objects, requests }, submission, observer)
+      followBuild({ clock, random, objects, keep, requests }, submission, observer)
     const { announce } = requests
-    serveNix({ clock, store, objects, build, announce, sign }, client)
+    serveNix({ clock, store, objects, build, keep, announce, sign }, client)
       .catch((error: unknown) => {
         if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
       })
-      .finally(() => response.end())
+      .finally(() => {
+        blobs[Symbol.dispose]()
+        response.end()
+      })
   })
 }
 

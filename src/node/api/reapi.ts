@@ -6,6 +6,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { openGrpc, type Call } from '../../gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
+import { InvocationBlobs } from '../../gateway/reapi/invocation-blobs.ts'
 import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../worker/inputs/builtin-fetch.ts'
 import { systemOfKernel } from '../../worker/probe/systems.ts'
@@ -39,7 +40,8 @@ const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 /** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
 const PROXY: ReapiConnection = { destroyed: false, once: () => undefined }
 
-interface ReapiParts extends EventSenderDeps, Pick<ApiBackendDeps, 'signal' | 'blobs'> {
+interface ReapiParts
+  extends EventSenderDeps, Pick<ApiBackendDeps, 'signal' | 'blobs' | 'store' | 'promised'> {
   readonly caches: LazyCaches
   readonly replicator: Replicator
   readonly uploads: Uploads
@@ -63,6 +65,9 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
   return [...new Set(bases)].toSorted().join()
 }
+
+const connectionOf = ({ headers, session }: Pick<Call, 'headers' | 'session'>): ReapiConnection =>
+  isForwarded({ headers }) ? PROXY : session
 
 export function openReapi(
   backend: ApiBackend,
@@ -118,7 +123,7 @@ export function openReapi(
         user: by.principal?.user ?? '',
         requests: gatewayRequestApi(backend, from, by),
         headers,
-        connection: isForwarded({ headers }) ? PROXY : session,
+        connection: connectionOf({ headers, session }),
         isRemote: endpoint.isEnabled,
       },
       cacheNamed,
@@ -196,6 +201,9 @@ export function openReapi(
     },
     onOutputs: (tree, refs) => outputs.add(tree, refs),
     invocations,
+    invocationBlobs: new InvocationBlobs(clock, parts.promised),
+    connectionOf,
+    onGone: (listener) => void parts.store.onGone(listener),
     watchers: {
       share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
       areElsewhere: async (operation) =>

@@ -4,7 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space.ts'
+import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space-manager.ts'
 import type { StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -89,14 +89,13 @@ async function collect(
   // A manual collection evicts everything eligible, unless the user gives a target.
   const report = await store.collect({
     freeBytes: freeBytes ?? Infinity,
-    takesRecent: false,
     isDryRun: dryRun,
   })
   return {
     v: 1,
     node,
     dryRun,
-    evicted: dryRun ? report.evict : report.evicted,
+    evicted: report.evicted,
     shortBytes: report.shortBytes,
     classes: report.classes,
     space: spaceOf(store.space()),

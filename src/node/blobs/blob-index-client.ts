@@ -5,6 +5,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { Announcer } from '../../gossip/announcer.ts'
 import { singleIndexResolver, type IndexNodeResolver } from '../../gossip/directory.ts'
@@ -21,7 +22,8 @@ import {
   type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 
-/** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
+/** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */ const LEASES_ANSWER_MS = 3_000
+
 export interface HolderIndex {
   locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
   announce(announcement: BlobAnnouncement, signal: AbortSignal): Promise<BlobAnnouncementAck>
@@ -139,6 +141,19 @@ export class BlobIndexClient implements Disposable {
       signal.throwIfAborted()
       this.#log.debug({ err: error }, 'the mesh was not searched for blobs')
       return []
+    }
+  }
+
+  /** Has the coordinator update leases. Never rejects, since the caller has to go on without a coordinator too. */
+  async updateLeases(update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>): Promise<void> {
+    const late = (): Error =>
+      new MeshError('MESH0120', `no answer within ${LEASES_ANSWER_MS / 1000} s`)
+    using limit = deadline(this.#clock, LEASES_ANSWER_MS, late)
+    try {
+      const question = { refs: [], entries: [], failed: [], ...update }
+      await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)
+    } catch (error) {
+      this.#log.debug({ err: error }, 'leases were not updated')
     }
   }
 

@@ -85,6 +85,7 @@ export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
+  readonly leases: Pick<FsBlobStore['leases'], 'use'>
   readonly index: HolderIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
   readonly parts?: ChunkTransferDeps | undefined
@@ -277,6 +278,8 @@ export class BlobTransfers implements AsyncDisposable {
     entries: readonly Entry[],
     options: Parameters<Fetcher['fetchTrees']>[1],
   ): Promise<FetchedBytes> {
+    // The last files of a large tree must not evict its first.
+    using _ = this.#deps.leases.use(entries.filter((entry) => entry.kind === 'dir'))
     const fetched = await this.fetcher.fetchTrees(entries, options)
     for (const root of entries.map(blobOf)) if (root !== undefined) this.#announceRoot(root)
     return fetched

@@ -14,7 +14,7 @@ import { findUnconfirmed, storeHolder } from './verified-copies.ts'
 /** How long blobs are retained if the coordinator does not renew its request. */
 const KEEP_MS = 2 * 3600_000
 
-type CheckedStore = Pick<FsBlobStore, 'isListed' | 'verify' | 'read'>
+type CheckedStore = Pick<FsBlobStore, 'isListed' | 'verify' | 'peek'>
 export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'leases' | 'pins'>
 
 /** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
@@ -68,7 +68,7 @@ async function isWhole(
     known.set(blob.digest, isFine)
     if (!isFine) return false
     if (next.kind !== 'dir') continue
-    const bytes = await store.read(blob.digest, OBJECT_BYTES_MAX)
+    const bytes = await store.peek(blob.digest, OBJECT_BYTES_MAX)
     if (bytes === undefined) return false
     for (const { entry: child } of decodeTree(bytes)) open.push(child)
   }

@@ -63,7 +63,8 @@ export async function openBlobServices(
       { directory: at('store/part') },
     ),
   )
-  stack.use(store.onSpace(({ state }) => (state === 'full' ? partials.trim(0) : undefined)))
+  stack.use(store.afterEviction((unusedMs) => partials.trim(unusedMs)))
+  stack.use(store.onShortage(() => partials.trim(0)))
   const offers = new OfferedBlobs(clock, store)
   const blobs = stack.use(
     new BlobTransfers(
@@ -72,6 +73,7 @@ export async function openBlobServices(
         random,
         log,
         store: offers.over(store),
+        leases: store.leases,
         host,
         index,
         peers,

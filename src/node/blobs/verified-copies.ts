@@ -45,7 +45,7 @@ export async function copyUntilConfirmed<T extends BlobRef>(
   return left
 }
 
-/** This node's store. Verifying drops a damaged copy, and marks an intact one as used so that it is evicted last. */
+/** This node's store. Verifying drops a damaged copy, and does not change the order of eviction. */
 export const storeHolder = (
   store: Pick<FsBlobStore, 'isListed' | 'verify'>,
   { isIndexOnly = false, hashedWithinMs = Infinity }: CopyProof = {},

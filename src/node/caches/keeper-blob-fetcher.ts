@@ -4,13 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { RECENTLY_USED_MS } from '../../store/retention/gc-plan.ts'
-import {
-  retainedToBlobEntry,
-  findIncompleteEntries,
-  type BlobEntry,
-} from '../../store/incomplete-entries.ts'
-import type { BlobRef } from '../../wire/core/digest.ts'
+import type { BlobEntry } from '../../store/incomplete-entries.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { MissingCopies } from '../blobs/copy-goal.ts'
@@ -29,11 +23,11 @@ import {
   type CopyHolder,
 } from '../blobs/verified-copies.ts'
 import type { CachePeers } from './cache-peers.ts'
-import { CopySpaceBudget } from './copy-space-budget.ts'
+import { LackingCopies, type WantedCopy } from './lacking-copies.ts'
 import type { BlobFetchPass } from './keeper-goal.ts'
 
 const NO_SOURCE = 'no connected node has it'
-const NO_ROOM = 'the store has no space for more copies; see mesh du there, and raise store.quota'
+const NO_ROOM = 'pins and unfinished work leave no space for more copies; see mesh du there'
 /** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4
@@ -42,11 +36,11 @@ const HEDGE_MS = 2_000
 const ASK_MS = 5_000
 /** How long downloads from an output's listed holders may fail before the output counts as unavailable. */
 const NOT_GIVEN_MS = 60_000
+/** How long a worker is expected to have an output that it built. */
+const AT_BUILDER_MS = 3_600_000
 
-export interface WantedOutput {
-  readonly entry: BlobEntry
+export interface WantedOutput extends WantedCopy {
   readonly builder: string | undefined
-  readonly usedAtWallMs: number
 }
 
 export interface KeeperBlobFetcherDeps {
@@ -62,24 +56,22 @@ export interface KeeperBlobFetcherDeps {
 
 export class KeeperBlobFetcher {
   readonly #deps: KeeperBlobFetcherDeps
-  readonly #spaceBudget: CopySpaceBudget
+  readonly lacking: LackingCopies
   readonly #bucket: CopyHolder
 
   constructor(deps: KeeperBlobFetcherDeps) {
     this.#deps = deps
-    this.#spaceBudget = new CopySpaceBudget(deps)
+    this.lacking = new LackingCopies(deps.store)
     this.#bucket = bucketHolder(deps.bucket?.reader)
   }
 
   /** Fetches cache values from peers, without the root. The cache quotas bound the disk space used. */
   async fetchValues(
-    values: readonly BlobRef[],
+    values: readonly WantedCopy[],
     pass: BlobFetchPass,
     signal: AbortSignal,
   ): Promise<MissingCopies> {
     const { replicator, peers, store } = this.#deps
-    if (this.#skips(pass)) return { waiting: 0 }
-    const lacking = await this.#storeFor(pass).missing(values)
     const route: CopyBlobsFunction = async (entries) => {
       const refs = entries.filter((entry) => entry.kind !== 'symlink')
       await peers.gather(refs)
@@ -88,7 +80,7 @@ export class KeeperBlobFetcher {
         NO_SOURCE,
       )
     }
-    const entries = lacking.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
+    const entries = await this.lacking.among(values, pass)
     return tally(await replicator.copy({ reason: 'cache', entries, route }, signal), pass)
   }
 
@@ -98,15 +90,11 @@ export class KeeperBlobFetcher {
     pass: BlobFetchPass,
     signal: AbortSignal,
   ): Promise<MissingCopies> {
-    if (this.#skips(pass)) return { waiting: 0 }
     // Key by kind too, since a file can have the same digest as a directory listing.
     const distinct = [
       ...new Map(outputs.map((one) => [one.entry.kind + one.entry.digest, one])).values(),
     ]
-    const lacking = await findIncompleteEntries(
-      this.#storeFor(pass),
-      distinct.map(({ entry }) => entry),
-    )
+    const lacking = await this.lacking.among(distinct, pass)
     const missing = new Map<FailedCopy['entry'], FailedCopy>(
       lacking.map((entry) => [entry, { entry, problem: NO_SOURCE }]),
     )
@@ -117,7 +105,7 @@ export class KeeperBlobFetcher {
     ): Promise<void> => {
       for (const group of groupsOf(some)) {
         for (const { entry } of group) missing.delete(entry)
-        for (const failed of await this.#pull(group, from, pass, signal))
+        for (const failed of await this.#pull(group, from, signal))
           missing.set(failed.entry, failed)
       }
     }
@@ -178,46 +166,34 @@ export class KeeperBlobFetcher {
     return [...groups.values()]
   }
 
-  /** Downloads the outputs that fit on disk. Only recently used outputs may evict other blobs. */
+  /** Downloads the outputs in batches that the store can make room for. */
   async #pull(
     outputs: readonly WantedOutput[],
     from: readonly PeerRecord[],
-    { kind }: BlobFetchPass,
     signal: AbortSignal,
   ): Promise<FailedCopy[]> {
-    const { replicator, blobs } = this.#deps
-    const entries: BlobEntry[] = []
-    const refused: BlobEntry[] = []
-    using claim = this.#spaceBudget.claim()
-    for (const output of outputs) {
-      const { entry } = output
-      if (kind !== 'audit' && this.#isRecent(output)) await this.#spaceBudget.make(entry.size)
-      if (claim.add(entry.size, kind === 'audit' ? 'audit' : 'copy')) entries.push(entry)
-      else refused.push(entry)
+    const { replicator, blobs, store } = this.#deps
+    const route = downloadCopier(blobs, from, { hedgeMs: HEDGE_MS })
+    const failed: FailedCopy[] = []
+    for (let left = outputs.map(({ entry }) => entry); left.length > 0;) {
+      let { copyBytesMax } = store.space()
+      const entries: BlobEntry[] = []
+      const later: BlobEntry[] = []
+      for (const entry of left)
+        if (entry.size > copyBytesMax) later.push(entry)
+        else {
+          entries.push(entry)
+          copyBytesMax -= entry.size
+        }
+      if (entries.length === 0) return [...failed, ...failedCopiesOf(later, NO_ROOM)]
+      failed.push(...(await replicator.copy({ reason: 'output', entries, route }, signal)))
+      left = later
     }
-    const failed = await replicator.copy(
-      { reason: 'output', entries, route: downloadCopier(blobs, from, { hedgeMs: HEDGE_MS }) },
-      signal,
-    )
-    return [...failed, ...failedCopiesOf(refused, NO_ROOM)]
+    return failed
   }
 
   #isRecent({ usedAtWallMs }: WantedOutput): boolean {
-    return this.#deps.clock.wallMs() - usedAtWallMs < RECENTLY_USED_MS
-  }
-
-  #skips({ kind }: BlobFetchPass): boolean {
-    return kind === 'audit' && this.#spaceBudget.bytesBelow('audit') <= 0
-  }
-
-  #storeFor({ kind }: BlobFetchPass): Pick<FsBlobStore, 'missing' | 'read'> {
-    const { store } = this.#deps
-    // Verifying old entries would mark all their blobs as used. The scrubber finds their damage instead.
-    const holder = storeHolder(store, { isIndexOnly: kind !== 'new' })
-    return {
-      missing: (refs) => findUnconfirmed(refs, [holder]),
-      read: (digest, bytesMax) => store.read(digest, bytesMax),
-    }
+    return this.#deps.clock.wallMs() - usedAtWallMs < AT_BUILDER_MS
   }
 }
 

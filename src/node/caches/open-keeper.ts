@@ -49,7 +49,11 @@ export function openKeeper(deps: KeeperDeps): Keeper {
     gatherMs: () => (hasNamedCaches() ? undefined : COPY_BATCH_DELAY_MS),
     fetch: (entries, pass, signal) =>
       blobFetcher.fetchValues(
-        entries.flatMap(({ inline, blob }) => (inline === undefined ? blob : [])),
+        entries.flatMap(({ inline, blob, usedAtWallMs }) =>
+          inline === undefined
+            ? { entry: retainedToBlobEntry({ ...blob, kind: 'file' }), usedAtWallMs }
+            : [],
+        ),
         pass,
         signal,
       ),
@@ -61,6 +65,11 @@ export function openKeeper(deps: KeeperDeps): Keeper {
     fetch: (entries, pass, signal) =>
       blobFetcher.fetchOutputs(entries.flatMap(outputsOf), pass, signal),
   })
+  stack.use(
+    store.onGone(({ digests, reason }) =>
+      blobFetcher.lacking.onGone(digests, { isDamaged: reason === 'damaged' }),
+    ),
+  )
   for (const goal of [values, outputs]) {
     stack.use(goal)
     stack.use(grown.onRing(() => goal.logGrew()))

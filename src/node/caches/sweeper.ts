@@ -22,7 +22,7 @@ interface SweeperDeps {
   readonly table: EntryTable
   readonly cacheSet: LocalCacheSet
   readonly replica: Pick<Replica, 'trim'>
-  readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'onShortage'>
+  readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'beforeEviction'>
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'self'>
   /** Called when entries were removed. */
   readonly onChange: () => void
@@ -32,16 +32,16 @@ export class CacheSweeper implements AsyncDisposable {
   readonly #deps: SweeperDeps
   readonly #task: BackgroundTask
   readonly #lifetime = new AbortController()
-  readonly #onShortage: Disposable
+  readonly #beforeEviction: Disposable
 
   constructor(deps: SweeperDeps) {
     this.#deps = deps
     this.#task = deps.tasks.start('cache-sweep', (signal) => this.#sweep(signal), {
       everyMs: SWEEP_MS,
     })
-    // Also sweep when disk space is short: a busy cache drops values faster than the store would evict them.
-    this.#onShortage = deps.store.onShortage(() =>
-      this.#sweepValues(this.#lifetime.signal, { isUrgent: true }).catch(() => this.#task.wake()),
+    // The values that a busy cache has dropped must go before the store evicts live ones.
+    this.#beforeEviction = deps.store.beforeEviction(() =>
+      this.#sweepValues(this.#lifetime.signal).catch(() => this.#task.wake()),
     )
   }
 
@@ -52,7 +52,7 @@ export class CacheSweeper implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort()
-    this.#onShortage[Symbol.dispose]()
+    this.#beforeEviction[Symbol.dispose]()
     await this.#task[Symbol.asyncDispose]()
   }
 
@@ -61,7 +61,7 @@ export class CacheSweeper implements AsyncDisposable {
       await this.#followClock()
     } finally {
       await this.#sweepEntries(signal)
-      await this.#sweepValues(signal, { isUrgent: false })
+      await this.#sweepValues(signal)
     }
   }
 
@@ -98,13 +98,13 @@ export class CacheSweeper implements AsyncDisposable {
     }
   }
 
-  async #sweepValues(signal: AbortSignal, how: { readonly isUrgent: boolean }): Promise<void> {
+  async #sweepValues(signal: AbortSignal): Promise<void> {
     const { table, store } = this.#deps
     for (let after: Digest | undefined; !signal.aborted;) {
       const unused = await table.unusedValues(after, VALUES_BATCH)
       if (unused.length === 0) return
       after = unused.at(-1)
-      await store.evict(unused, how)
+      await store.evict(unused)
       const isHere = await Promise.all(unused.map((digest) => store.has(digest)))
       await table.forgetValues(unused.filter((_, at) => isHere[at] !== true))
     }

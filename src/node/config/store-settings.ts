@@ -24,7 +24,7 @@ export const StoreSettings = z.strictObject({
     ).default('none'),
     help: 'maximum size of the store (default: none)',
     meaning:
-      'maximum size of the store; above 90 % of it, the least recently used blobs are evicted',
+      'maximum size of the store; the least recently used blobs are [evicted](storage.md#full-disks-and-quotas) before it is reached',
     toConfig: (text) => ({ quotaBytes: parseSize(text) }),
   }),
   free: setting({
@@ -36,7 +36,7 @@ export const StoreSettings = z.strictObject({
     ).default('auto'),
     help: 'disk space to keep free (default: auto, 5 % or 10 GiB)',
     meaning:
-      "space to keep free on the store's disk, as a size or a percentage (`20%`); below it the node takes no jobs",
+      "space to keep free on the store's disk, as a size or a percentage (`20%`); blobs are evicted for it, and if that is not enough the node takes no jobs",
     defaultText: '5 % of the disk or 10 GiB, whichever is more; at most a quarter',
     toConfig: (text) => ({
       /** At most one of these two is set, and neither for `auto`. */

@@ -215,7 +215,15 @@ class LocalCoordinator implements Coordinator {
     }
   }
 
-  locate(question: LocateBlobsRequest, asker: string, signal: AbortSignal): Promise<BlobLocations> {
+  async locate(
+    question: LocateBlobsRequest,
+    asker: string,
+    signal: AbortSignal,
+  ): Promise<BlobLocations> {
+    const { leaseSets, promised, dropPulledImage } = this.#parts
+    if (question.promised !== undefined) promised.take(asker, question.promised)
+    if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
+    if (question.syncLeases !== undefined) await leaseSets.sync(asker, this.#lifetime.signal)
     return this.#parts.locator.locate(question, asker, signal)
   }
 

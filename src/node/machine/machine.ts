@@ -43,6 +43,8 @@ const NODES_MS = 60_000
 const PROGRAMS_MS = 10_000
 
 export interface MachineDeps {
+  /** Returns the size of the cached blobs, which give way to a build. */
+  readonly freeableBytes?: () => number
   readonly clock: Clock
   readonly log: Logger
   readonly tasks: BackgroundTasks
@@ -104,7 +106,7 @@ export class Machine implements Disposable {
   #vms: readonly GuestVmSupport[] = []
   /** Cached machine properties, which are read for each message to the parent. */
   #shown: readonly MachineFact[]
-  #diskBytes: number
+  #diskBytes = 0
   #nodesAtMs = -Infinity
   #programsAtMs: number
   #task: BackgroundTask | undefined
@@ -132,7 +134,7 @@ export class Machine implements Disposable {
     this.#custom = found.custom
     this.#offered = this.#offer()
     this.#shown = this.#show()
-    this.#diskBytes = this.#offered.diskBytes
+    this.#setFreeDisk(this.#offered.diskBytes)
   }
 
   static async open(
@@ -236,11 +238,15 @@ export class Machine implements Disposable {
   lookAtDisk(): void {
     const { data } = this.#options
     try {
-      this.#diskBytes = diskSpaceSync(data).freeBytes
+      this.#setFreeDisk(diskSpaceSync(data).freeBytes)
     } catch (error) {
       const reason = messageOf(error)
       this.#deps.log.warn({ path: data, reason }, 'free disk space could not be read')
     }
+  }
+
+  #setFreeDisk(freeBytes: number): void {
+    this.#diskBytes = freeBytes + (this.#deps.freeableBytes?.() ?? 0)
   }
 
   /** Checks whether other nodes that shared this machine have exited. Rate-limited. */
@@ -297,7 +303,7 @@ export class Machine implements Disposable {
     const before = this.#offered
     this.#tellChanges()
     this.#shown = this.#show()
-    this.#diskBytes = this.#offered.diskBytes
+    this.#setFreeDisk(this.#offered.diskBytes)
     for (const notice of this.#offered.notices)
       if (!before.notices.includes(notice)) log.warn({ notice }, NOTICE)
     if (this.#offered.obstacle !== before.obstacle) this.#tellObstacle()

@@ -88,7 +88,7 @@ export async function openNodeWorker(
   const { clock, log, store, workers, executor } = deps
   const machine = stack.use(
     await Machine.open(
-      { clock, log, tasks: deps.tasks, executor },
+      { clock, log, tasks: deps.tasks, executor, freeableBytes: () => store.space().freeableBytes },
       { data: config.data, initialProbe: deps.initialProbe, ...machineOptions(config) },
     ),
   )
@@ -112,9 +112,9 @@ export async function openNodeWorker(
     },
   )
   stack.defer(() => records.flush())
-  stack.use(store.onLowDisk(() => trees.trim()))
-  stack.use(store.onSpace(({ state }) => (state === 'full' ? trees.trim() : undefined)))
-  stack.use(store.onSpace(({ state }) => (state === 'full' ? records.giveWay() : undefined)))
+  stack.use(store.afterEviction((unusedMs) => trees.trim(unusedMs)))
+  stack.use(store.onShortage(() => trees.trim()))
+  stack.use(store.onShortage(() => records.giveWay()))
   stack.use(store.onGone(({ reason }) => (reason === 'damaged' ? trees.distrust() : undefined)))
   const worker = stack.use(new NodeWorker(deps, config, { machine, trees, records }))
   await worker.start()
@@ -211,6 +211,7 @@ export class NodeWorker implements AsyncDisposable {
         signer,
         credentials,
         space: () => store.space(),
+        admitBuild: (diskBytes) => store.admitBuild(diskBytes),
         untilRoom: (sizeBytes, signal) => waitForStoreSpace({ clock, store }, sizeBytes, signal),
         speed: () => this.#speed ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),

@@ -1,7 +1,7 @@
 /** Tracks whether this node's store has disk space for more jobs, with an explanation for users. */
 import { formatSize } from '../../base/units.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { StoreSpaceReport } from '../../store/retention/space.ts'
+import type { StoreSpaceReport } from '../../store/retention/space-manager.ts'
 
 /** Why blobs cannot be moved to store nodes to free space. */
 export interface StoreSpaceProblem {
@@ -64,12 +64,12 @@ export class StoreSpaceMonitor implements Disposable {
 }
 
 function describeShortage(space: StoreSpaceReport, directory: string): string {
-  const { freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, lowInodes } = space
+  const { freeBytes, floorBytes, usedBytes, freeableBytes, quotaBytes, lowInodes, shortage } = space
   if (lowInodes !== undefined)
-    return `${directory} has ${lowInodes.free} inodes free: no new jobs until well over ${lowInodes.floor} are free`
-  return quotaBytes === undefined || freeBytes < floorBytes
-    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are free`
-    : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
+    return `${directory} has ${lowInodes.free} inodes free: no new jobs until ${lowInodes.floor} are free`
+  return quotaBytes === undefined || shortage === 'disk'
+    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until ${formatSize(floorBytes)} are free`
+    : `pins and unfinished work take ${formatSize(usedBytes - freeableBytes)} of the quota of ${formatSize(quotaBytes)}: no new jobs until they take less`
 }
 
 function roomOf(
@@ -77,14 +77,13 @@ function roomOf(
   directory: string,
   { problem, isStuck }: StoreSpaceProblem,
 ): StoreSpaceStatus {
-  const { state, freeableBytes } = space
+  const { state } = space
   if (state === 'ok') return { state, isStuck: false, note: '' }
   const facts = describeShortage(space, directory)
-  const way = freeableBytes > 0 ? `; ${formatSize(freeableBytes)} could be freed: mesh gc` : ''
   const why = problem === '' ? '' : `; ${problem}`
   return {
     state,
     isStuck,
-    note: `${facts}${way}${why}`.slice(0, 1024).toWellFormed(),
+    note: `${facts}${why}`.slice(0, 1024).toWellFormed(),
   }
 }

@@ -14,6 +14,7 @@ import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import { Listeners } from '../retention/listeners.ts'
+import { USED_RESOLUTION_MS, type UseClock } from '../retention/use-clock.ts'
 import type { BlobSyncScheduler } from './checkpoints.ts'
 import { copyWithMode } from './copy-file.ts'
 import type { ExecutableCopies } from './executables.ts'
@@ -22,9 +23,7 @@ import { BLOB_MODE } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
 
-/** Granularity of last-use times, so that most reads cause no write. */
-const USED_RESOLUTION_MS = 60_000
-const DISCARDS_PER_TURN = 64
+const DISCARDS_PER_TURN = 16
 
 export interface BlobRemoval {
   readonly digests: readonly Digest[]
@@ -41,7 +40,7 @@ export interface BlobFilesDeps {
   readonly syncScheduler: BlobSyncScheduler
   readonly executables: ExecutableCopies
   readonly trash: Trash
-  readonly useTimeMs: () => number
+  readonly useClock: UseClock
 }
 
 export class BlobFiles {
@@ -57,11 +56,17 @@ export class BlobFiles {
     return this.#deps.index.find(digest)
   }
 
+  /** Returns the size of a blob and its executable copy. */
+  bytesOf(digest: Digest): number | undefined {
+    const record = this.find(digest)
+    return record && record.sizeBytes * (this.#deps.executables.has(digest) ? 2 : 1)
+  }
+
   /** Updates the blob's last-use time and, with `isHashed`, its last-verified time. `record` must be current. */
   use(digest: Digest, record: BlobRecord, { isHashed = false } = {}): void {
-    const nowMs = this.#deps.useTimeMs()
+    const nowMs = this.#deps.useClock.nowMs()
     if (isHashed) this.#deps.index.set(digest, { ...record, usedAtMs: nowMs, checkedAtMs: nowMs })
-    else if (nowMs - record.usedAtMs >= USED_RESOLUTION_MS)
+    else if (this.#deps.useClock.isOutdated(record.usedAtMs))
       this.#deps.index.set(digest, { ...record, usedAtMs: nowMs })
   }
 
@@ -111,8 +116,8 @@ export class BlobFiles {
 
   /** Indexes a blob whose file is in place and was just hashed. */
   know({ digest, size }: BlobRef): void {
-    const { index, syncScheduler, useTimeMs } = this.#deps
-    const nowMs = useTimeMs()
+    const { index, syncScheduler, useClock } = this.#deps
+    const nowMs = useClock.nowMs()
     index.set(digest, { sizeBytes: size, usedAtMs: nowMs, isSynced: false, checkedAtMs: nowMs })
     syncScheduler.add(digest)
   }
@@ -136,11 +141,14 @@ export class BlobFiles {
     }
     if (removed.size === 0) return
     try {
-      await index.flush()
       await this.gone.tell({
         digests: [...removed.keys()],
         reason,
         ...(doubt === undefined ? {} : { doubt }),
+      })
+      // On a full disk the files must go first. If a crash then loses the change, the first use finds them missing.
+      await index.flush().catch((error: unknown) => {
+        if (!hasCode(error, 'MESH0503')) throw error
       })
     } catch (error) {
       if (reason !== 'evicted' && reason !== 'moved') {

@@ -2,7 +2,7 @@
  * Executable copies of blobs, needed because hard links share one mode. They are created on demand, removed with their
  * blob, and discarded after a crash.
  */
-import { rmSync, statSync } from 'node:fs'
+import { existsSync, rmSync, statSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
@@ -29,6 +29,10 @@ export class ExecutableCopies {
 
   stats(): StoreStats {
     return this.#stats
+  }
+
+  has(digest: Digest): boolean {
+    return this.#stats.count > 0 && existsSync(this.#layout.executable(digest))
   }
 
   /** Returns the path of the executable copy, unless it is missing, was modified, or has too many hard links. */

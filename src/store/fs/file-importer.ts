@@ -19,6 +19,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
+import type { LocalLease } from '../retention/leases.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { BLOB_MODE, BLOB_MTIME_SECONDS, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
 
@@ -39,6 +40,7 @@ export interface FileImporterDeps {
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
   /** Frees disk space after a write hit a full disk despite its reservation. */
   readonly makeRoom: (sizeBytes: number) => Promise<void>
+  readonly lease: () => LocalLease
   /** Commits a finished file; the rename is synchronous. */
   readonly commit: (path: string, ref: BlobRef) => Promise<void>
 }
@@ -117,6 +119,8 @@ export class FileImporter {
     const stat = ifAccessible(() => lstatSync(path, { bigint: true }))
     if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
     const options = this.#options(true)
+    // The last files of a large tree must not evict its first.
+    using lease = this.#deps.lease()
     const job = this.#workersFor(path).start('take-tree', { path, ...options })
     try {
       for (let next = job.next(); ;) {
@@ -125,6 +129,7 @@ export class FileImporter {
         // Let the file worker hash the next files while these are committed.
         next = job.next()
         void Promise.allSettled([next])
+        lease.add(step.part.map(({ ref }) => ({ ...ref, kind: 'file' })))
         await this.#commitAll(step.part)
       }
     } finally {

@@ -12,13 +12,16 @@ import { inlineFileWorkers, type FileWorkers } from '../../files/threads/file-wo
 import { openBlobIndex, type BlobIndex } from '../blob-index.ts'
 import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { BlobGarbageCollector } from '../retention/collector.ts'
-import { RECENTLY_USED_MS } from '../retention/gc-plan.ts'
+import { NeededBlobs } from '../retention/needed-blobs.ts'
 import { SpaceManager } from '../retention/space-manager.ts'
 import { BlobLeases } from '../retention/leases.ts'
 import { PartialDownloadUsage } from '../retention/partial-files.ts'
 import { Pins } from '../retention/pins.ts'
 import { Scrubber } from '../retention/scrubber.ts'
-import { SpaceMeter, type SpaceLimits } from '../retention/space.ts'
+import { SpaceMeter } from '../retention/space-meter.ts'
+import type { SpaceLimits } from '../retention/space-plan.ts'
+import { UseClock } from '../retention/use-clock.ts'
+import type { StoreStats } from '../blob-store.ts'
 import { BlobFiles } from './blob-files.ts'
 import { BlobSyncScheduler } from './checkpoints.ts'
 import { BlobVerifier } from './checks.ts'
@@ -41,7 +44,7 @@ export interface StoreDeps {
   readonly tasks?: BackgroundTasks
   /** File worker threads; if absent, all work runs on the main thread. */
   readonly workers?: FileWorkers
-  /** Measures disk space. Called every 30 s, and before a write is refused. */
+  /** Measures disk space. Called at least every 30 s, and before a write is refused. */
   readonly measureDisk?: () => Promise<DiskSpace>
 }
 
@@ -49,7 +52,7 @@ type PartDeps = StoreDeps & { readonly tasks: BackgroundTasks }
 
 export interface StoreOptions extends SpaceLimits {
   readonly directory: string
-  /** Blobs used within this time are evicted only when the disk is low on space. Default: one hour. */
+  /** `collect` leaves the blobs that were used within this time. Default: one hour. */
   readonly recentMs?: number | undefined
   readonly scrub?: { readonly roundMs?: number; readonly bytesPerSecondMin?: number } | undefined
 }
@@ -68,6 +71,8 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly unverified: UnverifiedBlobs
   readonly pins: Pins
   readonly leases: BlobLeases
+  readonly useClock: UseClock
+  readonly collector: BlobGarbageCollector
   readonly meter: SpaceMeter
   readonly spaceManager: SpaceManager
   readonly scrubber: Scrubber
@@ -87,7 +92,8 @@ export async function openBlobStoreComponents(
     writeFormat(layout.directory)
     const checkpoint = readCheckpoint(layout.directory)
     await writeCheckpoint(layout.directory, { atWallMs: checkpoint.atWallMs, clean: false })
-    const useTimeMs = timeOfUse(deps.clock, index.lastUseMs)
+    const useClock = new UseClock(deps.clock, index.lastUseMs)
+    const useTimeMs = useClock.nowMs
     if (isNew) await rebuildIndex({ layout, index, log: deps.log }, { checkpoint, useTimeMs })
     const { tasks = new BackgroundTasks({ ...deps, random: systemRandom() }) } = deps
     return await assemble({ ...deps, tasks }, options, {
@@ -95,7 +101,7 @@ export async function openBlobStoreComponents(
       index,
       checkpoint,
       isNew,
-      useTimeMs,
+      useClock,
     })
   } catch (error) {
     await index.close()
@@ -103,22 +109,12 @@ export async function openBlobStoreComponents(
   }
 }
 
-/**
- * Returns the clock for last-use times. It resumes from the previous process and is monotonic, so wall clock jumps
- * cannot make blobs look old or permanently recent.
- */
-function timeOfUse(clock: Clock, lastUseMs: number): () => number {
-  const beganAtMs = clock.nowMs()
-  const baseMs = Math.max(clock.wallMs(), lastUseMs + 1)
-  return () => baseMs + clock.nowMs() - beganAtMs
-}
-
 interface Opened {
   readonly layout: FsLayout
   readonly index: BlobIndex
   readonly checkpoint: Checkpoint
   readonly isNew: boolean
-  readonly useTimeMs: () => number
+  readonly useClock: UseClock
 }
 
 async function assemble(
@@ -127,7 +123,8 @@ async function assemble(
   opened: Opened,
 ): Promise<BlobStoreComponents> {
   const { clock, log, tasks } = deps
-  const { layout, index, checkpoint, isNew, useTimeMs } = opened
+  const { layout, index, checkpoint, isNew, useClock } = opened
+  const useTimeMs = useClock.nowMs
   const trash = new Trash({ tasks }, { directory: layout.trash })
   mkdirSync(layout.temporary, { recursive: true })
   for (const name of readdirSync(layout.temporary)) trash.take(join(layout.temporary, name))
@@ -139,7 +136,7 @@ async function assemble(
     { stats: made ?? { count: 0, bytes: 0 } },
   )
   const syncScheduler = new BlobSyncScheduler({ clock, layout, index }, checkpoint)
-  const files = new BlobFiles({ log, layout, index, syncScheduler, executables, trash, useTimeMs })
+  const files = new BlobFiles({ log, layout, index, syncScheduler, executables, trash, useClock })
   const workers = deps.workers ?? inlineFileWorkers()
   const verifier = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
   const unverified = new UnverifiedBlobs({ index, verifier, syncScheduler }, await index.unsynced())
@@ -152,7 +149,7 @@ async function assemble(
     trash,
     verifier,
     unverified,
-    useTimeMs,
+    useClock,
   }
   const retention = await openRetention(deps, options, core)
   const scrubber = openScrubber(deps, options, core)
@@ -171,7 +168,7 @@ async function assemble(
     if (!lifetime.signal.aborted) log.error({ err: error }, 'recovery failed')
   })
   syncScheduler.start(tasks)
-  retention.spaceManager.start()
+  const ordering = tasks.start('use-order', () => index.ordered())
 
   return {
     clock,
@@ -182,6 +179,7 @@ async function assemble(
     workers,
     async [Symbol.asyncDispose]() {
       lifetime.abort(new Error('the store is closing'))
+      ordering.stop()
       await recovered
       await Promise.all(
         [scrubber, retention.spaceManager, trash].map((part) => part[Symbol.asyncDispose]()),
@@ -203,52 +201,49 @@ async function assemble(
 
 type Core = Pick<
   BlobStoreComponents,
-  'layout' | 'index' | 'files' | 'executables' | 'trash' | 'verifier' | 'unverified'
-> & { readonly useTimeMs: () => number }
+  'layout' | 'index' | 'files' | 'executables' | 'trash' | 'verifier' | 'unverified' | 'useClock'
+>
 
 async function openRetention(
-  { clock, log, measureDisk }: PartDeps,
-  { quotaBytes, floorBytes, floorShare, recentMs = RECENTLY_USED_MS }: StoreOptions,
-  { layout, index, files, executables, trash, useTimeMs }: Core,
-): Promise<Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'spaceManager'>> {
-  const pins = new Pins(
-    { log, onAdded: (entry) => collector.added('pinned', entry) },
-    { directory: layout.pins },
-  )
-  const leases = new BlobLeases({ clock, onAdded: (entry) => collector.added('leased', entry) })
-  const collector = new BlobGarbageCollector(
-    {
-      log,
-      index,
-      pins,
-      leases,
-      useTimeMs,
-      read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
-      remove: (digests, reason) => files.remove(digests, reason),
-    },
-    { recentMs },
-  )
+  { clock, log, tasks, measureDisk }: PartDeps,
+  { quotaBytes, floorBytes, floorShare, recentMs }: StoreOptions,
+  { layout, index, files, executables, trash, useClock }: Core,
+): Promise<
+  Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'collector' | 'spaceManager'>
+> {
+  const pins = new Pins({ log, onAdded: (entry) => needs.added(entry) }, { directory: layout.pins })
+  const leases = new BlobLeases({ clock, onAdded: (entry) => needs.added(entry) })
+  const needs = new NeededBlobs({
+    pins,
+    leases,
+    useTimeMs: useClock.nowMs,
+    read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
+    bytesOf: (digest) => files.bytesOf(digest),
+  })
+  files.gone.add(({ reason }) => (reason === 'damaged' ? needs.forgetPins() : undefined))
+  const collector = new BlobGarbageCollector({ log, index, files, needs, useClock }, recentMs)
   const partials = new PartialDownloadUsage({ directory: layout.partials })
   const measure = measureDisk ?? (() => diskSpace(layout.directory))
-  const stored = (): number =>
-    index.stats().bytes + executables.stats().bytes + partials.unreservedBytes
+  const measureUnfinished = async (): Promise<number> => {
+    await partials.measure()
+    return partials.writtenBytes(layout.temporary)
+  }
+  const stored = (): StoreStats => ({
+    count: index.stats().count,
+    bytes: index.stats().bytes + executables.stats().bytes + partials.unreservedBytes,
+  })
+  await partials.measure()
+  const limits = { quotaBytes, floorBytes, floorShare }
   const meter = new SpaceMeter(
-    { measure, stored, blobCount: () => index.stats().count },
-    { quotaBytes, floorBytes, floorShare, disk: await measure() },
+    { clock, measure, measureUnfinished, stored, needed: () => needs.totals },
+    limits,
+    await measure(),
   )
   const spaceManager = new SpaceManager(
-    {
-      clock,
-      log,
-      meter,
-      collect: (request, signal) => collector.collect(request, signal),
-      drop: (entries, reason, signal) => collector.drop(entries, reason, signal),
-      emptyTrash: () => trash.empty(),
-      measure: async () => void (await partials.measure()),
-    },
+    { clock, log, tasks, meter, leases, needs, collector, emptyTrash: () => trash.empty() },
     { where: layout.directory },
   )
-  return { pins, leases, partials, meter, spaceManager }
+  return { pins, leases, partials, meter, collector, spaceManager }
 }
 
 function openScrubber(

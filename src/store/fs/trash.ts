@@ -1,11 +1,14 @@
-/** Deletes files asynchronously: they are renamed into a trash directory at once, and unlinked in the background. */
-import { lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
+/** Deletes files. Large ones and directories are renamed into a trash directory at once, and unlinked in the background. */
+import { lstatSync, mkdirSync, readdirSync, renameSync, unlinkSync } from 'node:fs'
 import { lstat, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
-import { hasCode } from '../../base/errors.ts'
+import { hasCode, isDiskFull } from '../../base/errors.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { readdirOrEmpty } from './layout.ts'
+
+/** Up to this size, unlinking a file costs no more than renaming it. */
+const UNLINKED_BYTES_MAX = 1024 * 1024
 
 export class Trash implements AsyncDisposable {
   readonly #directory: string
@@ -26,14 +29,20 @@ export class Trash implements AsyncDisposable {
   /** Moves a file or directory to the trash. Returns false if it does not exist. */
   take(path: string): boolean {
     // Most executable copies never existed, and a stat is cheaper than an ENOENT error.
-    if (lstatSync(path, { throwIfNoEntry: false }) === undefined) return false
+    const stat = lstatSync(path, { throwIfNoEntry: false })
+    if (stat === undefined) return false
     try {
-      renameSync(path, join(this.#directory, String(++this.#sequence)))
+      if (stat.isFile() && stat.size <= UNLINKED_BYTES_MAX) unlinkSync(path)
+      else {
+        renameSync(path, join(this.#directory, String(++this.#sequence)))
+        this.#task.wake()
+      }
     } catch (error) {
       if (hasCode(error, 'ENOENT')) return false
-      throw error
+      // A new name may need a block for its directory.
+      if (!isDiskFull(error) || !stat.isFile()) throw error
+      unlinkSync(path)
     }
-    this.#task.wake()
     return true
   }
 

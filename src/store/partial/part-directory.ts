@@ -151,11 +151,11 @@ class PartDirectory implements PartialBlobs {
     return { count: bytes.length, bytes: bytes.reduce((sum, one) => sum + one, 0) }
   }
 
-  async trim(leftBytesMax = this.#leftBytesMax): Promise<void> {
-    const usedAfterWallMs = this.#deps.clock.wallMs() - LEFT_MS_MAX
+  async trim(unusedMs = Infinity): Promise<void> {
+    const usedAfterWallMs = this.#deps.clock.wallMs() - Math.min(unusedMs, LEFT_MS_MAX)
     let bytes = this.#left.values().reduce((sum, left) => sum + left.bytes, 0)
     for (const [digest, left] of this.#left) {
-      const isWithin = this.#left.size <= LEFT_MAX && bytes <= leftBytesMax
+      const isWithin = this.#left.size <= LEFT_MAX && bytes <= this.#leftBytesMax
       if (isWithin && left.usedAtWallMs > usedAfterWallMs) break
       this.#left.delete(digest)
       bytes -= left.bytes

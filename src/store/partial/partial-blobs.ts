@@ -15,8 +15,8 @@ export interface PartialBlobs extends AsyncDisposable {
   open(ref: BlobRef, list: ChunkList): Promise<PartialBlob>
   /** Returns an open partial blob, to serve its chunks. The caller must not dispose it. */
   find(digest: Digest): PartialBlob | undefined
-  /** Evicts inactive partial blobs down to the limits, or to `leftBytesMax` if given. */
-  trim(leftBytesMax?: number): Promise<void>
+  /** Evicts inactive partial blobs down to the limits, and those that were not used for this time. */
+  trim(unusedMs?: number): Promise<void>
   /** Returns totals for all partial blobs, open or inactive. */
   stats(): { readonly count: number; readonly bytes: number }
 }

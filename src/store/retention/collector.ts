@@ -1,213 +1,172 @@
 /**
- * Garbage collection in two passes over the index: plan, then evict.
+ * Removes blobs that no pin or lease protects. Eviction follows the index's order of last use, so it reads only as many
+ * records as it removes or skips. Each blob is rechecked synchronously just before its removal.
  *
- * Pinned and leased trees are marked first, and new pins and leases before each batch. Each blob is rechecked
- * synchronously just before removal. Scans yield to the event loop every 1,000 blobs.
+ * Callers must serialize all calls.
  */
 import type { Logger } from 'pino'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
-import type { BlobRecord } from '../blob-record.ts'
-import {
-  roundLastUseTime,
-  EVICTION_GRACE_MS,
-  retentionClassOf,
-  isEvictable,
-  planGc,
-  GcHistogram,
-  type BlobTotals,
-  type RetentionClass,
-  type GcPlan,
-  type GcRules,
-} from './gc-plan.ts'
-import type { RetainedEntry } from './retained-entry.ts'
-import type { BlobLeases } from './leases.ts'
-import { GcTreeMarker, type ReadListing } from './marks.ts'
-import type { Pins } from './pins.ts'
+import type { StoreStats } from '../blob-store.ts'
+import type { BlobFiles } from '../fs/blob-files.ts'
+import { GcTreeMarker } from './marks.ts'
+import type { BlobMarks, NeededBlobs } from './needed-blobs.ts'
+import type { RetainedRef } from './retained-entry.ts'
+import type { SpacePlan } from './space-plan.ts'
+import type { UseClock } from './use-clock.ts'
 
-/** Number of blobs evicted per batch; small enough not to delay readers. */
-const EVICT_BATCH = 256
+/** Number of blobs removed per batch; small enough not to delay readers. */
+const REMOVE_BATCH = 256
+/** By default, `mesh gc` leaves the blobs that were used within this time. */
+const RECENTLY_USED_MS = 60 * 60_000
+
+/** Why `mesh gc` leaves a blob, strongest reason first; it removes the `idle` ones. */
+export type RetentionClass = 'pinned' | 'leased' | 'recent' | 'idle'
 
 export interface CollectionOptions {
   readonly freeBytes: number
-  readonly takesRecent: boolean
   readonly isDryRun?: boolean
 }
 
-export interface CollectionResult extends GcPlan {
-  readonly evicted: BlobTotals
+export interface CollectionResult {
+  /** The blobs that were removed, or would be in a dry run. */
+  readonly evicted: StoreStats
+  readonly classes: Readonly<Record<RetentionClass, StoreStats>>
+  /** Requested bytes that cannot be freed. */
+  readonly shortBytes: number
 }
 
-export type RetainedRef = Pick<RetainedEntry, 'digest' | 'kind'>
-export type DropReason = 'evicted' | 'moved' | 'displaced'
-
-interface Marking {
-  readonly pinned: GcTreeMarker
-  readonly leased: GcTreeMarker
-}
-
-export interface BlobGarbageCollectorDeps {
+interface CollectorDeps {
   readonly log: Logger
   readonly index: BlobIndex
-  readonly pins: Pins
-  readonly leases: BlobLeases
-  readonly useTimeMs: () => number
-  readonly read: ReadListing
-  /** Removes blobs; they leave the index synchronously. */
-  readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
+  readonly files: BlobFiles
+  readonly needs: NeededBlobs
+  readonly useClock: UseClock
 }
 
+const NONE: StoreStats = { count: 0, bytes: 0 }
+const withBlob = ({ count, bytes }: StoreStats, sizeBytes: number): StoreStats => ({
+  count: count + 1,
+  bytes: bytes + sizeBytes,
+})
+const reaches = (amount: StoreStats, goal: StoreStats): boolean =>
+  amount.count >= goal.count && amount.bytes >= goal.bytes
+
 export class BlobGarbageCollector {
-  readonly #deps: BlobGarbageCollectorDeps
+  readonly #deps: CollectorDeps
   readonly #recentMs: number
-  #marking: Marking | undefined
-  /** Pins and leases added during the collection that are not yet marked. */
-  #added: { readonly entry: RetainedEntry; readonly as: 'pinned' | 'leased' }[] = []
 
-  constructor(deps: BlobGarbageCollectorDeps, options: { readonly recentMs: number }) {
+  constructor(deps: CollectorDeps, recentMs = RECENTLY_USED_MS) {
     this.#deps = deps
-    this.#recentMs = options.recentMs
+    this.#recentMs = recentMs
   }
 
-  /** Protects a new pin or lease from a running collection. Must be called for each one. */
-  added(as: 'pinned' | 'leased', entry: RetainedEntry): void {
-    if (this.#marking !== undefined) this.#added.push({ entry, as })
-  }
-
-  /** Runs one garbage collection. Callers must serialize calls. */
-  async collect(request: CollectionOptions, signal: AbortSignal): Promise<CollectionResult> {
-    const { index, log, useTimeMs } = this.#deps
-    const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }
-    const marking = await this.#mark()
-    try {
-      const histogram = new GcHistogram(rules)
-      for await (const batch of index.scan()) {
-        signal.throwIfAborted()
-        for (const [digest, record] of batch)
-          histogram.add(this.#classOf(digest, record, rules), record.sizeBytes, record.usedAtMs)
+  /** Returns the time for which the newest evicted blob had not been used; undefined if none was evicted. */
+  async evictOldest(
+    { evict, evictAnyAge }: Pick<SpacePlan, 'evict' | 'evictAnyAge'>,
+    marks: BlobMarks,
+    options: { readonly onBatch: (bytes: number) => Promise<void>; readonly signal: AbortSignal },
+  ): Promise<number | undefined> {
+    const { log, index, files, useClock } = this.#deps
+    let evicted = NONE
+    let unusedMs: number | undefined
+    let isDone = false
+    // Later blobs may belong to a leased tree whose listings had not arrived when it was marked.
+    for await (const batch of index.oldestFirst(REMOVE_BATCH, marks.atMs)) {
+      options.signal.throwIfAborted()
+      while (marks.isOutdated) await marks.update()
+      const before = evicted
+      const digests: Digest[] = []
+      for (const { digest, usedAtMs } of batch) {
+        const record = index.find(digest)
+        if (record?.usedAtMs !== usedAtMs) continue
+        isDone = reaches(evicted, useClock.wasJustUsed(usedAtMs) ? evictAnyAge : evict)
+        if (isDone) break
+        // A protected blob moves to the end of the order, so that the next eviction does not read it again.
+        if (marks.classOf(digest) !== undefined) files.use(digest, record)
+        else {
+          digests.push(digest)
+          evicted = withBlob(evicted, files.bytesOf(digest) ?? 0)
+          unusedMs = useClock.nowMs() - usedAtMs
+        }
       }
-      const plan = planGc(histogram, request.freeBytes)
-      const evicted =
-        request.isDryRun === true || plan.evict.count === 0
-          ? { count: 0, bytes: 0 }
-          : await this.#evict(plan, signal)
-      log[request.isDryRun === true ? 'debug' : 'info'](
+      await files.remove(digests, 'evicted')
+      if (digests.length > 0) await options.onBatch(evicted.bytes - before.bytes)
+      if (isDone) break
+    }
+    if (unusedMs !== undefined)
+      log.info(
         {
           evictedCount: evicted.count,
           evictedBytes: evicted.bytes,
-          shortBytes: plan.shortBytes,
-          markedCount: marking.pinned.marks.count + marking.leased.marks.count,
+          unusedMs: Math.round(unusedMs),
         },
         'garbage collected',
       )
-      return { ...plan, evicted }
-    } finally {
-      this.#marking = undefined
-      this.#added = []
+    return unusedMs
+  }
+
+  /** Classifies all blobs, and removes idle ones, least recently used first. */
+  async collect(
+    { freeBytes, isDryRun = false }: CollectionOptions,
+    signal: AbortSignal,
+  ): Promise<CollectionResult> {
+    const { index, files, needs } = this.#deps
+    using marks = await needs.mark(signal)
+    await marks.addOptional(Infinity)
+    const classes = { pinned: NONE, leased: NONE, recent: NONE, idle: NONE }
+    let evicted = NONE
+    for await (const batch of index.oldestFirst(REMOVE_BATCH, marks.atMs)) {
+      signal.throwIfAborted()
+      while (marks.isOutdated) await marks.update()
+      const digests: Digest[] = []
+      for (const { digest, usedAtMs, sizeBytes } of batch) {
+        const name =
+          marks.classOf(digest) ?? (marks.atMs - usedAtMs < this.#recentMs ? 'recent' : 'idle')
+        classes[name] = withBlob(classes[name], sizeBytes)
+        if (name !== 'idle' || evicted.bytes >= freeBytes) continue
+        if (!isDryRun && index.find(digest)?.usedAtMs !== usedAtMs) continue
+        digests.push(digest)
+        evicted = withBlob(evicted, sizeBytes)
+      }
+      if (!isDryRun) await files.remove(digests, 'evicted')
     }
+    const shortBytes = freeBytes === Infinity ? 0 : Math.max(0, freeBytes - evicted.bytes)
+    return { evicted, classes, shortBytes }
   }
 
   /**
-   * Removes entries recursively, except pinned or leased blobs. Reason `evicted` also spares just-used blobs, unlike
-   * `displaced`; `moved` means that other nodes now store them. Callers must serialize calls.
+   * Removes entries recursively, except pinned or leased blobs. The reason `evicted` also spares the newest blobs,
+   * which may be about to get a lease; `moved` means that other nodes now store them.
    */
   async drop(
     entries: readonly RetainedRef[],
-    reason: DropReason,
+    reason: 'evicted' | 'moved',
     signal: AbortSignal,
-  ): Promise<BlobTotals> {
-    const { index, read, remove, useTimeMs } = this.#deps
-    const marking = await this.#mark()
-    try {
-      const candidates: Digest[] = []
-      const marker = new GcTreeMarker({ read, onMark: (digest) => void candidates.push(digest) })
-      for (const entry of entries) await marker.mark(entry)
-      let dropped: BlobTotals = { count: 0, bytes: 0 }
-      for (let at = 0; at < candidates.length; at += EVICT_BATCH) {
-        signal.throwIfAborted()
-        await this.#markAdded()
-        const removed: Digest[] = []
-        for (const digest of candidates.slice(at, at + EVICT_BATCH)) {
-          const record = index.find(digest)
-          if (record === undefined) continue
-          if (marking.pinned.marks.has(digest) || marking.leased.marks.has(digest)) continue
-          if (reason === 'evicted' && useTimeMs() - record.usedAtMs < EVICTION_GRACE_MS) continue
-          removed.push(digest)
-          dropped = { count: dropped.count + 1, bytes: dropped.bytes + record.sizeBytes }
-        }
-        await remove(removed, reason === 'moved' ? reason : 'evicted')
-      }
-      return dropped
-    } finally {
-      this.#marking = undefined
-      this.#added = []
-    }
-  }
-
-  async #mark(): Promise<Marking> {
-    const { pins, leases, read } = this.#deps
-    const marking = { pinned: new GcTreeMarker({ read }), leased: new GcTreeMarker({ read }) }
-    this.#marking = marking
-    for (const pin of pins.list()) await marking.pinned.mark(pin)
-    // Entries added during the walk are queued in `#added`.
-    for (const entry of leases.entries()) await marking.leased.mark(entry)
-    return marking
-  }
-
-  async #evict(
-    { rules, allBeforeMs, partBytes }: GcPlan,
-    signal: AbortSignal,
-  ): Promise<BlobTotals> {
-    let evicted: BlobTotals = { count: 0, bytes: 0 }
-    let partLeftBytes = partBytes
-    const removeBatch = async (candidates: readonly Digest[]): Promise<void> => {
-      await this.#markAdded()
-      const removed: Digest[] = []
-      let { count, bytes } = evicted
-      for (const digest of candidates) {
-        const record = this.#deps.index.find(digest)
-        if (record === undefined) continue
-        const now = { ...rules, nowMs: this.#deps.useTimeMs() }
-        if (!isEvictable(this.#classOf(digest, record, now), record.usedAtMs, now)) continue
-        removed.push(digest)
-        count++
-        bytes += record.sizeBytes
-      }
-      evicted = { count, bytes }
-      await this.#deps.remove(removed, 'evicted')
-    }
-    let candidates: Digest[] = []
-    for await (const batch of this.#deps.index.scan()) {
+  ): Promise<StoreStats> {
+    const { index, files, needs, useClock } = this.#deps
+    using marks = await needs.mark(signal)
+    await marks.addOptional(Infinity)
+    const candidates: Digest[] = []
+    const marker = new GcTreeMarker({
+      read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
+      admit: (digest) => candidates.push(digest) > 0,
+    })
+    for (const entry of entries) await marker.mark(entry)
+    let dropped = NONE
+    for (let at = 0; at < candidates.length; at += REMOVE_BATCH) {
       signal.throwIfAborted()
-      for (const [digest, record] of batch) {
-        const bucketMs = roundLastUseTime(record.usedAtMs, rules.nowMs)
-        if (bucketMs > allBeforeMs || (bucketMs === allBeforeMs && partLeftBytes <= 0)) continue
-        if (!isEvictable(this.#classOf(digest, record, rules), record.usedAtMs, rules)) continue
-        if (bucketMs === allBeforeMs) partLeftBytes -= record.sizeBytes
-        candidates.push(digest)
-        if (candidates.length < EVICT_BATCH) continue
-        await removeBatch(candidates)
-        candidates = []
+      while (marks.isOutdated) await marks.update()
+      const digests: Digest[] = []
+      for (const digest of candidates.slice(at, at + REMOVE_BATCH)) {
+        const record = index.find(digest)
+        if (record === undefined || marks.classOf(digest) !== undefined) continue
+        if (reason === 'evicted' && useClock.isAmongNewest(record.usedAtMs)) continue
+        digests.push(digest)
+        dropped = withBlob(dropped, record.sizeBytes)
       }
+      await files.remove(digests, reason)
     }
-    await removeBatch(candidates)
-    return evicted
-  }
-
-  #classOf(digest: Digest, { usedAtMs }: BlobRecord, rules: GcRules): RetentionClass {
-    return retentionClassOf(
-      {
-        isPinned: this.#marking?.pinned.marks.has(digest) ?? true,
-        isLeased: this.#marking?.leased.marks.has(digest) ?? true,
-        usedAtMs,
-      },
-      rules,
-    )
-  }
-
-  async #markAdded(): Promise<void> {
-    // Loop, since more entries may be added during the walk.
-    while (this.#marking !== undefined && this.#added.length > 0)
-      for (const { entry, as } of this.#added.splice(0)) await this.#marking[as].mark(entry)
+    return dropped
   }
 }

@@ -7,35 +7,58 @@
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SetDigest } from '../../wire/core/set-digest.ts'
-import type { RetainedEntry } from './retained-entry.ts'
+import type { RetainedEntry, RetainedRef } from './retained-entry.ts'
 
 const HOLDERS_MAX = 4_096
 /** Maximum number of entries across all holders, at about 100 bytes each. */
 const ENTRIES_MAX = 1_000_000
 
+export interface LeasedEntry extends RetainedEntry {
+  /** Whether the holder can do without the entry. Such a lease never makes the store full. */
+  readonly isOptional?: boolean | undefined
+}
+
 export interface LeaseChange {
-  readonly add: readonly RetainedEntry[]
+  readonly add: readonly LeasedEntry[]
   readonly remove: readonly Digest[]
 }
 
+/** A lease of this process, which lasts until it is disposed. */
+export interface LocalLease extends Disposable {
+  readonly count: number
+  add(entries: Iterable<RetainedRef>): void
+}
+
+type Kinds = Map<Digest, RetainedEntry['kind']>
+
 interface Held {
-  readonly entries: Map<Digest, RetainedEntry['kind']>
+  readonly entries: Kinds
+  /** The optional ones among `entries`, oldest first. */
+  readonly optional: Set<Digest>
   readonly set: SetDigest
-  /** Expiry on the monotonic clock; Infinity for this process's own leases. */
+  /** Expiry on the monotonic clock. */
   endsAtMs: number
+}
+
+/** If a digest is leased as both file and directory, the directory wins, so its contents are kept. */
+function addKind(kinds: Kinds, { digest, kind }: RetainedRef): void {
+  if (kind === 'dir' || !kinds.has(digest)) kinds.set(digest, kind)
 }
 
 export class BlobLeases {
   readonly #clock: Clock
-  readonly #onAdded: (entry: RetainedEntry) => void
+  readonly #onAdded: (entry: RetainedRef) => void
   readonly #entriesMax: number
-  readonly #held = new Map<string | symbol, Held>()
+  readonly #held = new Map<string, Held>()
+  readonly #local = new Set<Kinds>()
   /** Leased digests that have been handed over to other nodes. */
   readonly #elsewhere = new Set<Digest>()
+  /** The local leases that have ended since `rememberEnded`. */
+  #ended: Kinds[] | undefined
   #entryCount = 0
 
   constructor(
-    deps: { readonly clock: Clock; readonly onAdded: (entry: RetainedEntry) => void },
+    deps: { readonly clock: Clock; readonly onAdded: (entry: RetainedRef) => void },
     options: { readonly entriesMax?: number } = {},
   ) {
     this.#clock = deps.clock
@@ -44,9 +67,14 @@ export class BlobLeases {
   }
 
   /** Replaces the holder's set. Returns false, changing nothing, if a limit would be exceeded. */
-  hold(holder: string, entries: readonly RetainedEntry[], ttlMs: number): boolean {
+  hold(holder: string, entries: readonly LeasedEntry[], ttlMs: number): boolean {
     this.#expire()
-    const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
+    const held: Held = {
+      entries: new Map(),
+      optional: new Set(),
+      set: new SetDigest(),
+      endsAtMs: Infinity,
+    }
     const freedCount = this.#held.get(holder)?.entries.size ?? 0
     if (!this.#hasRoom(holder, entries.length - freedCount)) return false
     this.drop(holder)
@@ -64,6 +92,7 @@ export class BlobLeases {
     if (!this.#hasRoom(holder, change.add.length - change.remove.length)) return false
     for (const digest of change.remove) {
       if (!held.entries.delete(digest)) continue
+      held.optional.delete(digest)
       held.set.exclude(digest)
       this.#entryCount--
     }
@@ -81,42 +110,71 @@ export class BlobLeases {
     return true
   }
 
-  drop(holder: string | symbol): void {
+  drop(holder: string): void {
     this.#entryCount -= this.#held.get(holder)?.entries.size ?? 0
     this.#held.delete(holder)
   }
 
   /** Protects the entries of a local fetch or build until disposed. Exempt from expiry and limits. */
-  use(entries: readonly RetainedEntry[]): Disposable {
-    const holder = Symbol('use')
-    const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
-    this.#held.set(holder, held)
-    this.#add(held, entries)
-    return { [Symbol.dispose]: () => this.drop(holder) }
-  }
-
-  /** Yields all leased entries, once per holder. */
-  *entries(): Generator<Pick<RetainedEntry, 'digest' | 'kind'>> {
-    this.#expire()
-    for (const [holder, { entries }] of this.#held)
-      for (const [digest, kind] of entries)
-        // Entries that this process uses are needed here, even if another node keeps them too.
-        if (typeof holder === 'symbol' || !this.#elsewhere.has(digest)) yield { digest, kind }
-  }
-
-  /** Yields the entries that are leased by other nodes but not used by this process. */
-  *forOthers(): Generator<Pick<RetainedEntry, 'digest' | 'kind'>> {
-    this.#expire()
-    const seen = new Set<Digest>()
-    for (const [holder, { entries }] of this.#held)
-      if (typeof holder === 'symbol') for (const digest of entries.keys()) seen.add(digest)
-    for (const [holder, { entries }] of this.#held) {
-      if (typeof holder === 'symbol') continue
-      for (const [digest, kind] of entries) {
-        if (seen.has(digest) || this.#elsewhere.has(digest)) continue
-        seen.add(digest)
-        yield { digest, kind }
+  use(entries: Iterable<RetainedEntry> = []): LocalLease {
+    const kinds: Kinds = new Map()
+    this.#local.add(kinds)
+    const add = (more: Iterable<RetainedRef>): void => {
+      for (const entry of more) {
+        addKind(kinds, entry)
+        this.#onAdded(entry)
       }
+    }
+    add(entries)
+    return {
+      get count() {
+        return kinds.size
+      },
+      add,
+      [Symbol.dispose]: () => {
+        if (this.#local.delete(kinds)) this.#ended?.push(kinds)
+      },
+    }
+  }
+
+  /** Collects the local leases that end, for `endedEntries`, until the result is disposed. */
+  rememberEnded(): Disposable {
+    this.#ended = []
+    return { [Symbol.dispose]: () => void (this.#ended = undefined) }
+  }
+
+  *endedEntries(): Generator<RetainedRef> {
+    for (const kinds of this.#ended ?? [])
+      for (const [digest, kind] of kinds) yield { digest, kind }
+  }
+
+  /** Yields the entries that are needed here, once per holder. */
+  *entries(): Generator<RetainedRef> {
+    for (const kinds of this.#local) for (const [digest, kind] of kinds) yield { digest, kind }
+    yield* this.#required()
+  }
+
+  *#required(): Generator<RetainedRef> {
+    this.#expire()
+    for (const { entries, optional } of this.#held.values())
+      for (const [digest, kind] of entries)
+        if (!optional.has(digest) && !this.#elsewhere.has(digest)) yield { digest, kind }
+  }
+
+  /** Yields the entries of optional leases, each holder's newest first. */
+  *optionalEntries(): Generator<RetainedRef> {
+    for (const { entries, optional } of this.#held.values())
+      for (const digest of [...optional].toReversed())
+        if (!this.#elsewhere.has(digest)) yield { digest, kind: entries.get(digest) ?? 'file' }
+  }
+
+  /** Yields the entries that are needed by other nodes but not used by this process. */
+  *forOthers(): Generator<RetainedRef> {
+    const seen = new Set(this.#local.values().flatMap((kinds) => kinds.keys()))
+    for (const entry of this.#required()) {
+      if (seen.has(entry.digest)) continue
+      seen.add(entry.digest)
+      yield entry
     }
   }
 
@@ -127,9 +185,7 @@ export class BlobLeases {
   }
 
   #isHeld(digest: Digest): boolean {
-    for (const [holder, { entries }] of this.#held)
-      if (typeof holder === 'string' && entries.has(digest)) return true
-    return false
+    return this.#held.values().some(({ entries }) => entries.has(digest))
   }
 
   stats(): { readonly holderCount: number; readonly entryCount: number } {
@@ -137,15 +193,18 @@ export class BlobLeases {
     return { holderCount: this.#held.size, entryCount: this.#entryCount }
   }
 
-  #add({ entries, set }: Held, added: readonly RetainedEntry[]): void {
+  #add({ entries, optional, set }: Held, added: readonly LeasedEntry[]): void {
     for (const entry of added) {
       if (!entries.has(entry.digest)) {
         set.include(entry.digest)
         this.#entryCount++
       }
-      // If a digest is leased as both file and directory, the directory wins, so its contents are kept.
-      if (entry.kind === 'dir' || !entries.has(entry.digest)) entries.set(entry.digest, entry.kind)
-      this.#onAdded(entry)
+      addKind(entries, entry)
+      if (entry.isOptional === true) optional.add(entry.digest)
+      else {
+        optional.delete(entry.digest)
+        this.#onAdded(entry)
+      }
     }
   }
 

@@ -3,8 +3,9 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
-import type { RetainedEntry } from './retained-entry.ts'
+import type { RetainedRef } from './retained-entry.ts'
 
+const MARKS_PER_TURN = 500
 const SLOTS_MIN = 1 << 12
 /** Maximum number of hash table slots, which limits the table to 512 MiB. */
 const SLOTS_MAX = 1 << 26
@@ -66,41 +67,40 @@ export type ReadListing = (digest: Digest, bytesMax: number) => Promise<Uint8Arr
 /** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
 export class GcTreeMarker {
   readonly marks = new GcMarkSet()
+  /** Whether a listing was missing or invalid, so that its contents are not marked. */
+  hasUnreadTrees = false
   readonly #walked = new GcMarkSet()
   readonly #read: ReadListing
-  readonly #onMark: (digest: Digest) => void
+  readonly #admit: (digest: Digest) => boolean
+  #seenCount = 0
 
-  constructor(deps: { readonly read: ReadListing; readonly onMark?: (digest: Digest) => void }) {
+  /** `admit` is asked before a blob is marked. A directory that it refuses is not entered. */
+  constructor(deps: { readonly read: ReadListing; readonly admit?: (digest: Digest) => boolean }) {
     this.#read = deps.read
-    this.#onMark = deps.onMark ?? (() => undefined)
-  }
-
-  #add(digest: Digest): void {
-    if (this.marks.add(digest)) this.#onMark(digest)
+    this.#admit = deps.admit ?? (() => true)
   }
 
   /** Marks an entry recursively. A missing or invalid directory is marked but not entered. */
-  async mark({ digest, kind }: Pick<RetainedEntry, 'digest' | 'kind'>): Promise<void> {
-    this.#add(digest)
-    if (kind === 'file') return
-    const waiting = [digest]
-    for (let tree = waiting.pop(); tree !== undefined; tree = waiting.pop()) {
-      if (!this.#walked.add(tree)) continue
-      for (const { entry } of await this.#readTree(tree)) {
-        if (entry.kind === 'symlink') continue
-        this.#add(entry.digest)
-        if (entry.kind === 'dir') waiting.push(entry.digest)
-      }
-      await nextTurn()
+  async mark(root: RetainedRef): Promise<void> {
+    const waiting = [root]
+    for (let next = waiting.pop(); next !== undefined; next = waiting.pop()) {
+      const { digest, kind } = next
+      if (++this.#seenCount % MARKS_PER_TURN === 0) await nextTurn()
+      if (!this.marks.has(digest) && !this.#admit(digest)) continue
+      this.marks.add(digest)
+      if (kind === 'file' || !this.#walked.add(digest)) continue
+      const tree = await this.#readTree(digest)
+      this.hasUnreadTrees ||= tree === undefined
+      for (const { entry } of tree ?? []) if (entry.kind !== 'symlink') waiting.push(entry)
     }
   }
 
-  async #readTree(digest: Digest): Promise<Tree> {
+  async #readTree(digest: Digest): Promise<Tree | undefined> {
     const bytes = await this.#read(digest, OBJECT_BYTES_MAX)
     try {
-      return bytes === undefined ? [] : decodeTree(bytes)
+      return bytes && decodeTree(bytes)
     } catch {
-      return [] // A blob that was pinned as a directory may not be a valid listing.
+      return undefined // A blob that was pinned as a directory may not be a valid listing.
     }
   }
 }

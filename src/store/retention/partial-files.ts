@@ -26,6 +26,18 @@ export class PartialDownloadUsage {
     return sum
   }
 
+  /** Bytes that are on the disk although a reservation still counts them, in downloads and in temporary files. */
+  async writtenBytes(temporary: string): Promise<number> {
+    let sum = 0
+    for (const [name, heldBytes] of this.#reserved)
+      sum += Math.max(0, (this.#bytes.get(name) ?? 0) - heldBytes)
+    for (const name of await readdirOrEmpty(temporary)) {
+      const stat = lstatSync(join(temporary, name), { throwIfNoEntry: false })
+      if (stat?.isFile() === true) sum += stat.blocks * BLOCK_BYTES
+    }
+    return sum
+  }
+
   /** Freezes a file's counted size until disposed, so that bytes covered by a reservation do not count twice. */
   cover(digest: Digest): Disposable & { readonly heldBytes: number } {
     const name = `${digest}${DATA}`

@@ -8,3 +8,4 @@ export const RetainedEntry = z.object({
   kind: z.enum(['file', 'dir']),
 })
 export type RetainedEntry = z.infer<typeof RetainedEntry>
+export type RetainedRef = Pick<RetainedEntry, 'digest' | 'kind'>

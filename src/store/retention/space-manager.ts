@@ -1,81 +1,126 @@
 /**
- * Manages the store's disk space: admits writes, triggers garbage collection, and reports when that is not enough.
+ * Carries out the plans of `planSpace`: admits writes, evicts, and reports when that is not enough.
  *
- * It is level-triggered: the periodic check, crossing the high-water mark, a write that does not fit and a full disk
- * all share the same collection run.
+ * It is level-triggered: the periodic check, a write that crosses the eviction level, a write that does not fit and a
+ * full disk all run the same pass.
  */
 import type { Logger } from 'pino'
-import type { Clock, Timer } from '../../base/clock.ts'
-import type { DropReason, CollectionResult, CollectionOptions, RetainedRef } from './collector.ts'
-import type { BlobTotals } from './gc-plan.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import { formatSize } from '../../base/units.ts'
+import type { StoreStats } from '../blob-store.ts'
+import type { BlobGarbageCollector } from './collector.ts'
+import type { BlobLeases } from './leases.ts'
 import { Listeners } from './listeners.ts'
-import type { SpaceReservation, StoreSpaceReport, SpaceMeter } from './space.ts'
+import type { NeededBlobs } from './needed-blobs.ts'
+import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
+import { planSpace, type SpaceLimit, type SpacePlan } from './space-plan.ts'
 
-const CHECK_MS = 30_000
-/** Minimum interval between checks triggered by writes. */
-const CHECK_AGAIN_MS = 1_000
-/** Delay before retrying a collection that freed too little. */
-const AGAIN_MS = 60_000
-/** After startup, only urgent garbage collections run for this long, so that leases on blobs can be restored. */
-const GRACE_MS = 10 * 60_000
+/** Intervals between measurements of the disk: while idle, while space is short, and while builds write to it. */
+const CHECK_MS = { idle: 30_000, short: 5_000, building: 1_000 }
+/** Maximum age of the count of needed blobs, since an expired lease causes no pass. */
+const RECOUNT_MS = 10 * 60_000
+/** Number of passes that a write waits for, if other writes take the space first. */
+const PASSES_PER_WRITE_MAX = 8
+const GIVE_WAY_ROUNDS_MAX = 16
 
-export interface SpaceManagerDeps {
-  readonly clock: Clock
-  readonly log: Logger
-  readonly meter: SpaceMeter
-  readonly collect: (request: CollectionOptions, signal: AbortSignal) => Promise<CollectionResult>
-  readonly drop: (
-    entries: readonly RetainedRef[],
-    reason: DropReason,
-    signal: AbortSignal,
-  ) => Promise<BlobTotals>
-  /** Resolves once removed files have released their disk space. */
-  readonly emptyTrash: () => Promise<void>
-  /** Measures files that other components write into the store's directory. */
-  readonly measure: () => Promise<void>
+export interface StoreSpaceReport extends Pick<
+  SpacePlan,
+  'shortage' | 'copyBytesMax' | 'spareBytes'
+> {
+  /** When full, the node should accept no new jobs; running jobs may still store their results. */
+  readonly state: 'ok' | 'full'
+  readonly usedBytes: number
+  /** Bytes reserved by writes in progress. */
+  readonly reservedBytes: number
+  readonly quotaBytes: number | undefined
+  readonly freeBytes: number
+  readonly floorBytes: number
+  /** Bytes that were neither pinned nor leased when those were last counted. */
+  readonly freeableBytes: number
+  /** Present while the file system has too few free inodes. */
+  readonly lowInodes?: { readonly free: number; readonly floor: number }
 }
 
+interface SpaceManagerDeps {
+  readonly clock: Clock
+  readonly log: Logger
+  readonly tasks: BackgroundTasks
+  readonly meter: SpaceMeter
+  readonly leases: BlobLeases
+  readonly needs: NeededBlobs
+  readonly collector: BlobGarbageCollector
+  /** Resolves once removed files have released their disk space. */
+  readonly emptyTrash: () => Promise<void>
+}
+
+interface Demand {
+  readonly buildBytes?: number
+  /** Bytes to evict whatever the disk reports. */
+  readonly failedBytes?: number
+}
+
+const isAny = ({ count, bytes }: StoreStats): boolean => count > 0 || bytes > 0
+
 export class SpaceManager implements AsyncDisposable {
-  /** Called and awaited when garbage collection has not freed enough. */
+  readonly changes = new Listeners<StoreSpaceReport>()
+  /** Called and awaited before a pass counts what is needed. */
+  readonly preparation = new Listeners<void>()
+  /** Called and awaited after an eviction, with the time for which the newest evicted blob had not been used. */
+  readonly eviction = new Listeners<number>()
+  /** Called and awaited before the store becomes full, and again as long as that helps. */
   readonly shortage = new Listeners<void>()
-  /** Called and awaited when the disk is low, to remove what can be rebuilt from the store. */
-  readonly lowDisk = new Listeners<void>()
   readonly #deps: SpaceManagerDeps
-  readonly #options: { readonly where: string }
+  readonly #where: string
   readonly #lifetime = new AbortController()
-  #timer: Timer | undefined
-  #relieving: Promise<void> | undefined
-  #collecting: Promise<unknown> = Promise.resolve()
-  readonly #openedAtMs: number
-  #checkedAtMs = -Infinity
-  #notBeforeMs = -Infinity
+  readonly #task: BackgroundTask
+  #shortage: SpaceLimit | undefined
+  #pass: Promise<void> | undefined
+  #passEndedAtMs = -Infinity
+  /** Whether the last pass could not evict what it had planned. Writes then do not start the next one. */
+  #isStalled = false
+  /** Resolves when a batch of blobs has been evicted. */
+  #progress = Promise.withResolvers<void>()
+  #removing: Promise<unknown> = Promise.resolve()
+  #buildCount = 0
+  #checkMs = CHECK_MS.idle
 
   constructor(deps: SpaceManagerDeps, options: { readonly where: string }) {
     this.#deps = deps
-    this.#options = options
-    this.#openedAtMs = deps.clock.nowMs()
-  }
-
-  start(): void {
-    this.#check()
-    this.#timer = this.#deps.clock.setTimer(CHECK_MS, () => this.start())
+    this.#where = options.where
+    this.#shortage = this.#plan().shortage
+    // Leases do not survive a restart, so the first check leaves time to reach the coordinator.
+    const afterMs = CHECK_MS.short
+    this.#task = deps.tasks.start('eviction', () => this.#check(), { afterMs })
   }
 
   space(): StoreSpaceReport {
-    return this.#deps.meter.space()
+    const { meter } = this.#deps
+    const { disk, floor } = meter
+    const facts = meter.facts()
+    const { cachedBytes, copyBytesMax, spareBytes } = planSpace(facts)
+    const shortage = this.#shortage
+    return {
+      state: shortage === undefined ? 'ok' : 'full',
+      usedBytes: facts.stored.bytes,
+      reservedBytes: facts.reservedBytes,
+      quotaBytes: meter.limits.quotaBytes,
+      freeBytes: disk.freeBytes,
+      floorBytes: floor.bytes,
+      freeableBytes: cachedBytes,
+      ...{ shortage, copyBytesMax, spareBytes },
+      ...(shortage === 'inodes' && {
+        lowInodes: { free: disk.inodes?.free ?? 0, floor: floor.count },
+      }),
+    }
   }
 
   /** Reserves space until disposed, evicting blobs if needed. Throws MESH0503 if the bytes still do not fit. */
   async reserve(sizeBytes: number): Promise<SpaceReservation> {
-    await this.#deps.meter.checkPossible(sizeBytes, this.#options.where)
-    const reservation = this.#deps.meter.reserve(sizeBytes)
-    try {
-      await this.#admit()
-      return reservation
-    } catch (error) {
-      reservation[Symbol.dispose]()
-      throw error
-    }
+    const reservation = this.#deps.meter.reservation()
+    await this.#grow(reservation, sizeBytes)
+    return reservation
   }
 
   /** Passes on a stream of unknown length, growing the reservation with each piece. */
@@ -84,131 +129,200 @@ export class SpaceManager implements AsyncDisposable {
     reservation: SpaceReservation,
   ): AsyncGenerator<Uint8Array> {
     for await (const bytes of source) {
-      reservation.grow(bytes.byteLength)
-      await this.#admit()
+      await this.#grow(reservation, bytes.byteLength)
       yield bytes
     }
   }
 
-  async #admit(): Promise<void> {
+  async #grow(reservation: SpaceReservation, sizeBytes: number): Promise<void> {
     const { meter } = this.#deps
-    // Try twice: the first try may join a collection that started before this reservation.
-    for (let tries = 0; meter.isOver(); tries++) {
-      if (tries === 2) throw meter.error(this.#options.where)
-      await this.#relieve(0)
+    if (meter.fits(sizeBytes)) return reservation.grow(sizeBytes)
+    await meter.refresh()
+    if (sizeBytes > meter.capacityBytes) {
+      this.#task.wake()
+      throw this.#tooLargeError(sizeBytes)
     }
+    using _ = meter.wait(sizeBytes)
+    // A pass that is already running does not know of this write.
+    for (let passCount = this.#pass === undefined ? 0 : -1; !meter.fits(sizeBytes);) {
+      const isHopeless = passCount > 0 && sizeBytes > this.#plan().writeBytesMax
+      if (isHopeless || passCount === PASSES_PER_WRITE_MAX) throw this.#fullError(sizeBytes)
+      passCount += await Promise.race([
+        this.#joinPass().then(() => 1),
+        this.#progress.promise.then(() => 0),
+      ])
+    }
+    reservation.grow(sizeBytes)
   }
 
   wrote(bytes: number): void {
-    const { clock, meter } = this.#deps
-    meter.wrote(bytes)
-    if (clock.nowMs() - this.#checkedAtMs < CHECK_AGAIN_MS) return
-    const { quotaBytes, floorBytes } = meter.pressure()
-    if (quotaBytes > 0 || floorBytes > 0) this.#check()
+    this.#deps.meter.wrote(bytes)
+    if (this.#isUrgent(this.#plan())) this.#task.wake()
   }
 
   /** Frees space after a write hit a full disk, regardless of the estimates. */
-  async makeRoom(bytes: number): Promise<void> {
-    await Promise.allSettled([this.#relieving])
-    await this.#relieve(bytes)
+  makeRoom(failedBytes: number): Promise<void> {
+    return this.#ownPass({ failedBytes })
   }
 
-  /** Runs an explicitly requested collection, after any running one. */
-  async collect(request: CollectionOptions): Promise<CollectionResult> {
-    const report = await this.#collect(request)
-    if (request.isDryRun !== true) await this.#deps.meter.decide()
-    return report
-  }
-
-  async #collect(request: CollectionOptions): Promise<CollectionResult> {
-    const { meter, collect, emptyTrash } = this.#deps
-    const collecting = this.#collecting.then(async () => {
-      const report = await collect(request, this.#lifetime.signal)
-      meter.freeableBytes = Math.max(0, report.classes.idle.bytes - report.evicted.bytes)
-      if (report.evicted.count > 0) {
-        await emptyTrash()
-        await meter.refresh()
-      }
-      return report
-    })
-    this.#collecting = Promise.allSettled([collecting])
-    return collecting
-  }
-
-  /** Removes these entries after the running collection has ended. */
-  async drop(entries: readonly RetainedRef[], reason: DropReason): Promise<BlobTotals> {
-    const { meter, drop, emptyTrash } = this.#deps
-    const dropping = this.#collecting.then(async () => {
-      const dropped = await drop(entries, reason, this.#lifetime.signal)
-      if (dropped.count > 0) await emptyTrash()
-      return dropped
-    })
-    this.#collecting = Promise.allSettled([dropping])
-    const dropped = await dropping
-    await meter.refresh()
-    await meter.decide()
-    return dropped
-  }
-
-  #check(): void {
-    if (this.#lifetime.signal.aborted) return
-    this.#checkedAtMs = this.#deps.clock.nowMs()
-    this.#relieve(0).catch((error: unknown) => {
-      if (!this.#lifetime.signal.aborted) this.#deps.log.error({ err: error }, 'no space was freed')
-    })
-  }
-
-  /** Frees space if needed, or joins the run in progress. */
-  #relieve(neededBytes: number): Promise<void> {
-    this.#relieving ??= this.#relieveOnce(neededBytes).finally(() => {
-      this.#relieving = undefined
-    })
-    return this.#relieving
-  }
-
-  async #relieveOnce(neededBytes: number): Promise<void> {
-    const { clock, meter, measure } = this.#deps
-    await measure()
-    await meter.refresh()
-    if (meter.space().lowInodes !== undefined) await this.#tellLowDisk()
-    const isUrgent = neededBytes > 0 || meter.isOver() || meter.pressure().floorBytes > 0
-    if (!isUrgent && clock.nowMs() - this.#openedAtMs < GRACE_MS) {
-      // Evict nothing yet, but notice space that was freed externally.
-      if (meter.space().state === 'full') await meter.decide()
-      return
+  /** Makes room for what a build has declared, and watches the disk closely until the result is disposed. */
+  async admitBuild(buildBytes: number): Promise<Disposable> {
+    if (buildBytes > 0) {
+      await this.#deps.meter.refresh()
+      if (isAny(this.#plan(buildBytes).evict)) await this.#ownPass({ buildBytes })
     }
-    if (clock.nowMs() >= this.#notBeforeMs) {
-      const isShort = await this.#collectFor(neededBytes)
-      if (isShort) this.#notBeforeMs = clock.nowMs() + AGAIN_MS
+    this.#buildCount++
+    if (this.#checkMs > CHECK_MS.building) this.#task.wake()
+    return { [Symbol.dispose]: () => void this.#buildCount-- }
+  }
+
+  /** Runs a removal that was asked for, after any other one. */
+  async remove<T>(removal: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { meter, emptyTrash } = this.#deps
+    const removed = await this.#serialize(() => removal(this.#lifetime.signal))
+    await emptyTrash()
+    await meter.refresh()
+    if (this.#plan().shortage === undefined) await this.#setShortage(undefined)
+    return removed
+  }
+
+  #serialize<T>(work: () => Promise<T>): Promise<T> {
+    const working = this.#removing.then(work)
+    this.#removing = Promise.allSettled([working])
+    return working
+  }
+
+  #plan(buildBytes = 0): SpacePlan {
+    return planSpace(this.#deps.meter.facts(buildBytes))
+  }
+
+  #isUrgent({ evictAnyAge, shortage }: SpacePlan): boolean {
+    const isNewlyShort = shortage !== undefined && this.#shortage === undefined
+    return isNewlyShort || (isAny(evictAnyAge) && !this.#isStalled)
+  }
+
+  #hasWork(): boolean {
+    const { evict, shortage } = this.#plan()
+    const mayEnd = shortage !== undefined && isAny(this.#deps.needs.totals)
+    return isAny(evict) || shortage !== this.#shortage || mayEnd
+  }
+
+  /** Returns the delay until the next check. */
+  async #check(): Promise<number> {
+    const { clock, meter, needs } = this.#deps
+    await meter.refresh()
+    const idleMs = clock.nowMs() - this.#passEndedAtMs
+    if (
+      this.#isUrgent(this.#plan()) ||
+      (this.#hasWork() && idleMs >= CHECK_MS.short) ||
+      (isAny(needs.totals) && idleMs >= RECOUNT_MS)
+    )
+      await this.#joinPass()
+    const isShort = this.#shortage !== undefined || this.#hasWork()
+    this.#checkMs = CHECK_MS[this.#buildCount > 0 ? 'building' : isShort ? 'short' : 'idle']
+    return this.#checkMs
+  }
+
+  async #ownPass(demand: Demand): Promise<void> {
+    while (this.#pass !== undefined) await Promise.allSettled([this.#pass])
+    await this.#joinPass(demand)
+  }
+
+  #joinPass(demand: Demand = {}): Promise<void> {
+    this.#pass ??= this.#runPass(demand).finally(() => {
+      this.#pass = undefined
+      this.#passEndedAtMs = this.#deps.clock.nowMs()
+    })
+    return this.#pass
+  }
+
+  async #runPass(demand: Demand): Promise<void> {
+    // A job's outputs may pass to the coordinator just after it has sent its leases, so they stay for this pass.
+    using _ = this.#deps.leases.rememberEnded()
+    await this.#tell(this.preparation, undefined)
+    for (let round = 1, before = -Infinity; ; round++) {
+      // Before the first eviction, a shortage may still be ended by dropping something other than all cached blobs.
+      const { shortage, mustGiveWay, writeBytesMax } = await this.#serialize(() =>
+        this.#evict(demand, { isDeferrable: round === 1 }),
+      )
+      if (!mustGiveWay || writeBytesMax <= before || round === GIVE_WAY_ROUNDS_MAX)
+        return this.#setShortage(shortage)
+      before = writeBytesMax
+      await this.#tell(this.shortage, undefined)
     }
-    const { quotaBytes, floorBytes } = meter.pressure()
-    if (quotaBytes > 0 || floorBytes > 0) await this.shortage.tell()
-    await meter.decide()
   }
 
-  async #tellLowDisk(): Promise<void> {
-    await this.lowDisk.tell()
-    await this.#deps.meter.refresh()
+  /** Counts what is needed, and evicts by the resulting plan. Returns the plan that holds afterwards. */
+  async #evict(
+    { buildBytes = 0, failedBytes = 0 }: Demand,
+    { isDeferrable }: { readonly isDeferrable: boolean },
+  ): Promise<SpacePlan> {
+    const { meter, needs, collector, emptyTrash } = this.#deps
+    const { signal } = this.#lifetime
+    using marks = await needs.mark(signal)
+    await meter.refresh()
+    const plan = this.#plan(buildBytes)
+    const evict = { ...plan.evict, bytes: Math.max(plan.evict.bytes, failedBytes) }
+    this.#isStalled = false
+    if (!isAny(evict) || (isDeferrable && plan.shortage !== undefined)) return plan
+    await marks.addOptional(plan.optionalBytes)
+    const onBatch = async (bytes: number): Promise<void> => {
+      await emptyTrash()
+      await meter.refresh(bytes)
+      this.#progress.resolve()
+      this.#progress = Promise.withResolvers()
+    }
+    const unusedMs = await collector.evictOldest({ ...plan, evict }, marks, { onBatch, signal })
+    this.#isStalled = unusedMs === undefined && isAny(plan.evictAnyAge)
+    // What could not be evicted is not in blobs, or the pins have grown since they were counted.
+    if (this.#isStalled) needs.forgetPins()
+    if (unusedMs !== undefined || this.#isStalled) await this.#tell(this.eviction, unusedMs ?? 0)
+    await meter.refresh()
+    return this.#plan()
   }
 
-  /** Evicts idle blobs, then recent ones if the disk is still low. Returns true if too little was freed. */
-  async #collectFor(neededBytes: number): Promise<boolean> {
-    const { meter } = this.#deps
-    const { quotaBytes, floorBytes } = meter.pressure()
-    const freeBytes = Math.max(quotaBytes, floorBytes, neededBytes)
-    if (freeBytes === 0) return false
-    const report = await this.#collect({ freeBytes, takesRecent: false })
-    const neededStill = Math.min(report.shortBytes, neededBytes)
-    if (meter.pressure().floorBytes > 0) await this.#tellLowDisk()
-    const forDisk = Math.max(meter.pressure().floorBytes, neededStill)
-    if (forDisk === 0) return report.shortBytes > 0
-    const { shortBytes } = await this.#collect({ freeBytes: forDisk, takesRecent: true })
-    return shortBytes > 0
+  /** A listener may fail because the disk is full, which must not prevent the eviction. */
+  async #tell<T>(listeners: Listeners<T>, what: T): Promise<void> {
+    await listeners
+      .tell(what)
+      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'some space was not freed'))
+  }
+
+  async #setShortage(shortage: SpaceLimit | undefined): Promise<void> {
+    if (shortage === this.#shortage) return
+    this.#shortage = shortage
+    this.#task.wake()
+    await this.changes.tell(this.space())
+  }
+
+  #tooLargeError(sizeBytes: number): MeshError {
+    const where = this.#where
+    return new MeshError(
+      'MESH0503',
+      `${where} can hold ${formatSize(this.#deps.meter.capacityBytes)}, not the ${formatSize(sizeBytes)} that are to be written`,
+      { where, hints: ['raise the quota, free disk space, or use a larger disk'] },
+    )
+  }
+
+  #fullError(sizeBytes: number): MeshError {
+    const where = this.#where
+    const { usedBytes, reservedBytes, quotaBytes, freeBytes, freeableBytes } = this.space()
+    const quota = quotaBytes === undefined ? '' : ` of its quota of ${formatSize(quotaBytes)}`
+    return new MeshError(
+      'MESH0503',
+      `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed`,
+      {
+        where,
+        hints: [
+          'free disk space or raise the quota; what is pinned or needed by jobs is not removed',
+        ],
+      },
+    )
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort(new Error('the store is closing'))
-    this.#timer?.cancel()
-    await Promise.allSettled([this.#relieving, this.#collecting])
+    await this.#task[Symbol.asyncDispose]()
+    await Promise.allSettled([this.#pass, this.#removing])
   }
 }

@@ -18,7 +18,7 @@ export const DiskUsageView = z.object({
   freeBytes: count,
   /** Disk space that is always kept free. */
   floorBytes: count,
-  /** Evictable bytes as of the last full scan. */
+  /** Bytes that are neither pinned nor leased, as last counted. */
   freeableBytes: count,
 })
 export type DiskUsageView = z.infer<typeof DiskUsageView>

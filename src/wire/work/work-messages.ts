@@ -479,9 +479,24 @@ export type DesiredStateMessage = z.infer<typeof Desired>
 
 export const CHECK_ENTRIES_MAX = 64
 export const RETENTION_CHANGES_MAX = 4096
-const KeptEntryWire = z.object({ digest: DigestBytes, size: Size, kind: z.enum(['file', 'dir']) })
+const KeptEntryWire = z.object({
+  digest: DigestBytes,
+  size: Size,
+  kind: z.enum(['file', 'dir']),
+  /** No unfinished work needs the entry. Nodes before 0.5 ignore this, and always keep it. */
+  isOptional: z.boolean().optional(),
+})
 
 export const LOCATE_ITEMS_MAX = 1024
+
+/** More blobs that the caller has promised to a client's build, and that only other nodes have. */
+const PromisedEntries = z.object({
+  build: z.string().max(64),
+  add: z.array(KeptEntryWire).max(LOCATE_ITEMS_MAX),
+  isEnd: z.boolean(),
+})
+export type PromisedEntries = z.infer<typeof PromisedEntries>
+
 export const RESULT_KEYS_MAX = 64
 export const OFFERED_RESULTS_MAX = 64
 const DOWN_BYTES_MAX = 8 * 1024 * 1024
@@ -508,6 +523,13 @@ export const LocateBlobsRequest = z.object({
   records: z.array(PeerId).max(256).optional(),
   /** The caller is about to give up on `refs`, so ask the connected nodes first. Older nodes ignore this. */
   isSearch: z.boolean().optional(),
+  /**
+   * The caller is about to evict, so send it `keep` before the response. If it `isShort` of space even so, give up a
+   * pulled image too. Older nodes ignore this.
+   */
+  syncLeases: z.object({ isShort: z.boolean() }).optional(),
+  /** Blobs to lease from their holders. Older nodes ignore this. */
+  promised: PromisedEntries.optional(),
 })
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
 

@@ -49,17 +49,26 @@ export function describeExceededLimit(
   }
 }
 
+export interface BuildDiskSpace {
+  readonly freeBytes: number
+  /** The space that the store tries to keep free. */
+  readonly floorBytes: number
+  /** The size of the cached blobs, which are evicted as builds fill the disk. */
+  readonly freeableBytes?: number
+}
+
 /**
- * Returns a build's disk limit: the declared size, or else the free space above the store's floor, but at least half of
- * the free space, so that a nearly full node can still run small builds. `cost` is the disk space used per byte.
+ * Returns a build's disk limit: the declared size, or else the available space above the store's floor, but at least
+ * half of that space, so that a nearly full node can still run small builds. `cost` is the disk space used per byte.
  */
 export function diskLimitOf(
   declaredBytes: number,
-  space: { readonly freeBytes: number; readonly floorBytes: number } | undefined,
+  space: BuildDiskSpace | undefined,
   cost = 1,
 ): number | undefined {
   if (declaredBytes > 0) return declaredBytes
   if (space === undefined) return undefined
-  const { freeBytes, floorBytes } = space
-  return Math.floor(Math.max(freeBytes - floorBytes, freeBytes / 2) / cost)
+  const { freeBytes, floorBytes, freeableBytes = 0 } = space
+  const availableBytes = freeBytes + freeableBytes
+  return Math.floor(Math.max(availableBytes - floorBytes, availableBytes / 2) / cost)
 }

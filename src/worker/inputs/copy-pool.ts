@@ -32,7 +32,7 @@ export class WritableCopyPool {
     const nowMs = this.#deps.clock.nowMs()
     const { sinceMs = nowMs, count = 0, bytes = 0 } = this.#current ?? {}
     if (nowMs - sinceMs >= POOL_MS_MAX || count >= POOL_FILES_MAX || bytes >= POOL_BYTES_MAX)
-      this.clear()
+      this.#clear()
     if (this.#current === undefined) {
       const path = this.#deps.newPath()
       mkdirSync(path, { mode: 0o700 })
@@ -47,7 +47,12 @@ export class WritableCopyPool {
     this.#current.bytes += bytes
   }
 
-  clear(): void {
+  /** Removes the pool if its oldest copies have at least this age. */
+  trim(ageMs: number): void {
+    if (this.#deps.clock.nowMs() - (this.#current?.sinceMs ?? Infinity) >= ageMs) this.#clear()
+  }
+
+  #clear(): void {
     if (this.#current !== undefined) this.#deps.remove(this.#current.path)
     this.#current = undefined
   }

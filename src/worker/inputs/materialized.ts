@@ -74,8 +74,8 @@ export interface MaterializedTrees extends AsyncDisposable {
   readonly hasWritable: boolean
   /** Materializes a tree with writable files owned by the build user. Use it only as the lower layer of an overlay. */
   acquireWritable(entry: DirEntry): Promise<Materialised>
-  /** Removes all unused trees, whose hard links keep evicted blobs on disk. */
-  trim(): Promise<void>
+  /** Removes the trees that were not used for this time, since their hard links keep evicted blobs on disk. */
+  trim(unusedMs?: number): Promise<void>
   /** Invalidates all cached trees. Call when the store finds a corrupt blob, which they may link to. */
   distrust(): void
 }
@@ -268,9 +268,9 @@ class Trees implements MaterializedTrees {
     return join(this.#directory, 'tmp', String(++this.#pathCount))
   }
 
-  trim(): Promise<void> {
-    this.#cache.evictIdle()
-    this.#pool.clear()
+  trim(unusedMs = 0): Promise<void> {
+    this.#cache.evictIdle(unusedMs)
+    this.#pool.trim(unusedMs)
     return this.#removing
   }
 

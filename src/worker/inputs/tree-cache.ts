@@ -57,6 +57,7 @@ export class TreeCache {
   readonly #index = new Map<Digest, Set<DiskDirectory>>()
   /** Idle trees by root, least recently used first. */
   readonly #idle = new Map<DiskDirectory, CachedTree>()
+  readonly #idleSinceMs = new WeakMap<CachedTree, number>()
   readonly #recent = new BoundedMap<DiskDirectory, CachedTree>(RECENT_MAX)
   readonly #remainders = new BoundedMap<DiskDirectory, CachedTree>(REMAINDERS_MAX, (_, tree) =>
     this.#evict(tree),
@@ -171,8 +172,13 @@ export class TreeCache {
     for (const each of directory.all()) this.#unindex(each)
   }
 
-  evictIdle(): void {
-    for (const tree of this.#idle.values()) this.#evict(tree)
+  /** Evicts the trees that have been idle for at least this time. */
+  evictIdle(unusedMs: number): void {
+    const nowMs = this.#deps.clock.nowMs()
+    for (const tree of this.#idle.values()) {
+      if (nowMs - (this.#idleSinceMs.get(tree) ?? -Infinity) < unusedMs) break
+      this.#evict(tree)
+    }
   }
 
   /**
@@ -217,6 +223,7 @@ export class TreeCache {
 
   #list(tree: CachedTree): void {
     this.#idle.set(tree.root, tree)
+    this.#idleSinceMs.set(tree, this.#deps.clock.nowMs())
     addTotals(this.#idleTotals, tree.root, 1)
     if (!this.isValid(tree)) this.#evict(tree)
   }

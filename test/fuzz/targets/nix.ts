@@ -205,6 +205,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     fetchNar: () => assert.fail('there is no upstream cache'),
   })
   const deps: ServeDeps = {
+    keep: () => undefined,
     ...{ clock, store, objects },
     sign: () => 'key:signature',
     build: () => Promise.reject(new Error('there is no worker')),

@@ -75,6 +75,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     remote: { obtainParts: () => assert.fail(), findUnheld: () => assert.fail() },
     gather: () => Promise.resolve(false),
     executed: { add: async () => undefined, find: async () => undefined },
+    invocationBlobs: { enter: () => ({ keep() {}, promise() {}, [Symbol.dispose]() {} }) },
     invocations: new InvocationTracker({ clock, random: systemRandom() }),
     onOutputs: () => undefined,
     watchers: { share: () => undefined, areElsewhere: async () => false },

@@ -13,7 +13,7 @@ import { peerOf } from '../../scheduler/samples.ts'
 import { log, never, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
 
-test('keeper-blob-fetcher: replicated outputs never fill the store, and only recently used ones evict idle blobs', async () => {
+test('keeper-blob-fetcher: a full keeper takes new outputs and replaces damaged ones, but does not restore evicted ones', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(
@@ -39,8 +39,10 @@ test('keeper-blob-fetcher: replicated outputs never fill the store, and only rec
         recordsOf: async () => [builder],
       },
       async obtain(entries) {
-        for (const ref of entries.filter(isBlobEntry))
+        for (const ref of entries.filter(isBlobEntry)) {
+          clock.step(1)
           await store.put(atBuilder.get(ref.digest) ?? new Uint8Array(), ref)
+        }
         return { local: 0, peer: 0, mirror: 0 }
       },
     },
@@ -50,13 +52,24 @@ test('keeper-blob-fetcher: replicated outputs never fill the store, and only rec
   const copied = (): number | undefined => replicator.counts.get('output')?.copied
 
   const old = Array.from({ length: 12 }, build)
-  const { waiting, problem = '' } = await fetch(old, 'new')
-  assert.deepEqual([waiting, copied(), store.space().state], [4, 8, 'ok'])
-  assert.match(problem, /no space for more copies/)
+  assert.deepEqual([(await fetch(old, 'new')).waiting, copied()], [0, 12])
+  const fresh = [build(), build()]
+  assert.deepEqual([(await fetch(fresh, 'new')).waiting, copied()], [0, 14])
+  using _ = await store.admitBuild(1)
+  await fetch([...old, ...fresh], 'audit')
+  assert.deepEqual([copied(), store.space().state], [14, 'ok'])
 
-  for (let minute = 0; minute < 120; minute++) clock.step(60_000)
-  assert.deepEqual([(await fetch(old, 'retry')).waiting, copied()], [4, 8])
-  assert.deepEqual([(await fetch([build(), build()], 'new')).waiting, copied()], [0, 10])
+  const { digest } = old.at(-1)?.entry ?? assert.fail()
+  assert(await store.delete(digest))
+  blobFetcher.lacking.onGone([digest], { isDamaged: true })
   await fetch(old, 'audit')
-  assert.deepEqual([copied(), store.stats().count], [10, 8])
+  assert.deepEqual([copied(), store.isListed(digest)], [15, true])
+
+  const bytes = bytesOf(950_000)
+  store.pins.add({ digest: sha256(bytes), size: bytes.length, kind: 'file', label: '', atWall: '' })
+  await store.put(bytes)
+  await store.usage()
+  const { waiting, problem = '' } = await fetch([build()], 'new')
+  assert.equal(waiting, 1)
+  assert.match(problem, /no space for more copies/)
 })

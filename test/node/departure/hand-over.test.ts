@@ -42,7 +42,7 @@ test('hand-over: a confirmed copy is synced, and is no longer idle', async (t) =
   await b.store.put(TWO)
   clock.step(2 * 3600_000)
   assert((await check()).isSafe)
-  await b.store.collect({ freeBytes: Infinity, takesRecent: true })
+  await b.store.collect({ freeBytes: Infinity })
   assert.deepEqual(
     [ONE, TWO].map((bytes) => b.store.isListed(refOf(bytes).digest)),
     [true, false],

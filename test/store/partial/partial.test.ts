@@ -510,7 +510,7 @@ test('partial-blobs: idle partial blobs are evicted by total size and age, oldes
     await leave(lab.blobs, 3)
     assert.deepEqual(names(), named(0, 2, 3))
     assert.deepEqual(lab.blobs.stats(), { count: 3, bytes: 900_000 })
-    await lab.blobs.trim(600_000)
+    await lab.blobs.trim(2_000)
     assert.deepEqual(names(), named(0, 3))
   }
   clock.step(7 * 24 * 3_600_000 - 500)

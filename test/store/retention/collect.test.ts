@@ -3,76 +3,14 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import type { DiskSpace } from '../../../src/io/fs/disk-space.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import type { SpaceLimits } from '../../../src/store/retention/space.ts'
 import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
 import { encodeTree } from '../../../src/wire/core/tree.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory, turnOver } from '../support.ts'
+import { fileOf, HOUR_MS, openStore, pinOf, SIZE } from './store-lab.ts'
 
-const HOUR_MS = 60 * 60_000
-const SIZE = 1_000
-
-/** Opens a store with a fake clock and fake disk statistics. */
-async function openStore(limits: SpaceLimits & { readonly directory?: string } = {}): Promise<
-  AsyncDisposable & {
-    readonly store: FsBlobStore
-    readonly clock: StepClock
-    readonly directory: string
-    readonly disk: { totalBytes: number; freeBytes: number }
-    /** Advances 30 s and waits for the store's periodic disk check. */
-    readonly checked: () => Promise<void>
-    /** Stores a unique blob. */
-    readonly put: (size?: number) => Promise<BlobRef>
-    readonly has: (...refs: readonly BlobRef[]) => Promise<boolean[]>
-  }
-> {
-  const own = temporaryDirectory()
-  const directory = limits.directory ?? own.path
-  const clock = new StepClock()
-  const disk = { totalBytes: 10 ** 9, freeBytes: 10 ** 9 }
-  const measured = { count: 0 }
-  const measureDisk = async (): Promise<DiskSpace> => {
-    measured.count++
-    return { ...disk }
-  }
-  const store = await openFsBlobStore(
-    { clock, log, measureDisk },
-    { floorBytes: 0, ...limits, directory },
-  )
-  let seed = 0
-  const idle = async (): Promise<void> => {
-    for (let round = 0; round < 3; round++) {
-      for (let turn = 0; turn < 20; turn++) await turnOver()
-      await store.collect({ freeBytes: 0, takesRecent: false, isDryRun: true })
-    }
-  }
-  return {
-    store,
-    clock,
-    directory,
-    disk,
-    async checked() {
-      // Wait for any running collection, or the check would be merged into it.
-      await idle()
-      const before = measured.count
-      clock.step(30_000)
-      while (measured.count === before) await turnOver()
-      await idle()
-    },
-    put: (size = SIZE) => store.put(bytesOf(size, ++seed)),
-    has: (...refs) => Promise.all(refs.map(({ digest }) => store.has(digest))),
-    async [Symbol.asyncDispose]() {
-      await store[Symbol.asyncDispose]()
-      own[Symbol.dispose]()
-    },
-  }
-}
-
-const all = { freeBytes: Infinity, takesRecent: false }
-const fileOf = (ref: BlobRef) => ({ ...ref, kind: 'file' as const })
-const pinOf = (ref: BlobRef, kind: 'file' | 'dir') => ({ ...ref, kind, label: '', atWall: '' })
+const all = { freeBytes: Infinity }
 
 test('collect: evicts the least recently used blobs, and reads count as use', async () => {
   await using lab = await openStore()
@@ -88,7 +26,7 @@ test('collect: evicts the least recently used blobs, and reads count as use', as
   await readAll(await store.open(b.digest))
   await store.pathOf(c.digest, true)
   clock.step(2 * HOUR_MS)
-  const report = await store.collect({ freeBytes: 2 * SIZE, takesRecent: false })
+  const report = await store.collect({ freeBytes: 2 * SIZE })
   assert.deepEqual(report.evicted, { count: 2, bytes: 2 * SIZE })
   assert.equal(report.shortBytes, 0)
   assert.deepEqual(await lab.has(...refs), [true, true, true, false, false, true])
@@ -102,11 +40,11 @@ test('collect: a dry run reports the same plan and removes nothing', async () =>
   const refs = [await lab.put(), await lab.put()]
   lab.clock.step(2 * HOUR_MS)
   const plan = await lab.store.collect({ ...all, isDryRun: true })
-  assert.deepEqual([plan.evict, plan.evicted.count], [{ count: 2, bytes: 2 * SIZE }, 0])
+  assert.deepEqual(plan.evicted, { count: 2, bytes: 2 * SIZE })
   assert.deepEqual(await lab.has(...refs), [true, true])
   assert.equal(lab.store.space().freeableBytes, 2 * SIZE)
   const report = await lab.store.collect(all)
-  assert.deepEqual(report.evicted, plan.evict)
+  assert.deepEqual(report.evicted, plan.evicted)
   assert.equal(lab.store.space().freeableBytes, 0)
 })
 
@@ -230,27 +168,6 @@ test('collect: a put above the high watermark triggers eviction down to the low 
   assert.equal(store.space().state, 'ok')
 })
 
-test('collect: after startup, eviction waits for blob retention leases to be restored, unless space runs out', async () => {
-  using directory = temporaryDirectory()
-  const limits = { directory: directory.path, quotaBytes: 100 * SIZE }
-  {
-    await using lab = await openStore(limits)
-    await Promise.all(Array.from({ length: 95 }, () => lab.put()))
-    lab.clock.step(24 * HOUR_MS)
-    await lab.store.put(bytesOf(1))
-  }
-  {
-    await using lab = await openStore({ ...limits, quotaBytes: 1000 * SIZE })
-    lab.clock.step(24 * HOUR_MS)
-    await lab.store.put(bytesOf(2))
-  }
-  await using lab = await openStore(limits)
-  await lab.checked()
-  assert.deepEqual([lab.store.stats().count > 90, lab.store.space().state], [true, 'ok'])
-  await lab.store.put(bytesOf(30 * SIZE, 99))
-  assert(lab.store.stats().count < 90)
-})
-
 test('collect: a put that does not fit waits for eviction, or is rejected before its data is read', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
@@ -259,6 +176,7 @@ test('collect: a put that does not fit waits for eviction, or is rejected before
   const big = bytesOf(60 * SIZE, 77)
   await store.put(inPieces(big), refOf(big))
   assert.deepEqual(await lab.has(old), [false])
+  using _ = store.leases.use([fileOf(refOf(big))])
   let isAsked = false
   const never = async function* (): AsyncGenerator<Uint8Array> {
     isAsked = true
@@ -292,13 +210,13 @@ test("collect: a request for more space than the store's quota fails without evi
 test('collect: disk space used by other programs is unavailable until they free it', async () => {
   await using lab = await openStore()
   const { store, clock, disk } = lab
-  disk.freeBytes = 50 * SIZE
+  disk.availableBytes = 50 * SIZE
   await lab.checked()
   await lab.put()
   clock.step(2 * HOUR_MS)
   await assert.rejects(store.reserve(100 * SIZE), { code: 'MESH0503', message: /can hold/ })
   assert.equal(store.stats().count, 1)
-  disk.freeBytes = 200 * SIZE
+  disk.availableBytes = 200 * SIZE
   using reservation = await store.reserve(100 * SIZE)
   assert.notEqual(reservation, undefined)
   assert.equal(store.stats().count, 1)
@@ -317,71 +235,20 @@ test("collect: reserved disk space counts against the store's quota until it is 
   await lab.put(40 * SIZE)
 })
 
-test('collect: the store becomes full when nothing can be evicted, and recovers with hysteresis', async () => {
+test('collect: the store is full while leases take more than nine tenths of its quota', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
-  const { store, clock } = lab
+  const { store } = lab
   const states: string[] = []
   using _ = store.onSpace(({ state }) => void states.push(state))
-  // Skip the startup grace period for lease holders.
-  clock.step(10 * 60_000)
-  const kept = await Promise.all(Array.from({ length: 92 }, () => lab.put()))
-  store.leases.hold('owner', kept.map(fileOf), 100 * HOUR_MS)
+  store.leases.hold('owner', [fileOf(await lab.put(89 * SIZE))], HOUR_MS)
+  const bytes = bytesOf(2 * SIZE)
+  store.leases.hold('other', [fileOf(refOf(bytes))], HOUR_MS)
+  await store.put(bytes)
   await lab.checked()
-  assert.equal(store.space().state, 'full')
-  // Just below the high watermark, the store is still full.
-  await store.delete(kept[0]?.digest ?? assert.fail())
-  await store.delete(kept[1]?.digest ?? assert.fail())
-  await store.delete(kept[2]?.digest ?? assert.fail())
-  await lab.checked()
-  assert.equal(store.space().state, 'full')
-  store.leases.drop('owner')
-  clock.step(2 * HOUR_MS)
-  await store.collect({ freeBytes: 5 * SIZE, takesRecent: false })
-  await lab.checked()
+  assert.deepEqual(states, ['full'])
+  store.leases.drop('other')
+  await lab.checked(5_000)
   assert.deepEqual(states, ['full', 'ok'])
-})
-
-test('collect: below the free space floor, recently used blobs are evicted too, but new blobs are not', async () => {
-  await using lab = await openStore({ floorBytes: 100 * SIZE })
-  const { store, clock, disk } = lab
-  const idle = await lab.put()
-  clock.step(2 * HOUR_MS)
-  const recent = await lab.put()
-  clock.step(10 * 60_000)
-  const fresh = await lab.put()
-  // Eviction frees no space on this fake disk, as if the files had other hard links.
-  disk.freeBytes = 99 * SIZE
-  await lab.checked()
-  assert.equal(store.space().state, 'full')
-  assert.deepEqual(await lab.has(idle, recent, fresh), [false, false, true])
-  disk.freeBytes = 105 * SIZE
-  await lab.checked()
-  assert.equal(store.space().state, 'full')
-  disk.freeBytes = 111 * SIZE
-  await lab.checked()
-  assert.equal(store.space().state, 'ok')
-  assert.deepEqual(await lab.has(fresh), [true])
-})
-
-test('collect: the default free space minimum is the larger of 5% and 10 GiB, but at most a quarter of the disk', async () => {
-  const gib = 1024 ** 3
-  for (const [totalBytes, floorBytes, floorShare] of [
-    [1000 * gib, 50 * gib, undefined],
-    [100 * gib, 10 * gib, undefined],
-    [8 * gib, 2 * gib, undefined],
-    [1000 * gib, 200 * gib, 0.2],
-  ] as const) {
-    using directory = temporaryDirectory()
-    await using store = await openFsBlobStore(
-      {
-        clock: new StepClock(),
-        log,
-        measureDisk: async () => ({ totalBytes, freeBytes: totalBytes }),
-      },
-      { directory: directory.path, floorShare },
-    )
-    assert.equal(store.space().floorBytes, floorBytes)
-  }
 })
 
 test('collect: disk usage is broken down by retention class, executables, partial blobs and trash', async () => {
@@ -451,7 +318,7 @@ test('collect: wall clock jumps neither age blobs nor protect them forever', asy
   }
   const right = new StepClock()
   await using store = await open(right)
-  assert.equal((await store.collect({ ...all, takesRecent: true })).evicted.count, 0)
+  assert.equal((await store.collect(all)).evicted.count, 0)
   right.step(2 * HOUR_MS)
   assert.equal((await store.collect(all)).evicted.count, 1)
 })

@@ -55,6 +55,8 @@ export class ImageReplicationGoal implements ReplicationGoal {
   readonly #unable = new Map<Digest, Set<string>>()
   /** The image list that each peer last acknowledged. */
   readonly #told = new Map<string, string>()
+  /** The image list that each peer was last sent. */
+  readonly #holds = new Map<string, Hold>()
   #confirmAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: ImageReplicationGoalDeps) {
@@ -71,6 +73,23 @@ export class ImageReplicationGoal implements ReplicationGoal {
     if (this.#deps.stores().length === 0)
       return { stores, problem: 'no node with the role "store" is connected' }
     return { stores, problem }
+  }
+
+  isKeptBy(digest: Digest, peerId: string): boolean {
+    return this.#kept.get(digest)?.has(peerId) === true
+  }
+
+  /** Unpins removed images on one node now. The next round may be held up by a copy that waits for their space. */
+  async unpinRemoved(peerId: string, signal: AbortSignal): Promise<void> {
+    const hold = this.#holds.get(peerId)
+    if (hold === undefined) return
+    const names = new Set(this.#deps.images.list().map(({ name }) => name))
+    this.#told.delete(peerId)
+    await this.#tell(
+      peerId,
+      { ...hold, images: hold.images.filter(({ name }) => names.has(name)) },
+      signal,
+    )
   }
 
   shortfall(): MissingCopies {
@@ -135,7 +154,8 @@ export class ImageReplicationGoal implements ReplicationGoal {
         // A node that reconnects is checked again: its store may have been replaced.
         for (const peerId of peers) if (!here.has(peerId)) peers.delete(peerId)
       }
-    for (const peerId of this.#told.keys()) if (!here.has(peerId)) this.#told.delete(peerId)
+    for (const table of [this.#told, this.#holds])
+      for (const peerId of table.keys()) if (!here.has(peerId)) table.delete(peerId)
     for (const digest of this.#problems.keys())
       if (!digests.has(digest)) this.#problems.delete(digest)
   }
@@ -159,7 +179,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
     const told = images.map(({ name, digest }) => `${name} ${digest}`).join()
     const isConfirmed = this.#told.has(store.peerId)
     try {
-      if (this.#told.get(store.peerId) !== told) await this.#tell(store, hold, signal)
+      if (this.#told.get(store.peerId) !== told) await this.#tell(store.peerId, hold, signal)
       this.#told.set(store.peerId, told)
     } catch (error) {
       signal.throwIfAborted()
@@ -167,7 +187,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
       return
     }
     for (const image of images) {
-      const wasKept = this.#kept.get(image.digest)?.has(store.peerId) === true
+      const wasKept = this.isKeptBy(image.digest, store.peerId)
       const hasFailed = this.#unable.get(image.digest)?.has(store.peerId) === true
       if (wasKept && isConfirmed && !hasFailed) continue
       const route = copier.routeTo(() => [store], [image.from.peerId])
@@ -190,10 +210,11 @@ export class ImageReplicationGoal implements ReplicationGoal {
     }
   }
 
-  async #tell(store: PeerRecord, hold: Hold, signal: AbortSignal): Promise<void> {
+  async #tell(peerId: string, hold: Hold, signal: AbortSignal): Promise<void> {
+    this.#holds.set(peerId, hold)
     const late = (): Error => new MeshError('MESH0505', `no answer within ${HOLD_MS / 1000} s`)
     using limit = deadline(this.#deps.clock, HOLD_MS, late, signal)
-    const { ok, message } = await this.#deps.hold(store.peerId, hold, limit.signal)
+    const { ok, message } = await this.#deps.hold(peerId, hold, limit.signal)
     if (!ok) throw new MeshError('MESH0505', message)
   }
 

@@ -16,7 +16,7 @@ import {
   type CopyHolder,
 } from '../../blobs/verified-copies.ts'
 import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
-import { blobsToRetain } from './lease-sets.ts'
+import { imageEntriesOf, neededBlobs, optionalBlobs } from './retained-blobs.ts'
 import { requestSourcesOf } from './local-blob-index.ts'
 import type { BlobEffectRunnerDeps } from './blob-effects.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
@@ -36,7 +36,9 @@ export interface SaveLastCopiesDeps
 
 /** Yields request sources, images, and the outputs and logs of all known jobs. */
 export function* blobsToPreserve(state: State): Generator<Entry> {
-  yield* blobsToRetain(state)
+  yield* neededBlobs(state)
+  yield* imageEntriesOf(state)
+  yield* optionalBlobs(state)
   for (const request of state.requests.values())
     if (request.state === 'active')
       for (const { derivation } of readSteps(request))

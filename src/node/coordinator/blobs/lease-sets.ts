@@ -1,6 +1,5 @@
 /**
- * Lease sets: the blobs that the coordinator asks each node to keep. In order of priority: inputs of running and ready
- * jobs, outputs of unfinished requests, outputs of finished ones until replicated, outputs that failed to reproduce.
+ * Lease sets: the blobs that the coordinator asks each node to keep.
  *
  * A set is sent as a delta to what the node last accepted, and renewed by its digest; a node with a different set, as
  * after a restart, gets all of it again. Leases only save work: a blob that is lost anyway is rebuilt.
@@ -8,9 +7,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { mapLimited } from '../../../io/async/map-limited.ts'
-import type { State } from '../../../scheduler/state/state.ts'
-import { inputEntriesOf } from '../../../wire/jobs/derivation.ts'
+import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
 import { SetDigest } from '../../../wire/core/set-digest.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
@@ -19,9 +16,8 @@ import {
   type NodeRpcCall,
   type CallStatus,
 } from '../../../wire/work/work-messages.ts'
-import { retainedEvents } from './retained-events.ts'
 
-/** Interval at which each node's set of blobs to keep is recomputed. Blobs used in the last hour are always kept. */
+/** Interval at which each node's set of blobs to keep is recomputed. A node also asks before it evicts. */
 const REFRESH_MS = 20_000
 /** Interval at which a node's unchanged set of leased blobs is renewed. */
 const RENEW_MS = 600_000
@@ -42,7 +38,9 @@ type Kept = Keep['add'][number]
 export interface BlobRetentionLeasesDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly state: State
+  /** The entries to keep, most urgent first. */
+  readonly needed: () => Iterable<Entry>
+  readonly optional: () => Iterable<Entry>
   /** Returns the online nodes that have the blob. */
   readonly providersOf: (digest: Digest) => readonly string[]
   readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<CallStatus>
@@ -60,6 +58,11 @@ interface Sent {
 export class BlobRetentionLeases {
   readonly #deps: BlobRetentionLeasesDeps
   readonly #sent = new Map<string, Sent>()
+  /** The last message to each node, since a delta must wait for the one before it. */
+  readonly #sending = new Map<string, Promise<unknown>>()
+  #latest: ReadonlyMap<string, ReadonlyMap<Digest, Kept>> = new Map()
+  #computing: Promise<unknown> = Promise.resolve()
+  #nextComputation: Promise<void> | undefined
   #refreshedAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: BlobRetentionLeasesDeps) {
@@ -73,21 +76,45 @@ export class BlobRetentionLeases {
   /** Sends each node the changes to the set of blobs that it must keep. */
   async refresh(signal: AbortSignal): Promise<void> {
     this.#refreshedAtMs = this.#deps.clock.nowMs()
-    const wanted = await this.#wanted()
-    for (const peerId of this.#sent.keys())
-      if (!wanted.has(peerId)) wanted.set(peerId, new Map<Digest, Kept>())
-    await mapLimited([...wanted], NODES_AT_ONCE, async ([peerId, kept]) => {
-      const before = this.#sent.get(peerId)
-      try {
-        await this.#send(peerId, kept, signal)
-      } catch (error) {
-        signal.throwIfAborted()
-        // It is now unknown which blobs the node retains, so send the full list next time, even if it is empty.
-        if (before === undefined || this.#hasLetGo(before)) this.#sent.delete(peerId)
-        else this.#sent.set(peerId, { ...before, isLost: true })
-        this.#deps.log.debug({ err: error, peer: peerId }, 'lease set was not sent')
-      }
+    await this.#compute()
+    const peerIds = new Set([...this.#latest.keys(), ...this.#sent.keys()])
+    await mapLimited([...peerIds], NODES_AT_ONCE, (peerId) =>
+      this.#update(peerId, RENEW_MS, signal),
+    )
+  }
+
+  /** Resolves when one node has its current set, even if it has lost the previous one in a restart. */
+  async sync(peerId: string, signal: AbortSignal): Promise<void> {
+    await this.#compute()
+    await this.#update(peerId, 0, signal)
+  }
+
+  /** Callers that arrive during a computation share the next one. */
+  #compute(): Promise<void> {
+    this.#nextComputation ??= this.#computing.then(async () => {
+      this.#nextComputation = undefined
+      this.#latest = await this.#wanted()
     })
+    this.#computing = Promise.allSettled([this.#nextComputation])
+    return this.#nextComputation
+  }
+
+  async #update(peerId: string, renewMs: number, signal: AbortSignal): Promise<void> {
+    while (this.#sending.has(peerId)) await Promise.allSettled([this.#sending.get(peerId)])
+    const before = this.#sent.get(peerId)
+    const sending = this.#send(peerId, renewMs, signal)
+    this.#sending.set(peerId, sending)
+    try {
+      await sending
+    } catch (error) {
+      signal.throwIfAborted()
+      // It is now unknown which blobs the node retains, so send the full list next time, even if it is empty.
+      if (before === undefined || this.#hasLetGo(before)) this.#sent.delete(peerId)
+      else this.#sent.set(peerId, { ...before, isLost: true })
+      this.#deps.log.debug({ err: error, peer: peerId }, 'lease set was not sent')
+    } finally {
+      this.#sending.delete(peerId)
+    }
   }
 
   #hasLetGo({ renewedAtMs }: Sent): boolean {
@@ -95,37 +122,42 @@ export class BlobRetentionLeases {
   }
 
   async #wanted(): Promise<Map<string, Map<Digest, Kept>>> {
-    const { state, providersOf } = this.#deps
+    const { needed, optional, providersOf } = this.#deps
     const wanted = new Map<string, Map<Digest, Kept>>()
+    const seen = new Set<string>()
     let entryCount = 0
     let lookupCount = 0
-    for (const entry of blobsToRetain(state)) {
-      const blob = blobOf(entry)
-      if (blob === undefined || entry.kind === 'symlink') continue
-      lookupCount += 1
-      if (lookupCount % LOOKUPS_PER_TURN === 0) await nextTurn()
-      for (const peerId of providersOf(blob.digest).slice(0, KEEPERS_MAX)) {
-        const kept = wanted.get(peerId) ?? new Map<Digest, Kept>()
-        wanted.set(peerId, kept)
-        const isDir = entry.kind === 'dir' || kept.get(blob.digest)?.kind === 'dir'
-        if (!kept.has(blob.digest)) entryCount += 1
-        kept.set(blob.digest, { ...blob, kind: isDir ? 'dir' : 'file' })
+    for (const [entries, isOptional] of [
+      [needed, false],
+      [optional, true],
+    ] as const)
+      for (const entry of entries()) {
+        if (++lookupCount % LOOKUPS_PER_TURN === 0) await nextTurn()
+        const blob = blobOf(entry)
+        if (blob === undefined || seen.has(entry.kind + blob.digest)) continue
+        seen.add(entry.kind + blob.digest)
+        for (const peerId of providersOf(blob.digest).slice(0, KEEPERS_MAX)) {
+          const kept = wanted.get(peerId) ?? new Map<Digest, Kept>()
+          wanted.set(peerId, kept)
+          const before = kept.get(blob.digest)
+          if (before === undefined) entryCount += 1
+          kept.set(blob.digest, {
+            ...(before ?? { ...blob, ...(isOptional && { isOptional }) }),
+            kind: entry.kind === 'dir' || before?.kind === 'dir' ? 'dir' : 'file',
+          })
+        }
+        if (entryCount >= ENTRIES_MAX || seen.size >= ENTRIES_MAX) return wanted
       }
-      if (entryCount >= ENTRIES_MAX || lookupCount >= ENTRIES_MAX) break
-    }
     return wanted
   }
 
-  async #send(
-    peerId: string,
-    wanted: ReadonlyMap<Digest, Kept>,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async #send(peerId: string, renewMs: number, signal: AbortSignal): Promise<void> {
     const { clock } = this.#deps
+    const wanted = this.#latest.get(peerId) ?? new Map<Digest, Kept>()
     const sent = this.#sent.get(peerId)
     if (sent !== undefined && sent.isLost !== true) {
       const { add, remove } = changeOf(sent.kept, wanted)
-      const isDue = clock.nowMs() - sent.renewedAtMs >= RENEW_MS
+      const isDue = clock.nowMs() - sent.renewedAtMs >= renewMs
       if (add.length === 0 && remove.length === 0 && !isDue) return
       if (await this.#change(peerId, sent, { add, remove }, signal)) {
         if (wanted.size === 0) this.#sent.delete(peerId)
@@ -136,8 +168,8 @@ export class BlobRetentionLeases {
     this.#sent.set(peerId, anew)
     const isTaken =
       (await this.#call(peerId, { method: 'keep', base: null, add: [], remove: [] }, signal)) &&
-      (await this.#change(peerId, anew, { add: [...wanted.values()], remove: [] }, signal))
-    if (!isTaken) this.#sent.delete(peerId)
+      (await this.#change(peerId, anew, changeOf(anew.kept, wanted), signal))
+    if (!isTaken || wanted.size === 0) this.#sent.delete(peerId)
   }
 
   /** Sends a delta in batches; an empty delta renews the set. Returns false if the node has a different set. */
@@ -184,39 +216,14 @@ function changeOf(
   before: ReadonlyMap<Digest, Kept>,
   after: ReadonlyMap<Digest, Kept>,
 ): { readonly add: Kept[]; readonly remove: Digest[] } {
+  const add = [...after.values()].filter(({ digest, kind, isOptional }) => {
+    const known = before.get(digest)
+    return known?.kind !== kind || known.isOptional !== isOptional
+  })
+  const isOptional = (kept: Kept): boolean => kept.isOptional === true
   return {
-    add: [...after.values()].filter(({ digest, kind }) => before.get(digest)?.kind !== kind),
+    // A node prefers the optional entries that it received last.
+    add: [...add.filter((kept) => !isOptional(kept)), ...add.filter(isOptional).toReversed()],
     remove: [...before.keys()].filter((digest) => !after.has(digest)),
   }
-}
-
-/** Yields the entries to protect from eviction, most urgent first, possibly with duplicates. */
-export function* blobsToRetain(state: State): Generator<Entry> {
-  for (const isRunning of [true, false])
-    for (const jobs of state.openJobs.values())
-      for (const { phase, resolved } of jobs)
-        if ((phase === 'leased') === isRunning) yield* inputEntriesOf(resolved)
-  for (const { steps, inParts } of state.active) {
-    // For an open request, keep only outputs that unfinished steps need: its client downloads the others at once.
-    const needed = inParts?.unfinished.values().flatMap(({ dependencies }) => dependencies)
-    for (const { outputs } of needed ?? steps.values()) yield* Object.values(outputs ?? {})
-  }
-  for (const { digest, size } of state.images.list()) yield { kind: 'dir', digest, size }
-  for (const { digest, size } of retainedEvents(state.requests.values()))
-    yield { kind: 'dir', digest, size }
-  for (const { state: requestState, steps, inParts, wire } of [...state.finished].toReversed())
-    if (
-      (requestState === 'done' || (requestState === 'failed' && wire.keepGoing)) &&
-      inParts === undefined
-    )
-      for (const { isWanted, outputs, stores } of steps.values())
-        if (isWanted && stores.size < 2) yield* Object.values(outputs ?? {})
-  for (const { votes } of [...state.comparisons.divergences.values()].toReversed())
-    for (const { outputs } of votes) yield* Object.values(outputs ?? {})
-}
-
-function nextTurn(): Promise<void> {
-  return new Promise((resolve) => {
-    setImmediate(resolve)
-  })
 }

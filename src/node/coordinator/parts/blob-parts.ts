@@ -3,6 +3,8 @@ import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blob
 import { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import { BlobRetentionLeases } from '../blobs/lease-sets.ts'
 import { BlobEffectRunner } from '../blobs/blob-effects.ts'
+import { PromisedEntryTable } from '../blobs/promised-entries.ts'
+import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { BuiltStorePathIndex } from '../blobs/built-objects.ts'
 import { ActionCacheExchange } from '../blobs/shared-results.ts'
@@ -17,6 +19,7 @@ export interface BlobParts {
   readonly sources: RequestSourceReplicator
   readonly bucket: BucketUploadDispatcher
   readonly effects: BlobEffectRunner
+  readonly promised: PromisedEntryTable
   readonly leaseSets: BlobRetentionLeases
   /** Returns this node's replication state, including that of the cache keepers at the root. */
   readonly copies: () => ReplicationStatus
@@ -25,7 +28,14 @@ export interface BlobParts {
 export function createBlobParts(
   deps: LocalCoordinatorDeps,
   { driver, signal }: DrivenContext,
-  { descendantRpc, trustChecker, locator, copying, shutdownTracker }: SubtreeParts & FleetParts,
+  {
+    descendantRpc,
+    trustChecker,
+    locator,
+    copying,
+    shutdownTracker,
+    isImagePinned,
+  }: SubtreeParts & FleetParts,
 ): BlobParts {
   const { clock, random, log, actions, replicator } = deps
   const results = new ActionCacheExchange({
@@ -34,6 +44,8 @@ export function createBlobParts(
     mayBuild: (peerId) => trustChecker.mayBuild(peerId),
   })
   const storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver })
+  const isStore = (peerId: string): boolean =>
+    descendantRpc.recordOf(peerId)?.roles.includes('store') === true
   const sources = new RequestSourceReplicator({
     driver,
     replicator,
@@ -42,7 +54,7 @@ export function createBlobParts(
       ...copying,
       carry: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
     }),
-    isStore: (peerId) => descendantRpc.recordOf(peerId)?.roles.includes('store') === true,
+    isStore,
     signal,
   })
   const bucket = new BucketUploadDispatcher({
@@ -61,16 +73,28 @@ export function createBlobParts(
     awaitsOffline: () =>
       !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
   })
+  const { state } = driver.scheduler
+  const isOnline = (peerId: string): boolean => descendantRpc.recordOf(peerId) !== undefined
+  const promised = new PromisedEntryTable(clock, isOnline)
   const leaseSets = new BlobRetentionLeases({
     clock,
     log: log.child({ component: 'lease-sets' }),
-    state: driver.scheduler.state,
+    *needed() {
+      yield* imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))
+      yield* neededBlobs(state)
+      yield* promised.entries()
+    },
+    optional: () => optionalBlobs(state),
+    // Store nodes come first, since the others may go offline at any time.
     providersOf: (digest) =>
-      locator.providersOf(digest).filter((peerId) => descendantRpc.recordOf(peerId) !== undefined),
+      locator
+        .providersOf(digest)
+        .filter(isOnline)
+        .toSorted((a, b) => Number(isStore(b)) - Number(isStore(a))),
     call: (peerId, keep, limit) => descendantRpc.keep(peerId, keep, limit),
   })
   const copies = (): ReplicationStatus => replicationStatusOf(deps, bucket)
-  return { results, storePathIndex, sources, bucket, effects, leaseSets, copies }
+  return { results, storePathIndex, sources, bucket, effects, promised, leaseSets, copies }
 }
 
 function replicationStatusOf(

@@ -4,6 +4,9 @@ import type { ImageJournalRecord } from '../../../scheduler/state/images.ts'
 import { NodeShutdownTracker } from '../fleet/departures.ts'
 import { ImageApi } from '../fleet/image-api.ts'
 import { ImageReplicationGoal } from '../blobs/image-goal.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
+import { blobOf } from '../../../wire/core/tree.ts'
+import { neededBlobs } from '../blobs/retained-blobs.ts'
 import { openImagePullServices, type ImagePullServices } from '../pulls/open-pulls.ts'
 import { mayUseSecret } from '../pulls/registry-access.ts'
 import type { ReplicationGoalHandle } from '../../blobs/copy-goal.ts'
@@ -14,6 +17,10 @@ export interface FleetParts {
   readonly shutdownTracker: NodeShutdownTracker
   readonly images: ImageApi
   readonly pulls: ImagePullServices
+  /** Whether a store node has all of the image. */
+  readonly isImagePinned: (digest: Digest) => boolean
+  /** Gives up the least recently used pulled image that a full node has to keep, unless unfinished work needs it. */
+  readonly dropPulledImage: (peerId: string) => Promise<void>
   /** Starts to replicate the images. The caller disposes the result. */
   readonly watchImages: () => AsyncDisposable
 }
@@ -71,5 +78,15 @@ export function createFleetParts(
     imageWatch = deps.replicator.watch(imageKeeper)
     return imageWatch
   }
-  return { shutdownTracker, images, pulls, watchImages }
+  const isImagePinned = (digest: Digest): boolean => imageKeeper.of(digest).stores.length > 0
+  const dropPulledImage = async (peerId: string): Promise<void> => {
+    const isDropped = await pulls.dropOldest(
+      (digest) =>
+        (imageKeeper.isKeptBy(digest, peerId) ||
+          (peerId === signer.peerId && !isImagePinned(digest))) &&
+        !neededBlobs(driver.scheduler.state).some((entry) => blobOf(entry)?.digest === digest),
+    )
+    if (isDropped) await imageKeeper.unpinRemoved(peerId, signal)
+  }
+  return { shutdownTracker, images, pulls, isImagePinned, dropPulledImage, watchImages }
 }

@@ -9,7 +9,8 @@ export type ImagePullServicesDeps = PulledImagesDeps &
   Omit<ImagePullerDeps, 'http' | 'pulled' | 'store'> &
   Omit<ImagePullsDeps, 'pulled' | 'puller' | 'config'>
 
-export interface ImagePullServices extends AsyncDisposable, Pick<ImagePulls, 'answer'> {
+export interface ImagePullServices
+  extends AsyncDisposable, Pick<ImagePulls, 'answer'>, Pick<PulledImages, 'dropOldest'> {
   beat(): void
   reload(config: RegistryConfig): void
 }
@@ -28,6 +29,7 @@ export function openImagePullServices(
   const pulls = stack.use(new ImagePulls({ ...deps, pulled, puller, config: () => config }))
   return {
     answer: (...asked) => pulls.answer(...asked),
+    dropOldest: (mayGo) => pulled.dropOldest(mayGo),
     beat: () => pulled.holdOnlyCopies(),
     reload(next) {
       config = next

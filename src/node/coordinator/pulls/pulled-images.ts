@@ -73,7 +73,7 @@ export class PulledImages implements Disposable {
     while (images.find(name) === undefined) {
       const all = this.#all()
       if (all.length < PULLED_IMAGES_MAX && images.size < IMAGES_MAX) break
-      const [oldest] = all.toSorted((a, b) => this.#lastUseOf(a) - this.#lastUseOf(b))
+      const [oldest] = this.#oldestFirst()
       if (oldest === undefined)
         throw new MeshError('MESH0211', `${IMAGES_MAX} images have names, and that is the limit`, {
           hints: ['remove a name: mesh image rm NAME'],
@@ -84,6 +84,26 @@ export class PulledImages implements Disposable {
     await record({ ...image, type: 'image-set', version, atWall: clock.wallMs() })
     this.holdOnlyCopies()
     onChange()
+  }
+
+  /**
+   * Removes the least recently used image that may go, and returns whether there was one. The most recently used image
+   * always stays, since its build may not have been submitted yet.
+   */
+  async dropOldest(mayGo: (digest: Digest) => boolean): Promise<boolean> {
+    const { clock, record, onChange } = this.#deps
+    const image = this.#oldestFirst()
+      .slice(0, -1)
+      .find(({ digest }) => mayGo(digest))
+    if (image === undefined) return false
+    await record({ type: 'image-removed', name: image.name, by: image.by, atWall: clock.wallMs() })
+    this.holdOnlyCopies()
+    onChange()
+    return true
+  }
+
+  #oldestFirst(): PulledImage[] {
+    return this.#all().toSorted((a, b) => this.#lastUseOf(a) - this.#lastUseOf(b))
   }
 
   /** Protects the images that no store node has from local eviction. Call periodically. */

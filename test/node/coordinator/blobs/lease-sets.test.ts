@@ -2,10 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
+import { BlobRetentionLeases } from '../../../../src/node/coordinator/blobs/lease-sets.ts'
 import {
-  BlobRetentionLeases,
-  blobsToRetain,
-} from '../../../../src/node/coordinator/blobs/lease-sets.ts'
+  neededBlobs,
+  optionalBlobs,
+} from '../../../../src/node/coordinator/blobs/retained-blobs.ts'
 import { keepBlobs } from '../../../../src/node/blobs/keep-and-check.ts'
 import { BlobLeases } from '../../../../src/store/retention/leases.ts'
 import type { Digest } from '../../../../src/wire/core/digest.ts'
@@ -32,7 +33,8 @@ class Mesh {
     this.sets = new BlobRetentionLeases({
       clock: this.clock,
       log,
-      state: this.world.scheduler.state,
+      needed: () => neededBlobs(this.world.scheduler.state),
+      optional: () => optionalBlobs(this.world.scheduler.state),
       providersOf: (digest) => this.providers.get(digest) ?? [],
       call: async (peerId, keep) => {
         this.calls += 1
@@ -90,14 +92,59 @@ test("lease-sets: blobs are retained in priority order: running jobs' inputs, re
   }
   output('done', 'old')
   output('r', 'a')
-  const order = [...blobsToRetain(world.scheduler.state)].map((entry) =>
-    entry.kind === 'symlink' ? '' : (names.get(entry.digest) ?? 'unknown'),
-  )
+  const order = [
+    ...neededBlobs(world.scheduler.state),
+    ...optionalBlobs(world.scheduler.state),
+  ].map((entry) => (entry.kind === 'symlink' ? '' : (names.get(entry.digest) ?? 'unknown')))
   assert.deepEqual(
     order.toSorted((a, b) => (a < b ? -1 : 1)),
     ['b', 'c', 'output of a', 'output of a', 'output of old'],
   )
   assert.deepEqual(order.slice(2), ['c', 'output of a', 'output of old'])
+})
+
+test('lease-sets: a chain needs its later sources and its latest output, and its result is optional once it has ended', async () => {
+  const mesh = new Mesh()
+  const leases = mesh.start('n1')
+  const node = mesh.world.node('n1', { cpus: 1 })
+  mesh.provide(digestOf('s'), 'n1')
+  const chain = [
+    derivation('a'),
+    derivation('b', { after: ['a'] }),
+    derivation('c', { after: ['b'] }),
+  ]
+  mesh.world.submit('r', [...chain, derivation('d', { after: ['c'], sources: ['s'] })], {
+    wanted: ['d'],
+  })
+  const provided = (name: string): Digest => {
+    const entry = mesh.world.step('r', name).outputs?.['out']
+    assert(entry !== undefined && entry.kind !== 'symlink')
+    mesh.provide(entry.digest, 'n1')
+    return entry.digest
+  }
+  node.take()
+  while (!node.names.includes('c')) node.build()
+  const [, b] = ['a', 'b'].map(provided)
+  await mesh.sets.sync(peerOf('n1'), never)
+  assert.deepEqual(new Set(mesh.kept('n1')), new Set([b, digestOf('s')]))
+  mesh.world.buildAll()
+  const digest = provided('d')
+  await mesh.sets.sync(peerOf('n1'), never)
+  assert.deepEqual(
+    [mesh.kept('n1'), [...leases.optionalEntries()].map((one) => one.digest)],
+    [[], [digest]],
+  )
+})
+
+test('lease-sets: a restarted node that asks gets its unchanged set at once', async () => {
+  const mesh = new Mesh()
+  mesh.start('dev')
+  mesh.provide(digestOf('s'), 'dev')
+  mesh.world.submit('r', [derivation('a', { sources: ['s'] })])
+  await mesh.sets.refresh(never)
+  mesh.start('dev')
+  await Promise.all([mesh.sets.refresh(never), mesh.sets.sync(peerOf('dev'), never)])
+  assert.deepEqual(mesh.kept('dev'), [digestOf('s')])
 })
 
 test("lease-sets: a waiting job's inputs stay pinned until it is done", async () => {

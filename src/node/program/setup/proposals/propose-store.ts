@@ -3,7 +3,7 @@ import { formatSize } from '../../../../base/units.ts'
 import type { Disk, SetupMachine } from '../machine.ts'
 import { GIB, roundSize, type ProposedSetting } from './proposal.ts'
 
-/** The store's default free space floor (see store/retention/space.ts). */
+/** The store's default free space floor (see store/retention/space-plan.ts). */
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * GIB
 const FLOOR_SHARE_MAX = 0.25

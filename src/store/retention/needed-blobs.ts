@@ -1,0 +1,136 @@
+/** Finds and counts the blobs that pins and leases protect. The cost depends on those, and not on the size of the store. */
+import type { Digest } from '../../wire/core/digest.ts'
+import type { StoreStats } from '../blob-store.ts'
+import type { BlobLeases } from './leases.ts'
+import { GcTreeMarker, type ReadListing } from './marks.ts'
+import type { Pins, StoredPin } from './pins.ts'
+import type { RetainedRef } from './retained-entry.ts'
+
+interface NeededBlobsDeps {
+  readonly pins: Pins
+  readonly leases: BlobLeases
+  readonly read: ReadListing
+  readonly useTimeMs: () => number
+  /** Returns the size of a blob and its executable copy; undefined if it is not stored. */
+  readonly bytesOf: (digest: Digest) => number | undefined
+}
+
+/** The protected blobs during one removal. A blob stays protected until it ends. */
+export interface BlobMarks extends Disposable {
+  /** When the marking began, on the clock of last uses. */
+  readonly atMs: number
+  classOf(digest: Digest): 'pinned' | 'leased' | undefined
+  /** Whether pins or leases were added since `update`. No blob may be removed while this is true. */
+  readonly isOutdated: boolean
+  update(): Promise<void>
+  /** Protects the blobs of optional leases too, newest first, up to this size. */
+  addOptional(bytesMax: number): Promise<void>
+}
+
+/** A marker that sums up the stored blobs which no stronger marker has. */
+class CountingMarker {
+  readonly marker: GcTreeMarker
+  readonly totals = { count: 0, bytes: 0 }
+  hasMissingBlobs = false
+
+  constructor(
+    { read, bytesOf }: NeededBlobsDeps,
+    stronger: readonly CountingMarker[],
+    bytesMax = Infinity,
+  ) {
+    const admit = (digest: Digest): boolean => {
+      if (stronger.some((other) => other.has(digest))) return true
+      const bytes = bytesOf(digest)
+      if (bytes === undefined) this.hasMissingBlobs = true
+      else if (this.totals.bytes + bytes > bytesMax) return false
+      else {
+        this.totals.count++
+        this.totals.bytes += bytes
+      }
+      return true
+    }
+    this.marker = new GcTreeMarker({ read, admit })
+  }
+
+  has(digest: Digest): boolean {
+    return this.marker.marks.has(digest)
+  }
+
+  async markAll(entries: Iterable<RetainedRef>, signal: AbortSignal): Promise<this> {
+    for (const entry of entries) {
+      signal.throwIfAborted()
+      await this.marker.mark(entry)
+    }
+    return this
+  }
+}
+
+export class NeededBlobs {
+  /** The stored blobs that were pinned or leased at the last `mark`, without optional leases. */
+  totals: StoreStats = { count: 0, bytes: 0 }
+  readonly #deps: NeededBlobsDeps
+  /** The last marks of the pins, if all their blobs were stored. Images have many files and rarely change. */
+  #pinned: { readonly pins: readonly StoredPin[]; readonly marks: CountingMarker } | undefined
+  /** Pins and leases that the current marks lack. */
+  #added: RetainedRef[] | undefined
+
+  constructor(deps: NeededBlobsDeps) {
+    this.#deps = deps
+  }
+
+  /** Protects a new pin or lease from a running removal. Must be called for each one. */
+  added(entry: RetainedRef): void {
+    this.#added?.push(entry)
+  }
+
+  /** Makes the next call of `mark` walk the pins again. */
+  forgetPins(): void {
+    this.#pinned = undefined
+  }
+
+  /** The marks of the previous call must have been disposed. */
+  async mark(signal: AbortSignal): Promise<BlobMarks> {
+    const deps = this.#deps
+    const atMs = deps.useTimeMs()
+    const added: RetainedRef[] = []
+    this.#added = added
+    using stack = new DisposableStack()
+    stack.defer(() => void (this.#added = undefined))
+    const pinned = await this.#markPins(signal)
+    const leased = await new CountingMarker(deps, [pinned]).markAll(deps.leases.entries(), signal)
+    this.totals = {
+      count: pinned.totals.count + leased.totals.count,
+      bytes: pinned.totals.bytes + leased.totals.bytes,
+    }
+    await leased.markAll(deps.leases.endedEntries(), signal)
+    let optional: CountingMarker | undefined
+    const held = stack.move()
+    return {
+      atMs,
+      classOf(digest) {
+        if (pinned.has(digest)) return 'pinned'
+        return leased.has(digest) || optional?.has(digest) === true ? 'leased' : undefined
+      },
+      get isOutdated() {
+        return added.length > 0
+      },
+      update: async () => void (await leased.markAll(added.splice(0), signal)),
+      async addOptional(bytesMax) {
+        optional = new CountingMarker(deps, [pinned, leased], bytesMax)
+        await optional.markAll(deps.leases.optionalEntries(), signal)
+      },
+      [Symbol.dispose]: () => held.dispose(),
+    }
+  }
+
+  async #markPins(signal: AbortSignal): Promise<CountingMarker> {
+    const pins = this.#deps.pins.list()
+    const known = this.#pinned
+    if (known?.pins.length === pins.length && pins.every((pin, at) => pin === known.pins[at]))
+      return known.marks
+    const marks = await new CountingMarker(this.#deps, []).markAll(pins, signal)
+    const isComplete = !marks.hasMissingBlobs && !marks.marker.hasUnreadTrees
+    this.#pinned = isComplete ? { pins, marks } : undefined
+    return marks
+  }
+}

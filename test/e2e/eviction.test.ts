@@ -1,0 +1,253 @@
+/** On real nodes with small stores, cached results give way to work, and what work needs stays. */
+import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { randomBytes, randomUUID } from 'node:crypto'
+import { once } from 'node:events'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { cleanEnv } from '../../scripts/cluster.ts'
+import { CommandReader, encodeFields } from '../../src/gateway/nix/command-reader.ts'
+import * as proto from '../../src/gateway/reapi/fields.ts'
+import { Storage } from '../../src/wire/blobs/storage.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
+import { RELEASE_0_4, releasedPrograms } from '../compat/released.ts'
+import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
+import { MESH_SERVE } from '../support/programs.ts'
+import { blobPathAt, rotAt } from '../support/rot.ts'
+import { CacheClient, order, untilReplicas } from './caches/cache-client.ts'
+import { lacksRegistry, Shelf } from './docker-registry.ts'
+import {
+  mountTmpfs,
+  openMesh,
+  problem,
+  submitted,
+  until,
+  type Daemon,
+  type Mesh,
+} from './meshes.ts'
+
+const MB = 1_000_000
+const QUOTA = ['--quota', String(10 * MB)]
+const options = { timeout: 180_000 }
+const has = (node: Daemon, bytes: Uint8Array): boolean => existsSync(blobPathAt(node, bytes))
+const storageOf = async (node: Daemon) => Storage.parse(await order(node, 'storage'))
+
+/** Stores new blobs of a megabyte, one after the other. */
+async function flood(mesh: Mesh, node: Daemon, count = 15): Promise<Buffer[]> {
+  const desk = mesh.desk(node)
+  const blobs = Array.from({ length: count }, () => randomBytes(MB))
+  for (const bytes of blobs) {
+    const { code, stderr } = await desk.mesh('put', desk.write('blob', bytes))
+    assert.equal(code, 0, stderr)
+  }
+  return blobs
+}
+
+const job = (name: string, script: string, more = ''): string =>
+  `[derivation.${name}]\nbuilder = "/bin/sh"\nargs = ["-c", "${script}"]\n${more}\n`
+
+test(
+  'eviction: a chain of twice the quota ends without a rebuild, and its last step has its source',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const desk = mesh.desk(
+      await mesh.start({ name: 'root', role: 'root,store,worker', args: QUOTA }),
+    )
+    const steps = Array.from({ length: 10 }, (_, at) =>
+      job(
+        `s${at}`,
+        `head -c ${2 * MB} /dev/urandom > $out`,
+        at === 0 ? '' : `inputs.in = { output = "s${at - 1}" }`,
+      ),
+    )
+    const inputs =
+      'inputs.a = { output = "s0" }\ninputs.b = { output = "s9" }\ninputs.c = { path = "source" }'
+    desk.write('source', 'late')
+    desk.write(
+      'g.mesh.toml',
+      `mesh = 1\n${steps.join('')}${job('last', 'cat $a $b $c | wc -c > $out', inputs)}`,
+    )
+    const ended = await desk.mesh('submit', 'g.mesh.toml', '-A', 'last', '--json')
+    assert.deepEqual(
+      [submitted(ended).jobs.built, desk.read('result/last')],
+      [11, `${4 * MB + 4}\n`],
+    )
+    assert.deepEqual(
+      (await desk.jobs()).filter(({ attempts }) => attempts.length !== 1),
+      [],
+    )
+
+    for (let at = 0; at < 6; at++) desk.write(`large/${at}`, randomBytes(2 * MB))
+    const { code, message } = problem(await desk.mesh('put', 'large', '--json'))
+    assert.match(`${code} ${message}`, /^MESH0503 the store has no room for these 11.4 MiB/)
+  },
+)
+
+test('eviction: a build gets the disk space that cached blobs have taken', options, async (t) => {
+  await using mesh = await openMesh(t)
+  using disk = mountTmpfs(join(mesh.directory, 'root'), `size=${64 * MB}`)
+  if (disk === undefined) return t.skip('no small file system can be mounted here')
+  const root = await mesh.start({ name: 'root', role: 'root,store,worker' })
+  const desk = mesh.desk(root)
+  await flood(mesh, root, 40)
+  desk.write(
+    'g.mesh.toml',
+    `mesh = 1\n${job('a', `head -c ${35 * MB} /dev/zero > big && echo > $out`, 'needs.disk = "36 MiB"')}`,
+  )
+  const ended = await desk.mesh('submit', 'g.mesh.toml')
+  assert.equal(ended.code, 0, ended.stderr)
+  assert.equal((await desk.job('a')).attempts.length, 1)
+})
+
+test(
+  'eviction: the uploads of a Bazel build, and its outputs on a worker, stay until it ends',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    const start = (name: string, role: string) =>
+      mesh.start({ name, role, parents: [root], args: QUOTA })
+    const [dev, worker] = await Promise.all([start('dev', 'client'), start('w', 'worker')])
+    await mesh.desk(dev).untilReady('w')
+    const source = randomBytes(MB)
+    let output: Buffer
+    {
+      await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders(randomUUID()))
+      client.readsOutputs = false
+      await client.put(source)
+      const { result } = await client.execute(
+        await client.action(`head -c ${3 * MB} /dev/urandom > o`, { outputs: ['o'] }),
+      )
+      const digest = result.get(proto.ACTION_RESULT.outputFiles)[0]?.get(proto.OUTPUT_FILE.digest)
+      await until('the lease', async () => {
+        return (await storageOf(worker)).classes.leased.bytes >= 3 * MB || undefined
+      })
+      await Promise.all([flood(mesh, dev), flood(mesh, worker)])
+      output = await client.read(digest ?? assert.fail())
+      assert.deepEqual([has(dev, source), has(worker, output)], [true, true])
+    }
+    await until('their eviction', async () => {
+      await Promise.all([flood(mesh, dev, 2), flood(mesh, worker, 2)])
+      return has(dev, source) || has(worker, output) ? undefined : true
+    })
+  },
+)
+
+test(
+  'eviction: the paths that a Nix client has uploaded or found valid stay until it disconnects',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
+    const text = randomBytes(MB / 2).toString('hex')
+    const nar = encodeFields(['nix-archive-1', '(', 'type', 'regular', 'contents', text, ')'])
+    const path = `/nix/store/${'a'.repeat(32)}-source`
+    const addToStore = Buffer.concat([
+      encodeFields([9, path, '', sha256(nar), [], 0, nar.length, 0, [], '']),
+      nar,
+    ])
+    const queryValidPaths = encodeFields([1, 1, 0, [path]])
+    for (const command of [addToStore, queryValidPaths]) {
+      const child = spawn(MESH_SERVE, ['--serve', '--write'], {
+        env: cleanEnv({ MESH_SOCKET: root.file.socket }),
+      })
+      t.after(() => child.kill())
+      child.stdin.write(Buffer.concat([encodeFields([0x390c9deb, 0x205]), command]))
+      const reader = new CommandReader(child.stdout)
+      assert.deepEqual(
+        [await reader.number(), await reader.number(), await reader.number()],
+        [0x5452eecb, 0x205, 1],
+      )
+      await flood(mesh, root)
+      assert(has(root, Buffer.from(text)))
+      child.stdin.end()
+      await once(child, 'exit')
+    }
+    await flood(mesh, root)
+    assert(!has(root, Buffer.from(text)))
+  },
+)
+
+test(
+  'eviction: a full keeper copies new values, and replaces a damaged one',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const startSmall = () =>
+      mesh.start({ name: 'small', role: 'store', parents: [root], args: QUOTA })
+    let small = await startSmall()
+    await order(root, 'caches/main', {})
+    await untilReplicas(root, 'root', 'small')
+    const values = Array.from({ length: 30 }, () => randomBytes(MB / 2))
+    for (const [at, value] of values.entries()) {
+      assert.equal(await new CacheClient(root.file.http).put(`key${at}`, value), 200)
+      await until('the copy', async () => has(small, value) || undefined)
+    }
+    const [evicted = assert.fail(), damaged = assert.fail()] = [values[0], values[25]]
+    rotAt(small, damaged)
+    // A new process hashes each blob before its first use. This question does not fetch the blob.
+    await small.stop()
+    small = await startSmall()
+    await untilReplicas(root, 'root', 'small')
+    const ref = { digest: sha256(damaged), size: damaged.length }
+    await order(small, 'blobs/missing', [ref])
+    await until(
+      'the repair',
+      async () =>
+        (has(small, damaged) && readFileSync(blobPathAt(small, damaged)).equals(damaged)) ||
+        undefined,
+    )
+    assert.deepEqual([has(small, evicted), (await storageOf(small)).space.state], [false, 'ok'])
+  },
+)
+
+test(
+  'eviction: the order of last use is right after version 0.4 has written the store',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const blobs: Buffer[] = []
+    const node = { name: 'root', role: 'root,store', args: QUOTA }
+    for (const version of [{}, { programs: await releasedPrograms(RELEASE_0_4) }]) {
+      const earlier = await mesh.start({ ...node, ...version })
+      blobs.push(...(await flood(mesh, earlier, 4)))
+      await earlier.stop()
+    }
+    const root = await mesh.start(node)
+    const desk = mesh.desk(root)
+    assert.equal((await desk.mesh('put', desk.write('large', randomBytes(7 * MB)))).code, 0)
+    const kept = blobs.map((bytes) => has(root, bytes))
+    assert.deepEqual(kept, [false, false, false, false, false, false, true, true])
+  },
+)
+
+test(
+  'eviction: a pulled image gives way when the store has nothing else to evict',
+  { ...options, skip: lacksRegistry },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    await using shelf = await Shelf.open(join(mesh.directory, 'shelf'))
+    using front = await shelf.front()
+    const config = join(mesh.directory, 'root.toml')
+    writeFileSync(config, `[registries]\ninternal = ["http://${front.host}"]\n`)
+    const root = await mesh.start({
+      name: 'root',
+      role: 'root,store',
+      args: ['--quota', String(14 * MB), '--config', config],
+    })
+    const desk = mesh.desk(root)
+    for (const tag of [1, 2, 3, 4, 5]) {
+      await shelf.push(`public/tools:${tag}`, `$(head -c ${2 * MB} /dev/urandom | base64 -w0)`)
+      const { code, stderr } = await desk.mesh('image', 'pull', `${front.host}/public/tools:${tag}`)
+      assert.equal(code, 0, stderr)
+    }
+    const { stdout } = await desk.mesh('image', 'ls', '--json')
+    assert.deepEqual(
+      [1, 4, 5].map((tag) => stdout.includes(`tools:${tag}`)),
+      [false, true, true],
+    )
+  },
+)

@@ -1,0 +1,192 @@
+/** Tests how a store makes room by itself. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import fc from 'fast-check'
+import { BlobIndex } from '../../../src/store/blob-index.ts'
+import type { BlobRef } from '../../../src/wire/core/digest.ts'
+import { bytesOf } from '../../contract/blob-store.ts'
+import { fileOf, HOUR_MS, openStore, pinOf, SIZE } from './store-lab.ts'
+
+test('eviction: ten times the quota passes within a second, and a working set of half the store stays', async () => {
+  await using lab = await openStore({ quotaBytes: 40 * SIZE })
+  const states: string[] = []
+  lab.store.onSpace(({ state }) => void states.push(state))
+  const workingSet = await lab.putMany(20)
+  for (let round = 0; round < 50; round++) {
+    assert.equal(lab.countOf(await lab.putMany(8)), 8)
+    assert.deepEqual(await lab.store.missing(workingSet), [])
+    assert(lab.store.stats().count <= 36)
+  }
+  assert.deepEqual(states, [])
+})
+
+test('eviction: the newest blobs stay although pins take most of the quota', async () => {
+  await using lab = await openStore({ quotaBytes: 100 * SIZE })
+  lab.store.pins.add(pinOf(await lab.put(88 * SIZE), 'file'))
+  assert.equal(lab.countOf((await lab.putMany(40)).slice(-9)), 9)
+  assert.equal(lab.store.space().state, 'ok')
+})
+
+test('eviction: a check does not count as a use, and a repeated upload does', async () => {
+  await using lab = await openStore({ quotaBytes: 10 * SIZE })
+  const [uploaded = assert.fail(), checked = assert.fail()] = await lab.putMany(9)
+  lab.clock.step(HOUR_MS)
+  assert.deepEqual(await lab.store.verify([checked], 0), [checked.digest])
+  assert.equal((await lab.store.peek(checked.digest, SIZE))?.length, SIZE)
+  await lab.store.put(bytesOf(SIZE, 1), uploaded)
+  await lab.putMany(1)
+  assert.deepEqual(await lab.has(uploaded, checked), [true, false])
+})
+
+test('eviction: leases are brought up to date first', async () => {
+  await using lab = await openStore({ quotaBytes: 10 * SIZE })
+  const sources = await lab.putMany(3)
+  lab.store.beforeEviction(
+    async () => void lab.store.leases.hold('root', sources.map(fileOf), HOUR_MS),
+  )
+  await lab.putMany(30)
+  assert.equal(lab.countOf(sources), 3)
+})
+
+test('eviction: outputs stay that are acknowledged after the coordinator has sent its leases', async () => {
+  await using lab = await openStore({ quotaBytes: 10 * SIZE })
+  const output = await lab.put()
+  const held = lab.store.leases.use([fileOf(output)])
+  lab.store.beforeEviction(async () => held[Symbol.dispose]())
+  assert.equal(lab.countOf(await lab.putMany(9)), 7)
+  assert.equal(lab.countOf([output]), 1)
+})
+
+test('eviction: optional leases keep their newest blobs within a tenth of the room, and never fill the store', async () => {
+  await using lab = await openStore({ quotaBytes: 40 * SIZE })
+  const results = await lab.putMany(36)
+  lab.store.leases.hold(
+    'root',
+    results.map((ref) => ({ ...fileOf(ref), isOptional: true })),
+    HOUR_MS,
+  )
+  await lab.putMany(80)
+  assert.deepEqual([lab.countOf(results), lab.countOf(results.slice(-4))], [4, 4])
+  assert.equal(lab.store.space().state, 'ok')
+})
+
+test('eviction: below the floor, blobs that were just used stay for the clients of the node', async () => {
+  await using lab = await openStore({ floorBytes: 100 * SIZE })
+  const old = await lab.put()
+  lab.disk.availableBytes = 60 * SIZE
+  await lab.checked(HOUR_MS)
+  const uploaded = await lab.putMany(20)
+  await lab.checked()
+  assert.deepEqual(
+    [lab.store.space().state, lab.countOf([old]), lab.countOf(uploaded)],
+    ['full', 0, 20],
+  )
+  await lab.checked(HOUR_MS)
+  assert.equal(lab.countOf(uploaded), 0)
+})
+
+test('eviction: cached blobs give way to the disk space that a build declares, and to what it writes', async () => {
+  await using lab = await openStore({ floorBytes: 10 * SIZE })
+  lab.disk.availableBytes = 110 * SIZE
+  await lab.putMany(80)
+  using _ = await lab.store.admitBuild(50 * SIZE)
+  assert.equal(lab.store.stats().count, 40)
+  lab.disk.availableBytes -= 65 * SIZE
+  await lab.checked(1_000)
+  assert.equal(lab.store.stats().count, 28)
+})
+
+test('eviction: a file system that frees space late does not lose its cache', async () => {
+  await using lab = await openStore({ floorBytes: 50 * SIZE })
+  await lab.putMany(100)
+  lab.disk.availableBytes = 150 * SIZE
+  lab.store.onGone(({ digests }) => void (lab.disk.availableBytes -= digests.length * SIZE))
+  await lab.checked()
+  using _ = await lab.store.admitBuild(0)
+  for (let second = 0; second < 30; second++) await lab.checked(1_000)
+  assert.equal(lab.store.stats().count, 80)
+})
+
+test('eviction: it looks only at the blobs that it evicts @slow', async (t) => {
+  await using lab = await openStore({ floorBytes: 100_000 })
+  await Promise.all(Array.from({ length: 3_000 }, () => lab.put(100)))
+  await lab.store.usage()
+  const [find, scan] = [
+    t.mock.method(BlobIndex.prototype, 'find'),
+    t.mock.method(BlobIndex.prototype, 'scan'),
+  ]
+  lab.clock.step(1)
+  lab.disk.availableBytes = 500_000
+  using _ = await lab.store.admitBuild(80_000)
+  assert.equal(lab.store.stats().count, 3_000 - 440)
+  assert.deepEqual(
+    [new Set(find.mock.calls.map((call) => call.arguments[0])).size, scan.mock.callCount()],
+    [441, 0],
+  )
+})
+
+test('eviction: after any history, with any other user of the disk, a store that can make room is not full @slow', async () => {
+  const step = fc.record({
+    what: fc.constantFrom(
+      'put',
+      'put',
+      'pin',
+      'unpin',
+      'lease',
+      'release',
+      'tree',
+      'others',
+      'wait',
+    ),
+    amount: fc.integer({ min: 1, max: 30 }),
+  })
+  const quota = fc.constantFrom(undefined, 60 * SIZE)
+  const property = fc.asyncProperty(
+    quota,
+    fc.array(step, { minLength: 10, maxLength: 40 }),
+    async (quotaBytes, steps) => {
+      const floorBytes = 25 * SIZE
+      await using lab = await openStore({ quotaBytes, floorBytes })
+      const { store } = lab
+      const used = { others: 0, trees: 0 }
+      const use = (change: Partial<typeof used>): void => {
+        Object.assign(used, change)
+        lab.disk.availableBytes = 100 * SIZE - used.others - used.trees
+      }
+      const freeBytes = () => Math.max(0, lab.disk.availableBytes - store.stats().bytes)
+      use({})
+      await lab.checked()
+      store.onShortage(() => use({ trees: 0 }))
+      const leases: (BlobRef & Disposable)[] = []
+      for (const { what, amount } of steps) {
+        if (what === 'unpin')
+          for (const { digest } of store.pins.list().slice(0, 1)) store.pins.remove(digest)
+        else if (what === 'release') leases.pop()?.[Symbol.dispose]()
+        else if (what === 'tree') use({ trees: used.trees + Math.min(amount * SIZE, freeBytes()) })
+        else if (what === 'others')
+          use({ others: Math.min(3 * amount * SIZE, used.others + freeBytes()) })
+        else if (what !== 'wait') {
+          const ref = await lab
+            .put(amount * SIZE)
+            .catch((error) => assert.equal(error.code, 'MESH0503'))
+          if (ref && store.isListed(ref.digest) && what === 'pin')
+            store.pins.add(pinOf(ref, 'file'))
+          if (ref && store.isListed(ref.digest) && what === 'lease')
+            leases.push({ ...ref, ...store.leases.use([fileOf(ref)]) })
+        }
+        await lab.checked(what === 'wait' ? amount * 60_000 : 30_000)
+        const needed = [...store.pins.list(), ...leases]
+        const neededBytes = needed.reduce((sum, { size }) => sum + size, 0)
+        assert.equal(lab.countOf(needed), needed.length)
+        const canMakeRoom =
+          neededBytes <= 0.9 * (quotaBytes ?? Infinity) &&
+          100 * SIZE - used.others - neededBytes >= floorBytes
+        if (canMakeRoom) assert.equal(store.space().state, 'ok')
+      }
+      await lab.checked(HOUR_MS)
+      assert(store.space().state === 'full' || freeBytes() >= floorBytes)
+      assert(store.stats().bytes <= (quotaBytes ?? Infinity))
+    },
+  )
+  await fc.assert(property, { seed: 1, numRuns: 40 })
+})
