@@ -6,6 +6,7 @@ import { truncateText } from '../../base/shortened.ts'
 import { messageOf } from '../../base/errors.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { Replica } from '../../store/caches/replica.ts'
+import type { StoreSpaceReport } from '../../store/retention/space-manager.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import {
   WRITERS_REPORTED_MAX,
@@ -136,9 +137,12 @@ export function openCacheReplica(
     },
     async state() {
       const failure = replica.problem ?? copier.problem
-      const problem = failure ?? (store.space().state === 'full' ? STORE_FULL : undefined)
+      const holdings = await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf))
+      const keptBytes =
+        catalog.self?.isKeeper === true ? holdings.reduce((sum, { bytes }) => sum + bytes, 0) : 0
+      const problem = failure ?? (hasRoomFor(store.space(), keptBytes) ? undefined : STORE_FULL)
       return {
-        holdings: await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf)),
+        holdings,
         copiedFrom: failure === undefined ? replication.copiedFrom : [],
         copies: deps.replicator.state(['cache', 'output']),
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
@@ -153,4 +157,10 @@ export function openCacheReplica(
       await Promise.all([sweeper[Symbol.asyncDispose](), copier[Symbol.asyncDispose]()])
     },
   }
+}
+
+/** A store that is too small for the caches keeps working, but evicts values that their quotas would keep. */
+function hasRoomFor(space: StoreSpaceReport, bytes: number): boolean {
+  const { state, quotaBytes = Infinity, usedBytes, freeBytes, floorBytes } = space
+  return state === 'ok' && bytes <= Math.min(quotaBytes, usedBytes + freeBytes - floorBytes)
 }

@@ -17,7 +17,7 @@ test('caches: eviction frees disk space at once, and a store that is too small i
   for (let at = 0; at < 70; at++) assert.equal(await put(at), 200, `write ${at}`)
   assert((await client.send('GET', 'k68')).body.equals(value.subarray(68)))
   await order(root, 'caches/main/set', { quotaBytes: 1024 * MIB })
-  for (let at = 70; at < 105; at++) await put(at)
+  for (let at = 70; at < 105; at++) assert.equal(await put(at), 200, `write ${at}`)
   await untilCache(root, 'the warning', ({ problems }) => /its store is full/.test(problems.join()))
 })
 

@@ -33,7 +33,7 @@ test('hand-over: a stop replaces a copy whose file was deleted', async (t) => {
   assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
 })
 
-test('hand-over: a confirmed copy is synced, and is no longer idle', async (t) => {
+test('hand-over: a confirmed copy is synced, and keeps its place in the order of eviction', async (t) => {
   const { clock, a, b, check } = await openTwoStores(t)
   for (const { store } of [a, b]) await store.put(ONE)
   clock.step(1_000)
@@ -45,7 +45,7 @@ test('hand-over: a confirmed copy is synced, and is no longer idle', async (t) =
   await b.store.collect({ freeBytes: Infinity })
   assert.deepEqual(
     [ONE, TWO].map((bytes) => b.store.isListed(refOf(bytes).digest)),
-    [true, false],
+    [false, false],
   )
 })
 
