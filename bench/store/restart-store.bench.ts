@@ -1,24 +1,16 @@
 /** Measures the startup time of a store with a million blobs: after a clean stop, after a kill, and without its index. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, writeFileSync } from 'node:fs'
 import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { pino } from 'pino'
-import { systemClock } from '../../src/base/clock.ts'
-import { nextTurn } from '../../src/io/async/map-limited.ts'
-import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
+import type { FsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { figure, timed, type Subject } from '../subject.ts'
+import { openStore, writeBlobFiles } from './generated-store.ts'
 
 const BLOBS = 1_000_000
-const BLOBS_PER_TURN = 1_000
 /** Number of blobs stored just before the kill. */
 const UNSYNCED = 1_000
-
-const open = (directory: string): Promise<FsBlobStore> =>
-  openFsBlobStore({ clock: systemClock(), log: pino({ level: 'silent' }) }, { directory })
 
 /** Opens the store, puts some blobs, and dies. */
 const KILLED = `
@@ -33,31 +25,13 @@ for (let at = 0; at < ${UNSYNCED}; at++) await store.put(Buffer.from('killed ' +
 process.kill(process.pid, 'SIGKILL')
 `
 
-/** Writes blob files directly, bypassing the store. */
-async function makeFiles(directory: string, signal: AbortSignal): Promise<void> {
-  for (let prefix = 0; prefix < 256; prefix++)
-    mkdirSync(join(directory, 'blob', prefix.toString(16).padStart(2, '0')), { recursive: true })
-  for (let at = 0; at < BLOBS; at++) {
-    const bytes = Buffer.from(`blob ${at}`)
-    const digest = sha256(bytes)
-    writeFileSync(join(directory, 'blob', digest.slice(0, 2), digest), bytes, { mode: 0o444 })
-    if (at % BLOBS_PER_TURN === 0) {
-      await nextTurn()
-      signal.throwIfAborted()
-    }
-  }
-  // A clean checkpoint makes the store trust the files without hashing them.
-  const checkpoint = JSON.stringify({ atWallMs: Date.now(), clean: true })
-  writeFileSync(join(directory, 'checkpoint.json'), checkpoint)
-}
-
 /** Times opening, crash recovery, and a full scan like that of garbage collection. */
 async function restart(
   directory: string,
 ): Promise<{ readyMs: number; recoveredMs: number; usageMs: number }> {
   let store: FsBlobStore | undefined
   const readyMs = await timed(async () => {
-    store = await open(directory)
+    store = await openStore(directory)
   })
   const recoveredMs = await timed(async () => store?.recovered)
   const usageMs = await timed(async () => store?.usage())
@@ -72,8 +46,10 @@ export const subject: Subject = {
   async run({ signal, log }) {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
     try {
+      // The pauses of recovery do not keep a process alive.
+      using _ = setInterval(() => undefined, 1_000)
       log(`making ${BLOBS} blobs, which takes a minute`)
-      await makeFiles(directory, signal)
+      await writeBlobFiles(directory, { count: BLOBS, signal })
       const rebuilt = await restart(directory)
       log(`index rebuilt in ${rebuilt.readyMs.toFixed()} ms`)
       const clean = await restart(directory)
