@@ -180,6 +180,7 @@ function openHandOver(
     self: parts.record,
     ask: (path, body) => parts.coordinatorProxy.ask(path, body),
     recentOutputs: () => parts.worker?.builds.recentOutputs ?? [],
+    isEphemeral: () => ephemeralMsOf(parts.members.own().tags) !== undefined,
     isOnlyRoot: config.parents.length === 0 && roots === undefined,
   })
 }

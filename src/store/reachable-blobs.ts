@@ -10,7 +10,7 @@ import type { BlobStore } from './blob-store.ts'
  * `mayBePartial`, skips the contents of a missing or invalid directory instead.
  */
 export async function listReachableBlobs(
-  store: BlobStore,
+  store: Pick<BlobStore, 'sizeOf' | 'read'>,
   entries: readonly Entry[],
   { mayBePartial = false } = {},
 ): Promise<BlobRef[]> {
@@ -33,7 +33,7 @@ export async function listReachableBlobs(
   return [...sizes].map(([digest, size]) => ({ digest, size }))
 }
 
-async function readTree(store: BlobStore, digest: Digest): Promise<Tree> {
+async function readTree(store: Pick<BlobStore, 'read'>, digest: Digest): Promise<Tree> {
   const bytes = await store.read(digest, OBJECT_BYTES_MAX)
   if (bytes === undefined)
     throw new MeshError('MESH0501', `tree ${cidOf(digest, 'object')} is not here`)

@@ -20,9 +20,11 @@ export function describeDataAtRisk({
   ]
 }
 
-/** The last log lines of a stopping node. Operators delete its data directory after the first. */
+/** The last log lines of a stopping node. Operators delete its data directory only after the first. */
 export const HANDED_OVER_MESSAGE = 'hand-over finished'
+export const NEEDED_HANDED_OVER_MESSAGE =
+  'needed and new data was handed over; keep the data directory unless mesh nodes check has passed'
 export const NOT_HANDED_OVER_MESSAGE = 'data was not handed over; keep the data directory'
 
 export const standbyDataProblem = (name: string): string =>
-  `${name} may have blobs or pins from its time as the leader, and only a leader hands data over; run mesh root move ${name}, then stop it while it leads`
+  `${name} may have blobs or pins from its time as the leader, and only a leader hands data over; run mesh root move ${name}, then check and stop it while it leads`

@@ -87,10 +87,13 @@ async function check(context: Context, args: Arguments, name: string): Promise<n
   using client = await openClient(context, args)
   const order: RemovalCheckRequest = { name, handsOver: args.flag('hand-over') }
   let found: NodeRemovalCheck | undefined
-  while (found === undefined)
-    ({ check: found } = await client.call('POST /api/nodes/check', RemovalCheckProgress, {
-      body: order,
-    }))
+  while (found === undefined) {
+    const answer = await client.call('POST /api/nodes/check', RemovalCheckProgress, { body: order })
+    found = answer.check
+    if (answer.progress === undefined || args.flag('json')) continue
+    const { phase, blobs, storedBlobs } = answer.progress
+    await printLines(context.stderr, [`${phase}: ${blobs} of at most ${storedBlobs} blobs`])
+  }
   const { node, isSafe, problems } = found
   if (args.flag('json')) await printJson(context.stdout, found)
   else if (isSafe) await printLines(context.stdout, [`${node} can be thrown away`])

@@ -62,8 +62,8 @@ export interface BucketSaverDeps {
 export interface BucketContents extends CopyHolder {
   /** Whether the bucket has all entries of this node's caches. */
   readonly hasCaches: boolean
-  /** The outputs on this node that cached results refer to, saved or not. */
-  readonly outputs: readonly ContentRef[]
+  /** Yields the outputs on this node that cached results refer to, saved or not. */
+  outputs(): AsyncIterable<ContentRef[]>
   hasPin(digest: Digest): boolean
 }
 
@@ -205,13 +205,14 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     await this.#refresh()
     const replica = await (await caches.ifOpen())?.indexed()
     await this.#noteLosses(replica)
-    const outputs = await this.#cachedOutputs(replica, scope, signal)
+    const outputs = (): AsyncIterable<ContentRef[]> => this.#cachedOutputs(replica, scope)
     if (unsaved !== undefined) {
       while (await this.#holds.round(signal)) signal.throwIfAborted()
       if (replica !== undefined && (this.#workPoller.savesCaches || unsaved.isLastKeeper))
         while (await this.#caches.save(replica, signal)) signal.throwIfAborted()
       await this.#saveAbsent(
-        [...(this.#workPoller.batch?.entries ?? []), ...unsaved.outputs, ...outputs],
+        [...(this.#workPoller.batch?.entries ?? []), ...unsaved.outputs],
+        outputs(),
         signal,
       )
     }
@@ -225,30 +226,39 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     }
   }
 
-  async #cachedOutputs(
+  async *#cachedOutputs(
     replica: CacheReplica | undefined,
     scope: 'recent' | 'all',
-    signal: AbortSignal,
-  ): Promise<ContentRef[]> {
-    const outputs =
-      replica === undefined ? [] : await this.#caches.outputsOf(replica, scope, signal)
-    return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
+  ): AsyncGenerator<ContentRef[]> {
+    if (replica === undefined) return
+    for await (const outputs of this.#caches.outputsOf(replica, scope))
+      yield outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
   }
 
   /** Uploads the local blobs that the bucket lacks. Does not rewrite blobs in old packs or fetch from other nodes. */
-  async #saveAbsent(entries: readonly ContentRef[], signal: AbortSignal): Promise<void> {
-    const holder = bucketHolder(this.#deps.bucket.reader)
+  async #saveAbsent(
+    first: readonly ContentRef[],
+    batches: AsyncIterable<ContentRef[]>,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { bucket, store } = this.#deps
+    const holder = bucketHolder(bucket.reader)
+    const read: FsBlobStore['read'] = async (digest, bytesMax) =>
+      (await store.peek(digest, bytesMax)) ?? bucket.served.read(digest, bytesMax)
+    const gatherer = { ...this.#gatherer, served: { read }, bring: async () => undefined }
     let absent: BlobRef[] = []
-    for await (const [, refs = []] of gatherBlobs(
-      { ...this.#gatherer, bring: async () => undefined },
-      entries,
-    )) {
+    const add = async (entries: readonly ContentRef[]): Promise<void> => {
       signal.throwIfAborted()
-      for (const ref of await findUnconfirmed(refs, [holder])) absent.push(ref)
-      if (absent.length < BLOBS_PER_SAVE) continue
-      await this.#writer.save(absent, [], signal)
-      absent = []
+      for await (const [, refs = []] of gatherBlobs(gatherer, entries)) {
+        signal.throwIfAborted()
+        for (const ref of await findUnconfirmed(refs, [holder])) absent.push(ref)
+        if (absent.length < BLOBS_PER_SAVE) continue
+        await this.#writer.save(absent, [], signal)
+        absent = []
+      }
     }
+    await add(first)
+    for await (const entries of batches) await add(entries)
     await this.#writer.save(absent, [], signal)
   }
 
@@ -268,7 +278,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     if (!this.#mustRewind || replica === undefined) return
     await this.#caches.rewind(replica)
     const { signal } = this.#lifetime
-    await this.#saveAbsent(await this.#cachedOutputs(replica, 'recent', signal), signal)
+    await this.#saveAbsent([], this.#cachedOutputs(replica, 'recent'), signal)
     this.#mustRewind = false
   }
 

@@ -43,30 +43,20 @@ export class CacheSaver {
   }
 
   /**
-   * Returns the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
+   * Yields the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
    * be offline or have forgotten the jobs.
    */
-  async outputsOf(
+  async *outputsOf(
     { table }: CacheReplica,
     scope: 'recent' | 'all',
-    signal: AbortSignal,
-  ): Promise<ReferencedBlob[]> {
+  ): AsyncGenerator<ReferencedBlob[]> {
     const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
-    const outputs: ReferencedBlob[] = []
-    const { head } = table
-    for (
-      let after =
-        scope === 'recent' && count > SEARCHED_ENTRIES_MAX ? head - SEARCHED_ENTRIES_MAX : 0;
-      after < head;
-    ) {
-      signal.throwIfAborted()
-      const { entries, upTo } = await table.changes(after, CACHE_ITEMS_MAX)
-      outputs.push(
-        ...entries.flatMap((entry) => (entry.inline ? blobsReferencedBy(entry).blobs : [])),
-      )
-      after = upTo
+    const isCut = scope === 'recent' && count > SEARCHED_ENTRIES_MAX
+    for (let after = isCut ? table.head - SEARCHED_ENTRIES_MAX : 0, hasMore = true; hasMore;) {
+      const changes = await table.changes(after, CACHE_ITEMS_MAX)
+      yield changes.entries.flatMap((entry) => (entry.inline ? blobsReferencedBy(entry).blobs : []))
+      ;({ upTo: after, hasMore } = changes)
     }
-    return outputs
   }
 
   async restore({ table, replica }: CacheReplica, signal: AbortSignal): Promise<void> {

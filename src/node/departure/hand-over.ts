@@ -6,6 +6,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import {
   describeDataAtRisk,
   HANDED_OVER_MESSAGE,
+  NEEDED_HANDED_OVER_MESSAGE,
   NOT_HANDED_OVER_MESSAGE,
 } from '../../views/node-check.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
@@ -18,11 +19,12 @@ import {
   type HandOverCall,
   type NodeRemovalCheck,
   type HandOverPlanRequest,
+  type RemovalCheckProgress,
 } from '../../wire/caches/hand-over.ts'
 import type { CopyProof } from '../../wire/blobs/copies.ts'
-import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
+import { followNewBlobs } from './new-blobs.ts'
 import { HandOverReceiver, type HandOverReceiverDeps } from './offer-receiver.ts'
 import { HandOverPass, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
@@ -37,37 +39,44 @@ const FAILED_PASSES_MAX = 4
 const SAFE_PASSES_MAX = 3
 /** Maximum time that a call waits for `mesh nodes check`, which then continues in the background. */
 const ANSWER_MS = 8_000
+/** A node that will return hands its whole store over at a stop only up to these sizes, which take a few seconds. */
+const WHOLE_BLOBS_MAX = 20_000
+const WHOLE_BYTES_MAX = 2 * 1024 ** 3
 /** Without the root's plan a node cannot tell which blobs are needed, so all count as needed. */
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: true }
 
-export interface HandOverDeps extends HandOverPassDeps, HandOverReceiverDeps {
+export interface HandOverDeps extends Omit<HandOverPassDeps, 'newBlobs'>, HandOverReceiverDeps {
   readonly log: Logger
   readonly saver: BucketSaver | undefined
   readonly blobs: Pick<BlobTransfers, 'obtain' | 'push'> & {
     readonly index: Pick<BlobTransfers['index'], 'stores'>
   }
   readonly isOnlyRoot: boolean
+  /** Returns whether the node's data directory ends with its process. */
+  readonly isEphemeral: () => boolean
 }
 
 interface Passed {
   readonly check: NodeRemovalCheck
   readonly copiedBlobs: number
-  readonly offered?: ReadonlySet<Digest> | undefined
+  readonly offered?: HandOverPassOptions['offered']
+  readonly skipsOldBlobs?: boolean
   /** Number of available successors; undefined if the root is offline. */
   readonly successorCount: number | undefined
 }
 
 export class HandOver {
-  readonly #deps: HandOverDeps
+  readonly #deps: HandOverDeps & HandOverPassDeps
   readonly #handOverReceiver: HandOverReceiver
   /** Running scans for data that only this node has, keyed by whether they also copy that data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
+  readonly #progress = new Map<boolean, RemovalCheckProgress>()
   #isLeaving = false
   #last: Passed | undefined
   #copiedBlobs = 0
 
   constructor(deps: HandOverDeps) {
-    this.#deps = deps
+    this.#deps = { ...deps, newBlobs: followNewBlobs(deps.clock, deps.store) }
     this.#handOverReceiver = new HandOverReceiver(deps)
   }
 
@@ -95,19 +104,25 @@ export class HandOver {
       const state = 'the node is the only root, and has the CA key and the members; see mesh backup'
       return { check: isOnlyRoot ? markUnsafeToRemove(check, state) : check, isVerified: true }
     } catch (error) {
-      if (limit.signal.aborted) return {}
+      if (limit.signal.aborted) return this.#progress.get(options.copies) ?? {}
       throw error
     }
   }
 
   /** A check has no deadline, so the successors hash each copy once after its start. */
   async #runCheck({ copies }: Pick<HandOverPassOptions, 'copies'>): Promise<Passed> {
-    const { clock, signal } = this.#deps
+    const { clock, signal, store } = this.#deps
     const startMs = clock.nowMs()
     const proof = (): CopyProof => ({ hashedWithinMs: Math.floor(clock.nowMs() - startMs) })
+    const onProgress = (blobs: number, { isIndexOnly = false }: CopyProof): void => {
+      const storedBlobs = Math.max(blobs, store.stats().count)
+      const phase = isIndexOnly ? 'copying' : 'verifying'
+      this.#progress.set(copies, { progress: { phase, blobs, storedBlobs } })
+    }
+    onProgress(0, { isIndexOnly: copies })
     let passed: Passed | undefined
     for (let count = 1; ; count++) {
-      passed = await this.#pass({ copies, proof, signal, offered: passed?.offered })
+      passed = await this.#pass({ copies, proof, signal, onProgress, offered: passed?.offered })
       if (passed.check.isSafe || passed.copiedBlobs === 0 || count === FAILED_PASSES_MAX)
         return passed
     }
@@ -126,7 +141,7 @@ export class HandOver {
     let rootSeenAtMs = clock.nowMs()
     for (let failed = 0, safe = 0; ;) {
       const options = { copies: true, proof: () => ({}), signal, offered: this.#last?.offered }
-      this.#last = await this.#pass(options).catch((error: unknown) => ({
+      this.#last = await this.#pass({ ...options, isStop: true }).catch((error: unknown) => ({
         check: markUnsafeToRemove(safeToRemove(self().name), messageOf(error)),
         copiedBlobs: 0,
         successorCount: undefined,
@@ -152,9 +167,13 @@ export class HandOver {
   report(): void {
     const { log, isOnlyRoot } = this.#deps
     if (this.#last === undefined) return
-    const { check, successorCount } = this.#last
+    const { check, successorCount, skipsOldBlobs = false } = this.#last
     const copiedBlobs = this.#copiedBlobs
-    if (check.isSafe) return log.info({ copiedBlobs }, HANDED_OVER_MESSAGE)
+    if (check.isSafe)
+      return log.info(
+        { copiedBlobs },
+        skipsOldBlobs ? NEEDED_HANDED_OVER_MESSAGE : HANDED_OVER_MESSAGE,
+      )
     // No warning for a standalone node, which always keeps its data.
     log[isOnlyRoot && successorCount === 0 ? 'info' : 'warn'](
       { copiedBlobs, left: describeDataAtRisk(check), problems: check.problems },
@@ -171,10 +190,13 @@ export class HandOver {
       problem = `the root was not reached: ${messageOf(error)}`
     }
     if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
-    const first = await this.#copyAbsent(plan ?? NO_PLAN, options)
+    const skipsOldBlobs = options.isStop === true && this.#keepsOldBlobs(plan ?? NO_PLAN)
+    const first = skipsOldBlobs ? undefined : await this.#copyAbsent(plan ?? NO_PLAN, options)
     const pass = new HandOverPass(this.#deps, plan ?? NO_PLAN, {
       ...options,
       offered: first?.offered ?? options.offered,
+      // This node keeps its own copies, so the successors need not hash theirs.
+      ...(skipsOldBlobs && { skipsOldBlobs, proof: () => ({ isIndexOnly: true }) }),
     })
     const check = await pass.run()
     const successorCount = plan?.successors.length
@@ -182,9 +204,20 @@ export class HandOver {
     return {
       check: hasProblem ? markUnsafeToRemove(check, problem) : check,
       copiedBlobs: (first?.copiedBlobs ?? 0) + pass.copiedBlobs,
-      offered: pass.offered.size > 0 ? pass.offered : options.offered,
+      offered: pass.offered ?? options.offered,
+      skipsOldBlobs,
       successorCount,
     }
+  }
+
+  /** Returns whether the node will return, and a whole hand-over would have to go through a large store or index. */
+  #keepsOldBlobs({ isCut }: HandOverPlan): boolean {
+    const { isEphemeral, self, store, caches, saver } = this.#deps
+    const { count, bytes } = store.stats()
+    const entryCount = saver === undefined ? 0 : caches.index.table.changesAtMost(0)
+    const isLarge = Math.max(count, entryCount) > WHOLE_BLOBS_MAX || bytes > WHOLE_BYTES_MAX
+    const scans = isCut || self().roles.includes('store') || caches.index.cacheSet.isReplica()
+    return isLarge && scans && !isEphemeral()
   }
 
   /** Begins a hand-over with the data that has no copy at all, since verifying the rest may use up the deadline. */

@@ -80,7 +80,7 @@ export class HandOverReceiver {
     return {
       ...{ ...pulled, isBusy: false, isVerified },
       blobs: lacking.map(({ digest }) => digest),
-      lacksPin: pin !== undefined && !(await this.#hasPin(pin, { takes })),
+      lacksPin: pin !== undefined && !(await this.#hasPin(pin, offer)),
       ...(entries ? await this.#compare(from, entries, { takes }) : NO_ENTRIES),
     }
   }
@@ -100,9 +100,14 @@ export class HandOverReceiver {
       : {}
   }
 
-  async #hasPin(pin: Pin, { takes }: Pick<HandOverOffer, 'takes'>): Promise<boolean> {
+  async #hasPin(pin: Pin, { takes, proof }: HandOverOffer): Promise<boolean> {
     const { store } = this.#deps
-    if ((await findIncompleteEntries(store, [retainedToBlobEntry(pin)])).length > 0) return false
+    const unmarked: Pick<FsBlobStore, 'missing' | 'read'> = {
+      missing: (refs) => findUnconfirmed(refs, [storeHolder(store, proof)]),
+      read: (digest, bytesMax) => store.peek(digest, bytesMax),
+    }
+    using _ = takes ? store.leases.use([pin]) : undefined
+    if ((await findIncompleteEntries(unmarked, [retainedToBlobEntry(pin)])).length > 0) return false
     const known = store.pins.find(pin.digest)
     if (known && !isImagePin(known) && (known.kind === 'dir' || pin.kind === 'file')) return true
     if (takes) store.pins.add(pin)

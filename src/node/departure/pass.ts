@@ -22,15 +22,21 @@ import { findUnconfirmed } from '../blobs/verified-copies.ts'
 import type { BucketSaver, BucketContents } from '../bucket/bucket-saver.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
 import type { HandOverReceiverDeps } from './offer-receiver.ts'
-import { Successors, type HandOverPassOptions, type SuccessorsDeps } from './successors.ts'
+import {
+  Successors,
+  type HandOverPassOptions,
+  type OfferedBlob,
+  type SuccessorsDeps,
+} from './successors.ts'
 
 const ENTRIES_PER_OFFER = 256
 /** Maximum number of digests tracked for deduplication; beyond it, shared blobs may be counted twice. */
-const SEEN_MAX = 500_000
+const SEEN_MAX = 250_000
 
 export interface HandOverPassDeps extends SuccessorsDeps, Pick<HandOverReceiverDeps, 'caches'> {
   readonly saver: Pick<BucketSaver, 'settle'> | undefined
   readonly recentOutputs: () => readonly Entry[]
+  readonly newBlobs: () => readonly BlobRef[]
 }
 
 export class HandOverPass {
@@ -46,6 +52,9 @@ export class HandOverPass {
   /** The bucket's contents; undefined without a working bucket. */
   #bucket: BucketContents | undefined
   #isComplete = true
+  #blobCount = 0
+  /** The latest use of any blob that a scan of the store has found. */
+  #scannedUpToWallMs = -Infinity
 
   constructor(deps: HandOverPassDeps, plan: HandOverPlan, options: HandOverPassOptions) {
     this.#deps = deps
@@ -59,15 +68,16 @@ export class HandOverPass {
     return this.#successors.copiedBlobs
   }
 
-  get offered(): ReadonlySet<Digest> {
-    return this.#seen
+  /** Undefined if the pass has offered nothing. */
+  get offered(): HandOverPassOptions['offered'] {
+    return this.#seen.size === 0 ? undefined : offeredBy(this.#seen, this.#scannedUpToWallMs)
   }
 
   /** Runs the pass, starting with data that cannot be rebuilt. After an abort, reports all unconfirmed data. */
   async run(): Promise<NodeRemovalCheck> {
-    const { store, caches, self, recentOutputs } = this.#deps
+    const { store, caches, self, recentOutputs, newBlobs } = this.#deps
     const { images, sources, isCut, successors } = this.#plan
-    const isHere = ({ digest, size }: ContentRef): boolean => size > 0 && store.isListed(digest)
+    const isHere = ({ digest, size }: BlobRef): boolean => size > 0 && store.isListed(digest)
     const recent = recentOutputs().flatMap((entry) => (entry.kind === 'symlink' ? [] : entry))
     const outputs = [...recent, ...this.#plan.outputs].filter(isHere)
     await this.#settleBucket(outputs)
@@ -85,13 +95,22 @@ export class HandOverPass {
     else {
       // Readers of a cache look for its values only at the nodes that serve caches.
       const isValue = ({ digest }: BlobRef): boolean => replica?.table.isValue(digest) === true
-      if (replica !== undefined) await this.#placeAll(store.list(), isValue, this.#keepers)
-      await this.#placeAll(
-        this.#below([...sources.filter(isHere), ...outputs, ...(this.#bucket?.outputs ?? [])]),
-        () => true,
-        successors,
-      )
-      if (keepsAll) await this.#placeAll(store.list(), (ref) => !isValue(ref), successors)
+      const placeEach = async (refs: AsyncIterable<BlobRef> | Iterable<BlobRef>): Promise<void> =>
+        this.#placeAll(refs, (ref) => (isValue(ref) ? this.#keepers : successors))
+      await placeEach(this.#below([...sources.filter(isHere), ...outputs]))
+      await placeEach(newBlobs().filter((ref) => (keepsAll || isValue(ref)) && isHere(ref)))
+      const scans = this.#options.skipsOldBlobs !== true
+      // Before a deadline, values are worth a scan of their own.
+      const valuesFirst = replica !== undefined && (!keepsAll || this.#options.isStop === true)
+      if (scans && valuesFirst)
+        await this.#placeAll(store.list(), (ref) => (isValue(ref) ? this.#keepers : undefined))
+      for await (const cached of this.#bucket?.outputs() ?? []) {
+        if (!this.#goesOn()) break
+        await placeEach(this.#below(cached))
+      }
+      if (scans && keepsAll && !valuesFirst) await placeEach(store.list())
+      else if (scans && keepsAll)
+        await this.#placeAll(store.list(), (ref) => (isValue(ref) ? undefined : successors))
     }
     return this.#report()
   }
@@ -173,7 +192,8 @@ export class HandOverPass {
   /** Returns the entry's local blobs. Of an incomplete tree, they may be the part that no other node has. */
   async #blobsOf(root: ContentRef): Promise<BlobRef[]> {
     const { store } = this.#deps
-    const refs = await listReachableBlobs(store, [retainedToBlobEntry(root)], {
+    const unmarked = { sizeOf: store.sizeOf.bind(store), read: store.peek.bind(store) }
+    const refs = await listReachableBlobs(unmarked, [retainedToBlobEntry(root)], {
       mayBePartial: true,
     })
     return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
@@ -183,24 +203,29 @@ export class HandOverPass {
     for (const root of roots) yield* await this.#blobsOf(root)
   }
 
+  /** `nodesFor` returns the nodes whose copy of a blob counts, or undefined to skip the blob. */
   async #placeAll(
-    refs: AsyncIterable<BlobRef>,
-    fits: (ref: BlobRef) => boolean,
-    nodes: readonly Successor[],
+    refs: AsyncIterable<OfferedBlob> | Iterable<OfferedBlob>,
+    nodesFor: (ref: BlobRef) => readonly Successor[] | undefined,
   ): Promise<void> {
-    const batch = new Map<Digest, BlobRef>()
-    for await (const { digest, size } of refs) {
-      if (size === 0 || this.#seen.has(digest) || !fits({ digest, size })) continue
-      if (batch.set(digest, { digest, size }).size < OFFERED_BLOBS_MAX) continue
+    const batches = new Map<readonly Successor[], Map<Digest, OfferedBlob>>()
+    let count = 0
+    for await (const ref of refs) {
+      if (++count % OFFERED_BLOBS_MAX === 0 && !this.#goesOn()) break
+      this.#scannedUpToWallMs = Math.max(this.#scannedUpToWallMs, ref.usedAtWallMs ?? -Infinity)
+      const nodes = ref.size === 0 || this.#seen.has(ref.digest) ? undefined : nodesFor(ref)
+      if (nodes === undefined) continue
+      const batch = batches.get(nodes) ?? new Map<Digest, OfferedBlob>()
+      batches.set(nodes, batch.set(ref.digest, ref))
+      if (batch.size < OFFERED_BLOBS_MAX) continue
+      batches.delete(nodes)
       await this.#place([...batch.values()], nodes)
-      batch.clear()
-      if (!this.#goesOn()) return
     }
-    await this.#place([...batch.values()], nodes)
+    for (const [nodes, batch] of batches) await this.#place([...batch.values()], nodes)
   }
 
   /** Offers the blobs to the successors. Counts and returns the blobs that still exist only on this node. */
-  async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
+  async #place(refs: readonly OfferedBlob[], nodes: readonly Successor[]): Promise<BlobRef[]> {
     const unsaved = await findUnconfirmed(refs, this.#bucket ? [this.#bucket] : [])
     // Rely on the successors' view of the bucket only if this node has no access to it; its own listing is newer.
     const countsBucket = this.#deps.saver === undefined
@@ -210,6 +235,8 @@ export class HandOverPass {
       this.#lone.bytes += size
     }
     if (this.#seen.size < SEEN_MAX) for (const { digest } of refs) this.#seen.add(digest)
+    this.#blobCount += refs.length
+    this.#options.onProgress?.(this.#blobCount, this.#options.proof())
     return left
   }
 
@@ -248,3 +275,9 @@ export class HandOverPass {
     return isSafe ? check : markUnsafeToRemove(check, ...problems)
   }
 }
+
+/** Where `seen` is cut short, a blob was offered if it was in the store during the scan. */
+const offeredBy =
+  (seen: ReadonlySet<Digest>, scannedUpToWallMs: number) =>
+  ({ digest, usedAtWallMs = Infinity }: OfferedBlob): boolean =>
+    seen.has(digest) || (seen.size >= SEEN_MAX && usedAtWallMs <= scannedUpToWallMs)

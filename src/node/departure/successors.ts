@@ -36,12 +36,21 @@ export interface SuccessorsDeps extends Pick<
   readonly ask: AskJson
 }
 
+/** The time of the last use is known if the blob was found by a scan of the store. */
+export type OfferedBlob = BlobRef & { readonly usedAtWallMs?: number }
+
 export interface HandOverPassOptions {
+  /** Whether the pass belongs to a stop, which has a deadline, and not to a check. */
+  readonly isStop?: boolean
+  /** Whether to leave out the old blobs that nothing needs. Such a pass cannot show that the node is safe to remove. */
+  readonly skipsOldBlobs?: boolean
   /** Whether to copy data; false for a read-only check. */
   readonly copies: boolean
   readonly proof: () => CopyProof
-  /** The blobs that the previous pass has offered. */
-  readonly offered?: ReadonlySet<Digest> | undefined
+  /** Returns whether the previous pass has offered the blob. */
+  readonly offered?: ((blob: OfferedBlob) => boolean) | undefined
+  /** Gets the number of blobs that this pass has dealt with so far. */
+  readonly onProgress?: (blobCount: number, proof: CopyProof) => void
   readonly signal: AbortSignal
 }
 
@@ -110,7 +119,7 @@ export class Successors {
 
   /** Offers the blobs to the successors, and returns the blobs that no successor confirms afterwards. */
   async place(
-    refs: readonly BlobRef[],
+    refs: readonly OfferedBlob[],
     nodes: readonly Successor[],
     { countsBucket }: { readonly countsBucket: boolean },
   ): Promise<BlobRef[]> {
@@ -126,7 +135,7 @@ export class Successors {
   }
 
   /** The successor as the holder of one batch. After `receive`, it downloads the blobs that the upload did not bring. */
-  #holderOf(to: Successor, countsBucket: boolean): CopyHolder {
+  #holderOf(to: Successor, countsBucket: boolean): CopyHolder<OfferedBlob> {
     const { proof, offered } = this.#options
     let takes = false
     let uploaded = new Set<Digest>()
@@ -137,7 +146,8 @@ export class Successors {
         uploaded = new Set(await this.#upload(to, refs))
       },
       confirm: async (refs) => {
-        const offer = { takes, blobs: [...refs], countsBucket: countsBucket && !takes }
+        const blobs = refs.map(({ digest, size }) => ({ digest, size }))
+        const offer = { takes, blobs, countsBucket: countsBucket && !takes }
         const answer = await this.offer(to, offer)
         if (answer === undefined) return this.#old.has(to) ? [...uploaded] : []
         const lacking = new Set(answer.blobs)
@@ -145,7 +155,9 @@ export class Successors {
         const copied = listed.intersection(lacked)
         lacked = lacking
         this.copiedBlobs += copied.size
-        this.hasCopiedAgain ||= offered !== undefined && !copied.isDisjointFrom(offered)
+        this.hasCopiedAgain ||= refs.some(
+          (ref) => copied.has(ref.digest) && offered?.(ref) === true,
+        )
         if (!copied.isSubsetOf(uploaded)) this.#takesNoUploads.add(to)
         if (answer.isVerified === true || proof().isIndexOnly === true) return [...listed]
         // An older node verifies its own copy only before it skips a transfer.

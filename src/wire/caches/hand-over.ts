@@ -57,7 +57,13 @@ export const markUnsafeToRemove = (
 /** `POST /api/nodes/check`. The client repeats the call until the answer has `check`. */
 export const RemovalCheckRequest = z.object({ name: text(128), handsOver: z.boolean().optional() })
 export type RemovalCheckRequest = z.infer<typeof RemovalCheckRequest>
-export const RemovalCheckProgress = z.object({ check: NodeRemovalCheck.optional() })
+export const RemovalCheckProgress = z.object({
+  check: NodeRemovalCheck.optional(),
+  /** How far the current pass has come. It may end before `storedBlobs`, since not every blob needs a copy. */
+  progress: z
+    .object({ phase: z.enum(['copying', 'verifying']), blobs: count, storedBlobs: count })
+    .optional(),
+})
 export type RemovalCheckProgress = z.infer<typeof RemovalCheckProgress>
 
 /** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */

@@ -133,3 +133,73 @@ test('hand-over: a pass that fails is reported, not the pass before it', async (
   t.mock.method(a.store, 'list', () => assert.fail('the index cannot be read'))
   assert.match(await leave(), /the index cannot be read.*not handed over/)
 })
+
+for (const stats of [
+  { count: 10_000_000, bytes: 10_000_000 },
+  { count: 100, bytes: 2 ** 40 },
+])
+  test(`hand-over: with ${stats.bytes} bytes in ${stats.count} blobs, a stop offers only needed and new ones`, async (t) => {
+    const { clock, a, b, plan, leave } = await openTwoStores(t)
+    const put = async (text: string) =>
+      ({ ...(await a.store.put(Buffer.from(text))), kind: 'file' }) as const
+    await put('old')
+    a.store.pins.add({ ...(await put('pin')), label: '', atWall: '' })
+    plan.images.push({ ...(await put('image')), name: 'base' })
+    plan.sources.push(await put('source'))
+    plan.outputs.push(await put('output'))
+    clock.step(2 * 3600_000)
+    await put('new')
+    t.mock.method(a.store, 'stats', () => stats)
+    const work = [t.mock.method(a.store, 'list').mock, t.mock.method(b.store, 'verify').mock]
+    assert.match(await leave(), /"level":30.*"copiedBlobs":5.*needed and new data was handed over/)
+    assert.deepEqual(
+      work.map((mock) => mock.callCount()),
+      [0, 0],
+    )
+    assert(!b.store.isListed(refOf(Buffer.from('old')).digest))
+    assert.equal(b.store.pins.list().length, 1)
+  })
+
+test('hand-over: a check, and the stop of an ephemeral node, cover all of a large store', async (t) => {
+  for (const isEphemeral of [false, true]) {
+    const { clock, a, b, check, leave } = await openTwoStores(t, 'store', { isEphemeral })
+    await a.store.put(ONE)
+    clock.step(2 * 3600_000)
+    t.mock.method(a.store, 'stats', () => ({ count: 10_000_000, bytes: 2 ** 40 }))
+    if (isEphemeral) assert.match(await leave(), FINISHED)
+    else assert((await check(COPYING)).isSafe)
+    assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+  }
+})
+
+test('hand-over: a long check reports its progress', async (t) => {
+  const { clock, a, plan, network } = await openTwoStores(t)
+  plan.outputs.push({ ...(await a.store.put(ONE)), kind: 'file' })
+  await a.store.put(TWO)
+  const { offer } = network
+  const stalled = Promise.withResolvers<void>()
+  network.offer = (offered) => {
+    if (offered.blobs?.[0]?.digest !== refOf(TWO).digest) return offer(offered)
+    stalled.resolve()
+    return new Promise(() => undefined)
+  }
+  const answer = a.handOver.answer({ kind: 'check', handsOver: false })
+  await stalled.promise
+  assert.deepEqual(await clock.run(answer, 1_000), {
+    progress: { phase: 'verifying', blobs: 1, storedBlobs: 2 },
+  })
+})
+
+test('hand-over: a check marks no blob of a tree as used, on either node', async (t) => {
+  const { clock, a, b, check } = await openTwoStores(t)
+  for (const { store } of [a, b]) {
+    const entry = { kind: 'file', executable: false, ...(await store.put(ONE)) } as const
+    const tree = await store.put(encodeTree([{ name: 'file', entry }]))
+    store.pins.add({ ...tree, kind: 'dir', label: '', atWall: '' })
+  }
+  const uses = () => Promise.all([a, b].map(({ store }) => Array.fromAsync(store.list())))
+  const before = await uses()
+  clock.step(2 * 3600_000)
+  assert((await check(COPYING)).isSafe)
+  assert.deepEqual(await uses(), before)
+})

@@ -49,6 +49,7 @@ const packed = (bytes: Uint8Array): object => ({ packed: Buffer.from(bytes).toSt
 export async function openTwoStores(
   t: TestContext,
   roleOfA: 'store' | 'worker' = 'store',
+  { isEphemeral = false } = {},
 ): Promise<TwoStores> {
   const stack = new AsyncDisposableStack()
   t.after(() => stack.disposeAsync())
@@ -71,6 +72,7 @@ export async function openTwoStores(
       ...{ clock, store, ask, signal: never, saver: undefined, isOnlyRoot: false },
       log: pino({}, { write: (line) => void lines.push(line) }),
       self: () => record,
+      isEphemeral: () => isEphemeral,
       recentOutputs: () => [],
       replicator: stack.use(replicatorOn(clock)),
       blobs: {

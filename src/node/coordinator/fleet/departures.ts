@@ -5,7 +5,7 @@ import { nextTurn } from '../../../io/async/map-limited.ts'
 import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
-import type { Digest } from '../../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type {
   RemovalCheckRequest,
   HandOverOfferRequest,
@@ -50,6 +50,7 @@ interface DeparturesDeps {
   readonly roots: Pick<RootsApi, 'view' | 'isEmptyStandby'>
   readonly hasParents: boolean
   readonly providersOf: (digest: Digest) => readonly string[]
+  readonly addProvider: (blob: BlobRef, peerId: string) => void
   /** Chooses the keepers again, and returns all nodes that serve caches. */
   readonly placeCaches: () => Promise<readonly CacheNode[]>
   readonly onStoreLeaving: () => void
@@ -117,8 +118,10 @@ export class NodeShutdownTracker {
         if (++count % ENTRIES_PER_TURN === 0) await nextTurn()
         if (entry.kind === 'symlink' || !entry.digest.startsWith(prefix)) continue
         if (seen.has(entry.digest) || !fits(entry)) continue
-        isCut ||= selected.length === HAND_OVER_ENTRIES_MAX
-        if (isCut) break
+        if (selected.length === HAND_OVER_ENTRIES_MAX) {
+          isCut = true
+          break
+        }
         seen.add(entry.digest)
         selected.push({ kind: entry.kind, digest: entry.digest, size: entry.size })
       }
@@ -137,7 +140,7 @@ export class NodeShutdownTracker {
 
   /** Forwards a stopping node's data offer to a successor. Throws MESH0603 if forbidden, MESH0505 if the successor stops. */
   async offer(body: HandOverOfferRequest, call: UserCall): Promise<EncodedHandOverResponse> {
-    const { descendantRpc, self, placeCaches } = this.#deps
+    const { descendantRpc, self, placeCaches, providersOf, addProvider } = this.#deps
     const { node, to, offer: text } = body
     const from = this.#callerOf(node, call)
     const offer = decodeObject(HandOverOffer, Buffer.from(text, 'base64'), 'offer')
@@ -158,6 +161,11 @@ export class NodeShutdownTracker {
     // Fail if the receiving node began to stop during the call, since its own hand-over may miss this data.
     if (answer.lacking === undefined || !stays())
       throw new MeshError('MESH0505', 'the node is stopping or offline')
+    const lacking = new Set(answer.lacking.blobs)
+    // Only a lease keeps a successor from evicting what requests need, and leases go to the nodes that the index lists.
+    for (const blob of offer.blobs ?? [])
+      if (!lacking.has(blob.digest) && providersOf(blob.digest).includes(node))
+        addProvider(blob, to)
     return packed(encodeObject(HandOverOfferResponse, answer.lacking))
   }
 
@@ -195,12 +203,12 @@ export class NodeShutdownTracker {
           )
         : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
     using limit = this.#limit(CALL_MS)
-    const { check, isVerified = false } = await descendantRpc.handOver(
-      peerId,
-      { kind: 'check', handsOver },
-      limit.signal,
-    )
-    if (check === undefined) return {}
+    const {
+      check,
+      progress,
+      isVerified = false,
+    } = await descendantRpc.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
+    if (check === undefined) return progress ? { progress } : {}
     const named = { ...check, node: root?.name ?? check.node }
     const problem = `${name} is too old to ask for verified copies; upgrade it, and check again`
     return { check: isVerified ? named : markUnsafeToRemove(named, problem) }

@@ -43,6 +43,8 @@ export function createFleetParts(
     descendantRpc,
     roots: deps.rootsApi,
     providersOf: (digest) => locator.providersOf(digest),
+    addProvider: (blob, peerId) =>
+      locator.add({ ...blob, kind: 'file', executable: false }, peerId),
     placeCaches: () => deps.caches().place(),
     onStoreLeaving: onImagesChanged,
     signal,
