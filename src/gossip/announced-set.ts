@@ -2,7 +2,7 @@
  * Synchronizes this node's set of blobs with one index node, through a sequence of delta announcements.
  *
  * An unanswered announcement is resent unchanged, since it may have been applied. If the index node's fingerprint
- * differs, the whole set is resent, newest first. No I/O.
+ * differs, the whole set is resent, newest first. Old blobs form a backlog, which new ones overtake. No I/O.
  */
 import {
   ANNOUNCEMENT_ITEMS_MAX,
@@ -17,9 +17,15 @@ type Change = 'added' | 'gone'
 export class AnnouncedSet {
   /** The digests to announce, oldest first. */
   readonly #digests = new Set<Digest>()
+  /** Further digests, older than all of those, newest first. */
+  readonly #old = new Set<Digest>()
   readonly #whole = new SetDigest()
   /** Changes that have not been sent yet. */
   #pending = new Map<Digest, Change>()
+  /** Unsent additions that only fill the rest of an announcement. None of them is in `#pending`. */
+  #backlog = new Set<Digest>()
+  /** Whether the unanswered announcement has anything but the backlog. */
+  #isUrgent = false
   /** Fingerprint of the set as of the last announcement. */
   #told = new SetDigest()
   /** The fingerprint that the index node confirmed; null if a full resend is due, undefined if unknown. */
@@ -27,27 +33,43 @@ export class AnnouncedSet {
   #unanswered: BlobAnnouncement | undefined
 
   get size(): number {
-    return this.#digests.size
+    return this.#digests.size + this.#old.size
   }
   get hasNews(): boolean {
-    return this.#unanswered !== undefined || this.#held === undefined || this.#pending.size > 0
+    return this.#unanswered !== undefined || this.hasUrgentNews || this.#backlog.size > 0
+  }
+  /** Whether the index node lacks more than the backlog. */
+  get hasUrgentNews(): boolean {
+    return this.#isUrgent || this.#held === undefined || this.#pending.size > 0
   }
 
   has(digest: Digest): boolean {
-    return this.#digests.has(digest)
+    return this.#digests.has(digest) || this.#old.has(digest)
   }
 
+  /** Also takes a digest out of the backlog. */
   add(digest: Digest): void {
-    if (this.#digests.has(digest)) return
+    const isNew = !this.has(digest)
+    if (isNew) this.#whole.include(digest)
+    if (isNew || this.#backlog.delete(digest)) this.#change(digest, 'added')
+    // The digest may be on its way as a part of the backlog.
+    else this.#isUrgent ||= this.#unanswered !== undefined
+    this.#old.delete(digest)
     this.#digests.add(digest)
+  }
+
+  /** Adds a digest that is older than all others. */
+  addOld(digest: Digest): void {
+    if (this.has(digest)) return
+    this.#old.add(digest)
     this.#whole.include(digest)
-    this.#change(digest, 'added')
+    if (!this.#pending.delete(digest)) this.#backlog.add(digest)
   }
 
   remove(digest: Digest): void {
-    if (!this.#digests.delete(digest)) return
+    if (!this.#digests.delete(digest) && !this.#old.delete(digest)) return
     this.#whole.exclude(digest)
-    this.#change(digest, 'gone')
+    if (!this.#backlog.delete(digest)) this.#change(digest, 'gone')
   }
 
   /** Queues a change. An opposite unsent change cancels out. */
@@ -66,11 +88,13 @@ export class AnnouncedSet {
   /** Returns a probe for whether the index node already has the whole set, as after a reconnect or restart. */
   #question(): BlobAnnouncement {
     this.#pending = new Map()
+    this.#backlog = new Set()
     const whole = this.#whole.value
     return { from: whole, added: [], gone: [], to: whole }
   }
 
   #step(from: BlobSetFingerprint | null): BlobAnnouncement {
+    this.#isUrgent = this.#pending.size > 0
     const added: Digest[] = []
     const gone: Digest[] = []
     for (const [digest, change] of this.#pending) {
@@ -84,6 +108,12 @@ export class AnnouncedSet {
         this.#told.exclude(digest)
       }
     }
+    for (const digest of this.#backlog) {
+      if (added.length + gone.length === ANNOUNCEMENT_ITEMS_MAX) break
+      this.#backlog.delete(digest)
+      added.push(digest)
+      this.#told.include(digest)
+    }
     return { from, added, gone, to: this.#told.value }
   }
 
@@ -96,6 +126,7 @@ export class AnnouncedSet {
     if (sent === undefined) return true
     const wasQuestion = this.#held === undefined
     this.#unanswered = undefined
+    this.#isUrgent = false
     if (isSameSet(held, sent.to)) {
       this.#held = sent.to
       if (wasQuestion) this.#told = this.#setBefore()
@@ -103,14 +134,19 @@ export class AnnouncedSet {
     }
     this.#held = null
     this.#told = new SetDigest()
-    this.#pending = new Map([...this.#digests].toReversed().map((digest) => [digest, 'added']))
+    const newestFirst = [...this.#digests].toReversed()
+    this.#pending = new Map(
+      newestFirst.splice(0, ANNOUNCEMENT_ITEMS_MAX).map((digest) => [digest, 'added']),
+    )
+    this.#backlog = new Set([...newestFirst, ...this.#old])
     return wasQuestion
   }
 
   /** Reconstructs the set as it was last announced, by undoing the pending changes. */
   #setBefore(): SetDigest {
     const set = new SetDigest()
-    for (const digest of this.#digests) if (!this.#pending.has(digest)) set.include(digest)
+    for (const digest of [...this.#digests, ...this.#old])
+      if (!this.#pending.has(digest) && !this.#backlog.has(digest)) set.include(digest)
     for (const [digest, change] of this.#pending) if (change === 'gone') set.include(digest)
     return set
   }

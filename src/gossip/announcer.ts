@@ -62,6 +62,9 @@ export class Announcer implements Disposable {
   readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_BLOBS_MAX, (digest) =>
     this.#drop(digest),
   )
+  /** The digests of `addOld`, newest first. They are withdrawn before all others. */
+  readonly #old: Digest[] = []
+  readonly #isOld = new Set<Digest>()
   readonly #sessions = new Map<string, Session>()
   readonly #lifetime = new AbortController()
   /** Callbacks to run once all index nodes are up to date. */
@@ -81,9 +84,34 @@ export class Announcer implements Disposable {
    * oldest blobs are withdrawn.
    */
   add(digest: Digest, size: number, kind: 'root' | 'part'): void {
-    if ((kind === 'part' && size < ANNOUNCE_BYTES_MIN) || this.#digests.has(digest)) return
-    this.#place(digest, this.#indexResolver.indexNodesOf(digest))
+    if (kind === 'part' && size < ANNOUNCE_BYTES_MIN) return
+    this.#isOld.delete(digest)
+    while (this.#isFull && !this.#digests.has(digest)) {
+      const oldest = this.#old.pop()
+      if (oldest === undefined) break
+      if (this.#isOld.has(oldest)) this.#drop(oldest)
+    }
+    this.#place(digest, this.#digests.get(digest) ?? this.#indexResolver.indexNodesOf(digest))
     this.#arm()
+  }
+
+  /**
+   * Announces the large ones of the blobs that were stored before this process started, given newest first. They never
+   * delay or displace other blobs. Returns whether there is room for more.
+   */
+  addOld(blobs: readonly BlobRef[]): boolean {
+    for (const { digest, size } of blobs) {
+      if (this.#isFull || size < ANNOUNCE_BYTES_MIN || this.#digests.has(digest)) continue
+      this.#old.push(digest)
+      this.#isOld.add(digest)
+      this.#place(digest, this.#indexResolver.indexNodesOf(digest))
+    }
+    this.#arm()
+    return !this.#isFull
+  }
+
+  get #isFull(): boolean {
+    return this.#digests.size >= ANNOUNCED_BLOBS_MAX
   }
 
   /** Whether the blob is among those to announce. The index nodes may not know it yet. */
@@ -100,7 +128,7 @@ export class Announcer implements Disposable {
     return this.known()
   }
 
-  /** Resolves when all index nodes are up to date, or after KNOWN_MS_MAX. */
+  /** Resolves when all index nodes are up to date but for a backlog of old blobs, or after KNOWN_MS_MAX. */
   async known(): Promise<void> {
     if (this.#isKnown) return
     const { promise, resolve } = Promise.withResolvers<void>()
@@ -113,7 +141,7 @@ export class Announcer implements Disposable {
   }
 
   get #isKnown(): boolean {
-    return this.#sessions.values().every(({ set, isSending }) => !isSending && !set.hasNews)
+    return this.#sessions.values().every(({ set }) => !set.hasUrgentNews)
   }
 
   /** Withdraws blobs that were evicted or found corrupt. */
@@ -164,13 +192,18 @@ export class Announcer implements Disposable {
 
   #place(digest: Digest, indexNodes: readonly string[]): void {
     this.#digests.set(digest, indexNodes)
-    for (const indexNode of indexNodes) this.#session(indexNode).set.add(digest)
+    for (const indexNode of indexNodes) {
+      const { set } = this.#session(indexNode)
+      if (this.#isOld.has(digest)) set.addOld(digest)
+      else set.add(digest)
+    }
   }
 
   #drop(digest: Digest): void {
     for (const indexNode of this.#digests.get(digest) ?? [])
       this.#sessions.get(indexNode)?.set.remove(digest)
     this.#digests.delete(digest)
+    this.#isOld.delete(digest)
   }
 
   #session(indexNode: string): Session {

@@ -36,7 +36,10 @@ function held(table: ProviderTable, of: readonly Digest[] = digests): Digest[] {
 
 test("announced-set: the index ends up with a node's exact set of blobs despite lost messages and restarts", () => {
   const step = fc.oneof(
-    fc.record({ kind: fc.constantFrom('add', 'remove'), at: fc.nat(digests.length - 1) }),
+    fc.record({
+      kind: fc.constantFrom('add', 'add old', 'remove'),
+      at: fc.nat(digests.length - 1),
+    }),
     fc.record({
       kind: fc.constantFrom(...ENDS),
       at: fc.constant(0),
@@ -52,6 +55,9 @@ test("announced-set: the index ends up with a node's exact set of blobs despite 
         if (kind === 'add') {
           wanted.add(digest)
           set.add(digest)
+        } else if (kind === 'add old') {
+          wanted.add(digest)
+          set.addOld(digest)
         } else if (kind === 'remove') {
           wanted.delete(digest)
           set.remove(digest)

@@ -298,3 +298,28 @@ test('announcer: a blob each second for a minute costs fewer than 25 messages, a
   assert(world.sent.length < 25, `${world.sent.length} messages`)
   for (let at = 0; at < 60; at++) assert(world.has('root', numbered(at)))
 })
+
+test('announcer: old blobs neither displace nor delay new ones, also after a restart of the index', async () => {
+  using world = new World()
+  world.use(singleIndexResolver('p'))
+  world.announcer.add(sha256('first'), 1, 'root')
+  const old = Array.from({ length: ANNOUNCED_BLOBS_MAX }, (_, at) => ({
+    digest: numbered(at),
+    size: BIG,
+  }))
+  assert.equal(world.announcer.addOld(old), false)
+  for (const digest of [sha256('second'), sha256('third'), numbered(60_000)]) {
+    world.tables.clear()
+    world.announcer.reached('p')
+    await world.pass(ANNOUNCE_INTERVAL_MS_MIN)
+    while (world.table('p').size === 0) await world.pass(ANNOUNCE_INTERVAL_MS_MIN)
+    const before = world.sent.length
+    await world.clock.run(world.announcer.publish([{ digest, size: 1 }]))
+    assert.equal(world.sent.length - before, 1)
+    assert(world.has('p', digest) && world.has('p', sha256('first')))
+  }
+  assert.deepEqual(
+    [3, 4].map((back) => world.announcer.has(numbered(old.length - back))),
+    [false, true],
+  )
+})
