@@ -49,17 +49,22 @@ export class ChunkTable {
     this.#chunksMax = chunksMax
   }
 
-  /** Loads the table, reading only a few bytes per stored chunk list. */
+  /** Counts the chunks of all lists only if the stored total is not about them, as after an older version has run. */
   static async load(db: Database, chunksMax: number): Promise<ChunkTable> {
     const table = new ChunkTable(db, chunksMax)
-    let isFirst = true
-    for await (const [key, value] of db.iterator({ gte: orderKey(0), lt: ORDER_END })) {
-      const sequence = sequenceOf(key)
-      if (isFirst) table.#firstSequence = sequence
-      isFirst = false
-      table.#nextSequence = sequence + 1
-      table.#chunkCount += decodeOrder(value).chunkCount
-    }
+    const range = { gte: orderKey(0), lt: ORDER_END }
+    const [first] = await db.keys({ ...range, limit: 1 }).all()
+    const [last] = await db.keys({ ...range, limit: 1, reverse: true }).all()
+    if (first === undefined || last === undefined) return table
+    table.#firstSequence = sequenceOf(first)
+    table.#nextSequence = sequenceOf(last) + 1
+    const [from, to, count = 0] = Buffer.from(db.getSync(TOTAL_KEY) ?? [])
+      .toString()
+      .split(' ')
+      .map(Number)
+    if (from === table.#firstSequence && to === table.#nextSequence) table.#chunkCount = count
+    else
+      for await (const value of db.values(range)) table.#chunkCount += decodeOrder(value).chunkCount
     return table
   }
 
@@ -127,6 +132,7 @@ export class ChunkTable {
           value: encodeOrder({ blob, chunkCount: chunks.length }),
         },
         { type: 'put', key: keyOf('l', blob), value: encoded },
+        totalOf(this.#firstSequence, this.#nextSequence + 1, this.#chunkCount + chunks.length),
       ])
       this.#nextSequence++
       this.#chunkCount += chunks.length
@@ -159,6 +165,7 @@ export class ChunkTable {
     await this.#write([
       { type: 'del', key },
       { type: 'del', key: keyOf('l', blob) },
+      totalOf(this.#firstSequence + 1, this.#nextSequence, this.#chunkCount - chunkCount),
     ])
     this.#firstSequence++
     this.#chunkCount -= chunkCount
@@ -179,6 +186,13 @@ function chunksIn(encoded: Uint8Array | undefined): readonly Chunk[] {
 /** Builds a row key. `l` + blob → chunk list; `c` + chunk → location; `o` + sequence → blob and chunk count. */
 const keyOf = (kind: 'l' | 'c', digest: Digest): Uint8Array =>
   Buffer.concat([Buffer.from(kind), digestBytes(digest)])
+const TOTAL_KEY = Buffer.from('t')
+/** The row with the number of chunks in a range of lists. */
+const totalOf = (firstSequence: number, nextSequence: number, chunkCount: number): Change => ({
+  type: 'put',
+  key: TOTAL_KEY,
+  value: Buffer.from(`${firstSequence} ${nextSequence} ${chunkCount}`),
+})
 const ORDER_END = Buffer.from('p')
 function orderKey(sequence: number): Buffer {
   const key = Buffer.alloc(9, 'o')
