@@ -224,3 +224,11 @@ test('standalone: errors say why there is no node', async () => {
     assert.equal(error.exit, 2)
   }
 })
+
+test('standalone: the store has a quota, which MESH_QUOTA changes', async () => {
+  using laptop = new Laptop()
+  const usage = async (quota: string) =>
+    (await succeeds(laptop, `MESH_QUOTA=${quota} ${PROGRAMS}/mesh du --standalone --json`)).stdout
+  assert.match(await usage(''), /"quotaBytes":10737418240/)
+  assert.doesNotMatch(await usage('none'), /"quotaBytes":\d/)
+})

@@ -14,6 +14,8 @@ import { runDaemon } from './run-daemon.ts'
 /** The user's variables apply to these sections. The others could open a port, or connect the node to a mesh. */
 const OPEN_SECTIONS: ReadonlySet<string> = new Set(['worker', 'store', 'nix', 'registries', 'log'])
 const FIXED_FLAGS = ['--listen=none', '--http=none', '--config=/dev/null', '--drain-deadline=2s']
+/** The store is in the user's cache directory, where nobody expects it to fill the disk. */
+const DEFAULT_QUOTA = '10GiB'
 
 const HELP = [
   'Usage: mesh-node standalone DIR [--json]',
@@ -54,6 +56,7 @@ function privateEnv(env: Env): Env {
   return {
     MESH_LOG_LEVEL: 'warn',
     ...env,
+    MESH_QUOTA: env['MESH_QUOTA'] || DEFAULT_QUOTA,
     ...Object.fromEntries(closed.map((setting) => [setting.env, undefined])),
   }
 }
