@@ -351,7 +351,11 @@ async function openBase(
         catalog,
         withdrawals,
       },
-      { data: config.data, wasRestored: trust.restoration?.lost !== undefined },
+      {
+        data: config.data,
+        quotaBytes: config.quotaBytes,
+        wasRestored: trust.restoration?.lost !== undefined,
+      },
     ),
   )
   const { actions, objects } = cacheIndex

@@ -23,6 +23,7 @@ export interface LevelOptions {
   /** Text for the corruption error: what happens if the operator moves the database's directory away. */
   readonly without: string
   readonly writeBufferBytes?: number
+  readonly openFilesMax?: number
 }
 
 /** Options for databases that are only caches, recreated if corrupt. The write buffer is small, as a node has several. */
@@ -42,6 +43,7 @@ export async function openLevel(place: LevelOptions): Promise<Database> {
     valueEncoding: 'view',
     cacheSize: CACHE_BYTES,
     writeBufferSize: place.writeBufferBytes ?? WRITE_BUFFER_BYTES,
+    ...(place.openFilesMax !== undefined && { maxOpenFiles: place.openFilesMax }),
   })
   try {
     await db.open()
@@ -54,7 +56,7 @@ export async function openLevel(place: LevelOptions): Promise<Database> {
 /** Opens a cache database and reads it with `load`. A corrupt database is deleted and recreated. */
 export async function openCacheDatabase<T>(
   deps: { readonly log: Logger },
-  options: Pick<LevelOptions, 'directory' | 'writeBufferBytes'>,
+  options: Pick<LevelOptions, 'directory' | 'writeBufferBytes' | 'openFilesMax'>,
   load: (db: Database) => Promise<T>,
 ): Promise<T> {
   const { directory } = options

@@ -3,6 +3,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { ObjectIndex, LEGACY_OBJECT_INDEX } from '../../gateway/nix/object-index.ts'
+import { diskSpace } from '../../io/fs/disk-space.ts'
 import { LocalCacheSet, type LocalCacheCatalog } from '../../store/caches/cache-scope.ts'
 import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
 import { startMigration } from '../../store/caches/migration.ts'
@@ -34,10 +35,17 @@ interface CacheIndexDeps {
   readonly withdrawals?: Document | undefined
 }
 
+interface CacheIndexOptions {
+  readonly data: string
+  readonly wasRestored?: boolean
+  /** The quota of the blob store. */
+  readonly quotaBytes?: number | undefined
+}
+
 /** Throws MESH0105 if another process has the index open. */
 export async function openCacheIndex(
   { clock, log, signer, trustStore, catalog, withdrawals }: CacheIndexDeps,
-  { data, wasRestored = false }: { readonly data: string; readonly wasRestored?: boolean },
+  { data, wasRestored = false, quotaBytes = Infinity }: CacheIndexOptions,
 ): Promise<CacheIndex> {
   await using stack = new AsyncDisposableStack()
   const table = stack.use(
@@ -46,6 +54,7 @@ export async function openCacheIndex(
   const cacheSet = new LocalCacheSet(() => catalog?.current, {
     selfId: signer.peerId,
     isRoot: withdrawals !== undefined,
+    capacityBytes: Math.min(quotaBytes, (await diskSpace(data)).totalBytes),
   })
   const state = new DurableActionCacheState(withdrawals)
   // Another leader may have changed the built-in caches, so invalidate the local entries until a keeper resends them.

@@ -15,9 +15,11 @@ import { quotaCostOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'
 
-/** Maximum number of action cache entries. Each takes about 1 KiB, and a Nix or Guix path a third of that. */
-const CACHED_RESULTS_MAX = 1_000_000
-const OBJECTS_MAX = 2_000_000
+/** The action cache has room for at least this many entries. Each takes about 1 KiB, and a Nix or Guix path a third of that. */
+const CACHED_RESULTS_MIN = 1_000_000
+/** A larger store gets one entry for this much of its capacity, which is less than most results have in outputs. */
+const BYTES_PER_RESULT = 64 * 1024
+const PATHS_PER_RESULT = 2
 /** Largest batch signed on the main thread. Waking other threads costs as much as a few signatures. */
 const SIGNED_HERE_MAX = 16
 
@@ -27,8 +29,12 @@ export interface BuiltInCache extends CatalogCache {
 }
 export type BuiltInCaches = Readonly<Record<BuiltInKind, BuiltInCache>>
 
-/** Derives the cache ids from the signer, so entries written by a disconnected node stay separate from the root's. */
-export function builtInCachesOf(signer: string): BuiltInCaches {
+/**
+ * Derives the cache ids from the signer, so entries written by a disconnected node stay separate from the root's. The
+ * quotas follow the capacity of this node's store. Evictions are not replicated, so replicas may differ in size.
+ */
+export function builtInCachesOf(signer: string, capacityBytes = 0): BuiltInCaches {
+  const resultsMax = Math.max(CACHED_RESULTS_MIN, Math.floor(capacityBytes / BYTES_PER_RESULT))
   const cacheOf = (kind: BuiltInKind, countMax: number): BuiltInCache => ({
     id: kind.charAt(0) + sha256(signer).slice(0, 11),
     name: `mesh.${kind}`,
@@ -37,7 +43,10 @@ export function builtInCachesOf(signer: string): BuiltInCaches {
     cleared: [],
     signer,
   })
-  return { results: cacheOf('results', CACHED_RESULTS_MAX), paths: cacheOf('paths', OBJECTS_MAX) }
+  return {
+    results: cacheOf('results', resultsMax),
+    paths: cacheOf('paths', PATHS_PER_RESULT * resultsMax),
+  }
 }
 
 export const isBuiltIn = (cache: CatalogCache): cache is BuiltInCache => 'signer' in cache

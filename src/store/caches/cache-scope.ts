@@ -17,7 +17,7 @@ export class LocalCacheSet {
   readonly isRoot: boolean
   readonly #selfId: string
   readonly #catalog: () => LocalCacheCatalog | undefined
-  readonly #ofRoot = memoizeLast(builtInCachesOf)
+  readonly #ofRoot: (root: string) => BuiltInCaches
   readonly #shared = memoizeLast(
     (catalog: LocalCacheCatalog | undefined): ById =>
       new Map([...(this.root ? byId(this.root) : []), ...(catalog?.byId ?? [])]),
@@ -32,9 +32,14 @@ export class LocalCacheSet {
 
   constructor(
     catalog: () => LocalCacheCatalog | undefined,
-    { selfId, isRoot }: { readonly selfId: string; readonly isRoot: boolean },
+    {
+      selfId,
+      isRoot,
+      capacityBytes,
+    }: { readonly selfId: string; readonly isRoot: boolean; readonly capacityBytes: number },
   ) {
-    this.own = builtInCachesOf(selfId)
+    this.own = builtInCachesOf(selfId, capacityBytes)
+    this.#ofRoot = memoizeLast((root: string) => builtInCachesOf(root, capacityBytes))
     this.isRoot = isRoot
     this.#selfId = selfId
     this.#catalog = catalog

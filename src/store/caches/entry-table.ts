@@ -27,9 +27,13 @@ import { unpackDigests, digestToRowKey, RowStore, type RowTransaction } from './
 const NUMBER_BYTES = 8
 /** Size of Level's write buffer. Large, because keys are random and each flush triggers a compaction. */
 const WRITE_BUFFER_BYTES = 8 * 1024 * 1024
+/** Level maps each open table of 2 MiB into memory. A million results take about this many; others are opened on demand. */
+const OPEN_FILES_MAX = 500
 const BATCH = 1_000
-/** A cache over its quota is trimmed to this share of it, so that not every write evicts. */
+/** A cache over its quota is trimmed towards this share of it, so that not every write evicts. */
 const TRIMMED_SHARE = 0.99
+/** Number of entries evicted per write. The write that gets below the quota is the last, however large the cache is. */
+const TRIM_BATCH = 250
 const NOTHING = new Uint8Array()
 const HEAD = 'mhead'
 const ID = 'mid'
@@ -74,7 +78,7 @@ export function openEntryTable(
 ): Promise<EntryTable> {
   return openCacheDatabase(
     deps,
-    { ...options, writeBufferBytes: WRITE_BUFFER_BYTES },
+    { ...options, writeBufferBytes: WRITE_BUFFER_BYTES, openFilesMax: OPEN_FILES_MAX },
     async (db) => new EntryTable(deps.clock, new RowStore(db)),
   )
 }
@@ -267,12 +271,12 @@ class EntryTable implements AsyncDisposable {
     quotaBytes,
     ageMs,
   }: Pick<CatalogCache, 'id' | 'quotaBytes' | 'ageMs'>): Promise<void> {
-    const bytesMax = this.usageOf(id).bytes > quotaBytes ? quotaBytes * TRIMMED_SHARE : Infinity
     const expired = `u${id}${sortable(Math.max(0, this.#expiryWallMs - ageMs))}`
     for (let after: string | undefined, isDone = false; !isDone;) {
-      const oldest = await this.#rows.range({ prefix: `u${id}`, after, countMax: BATCH })
+      const bytesMax = this.usageOf(id).bytes > quotaBytes ? quotaBytes * TRIMMED_SHARE : Infinity
+      const oldest = await this.#rows.range({ prefix: `u${id}`, after, countMax: TRIM_BATCH })
       after = oldest.at(-1)?.[0]
-      isDone = oldest.length < BATCH
+      isDone = oldest.length < TRIM_BATCH
       await this.#rows.transact((rows) => {
         for (const [row] of oldest) {
           const { entries, bytes } = usageIn(rows.get(`t${id}`))

@@ -119,7 +119,7 @@ export class Replica implements AsyncDisposable {
     if (entries.some(({ inline }) => inline === undefined)) this.onChange()
   }
 
-  /** Evicts without blocking the write, so that a job that stores its result does not wait for 10,000 evictions. */
+  /** Evicts without blocking the write, so that a job that stores its result does not wait for it. */
   #trimInBackground(cache: CatalogCache): void {
     if (this.#trimming.has(cache.id)) return
     this.#trimming.add(cache.id)

@@ -22,6 +22,9 @@ import type { Replica } from './replica.ts'
 
 const VERIFIED_MAX = 16_384
 
+/** Maximum number of entries that a count reads. */
+const COUNTED_MAX = 100_000
+
 export interface InlineValue {
   readonly key: Digest
   readonly group?: Digest
@@ -191,11 +194,17 @@ export class SignedEntries {
     return this.#deps.table.sync()
   }
 
-  /** Counts matching entries by scanning the node's own cache, without verifying signatures. */
+  /** Counts matching entries of the node's own cache, without verifying signatures. In a large cache it is an estimate. */
   async countWhere(matches: (entry: InlineEntry) => boolean): Promise<number> {
-    let count = 0
-    for await (const some of this.#deps.table.entriesOf(this.#own.id))
+    const { table } = this.#deps
+    let [count, readCount] = [0, 0]
+    for await (const some of table.entriesOf(this.#own.id)) {
+      // Keys are hashes, so the first entries are a random sample.
+      if (readCount >= COUNTED_MAX)
+        return Math.round((count * table.usageOf(this.#own.id).entries) / readCount)
       count += some.filter(hasValue).filter(matches).length
+      readCount += some.length
+    }
     return count
   }
 

@@ -190,7 +190,7 @@ export class ActionCache {
     })
   }
 
-  /** Invalidates a builder's results from the period `during`, and counts them with a full scan. */
+  /** Invalidates a builder's results from the period `during`, and counts them. */
   async withdraw(builder: string, during: Invalidation): Promise<number> {
     const marks = [{ builder, ...during, atWallMs: this.entries.nextWallMs() }]
     await this.publishWithdrawals(marks)

@@ -2,7 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { isCacheEntryCleared } from '../../../src/store/caches/entry-rules.ts'
+import { LocalCacheSet } from '../../../src/store/caches/cache-scope.ts'
+import { isCacheEntryCleared, quotaCostOf } from '../../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../../src/store/caches/entry-table.ts'
 import type { CatalogCache } from '../../../src/wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../../src/wire/caches/cache-messages.ts'
@@ -124,4 +125,30 @@ test("cache entries: a stale replica cannot bring back a user's entries after th
   await table.removeWhere(cleared.id, (one) => isCacheEntryCleared(one, cleared), never)
   await table.merge([...before, entry('c', 'later', { version: 2 })], known(cleared))
   assert.deepEqual(has('a', 'b', 'c'), ['b', 'c'])
+})
+
+test('cache entries: the action cache grows with the store, at the root and on other replicas', () => {
+  const catalog = { root: 'root', byId: new Map(), nodes: new Map() }
+  for (const selfId of ['root', 'keeper']) {
+    const quotaWith = (capacityBytes: number) =>
+      new LocalCacheSet(() => catalog, { selfId, isRoot: selfId === 'root', capacityBytes }).root
+        ?.results.quotaBytes
+    assert.equal(quotaWith(2 ** 30), 1_000_000 * quotaCostOf(0))
+    assert.equal(quotaWith(2 ** 40), 2 ** 24 * quotaCostOf(0))
+  }
+})
+
+test('cache entries: a large cache that has just passed its quota evicts one batch', async () => {
+  await using replica = await open()
+  const { table } = replica
+  const large = entry('large', '', {
+    blob: { digest: sha256(''), size: 2 ** 30 },
+    usedAtWallMs: START + 1,
+  })
+  await table.merge(
+    [...Array.from({ length: 600 }, (_, at) => entry(`${at}`, 'x')), large],
+    known(),
+  )
+  await table.trim({ ...CACHE, quotaBytes: table.usageOf(CACHE.id).bytes - 1 })
+  assert.equal(table.usageOf(CACHE.id).entries, 601 - 250)
 })
