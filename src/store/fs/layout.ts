@@ -96,12 +96,14 @@ export function writeFormat(directory: string): void {
 }
 
 /**
- * All blobs committed up to `atWallMs` are durable. `clean` is set by a clean shutdown, and means that the index and
- * `executables` match the files.
+ * All blobs committed up to `atWallMs` are durable. `clean` means that the index matches the files. Only an orderly
+ * shutdown sets it, or the optional fields.
  */
 const Checkpoint = z.object({
   atWallMs: z.number(),
   clean: z.boolean(),
+  /** The number of blob directories that an unfinished recovery has compared with the index. */
+  reconciledCount: z.int().min(0).max(256).optional(),
   executables: z.object({ count: z.int().min(0), bytes: z.int().min(0) }).optional(),
 })
 export type Checkpoint = z.infer<typeof Checkpoint>

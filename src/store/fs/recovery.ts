@@ -3,11 +3,12 @@
  *
  * Commits are not synced individually, so a power cut can leave truncated or corrupt files. Blobs marked as unsynced
  * are rehashed in the background, or before their first use, so startup is not delayed. The directories are then
- * compared with the index to find interrupted operations.
+ * slowly compared with the index to find interrupted operations.
  */
 import { existsSync, lstatSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import type { Logger } from 'pino'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
@@ -19,6 +20,10 @@ import type { Trash } from './trash.ts'
 import { verifyFile } from './verify.ts'
 
 const FILES_PER_TURN = 256
+const DIRECTORY_COUNT = 256
+/** After a crash, directories are compared with the index in steps of this many files, at about a tenth of a CPU. */
+const FILES_PER_STEP = 2_000
+const FILES_PER_MS = 10
 
 /**
  * Rebuilds an empty index from the files before the store is used, in 15 to 40 s per million. Files newer than the last
@@ -51,7 +56,7 @@ export async function rebuildIndex(
 async function* blobsOnDisk(layout: FsLayout, log: Logger): AsyncGenerator<Digest> {
   // List the digest prefix directories that exist; a new store has none of the 256.
   const prefixes = new Set(await readdirOrEmpty(layout.blobs))
-  for (let firstByte = 0; firstByte < 256; firstByte++) {
+  for (let firstByte = 0; firstByte < DIRECTORY_COUNT; firstByte++) {
     const directory = layout.prefix(firstByte)
     if (prefixes.has(basename(directory))) yield* await digestsIn(directory, log)
   }
@@ -121,22 +126,63 @@ export interface UnverifiedBlobsDeps {
   readonly syncScheduler: BlobSyncScheduler
 }
 
-/** Indexes intact unindexed files, removes corrupt ones, and drops index entries with no file. The store stays usable. */
-export async function reconcileIndexWithFiles(
-  deps: {
-    readonly layout: FsLayout
-    readonly index: BlobIndex
-    readonly files: BlobFiles
-    readonly trash: Trash
-    readonly log: Logger
-  },
-  signal: AbortSignal,
-): Promise<void> {
-  const { layout, index, files, trash, log } = deps
-  let foundCount = 0
-  for (let firstByte = 0; firstByte < 256; firstByte++) {
-    signal.throwIfAborted()
+interface RecoveryDeps {
+  readonly log: Logger
+  readonly tasks: BackgroundTasks
+  readonly layout: FsLayout
+  readonly index: BlobIndex
+  readonly files: BlobFiles
+  readonly trash: Trash
+  readonly unverified: UnverifiedBlobs
+}
+
+type RecoveryState = Pick<Checkpoint, 'clean' | 'reconciledCount'>
+
+/** Recovers in the background, from where the last orderly shutdown has left off. The store stays usable. */
+export class Recovery implements AsyncDisposable {
+  readonly #deps: RecoveryDeps
+  readonly #task: BackgroundTask
+  readonly #ended = Promise.withResolvers<void>()
+  #reconciledCount: number
+  #foundCount = 0
+
+  constructor(deps: RecoveryDeps, { clean, reconciledCount = 0 }: RecoveryState) {
+    this.#deps = deps
+    this.#reconciledCount = clean ? DIRECTORY_COUNT : reconciledCount
+    this.#task = deps.tasks.start('store-recovery', (signal) => this.#step(signal))
+  }
+
+  /** Resolves when the recovery has finished, or was disposed. */
+  get ended(): Promise<void> {
+    return this.#ended.promise
+  }
+
+  get state(): RecoveryState {
+    const reconciledCount = this.#reconciledCount
+    const clean = reconciledCount === DIRECTORY_COUNT && this.#deps.unverified.count === 0
+    return clean ? { clean } : { clean, reconciledCount }
+  }
+
+  /** Returns the pause before the next step. */
+  async #step(signal: AbortSignal): Promise<number> {
+    const { log, index, unverified } = this.#deps
+    await unverified.checkAll(signal)
+    for (let fileCount = 0; this.#reconciledCount < DIRECTORY_COUNT;) {
+      if (fileCount >= FILES_PER_STEP) return fileCount / FILES_PER_MS
+      signal.throwIfAborted()
+      fileCount += await this.#reconcile(this.#reconciledCount)
+      if (++this.#reconciledCount === DIRECTORY_COUNT)
+        log.info({ ...index.stats(), foundCount: this.#foundCount }, 'store recovered')
+    }
+    this.#ended.resolve()
+    return Infinity
+  }
+
+  /** Indexes intact unindexed files, removes corrupt ones, and drops records without a file. Returns the number of files. */
+  async #reconcile(firstByte: number): Promise<number> {
+    const { layout, index, files, trash, log } = this.#deps
     const unknown = new Set(await digestsIn(layout.prefix(firstByte), log))
+    const fileCount = unknown.size
     const withoutFile: Digest[] = []
     for await (const batch of index.scan({ firstByte }))
       for (const [digest] of batch) if (!unknown.delete(digest)) withoutFile.push(digest)
@@ -145,13 +191,19 @@ export async function reconcileIndexWithFiles(
     for (const digest of unknown) {
       if (index.find(digest) !== undefined) continue
       const { verdict, size } = await verifyFile(layout.blob(digest), digest)
-      if (index.find(digest) !== undefined) continue
+      // An eviction unindexes a blob before it unlinks the file, and may have done so during the hashing.
+      if (index.find(digest) !== undefined || !existsSync(layout.blob(digest))) continue
       if (verdict === 'whole') {
         files.know({ digest, size })
-        foundCount++
+        this.#foundCount++
       } else if (verdict === 'damaged') trash.take(layout.blob(digest))
     }
+    await index.flush()
+    return fileCount
   }
-  await index.flush()
-  log.info({ ...index.stats(), foundCount }, 'store recovered')
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#task[Symbol.asyncDispose]()
+    this.#ended.resolve()
+  }
 }

@@ -34,7 +34,7 @@ import {
   writeFormat,
   type Checkpoint,
 } from './layout.ts'
-import { rebuildIndex, reconcileIndexWithFiles, UnverifiedBlobs } from './recovery.ts'
+import { rebuildIndex, Recovery, UnverifiedBlobs } from './recovery.ts'
 import { Trash } from './trash.ts'
 
 export interface StoreDeps {
@@ -129,7 +129,7 @@ async function assemble(
   mkdirSync(layout.temporary, { recursive: true })
   for (const name of readdirSync(layout.temporary)) trash.take(join(layout.temporary, name))
   // After a crash, executable copies may be corrupt. Discard them; they are recreated on demand.
-  const made = checkpoint.clean ? checkpoint.executables : undefined
+  const made = checkpoint.executables
   if (made === undefined) trash.take(layout.executables)
   const executables = new ExecutableCopies(
     { layout, trash },
@@ -154,19 +154,7 @@ async function assemble(
   const retention = await openRetention(deps, options, core)
   const scrubber = openScrubber(deps, options, core)
 
-  const lifetime = new AbortController()
-  let isRecovered = checkpoint.clean || isNew
-  const recover = async (): Promise<void> => {
-    await unverified.checkAll(lifetime.signal)
-    if (!isRecovered)
-      await reconcileIndexWithFiles({ layout, index, files, trash, log }, lifetime.signal)
-    isRecovered = true
-  }
-  const recovered = recover().catch((error: unknown) => {
-    // Recovery is retried at the next start.
-    isRecovered = false
-    if (!lifetime.signal.aborted) log.error({ err: error }, 'recovery failed')
-  })
+  const recovery = new Recovery({ ...core, log, tasks }, isNew ? { clean: true } : checkpoint)
   syncScheduler.start(tasks)
   const ordering = tasks.start('use-order', () => index.ordered())
 
@@ -175,12 +163,11 @@ async function assemble(
     ...core,
     ...retention,
     scrubber,
-    recovered,
+    recovered: recovery.ended,
     workers,
     async [Symbol.asyncDispose]() {
-      lifetime.abort(new Error('the store is closing'))
       ordering.stop()
-      await recovered
+      await recovery[Symbol.asyncDispose]()
       await Promise.all(
         [scrubber, retention.spaceManager, trash].map((part) => part[Symbol.asyncDispose]()),
       )
@@ -192,7 +179,7 @@ async function assemble(
       }
       await writeCheckpoint(layout.directory, {
         atWallMs,
-        clean: isRecovered && unverified.count === 0,
+        ...recovery.state,
         executables: executables.stats(),
       })
     },

@@ -73,12 +73,20 @@ export class Trash implements AsyncDisposable {
         last = this.#sequence
         for (const name of await readdirOrEmpty(this.#directory)) {
           if (this.#isClosed) return
-          await rm(join(this.#directory, name), { recursive: true, force: true })
+          await this.#remove(join(this.#directory, name))
         }
       }
     } finally {
       this.#emptying = undefined
     }
+  }
+
+  /** A recursive `rm` would start on all files at once, such as all executable copies after a crash, and cannot be stopped. */
+  async #remove(path: string): Promise<void> {
+    if (lstatSync(path, { throwIfNoEntry: false })?.isDirectory() === true)
+      for (const name of await readdirOrEmpty(path))
+        if (!this.#isClosed) await this.#remove(join(path, name))
+    if (!this.#isClosed) await rm(path, { recursive: true, force: true })
   }
 
   /** Stops deleting; the next start removes the rest. */
