@@ -23,6 +23,8 @@ const GAPS_MAX = 256
 const UNAVAILABLE_MS = 3600_000
 const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
+/** A periodic audit reads this many batches per round, 18 million entries a day, and resumes after a restart. */
+const AUDIT_BATCHES_MAX = 512
 
 export interface BlobFetchPass {
   /** First try, retry, or full rescan. Only a first try marks local blobs as used, as another node may have used them. */
@@ -74,6 +76,7 @@ export class KeeperBlobSync implements AsyncDisposable {
   #position: number
   #gaps: Gap[] = []
   #auditAtMs: number
+  #hasLostBlobs = false
   #changeCount = 0
 
   constructor(deps: KeeperGoalDeps, kind: KeeperBlobSyncOptions) {
@@ -118,7 +121,7 @@ export class KeeperBlobSync implements AsyncDisposable {
 
   /** Rechecks the whole change log for missing blobs now. Call this when the store has dropped corrupt blobs. */
   auditNow(): void {
-    this.#auditAtMs = 0
+    this.#hasLostBlobs = true
     this.#repairing.wake()
   }
 
@@ -172,18 +175,27 @@ export class KeeperBlobSync implements AsyncDisposable {
   }
 
   async #repair(signal: AbortSignal): Promise<boolean> {
-    const { clock, isKeeper, replicator } = this.#deps
+    const { clock, replicator } = this.#deps
     const haveNodesChanged = this.#changeCount !== replicator.changeCount
     this.#changeCount = replicator.changeCount
     // Retry only the downloads that are due: a new failure triggers this run, but must not cut older backoffs short.
     for (const gap of this.#gaps.toReversed())
       if (haveNodesChanged || clock.nowMs() >= gap.dueAtMs) await this.#retry(gap, signal)
-    if (clock.nowMs() >= this.#auditAtMs) {
-      this.#auditAtMs = clock.nowMs() + AUDIT_MS
-      for (let at = 0, end = this.#position; at < end && isKeeper();)
-        at = await this.#tryBatch(at, 'audit', signal)
-    }
+    if (this.#hasLostBlobs || clock.nowMs() >= this.#auditAtMs) await this.#audit(signal)
     return this.#gaps.length === 0
+  }
+
+  async #audit(signal: AbortSignal): Promise<void> {
+    const { clock, table, isKeeper } = this.#deps
+    const [mark, end] = [`audit of ${this.#kind.mark}`, this.#position]
+    let [at, left] = this.#hasLostBlobs ? [0, Infinity] : [table.markOf(mark), AUDIT_BATCHES_MAX]
+    this.#hasLostBlobs = false
+    // Half a round, so that the next round is not too early.
+    this.#auditAtMs = clock.nowMs() + FIRST_AUDIT_MS / 2
+    for (; at < end && left > 0 && isKeeper(); left--)
+      at = await this.#tryBatch(at, 'audit', signal)
+    if (at >= end) this.#auditAtMs = clock.nowMs() + AUDIT_MS
+    await table.setMark(mark, at < end ? at : 0)
   }
 
   async #retry(gap: Gap, signal: AbortSignal): Promise<void> {

@@ -58,3 +58,33 @@ test('keeper-goal: a failed blob copy blocks no other and is retried after a res
   await turnOver()
   assert(here.has(7))
 })
+
+test('keeper-goal: the audit after a start reads a part of a long log, and the next start continues it', async () => {
+  const clock = new StepClock()
+  using replicator = replicatorOn(clock)
+  const marks = new Map([['m', 10_000_000]])
+  let read: number[] = []
+  const table = {
+    head: 10_000_000,
+    async changes(after: number, count: number) {
+      read.push(after)
+      return { entries: [], upTo: after + count, hasMore: true }
+    },
+    changesAtMost: () => 0,
+    markOf: (name: string) => marks.get(name) ?? 0,
+    setMark: async (name: string, position: number) => void marks.set(name, position),
+  }
+  for (const from of [0, 512 * 256]) {
+    await using _ = new KeeperBlobSync(
+      { clock, replicator, table, isKeeper: () => true, isPeerOffline: () => false, onChange() {} },
+      {
+        reason: 'output',
+        mark: 'm',
+        gatherMs: () => undefined,
+        fetch: async () => ({ waiting: 0 }),
+      },
+    )
+    for (read = []; read.length === 0; await turnOver()) clock.step(60_000)
+    assert.deepEqual([read[0], read.length], [from, 512])
+  }
+})
