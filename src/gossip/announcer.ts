@@ -96,12 +96,12 @@ export class Announcer implements Disposable {
   }
 
   /**
-   * Announces the large ones of the blobs that were stored before this process started, given newest first. They never
+   * Announces blobs that were stored before this process started, given newest first. They never
    * delay or displace other blobs. Returns whether there is room for more.
    */
   addOld(blobs: readonly BlobRef[]): boolean {
-    for (const { digest, size } of blobs) {
-      if (this.#isFull || size < ANNOUNCE_BYTES_MIN || this.#digests.has(digest)) continue
+    for (const { digest } of blobs) {
+      if (this.#isFull || this.#digests.has(digest)) continue
       this.#old.push(digest)
       this.#isOld.add(digest)
       this.#place(digest, this.#indexResolver.indexNodesOf(digest))

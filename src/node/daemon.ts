@@ -304,7 +304,7 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 
 /** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
-  { log, tasks, config, stack }: StartupContext,
+  { clock, log, tasks, config, stack }: StartupContext,
   { coordinatorProxy, signer, store, chunks, actions, catalog, blobs, worker }: NodeComponents,
   { local }: OpenedCoordinator,
 ): void {
@@ -333,7 +333,8 @@ function keepInStep(
   )
   stack.use(
     watchStoreChanges({
-      log,
+      clock,
+      tasks,
       store,
       chunks,
       announcer,

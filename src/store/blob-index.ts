@@ -271,6 +271,23 @@ export class BlobIndex {
     }
   }
 
+  /** Yields a snapshot of the most recently used blobs, newest first. */
+  async *newestFirst(limit: number): AsyncGenerator<readonly BlobUse[]> {
+    await this.ordered()
+    const iterator = this.#db.iterator({
+      ...USE_ORDER_RANGE,
+      reverse: true,
+      limit,
+      fillCache: false,
+    })
+    try {
+      for (let rows; (rows = await iterator.nextv(SCAN_BATCH)).length > 0;)
+        yield rows.map(decodeUse)
+    } finally {
+      await iterator.close()
+    }
+  }
+
   /** Leaves no iterator open, since the database may be reopened after a failed write. */
   #rows(range: { gt: Uint8Array; lt: Uint8Array; limit: number }): Promise<Row[]> {
     this.#reopener.check()

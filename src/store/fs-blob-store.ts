@@ -89,6 +89,8 @@ export interface FsBlobStore extends BlobStore {
   keptForOthers(countMax: number): Promise<RetainedEntry[]>
   /** Recursively removes entries that other nodes now keep, except blobs still needed locally. */
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats>
+  /** Yields the most recently used blobs in batches, newest first. Some may have been removed since the call. */
+  newestFirst(countMax: number): AsyncIterable<readonly BlobRef[]>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
   /**
@@ -418,6 +420,11 @@ class FileStore implements FsBlobStore {
 
   stats(): StoreStats {
     return this.#parts.index.stats()
+  }
+
+  async *newestFirst(countMax: number): AsyncGenerator<readonly BlobRef[]> {
+    for await (const batch of this.#parts.index.newestFirst(countMax))
+      yield batch.map(({ digest, sizeBytes }) => ({ digest, size: sizeBytes }))
   }
 
   async *list(): AsyncGenerator<StoredBlob> {

@@ -1,15 +1,20 @@
 /** Propagates changes in the blob store to the chunk index, the blob index and the action cache. */
 import type { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
-import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../../base/background-tasks.ts'
+import { sleep, type Clock } from '../../base/clock.ts'
 import { type Announcer } from '../../gossip/announcer.ts'
-import type { StoredBlob } from '../../store/blob-store.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { ANNOUNCE_BYTES_MIN, ANNOUNCED_BLOBS_MAX } from '../../wire/core/announcement.ts'
+import { ANNOUNCE_BYTES_MIN } from '../../wire/core/announcement.ts'
 import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 
+/** A start looks for blobs to announce among this many of the most recently used ones. */
+const SEARCHED_BLOBS_MAX = 250_000
+const SEARCHED_PER_MS = 20
+
 export interface StoreWatcherDeps {
-  readonly log: Logger
+  readonly clock: Clock
+  readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
   readonly chunks: Pick<ChunkIndex, 'add'>
   readonly announcer: Announcer
@@ -20,10 +25,8 @@ export interface StoreWatcherDeps {
 
 /** Watches the store until disposed. Existing blobs are announced in the background. */
 export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
-  const { log, store, chunks, announcer, takeBack } = deps
+  const { tasks, store, chunks, announcer, takeBack } = deps
   const stack = new DisposableStack()
-  const lifetime = new AbortController()
-  stack.defer(() => lifetime.abort())
   stack.use(
     store.onStored(({ digest, size }) => {
       chunks.add({ digest, size })
@@ -37,30 +40,22 @@ export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
       if (doubt !== undefined) await takeBack(doubt)
     }),
   )
-  announceAll(deps, lifetime.signal).catch((error: unknown) => {
-    if (!lifetime.signal.aborted) log.warn({ err: error }, 'the store was not announced')
-  })
+  for (const { digest, size } of store.pins.list()) announcer.add(digest, size, 'root')
+  const announcing = tasks.start('announce-store', (signal) => announceOldBlobs(deps, signal))
+  stack.defer(() => announcing.stop())
   return stack
 }
 
-/** Announces the pins, and the most recently used blobs that are large enough to index. */
-async function announceAll(
-  { store, announcer }: Pick<StoreWatcherDeps, 'store' | 'announcer'>,
+async function announceOldBlobs(
+  { clock, store, announcer }: StoreWatcherDeps,
   signal: AbortSignal,
 ): Promise<void> {
-  await store.recovered
-  let newest: StoredBlob[] = []
-  for await (const blob of store.list()) {
+  for await (const batch of store.newestFirst(SEARCHED_BLOBS_MAX)) {
     signal.throwIfAborted()
-    if (blob.size < ANNOUNCE_BYTES_MIN) continue
-    newest.push(blob)
-    if (newest.length >= 2 * ANNOUNCED_BLOBS_MAX) newest = latest(newest)
+    const large = batch.filter(
+      ({ digest, size }) => size >= ANNOUNCE_BYTES_MIN && store.isListed(digest),
+    )
+    if (!announcer.addOld(large)) return
+    await sleep(clock, batch.length / SEARCHED_PER_MS, signal)
   }
-  for (const { digest, size } of latest(newest)) announcer.add(digest, size, 'part')
-  for (const { digest, size } of store.pins.list()) announcer.add(digest, size, 'root')
-}
-
-/** Returns the `ANNOUNCED_BLOBS_MAX` most recently used blobs, oldest first. */
-function latest(blobs: readonly StoredBlob[]): StoredBlob[] {
-  return blobs.toSorted((a, b) => a.usedAtWallMs - b.usedAtWallMs).slice(-ANNOUNCED_BLOBS_MAX)
 }
