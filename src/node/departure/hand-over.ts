@@ -40,8 +40,8 @@ const SAFE_PASSES_MAX = 3
 /** Maximum time that a call waits for `mesh nodes check`, which then continues in the background. */
 const ANSWER_MS = 8_000
 /** A node that will return hands its whole store over at a stop only up to these sizes, which take a few seconds. */
-const WHOLE_BLOBS_MAX = 20_000
-const WHOLE_BYTES_MAX = 2 * 1024 ** 3
+const WHOLE_STORE_BLOBS = 20_000
+const WHOLE_STORE_BYTES = 2 * 1024 ** 3
 /** Without the root's plan a node cannot tell which blobs are needed, so all count as needed. */
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: true }
 
@@ -215,7 +215,7 @@ export class HandOver {
     const { isEphemeral, self, store, caches, saver } = this.#deps
     const { count, bytes } = store.stats()
     const entryCount = saver === undefined ? 0 : caches.index.table.changesAtMost(0)
-    const isLarge = Math.max(count, entryCount) > WHOLE_BLOBS_MAX || bytes > WHOLE_BYTES_MAX
+    const isLarge = Math.max(count, entryCount) > WHOLE_STORE_BLOBS || bytes > WHOLE_STORE_BYTES
     const scans = isCut || self().roles.includes('store') || caches.index.cacheSet.isReplica()
     return isLarge && scans && !isEphemeral()
   }
