@@ -45,7 +45,7 @@ export class Bench implements AsyncDisposable {
   readonly #directory: string
   #owner: SchedulerDriver | undefined
   #api: CoordinatorApi | undefined
-  #journal: AsyncDisposable | undefined
+  journal: Awaited<ReturnType<typeof openJournal>> | undefined
   #actions: AsyncDisposable | undefined
   #members: MembersApi | undefined
 
@@ -70,7 +70,7 @@ export class Bench implements AsyncDisposable {
       { data: this.#directory },
     )
     const { actions } = index
-    this.#journal = journal
+    this.journal = journal
     this.#actions = index
     const { clock } = this
     const self = (): PeerRecord => ({
@@ -204,7 +204,7 @@ export class Bench implements AsyncDisposable {
 
   async #close(): Promise<void> {
     await this.owner.stop()
-    await this.#journal?.[Symbol.asyncDispose]()
+    await this.journal?.[Symbol.asyncDispose]()
     await this.#actions?.[Symbol.asyncDispose]()
   }
 
