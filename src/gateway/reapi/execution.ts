@@ -16,7 +16,7 @@ import { JobQueue } from '../../jobs/job-queue.ts'
 import { cancelJob, type JobOutcome, type Job } from '../../jobs/port.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import { sourceEntriesOf } from '../../wire/jobs/source-entries.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
@@ -36,7 +36,6 @@ import { errorResponse, responseOf, type ResponseDeps } from './execute-response
 import { InputRootConverter, MissingBlobsError, type DirEntry } from './input-roots.ts'
 import type { InvocationTracker, ReapiConnection, Invocation } from './invocations.ts'
 import { asFiles, type InvocationBlobs } from './invocation-blobs.ts'
-import { isBlobEntry } from '../../store/incomplete-entries.ts'
 import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
 import {
@@ -235,11 +234,7 @@ export class ExecutionService {
     })
     const { derivation } = action
     using blobs = this.#deps.invocationBlobs.enter(caller.invocation, client.connection)
-    blobs.keep(
-      inputsOf(derivation)
-        .flatMap((input) => (input.kind === 'entry' ? input.entry : []))
-        .filter(isBlobEntry),
-    )
+    blobs.keep(sourceEntriesOf(derivation))
     const graph = {
       v: 1,
       name: caller.request,

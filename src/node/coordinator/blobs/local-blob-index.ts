@@ -11,7 +11,7 @@ import { ProviderTable } from '../../../gossip/provider-table.ts'
 import { SwarmTracker } from '../../../gossip/swarm-tracker.ts'
 import { BlobSubscriptions } from '../../../gossip/watches.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
-import { inputsOf } from '../../../wire/jobs/derivation-inputs.ts'
+import { sourceEntriesOf } from '../../../wire/jobs/source-entries.ts'
 import { inputEntriesOfAction, type Action } from '../../../wire/jobs/action.ts'
 import {
   ANNOUNCEMENT_TTL_MS,
@@ -419,10 +419,6 @@ class NamedPeers {
 export function requestSourcesOf({ graph }: Pick<RequestWire, 'graph'>): Entry[] {
   const sources = new Map<Digest, Entry>()
   for (const derivation of graph.derivations)
-    for (const input of inputsOf(derivation)) {
-      if (input.kind !== 'entry') continue
-      const blob = blobOf(input.entry)
-      if (blob !== undefined) sources.set(blob.digest, input.entry)
-    }
+    for (const entry of sourceEntriesOf(derivation)) sources.set(entry.digest, entry)
   return [...sources.values()]
 }

@@ -71,7 +71,7 @@ const digestOf = (text: string): Digest => {
   return entry.digest
 }
 
-test("lease-sets: blobs are retained in priority order: running jobs' inputs, ready jobs' inputs, active requests' outputs, under-replicated outputs", () => {
+test("lease-sets: blobs are retained in priority order: running jobs' inputs, ready jobs' inputs, active requests' sources and outputs, under-replicated outputs", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('done', [derivation('old', { sources: ['source of old'] })])
@@ -98,9 +98,9 @@ test("lease-sets: blobs are retained in priority order: running jobs' inputs, re
   ].map((entry) => (entry.kind === 'symlink' ? '' : (names.get(entry.digest) ?? 'unknown')))
   assert.deepEqual(
     order.toSorted((a, b) => (a < b ? -1 : 1)),
-    ['b', 'c', 'output of a', 'output of a', 'output of old'],
+    ['a', 'b', 'b', 'c', 'c', 'output of a', 'output of a', 'output of old'],
   )
-  assert.deepEqual(order.slice(2), ['c', 'output of a', 'output of old'])
+  assert.deepEqual(order.slice(2), ['c', 'a', 'b', 'c', 'output of a', 'output of old'])
 })
 
 test('lease-sets: a chain needs its later sources and its latest output, and its result is optional once it has ended', async () => {
