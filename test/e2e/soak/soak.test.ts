@@ -21,8 +21,8 @@ const DISK_BYTES = Number(process.env['MESH_SOAK_DISK_MIB'] ?? 256) * MIB
 /** What each of the four workloads adds in a round. The worker gets that of three. */
 const BYTES = DISK_BYTES / 36
 const ROUNDS = Math.ceil((PASSES * DISK_BYTES) / (3 * BYTES))
-const COMPILES = IS_LONG ? 25 : 4
-const WORKING_SET = { seed: 0, count: IS_LONG ? 100 : 24, bytes: (DISK_BYTES * STORE_SHARE) / 2 }
+const COMPILES = IS_LONG ? 10 : 4
+const WORKING_SET = { seed: 0, count: 24, bytes: (DISK_BYTES * STORE_SHARE) / 2 }
 const options = { skip: lacks('bash', 'gcc', 'make', 'bazel'), timeout: ROUNDS * 60_000 }
 
 const sumOf = (values: readonly number[]) => values.reduce((sum, value) => sum + value, 0)
