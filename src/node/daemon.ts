@@ -18,6 +18,7 @@ import { NODE_FILE, type DaemonInfoFile } from '../wire/machines/node-file.ts'
 import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work/work-messages.ts'
 import { watchStoreChanges } from './blobs/follow-store.ts'
+import { isBlobEntry } from '../store/incomplete-entries.ts'
 import { PromisedBlobs } from '../gateway/promised-blobs.ts'
 import { PinReplicationGoal } from './blobs/pin-goal.ts'
 import { DiskOffloadGoal } from './blobs/space-goal.ts'
@@ -319,6 +320,7 @@ function keepInStep(
     !catalog.hasOtherIndex &&
     config.bucket === undefined &&
     Object.values(outputs).some((output) => output.kind !== 'symlink' && isGone(output))
+  actions.onHit = ({ outputs }) => store.touch(Object.values(outputs).filter(isBlobEntry))
   const takeBack = stack.use(
     new ResultInvalidator({
       tasks,

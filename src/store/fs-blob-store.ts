@@ -62,6 +62,8 @@ export interface FsBlobStore extends BlobStore {
   readonly leases: BlobLeases
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<SpaceReservation>
+  /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
+  reserveMoved(sizeBytes: number): Promise<Disposable>
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reserveParts(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
@@ -77,6 +79,8 @@ export interface FsBlobStore extends BlobStore {
   admitBuild(diskBytes: number): Promise<Disposable>
   /** Returns when the blob that will be evicted next was last used; undefined if the store is empty. */
   oldestUseWallMs(): Promise<number | undefined>
+  /** Marks entries as used, recursively and in the background. */
+  touch(entries: readonly RetainedEntry[]): void
   /** Like `read`, but it neither verifies the blob nor counts as a use. */
   peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
@@ -144,6 +148,7 @@ class FileStore implements FsBlobStore {
       has: async (ref) => (await this.missing([ref])).length === 0,
       reuse: (ref) => this.#reuse(ref),
       reserve: (sizeBytes) => spaceManager.reserve(sizeBytes),
+      reserveMoved: (sizeBytes) => spaceManager.reserveMoved(sizeBytes),
       makeRoom: (sizeBytes) => spaceManager.makeRoom(sizeBytes),
       lease: () => parts.leases.use(),
       commit: (path, ref) => this.#commit(path, ref),
@@ -436,6 +441,9 @@ class FileStore implements FsBlobStore {
   reserve(sizeBytes: number): Promise<SpaceReservation> {
     return this.#parts.spaceManager.reserve(sizeBytes)
   }
+  reserveMoved(sizeBytes: number): Promise<Disposable> {
+    return this.#parts.spaceManager.reserveMoved(sizeBytes)
+  }
   async reserveParts({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()
     const { heldBytes } = held.use(this.#parts.partials.cover(digest))
@@ -468,6 +476,9 @@ class FileStore implements FsBlobStore {
     for await (const [oldest] of index.oldestFirst(1))
       return oldest && clock.wallMs() - (useClock.nowMs() - oldest.usedAtMs)
     return undefined
+  }
+  touch(entries: readonly RetainedEntry[]): void {
+    this.#parts.useMarker.add(entries)
   }
   peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
     return this.#files.readQuietly(digest, bytesMax)
@@ -504,7 +515,8 @@ class FileStore implements FsBlobStore {
 
   collect(request: CollectionOptions): Promise<CollectionResult> {
     const { spaceManager, collector } = this.#parts
-    return spaceManager.remove((signal) => collector.collect(request, signal))
+    const { optionalBytes } = spaceManager.space()
+    return spaceManager.remove((signal) => collector.collect({ ...request, optionalBytes }, signal))
   }
   suspect(digest: Digest): void {
     this.#parts.scrubber.suspect(digest)

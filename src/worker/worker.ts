@@ -431,7 +431,8 @@ export class Worker {
     using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
     attempt.credentials = credentials
-    using _disk = await this.#deps.admitBuild?.(lease.diskBytes)
+    using watches = new DisposableStack()
+    watches.use(await this.#deps.admitBuild?.(lease.diskBytes))
     signal.throwIfAborted()
     attempt.enter('building')
     const { inputs, image, overlay } = laid
@@ -441,7 +442,7 @@ export class Worker {
       keepsFailed: attempt.limits.keepFailed,
     }
     const given = { inputs, image, overlay, guest, credentials }
-    using _ = watchEarlyOutput(attempt, this.#deps.log)
+    watches.use(watchEarlyOutput(attempt, this.#deps.log))
     const { usage, ...done } = await this.#execute(attempt, builder, given)
     attempt.measured = resourceUsageOf(done, usage, speed?.())
     attempt.enter('uploading')
@@ -454,7 +455,7 @@ export class Worker {
       signal,
     })
     if (outcome !== undefined) return attemptEndWithoutOutputs(outcome, usage)
-    const sizeBytes = done.diskBytes ?? 0
+    const sizeBytes = done.outputBytes ?? 0
     attempt.waitFor(`space in the store for its outputs, up to ${formatSize(sizeBytes)}`)
     await this.#deps.untilRoom?.(sizeBytes, signal)
     attempt.waitFor(undefined)

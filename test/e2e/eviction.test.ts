@@ -85,6 +85,33 @@ test(
   },
 )
 
+test(
+  'eviction: a hit keeps outputs that nobody reads, and scratch files evict nothing',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store,worker', args: QUOTA })
+    const desk = mesh.desk(root)
+    const [older = assert.fail()] = await flood(mesh, root, 2)
+    const first = job(
+      'a',
+      `head -c ${8 * MB} /dev/zero > scratch; mkdir $out; head -c ${MB} /dev/zero > $out/f`,
+    )
+    desk.write(
+      'g.mesh.toml',
+      `mesh = 1\n${first}${job('b', 'wc -c < $a/f > $out', 'inputs.a = { output = "a" }')}`,
+    )
+    const build = async () =>
+      submitted(await desk.mesh('submit', 'g.mesh.toml', '-A', 'b', '--json')).jobs.built
+    assert.deepEqual([await build(), has(root, older)], [2, true])
+    for (let round = 0; round < 8; round++) {
+      await flood(mesh, root, 2)
+      assert.equal(await build(), 0)
+    }
+    assert(has(root, Buffer.alloc(MB)))
+  },
+)
+
 test('eviction: a build gets the disk space that cached blobs have taken', options, async (t) => {
   await using mesh = await openMesh(t)
   using disk = mountTmpfs(join(mesh.directory, 'root'), `size=${64 * MB}`)
@@ -94,7 +121,7 @@ test('eviction: a build gets the disk space that cached blobs have taken', optio
   await flood(mesh, root, 40)
   desk.write(
     'g.mesh.toml',
-    `mesh = 1\n${job('a', `head -c ${35 * MB} /dev/zero > big && echo > $out`, 'needs.disk = "36 MiB"')}`,
+    `mesh = 1\n${job('a', `head -c ${35 * MB} /dev/zero > $out`, 'needs.disk = "36 MiB"')}`,
   )
   const ended = await desk.mesh('submit', 'g.mesh.toml')
   assert.equal(ended.code, 0, ended.stderr)

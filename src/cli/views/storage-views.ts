@@ -15,7 +15,7 @@ import { table } from '../../client/text/table.ts'
 
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',
-  leased: 'needed by jobs and requests',
+  leased: 'needed by requests, or their latest logs and results',
   recent: 'used within the last hour (mirrors: 2 minutes); evicted after idle blobs',
   idle: 'evicted first when space is needed',
   partial: 'partial downloads; resumed later',

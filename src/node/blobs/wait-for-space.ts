@@ -12,14 +12,14 @@ export async function waitForStoreSpace(
   {
     clock,
     store,
-  }: { readonly clock: Clock; readonly store: Pick<FsBlobStore, 'reserve' | 'space'> },
+  }: { readonly clock: Clock; readonly store: Pick<FsBlobStore, 'reserveMoved' | 'space'> },
   sizeBytes: number,
   signal: AbortSignal,
 ): Promise<void> {
   const giveUpAtMs = clock.nowMs() + WAIT_MS
   for (;;) {
     try {
-      using reservation = await store.reserve(sizeBytes)
+      using reservation = await store.reserveMoved(sizeBytes)
       void reservation
       return
     } catch (error) {

@@ -27,7 +27,7 @@ import { LackingCopies, type WantedCopy } from './lacking-copies.ts'
 import type { BlobFetchPass } from './keeper-goal.ts'
 
 const NO_SOURCE = 'no connected node has it'
-const NO_ROOM = 'pins and unfinished work leave no space for more copies; see mesh du there'
+const NO_ROOM = 'the store has no space for more copies; see mesh du there'
 /** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4

@@ -70,6 +70,10 @@ export function openKeeper(deps: KeeperDeps): Keeper {
       blobFetcher.lacking.onGone(digests, { isDamaged: reason === 'damaged' }),
     ),
   )
+  // Copies that were refused for lack of space need not wait for their backoff.
+  stack.use(
+    store.onSpace(({ state }) => (state === 'ok' ? deps.replicator.nodesChanged() : undefined)),
+  )
   for (const goal of [values, outputs]) {
     stack.use(goal)
     stack.use(grown.onRing(() => goal.logGrew()))

@@ -214,7 +214,7 @@ function awayFixes(names: (...states: readonly string[]) => string[], isFreeable
           isFreeable
             ? { text: `free disk space on ${formatTruncatedList(full)}`, how: 'mesh gc' }
             : {
-                text: `see what fills ${formatTruncatedList(full)}, and what helps`,
+                text: `see what fills ${formatTruncatedList(full)}, on that machine`,
                 how: 'mesh du',
               },
         ]

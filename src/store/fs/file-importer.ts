@@ -38,6 +38,8 @@ export interface FileImporterDeps {
   readonly reuse: (ref: BlobRef) => Promise<void> | undefined
   /** Reserves disk space. Throws MESH0503 if the bytes do not fit. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
+  /** Like `reserve`, for files that are on the disk already. */
+  readonly reserveMoved: (sizeBytes: number) => Promise<Disposable>
   /** Frees disk space after a write hit a full disk despite its reservation. */
   readonly makeRoom: (sizeBytes: number) => Promise<void>
   readonly lease: () => LocalLease
@@ -150,7 +152,7 @@ export class FileImporter {
     const newFiles = files.filter((_, at) => reused[at] === undefined)
     await Promise.all(reused.filter((written) => written !== undefined))
     const sizeBytes = newFiles.reduce((sum, { ref }) => sum + ref.size, 0)
-    using reservation = await this.#deps.reserve(sizeBytes)
+    using reservation = await this.#deps.reserveMoved(sizeBytes)
     const committing: Promise<void>[] = []
     for (const file of newFiles) {
       committing.push(this.#commit(file))

@@ -20,6 +20,7 @@ import { Pins } from '../retention/pins.ts'
 import { Scrubber } from '../retention/scrubber.ts'
 import { SpaceMeter } from '../retention/space-meter.ts'
 import type { SpaceLimits } from '../retention/space-plan.ts'
+import { UseMarker } from '../retention/use-marker.ts'
 import { UseClock } from '../retention/use-clock.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { BlobFiles } from './blob-files.ts'
@@ -44,7 +45,7 @@ export interface StoreDeps {
   readonly tasks?: BackgroundTasks
   /** File worker threads; if absent, all work runs on the main thread. */
   readonly workers?: FileWorkers
-  /** Measures disk space. Called at least every 30 s, and before a write is refused. */
+  /** Measures disk space. Called at least every 10 s, and before a write is refused. */
   readonly measureDisk?: () => Promise<DiskSpace>
 }
 
@@ -75,6 +76,7 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly collector: BlobGarbageCollector
   readonly meter: SpaceMeter
   readonly spaceManager: SpaceManager
+  readonly useMarker: UseMarker
   readonly scrubber: Scrubber
   readonly recovered: Promise<void>
 }
@@ -152,6 +154,8 @@ async function assemble(
     useClock,
   }
   const retention = await openRetention(deps, options, core)
+  const useMarker = new UseMarker({ files, tasks, useClock })
+  retention.spaceManager.preparation.add(() => useMarker.flush())
   const scrubber = openScrubber(deps, options, core)
 
   const recovery = new Recovery({ ...core, log, tasks }, isNew ? { clean: true } : checkpoint)
@@ -162,6 +166,7 @@ async function assemble(
     clock,
     ...core,
     ...retention,
+    useMarker,
     scrubber,
     recovered: recovery.ended,
     workers,
@@ -169,7 +174,9 @@ async function assemble(
       ordering.stop()
       await recovery[Symbol.asyncDispose]()
       await Promise.all(
-        [scrubber, retention.spaceManager, trash].map((part) => part[Symbol.asyncDispose]()),
+        [useMarker, scrubber, retention.spaceManager, trash].map((part) =>
+          part[Symbol.asyncDispose](),
+        ),
       )
       let atWallMs: number
       try {

@@ -81,6 +81,8 @@ export class ActionCache {
   readonly entries: SignedEntries
   /** Whether it is certain that no node has the outputs any more. */
   isLost: (result: ActionResult) => boolean = () => false
+  /** Called for each result that a lookup returns. */
+  onHit: (result: ActionResult) => void = () => undefined
   readonly #deps: ActionCacheDeps
 
   constructor(deps: ActionCacheDeps) {
@@ -112,7 +114,9 @@ export class ActionCache {
     const found = await (received
       ? this.entries.findWith(query, received)
       : this.entries.find(query))
-    return Map.groupBy(this.#hitsIn(found), ({ result }) => result.jobKey)
+    const hits = this.#hitsIn(found)
+    for (const { result } of hits) this.onHit(result)
+    return Map.groupBy(hits, ({ result }) => result.jobKey)
   }
 
   /** Returns an action's countersigned result. */

@@ -108,12 +108,16 @@ export class BlobGarbageCollector {
 
   /** Classifies all blobs, and removes idle ones, least recently used first. */
   async collect(
-    { freeBytes, isDryRun = false }: CollectionOptions,
+    {
+      freeBytes,
+      isDryRun = false,
+      optionalBytes,
+    }: CollectionOptions & Pick<SpacePlan, 'optionalBytes'>,
     signal: AbortSignal,
   ): Promise<CollectionResult> {
     const { index, files, needs } = this.#deps
     using marks = await needs.mark(signal)
-    await marks.addOptional(Infinity)
+    await marks.addOptional(optionalBytes)
     const classes = { pinned: NONE, leased: NONE, recent: NONE, idle: NONE }
     let evicted = NONE
     for await (const batch of index.oldestFirst(REMOVE_BATCH, marks.atMs)) {

@@ -18,7 +18,7 @@ import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
 import { planSpace, type SpaceLimit, type SpacePlan } from './space-plan.ts'
 
 /** Intervals between measurements of the disk: while idle, while space is short, and while builds write to it. */
-const CHECK_MS = { idle: 30_000, short: 5_000, building: 1_000 }
+const CHECK_MS = { idle: 10_000, short: 5_000, building: 1_000 }
 /** Maximum age of the count of needed blobs, since an expired lease causes no pass. */
 const RECOUNT_MS = 10 * 60_000
 /** Number of passes that a write waits for, if other writes take the space first. */
@@ -27,7 +27,7 @@ const GIVE_WAY_ROUNDS_MAX = 16
 
 export interface StoreSpaceReport extends Pick<
   SpacePlan,
-  'shortage' | 'copyBytesMax' | 'spareBytes'
+  'shortage' | 'optionalBytes' | 'copyBytesMax' | 'spareBytes'
 > {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
@@ -99,7 +99,7 @@ export class SpaceManager implements AsyncDisposable {
     const { meter } = this.#deps
     const { disk, floor } = meter
     const facts = meter.facts()
-    const { cachedBytes, copyBytesMax, spareBytes } = planSpace(facts)
+    const { cachedBytes, optionalBytes, copyBytesMax, spareBytes } = planSpace(facts)
     const shortage = this.#shortage
     return {
       state: shortage === undefined ? 'ok' : 'full',
@@ -109,7 +109,7 @@ export class SpaceManager implements AsyncDisposable {
       freeBytes: disk.freeBytes,
       floorBytes: floor.bytes,
       freeableBytes: cachedBytes,
-      ...{ shortage, copyBytesMax, spareBytes },
+      ...{ shortage, optionalBytes, copyBytesMax, spareBytes },
       ...(shortage === 'inodes' && {
         lowInodes: { free: disk.inodes?.free ?? 0, floor: floor.count },
       }),
@@ -121,6 +121,13 @@ export class SpaceManager implements AsyncDisposable {
     const reservation = this.#deps.meter.reservation()
     await this.#grow(reservation, sizeBytes)
     return reservation
+  }
+
+  async reserveMoved(sizeBytes: number): Promise<Disposable> {
+    using held = new DisposableStack()
+    held.use(this.#deps.meter.move(sizeBytes))
+    held.use(await this.reserve(sizeBytes))
+    return held.move()
   }
 
   /** Passes on a stream of unknown length, growing the reservation with each piece. */

@@ -29,6 +29,7 @@ export class SpaceMeter {
   /** Value of `#written` at the last disk measurement. */
   #measured = this.#written
   #reservedBytes = 0
+  #movedBytes = 0
   /** Evicted bytes that have not yet appeared as free space. */
   #unreleased = { bytes: 0, untilMs: 0 }
 
@@ -44,7 +45,7 @@ export class SpaceMeter {
       Math.max(0, free - this.#written[unit] + this.#measured[unit])
     return {
       totalBytes,
-      freeBytes: leftOf(freeBytes, 'bytes'),
+      freeBytes: leftOf(freeBytes, 'bytes') + this.#movedBytes,
       ...(inodes && { inodes: { total: inodes.total, free: leftOf(inodes.free, 'count') } }),
     }
   }
@@ -79,7 +80,7 @@ export class SpaceMeter {
   async refresh(evictedBytes = 0): Promise<void> {
     const { clock, measure, measureUnfinished } = this.#deps
     const unfinishedBytes = await measureUnfinished()
-    const [written, before] = [this.#written, this.disk]
+    const [written, expectedBytes] = [this.#written, this.disk.freeBytes - this.#movedBytes]
     const disk = await measure()
     // A write counts by its reservation until it ends, and must not count twice.
     this.#disk = {
@@ -90,7 +91,7 @@ export class SpaceMeter {
     const nowMs = clock.nowMs()
     const { bytes, untilMs } = this.#unreleased
     const earlierBytes = nowMs < untilMs ? bytes : 0
-    const gainedBytes = Math.max(0, this.#disk.freeBytes - before.freeBytes)
+    const gainedBytes = Math.max(0, this.#disk.freeBytes - expectedBytes)
     this.#unreleased = {
       bytes: Math.max(0, earlierBytes + evictedBytes - gainedBytes),
       untilMs: earlierBytes > 0 ? untilMs : nowMs + RELEASE_MS,
@@ -112,6 +113,12 @@ export class SpaceMeter {
     const write = { sizeBytes }
     this.#waiting.add(write)
     return { [Symbol.dispose]: () => this.#waiting.delete(write) }
+  }
+
+  /** Counts the space of files that are about to move into the store as free, until the result is disposed. */
+  move(sizeBytes: number): Disposable {
+    this.#movedBytes += sizeBytes
+    return { [Symbol.dispose]: () => void (this.#movedBytes -= sizeBytes) }
   }
 
   /** Returns an empty reservation, whose bytes count as used until it is disposed. */

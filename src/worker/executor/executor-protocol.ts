@@ -197,6 +197,8 @@ export interface BuildOutcome {
   readonly memory?: MemoryUse | undefined
   /** Size of the build's directories when it ended. */
   readonly diskBytes?: number | undefined
+  /** The size of the outputs alone. */
+  readonly outputBytes?: number | undefined
 }
 
 const text = z.string().refine((value) => !value.includes('\0'), 'NUL is not allowed')
@@ -391,6 +393,7 @@ const ExecutorReport = z.discriminatedUnion('type', [
         .object({ peakBytes: z.int(), from: z.enum(['cgroup', 'sampled']), isOut: z.boolean() })
         .optional(),
       diskBytes: z.int().optional(),
+      outputBytes: z.int().optional(),
     }),
   }),
 ])

@@ -29,7 +29,7 @@ interface BuildMeterDeps {
 }
 
 /** A build's final resource use. `reached` is a limit that was found exceeded only after the build ended. */
-type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes'> & {
+type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes' | 'outputBytes'> & {
   readonly reached?: BuildEnd | undefined
 }
 
@@ -109,7 +109,7 @@ export class BuildResourceMonitor {
     this.#measured = { memory }
     try {
       const { use, end } = await this.#limitPoller.finish()
-      this.#measured = { memory, diskBytes: use.bytes, reached: end }
+      this.#measured = { memory, diskBytes: use.bytes, outputBytes: use.outputBytes, reached: end }
       const { spareGroups } = this.#deps
       // Reuse only cgroups that hit no limit: the kernel never resets its OOM kill and failed fork counters.
       const isUnmarked = hasEndedItself && this.#isContained && end === undefined && !memory.isOut

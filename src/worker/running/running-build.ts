@@ -140,7 +140,7 @@ export class RunningBuild {
       ran = { end: { kind: 'infrastructure', message }, usage: NO_USAGE }
     }
     const wallMs = this.#time.elapsedMs
-    const { memory, diskBytes } =
+    const { memory, diskBytes, outputBytes } =
       (await this.#resourceMonitor?.end({ hasEndedItself: false })) ?? {}
     return {
       end: ran.end,
@@ -148,6 +148,7 @@ export class RunningBuild {
       logBytes: this.#launcher?.sizeBytes ?? 0,
       memory,
       diskBytes,
+      outputBytes,
     }
   }
 
