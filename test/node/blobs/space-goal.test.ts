@@ -121,6 +121,6 @@ test('waitForStoreSpace: waits for disk space to be freed, unless the size excee
   await scene.until(() => scene.clock.nowMs() >= 10_000)
   assert.equal(hasRoom, false)
   scene.stores = [storeOf('s1')]
-  await scene.until(() => hasRoom)
-  assert.equal(scene.store.space().state, 'ok')
+  await scene.until(() => hasRoom && scene.store.space().state === 'ok')
+  assert(scene.taken.length >= 3)
 })
