@@ -40,7 +40,9 @@ export function storageLines(storage: Storage, style: Style): string[] {
     )
   }
   if (space.state === 'full')
-    lines.push(`${paint(style, 'bad', '!')} full: ${whyFull(space)}; ${howToFree(storage)}`)
+    lines.push(
+      `${paint(style, 'bad', '!')} full: ${whyFull(space)}, remove pins, or add a store node, to which a worker can move the blobs that requests need`,
+    )
   const { bucket } = storage
   if (bucket === undefined) return lines
   const held = `${plural(bucket.pins, 'pin')} and ${plural(bucket.images, 'image')} hold ${formatSize(bucket.heldBytes)}`
@@ -52,20 +54,14 @@ export function storageLines(storage: Storage, style: Style): string[] {
   ]
 }
 
-/** Why the store is full: the disk, or else the quota. */
-function whyFull({ quotaBytes, usedBytes, freeBytes, floorBytes }: DiskUsageView): string {
-  return quotaBytes === null || freeBytes < floorBytes
-    ? `this node takes no new jobs until ${formatSize(floorBytes)} are free on its disk`
-    : `the store has ${formatSize(usedBytes)} of the ${formatSize(quotaBytes)} that its quota allows, and this node takes no new jobs until it has less`
-}
-
-function howToFree({ space, classes }: Storage): string {
-  if (classes.idle.bytes > 0) return `mesh gc frees ${formatSize(classes.idle.bytes)}`
-  const more =
-    space.quotaBytes === null || space.freeBytes < space.floorBytes
-      ? 'free disk space'
-      : 'raise the quota'
-  return `mesh gc frees nothing: ${more}, remove pins, or add a store node, to which a worker can move the blobs that requests need`
+/** Names the limit and its remedy. That is never `mesh gc`, since a store is full only if no eviction helps. */
+function whyFull(space: DiskUsageView): string {
+  const { quotaBytes, usedBytes, freeableBytes, freeBytes, floorBytes, lowInodes } = space
+  if (lowInodes !== undefined)
+    return `this node takes no new jobs until ${lowInodes.floor} inodes are free on its disk, which has ${lowInodes.free}; delete other files there`
+  return quotaBytes === null || freeBytes + freeableBytes < floorBytes
+    ? `this node takes no new jobs until ${formatSize(floorBytes)} are free on its disk; free disk space, lower store.free`
+    : `pins and unfinished work take ${formatSize(usedBytes - freeableBytes)} of the quota of ${formatSize(quotaBytes)}, and this node takes no new jobs until they take less; raise the quota`
 }
 
 const meaningOf = (name: string): string => MEANINGS[isClass(name) ? name : 'idle']

@@ -123,14 +123,10 @@ async function pin(
 }
 
 function spaceOf(space: StoreSpace): DiskUsageView {
-  const {
-    state,
-    usedBytes,
-    reservedBytes,
-    freeBytes,
-    floorBytes,
-    freeableBytes,
-    quotaBytes = null,
-  } = space
-  return { state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes, quotaBytes }
+  const { state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes, lowInodes } = space
+  return {
+    ...{ state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes },
+    quotaBytes: space.quotaBytes ?? null,
+    ...(lowInodes && { lowInodes }),
+  }
 }

@@ -20,6 +20,8 @@ export const DiskUsageView = z.object({
   floorBytes: count,
   /** Bytes that are neither pinned nor leased, as last counted. */
   freeableBytes: count,
+  /** Present while the store is full because its file system has too few free inodes. */
+  lowInodes: z.object({ free: count, floor: count }).optional(),
 })
 export type DiskUsageView = z.infer<typeof DiskUsageView>
 
