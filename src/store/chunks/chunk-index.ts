@@ -100,7 +100,9 @@ class StoreChunkIndex implements ChunkIndex {
 
   async encodedListOf(blob: Digest): Promise<Uint8Array | undefined> {
     const found = this.#table.findList(blob)
-    if (found !== undefined) return found
+    // A list outlasts its blob. A peer that got it would evict for a download that cannot happen.
+    if (found !== undefined)
+      return (await this.#store.sizeOf(blob)) === undefined ? undefined : found
     const running = this.#making.get(blob)
     if (running !== undefined) return running
     if (this.#making.size >= LISTS_ASKED_MAX) return undefined

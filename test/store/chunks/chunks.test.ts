@@ -170,6 +170,7 @@ test("chunk-index: an evicted blob's chunks are not located until the blob is st
   assert.deepEqual(await lab.index.locate(chunk.digest), place)
   await lab.store.delete(ref.digest)
   assert.equal(await lab.index.locate(chunk.digest), undefined)
+  assert.equal(await lab.index.listOf(ref.digest), undefined, 'peers get no list')
   await lab.store.put(BIG)
   assert.equal(await lab.index.locate(chunk.digest), undefined, 'its place was dropped')
   lab.index.add(ref)
