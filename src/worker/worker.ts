@@ -428,6 +428,8 @@ export class Worker {
     using traced = await withTracer(this.#deps, builder.action)
     const { action } = traced ?? builder
     const { trees, systems = [], speed } = this.#deps
+    // The copies in input trees fill the disk too.
+    using _ = await this.#deps.admitBuild?.(0)
     using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)
     attempt.credentials = credentials

@@ -33,10 +33,10 @@ const options = { timeout: 180_000 }
 const has = (node: Daemon, bytes: Uint8Array): boolean => existsSync(blobPathAt(node, bytes))
 const storageOf = async (node: Daemon) => Storage.parse(await order(node, 'storage'))
 
-/** Stores new blobs of a megabyte, one after the other. */
-async function flood(mesh: Mesh, node: Daemon, count = 15): Promise<Buffer[]> {
+/** Stores new blobs, one after the other. */
+async function flood(mesh: Mesh, node: Daemon, count = 15, size = MB): Promise<Buffer[]> {
   const desk = mesh.desk(node)
-  const blobs = Array.from({ length: count }, () => randomBytes(MB))
+  const blobs = Array.from({ length: count }, () => randomBytes(size))
   for (const bytes of blobs) {
     const { code, stderr } = await desk.mesh('put', desk.write('blob', bytes))
     assert.equal(code, 0, stderr)
@@ -127,6 +127,32 @@ test('eviction: a build gets the disk space that cached blobs have taken', optio
   assert.equal(ended.code, 0, ended.stderr)
   assert.equal((await desk.job('a')).attempts.length, 1)
 })
+
+test(
+  'eviction: the copies in an input tree get the disk space that cached blobs have taken',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    using disk = mountTmpfs(join(mesh.directory, 'w1'), `size=${128 * MB},mode=711`)
+    if (disk === undefined) return t.skip('no small file system can be mounted here')
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const args = ['--keep-free', String(4 * MB)]
+    const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args })
+    const desk = mesh.desk(root)
+    for (const name of 'abcd') desk.write(`layer/data/${name}`, randomBytes(8 * MB))
+    for (const words of ['capture sh wc --name base', 'put data layer --system any']) {
+      const { code, stderr } = await desk.mesh('image', ...words.split(' '))
+      assert.equal(code, 0, stderr)
+    }
+    await flood(mesh, worker, 25, 4 * MB)
+    const image = 'needs.image = ["data", "base"]'
+    desk.write('g.mesh.toml', `mesh = 1\n${job('a', 'wc -c < /data/d > $out', image)}`)
+    const ended = await desk.mesh('submit', 'g.mesh.toml')
+    assert.equal(ended.code, 0, ended.stderr)
+    assert.equal(readFileSync(join(desk.directory, 'result/a'), 'utf8'), `${8 * MB}\n`)
+    assert.equal((await desk.job('a')).attempts.length, 1)
+  },
+)
 
 test(
   'eviction: the uploads of a Bazel build, and its outputs on a worker, stay until it ends',

@@ -94,7 +94,10 @@ export async function openNodeWorker(
   )
   const trees = stack.use(
     await openMaterializedTrees(
-      { clock, store, log, workers, listings: deps.blobs.fetcher.listings },
+      {
+        ...{ clock, store, log, workers, listings: deps.blobs.fetcher.listings },
+        makeRoom: async (sizeBytes) => (await store.admitBuild(sizeBytes))[Symbol.dispose](),
+      },
       {
         directory: join(config.data, 'trees'),
         writableBy: executor.sandbox.imageProblem === undefined ? buildUserIds() : undefined,

@@ -16,6 +16,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { wrapDiskFullError } from '../../store/disk.ts'
+import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { DecodedListings } from '../../store/trees/decoded-listings.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -97,6 +98,8 @@ interface TreesDeps {
   readonly workers?: FileWorkers
   /** The cache of the fetcher, which has just read the listings of a new tree. */
   readonly listings?: DecodedListings
+  /** Evicts cached blobs, so that files of this size fit on the disk. */
+  readonly makeRoom?: (sizeBytes: number) => Promise<void>
 }
 
 /** A complete tree, or one that is being assembled, which all builds with that input share. */
@@ -127,6 +130,7 @@ class Trees implements MaterializedTrees {
   readonly #log: Logger
   readonly #workers: FileWorkers
   readonly #listings: DecodedListings
+  readonly #makeRoom: TreesDeps['makeRoom']
   readonly #directory: string
   readonly #attributes: Record<How, TreeAttributes>
   readonly #needsOwnedLayers: boolean
@@ -145,6 +149,7 @@ class Trees implements MaterializedTrees {
     this.#log = deps.log
     this.#workers = deps.workers ?? inlineFileWorkers()
     this.#listings = deps.listings ?? new DecodedListings(deps.store)
+    this.#makeRoom = deps.makeRoom
     this.#directory = options.directory
     this.#attributes = attributesByKind(options.writableBy)
     this.#needsOwnedLayers = options.needsOwnedLayers ?? false
@@ -236,7 +241,7 @@ class Trees implements MaterializedTrees {
       this.#shared.delete(shared.key)
   }
 
-  /** If idle trees may have caused a failure, by their state or by filling the disk, tries once more without them. */
+  /** If idle trees may have caused a failure, or cached data has filled the disk, tries once more without them. */
   async #assemble(
     entry: DirEntry,
     attributes: TreeAttributes,
@@ -257,11 +262,18 @@ class Trees implements MaterializedTrees {
       return await assembly.run(entry, path)
     } catch (error) {
       await runJob(this.#workers, 'remove-tree', path)
-      if (mayReuse && isDiskFull(error)) await this.trim()
+      if (mayReuse && isDiskFull(error)) await this.#giveWayTo(entry, attributes)
       else if (!assembly.hasReused) throw error
       this.#log.debug({ err: error, path }, 'tree is assembled again')
       return this.#assemble(entry, attributes, { mayReuse: false })
     }
+  }
+
+  async #giveWayTo(entry: DirEntry, { owner }: TreeAttributes): Promise<void> {
+    await this.trim()
+    // Only a tree with an owner consists of copies.
+    const copied = owner === undefined ? [] : await listReachableBlobs(this.#store, [entry])
+    await this.#makeRoom?.(copied.reduce((sum, { size }) => sum + size, 0))
   }
 
   #newTemporary(): string {
