@@ -1,5 +1,12 @@
-/** Translates disk-full errors. */
-import { isDiskFull, MeshError, messageOf } from '../base/errors.ts'
+/** The errors for a lack of space. */
+import { isDiskFull, MeshError, messageOf, type MeshErrorOptions } from '../base/errors.ts'
+
+/** One write or build needs more space than any eviction can free. Smaller ones may still succeed. */
+export class TooLargeError extends MeshError {
+  constructor(message: string, options?: MeshErrorOptions) {
+    super('MESH0503', message, options)
+  }
+}
 
 /** Wraps a disk-full or quota error as MESH0503; returns other errors unchanged. */
 export function wrapDiskFullError(error: unknown, directory: string): unknown {

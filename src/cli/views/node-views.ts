@@ -115,8 +115,9 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
     parts.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
   if (isLostOrBroken(node) && node.note === '')
     parts.push(`last seen ${formatAge(node.lastSeenAt, options)} ago`)
-  // Avoid printing the drain reason twice: an online node's status note may already include it.
-  const isTwice = drain !== undefined && !isLostOrBroken(node) && node.note.includes(drain.reason)
+  // An online node's status note may already include the reason for its drain or quarantine.
+  const reason = (drain ?? quarantine)?.reason
+  const isTwice = reason !== undefined && !isLostOrBroken(node) && node.note.includes(reason)
   if (node.note !== '' && !isTwice) parts.unshift(node.note)
   if (!isLostOrBroken(node)) parts.push(...cpuRestrictionNote(node.policy))
   if (node.forgottenAfterMs !== undefined) parts.push(ephemeralNote(node, options))

@@ -71,7 +71,7 @@ export async function statusOf(
     ask(pathOf('GET /api/top'), Waiting),
   ])
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
-  const { lost = 0, broken = 0 } = nodes
+  const { lost = 0, broken = 0, quarantined = 0 } = nodes
   const bucket = totals?.bucket ?? own.bucket
   const dashboard = totals?.dashboard ?? own.dashboard
   const copies = totals?.copies ?? own.copies
@@ -106,6 +106,7 @@ export async function statusOf(
     ...(totals?.fallbacks && { fallbacks: totals.fallbacks }),
     notices: [
       ...(fellBack === '' ? [] : [`in the last hour, ${fellBack}; see mesh requests`]),
+      ...amiss(quarantined, 'node', 'in quarantine after failed jobs: mesh nodes'),
       // A notice about this machine alone is already among its problems.
       ...(totals?.notices ?? []).filter((text) => !text.startsWith(`${own.record.name}: `)),
     ],

@@ -30,6 +30,7 @@ export class NodeStateUpdater {
   }
 
   #refresh(node: NodeEntry): void {
+    if (node.told.state === 'full') this.#parts.quarantine.reportedFull(node.peerId)
     const { state, note } = this.#judge(node)
     const before = node.state
     node.state = state

@@ -1,7 +1,7 @@
 /**
  * Quarantines a node that has infrastructure failures on several different jobs in a row, or cannot serve the outputs
  * that it reported. After the quarantine period the node gets one trial job: success releases the node, and failure
- * doubles the period.
+ * doubles the period. A lack of space needs no quarantine if the node reports that it is full, or if a job is too large.
  *
  * Quarantines are journaled; failure counts reset on restart.
  */
@@ -27,7 +27,11 @@ interface Streak {
   readonly keys: Set<Digest>
   /** When the node's last crash was counted. All attempts running then count as one failure. */
   goneAtWall: number
+  /** Whether the last failure was a lack of disk space. */
+  isOutOfSpace?: boolean
 }
+
+const OUT_OF_SPACE = 'the last one: MESH0503'
 
 export class Quarantine {
   readonly #context: SchedulerContext
@@ -52,7 +56,8 @@ export class Quarantine {
   }
 
   /** Records the end of an attempt. `cause` is set only if the attempt was lost. */
-  ended(attempt: Attempt, cause: AttemptLossCause | undefined): void {
+  ended(attempt: Attempt, cause: AttemptLossCause | undefined, outcome?: AttemptOutcome): void {
+    if (outcome?.kind === 'infrastructure' && outcome.isTooLarge === true) return
     const node = executingNodeOf(attempt)
     const entry = this.#context.nodes.get(node.peerId)
     // Skip machines behind a relay, named in the report or not: the relay tracks the failures of its own children.
@@ -86,10 +91,11 @@ export class Quarantine {
     const ref = { peerId: node.peerId, name: node.record.name }
     switch (outcome.kind) {
       case 'infrastructure':
-        if (lease === undefined || outcome.code === 'MESH0504') return
+        if (lease === undefined || outcome.code === 'MESH0504' || outcome.isTooLarge === true)
+          return
         if (outcome.died === true)
           this.#gone(ref, lease.jobKey, outcome.message, wallMs - (nowMs - sinceMs))
-        else this.failed(ref, lease.jobKey, outcome.message)
+        else this.failed(ref, lease.jobKey, `${outcome.code}: ${outcome.message}`)
         return
       case 'built':
       case 'failed':
@@ -107,6 +113,7 @@ export class Quarantine {
   failed(node: NodeRef, key: Digest, error: string): void {
     const streak = this.#streakOf(node.peerId)
     streak.keys.add(key)
+    streak.isOutOfSpace = error.startsWith('MESH0503')
     const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     // A node on probation is quarantined again after a single failure.
     if (known === undefined && streak.keys.size < FAILURES_MAX) return
@@ -115,6 +122,13 @@ export class Quarantine {
         ? `${streak.keys.size} different jobs in a row`
         : 'the job that it was tried with'
     this.#begin(node, `it failed ${what}, the last one: ${error}`)
+  }
+
+  /** Forgets failures for lack of space, since a node that reports a full store also reports when it has room again. */
+  reportedFull(peerId: string): void {
+    const known = this.#context.state.nodeFacts.quarantines.get(peerId)
+    if (known?.reason.includes(OUT_OF_SPACE) ?? this.#streaks.get(peerId)?.isOutOfSpace)
+      this.pardon(peerId)
   }
 
   /** Records that outputs reported by the node could not be fetched. Successes do not reset this count. */

@@ -76,7 +76,7 @@ export class AttemptFinisher {
     if (job.slot !== undefined) fact.isSlot = true
     this.#context.fact(fact)
     if (job.slot === undefined) this.#parts.poison.ended(attempt, cause)
-    this.#parts.quarantine.ended(attempt, cause)
+    this.#parts.quarantine.ended(attempt, cause, finished?.outcome)
     const node = this.#context.nodes.get(attempt.node.peerId)
     if (node !== undefined && attempt.inSlot === undefined) {
       this.#parts.resourceTracker.release(node, attempt)

@@ -10,6 +10,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import type { StoreStats } from '../blob-store.ts'
+import { TooLargeError } from '../disk.ts'
 import type { BlobGarbageCollector } from './collector.ts'
 import type { BlobLeases } from './leases.ts'
 import { Listeners } from './listeners.ts'
@@ -24,6 +25,8 @@ const RECOUNT_MS = 10 * 60_000
 /** Number of passes that a write waits for, if other writes take the space first. */
 const PASSES_PER_WRITE_MAX = 8
 const GIVE_WAY_ROUNDS_MAX = 16
+/** Messages name the setting, since the hints of a worker's error do not reach the user. */
+const QUOTA_SETTING = 'store.quota or MESH_QUOTA'
 
 export interface StoreSpaceReport extends Pick<
   SpacePlan,
@@ -304,9 +307,10 @@ export class SpaceManager implements AsyncDisposable {
 
   #tooLargeError(sizeBytes: number): MeshError {
     const where = this.#where
-    return new MeshError(
-      'MESH0503',
-      `${where} can hold ${formatSize(this.#deps.meter.capacityBytes)}, not the ${formatSize(sizeBytes)} that are to be written`,
+    const { capacityBytes, limits } = this.#deps.meter
+    const limit = capacityBytes === limits.quotaBytes ? QUOTA_SETTING : 'its disk'
+    return new TooLargeError(
+      `${where} can hold ${formatSize(capacityBytes)}, not the ${formatSize(sizeBytes)} that are to be written; the limit is ${limit}`,
       { where, hints: ['raise the quota, free disk space, or use a larger disk'] },
     )
   }
@@ -314,7 +318,10 @@ export class SpaceManager implements AsyncDisposable {
   #fullError(sizeBytes: number): MeshError {
     const where = this.#where
     const { usedBytes, reservedBytes, quotaBytes, freeBytes, freeableBytes } = this.space()
-    const quota = quotaBytes === undefined ? '' : ` of its quota of ${formatSize(quotaBytes)}`
+    const quota =
+      quotaBytes === undefined
+        ? ''
+        : ` of its quota of ${formatSize(quotaBytes)}, which is ${QUOTA_SETTING}`
     return new MeshError(
       'MESH0503',
       `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed`,

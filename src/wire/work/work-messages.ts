@@ -284,6 +284,8 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     message: text(4096),
     /** Set by the worker's parent if the worker died during the attempt. */
     died: z.boolean().optional(),
+    /** The job needs more space than this node can free, which says nothing about other jobs. */
+    isTooLarge: z.boolean().optional(),
     log: BlobRefWire.optional(),
   }),
   z.object({

@@ -2,6 +2,7 @@
 import { constants } from 'node:os'
 import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
+import { TooLargeError } from '../../store/disk.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome, Lease, Limits } from '../../wire/work/work-messages.ts'
@@ -76,8 +77,7 @@ export function outcomeOfBuildEnd(
       return failedOutcome('MESH0401', `ended by ${end.signal}`, exitCodeOf(end))
     case 'limit': {
       if (end.limit === 'disk' && lease.diskBytes === 0)
-        throw new MeshError(
-          'MESH0503',
+        throw new TooLargeError(
           `the disk of ${of.node} is full, as far as one build may fill it: ${lease.name} took more than ${formatSize(end.value ?? 0)}; say how much it needs in needs.disk`,
         )
       const { message, ...limit } = describeExceededLimit(end, of.limits)
@@ -116,6 +116,8 @@ export function outcomeOfError(error: unknown, signal: AbortSignal): AttemptOutc
   const message = messageOf(error).slice(0, MESSAGE_CHARS_MAX).toWellFormed()
   if (error instanceof MissingInputsError)
     return { kind: 'missing', inputs: [...error.inputs], message }
+  if (error instanceof TooLargeError)
+    return { kind: 'infrastructure', code: 'MESH0503', message, isTooLarge: true }
   const isFull = (error instanceof MeshError && error.code === 'MESH0503') || isDiskFull(error)
   return { kind: 'infrastructure', code: isFull ? 'MESH0503' : 'MESH0505', message }
 }

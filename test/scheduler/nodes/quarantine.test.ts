@@ -10,12 +10,17 @@ import { broken, missing, World, type WorldNode } from '../world.ts'
 const patient = { run: { retries: 16 } }
 
 /** Submits jobs one by one, each of which the node fails. */
-function failInTurn(world: World, node: WorldNode, names: readonly string[]): void {
+function failInTurn(
+  world: World,
+  node: WorldNode,
+  names: readonly string[],
+  outcome = broken,
+): void {
   for (const name of names) {
     world.submit(name, [derivation(name, patient)])
     node.take()
     for (const [attempt, grant] of [...node.running])
-      if (grant.name === name) node.finish(broken, attempt)
+      if (grant.name === name) node.finish(outcome, attempt)
   }
 }
 
@@ -51,6 +56,32 @@ test('quarantine: the duration doubles after each failed trial job, up to an hou
     forMs = Math.min(QUARANTINE_MS_MAX, 2 * forMs)
   }
   assert.equal(forMs, QUARANTINE_MS_MAX)
+})
+
+const noSpace = { kind: 'infrastructure', code: 'MESH0503', message: 'no space left' } as const
+
+test('quarantine: jobs that are too large for a node do not stop it from taking others', () => {
+  const world = new World()
+  const node = world.node('n1')
+  failInTurn(world, node, ['a', 'b', 'c'], { ...noSpace, isTooLarge: true })
+  assert.equal(node.entry.state, 'ready')
+})
+
+test('quarantine: a node that ran out of space is full once it says so, and ready as soon as it has room', () => {
+  for (const [outcome, expected] of [
+    [noSpace, ['quarantined', 'full', 'ready']],
+    [broken, ['quarantined', 'quarantined', 'quarantined']],
+  ] as const) {
+    const world = new World()
+    const node = world.node('n1')
+    failInTurn(world, node, ['a', 'b', 'c'], outcome)
+    const states = (['ready', 'full', 'ready'] as const).map((state) => {
+      node.state = state
+      node.sync()
+      return node.entry.state
+    })
+    assert.deepEqual(states, expected)
+  }
 })
 
 test('quarantine: repeated failures of a single job do not quarantine a node', () => {
