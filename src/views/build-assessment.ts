@@ -1,6 +1,8 @@
 /** Says whether mesh helped a build and what limited it, for the terminal and the dashboard. Pure. */
 import { formatDuration, plural } from '../base/units.ts'
-import { BuildWaits, type BuildTiming } from '../wire/jobs/build-report.ts'
+import { BuildWaits, type BuildReport, type BuildTiming } from '../wire/jobs/build-report.ts'
+import { fallbackTotalOf } from '../wire/jobs/fallbacks.ts'
+import { fallbackNote } from './fallbacks.ts'
 
 /** Smaller differences are within the error of the estimate. */
 const MARGIN = { ratio: 1.15, ms: 500 }
@@ -8,6 +10,7 @@ const MARGIN = { ratio: 1.15, ms: 500 }
 const ADVICE_MS_MIN = 1_000
 
 type Limit = keyof BuildWaits
+type Outcomes = Pick<BuildReport, 'counts' | 'fallbacks'>
 
 const LIMITS: Record<Limit, string> = {
   machine: 'this machine',
@@ -31,7 +34,15 @@ export interface TimeBar {
   readonly text: string
 }
 
-export function assessBuild(timing: BuildTiming): BuildAssessment {
+/** The estimated waits say nothing about the mesh if most compiles that missed the caches fell back. */
+const hasFallenBack = ({ counts, fallbacks }: Outcomes): boolean =>
+  2 * fallbackTotalOf(fallbacks?.counts) > counts.remote + counts.local + counts.failed
+
+export function assessBuild(timing: BuildTiming, outcomes?: Outcomes): BuildAssessment {
+  if (outcomes !== undefined && hasFallenBack(outcomes)) {
+    const advice = `${fallbackNote(outcomes.fallbacks?.counts)}. See mesh status.`
+    return { ...effectOf(timing), limit: null, advice }
+  }
   const limit = limitsOf(timing)[0]?.limit ?? null
   const advice = limit && `Limited mostly by ${LIMITS[limit]}: ${adviceFor(limit, timing)}`
   return { ...effectOf(timing), limit, advice }

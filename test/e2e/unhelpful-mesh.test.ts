@@ -35,7 +35,12 @@ test(
     await untilStatus('the full worker', ({ problems }) =>
       problems.some((text) => text.startsWith('w1 is full: ')),
     )
-    await succeeds(desk, 'mesh make -j3 c.o d.o e.o')
+    const { stderr } = await succeeds(desk, 'mesh make -j3 c.o d.o e.o')
+    assert.match(
+      stderr,
+      /^3 compiles fell back to the client: no worker took jobs\. See mesh status/m,
+    )
+    assert.doesNotMatch(stderr, /Limited mostly by/)
 
     await relay.kill()
     await untilStatus('the loss of the relay', ({ cpus }) => cpus.total === 0)

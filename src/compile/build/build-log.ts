@@ -207,7 +207,7 @@ export class BuildLog {
   stats(): BuildStats {
     quietly(() => this.#readNew())
     const timing = this.#timeline.timing(this.#capacity)
-    return {
+    const stats = {
       name: this.#name,
       requests: [...this.#requests],
       counts: { ...this.#counts },
@@ -220,8 +220,8 @@ export class BuildLog {
       slowest: this.#slowest,
       failed: [...this.#failed],
       ...(this.#mappings.size > 0 && { mappings: [...this.#mappings.values()] }),
-      ...(timing && { timing, assessment: assessBuild(timing) }),
     }
+    return timing ? { ...stats, timing, assessment: assessBuild(timing, stats) } : stats
   }
 
   #readNew(): void {

@@ -4,7 +4,7 @@ import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts
 import { reportedOutcomeCounts, percentOf, jobNounOf } from '../../views/build.ts'
 import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
 import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
-import type { BuildTiming, ReasonCounts } from '../../wire/jobs/build-report.ts'
+import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
@@ -56,7 +56,7 @@ export function statsLines(
           slowest.slice(0, rowsMax),
           options,
         ),
-    timingLines(stats.timing, options, { showsLimits: true }),
+    timingLines(stats, options, { showsLimits: true }),
     sharingLines(stats, options),
     failedLines(stats),
   ])
@@ -81,7 +81,7 @@ export function summaryLines(
     chart,
     unusual('CACHE MISS', stats.misses),
     local,
-    timingLines(stats.timing, options, { showsLimits: false }),
+    timingLines(stats, options, { showsLimits: false }),
     sharingLines(stats, options),
   ])
 }
@@ -104,12 +104,13 @@ function chartOf(stats: BuildStats, style: Style): string[] {
 }
 
 function timingLines(
-  timing: BuildTiming | undefined,
+  stats: BuildStats,
   { style, width = TEXT_COLUMNS }: TableOptions,
   { showsLimits }: { readonly showsLimits: boolean },
 ): string[] {
+  const { timing } = stats
   if (timing === undefined) return []
-  const { summary, advice } = assessBuild(timing)
+  const { summary, limit, advice } = assessBuild(timing, stats)
   const section = (title: string, bars: readonly TimeBar[]): string[] => {
     const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
     return [
@@ -120,7 +121,8 @@ function timingLines(
       ),
     ]
   }
-  const limits = advice === null ? [] : section(advice, showsLimits ? limitBars(timing) : [])
+  const limits =
+    advice === null ? [] : section(advice, showsLimits && limit !== null ? limitBars(timing) : [])
   return joined([section(summary, timeBars(timing)), limits])
 }
 

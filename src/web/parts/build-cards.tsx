@@ -66,7 +66,7 @@ export function BuildCards({
   const local = report?.local ?? []
   return (
     <>
-      {report?.timing && <TimingCards timing={report.timing} />}
+      {report?.timing && <TimingCards timing={report.timing} report={report} />}
       <div class="columns">
         <div>
           <HitsAndMisses request={request} report={report} />
@@ -84,8 +84,14 @@ export function BuildCards({
   )
 }
 
-function TimingCards({ timing }: { readonly timing: BuildTiming }) {
-  const { summary, advice } = assessBuild(timing)
+function TimingCards({
+  timing,
+  report,
+}: {
+  readonly timing: BuildTiming
+  readonly report: BuildReport
+}) {
+  const { summary, limit, advice } = assessBuild(timing, report)
   const card = (title: string, sentence: string, bars: readonly TimeBar[]) => {
     const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
     return (
@@ -110,7 +116,8 @@ function TimingCards({ timing }: { readonly timing: BuildTiming }) {
   return (
     <div class="columns">
       {card('Build time', summary, timeBars(timing))}
-      {advice !== null && card('What limited the build', advice, limitBars(timing))}
+      {advice !== null &&
+        card('What limited the build', advice, limit === null ? [] : limitBars(timing))}
     </div>
   )
 }
