@@ -140,9 +140,11 @@ export function openCacheReplica(
       const holdings = await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf))
       const keptBytes =
         catalog.self?.isKeeper === true ? holdings.reduce((sum, { bytes }) => sum + bytes, 0) : 0
-      const problem = failure ?? (hasRoomFor(store.space(), keptBytes) ? undefined : STORE_FULL)
+      const space = store.space()
+      const problem = failure ?? (space.state === 'full' ? STORE_FULL : undefined)
       return {
         holdings,
+        ...(keptBytes > roomOf(space) && { isTooSmall: true }),
         copiedFrom: failure === undefined ? replication.copiedFrom : [],
         copies: deps.replicator.state(['cache', 'output']),
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
@@ -159,8 +161,10 @@ export function openCacheReplica(
   }
 }
 
-/** A store that is too small for the caches keeps working, but evicts values that their quotas would keep. */
-function hasRoomFor(space: StoreSpaceReport, bytes: number): boolean {
-  const { state, quotaBytes = Infinity, usedBytes, freeBytes, floorBytes } = space
-  return state === 'ok' && bytes <= Math.min(quotaBytes, usedBytes + freeBytes - floorBytes)
-}
+const roomOf = ({
+  quotaBytes = Infinity,
+  usedBytes,
+  freeBytes,
+  floorBytes,
+}: StoreSpaceReport): number =>
+  Math.max(0, Math.min(quotaBytes, usedBytes + freeBytes - floorBytes))

@@ -173,6 +173,8 @@ export const ReplicaState = z.object({
   copies: ReplicationStatus.optional(),
   /** Why this node cannot store entries or values now. */
   problem: text(1024).optional(),
+  /** Set if this keeper's store is too small for the values of all caches. */
+  isTooSmall: z.boolean().optional(),
 })
 export type ReplicaState = z.infer<typeof ReplicaState>
 

@@ -18,7 +18,9 @@ test('caches: eviction frees disk space at once, and a store that is too small i
   assert((await client.send('GET', 'k68')).body.equals(value.subarray(68)))
   await order(root, 'caches/main/set', { quotaBytes: 1024 * MIB })
   for (let at = 70; at < 105; at++) assert.equal(await put(at), 200, `write ${at}`)
-  await untilCache(root, 'the warning', ({ problems }) => /its store is full/.test(problems.join()))
+  await untilCache(root, 'the warning', ({ problems }) =>
+    /has too little space for all values/.test(problems.join()),
+  )
 })
 
 test('caches: a keeper recovers all entries after its clock was temporarily ahead', async (t) => {

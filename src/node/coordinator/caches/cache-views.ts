@@ -76,13 +76,18 @@ export class CacheViews {
     const online = cacheRegistry.state.nodes.filter((node) => catalogPublisher.isOnline(node))
     const keepers = online.filter(({ isKeeper }) => isKeeper).map(({ record }) => record.name)
     const ofNodes = online.flatMap((node) => {
-      const { problem, unreached = [] } = catalogPublisher.replicaOf(node) ?? {}
+      const { problem, isTooSmall = false, unreached = [] } = catalogPublisher.replicaOf(node) ?? {}
       const names = online.flatMap(({ record }) =>
         unreached.includes(record.peerId) ? [record.name] : [],
       )
       const { name } = node.record
       return [
         ...(problem === undefined ? [] : [`${name} cannot store entries: ${problem}`]),
+        ...(isTooSmall && problem === undefined
+          ? [
+              `${name} has too little space for all values and evicts the oldest, so some entries miss; see mesh du there, or lower the quotas of the caches`,
+            ]
+          : []),
         ...(names.length === 0
           ? []
           : [
