@@ -118,7 +118,7 @@ async function forget(context: Context, args: Arguments, name: string): Promise<
       context.stdout,
       forgotten.nodes.map((node) =>
         forgotten.members.includes(node)
-          ? `${node} is forgotten until it comes back: it is still a member until its certificate expires, and keeps its name; to end that: mesh nodes revoke ${node}, then mesh nodes forget ${node}`
+          ? `${node} is forgotten until it comes back: it is still a member until its certificate expires, which is then not renewed, and keeps its name; to end that: mesh nodes revoke ${node}, then mesh nodes forget ${node}`
           : `${node} is forgotten`,
       ),
     )

@@ -53,7 +53,10 @@ export async function fetchOrRebuildOutputs(
     if (lost.length === 0) break
     if (tries === LOST_MAX)
       throw new MeshError('MESH0501', `no node has the outputs of ${lost.join(', ')}`, {
-        hints: [`see what became of them: mesh jobs ${request.id}`],
+        hints: [
+          `see what became of them: mesh jobs ${request.id}`,
+          'all outputs of a request must fit into the stores at once; see mesh du, or ask for fewer with -A',
+        ],
       })
     for (const name of lost) {
       progress.notice(`no node has the outputs of ${name} any more; it is built again`)

@@ -85,7 +85,7 @@ export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
       return undefined
     }
     const { problem } = this.shortfall()
-    if (problem === undefined) return 'what it holds is in use or pinned'
+    if (problem === undefined) return 'it has no blobs that could move to a store node'
     return problem === NO_STORE_NODE_MESSAGE
       ? 'no store node is there to take what requests need'
       : `no store node takes what requests need: ${problem}`

@@ -216,6 +216,8 @@ export class PolicyController implements Disposable {
     const { day, minute } = this.#localTimeOf(atWallMs)
     const two = (value: number): string => String(value).padStart(2, '0')
     const time = `${two(Math.floor(minute / 60))}:${two(minute % 60)}`
-    return atWallMs - this.#deps.clock.wallMs() < DAY_MS ? time : `${WEEKDAYS[day]} ${time}`
+    const dayCount = Math.floor((atWallMs - this.#deps.clock.wallMs()) / DAY_MS)
+    if (dayCount < 1) return time
+    return `${WEEKDAYS[day]} ${time}${dayCount < WEEKDAYS.length ? '' : `, in ${dayCount} days`}`
   }
 }

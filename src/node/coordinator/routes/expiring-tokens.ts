@@ -58,7 +58,7 @@ export class ExpiringTokens {
         expiring.push({
           what: `the token ${name} for ${cache}`,
           notAfterWallMs,
-          advice: `mesh token pass --cache ${cache}${mayWrite ? ' --write' : ''}, then mesh token revoke ${id}`,
+          advice: `mesh token pass --cache ${cache} --name ${name}${mayWrite ? ' --write' : ''}, then mesh token revoke ${id}`,
         })
     for (const use of this.#uses.values().filter(isDue))
       if (use.kind === 'bearer' && nowWallMs - use.atWallMs < UNUSED_MS)
