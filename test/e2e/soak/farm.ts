@@ -67,10 +67,10 @@ export async function openFarm(
   const desk = mesh.desk(laptop)
   const resident = stack.use(withWarmProcess(desk))
   await desk.untilReady('worker')
-  const pids = () => [
-    ...HOSTS.map((name) => nodes[name].pid),
-    resident.pid() ?? assert.fail('no resident process'),
-  ]
+  const byProcess = (measure: (pid: number) => number): Record<string, number> => ({
+    ...Object.fromEntries(HOSTS.map((name) => [name, measure(nodes[name].pid)])),
+    resident: measure(resident.pid() ?? assert.fail('no resident process')),
+  })
   const owned = stack.move()
   return {
     ...{ mesh, nodes, desk },
@@ -92,15 +92,11 @@ export async function openFarm(
       readFileSync(`${nodes[name].directory}.log`, 'utf8')
         .matchAll(/"evictedBytes":(\d+)/g)
         .reduce((sum, [, bytes]) => sum + Number(bytes), 0),
-    cpuSeconds: () => cpuSecondsBelow(pids()),
+    /** Returns the CPU time of each process with its descendants. */
+    cpuSeconds: () => byProcess(cpuSecondsBelow),
     /** Returns the memory of each process, and the size of everything in the data directories except blobs. */
     sample: () => ({
-      memory: Object.fromEntries(
-        pids().map((pid, at) => [
-          HOSTS[at] ?? 'resident',
-          4096 * (statOf(pid)?.residentPages ?? 0),
-        ]),
-      ),
+      memory: byProcess((pid) => 4096 * (statOf(pid)?.residentPages ?? 0)),
       files: Object.fromEntries(HOSTS.flatMap((name) => otherFilesOf(nodes[name]))),
     }),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
@@ -118,12 +114,12 @@ async function untilDeletion(blobs: string): Promise<void> {
   for (const watcher of watchers) watcher.close()
 }
 
-function cpuSecondsBelow(roots: readonly number[]): number {
+function cpuSecondsBelow(top: number): number {
   const children = Map.groupBy(
     allPids().flatMap((pid) => statOf(pid) ?? []),
     ({ parent }) => parent,
   )
-  const all = roots.flatMap((pid) => statOf(pid) ?? [])
+  const all = [statOf(top) ?? []].flat()
   for (const { pid } of all) all.push(...(children.get(pid) ?? []))
   return all.reduce((sum, { cpuTicks }) => sum + cpuTicks, 0) / TICKS_PER_SECOND
 }

@@ -29,17 +29,32 @@ const options = { skip: lacks('bash', 'gcc', 'make', 'bazel'), timeout: ROUNDS *
 
 const sumOf = (values: readonly number[]) => values.reduce((sum, value) => sum + value, 0)
 
-/** Compares the last tenth of the samples with the fifth: their sum, and each part that has a MiB. */
-function growthOf(name: string, samples: readonly Record<string, number>[]): Figures {
-  const compare = (pick: (sample: Record<string, number>) => number): Figure => {
-    const mibFrom = (from: number) =>
-      mean(samples.slice(from * samples.length, (from + 0.1) * samples.length).map(pick)) / MIB
-    return compared(mibFrom(0.9), 'MiB', mibFrom(0.4))
-  }
+type Samples = readonly Record<string, number>[]
+
+/** Compares the means of two series: of their sums, and of each part that reaches `least`. */
+function compareParts(
+  name: string,
+  [samples, baseline]: readonly [Samples, Samples],
+  { unit, scale = 1, least = 0 }: { unit: string; scale?: number; least?: number },
+): Figures {
+  const compare = (pick: (sample: Samples[number]) => number): Figure =>
+    compared(mean(samples.map(pick)) / scale, unit, mean(baseline.map(pick)) / scale)
   const parts = Object.keys(samples.at(-1) ?? {})
     .map((part) => [`${name}: ${part}`, compare((sample) => sample[part] ?? 0)] as const)
-    .filter(([, { value }]) => value >= 1)
+    .filter(([, { value }]) => value >= least)
   return { [name]: compare((sample) => sumOf(Object.values(sample))), ...Object.fromEntries(parts) }
+}
+
+/** Compares the sizes in the last tenth of the run with those in the fifth. */
+function growthOf(name: string, samples: Samples): Figures {
+  const tenth = (from: number) =>
+    samples.slice(from * samples.length, (from + 0.1) * samples.length)
+  return compareParts(name, [tenth(0.9), tenth(0.4)], { unit: 'MiB', scale: MIB, least: 1 })
+}
+
+function show(t: TestContext, figures: Figures): void {
+  for (const [name, { value, unit, ratio }] of Object.entries(figures))
+    t.diagnostic(`${name}: ${value} ${unit}${ratio === undefined ? '' : `, ratio ${ratio}`}`)
 }
 
 function record(setUp: string, measured: ReturnType<typeof circumstances>, figures: Figures): void {
@@ -49,18 +64,26 @@ function record(setUp: string, measured: ReturnType<typeof circumstances>, figur
 }
 
 /** Compares the CPU time of equal builds on a full and an empty farm. Both start anew, and take turns. */
-async function compareCpuTime(t: TestContext, full: Farm, directory: string): Promise<Figure> {
+async function compareCpuTime(t: TestContext, full: Farm, directory: string): Promise<Figures> {
   await using empty = await openFarm(t, { diskBytes: 8 * DISK_BYTES, hasQuota: false })
   await full.restart()
-  const seconds = new Map([full, empty].map((farm): [Farm, number[]] => [farm, []]))
+  const samples = new Map([full, empty].map((farm): [Farm, Samples[number][]] => [farm, []]))
   for (let seed = 1; seed <= 30; seed++)
     for (const farm of seed % 2 === 0 ? [full, empty] : [empty, full]) {
-      const now = () => farm.cpuSeconds() + (statOf(process.pid)?.cpuTicks ?? 0) / TICKS_PER_SECOND
+      const now = (): Samples[number] => ({
+        ...farm.cpuSeconds(),
+        clients: (statOf(process.pid)?.cpuTicks ?? 0) / TICKS_PER_SECOND,
+      })
       const before = seed > 2 ? now() : undefined
       await make(farm, directory, { seed: -seed, count: COMPILES, bytes: BYTES })
-      if (before !== undefined) seconds.get(farm)?.push(now() - before)
+      if (before === undefined) continue
+      const used = Object.entries(now()).map(
+        ([part, sum]) => [part, sum - (before[part] ?? 0)] as const,
+      )
+      samples.get(farm)?.push(Object.fromEntries(used))
     }
-  return compared(mean(seconds.get(full) ?? []), 's', mean(seconds.get(empty) ?? []))
+  const series = [samples.get(full) ?? [], samples.get(empty) ?? []] as const
+  return compareParts('CPU time of a build', series, { unit: 's' })
 }
 
 for (const setUp of IS_LONG ? ['defaults', 'quotas'] : ['defaults'])
