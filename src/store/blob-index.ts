@@ -168,7 +168,9 @@ export class BlobIndex {
     this.#written = stats
     let lastCount = 0
     for (const [digest, change] of changes) {
-      this.#recent.set(digest, change.record ?? null)
+      // Remembering each evicted blob would displace the records that jobs look up, and fill the heap with garbage.
+      if (change.record === undefined) this.#recent.delete(digest)
+      else this.#recent.set(digest, change.record)
       const pending = this.#pending.get(digest)
       if (pending === undefined) continue
       pending.base = change.record
