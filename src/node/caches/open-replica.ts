@@ -138,14 +138,14 @@ export function openCacheReplica(
     async state() {
       const failure = replica.problem ?? copier.problem
       const holdings = await Promise.all([...(catalog.current?.byId.keys() ?? [])].map(holdingOf))
-      const keptBytes =
-        catalog.self?.isKeeper === true ? holdings.reduce((sum, { bytes }) => sum + bytes, 0) : 0
+      const isKeeper = catalog.self?.isKeeper === true
+      const keptBytes = isKeeper ? holdings.reduce((sum, { bytes }) => sum + bytes, 0) : 0
       const space = store.space()
       const problem = failure ?? (space.state === 'full' ? STORE_FULL : undefined)
       return {
         holdings,
         ...(keptBytes > roomOf(space) && { isTooSmall: true }),
-        copiedFrom: failure === undefined ? replication.copiedFrom : [],
+        copiedFrom: isKeeper && failure === undefined ? replication.copiedFrom : [],
         copies: deps.replicator.state(['cache', 'output']),
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
           hasIndex ? [record.peerId] : [],

@@ -172,6 +172,15 @@ class CachesApi implements AsyncDisposable {
     )
   }
 
+  /** The number of entries of named caches while they wait for a new keeper; otherwise 0. */
+  get singleCopyCount(): number {
+    const count = this.#cacheRegistry.state.caches.reduce(
+      (sum, cache) => sum + (this.#views.holdingOf(cache)?.entries ?? 0),
+      0,
+    )
+    return count > 0 && this.#catalogPublisher.awaitsSecondCopy ? count : 0
+  }
+
   beat(): void {
     const { tasks } = this.#deps
     tasks.run('cache-placement', () => this.#catalogPublisher.placeOrThrow())

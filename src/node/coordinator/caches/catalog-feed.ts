@@ -33,6 +33,7 @@ import type {
 } from './cache-registry.ts'
 import {
   KEEPER_COUNT,
+  awaitsSecondCopy,
   chooseCacheNodes,
   rankedKeepers,
   type CacheNodeCandidate,
@@ -272,6 +273,10 @@ export class CacheCatalogPublisher {
       })
     }
     return candidates
+  }
+
+  get awaitsSecondCopy(): boolean {
+    return awaitsSecondCopy(this.#deps.cacheRegistry.state.nodes, this.#candidates())
   }
 
   isOnline({ record }: StoredCacheNode): boolean {

@@ -57,6 +57,26 @@ export function rankedKeepers(
   return saver === undefined ? ranked : [...new Set([saver, ...ranked])]
 }
 
+/**
+ * Returns whether enough nodes are connected for two copies, but no two keepers have copied from each other yet. The
+ * keepers' own counts miss this: a node counts nothing before it is chosen and has read the other's entries.
+ */
+export function awaitsSecondCopy(
+  nodes: readonly StoredCacheNode[],
+  candidates: ReadonlyMap<string, CacheNodeCandidate>,
+): boolean {
+  const ranked = rankedKeepers(nodes, candidates)
+  const keepers = nodes.flatMap(({ isKeeper, record }) =>
+    isKeeper ? ranked.filter((one) => one.record.peerId === record.peerId) : [],
+  )
+  const hasCopied = (to: CacheNodeCandidate, from: CacheNodeCandidate): boolean =>
+    to.copiedFrom.includes(from.record.peerId)
+  return (
+    ranked.length >= KEEPER_COUNT &&
+    !keepers.some((a) => keepers.some((b) => hasCopied(a, b) && hasCopied(b, a)))
+  )
+}
+
 /** Returns whether a likely replacement connected after the keeper went offline, or shortly before. */
 function hasSuccessor(
   { goneAtWallMs = Infinity }: StoredCacheNode,

@@ -101,7 +101,9 @@ function replicationStatusOf(
   { replicator, members, caches, signer }: LocalCoordinatorDeps,
   bucket: BucketUploadDispatcher,
 ): ReplicationStatus {
-  const reported = members.trust.registrar === undefined ? [] : caches().copiesExcept(signer.peerId)
+  const ofRoot = members.trust.registrar === undefined ? undefined : caches()
+  const reported = ofRoot?.copiesExcept(signer.peerId) ?? []
   const uploads = { waiting: bucket.waitingCount, unavailable: 0, problems: [] }
-  return sumReplicationStatus([replicator.state(), uploads, ...reported])
+  const sum = sumReplicationStatus([replicator.state(), uploads, ...reported])
+  return { ...sum, waiting: Math.max(sum.waiting, ofRoot?.singleCopyCount ?? 0) }
 }

@@ -4,6 +4,7 @@ import { test } from 'node:test'
 import type { StoredCacheNode } from '../../../../src/node/coordinator/caches/cache-registry.ts'
 import {
   FORGET_OFFLINE_NODE_MS,
+  awaitsSecondCopy,
   chooseCacheNodes,
   REPLACE_LOST_KEEPER_MS,
   REPLACE_STOPPED_KEEPER_MS,
@@ -119,4 +120,26 @@ test('cache placement: after the whole mesh was off for months, a keeper that re
   const nowWallMs = 13 * FORGET_OFFLINE_NODE_MS
   const started = chooseCacheNodes(stopped, new Map(), { nowWallMs, uptimeMs: 3600_000 })
   assert.deepEqual(keepers(place(started, [a, b, worker], nowWallMs)), ['a', 'b', 'worker'])
+})
+
+test('cache placement: the second copy is awaited from the loss of a keeper until its successor has copied', () => {
+  const a = candidate('a', { copiedFrom: ['b', 'c'] })
+  const b = candidate('b', { copiedFrom: ['a'] })
+  const c = candidate('c', { sinceWallMs: 0 })
+  const awaits = (nodes: readonly StoredCacheNode[], ...all: readonly CacheNodeCandidate[]) =>
+    awaitsSecondCopy(nodes, new Map(all.map((one) => [one.record.peerId, one])))
+  const before = place([], [a, b, c])
+  const after = place(before, [a, c])
+  assert.deepEqual(
+    [keepers(before), keepers(after)],
+    [
+      ['a', 'b'],
+      ['a', 'c'],
+    ],
+  )
+  assert.equal(awaits(before, a, b, c), false)
+  assert.equal(awaits(before, a), false, 'no node could make a copy')
+  assert.equal(awaits(before, a, c), true, 'the successor is not chosen yet')
+  assert.equal(awaits(after, a, c), true, 'it has not copied yet')
+  assert.equal(awaits(after, a, { ...c, copiedFrom: ['a'] }), false)
 })
