@@ -146,8 +146,7 @@ for (const setUp of IS_LONG ? ['defaults', 'quotas'] : ['defaults'])
         samples.map(({ files }) => files),
       ),
     }
-    for (const [name, one] of Object.entries(figures))
-      t.diagnostic(`${name}: ${JSON.stringify(one)}`)
+    show(t, figures)
     // On the disks of the short run, the compiler takes another quarter of the store.
     assert(hitShare >= (IS_LONG ? 0.95 : 0.5), `${hitCount} hits`)
     for (const name of ['root', 'worker'] as const)
@@ -168,6 +167,6 @@ for (const setUp of IS_LONG ? ['defaults', 'quotas'] : ['defaults'])
     }
     if (!IS_LONG) return
     const cpuTime = await compareCpuTime(t, farm, fresh)
-    t.diagnostic(`CPU time of a build: ${JSON.stringify(cpuTime)}`)
-    record(setUp, measured, { ...figures, 'CPU time of a build': cpuTime })
+    show(t, cpuTime)
+    record(setUp, measured, { ...figures, ...cpuTime })
   })
