@@ -115,7 +115,7 @@ class Task implements BackgroundTask {
   #timer: Timer | undefined
   #running: Promise<void> | undefined
   #isRunning = false
-  /** What was requested during the current run. */
+  /** The call that arrived during the current run. */
   #requested: 'wake' | 'retry' | undefined
   #retryCount = 0
   #isBackingOff = false

@@ -1,4 +1,4 @@
-/** What nodes have recently reported to be wrong with them. */
+/** The problems that nodes have recently reported about themselves. */
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Clock } from '../../../base/clock.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'

@@ -183,7 +183,7 @@ export class MachineController {
   /** Returns a function that finds a machine's node in the local scheduler. */
   nodesHere(): FindNode {
     return machineToNodeLookup(
-      // Of a reinstalled machine's offline nodes, the lookup must find the latest.
+      // A reinstalled machine has several offline nodes, and the lookup must find the latest.
       [...this.#deps.driver.scheduler.nodes.values()].toSorted(
         (a, b) =>
           Number(a.connected) - Number(b.connected) ||

@@ -59,7 +59,7 @@ export class CoordinatorApi {
     return this.#parts.power
   }
 
-  /** What nodes and builds have reported. */
+  /** The problems and fallbacks that nodes and builds have reported. */
   get reported(): Pick<RouteHandlerDeps, 'health' | 'fallbacks'> {
     return this.#parts
   }
