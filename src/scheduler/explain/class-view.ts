@@ -168,7 +168,7 @@ function absenceReason(possible: readonly NodeEntry[]): WaitReason {
   const noted = formatTruncatedList(possible.map(({ record, note }) => `${record.name}: ${note}`))
   if (all('draining', 'drained')) return by('drain', `${which} drained: ${noted}`)
   if (all('quarantined')) return by('quarantined', `${which} in quarantine: ${noted}`)
-  if (all('full')) return by('away', `${which} full: ${noted}`)
+  if (all('full')) return by('away', `no matching node takes jobs: ${list}`)
   if (all('sleeping', 'waking')) return by('power', `waiting for power: ${which} off: ${list}`)
   const isSwitched = possible.some(({ state }) => state === 'sleeping' || state === 'waking')
   return isSwitched

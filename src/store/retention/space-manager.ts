@@ -318,13 +318,11 @@ export class SpaceManager implements AsyncDisposable {
   #fullError(sizeBytes: number): MeshError {
     const where = this.#where
     const { usedBytes, reservedBytes, quotaBytes, freeBytes, freeableBytes } = this.space()
-    const quota =
-      quotaBytes === undefined
-        ? ''
-        : ` of its quota of ${formatSize(quotaBytes)}, which is ${QUOTA_SETTING}`
+    const quota = quotaBytes === undefined ? '' : ` of its quota of ${formatSize(quotaBytes)}`
+    const setting = quotaBytes === undefined ? '' : `; the quota is ${QUOTA_SETTING}`
     return new MeshError(
       'MESH0503',
-      `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed`,
+      `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed${setting}`,
       {
         where,
         hints: [
