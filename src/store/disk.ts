@@ -1,7 +1,7 @@
 /** The errors for a lack of space. */
 import { isDiskFull, MeshError, messageOf, type MeshErrorOptions } from '../base/errors.ts'
 
-/** One write or build needs more space than any eviction can free. Smaller ones may still succeed. */
+/** The error for a write or build that needs more space than any eviction can free. Smaller ones may still succeed. */
 export class TooLargeError extends MeshError {
   constructor(message: string, options?: MeshErrorOptions) {
     super('MESH0503', message, options)

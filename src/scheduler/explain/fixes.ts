@@ -199,7 +199,7 @@ function placeOf(step: Step, what: keyof NonNullable<Step['derivation']['lines']
 
 const ADD_MACHINE: Fix = { text: 'add a machine:', how: 'mesh token create' }
 
-/** Suggests fixes for unavailable nodes. `isFreeable` means that a full node has blobs that can be removed. */
+/** Suggests fixes for unavailable nodes. `isFreeable` means that a full node of 0.4 or earlier has blobs that can be removed. */
 function awayFixes(names: (...states: readonly string[]) => string[], isFreeable: boolean): Fix[] {
   const full = names('full')
   const off = names('lost', 'sleeping', 'broken', 'waking')
