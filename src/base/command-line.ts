@@ -42,8 +42,11 @@ export function splitCommandLine(
     readonly isCommand?: boolean
   },
 ): SplitCommandLine {
+  // parseArgs reads `-I/a/path` as a group of short options, and would take milliseconds for a compiler's arguments.
+  const isOperand = (word: string, at: number): boolean =>
+    !word.startsWith('-') && (argv[at - 1] === '--' || argv[at - 1]?.startsWith('-') !== true)
   const { tokens } = parseArgs({
-    args: [...argv],
+    args: argv.slice(0, (isCommand && argv.findIndex(isOperand) + 1) || undefined),
     options: Object.fromEntries(
       forms.map(({ name, short, value }) => [
         name,
