@@ -38,6 +38,8 @@ interface Needed {
 }
 
 export class LibraryResolver {
+  /** The paths that were tried in vain. A library that appears at one of them changes the result. */
+  readonly passedOver = new Set<string>()
   readonly #configured = configuredDirectories()
   readonly #more = new Set<string>()
 
@@ -69,6 +71,7 @@ export class LibraryResolver {
       const found = readElf(candidate)
       if (found !== undefined && found.bits === elf.bits && found.machine === elf.machine)
         return candidate
+      this.passedOver.add(candidate)
     }
     return undefined
   }

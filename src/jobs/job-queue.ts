@@ -1,7 +1,6 @@
 /**
  * The client of an open request, for `mesh cc` and the Remote Execution API. It feeds the events of the root and
- * of workers into a `JobTable`, and carries out its effects. An older root treats each part as a separate request, so
- * it gets one job per part.
+ * of workers into a `JobTable`, and carries out its effects.
  */
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
@@ -13,7 +12,7 @@ import type { DirectSessionUpdate } from '../wire/jobs/direct.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 import { BuildReporter } from './build-reporter.ts'
 import { isPending, isWanted, JobTable, type JobRecord, type ClientSession } from './job-table.ts'
-import { PartSender, type PartBatchingMode } from './part-sender.ts'
+import { PartSender } from './part-sender.ts'
 import {
   cancelJob,
   type JobOutcome,
@@ -54,6 +53,9 @@ export interface QueueOptions {
   readonly areJobsPure?: boolean
   /** The build that the jobs belong to. If omitted, the queue runs a single job. */
   readonly group?: EnclosingBuild
+  /** The table of a scheduler that has further lanes, and a call after each change of it. */
+  readonly table?: JobTable | undefined
+  readonly onChange?: (() => void) | undefined
 }
 
 interface Caller extends PromiseWithResolvers<JobOutcome> {
@@ -74,7 +76,7 @@ export class JobQueue {
   /** The latest caller's API connection, since the credentials of an earlier caller may have expired. */
   #jobApi: JobApi
   #id: string
-  #root: 'unknown' | 'older' | 'current' = 'unknown'
+  #hasRootAnswered = false
   /** Id of the request that accepted the latest part. */
   #joinedId: string | undefined
   readonly #reported: ConditionVariable
@@ -97,7 +99,7 @@ export class JobQueue {
     const { clock } = deps
     const { group, waitPolicy, areJobsPure = false } = options
     this.#reported = new ConditionVariable(clock)
-    this.#table = new JobTable(areJobsPure)
+    this.#table = options.table ?? new JobTable(areJobsPure)
     this.#slots = new SlotCalls({
       clock,
       table: this.#table,
@@ -110,7 +112,6 @@ export class JobQueue {
     this.#parts = new PartSender({
       clock,
       send: (part) => this.#send(part),
-      kind: () => this.#partKind(),
       mayGather: (unsentCount) => this.#mayGather(unsentCount),
     })
     this.#streams = new RequestStreams(
@@ -226,12 +227,13 @@ export class JobQueue {
       if (effect.kind === 'resolve') this.#callers.get(effect.record)?.resolve(effect.outcome)
       else if (effect.kind === 'reject') this.#callers.get(effect.record)?.reject(effect.reason)
       else this.#slots.perform(effect)
+    if (this.#options.onChange) queueMicrotask(this.#options.onChange)
   }
 
   /** Lets jobs go directly to workers, unless they overwrite cache entries, which must precede the client's results. */
   #joinSession(records: readonly JobRecord[]): void {
     const { group, replacesCached } = this.#options
-    if (!group || replacesCached || !this.#jobApi.direct || this.#root === 'older') return
+    if (!group || replacesCached || !this.#jobApi.direct) return
     for (const record of records)
       this.#table.join(record, this.#id, () => randomId(this.#deps.random, 's', 16))
     this.#act()
@@ -257,15 +259,9 @@ export class JobQueue {
     return [record, caller.promise]
   }
 
-  #partKind(): PartBatchingMode {
-    if (this.#root === 'older') return 'single'
-    const isFirst = this.#root === 'unknown' && this.#streams.isEmpty
-    return isFirst && this.#options.areJobsPure !== true ? 'trial' : 'batch'
-  }
-
   /** Whether unsent jobs can wait to be batched because workers are busy. False after a cache hit: more are likely. */
   #mayGather(unsentCount: number): boolean {
-    if (this.#root !== 'current' || this.#wasLastCached) return false
+    if (!this.#hasRootAnswered || this.#wasLastCached) return false
     // Send at once: the build may be over, and its process about to exit.
     if (this.#table.open.size === 0) return false
     if (this.slotCount > 0) return this.#table.areSlotsFed(this.#toldCount)
@@ -303,8 +299,7 @@ export class JobQueue {
     const { group, priority, replacesCached, areJobsPure } = this.#options
     const derivations = part.map(({ job }) => job.derivation)
     const wanted = derivations.map(({ name }) => name)
-    const name =
-      group === undefined || this.#root === 'older' ? (part[0]?.job.title ?? '') : group.title
+    const name = group?.title ?? part[0]?.job.title ?? ''
     const partOf = this.#id
     const id = group === undefined ? partOf : randomId(this.#deps.random, 'r')
     const request = await this.#jobApi.submit(id, {
@@ -339,8 +334,7 @@ export class JobQueue {
     request: AssignedRequestRef,
     update?: DirectSessionUpdate,
   ): void {
-    if (request.accepted === 'owned')
-      this.#root = request.isOpen === undefined ? 'older' : 'current'
+    this.#hasRootAnswered ||= request.accepted === 'owned'
     // If the old request was full or closed, the root has started a new one.
     if (request.isOpen === true) this.#id = request.id
     this.#table.accepted(some, request, update)

@@ -118,8 +118,12 @@ export class JobTable {
     return this.#open
   }
 
+  get lanes(): readonly Lane[] {
+    return this.#sessions.at(-1)?.lanes ?? []
+  }
+
   get slotCount(): number {
-    return slotCountOf(this.#sessions.at(-1)?.lanes ?? [])
+    return slotCountOf(this.lanes)
   }
 
   /** Whether jobs wait because the mesh gives the build only some of its `cpus`, as after the loss of a worker. */
@@ -237,9 +241,9 @@ export class JobTable {
     if (record.state !== run) return undefined
     this.#enter(record, 'durable')
     if (answer.kind === 'built') {
-      const { result, blobs, cpuMs } = answer
+      const { result, blobs, cpuMs, machine } = answer
       this.#learn(run, answer, elapsedMs)
-      this.end(record.name, { ...result, blobs, cpuMs })
+      this.end(record.name, { ...result, blobs, cpuMs, machine })
       if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
     } else if (run.reported !== undefined) this.end(record.name, run.reported)
     else if (answer.kind === 'reported') this.#missCount = 0
@@ -269,6 +273,7 @@ export class JobTable {
     worker.cpuMs = averaged(worker.cpuMs, answer.cpuMs ?? 0)
     worker.wallMs = averaged(worker.wallMs, buildMs)
     worker.allowsWithdrawal = this.#areJobsPure && answer.allowsWithdrawal === true
+    worker.machine = answer.machine
   }
 
   resume(lane: Lane): void {

@@ -23,6 +23,8 @@ export interface WorkerHistory {
   cpuMs: number
   wallMs: number
   allowsWithdrawal: boolean
+  /** The id of its machine, once it has answered. */
+  machine?: string | undefined
 }
 
 interface Waiting {
@@ -82,16 +84,14 @@ export function chooseJob<T extends Waiting>(
 ): T | undefined {
   const [first] = waiting.find(({ size }) => size > 0) ?? []
   if (first?.job.costMs === undefined) return first
-  const needed = waiting.flatMap((some) => [...some].filter((one) => costOf(one) > 0))
-  const [oldest] = needed
-  if (oldest === undefined) return loadOf(lane) < 1 ? first : undefined
-  if (sentCount - oldest.arrival >= OVERTAKES_PER_SLOT_MAX * slotCountOf(lanes) + needed.length)
-    return oldest
-  return maxBy(needed, isSlow(lane, lanes) ? (one) => -costOf(one) : costOf)
+  const all = waiting.flatMap((some) => [...some])
+  if (sentCount - first.arrival >= OVERTAKES_PER_SLOT_MAX * slotCountOf(lanes) + all.length)
+    return first
+  return maxBy(all, isSlow(lane, lanes) ? (one) => -costOf(one) : costOf)
 }
 
 /** Returns the first item with the highest value. */
-function maxBy<T>(items: readonly T[], valueOf: (item: T) => number): T | undefined {
+export function maxBy<T>(items: readonly T[], valueOf: (item: T) => number): T | undefined {
   let best: T | undefined
   let bestValue = -Infinity
   for (const item of items) {

@@ -7,16 +7,11 @@ const PART_JOBS_MAX = 256
 const PART_CHARS_MAX = 1024 * 1024
 /** Batching delay while the workers are busy. The root's cost per part is far higher than its cost per job. */
 const PART_MS = 500
-const SINGLE_PARTS_MAX = 16
-
-/** `batch`: many jobs. `single`: one job, with several parts in flight. `trial`: one job, to detect the root's version. */
-export type PartBatchingMode = 'batch' | 'single' | 'trial'
 
 interface PartSenderDeps<T> {
   readonly clock: Clock
   /** Submits one batch of jobs. Never rejects. */
   readonly send: (part: readonly T[]) => Promise<void>
-  readonly kind: () => PartBatchingMode
   /** Whether this many unsent jobs can wait without leaving a worker idle. */
   readonly mayGather: (unsentCount: number) => boolean
 }
@@ -24,7 +19,7 @@ interface PartSenderDeps<T> {
 export class PartSender<T extends { readonly job: Job }> {
   readonly #deps: PartSenderDeps<T>
   #unsent = new Set<T>()
-  readonly #sending = new Set<Promise<void>>()
+  #sending: Promise<void> | undefined
   #timer: Timer | undefined
 
   constructor(deps: PartSenderDeps<T>) {
@@ -60,36 +55,28 @@ export class PartSender<T extends { readonly job: Job }> {
   }
 
   get isIdle(): boolean {
-    return this.#unsent.size + this.#sending.size === 0
+    return this.#unsent.size === 0 && this.#sending === undefined
   }
 
   /** Resolves when all jobs are sent and their parts are answered. */
   async flush(): Promise<void> {
-    for (this.#sendNow(); this.#sending.size > 0; this.#sendNow()) await Promise.all(this.#sending)
+    for (this.#sendNow(); this.#sending; this.#sendNow()) await this.#sending
   }
 
   #sendNow(): void {
-    const { send, kind } = this.#deps
     this.#timer?.cancel()
     this.#timer = undefined
-    while (
-      this.#unsent.size > 0 &&
-      this.#sending.size < (kind() === 'single' ? SINGLE_PARTS_MAX : 1)
-    ) {
-      const sent = send(this.#nextPart()).finally(() => {
-        this.#sending.delete(sent)
-        this.sendMore()
-      })
-      this.#sending.add(sent)
-    }
+    if (this.#unsent.size === 0) return
+    this.#sending ??= this.#deps.send(this.#nextPart()).finally(() => {
+      this.#sending = undefined
+      this.sendMore()
+    })
   }
 
   #nextPart(): T[] {
     const part: T[] = []
     let chars = 0
-    for (const one of this.#unsent
-      .values()
-      .take(this.#deps.kind() === 'batch' ? PART_JOBS_MAX : 1)) {
+    for (const one of this.#unsent.values().take(PART_JOBS_MAX)) {
       for (const word of one.job.derivation.args) chars += word.length
       if (part.length > 0 && chars > PART_CHARS_MAX) break
       part.push(one)

@@ -26,6 +26,7 @@ interface InlineOutputs {
 interface WorkerFacts {
   readonly cpuMs?: number
   readonly allowsWithdrawal?: boolean
+  readonly machine?: string | undefined
 }
 
 export type SlotOutcome = WorkerOutcome & InlineOutputs & WorkerFacts
@@ -66,7 +67,7 @@ export interface Job {
   /** Called when the mesh accepts the job, with the id of its request or part. */
   onAccepted?(id: string): void
   onRunning?(isRunning: boolean): void
-  /** The expected run time, by which long jobs start first. A job with 0 gets only a slot that would be idle. */
+  /** The expected run time, by which long jobs start first. */
   readonly costMs?: () => number
   /**
    * Receives the early output of a direct job, only before the job's outcome. If the job is retried, each run may
@@ -78,7 +79,8 @@ export interface Job {
 /** A job's outcome; cancelled if it has neither outputs nor a failure. */
 export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
   Partial<Pick<JobResult, 'job' | 'buildMs' | 'cpuMs' | 'cachedMs'>> &
-  InlineOutputs
+  InlineOutputs &
+  Pick<WorkerFacts, 'machine'>
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
 export async function cancelJob(jobApi: JobApi, request: string, name: string): Promise<void> {

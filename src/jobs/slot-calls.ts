@@ -60,6 +60,7 @@ export class SlotCalls {
     })
     const answer = (await running?.catch(() => LOST)) ?? LOST
     const pause = table.answered(record, run, answer, clock.nowMs() - sentAtMs)
+    if (typeof record.state === 'string' && record.state !== 'ended') record.job.onRunning?.(false)
     if (pause !== undefined) {
       const resume = (): void => {
         table.resume(lane)

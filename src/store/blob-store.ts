@@ -45,6 +45,11 @@ export interface StoredBlob extends BlobRef {
   readonly usedAtWallMs: number
 }
 
+export interface PutOptions {
+  /** Set if the caller has just computed the expected digest from these very bytes. */
+  readonly isHashed?: boolean
+}
+
 export interface BlobStore extends AsyncDisposable {
   /** Whether the blob is stored. Checks only the index, so it does not notice files deleted externally. */
   has(digest: Digest): Promise<boolean>
@@ -63,7 +68,11 @@ export interface BlobStore extends AsyncDisposable {
    * Hashes and stores bytes. Throws MESH0502, leaving nothing behind, if they do not match `expected`, and MESH0503 if
    * the disk is full. Concurrent writes of the same blob are safe. A stream may reuse its buffer for the next piece.
    */
-  put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef>
+  put(
+    source: Uint8Array | AsyncIterable<Uint8Array>,
+    expected?: BlobRef,
+    options?: PutOptions,
+  ): Promise<BlobRef>
   /**
    * Stores a regular file, which must not be open for writing. `move` consumes the file, by renaming it if possible
    * (same file system, no other hard link). Throws MESH0207 if the file is not regular or changes meanwhile.

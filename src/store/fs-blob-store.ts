@@ -11,7 +11,14 @@ import { nextTurn } from '../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import type { BlobRecord } from './blob-record.ts'
-import type { BlobReader, BlobStore, ReadOptions, StoredBlob, StoreStats } from './blob-store.ts'
+import type {
+  BlobReader,
+  BlobStore,
+  ReadOptions,
+  StoredBlob,
+  StoreStats,
+  PutOptions,
+} from './blob-store.ts'
 import { wrapDiskFullError } from './disk.ts'
 import { closeUnreadStream } from './check-digest.ts'
 import type { BlobFiles, BlobRemoval } from './fs/blob-files.ts'
@@ -304,7 +311,11 @@ class FileStore implements FsBlobStore {
     )
   }
 
-  async put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef> {
+  async put(
+    source: Uint8Array | AsyncIterable<Uint8Array>,
+    expected?: BlobRef,
+    { isHashed = false }: PutOptions = {},
+  ): Promise<BlobRef> {
     try {
       if (expected !== undefined && (await this.#isStored(expected))) {
         await closeUnreadStream(source)
@@ -312,17 +323,21 @@ class FileStore implements FsBlobStore {
       }
       await this.#settle()
       return source instanceof Uint8Array
-        ? await this.#putBytes(source, expected)
+        ? await this.#putBytes(source, expected, isHashed)
         : await this.#putStream(source, expected)
     } catch (error) {
       throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
   }
 
-  async #putBytes(bytes: Uint8Array, expected: BlobRef | undefined): Promise<BlobRef> {
+  async #putBytes(
+    bytes: Uint8Array,
+    expected: BlobRef | undefined,
+    isHashed: boolean,
+  ): Promise<BlobRef> {
     using reservation = await this.#parts.spaceManager.reserve(bytes.byteLength)
     try {
-      return await this.#write(bytes, expected, reservation)
+      return await this.#write(bytes, expected, reservation, isHashed)
     } catch (error) {
       if (!isDiskFull(error)) throw error
       await this.#parts.spaceManager.makeRoom(bytes.byteLength)
@@ -352,12 +367,13 @@ class FileStore implements FsBlobStore {
     source: Uint8Array | AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
     reservation: SpaceReservation,
+    isHashed = false,
   ): Promise<BlobRef> {
     const temporary = this.#parts.layout.newTemporary()
     try {
       const ref =
         source instanceof Uint8Array && source.byteLength <= MAIN_THREAD_BYTES_MAX
-          ? writeSmallBlob(temporary, source, expected)
+          ? writeSmallBlob(temporary, source, expected, isHashed)
           : await writeStream(temporary, source, expected, this.#parts.workers)
       const committing = this.#commit(temporary, ref)
       reservation[Symbol.dispose]()

@@ -54,6 +54,10 @@ const exceeds = (ms: number, otherMs: number): boolean =>
 function effectOf(timing: BuildTiming): Pick<BuildAssessment, 'effect' | 'summary'> {
   const { elapsedMs, compileMs, untimed, estimatedAloneMs } = timing
   const { min, max } = estimatedAloneMs
+  if (timing.wasBusy) {
+    const summary = 'mesh cannot tell whether it helped: other programs kept this machine busy.'
+    return { effect: 'unclear', summary }
+  }
   if (untimed > 0) {
     const unknown = `the time of ${plural(untimed, 'compile')} is unknown`
     return { effect: 'unclear', summary: `mesh cannot tell whether it helped: ${unknown}.` }
@@ -91,8 +95,12 @@ function adviceFor(
 }
 
 /** Returns the limits that held the build for at least a twentieth of its time, the longest first. */
-function limitsOf({ elapsedMs, estimatedWaitMs }: BuildTiming): { limit: Limit; ms: number }[] {
-  if (estimatedWaitMs === undefined || elapsedMs < ADVICE_MS_MIN) return []
+function limitsOf({
+  elapsedMs,
+  estimatedWaitMs,
+  wasBusy,
+}: BuildTiming): { limit: Limit; ms: number }[] {
+  if (estimatedWaitMs === undefined || elapsedMs < ADVICE_MS_MIN || wasBusy) return []
   return BuildWaits.keyof()
     .options.map((limit) => ({ limit, ms: estimatedWaitMs[limit] }))
     .filter(({ ms }) => ms >= elapsedMs / 20)
@@ -114,7 +122,9 @@ export function timeBars(timing: BuildTiming): TimeBar[] {
   const { min, max } = estimatedAloneMs
   return [
     barOf('elapsed', elapsedMs),
-    ...(untimed === 0 ? [barOf('without mesh', min, `${rangeOf(min, max)} (estimate)`)] : []),
+    ...(untimed === 0 && !timing.wasBusy
+      ? [barOf('without mesh', min, `${rangeOf(min, max)} (estimate)`)]
+      : []),
     barOf('compiles on workers', remote),
     barOf('compiles from caches', cached, `${formatDuration(cached)} (estimate)`),
     barOf('compiles run locally', local),

@@ -37,7 +37,7 @@ test(
         place,
         `mesh with -- sh -c '${change} gcc -DN=${at} -c a.c'`,
       )
-      assert.match(stderr, /: sh: 1 compile\n/, change)
+      assert.match(stderr, /: sh: 1 compile\b/, change)
       assert.deepEqual(await reasonsOf(place), [['MESH_CC_LOCAL is set', 1]], change)
     }
     assert(!existsSync(join(place.directory, 'other')))
@@ -205,6 +205,6 @@ test('with: the summary names failed compiles only if the build fails @slow', ne
   using opened = openPlace({ 'bad.c': '#error expected\n' })
   const summaryOf = async (script: string) =>
     (await shell(opened.place, `mesh with -- sh -c '${script}'`)).stderr
-  assert.match(await summaryOf('gcc -c bad.c'), /^failed: bad\.c$/m)
-  assert.doesNotMatch(await summaryOf('! gcc -c bad.c'), /^failed:/m)
+  assert.match(await summaryOf('gcc -c bad.c'), /; failed: bad\.c; sh exited with 1$/m)
+  assert.doesNotMatch(await summaryOf('! gcc -c bad.c'), /failed:/)
 })

@@ -68,7 +68,8 @@ for (const compiler of ['gcc', 'clang'] as const)
             `${copy}; mesh with -- ${compiler} -MD -Ilib -c two.c`,
             envOf('me'),
           )
-          assert.match(stderr, /local cache hits[^]*compiles from caches/)
+          assert.match(stderr, /: 1 local cache hit/)
+          assert.equal((await lastBuild(desk, envOf('me'))).timing?.untimed, 0)
           assert.deepEqual([preprocessorRuns(), preprocessorRuns('colleague')], [0, 0])
         },
       )

@@ -127,9 +127,9 @@ test(
         })
       const plain = checkoutOf('plain', { 'src/a.c': 'int a;\n' })
       for (const options of ['-g -c ../src/a.c', '-c "$TOP/src/a.c"']) {
-        const { stderr } = await succeeds(plain, `mesh with -- gcc ${options}`)
+        const { stdout } = await succeeds(plain, `mesh with -- gcc ${options}; mesh cc --stats`)
         assert.match(
-          stderr,
+          stdout,
           /cannot use 1 result\. To share them.*\n {2}echo 'map-paths = true' >\.mesh-cc\.toml\n/s,
         )
       }
@@ -145,8 +145,9 @@ test(
       { skip: lacks('gdb') },
       async () => {
         for (const source of ['"$TOP/src/quiet.c"', '../src/quiet.c']) {
-          const { stderr } = await succeeds(bob, `mesh with -- gcc -g -c ${source}`)
-          const [, line] = /^To find the sources: (.*)$/m.exec(stderr) ?? assert.fail(stderr)
+          const stats = await succeeds(bob, `mesh with -- gcc -g -c ${source}; mesh cc --stats`)
+          const [, line] =
+            /^To find the sources: (.*)$/m.exec(stats.stdout) ?? assert.fail(stats.stdout)
           const { stdout } = await succeeds(
             bob,
             `cd /; ${line} -batch -ex 'list quiet.c:1' "$TOP/out/quiet.o"`,

@@ -62,11 +62,15 @@ test(
     assert.equal(built.stdout, here.stdout)
     assert.match(here.stderr, /a\.c:4:22: warning: unused variable ‘unused’/)
     assert(built.stderr.startsWith(here.stderr), built.stderr)
-    assert.match(built.stderr, /^p: make: 2 compiles.*\n +compiled on the mesh +█+ +2 100%$/m)
-    assert.match(
-      built.stderr,
-      /^ +elapsed +█.*\n +without mesh +█.*\(estimate\)\n +compiles on workers +█/m,
-    )
+    // On a slow machine, even this build may be long enough for the tables.
+    if (((await lastBuild(desk)).timing?.elapsedMs ?? 0) < 10_000)
+      assert.match(
+        built.stderr.slice(here.stderr.length),
+        /^p: make: 2 compiles in [\d.]+s: 2 compiled on the mesh; this build: http\S+\n$/,
+      )
+    const { stdout: stats } = await succeeds(desk, 'mesh cc --stats')
+    assert.match(stats, /^p: make: 2 compiles.*\n +compiled on the mesh +█+ +2 100%$/m)
+    assert.match(stats, /^ +elapsed +█[^]* +compiles on workers +█/m)
     assert.partialDeepStrictEqual((await lastBuild(desk)).timing, { untimed: 0, meshCpus: 2 })
 
     const reasonsAfter = async (command: string) => {
@@ -201,7 +205,7 @@ test(
 )
 
 test(
-  'cc: outputs are identical whether local CPUs or the mesh win the race',
+  'cc: outputs are identical whether local CPUs or the mesh compile them',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
@@ -210,7 +214,7 @@ test(
     const build = (make: string, env = {}) =>
       succeeds(desk, `cd p; ${make} -s -j2; ${MADE}; ls -A . out; make -s clean`, env)
     const here = await build('make')
-    // The second build fills the shared cache, so the third one races against hits.
+    // The second build fills the shared cache, so the third one meets hits.
     for (const [user, cpus] of ['', '0', ''].entries()) {
       const env = { MESH_CC_LOCAL_CPUS: cpus, MESH_CC_CACHE: join(desk.directory, `cache${user}`) }
       assert.deepEqual(await build(`make CC='mesh cc cc'`, env), here)

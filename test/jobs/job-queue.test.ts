@@ -157,13 +157,6 @@ test('job queue: a part fails as a whole if the root is offline', async () => {
   assert.deepEqual(build.ended, { a: messageOf(error), b: messageOf(error) })
 })
 
-test('job queue: a root without open requests gets one job in each part', async () => {
-  const build = open({ areJobsPure: false })
-  await build.run('a', 'b', 'c')
-  await build.respond({ id: 'r-2', accepted: 'owned' })
-  assert.deepEqual(build.sent(), ['a', 'b', 'c'])
-})
-
 test('job queue: later jobs follow the root into a new request', async () => {
   const build = open()
   await build.run('a')

@@ -199,16 +199,6 @@ test('job table: a short job is overtaken only a bounded number of times', () =>
   assert.equal(sent.indexOf('short@w1'), 18)
 })
 
-test('job table: a job that also runs locally gets only a slot that would be idle', () => {
-  const { sent, costs, clear, end } = open(true, 'w1')
-  Object.assign(costs, { local: 0, a: 5, b: 5 })
-  clear('local', 'a', 'b')
-  end('a')
-  assert.deepEqual(sent, ['a@w1', 'b@w1'])
-  end('b')
-  assert.equal(sent.at(-1), 'local@w1')
-})
-
 for (const allowsWithdrawal of [true, false]) {
   const worker = allowsWithdrawal ? 'a current worker' : 'an older worker'
 

@@ -122,6 +122,7 @@ export class Bench implements AsyncDisposable {
       driver: owner,
       actions,
       self,
+      trustStore: () => undefined,
       subtreeQueries,
       images,
       pulls: { answer: async () => ({ warnings: [] }) },

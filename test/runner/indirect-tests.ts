@@ -65,7 +65,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/compile/{cc/command,cc/inputs,inputs,trace}/*': [
     'e2e/cc-alike',
     'e2e/cc-validity',
+    'e2e/cc-budget',
     'e2e/cc-headers',
+    'e2e/cc-history',
   ],
   'src/{compile/{build,cc,driver,job,local}/**,cli/commands/{cc,with}.ts}': [
     'e2e/cc',

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { matchesGlob } from '../../src/base/glob.ts'
-import { CompileDerivationBuilder } from '../../src/compile/job/derivation.ts'
+import { derivationOf } from '../../src/compile/job/derivation.ts'
 import { hashedNameGlob, shortName } from '../../src/views/short-name.ts'
 
 test('short-name: a compile job is shown by its object file', () => {
@@ -16,7 +16,7 @@ test('short-name: a compile job is shown by its object file', () => {
         layers: [],
         images: [],
       }
-      const { name } = new CompileDerivationBuilder().of(job, `out/${object}`).derivation
+      const { name } = derivationOf(job, `out/${object}`).derivation
       assert.equal(shortName(name), object)
       assert(matchesGlob(hashedNameGlob(object), name))
     }

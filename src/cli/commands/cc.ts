@@ -1,5 +1,5 @@
 /** `mesh cc`: runs a compiler on the mesh, with a cache on this machine. Anything but a compile runs here unchanged. */
-import { basename } from 'node:path'
+import { basename, resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
@@ -98,6 +98,7 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
   return await compile(context, args, {
     words: request.words,
     source: command.source,
+    object: [command.object, command.source].map((path) => resolve(context.cwd, path)).join('\0'),
     mappings: map?.mappings ?? [],
     open: (deps) => new CcCompile({ ...deps, ...request }),
   })

@@ -12,10 +12,9 @@ import { openClient } from '../../client/api/client.ts'
 import { nodeFlagOf } from '../../client/remote/find-route.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { buildIdentityOfProcess } from '../../compile/build/identity.ts'
-import { BUILD_PID_ENV, routeOf, settingsEnvOf } from '../../compile/build/wrapper.ts'
+import { BUILD_PID_ENV, lastingContextOf, routeOf } from '../../compile/build/wrapper.ts'
 import { findCheckout, UNMAPPED } from '../../compile/local/path-map.ts'
 import { MeshContact } from '../../compile/build/mesh-contact.ts'
-import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import { jobCountFor } from '../../compile/build/job-count.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
@@ -38,7 +37,7 @@ export const make = (context: Context, args: Arguments): Promise<number> =>
 export async function withMesh(context: Context, args: Arguments): Promise<number> {
   const { stdout, stderr, clock, pid } = context
   // Inside another `mesh with`, this one has the settings of that.
-  const inherited: Context = Object.create(context, { env: { value: settingsEnvOf(context) } })
+  const inherited = lastingContextOf(context)
   const wanted = settingsOf(inherited.env)
   // A malformed file is refused once, instead of by each compile.
   const hasChosen = findCheckout(context.cwd) !== undefined
@@ -49,19 +48,17 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   )
   const identity = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
   const { id } = identity
-  let page: BuildPage | undefined
-  using pages = new DisposableStack()
-  using mesh = wanted.isLocal
-    ? undefined
-    : new MeshContact(
-        inherited,
-        args,
-        (client) => (page = pages.use(new BuildPage(client, identity, args.operands))),
-      )
-  const earlierExit = earlierExitOf(context)
-  if (!wanted.hasFallback && given === undefined && earlierExit === undefined) await mesh?.first
   const { settings, warning } = await withUsableCache(context, wanted)
   if (warning !== undefined) await stderr.write(`mesh: ${warning}\n`)
+  const isResident = context.gone !== undefined
+  const mesh = settings.isLocal
+    ? undefined
+    : MeshContact.of(inherited, args, { settings, isResident })
+  using pages = new DisposableStack()
+  const page = mesh && pages.use(new BuildPage(inherited, mesh, { identity, words: args.operands }))
+  if (!isResident) pages.defer(() => mesh?.close())
+  const earlierExit = earlierExitOf(context)
+  if (!wanted.hasFallback && given === undefined && earlierExit === undefined) await page?.contacted
   const log = new BuildLog(settings.directory, id)
   const env = {
     ...routeOf(inherited, (name) => args.text(name)),
@@ -73,26 +70,33 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     earlierExit === undefined
       ? await runBuild(context, args.operands, {
           settings,
-          mesh,
+          mesh: mesh && page && { contact: mesh, asked: page.contacted },
           log,
           given,
           env,
           spelling: spellingOf(args),
         })
       : { code: earlierExit, jobs: undefined }
-  const isSilent = (await mesh?.finish(new LocalCache(context, settings))) === false
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
-  const isResidentOpen = !isInterrupted && log.residentRequest() === 'open'
-  if (isResidentOpen) await closeByResident(context, log)
-  const limitMs = VERDICT_MS[log.isMeshDown || isSilent ? 'down' : 'up']
   const verdict = verdictOf(args.operands, code, log)
-  const hasPage = (await page?.end(verdict, stats, limitMs)) === true
-  if (!hasPage && !isResidentOpen)
-    await withTimeoutFallback(clock, close(inherited, args, { stats, isInterrupted }), {
-      limitMs,
-      late: undefined,
-    })
+  // A script may go on to ask the root, and the end of a CI job also ends the resident process.
+  const mayLeave =
+    isResident && stats.requests.length === 0 && !args.flag('json') && !context.env['CI']
+  let [hasPage, isSilent] = [mesh?.status !== undefined, false]
+  if (mayLeave) {
+    const later = pages.move()
+    void page?.end(verdict, stats, VERDICT_MS.up).finally(() => later.dispose())
+  } else {
+    isSilent = (await page?.hasAnswered()) === false
+    const isResidentOpen = !isInterrupted && log.residentRequest() === 'open'
+    if (isResidentOpen) await closeByResident(context, log)
+    const limitMs = VERDICT_MS[log.isMeshDown || isSilent ? 'down' : 'up']
+    hasPage = !isSilent && (await page?.end(verdict, stats, limitMs)) === true
+    const late = { limitMs, late: undefined }
+    if (!hasPage && !isResidentOpen)
+      await withTimeoutFallback(clock, close(inherited, args, { stats, isInterrupted }), late)
+  }
   const dashboard = hasPage ? mesh?.status?.dashboard : undefined
   const url = dashboard === undefined ? null : `${dashboard}/requests/${id}`
   if (args.flag('json'))
@@ -106,12 +110,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   else if (compileCountOf(stats) > 0 || code !== 0) {
     const options = { style: stderr.style, width: stderr.columns() }
     const tied = stats.tied?.filter(({ reason }) => !hasChosen || reason !== UNMAPPED)
-    await printLines(stderr, [
-      ...(compileCountOf(stats) > 0
-        ? ['', ...summaryLines({ ...stats, tied }, options, verdict)]
-        : []),
-      ...(url === null ? [] : ['', `this build: ${url}`]),
-    ])
+    await printLines(stderr, summaryLines({ ...stats, tied }, options, { verdict, url }))
   }
   // An unanswered connection would keep the process alive.
   return isSilent ? context.leave(code) : code

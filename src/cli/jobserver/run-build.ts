@@ -1,10 +1,11 @@
 /** Runs the command of `mesh with`, with the launchers and a job count. */
 import { readFileSync } from 'node:fs'
-import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
 import type { BuildLog } from '../../compile/build/build-log.ts'
+import { cpuShareOf } from '../../compile/build/idle-cpus.ts'
+import type { BuildCapacity } from '../../compile/build/timeline.ts'
 import {
   effectiveJobCount,
   hasOwnCmakeJobs,
@@ -17,12 +18,10 @@ import type { MeshContact } from '../../compile/build/mesh-contact.ts'
 import { installLaunchers } from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
 import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
-import { LocalCache } from '../../compile/job/local-cache.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
 import type { CompileSettings } from '../../compile/local/settings.ts'
 import { findOrderNotice } from '../../compile/tools/goal-order.ts'
 import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
-import { cpuQuotas } from '../../io/fs/cgroup-limits.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { runCommand, type SpawningContext } from './command-process.ts'
@@ -33,7 +32,8 @@ const BUSY_MS = 2_000
 
 interface BuildOptions {
   readonly settings: CompileSettings
-  readonly mesh: MeshContact | undefined
+  /** `asked` settles when the mesh has answered this build's first call. */
+  readonly mesh: { readonly contact: MeshContact; readonly asked: Promise<unknown> } | undefined
   readonly log: BuildLog
   /** The value of `--jobs`. */
   readonly given: number | undefined
@@ -58,17 +58,16 @@ export async function runBuild(
     launchers.problem ?? directory.obstacle ?? obstacleOfScons(context, command, launchers.env)
   if (obstacle !== undefined)
     await stderr.write(`mesh: the build runs on this machine: ${obstacle}\n`)
-  const cache = new LocalCache(context, settings)
   let jobs = given ?? jobCountFor(0)
   const fitsMesh = given === undefined && obstacle === undefined && mesh !== undefined
   const finalJobs = (): number | undefined =>
-    mesh?.status && log.hasBegun ? (jobs = jobCountFor(mesh.status.cpus.total)) : undefined
+    mesh?.contact.status && log.hasBegun ? (jobs = jobCountFor(mesh.contact.cpus)) : undefined
   using jobserver =
     fitsMesh && isPlainMake
       ? await openGrowingJobserver(context, command[0] ?? '', { jobs, finalJobs })
       : undefined
-  if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.cpus(cache))
-  const nestedJobs = mesh && jobserver ? jobCountFor(mesh.lastCpus(cache)) : jobs
+  if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.contact.cpusAfter(mesh.asked))
+  const nestedJobs = mesh && jobserver ? jobCountFor(mesh.contact.cpus) : jobs
   const notice = isPlainMake
     ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs, env: context.env })
     : undefined
@@ -100,13 +99,18 @@ export async function runBuild(
   // A make that keeps its goals in order passes the count only to its sub-makes.
   const usedJobs = notice === undefined ? offeredJobs : undefined
 
-  const { commandMs, commandCpuMs, localLoad } = measure()
+  const { commandMs, commandCpuMs, localLoad, others } = measure()
   if (log.hasBegun) {
     log.add({ commandMs, atWallMs: context.clock.wallMs() })
-    const meshCpus = mesh?.status?.cpus.total || undefined
+    const meshCpus = mesh?.contact.status?.cpus.total || undefined
     // Without the resident process, the command's CPU time includes mesh's own and that of local compiles.
     log.add({
-      capacity: { jobs: usedJobs, meshCpus, ...(context.gone && { localLoad, commandCpuMs }) },
+      capacity: {
+        jobs: usedJobs,
+        meshCpus,
+        others,
+        ...(context.gone && { localLoad, commandCpuMs }),
+      },
     })
     if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
   } else if (log.exists) log.remove()
@@ -134,15 +138,23 @@ function obstacleOfScons(
 function startMeasuring({
   clock,
   pid,
-}: Context): () => Record<'commandMs' | 'commandCpuMs' | 'localLoad', number> {
+}: Context): () => Record<'commandMs' | 'commandCpuMs' | 'localLoad', number> &
+  Pick<BuildCapacity, 'others'> {
   const cpuTicks = (): number => liveStatOf(pid)?.cpuTicks ?? 0
   const [startMs, startTicks, startUsage] = [clock.nowMs(), cpuTicks(), process.cpuUsage()]
+  const share = cpuShareOf()
+  const startUsedMs = share.usedMs()
   return () => {
     const commandMs = clock.nowMs() - startMs
     const commandCpuMs = Math.max(0, (1000 * (cpuTicks() - startTicks)) / TICKS_PER_SECOND)
     const { user, system } = process.cpuUsage(startUsage)
-    const localCpus = Math.min(availableParallelism(), ...cpuQuotas().map(({ cpus }) => cpus))
     const cpuMs = commandCpuMs + (user + system) / 1000
-    return { commandMs, commandCpuMs, localLoad: cpuMs / (Math.max(1, commandMs) * localCpus) }
+    const others = { cpus: share.cpus, cpuMs: Math.max(0, share.usedMs() - startUsedMs - cpuMs) }
+    return {
+      commandMs,
+      commandCpuMs,
+      others,
+      localLoad: cpuMs / (Math.max(1, commandMs) * share.cpus),
+    }
   }
 }

@@ -307,7 +307,7 @@ const bounded = (text: string): string =>
   (text.length > REPORT_TEXT_MAX ? `${text.slice(0, REPORT_TEXT_MAX - 1)}…` : text).toWellFormed()
 
 /** Ignores errors, such as a full disk or a truncated line, so that statistics never fail a compile. */
-function quietly(work: () => void): void {
+export function quietly(work: () => void): void {
   try {
     work()
   } catch {

@@ -1,15 +1,15 @@
 /** The per-process state of one build: its connection, open request and report. */
+import { appendFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { deadline, type Timer } from '../../base/clock.ts'
 import { Redactor } from '../../base/credentials.ts'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { lazyResource } from '../../base/on-demand.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { batched } from '../../io/async/batcher.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import { RequestView, Status } from '../../wire/api/api.ts'
-import { CACHE_LOOKUP_JOBS_MAX, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
+import { machineId } from '../../io/fs/machine-id.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -17,33 +17,37 @@ import { openClient, type Client } from '../../client/api/client.ts'
 import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { printableLine } from '../../client/text/style.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import type {
-  CompileDerivationBuilder,
-  DerivationWithBlobs,
-  CompileJob,
+import {
+  cacheKeyOf,
+  derivationOf,
+  type DerivationWithBlobs,
+  type CompileJob,
 } from '../job/derivation.ts'
+import { findResult, storeResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
-import type { ManifestMatch, SplitKey } from '../job/manifest.ts'
+import type { LazySplitKey } from '../job/manifest.ts'
 import { decodeResult, type Result } from '../job/result.ts'
 import { TracerChoice } from '../job/tracer-choice.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
-import { BuildLog } from './build-log.ts'
+import { BuildLog, quietly } from './build-log.ts'
 import { CancelledByUser } from './cancellation.ts'
 import { CompileTimeEstimator } from './compile-times.ts'
-import {
-  Dispatcher,
-  type LocalRunTerms,
-  type RemoteRunHooks,
-  type CompileCapacity,
-  type DispatchedCompileResult,
-} from './dispatcher.ts'
 import { hasBuildEnded, type BuildIdentity } from './identity.ts'
-import { InvalidationStampFetcher } from './invalidation-stamp.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
+import { lastKnownStamp, type MeshContact } from './mesh-contact.ts'
 import { RemoteCompileQueue, type JobHooks } from './mesh-jobs.ts'
-import { CompilerUploadTracker } from './new-compilers.ts'
+import {
+  Placement,
+  type CompileTask,
+  type LocalRunTerms,
+  type MeshConditions,
+  type PlacedResult,
+  type RemoteRunHooks,
+} from './placement.ts'
+import { TeamResults } from './team-results.ts'
 import { SharedManifests, type SharedHeaders } from './shared-manifests.ts'
 import type { MeshWait } from './timeline.ts'
 import {
@@ -57,6 +61,7 @@ import type { PlannedCompile } from '../job/planned-compile.ts'
 
 const TICK_MS = 500
 const STATUS_MS = 30_000
+const STATUS_SHARED_MS = 2_000
 const REPORT_MS = 2_000
 /** Compiles that no build tool started count as one build until they pause for this long. */
 const LOOSE_IDLE_MS = 10_000
@@ -79,23 +84,16 @@ export const isMeshWideError = (error: unknown): boolean =>
 const isSharedAndFull = ({ cpus, requests }: Status): boolean =>
   requests.active > 1 && cpus.busy >= cpus.total
 
-const nodeCountOf = ({ nodes }: Status): number =>
-  Object.values(nodes).reduce((sum, count) => sum + count, 0)
-
-const compilerKeyOf = ({ words, cwd, layers }: CompileJob): string =>
-  JSON.stringify([words, cwd, layers.at(-1)?.text])
+const checkKeyOf = ({ checkJob, toolchain }: PlannedCompile): Digest =>
+  cacheKeyOf(checkJob, toolchain.check.expected)
+const checkNameOf = ({ command }: PlannedCompile): string =>
+  `check-${command.program.split('/').at(-1)}`
 
 /** A finished remote job. `bytes` is its encoded result, or undefined if it failed. */
 export interface RemoteCompileResult extends JobOutcome {
   readonly bytes: Buffer | undefined
   /** Set if the result is that of another job, found in a shared manifest. */
   readonly isEquivalent?: true
-}
-
-/** The keys by which a compile is found in a manifest. */
-interface ManifestKeys {
-  readonly key: Digest
-  readonly split: SplitKey | undefined
 }
 
 export interface LocalCompileResult extends TracedCompilerOutput {
@@ -105,9 +103,10 @@ export interface LocalCompileResult extends TracedCompilerOutput {
   readonly startWallMs: number
 }
 
-interface PlacementHooks {
+interface PlacementHooks extends Pick<CompileTask<never, never>, 'times' | 'note'> {
+  readonly split: LazySplitKey
   readonly runHere: (stop: AbortSignal, terms: LocalRunTerms) => Promise<LocalCompileResult>
-  /** Receives the job's early output, unless a local compiler races it. */
+  /** Receives the job's early output, unless the compile has moved to this machine. */
   readonly onEarly: ((bytes: Buffer) => void) | undefined
 }
 
@@ -118,7 +117,8 @@ interface Deps {
   readonly args: Arguments
   readonly settings: CompileSettings
   readonly localLimiter: LocalCompileLimiter
-  readonly derivations: CompileDerivationBuilder
+  /** Undefined if the build must not contact the mesh. */
+  readonly contact: MeshContact | undefined
   readonly isResident: boolean
   readonly onEnd: () => void
 }
@@ -127,11 +127,18 @@ interface Connection {
   readonly client: Client
   readonly compileQueue: RemoteCompileQueue
   readonly manifests: SharedManifests
-  readonly lookUp: (
-    derivation: Derivation,
-  ) => Promise<CacheLookupResponse['outputs'][number] | undefined>
-  /** Looks up a job in the action cache without fetching its outputs. */
-  readonly peek: Connection['lookUp']
+  readonly team: TeamResults
+}
+
+/** The job that compares a worker's compiler with this machine's. */
+interface CompilerCheck {
+  /** Whether a cache has the job's result. */
+  readonly isCached: Promise<boolean>
+  /** Whether the mesh has the compiler. */
+  state: 'unknown' | 'new' | 'uploaded'
+  /** When the job was submitted, until it has ended. */
+  sinceMs?: number | undefined
+  running?: Promise<void> | undefined
 }
 
 export class Build {
@@ -140,25 +147,22 @@ export class Build {
   readonly log: BuildLog
   /** Removes the credentials of the build's environment from what goes into its report. */
   readonly redactor: Redactor
-  readonly stamp: InvalidationStampFetcher
-  readonly times: CompileTimeEstimator
+  readonly #cache: LocalCache
+  readonly #times: CompileTimeEstimator
   readonly sharedHeaders: SharedHeaders = {
     find: async (key) => (await this.#manifests())?.findHeaders(key),
     add: (key, names) => void this.#manifests().then((one) => one?.addHeaders(key, names)),
   }
   readonly #deps: Deps
   readonly #identity: BuildIdentity
-  readonly #dispatcher: Dispatcher<RemoteCompileResult, LocalCompileResult>
-  /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
-  readonly #checks = new Map<string, Promise<void>>()
-  /** Start times of the unfinished jobs that verify a worker's compiler. */
-  readonly #checking = new Map<string, number>()
-  readonly #newCompilers = new CompilerUploadTracker()
+  readonly #placement: Placement<RemoteCompileResult, LocalCompileResult>
+  /** By the key of the job. */
+  readonly #checks = new Map<Digest, CompilerCheck>()
+  #firstStamp: Promise<string | undefined> | undefined
   readonly #tracer = new TracerChoice()
   readonly #images = new Map<string, Promise<Entry>>()
   readonly #connected = lazyResource(() => this.#connect())
   #connection: Connection | undefined
-  #status: Status | undefined
   readonly #limits: WaitLimits
   readonly #watchdog: MeshWatchdog
   #cancelled: CancelledByUser | undefined
@@ -182,15 +186,10 @@ export class Build {
     this.log.begin(identity.name)
     this.log.add({ capacity: { localCpus: availableParallelism() } })
     this.redactor = Redactor.ofVariables(context.env)
-    const cache = new LocalCache(context, settings)
-    this.times = new CompileTimeEstimator(cache)
-    this.stamp = new InvalidationStampFetcher({
-      clock: context.clock,
-      cache,
-      connect: settings.isLocal
-        ? undefined
-        : () => openClient(context, deps.args, { patienceMs: 0 }),
-    })
+    this.#cache = new LocalCache(context, settings)
+    this.#times = new CompileTimeEstimator(this.#cache)
+    // Local hits trust a recent stamp, and take the new one as soon as it has arrived.
+    if (deps.isResident) void this.firstStamp()
     this.#limits = settings.hasFallback ? WAIT_LIMITS : STRICT_WAIT_LIMITS
     this.#watchdog = new MeshWatchdog(
       {
@@ -208,17 +207,37 @@ export class Build {
       },
       this.#limits,
     )
-    this.#dispatcher = new Dispatcher({
+    this.#placement = new Placement({
       clock: context.clock,
       localLimiter,
-      times: this.times,
-      state: () => this.#meshState(),
+      times: this.#times,
+      conditions: () => this.#conditions(),
       onAbandoned: () =>
         void this.#connection?.compileQueue.queue.cancel(new Error('the compile was interrupted')),
     })
     this.#startMs = context.clock.nowMs()
     this.#activeAtMs = this.#startMs
     this.#timer = context.clock.setTimer(TICK_MS, () => this.#tick())
+  }
+
+  /** The mesh's invalidation stamp, by which cached results of workers are valid. */
+  async stamp(): Promise<string | undefined> {
+    const { contact } = this.#deps
+    return contact ? await contact.stamp() : lastKnownStamp(this.#cache)
+  }
+
+  /** New results are stored with the stamp of the build's start, so that an invalidation during it applies to them. */
+  firstStamp(): Promise<string | undefined> {
+    return (this.#firstStamp ??= this.#deps.contact?.askStamp() ?? this.stamp())
+  }
+
+  /** Adds a line to the file of MESH_CC_LOG. */
+  note(event: string): void {
+    const { context, settings } = this.#deps
+    if (settings.debugLog === undefined) return
+    const time = new Date(context.clock.wallMs()).toISOString()
+    const line = `${time} ${this.#identity.id} ${printableLine(this.redactor.text(event))}\n`
+    quietly(() => appendFileSync(settings.debugLog ?? '', line))
   }
 
   /** Keeps the build open while one compile runs. */
@@ -257,36 +276,34 @@ export class Build {
 
   /** Runs a compile locally or on the mesh. Throws CancelledByUser, or the mesh's error. */
   place(
-    plan: PlannedCompile & ManifestKeys,
-    { runHere, onEarly }: PlacementHooks,
+    plan: PlannedCompile & { readonly key: Digest },
+    { runHere, onEarly, split, ...hooks }: PlacementHooks,
     signal: AbortSignal,
-  ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
-    const { job, object, sourceBytes, checkJob } = plan
-    const compilerKey = compilerKeyOf(checkJob)
-    const run = async (
+  ): Promise<PlacedResult<RemoteCompileResult, LocalCompileResult>> {
+    const { job, object, sourceBytes } = plan
+    void this.firstStamp()
+    const check = this.#checkOf(plan)
+    const send = async (
       stop: AbortSignal,
-      { claim, ...hooks }: RemoteRunHooks,
+      { claim, ...ofJob }: RemoteRunHooks,
     ): Promise<RemoteCompileResult> => {
-      // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
-      void this.stamp.first()
-      const [, ended] = await Promise.all([
-        this.#check(plan, compilerKey),
-        this.#run(job, object, {
-          ...hooks,
-          signal: stop,
-          onEarly: onEarly && ((bytes) => (claim() ? onEarly(bytes) : undefined)),
-        }),
-      ])
-      return ended
+      const early = onEarly && ((bytes: Buffer) => (claim() ? onEarly(bytes) : undefined))
+      const running = this.#run(job, object, { ...ofJob, signal: stop, onEarly: early })
+      return (await Promise.all([running, this.#pass(plan, check)]))[0]
     }
-    const send = (stop: AbortSignal, hooks: RemoteRunHooks): Promise<RemoteCompileResult> =>
-      this.#runUnlessShared(plan, (until) => run(until, hooks), stop)
-    const isCached = async (): Promise<boolean> => {
-      const shared = this.#findShared(plan)
-      return (await this.#isCached(job).catch(() => false)) || (await shared).length > 0
+    const lookUp: CompileTask<RemoteCompileResult, never>['lookUp'] = async (stop, onFound) => {
+      try {
+        const found = await this.#watchdog.guard(() => this.#lookUp(plan, split, onFound), stop)
+        if (typeof found === 'object') await this.#pass(plan, check)
+        return found
+      } catch (error) {
+        if (!stop.aborted) hooks.note(`the lookup failed: ${messageOf(error)}`)
+        // The job meets the same error, and need not wait for it again.
+        if (hasCode(error, 'MESH0101')) this.#watchdog.reportOutage(error)
+        return undefined
+      }
     }
-    void this.#findCompiler(checkJob)
-    return this.#dispatcher.place({ object, sourceBytes, send, runHere, isCached }, signal)
+    return this.#placement.place({ ...hooks, sourceBytes, send, runHere, lookUp }, signal)
   }
 
   /** Starts to measure a wait for the mesh. The returned function ends it. */
@@ -304,12 +321,13 @@ export class Build {
         Math.round(performance.eventLoopUtilization(loop).active) - (this.#uploadMs - uploadMs),
       ),
       crowdedMs: this.#crowdedMs - crowdedMs,
+      isWorkerHere: outcome?.machine === machineId(),
     })
   }
 
   /** Lists a verified result of the mesh in the shared manifest. */
   share(
-    split: SplitKey,
+    split: LazySplitKey,
     { key, result }: { readonly key: Digest; readonly result: Result },
     { outputs, isEquivalent }: RemoteCompileResult,
   ): void {
@@ -324,86 +342,57 @@ export class Build {
     return (await this.#connected.get().catch(() => undefined))?.manifests
   }
 
-  /** Returns the shared results of equivalent jobs, or none if the action cache should have this very job. Never rejects. */
-  async #findShared({ key, split }: ManifestKeys): Promise<ManifestMatch[]> {
-    if (split === undefined || this.#cancelled) return []
-    const connection = await this.#connected.get().catch(() => undefined)
-    const matches = (await connection?.manifests.find(split)) ?? []
-    return matches.some((match) => match.key === key) ? [] : matches
-  }
-
-  /** Reads the shared manifest while the job is submitted, so that a miss does not wait. A hit withdraws the job. */
-  async #runUnlessShared(
-    keys: ManifestKeys,
-    run: (stop: AbortSignal) => Promise<RemoteCompileResult>,
-    stop: AbortSignal,
-  ): Promise<RemoteCompileResult> {
-    const withdrawn = new AbortController()
-    const finding = this.#downloadShared(keys).catch(() => undefined)
-    const running = run(AbortSignal.any([stop, withdrawn.signal]))
-    const late = { limitMs: this.#limits.nodeMs, late: undefined }
-    const lastChance = (): typeof finding =>
-      withTimeoutFallback(this.#deps.context.clock, finding, late)
-    // The manifest may still have a result if another build has withdrawn the same job, or no worker takes it.
-    const ended = running.then(
-      ({ bytes }) => (bytes === undefined ? lastChance() : undefined),
-      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? lastChance() : undefined),
-    )
-    const found = await Promise.race([finding, ended])
-    if (found === undefined) return await running
-    withdrawn.abort(new Error('an equivalent job has a result'))
-    return found
-  }
-
-  /** Returns the first result in the shared manifest that is valid on this machine. */
-  async #downloadShared(keys: ManifestKeys): Promise<RemoteCompileResult | undefined> {
-    for (const match of await this.#findShared(keys)) {
+  /** Downloads the result of this very job, or else of an equivalent one in the shared manifest. */
+  async #lookUp(
+    { job, object }: PlannedCompile,
+    split: LazySplitKey | undefined,
+    onFound: () => void,
+  ): Promise<RemoteCompileResult | 'likely' | undefined> {
+    if (this.#cancelled) return undefined
+    const { team, manifests, compileQueue } = await this.#connected.get()
+    const matching = split && manifests.find(split)
+    const found = await team.find(derivationOf(job, object).derivation)
+    if (found === 'likely') return found
+    if (found !== undefined) {
+      onFound()
+      return await this.#download(compileQueue, found)
+    }
+    for (const match of (await matching) ?? []) {
       if (match.blob === undefined) continue
-      const { compileQueue } = await this.#connected.get()
+      onFound()
       const outputs = { out: { kind: 'file', executable: false, ...match.blob } } as const
-      const found = await this.#download(compileQueue, { cached: true, node: null, outputs })
-      const result = found.bytes && decodeResult(found.bytes)
-      if (result && match.accepts(result)) return { ...found, isEquivalent: true }
+      const equal = await this.#download(compileQueue, { cached: true, node: null, outputs })
+      const result = equal.bytes && decodeResult(equal.bytes)
+      if (result && match.accepts(result)) return { ...equal, isEquivalent: true }
     }
     return undefined
   }
 
-  /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
-  async #findCompiler(checkJob: CompileJob): Promise<void> {
-    // Only the resident process can count the local compiles of a build.
-    if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
-    if (!this.#newCompilers.add(checkJob) || !(await this.#isCached(checkJob).catch(() => false)))
-      return
-    this.#newCompilers.markKnown(checkJob)
-    this.#dispatcher.dispatch()
-  }
-
-  async #isCached(job: CompileJob): Promise<boolean> {
-    const { peek } = await this.#connected.get()
-    return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
-  }
-
   get #isCheckSlow(): boolean {
-    const [checkedAtMs = Infinity] = this.#checking.values()
-    return this.#deps.context.clock.nowMs() - checkedAtMs > CHECK_MS
+    const nowMs = this.#deps.context.clock.nowMs()
+    return this.#checks.values().some(({ sinceMs = nowMs }) => nowMs - sinceMs > CHECK_MS)
   }
 
-  #meshState(): CompileCapacity {
-    const { settings } = this.#deps
-    // If the local daemon is a worker, mesh jobs already use this machine's CPUs, so local compiles are limited.
-    const isWorker =
-      this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
-    const isCold = this.#newCompilers.size > 0 || this.#watchdog.isSilent
+  #conditions(): MeshConditions {
+    const { settings, contact, isResident } = this.#deps
+    const status = contact?.status
+    // Only the resident process can count the local compiles of a build.
+    const isNarrow = this.#activeCount <= settings.idleCpusMax
+    const isCold =
+      isResident &&
+      this.#checks
+        .values()
+        .some(({ state }) => state === 'new' || (state === 'unknown' && isNarrow))
+    const isStalled = this.#connection?.compileQueue.isCrowded === true || this.#isCheckSlow
+    const unready = isCold ? 'cold' : isStalled ? 'stalled' : 'ready'
     return {
-      isCold,
-      isOnlyWorker: isWorker && this.#status !== undefined && nodeCountOf(this.#status) === 1,
-      isSilent: this.#watchdog.isSilent,
+      mesh: this.#watchdog.isSilent ? 'silent' : unready,
+      meshCpus: status?.cpus.total,
+      localCpus: this.#cancelled ? 0 : settings.idleCpusMax,
+      machine: machineId(),
+      isWorker:
+        this.#connection?.client.isHere === true && status?.roles.includes('worker') === true,
       compileCount: this.#activeCount,
-      cpus: this.#status?.cpus.total,
-      idleCpusMax: this.#cancelled
-        ? 0
-        : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
-      isStalled: this.#connection?.compileQueue.isCrowded === true || this.#isCheckSlow,
     }
   }
 
@@ -411,11 +400,11 @@ export class Build {
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
     this.#ended.abort()
-    this.stamp[Symbol.dispose]()
-    this.times.save()
+    this.#times.save()
+    this.#cache.facts.flush()
     this.#deps.onEnd()
     this.#watchdog[Symbol.dispose]()
-    const { context, isResident } = this.#deps
+    const { context, contact, isResident } = this.#deps
     const closing = this.#connected
       .ifOpen()
       .then((connection) =>
@@ -426,6 +415,7 @@ export class Build {
     await this.#reportFallbacks()
     if (isResident && this.#connection) this.log.add({ ended: 'request' })
     this.#connection?.client[Symbol.dispose]()
+    if (!isResident) contact?.close()
   }
 
   #run(job: CompileJob, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
@@ -439,7 +429,7 @@ export class Build {
     { signal, ...hooks }: JobOptions,
   ): Promise<RemoteCompileResult> {
     if (this.#cancelled) throw this.#cancelled
-    const submittable = this.#deps.derivations.of(job, name)
+    const submittable = derivationOf(job, name)
     try {
       const ended = await this.#watchdog.guard(
         (stop) => this.#submit(submittable, stop, hooks),
@@ -461,13 +451,15 @@ export class Build {
 
   async #askKeepers(derivation: Derivation): Promise<RemoteCompileResult | undefined> {
     if (this.#connection === undefined || this.#areKeepersSilent) return undefined
-    const { compileQueue, lookUp } = this.#connection
+    const { compileQueue, team } = this.#connection
     const { clock } = this.#deps.context
     const startMs = clock.nowMs()
     using limit = deadline(clock, this.#limits.nodeMs, noRoot)
-    const finding = lookUp(derivation).then((outputs) =>
-      outputs ? this.#download(compileQueue, { cached: true, node: null, outputs }) : undefined,
-    )
+    const finding = team
+      .fetch(derivation)
+      .then((outputs) =>
+        outputs ? this.#download(compileQueue, { cached: true, node: null, outputs }) : undefined,
+      )
     const found = await raceWithAbort(finding, limit.signal).catch(() => undefined)
     if (!found && this.#deps.settings.hasFallback && clock.nowMs() - startMs > KEEPER_MISS_MS)
       this.#areKeepersSilent = true
@@ -512,74 +504,99 @@ export class Build {
   }
 
   /**
-   * Checks once that the compiler driver plans the same commands on a worker, since drivers probe the host in ways that
-   * they do not report.
+   * Compiler drivers probe the host in ways that they do not report, so one job checks that the driver plans the same
+   * commands on a worker. This looks for its result, without running it.
    */
-  #check({ checkJob, toolchain, command }: PlannedCompile, key: string): Promise<void> {
-    let check = this.#checks.get(key)
-    if (check === undefined) {
-      // All results wait for this job, so it goes first.
-      const name = `check-${command.program.split('/').at(-1)}`
-      check = this.#run(checkJob, name, { costMs: () => Number.MAX_SAFE_INTEGER }).then(
-        ({ bytes, failure }) => {
-          this.#newCompilers.markKnown(checkJob)
-          const printed = bytes && decodeResult(bytes)?.stderr.toString()
-          if (printed !== undefined && toolchain.check.accepts(printed)) return
-          const why =
-            failure === undefined ? '' : `: ${failure.message}; see mesh logs ${failure.job}`
-          throw new MeshError(
-            'MESH0406',
-            `${command.program} does not work on a worker as it does here${why}`,
-          )
-        },
-        (error: unknown) => {
-          this.#checks.delete(key)
-          throw error
-        },
-      )
-      this.#checking.set(key, this.#deps.context.clock.nowMs())
-      check = check.finally(() => this.#checking.delete(key))
-      this.#checks.set(key, check)
+  #checkOf(plan: PlannedCompile): CompilerCheck {
+    const key = checkKeyOf(plan)
+    const find = async (): Promise<boolean> => {
+      const stored = await findResult(this.#cache, key, () => this.stamp())
+      const ofCheck = { ...plan, job: plan.checkJob, object: checkNameOf(plan) }
+      const found = stored ? undefined : await this.#lookUp(ofCheck, undefined, () => undefined)
+      return stored !== undefined || (typeof found === 'object' && this.#accepts(plan, found))
     }
+    const settle = (isCached: boolean): boolean => {
+      if (check.state === 'unknown') check.state = isCached ? 'uploaded' : 'new'
+      this.#placement.advance()
+      return isCached
+    }
+    const check: CompilerCheck = this.#checks.get(key) ?? {
+      isCached: find().then(settle, () => settle(false)),
+      state: 'unknown',
+    }
+    this.#checks.set(key, check)
     return check
+  }
+
+  /** Throws MESH0406 if the compiler does not pass its check. */
+  #pass(plan: PlannedCompile, check: CompilerCheck): Promise<void> {
+    const run = async (): Promise<void> => {
+      const { clock } = this.#deps.context
+      if (await withTimeoutFallback(clock, check.isCached, { limitMs: CHECK_MS, late: false }))
+        return
+      check.sinceMs = clock.nowMs()
+      // All results wait for this job, so it goes first.
+      const ended = await this.#run(plan.checkJob, checkNameOf(plan), {
+        costMs: () => Number.MAX_SAFE_INTEGER,
+      })
+        .catch((error: unknown) => {
+          check.running = undefined
+          throw error
+        })
+        .finally(() => (check.sinceMs = undefined))
+      check.state = 'uploaded'
+      if (this.#accepts(plan, ended)) return
+      const { failure } = ended
+      const why = failure === undefined ? '' : `: ${failure.message}; see mesh logs ${failure.job}`
+      const text = `${plan.command.program} does not work on a worker as it does here${why}`
+      throw new MeshError('MESH0406', text)
+    }
+    return (check.running ??= run())
+  }
+
+  /** Returns whether the check's job has given the expected result, and if so keeps that for later builds. */
+  #accepts(plan: PlannedCompile, { bytes }: RemoteCompileResult): boolean {
+    const printed = bytes && decodeResult(bytes)?.stderr.toString()
+    if (bytes === undefined || printed === undefined || !plan.toolchain.check.accepts(printed))
+      return false
+    void this.firstStamp().then((stamp) => {
+      if (stamp !== undefined) storeResult(this.#cache, checkKeyOf(plan), bytes, { stamp })
+    })
+    return true
   }
 
   async #connect(): Promise<Connection> {
     const client = await openClient(this.#deps.context, this.#deps.args)
-    const lookUp = (indexOnly: boolean): Connection['lookUp'] =>
-      batched(
-        CACHE_LOOKUP_JOBS_MAX,
-        async (derivations: readonly Derivation[]) =>
-          (
-            await client.call('POST /api/cache-hits', CacheLookupResponse, {
-              body: {
-                derivations,
-                indexOnly,
-              },
-            })
-          ).outputs,
-      )
-    const peek = lookUp(true)
+    const team = new TeamResults(client)
     const compileQueue = new RemoteCompileQueue(client, {
       ...this.#identity,
       isResident: this.#deps.isResident,
       ownCancels: this.log.ownCancels,
-      isCached: (derivation) => peek(derivation).then(Boolean, () => false),
+      isCached: (derivation) => team.peek(derivation).then(Boolean, () => false),
+      slots: this.#placement.scheduler.slots,
+      onChange: () => this.#placement.advance(),
+      note: (event) => this.note(event),
       report: () => this.log.stats(),
       onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
     })
     const manifests = new SharedManifests({
       client,
-      stamp: this.stamp,
+      stamp: () => this.#steadyStamp(),
       token: this.#deps.settings.cacheToken,
     })
-    this.#connection = { client, compileQueue, manifests, lookUp: lookUp(false), peek }
+    this.#connection = { client, compileQueue, manifests, team }
     const endIfIdle = (): void => {
       if (this.#activeCount === 0) void this.end({ isLast: true })
     }
     if (this.#deps.isResident) this.log.onCommandEnd(endIfIdle, this.#ended.signal)
-    this.#refreshStatus(client)
+    this.#refreshStatus()
     return this.#connection
+  }
+
+  /** An invalidation makes all earlier manifests unreachable, and a build that has seen both stamps uses none. */
+  async #steadyStamp(): Promise<string | undefined> {
+    const first = await this.firstStamp()
+    return first === (await this.stamp()) ? first : undefined
   }
 
   #tick(): void {
@@ -595,17 +612,16 @@ export class Build {
     }
     this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
     if (this.#connection === undefined) return
-    const { client, compileQueue } = this.#connection
-    const known = this.#status
+    const { compileQueue } = this.#connection
+    const known = this.#deps.contact?.status
     const isShort =
       known && (isSharedAndFull(known) || compileQueue.queue.lacksSlots(known.cpus.total))
     if (this.#isCheckSlow && !compileQueue.isCrowded) this.#uploadMs += TICK_MS
     else if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
-      this.#refreshStatus(client)
+      this.#refreshStatus()
       void this.#reportFallbacks()
     }
-    this.#dispatcher.dispatch()
   }
 
   /** The job queue reports only to open requests, and a build that falls back may have none left. Never rejects. */
@@ -625,14 +641,15 @@ export class Build {
       .catch(() => undefined)
   }
 
-  #refreshStatus(client: Client): void {
-    this.#statusAtMs = this.#deps.context.clock.nowMs()
-    client.call('GET /api/status', Status).then(
-      (status) => {
-        this.#status = status
-        if (status.cpus.total > 0) this.log.add({ capacity: { meshCpus: status.cpus.total } })
+  #refreshStatus(): void {
+    const { context, contact } = this.#deps
+    this.#statusAtMs = context.clock.nowMs()
+    // The `mesh with` of this build may just have asked. Errors of the daemon are reported through the jobs.
+    void contact?.askStatus(STATUS_SHARED_MS).then(
+      () => {
+        const meshCpus = contact.status?.cpus.total
+        if (meshCpus) this.log.add({ capacity: { meshCpus } })
       },
-      // Daemon errors are reported through the jobs.
       () => undefined,
     )
   }

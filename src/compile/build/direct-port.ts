@@ -1,9 +1,11 @@
 /** Sends a build's direct jobs on the resident process's own streams to the workers, or else through its node. */
 import { BoundedMap } from '../../base/bounded-map.ts'
+import { messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Client } from '../../client/api/client.ts'
 import { NodePort } from '../../client/remote/node-port.ts'
+import { isAskable } from '../../jobs/input-routes.ts'
 import type { DirectJobApi, SlotHooks, SlotOutcome } from '../../jobs/port.ts'
 import { WorkerLink } from '../../jobs/stream/worker-link.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -21,8 +23,8 @@ import { throughNode } from './through-node.ts'
 const WORKERS_MAX = 2_048
 const RELEASE_MS_MAX = 1_000
 const NO_ACCESS: WorkerAccess = { access: null, user: '', entry: '' }
-/** The client has no log. A job that is lost on a stream runs again. */
-const NO_LOG = { info() {}, warn() {} }
+
+type Note = (event: string) => void
 
 /** Streams outlast a build, so that the next one sends only what has changed. An evicted one closes when it is idle. */
 const links = new BoundedMap<string, Promise<WorkerLink | undefined>>(WORKERS_MAX)
@@ -30,13 +32,16 @@ const links = new BoundedMap<string, Promise<WorkerLink | undefined>>(WORKERS_MA
 async function linkOf(
   clock: Clock,
   { access, user, entry }: WorkerAccess,
+  note: Note,
 ): Promise<WorkerLink | undefined> {
   if (access === null) return undefined
   const key = `${access.peerId} ${access.seq} ${user} ${entry}`
   let opening = links.get(key)
   if (opening === undefined) {
     const record = decodeObject(PeerRecord, Buffer.from(entry, 'base64'), 'record of the node')
-    const deps = { clock, log: NO_LOG, self: () => record, onBuilt() {} }
+    const warn = (fields: object, message: string): void =>
+      note('err' in fields ? `${message}: ${messageOf(fields.err)}` : message)
+    const deps = { clock, log: { info: warn, warn }, self: () => record, onBuilt() {} }
     opening = new NodePort(clock, access)
       .openJobStream()
       .then((channel) => channel && new WorkerLink(deps, channel))
@@ -50,6 +55,7 @@ export class DirectPort implements DirectJobApi {
   readonly #client: Client
   readonly #inputs: JobInputs
   readonly #downloads: OutputDownloads
+  readonly #note: Note
   readonly #throughNode: DirectJobApi
   /** By the worker's encoded record. */
   readonly #accesses = new BoundedMap<
@@ -59,7 +65,13 @@ export class DirectPort implements DirectJobApi {
   /** The streams that this build has used, each with the user's name on it. */
   readonly #used = new BoundedMap<WorkerLink, string>(WORKERS_MAX)
 
-  constructor(client: Client, inputs: JobInputs, downloads: OutputDownloads) {
+  constructor(
+    client: Client,
+    inputs: JobInputs,
+    downloads: OutputDownloads,
+    note: Note = () => undefined,
+  ) {
+    this.#note = note
     this.#client = client
     this.#inputs = inputs
     this.#downloads = downloads
@@ -69,18 +81,21 @@ export class DirectPort implements DirectJobApi {
   async run(job: DirectJob, signal: AbortSignal, hooks?: SlotHooks): Promise<SlotOutcome> {
     const { session, worker, derivation } = job
     const access = await raceWithAbort(this.#accessTo(worker), signal)
-    const link = await raceWithAbort(linkOf(this.#client.context.clock, access), signal)
+    const link = await raceWithAbort(linkOf(this.#client.context.clock, access, this.#note), signal)
     const resolved = resolveDerivation(derivation, () => undefined)
-    if (link === undefined || resolved === undefined)
+    if (link === undefined || resolved === undefined) {
+      this.#note(
+        `${derivation.name} goes through the node, since its worker cannot be reached directly`,
+      )
       return await this.#throughNode.run(job, signal, hooks)
+    }
     const { user } = access
     this.#used.set(link, user)
     const blobs = new Map<Digest, Uint8Array>()
-    // A remote node is nearer to the workers, and gets each input only once.
-    const suppliesInputs = this.#client.isHere
+    const suppliesInputs = isAskable(this.#client)
     const outgoing = { session, user, derivation, resolved, suppliesInputs, ...hooks }
     const outcome = await link.run(outgoing, signal, {
-      read: this.#inputs.readerOf(derivation.name),
+      ...this.#inputs.readerOf(derivation.name),
       async put(bytes, ref) {
         blobs.set(ref.digest, bytes)
         return ref
@@ -114,7 +129,10 @@ export class DirectPort implements DirectJobApi {
     // An older node lacks the route.
     const answer = this.#client
       .call('POST /api/direct-jobs/access', WorkerAccess, { body: { worker } })
-      .catch(() => NO_ACCESS)
+      .catch((error: unknown) => {
+        this.#note(`the node gives no access to a worker: ${messageOf(error)}`)
+        return NO_ACCESS
+      })
     this.#accesses.set(worker, { answer, untilWallMs: wallMs + DELEGATION_TTL_MS })
     return answer
   }

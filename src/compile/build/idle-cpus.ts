@@ -50,7 +50,10 @@ export class IdleCpus {
     }
     if (this.#limit !== undefined) return this.#wasIdle
     // The count includes this thread.
-    return Number.parseInt(this.#read('proc/loadavg').split(' ')[3] ?? '', 10) <= this.#machineCpus
+    return (
+      Number.parseInt(textOf(join(this.#root, 'proc/loadavg')).split(' ')[3] ?? '', 10) <=
+      this.#machineCpus
+    )
   }
 
   /** Drops the measurement. Call when a compile has ended, whose CPU time is in it. */
@@ -59,34 +62,37 @@ export class IdleCpus {
   }
 
   #readLimits(nowMs: number): void {
-    const allowed = new Set(allowedCpusIn(this.#read('proc/self/status')))
-    const isOwn = ({ cpu }: { readonly cpu: number }): boolean => allowed.has(cpu)
-    const all = this.#cpuTimes()
-    const own: Limit = {
-      cpus: all.filter(isOwn).length,
-      usedMs: () =>
-        this.#cpuTimes()
-          .filter(isOwn)
-          .reduce((sum, { usedMs }) => sum + usedMs, 0),
-    }
-    const quotas = cpuQuotas(this.#root).filter(({ cpus }) => cpus < own.cpus)
-    const [quota] = quotas.toSorted((a, b) => a.cpus - b.cpus)
-    if (quota !== undefined) this.#limit = { cpus: quota.cpus, usedMs: () => usedMsIn(quota) }
-    else this.#limit = own.cpus < all.length ? own : undefined
-    this.#machineCpus = all.length
+    const share = cpuShareOf(this.#root)
+    this.#limit = share.isWhole ? undefined : share
+    this.#machineCpus = share.cpus
     this.#limitsAtMs = nowMs
   }
+}
 
-  #cpuTimes(): { readonly cpu: number; readonly usedMs: number }[] {
-    const lines = this.#read('proc/stat').matchAll(/^cpu(\d+) (\d+) (\d+) (\d+)/gm)
-    return Array.from(lines, ([, cpu, ...ticks]) => ({
-      cpu: Number(cpu),
-      usedMs: (1000 * ticks.reduce((sum, one) => sum + Number(one), 0)) / TICKS_PER_SECOND,
-    }))
-  }
-
-  #read(path: string): string {
-    return textOf(join(this.#root, path))
+/** Returns the narrowest bound on this process's CPU time. Tests override `root`. */
+export function cpuShareOf(root = '/'): Limit & { readonly isWhole?: boolean } {
+  const cpuTimes = (): { readonly cpu: number; readonly usedMs: number }[] =>
+    Array.from(
+      textOf(join(root, 'proc/stat')).matchAll(/^cpu(\d+) (\d+) (\d+) (\d+)/gm),
+      ([, cpu, ...ticks]) => ({
+        cpu: Number(cpu),
+        usedMs: (1000 * ticks.reduce((sum, one) => sum + Number(one), 0)) / TICKS_PER_SECOND,
+      }),
+    )
+  const allowed = new Set(allowedCpusIn(textOf(join(root, 'proc/self/status'))))
+  const isOwn = ({ cpu }: { readonly cpu: number }): boolean => allowed.has(cpu)
+  const all = cpuTimes()
+  const cpus = all.filter(isOwn).length
+  const [quota] = cpuQuotas(root).toSorted((a, b) => a.cpus - b.cpus)
+  if (quota !== undefined && quota.cpus < cpus)
+    return { cpus: quota.cpus, usedMs: () => usedMsIn(quota) }
+  return {
+    cpus: Math.max(1, cpus),
+    isWhole: cpus === all.length,
+    usedMs: () =>
+      cpuTimes()
+        .filter(isOwn)
+        .reduce((sum, { usedMs }) => sum + usedMs, 0),
   }
 }
 

@@ -9,33 +9,27 @@ import { Upload } from '../../client/upload/upload.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { isCompanion, isUploadedUnasked, onDemandBytesMax } from '../../jobs/input-routes.ts'
 import type { JobBlobs } from '../../jobs/stream/inline-blobs.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { keepContents, recentContentsOf } from '../inputs/recent-contents.ts'
 import type { DerivationWithBlobs } from '../job/derivation.ts'
+import type { LayerBlob } from '../job/layer-tree.ts'
 
 const BATCH_MAX = 256
-/** A worker waits only seconds for a blob, so a job with more to upload than this does so in advance. */
-const ON_DEMAND_BYTES_MAX = { local: 256 * 1024 * 1024, remote: 1024 * 1024 }
-/** The node asks for one blob at a time, so blobs up to this size go with the first one of their layer. */
-const SMALL_BYTES_MAX = 256 * 1024
-/** Up to these limits, uploading is faster than first querying for missing blobs. */
-const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
 /** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
 const UPLOADED_MAX = 100_000
-/** The memory for verified inputs, which each worker needs at the start of a build. It is emptied when it is full. */
-const READ_BYTES_MAX = 24 * 1024 * 1024
 
 export interface OpenInputs extends Disposable {
-  readonly layers: readonly (readonly IngestedBlob[])[]
+  readonly layers: readonly (readonly LayerBlob[])[]
   /** Aborted with the error of an upload, as when a file has changed since it was hashed. */
   readonly failed: AbortController
 }
 
 const bytesOf = (blobs: readonly IngestedBlob[]): number =>
   blobs.reduce((sum, { ref }) => sum + ref.size, 0)
-const blobsOf = ({ layers }: OpenInputs): IngestedBlob[] =>
-  new Array<IngestedBlob>().concat(...layers)
+const blobsOf = ({ layers }: OpenInputs): LayerBlob[] => new Array<LayerBlob>().concat(...layers)
 const digestOf = ({ ref }: IngestedBlob): Digest => ref.digest
 
 export class JobInputs implements Disposable {
@@ -50,8 +44,6 @@ export class JobInputs implements Disposable {
     return []
   })
   #uploadCount = 0
-  readonly #read = new Map<Digest, Uint8Array>()
-  #readBytes = 0
 
   constructor(client: Client, isCached: (derivation: Derivation) => Promise<boolean>) {
     this.#client = client
@@ -88,9 +80,9 @@ export class JobInputs implements Disposable {
     const blobs = blobsOf(inputs)
     if (blobs.length === 0) return
     const isOffered = await this.#offers.add(blobs.map(digestOf))
-    const bytesMax = isOffered ? ON_DEMAND_BYTES_MAX[this.#client.isHere ? 'local' : 'remote'] : 0
-    if (bytesOf(this.#unsent(blobs)) > bytesMax && !(await this.#isCached(derivation)))
-      await this.#uploadAll(inputs)
+    const bytesMax = onDemandBytesMax(this.#client, isOffered)
+    const isLarge = bytesOf(blobs) > bytesMax && bytesOf(this.#unsent(blobs)) > bytesMax
+    if (isLarge && !(await this.#isCached(derivation))) await this.#uploadAll(inputs)
   }
 
   /** Uploads what this build has not uploaded yet. */
@@ -105,27 +97,25 @@ export class JobInputs implements Disposable {
   }
 
   /** Reads the blobs of one job. A file that has changed counts as missing, so its new contents go nowhere. */
-  readerOf(name: string): JobBlobs['read'] {
-    const blobs = new Map<Digest, IngestedBlob>()
-    for (const layer of this.#open.get(name)?.layers ?? [])
-      for (const blob of layer) blobs.set(blob.ref.digest, blob)
-    return async (digest, bytesMax) => {
-      const blob = blobs.get(digest)
-      if (blob === undefined || blob.ref.size > bytesMax) return undefined
-      return this.#read.get(digest) ?? (await this.#readVerified(blob))
+  readerOf(name: string): Pick<JobBlobs, 'read' | 'treeOf'> {
+    const inputs = this.#open.get(name)
+    // A worker lacks few of the blobs, so an index would cost more than it saves.
+    const blobs = inputs === undefined ? [] : blobsOf(inputs)
+    const find = (digest: Digest): LayerBlob | undefined =>
+      blobs.findLast(({ ref }) => ref.digest === digest)
+    return {
+      treeOf: (digest) => find(digest)?.tree,
+      async read(digest, bytesMax) {
+        const blob = find(digest)
+        if (blob === undefined || blob.ref.size > bytesMax) return undefined
+        const known = blob.bytes ?? recentContentsOf(digest)
+        if (known !== undefined) return known
+        const bytes = await collectBytes(blob.open(), blob.ref.size)
+        if (sha256(bytes) !== digest) return undefined
+        keepContents(digest, bytes)
+        return bytes
+      },
     }
-  }
-
-  async #readVerified(blob: IngestedBlob): Promise<Uint8Array | undefined> {
-    const { digest, size } = blob.ref
-    const bytes = await collectBytes(blob.open(), size)
-    if (sha256(bytes) !== digest) return undefined
-    if ((this.#readBytes += size) > READ_BYTES_MAX) {
-      this.#read.clear()
-      this.#readBytes = size
-    }
-    this.#read.set(digest, bytes)
-    return bytes
   }
 
   async #supply(wanted: Set<Digest>): Promise<void> {
@@ -134,9 +124,7 @@ export class JobInputs implements Disposable {
     for (const { layers, failed } of this.#open.values()) {
       const blobs = layers
         .filter((layer) => layer.some(isWanted))
-        .flatMap((layer) =>
-          layer.filter((blob) => isWanted(blob) || blob.ref.size <= SMALL_BYTES_MAX),
-        )
+        .flatMap((layer) => layer.filter((blob) => isWanted(blob) || isCompanion(blob.ref.size)))
       try {
         await this.#send(blobs)
         for (const { ref } of blobs) wanted.delete(ref.digest)
@@ -155,7 +143,7 @@ export class JobInputs implements Disposable {
     const upload = new Upload()
     for (const blob of this.#unsent(all)) upload.add(blob)
     const { blobs } = upload
-    const isSmall = blobs.length <= UNASKED.countMax && bytesOf(blobs) <= UNASKED.bytesMax
+    const isSmall = isUploadedUnasked(blobs.length, bytesOf(blobs))
     this.#uploadCount += 1
     try {
       await (isSmall ? uploadBatches(this.#client, blobs) : upload.send(this.#client))

@@ -41,7 +41,7 @@ export class LocalCompileLimiter {
   /** Waits for a CPU, for a compile that must run locally. */
   async acquire(signal?: AbortSignal): Promise<Disposable> {
     signal?.throwIfAborted()
-    if (this.#hasRoom) return this.#take()
+    if (this.#hasRoom) return this.take()
     const { promise, resolve, reject } = Promise.withResolvers<Disposable>()
     const leave = (): void => {
       this.#waiting.delete(turn)
@@ -49,25 +49,24 @@ export class LocalCompileLimiter {
     }
     const turn = (): void => {
       signal?.removeEventListener('abort', leave)
-      resolve(this.#take())
+      resolve(this.take())
     }
     this.#waiting.add(turn)
     signal?.addEventListener('abort', leave, { once: true })
     return await promise
   }
 
-  /** Takes a CPU only if the machine has an idle one, for a compile that could also run on the mesh. */
-  acquireIdle(usedMax: number): Disposable | undefined {
-    const isIdle = this.#used < usedMax && this.#idle.hasOne()
-    return isIdle ? this.acquireFree(usedMax) : undefined
+  /** Whether fewer than `usedMax` CPUs are taken, and another compile fits, regardless of load. */
+  hasRoom(usedMax: number): boolean {
+    return this.#used < usedMax && this.#hasRoom
   }
 
-  /** Takes a CPU that no other compile uses, regardless of load, for a compile that the mesh cannot run soon. */
-  acquireFree(usedMax: number): Disposable | undefined {
-    return this.#used < usedMax && this.#hasRoom ? this.#take() : undefined
+  hasIdleCpu(): boolean {
+    return this.#idle.hasOne()
   }
 
-  #take(): Disposable {
+  /** Takes a CPU without waiting. */
+  take(): Disposable {
     this.#used += 1
     let isReleased = false
     return {

@@ -4,6 +4,7 @@ import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
+import type { JobTable } from '../../jobs/job-table.ts'
 import type { JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
 import {
   CacheValidityStamp,
@@ -55,6 +56,11 @@ interface Owner {
   readonly rootWaitMs?: number | undefined
   /** Predicts the root's cache lookup. Never rejects. */
   readonly isCached: (derivation: Derivation) => Promise<boolean>
+  /** The table of the build's scheduler, and a call after each change of it. */
+  readonly slots?: JobTable
+  readonly onChange?: () => void
+  /** Adds a line to the debug log. */
+  readonly note?: (event: string) => void
   report(): BuildReport
   onRequest(id: string): void
 }
@@ -93,10 +99,13 @@ export class RemoteCompileQueue {
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
-      direct: owner.isResident ? new DirectPort(client, this.#inputs, this.#downloads) : undefined,
+      direct: owner.isResident
+        ? new DirectPort(client, this.#inputs, this.#downloads, owner.note)
+        : undefined,
     }
     this.queue = new JobQueue(client.context, this.#jobApi, {
       ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
+      ...{ table: owner.slots, onChange: owner.onChange },
       waitPolicy: { waitMs: () => this.#patienceMs, error: noRoot },
       group: {
         title: owner.name,

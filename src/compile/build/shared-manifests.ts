@@ -14,12 +14,11 @@ import {
   encrypt,
   Manifest,
   ManifestEntries,
+  type LazySplitKey,
   type ManifestMatch,
   type ResultPointer,
-  type SplitKey,
 } from '../job/manifest.ts'
 import type { Result } from '../job/result.ts'
-import type { InvalidationStampFetcher } from './invalidation-stamp.ts'
 
 const CACHE_NAME = 'mesh-cc'
 const TIMEOUT_MS = 5_000
@@ -45,7 +44,8 @@ const headersEntryOf = (key: Digest): { readonly name: Digest; readonly cipherKe
 
 interface Deps {
   readonly client: Client
-  readonly stamp: InvalidationStampFetcher
+  /** The scope of the manifests. None is used without one. */
+  readonly stamp: () => Promise<string | undefined>
   readonly token: string | undefined
 }
 
@@ -56,7 +56,7 @@ interface Fetched {
 
 export class SharedManifests {
   readonly #deps: Deps
-  readonly #fetched = new WeakMap<SplitKey, Promise<Fetched | undefined>>()
+  readonly #fetched = new WeakMap<LazySplitKey, Promise<Fetched | undefined>>()
   readonly #writes = new Set<Promise<unknown>>()
   #access: Promise<Access | undefined> | undefined
 
@@ -65,13 +65,13 @@ export class SharedManifests {
   }
 
   /** Returns the entries whose inputs are unchanged here. Fetches the manifest once for each `split`. */
-  async find(split: SplitKey): Promise<ManifestMatch[]> {
+  async find(split: LazySplitKey): Promise<ManifestMatch[]> {
     const fetched = await this.#fetchOnce(split)
     return fetched === undefined ? [] : [...fetched.manifest.matchesIn(fetched.entries)]
   }
 
   /** Lists a result of the mesh in the background. Of two concurrent writers, one may lose its entry. */
-  add(split: SplitKey, result: Result, pointer: ResultPointer): void {
+  add(split: LazySplitKey, result: Result, pointer: ResultPointer): void {
     this.#inBackground(() => this.#write(split, result, pointer))
   }
 
@@ -104,7 +104,7 @@ export class SharedManifests {
     await Promise.all(this.#writes)
   }
 
-  async #write(split: SplitKey, result: Result, pointer: ResultPointer): Promise<void> {
+  async #write(split: LazySplitKey, result: Result, pointer: ResultPointer): Promise<void> {
     const fetched = await this.#fetchOnce(split)
     if (fetched === undefined || (await this.#access)?.mayWrite !== true) return
     const { manifest, entries } = fetched
@@ -114,7 +114,7 @@ export class SharedManifests {
     await this.#call(z.unknown(), manifest.key, { method: 'PUT', body })
   }
 
-  #fetchOnce(split: SplitKey): Promise<Fetched | undefined> {
+  #fetchOnce(split: LazySplitKey): Promise<Fetched | undefined> {
     const fetched = this.#fetched.get(split) ?? this.#fetch(split).catch(() => undefined)
     this.#fetched.set(split, fetched)
     return fetched
@@ -127,13 +127,11 @@ export class SharedManifests {
     return await (this.#access ??= this.#call(Access, '').catch(() => undefined))
   }
 
-  async #fetch(split: SplitKey): Promise<Fetched | undefined> {
-    const { stamp } = this.#deps
-    if ((await this.#getAccess()) === undefined) return undefined
-    // An invalidation makes all earlier manifests unreachable, and a build that saw both stamps uses none.
-    const scope = await stamp.current()
-    if (scope === undefined || scope !== (await stamp.first())) return undefined
-    const manifest = new Manifest(split, scope)
+  async #fetch(split: LazySplitKey): Promise<Fetched | undefined> {
+    const key = (await this.#getAccess()) && split()
+    const scope = key && (await this.#deps.stamp())
+    if (key === undefined || scope === undefined) return undefined
+    const manifest = new Manifest(key, scope)
     const entries = await this.#call(ManifestEntries, manifest.key).catch((error: unknown) => {
       // The manifest is absent or malformed.
       if (hasCode(error, 'MESH0601', 'MESH0121')) return []

@@ -17,6 +17,7 @@ const BAR_COLUMNS = 24
 const TEXT_COLUMNS = 100
 const FILES_NAMED = 3
 const SUMMARY_ROWS_MAX = 3
+const LONG_BUILD_MS = 10_000
 const ALL_STATS = 'mesh cc --stats --json'
 
 /** The reasons that the summary leaves out, because they are normal and ask nothing of the user. */
@@ -62,16 +63,35 @@ export function statsLines(
   ])
 }
 
-/** The short form, which `mesh with` prints. After a failure it must not push the compiler's error off the screen. */
+/** What `mesh with` prints: one line, or tables if the build was long or has fallen back. */
 export function summaryLines(
   stats: BuildStats,
   options: TableOptions,
-  verdict: BuildVerdict,
+  { verdict, url }: { readonly verdict: BuildVerdict; readonly url: string | null },
 ): string[] {
+  const link = url === null ? [] : ['', `this build: ${url}`]
+  if (compileCountOf(stats) === 0) return link
+  if (stats.fallbacks !== undefined || (stats.timing?.elapsedMs ?? 0) >= LONG_BUILD_MS)
+    return ['', ...tableLines(stats, options, verdict), ...link]
+  const parts = reportedOutcomeCounts(stats).map(
+    ({ label, count }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`,
+  )
+  const reason = stats.local.find((one) => !isUsual(one))?.reason
+  const time = stats.timing ? ` in ${formatDuration(stats.timing.elapsedMs)}` : ''
+  const total = plural(compileCountOf(stats), jobNounOf(stats))
+  const line = `${stats.name}: ${total}${time}: ${parts.join(', ')}${reason === undefined ? '' : ` (${reason})`}`
+  const end = verdict.state === 'done' ? [] : [...failedLines(stats), verdict.text]
+  return [printableLine([line, ...end, ...link.slice(1)].join('; '))]
+}
+
+const isUsual = ({ reason }: ReasonCounts[number]): boolean =>
+  Object.values<string>(USUAL_REASONS).includes(reason)
+
+/** After a failure, these must not push the compiler's error off the screen. */
+function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerdict): string[] {
   const chart = chartOf(stats, options.style)
-  const usual: readonly string[] = Object.values(USUAL_REASONS)
   const unusual = (header: string, reasons: ReasonCounts): string[] =>
-    reasons.every(({ reason }) => usual.includes(reason))
+    reasons.every(isUsual)
       ? []
       : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
   const local = unusual('COMPILED LOCALLY', stats.local)

@@ -8,6 +8,9 @@ const FIRST_WIDTH_MS = 50
 /** CPUs or job slots count as full from this utilization, since there are gaps between jobs. */
 const FULL = 0.75
 
+/** The machine is busy if other programs use this share of its CPUs. */
+const BUSY = 1 / 3
+
 const duration = z.number().min(0)
 /** The time for which a compile waited for the mesh's result. */
 export const MeshWait = z.object({
@@ -18,6 +21,8 @@ export const MeshWait = z.object({
   busyMs: duration,
   /** The part in which other builds occupied the workers, or some workers were unavailable. */
   crowdedMs: duration,
+  /** Set if the worker shares this machine's CPUs. */
+  isWorkerHere: z.boolean().optional(),
 })
 export type MeshWait = z.infer<typeof MeshWait>
 
@@ -42,6 +47,8 @@ export const BuildCapacity = z.object({
   localLoad: z.number().min(0).optional(),
   /** The CPU time of the build tool and of the commands that ran unchanged. */
   commandCpuMs: duration.optional(),
+  /** This machine's CPUs, and the time that they have spent outside the build tool and mesh's client. */
+  others: z.object({ cpus: z.number(), cpuMs: duration }).optional(),
 })
 export type BuildCapacity = z.infer<typeof BuildCapacity>
 
@@ -57,6 +64,8 @@ export class BuildTimeline {
   #endMs = -Infinity
   #longestMs = 0
   #cpuMs = 0
+  /** The part that was spent on this machine, also by a worker there. */
+  #spentCpuMs = 0
   readonly #untimed = { remote: 0, cached: 0, local: 0 }
   #hasUsedWorkers = false
 
@@ -74,11 +83,13 @@ export class BuildTimeline {
   }
 
   add({ startMs, endMs, kind, compileMs, cpuMs, wait, isOptional }: TimedCompile): void {
+    const isOnThisMachine = wait?.isWorkerHere === true
     this.cover(startMs, endMs)
     if (compileMs === undefined) this.#untimed[kind] += 1
     else {
       this.#compileMs[kind] += Math.round(compileMs)
       this.#cpuMs += cpuMs ?? compileMs
+      if (kind === 'local' || isOnThisMachine) this.#spentCpuMs += cpuMs ?? compileMs
       const undisturbedMs = Math.min(compileMs, cpuMs ?? Infinity)
       this.#longestMs = Math.max(this.#longestMs, undisturbedMs)
       this.#spread('work', startMs, endMs, undisturbedMs / (endMs - startMs))
@@ -98,7 +109,7 @@ export class BuildTimeline {
   }
 
   timing(capacity: BuildCapacity): BuildTiming | undefined {
-    const { localCpus, meshCpus, jobs, localLoad = 0, commandCpuMs } = capacity
+    const { localCpus, meshCpus, jobs, localLoad = 0, commandCpuMs, others } = capacity
     if (localCpus === undefined || this.#intervals.size === 0) return undefined
     const elapsedMs = this.#endMs - this.#startMs
     const waits = { machine: 0, steps: elapsedMs, link: 0, workers: 0, order: 0, jobs: 0 }
@@ -155,6 +166,8 @@ export class BuildTimeline {
           jobs: whole(waits.jobs),
         },
       }),
+      ...(others &&
+        others.cpuMs - this.#spentCpuMs > BUSY * others.cpus * elapsedMs && { wasBusy: true }),
       localCpus,
       ...(meshCpus !== undefined && { meshCpus }),
       ...(jobs !== undefined && { jobs }),

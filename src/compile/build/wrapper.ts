@@ -55,6 +55,10 @@ export function findWrapper(caller: Caller): Wrapper | undefined {
 /** Returns the environment from which mesh takes its settings. Compilers get the caller's own. */
 export const settingsEnvOf = (caller: Caller): Env => inherit(caller.env, findWrapper(caller))
 
+/** Returns a context with those settings, for work that outlives its command and so must not get its disconnect signal. */
+export const lastingContextOf = (context: Context): Context =>
+  Object.create(context, { env: { value: settingsEnvOf(context) }, gone: { value: undefined } })
+
 /** Returns the variables that select the daemon. Paths are made absolute, since compiles run in other directories. */
 export function routeOf(
   { cwd, env }: Pick<Context, 'cwd' | 'env'>,

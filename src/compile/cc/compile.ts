@@ -5,12 +5,15 @@ import type { LocalCompileResult } from '../build/build.ts'
 import {
   OutdatedPlanError,
   type CacheableResult,
+  type FindResult,
+  type RecalledHit,
   type Language,
   type LanguageDeps,
 } from '../driver/language.ts'
 import type { CompileDescription } from '../driver/miss-reason.ts'
-import type { FileNode } from '../inputs/file-index.ts'
+import { UNCHECKED_MS_MAX, type FileNode } from '../inputs/file-index.ts'
 import type { SplitKey } from '../job/manifest.ts'
+import type { RecordedResult } from '../job/object-record.ts'
 import type { Result } from '../job/result.ts'
 import { listSecretOutput } from '../job/secret-outputs.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
@@ -23,12 +26,15 @@ import {
   printCompilerOutput,
   packLocalCompileResult,
 } from './job/deliver.ts'
-import { learnFromTeam, Planner, type PlanRequest, type Plan } from './job/plan.ts'
+import type { PlanRequest } from './job/frame.ts'
+import type { Plan } from './job/plan.ts'
+import { findSecret, hasChangedSince, learnFromTeam, Planner } from './job/planner.ts'
+import { recordOf, type Proof } from './job/recall.ts'
 import { CANONICAL_PROJECT_DIRECTORY } from './job/relocation.ts'
 import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
 import { HeaderHistory, headersLackedBy } from './job/header-history.ts'
-import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/placement.ts'
 
 /** After this many jobs that lacked a header, the next such job makes the local preprocessor find them all. */
 const LEARNING_JOBS_MAX = 2
@@ -38,10 +44,11 @@ let planner: Planner | undefined
 
 export class CcCompile implements Language<Plan> {
   readonly #deps: LanguageDeps & PlanRequest
-  /** The input files that each verified result has used. */
-  readonly #used = new WeakMap<Result, ReadonlySet<FileNode>>()
+  readonly #proofs = new WeakMap<Result, Proof>()
   readonly #planner: Planner
   readonly #history: HeaderHistory
+  /** The epoch of the index when the compile arrived, until its first plan. */
+  #arrival: number | undefined
   #mayRelocate = true
   #mayShareStyle: boolean
   #mayGuess: boolean
@@ -58,14 +65,52 @@ export class CcCompile implements Language<Plan> {
     const value = { ...env, PATH: env['PATH'] && withoutLaunchers(env['PATH']) }
     this.#deps = { ...deps, context: Object.create(deps.context, { env: { value } }) }
     this.#planner = planner
-    this.#history = new HeaderHistory(deps.cache, deps.context.cwd, deps.command)
+    this.#history = new HeaderHistory(deps.record())
+    this.#arrival = planner.epoch
     this.#mayGuess = !deps.settings.isLocal
     this.#mayShareStyle = !deps.settings.isLocal || env['GCC_COLORS'] === undefined
   }
 
+  async recall(find: FindResult): Promise<RecalledHit | undefined> {
+    const { context, record, images } = this.#deps
+    const { results } = record()
+    if (results.length === 0 || images.length > 0) return undefined
+    const arrival = this.#arrival ?? this.#planner.epoch
+    for (const recalled of await this.#planner.recall(this.#deps, results, arrival)) {
+      const { entry, files, localWords, object } = recalled
+      const checkedAtMs = context.clock.nowMs()
+      const result = await find(entry.key)
+      // After a wait for the mesh's stamp, the files need another check.
+      if (context.clock.nowMs() - checkedAtMs > UNCHECKED_MS_MAX) return undefined
+      if (result === undefined) continue
+      const trace = {
+        removed: entry.removed,
+        get read() {
+          return parseTrace(result.trace).read
+        },
+      }
+      try {
+        await writeCompileOutputs(context, recalled, result, trace)
+      } catch (error) {
+        if (error instanceof StyleDependentResultError) return undefined
+        throw error
+      }
+      // The environment may have gained a secret. No job takes a native object as an input.
+      const secret = result.files.values().some((bytes) => bytes.toString('latin1', 1, 4) === 'ELF')
+        ? undefined
+        : (entry.secret ?? findSecret(this.#deps, localWords, files))
+      this.#listIfSecret({ secret, object })
+      return { cpuMs: result.cpuMs, tie: entry.tie }
+    }
+    return undefined
+  }
+
   plan(presumedSinceMs = Infinity): Promise<Plan> {
     const { localLimiter, context } = this.#deps
+    const arrival = this.#arrival ?? this.#planner.epoch
+    this.#arrival = undefined
     return this.#planner.plan(this.#deps, {
+      arrival,
       acquireCpu: async () => (this.#hasCpu ? undefined : await localLimiter.acquire(context.gone)),
       mayShareStyle: this.#mayShareStyle,
       mayRelocate: this.#mayRelocate,
@@ -110,15 +155,26 @@ export class CcCompile implements Language<Plan> {
 
   splitKey(plan: Plan): SplitKey | undefined {
     return splitKeyOf(plan, (result) => {
-      if (!this.#used.has(result)) this.#verify(plan, result, parseTrace(result.trace), true)
-      return this.#used.get(result)
+      if (!this.#proofs.has(result)) this.#verify(plan, result, parseTrace(result.trace), true)
+      return this.#proofs.get(result)?.used
     })
   }
 
   #verify(plan: Plan, result: Result, trace: Trace, isHermetic: boolean): string | undefined {
-    const observed = { trace, outputs: result.files, isHermetic, used: new Set<FileNode>() }
-    const mismatch = findTraceMismatch(plan, observed, this.#deps.context.env)
-    if (mismatch === undefined) this.#used.set(result, observed.used)
+    const proof = {
+      trace,
+      used: new Set<FileNode>(),
+      nodes: new Set<FileNode>(),
+      absent: new Map(),
+    }
+    const mismatch = plan.index.witnessing(proof, () =>
+      findTraceMismatch(
+        plan,
+        { ...proof, outputs: result.files, isHermetic },
+        this.#deps.context.env,
+      ),
+    )
+    if (mismatch === undefined) this.#proofs.set(result, proof)
     return mismatch
   }
 
@@ -130,9 +186,11 @@ export class CcCompile implements Language<Plan> {
       throw new OutdatedPlanError()
     if (mismatch !== undefined) return mismatch
     if (plan.isTentative) this.#history.keepUsed(trace)
+    const entry = this.#entryOf(plan, result)
     try {
       await writeCompileOutputs(context, plan, result, trace)
       this.#listIfSecret(plan)
+      if (entry !== undefined) this.#deps.record().add(entry)
       return undefined
     } catch (error) {
       if (error instanceof PathDependentResultError) this.#mayRelocate = false
@@ -166,7 +224,13 @@ export class CcCompile implements Language<Plan> {
     return printed
   }
 
-  #listIfSecret({ secret, object }: Plan): void {
+  /** Call it right after the verification, since the proof's nodes follow later changes of the files. */
+  #entryOf(plan: Plan, result: Result): RecordedResult | undefined {
+    const proof = this.#proofs.get(result)
+    return proof && recordOf(plan, result, proof)
+  }
+
+  #listIfSecret({ secret, object }: Pick<Plan, 'secret' | 'object'>): void {
     const bytes = secret === undefined ? undefined : ifAccessible(() => readFileSync(object))
     if (bytes !== undefined) listSecretOutput(this.#deps.settings, bytes)
   }
@@ -176,10 +240,13 @@ export class CcCompile implements Language<Plan> {
     const plan = this.#confirmed ?? guess
     const result = packLocalCompileResult(plan, compiled)
     const after = result && (await this.plan().catch(() => undefined))
-    if (!result || after?.key !== plan.key || after.changedAtMs > compiled.startWallMs)
+    if (!result || after?.key !== plan.key || hasChangedSince(after, compiled.startWallMs))
       return { mismatch: undefined }
     const mismatch = this.#verify(after, result, parseTrace(compiled.trace), false)
-    return mismatch === undefined ? { key: plan.key, result } : { mismatch }
+    if (mismatch !== undefined) return { mismatch }
+    const entry = this.#entryOf(after, result)
+    if (entry !== undefined) this.#deps.record().add(entry)
+    return { key: plan.key, result }
   }
 
   print(plan: Plan, printed: Pick<Result, 'stdout' | 'stderr'>): Promise<void> {

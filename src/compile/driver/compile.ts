@@ -6,8 +6,8 @@ import { Build } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
 import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
-import { settingsEnvOf } from '../build/wrapper.ts'
-import { CompileDerivationBuilder } from '../job/derivation.ts'
+import { MeshContact } from '../build/mesh-contact.ts'
+import { lastingContextOf } from '../build/wrapper.ts'
 import { withUsableCache } from '../local/cache-directory.ts'
 import { settingsOf, type CompileSettings } from '../local/settings.ts'
 import type { CompilerCall, KeyedCompile } from './language.ts'
@@ -25,7 +25,6 @@ const ROUTE_OPTIONS = ['node', 'socket', 'data']
 
 const localLimiter = new LocalCompileLimiter()
 const originals = new OriginalCommands(localLimiter)
-const derivations = new CompileDerivationBuilder()
 const builds = new Map<string, Build>()
 
 type RunCall<P extends KeyedCompile> = (call: CompilerCall<P>, context: Context) => Promise<number>
@@ -68,13 +67,8 @@ async function inBuild<P extends KeyedCompile>(
 ): Promise<number> {
   // A wrapper only waits for this compile, which may need its CPU.
   originals.cpuAbove(context.pid)?.[Symbol.dispose]()
-  // The build outlives the command that starts it, so it does not get that caller's disconnect signal.
-  const env = settingsEnvOf(context)
-  const lasting: Context = Object.create(context, {
-    env: { value: env },
-    gone: { value: undefined },
-  })
-  const { settings, warning } = await withUsableCache(lasting, settingsOf(env))
+  const lasting = lastingContextOf(context)
+  const { settings, warning } = await withUsableCache(lasting, settingsOf(lasting.env))
   const identity = findEnclosingBuild(context)
   const isResident = context.gone !== undefined
   const build = buildOf(lasting, args, { settings, identity, isResident })
@@ -127,8 +121,11 @@ function buildOf(
   let build = builds.get(key)
   if (build === undefined) {
     const onEnd = (): void => void builds.delete(key)
-    const deps = { context, args, settings, localLimiter, derivations, onEnd, isResident }
-    build = new Build(deps, identity)
+    const contact = settings.isLocal
+      ? undefined
+      : MeshContact.of(context, args, { settings, isResident })
+    const deps = { context, args, settings, localLimiter, onEnd, isResident }
+    build = new Build({ ...deps, contact }, identity)
     builds.set(key, build)
   }
   return build

@@ -3,10 +3,12 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { LocalCompileResult } from '../build/build.ts'
-import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/placement.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import type { SharedHeaders } from '../build/shared-manifests.ts'
 import type { FileIndex, FileNode } from '../inputs/file-index.ts'
+import type { CachedResult } from '../job/cached-results.ts'
+import type { ObjectRecord } from '../job/object-record.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
@@ -30,8 +32,6 @@ export interface KeyedCompile extends PlannedCompile {
   readonly localReason: string | undefined
   /** The reason why a checkout at another path cannot share the result, if there is one. */
   readonly tie?: string | undefined
-  /** An expired toolchain is probed again, by a new plan, before a result is used. */
-  readonly toolchain: PlannedCompile['toolchain'] & { readonly isExpired?: true }
 }
 
 /** Whether a file or link in the key differs from the disk, as of the index's last refresh. Throws LocalOnly. */
@@ -39,7 +39,7 @@ export function isOutdated({ placed, index }: KeyedCompile, cache: LocalCache): 
   for (const [node, then] of placed) {
     if (!index.stillExists(node) || node.kind !== then.kind) return true
     if (then.kind === 'link' && index.targetOf(node) !== then.target) return true
-    if (then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest) return true
+    if (then.kind === 'file' && index.digestOf(node, cache.facts) !== then.digest) return true
   }
   return false
 }
@@ -52,7 +52,13 @@ export interface LanguageDeps {
   readonly images: readonly Entry[]
   readonly localLimiter: LocalCompileLimiter
   readonly sharedHeaders: SharedHeaders
+  /** Returns the record of the object. Unless the call names the object, there is none before the first plan. */
+  readonly record: () => ObjectRecord
 }
+
+export type FindResult = (key: Digest) => Promise<CachedResult | undefined>
+
+export type RecalledHit = Pick<CachedResult, 'cpuMs'> & Pick<KeyedCompile, 'tie'>
 
 /** A local compile as a cache entry, or the reason why it is not cached if the user should see that. */
 export type CacheableResult =
@@ -61,12 +67,14 @@ export type CacheableResult =
 
 /** The steps of one compile. Each may throw LocalOnly, which makes the driver run the original command. */
 export interface Language<P extends KeyedCompile> {
+  /** Delivers a result of the object's record, if one is valid now. Needs no plan. */
+  recall?(find: FindResult): Promise<RecalledHit | undefined>
   /** Files that were checked after `presumedSinceMs` need no new check; the driver checks them before it uses a result. */
   plan(presumedSinceMs?: number): Promise<P>
   /** Replaces a plan that may lack inputs by one that is complete, at a higher local cost. */
   confirm?(plan: P): Promise<P>
   describe(plan: P): CompileDescription
-  /** Lets compiles that differ only in unused inputs share a result. */
+  /** Lets machines share a result if their compiles differ only in unused inputs. */
   splitKey?(plan: P): SplitKey | undefined
   /** Writes and prints a result if it is valid on this machine, and otherwise returns the reason. Throws OutdatedPlanError. */
   deliver(plan: P, result: Result): Promise<string | undefined>
@@ -89,6 +97,8 @@ export interface CompilerCall<P extends KeyedCompile> {
   /** The command as it was given. */
   readonly words: readonly string[]
   readonly source: string
+  /** Identifies the object before it is planned. */
+  readonly object?: string
   /** Names the compile in statistics, in place of the path of its source. */
   readonly name?: string
   /** The path mappings that mesh has added to the command. */

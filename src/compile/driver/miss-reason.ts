@@ -5,7 +5,7 @@ import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { USUAL_REASONS } from '../build/stats.ts'
 import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
-import type { LocalCache } from '../job/local-cache.ts'
+import type { ObjectRecord } from '../job/object-record.ts'
 
 /** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
 const SEPARATOR = '\0\0\n'
@@ -27,8 +27,7 @@ export interface CompileDescription {
 
 /** Returns why the compile missed the cache, and records the compile for comparison with the next miss. */
 export function missReason(
-  cache: LocalCache,
-  object: string,
+  record: Pick<ObjectRecord, 'lastMiss'>,
   compile: CompileDescription,
   redactor: Redactor,
 ): string {
@@ -43,9 +42,9 @@ export function missReason(
     sha256(compile.compiler),
     compile.files,
   ]
-  const key = sha256(object)
-  const before = cache.get('last', key)?.toString().split(SEPARATOR)
-  cache.set('last', key, Buffer.from(now.join(SEPARATOR)))
+  const before =
+    record.lastMiss.length === 0 ? undefined : record.lastMiss.toString().split(SEPARATOR)
+  record.lastMiss = Buffer.from(now.join(SEPARATOR))
   return before === undefined ? USUAL_REASONS.firstCompile : differenceOf(before, now, compile)
 }
 

@@ -2,30 +2,25 @@
 import { relative, resolve } from 'node:path'
 import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import { MeshError } from '../../base/errors.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import { afterPendingIo } from '../../io/async/pending-io.ts'
-import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import type { Build, LocalCompileResult, RemoteCompileResult } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
-import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/placement.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { USUAL_REASONS } from '../build/stats.ts'
+import { UNCHECKED_MS_MAX } from '../inputs/file-index.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import {
-  findEquivalentResult,
-  findResult,
-  listResult,
-  LOCAL_RESULT_STAMP,
-  storeResult,
-} from '../job/cached-results.ts'
+import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
-import type { SplitKey } from '../job/manifest.ts'
+import { ObjectRecord } from '../job/object-record.ts'
 import { allowFallback, fallbackReasonOf, reasonOf } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
-import { decodeResult, encodeResult, type Result } from '../job/result.ts'
+import { decodeResult, encodeResult } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
 import { hasCrashed } from '../local/run-compiler.ts'
 import type { CompileSettings } from '../local/settings.ts'
@@ -33,14 +28,13 @@ import {
   isOutdated,
   OutdatedPlanError,
   type CompilerCall,
+  type FindResult,
   type KeyedCompile,
   type Language,
 } from './language.ts'
 
 /** A compile that is planned this often, for changed or missing inputs, runs locally. */
 const ATTEMPTS_MAX = 6
-/** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
-const UNCHECKED_MS_MAX = 20
 const { idleCpu: IDLE_CPU, wonRace: WON_RACE } = USUAL_REASONS
 const CRASHED = 'its first run here was killed or crashed'
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
@@ -64,8 +58,11 @@ export class Run<P extends KeyedCompile> {
   #miss: string | undefined
   #fallback: FallbackReason | undefined
   #tie: string | undefined
-  /** The split key of the current plan. Computed only after its full key has missed. */
-  #split: SplitKey | undefined
+  #record: ObjectRecord | undefined
+  #isPlanned = false
+  /** Caches the result of an idle CPU, and then saves the record. */
+  #storing: Promise<void> | undefined
+  readonly #find: FindResult = (key) => findResult(this.#cache, key, () => this.#deps.build.stamp())
 
   constructor(deps: RunDeps<P>) {
     const { context, settings, localLimiter, build, mappings = [] } = deps
@@ -76,11 +73,24 @@ export class Run<P extends KeyedCompile> {
       ...{ context, settings, localLimiter, sharedHeaders: build.sharedHeaders },
       cache: this.#cache,
       images: this.#images,
+      record: () => this.#recordOf(),
     })
     for (const mapping of mappings) build.log.addMapping(mapping)
   }
 
+  #recordOf(plan?: P): ObjectRecord {
+    return (this.#record ??= new ObjectRecord(this.#cache, this.#deps.object ?? plan?.object ?? ''))
+  }
+
   async untilDone(imageNames: readonly string[]): Promise<number> {
+    try {
+      return await this.#compileOrFallBack(imageNames)
+    } finally {
+      if (this.#isPlanned && this.#storing === undefined) this.#record?.save()
+    }
+  }
+
+  async #compileOrFallBack(imageNames: readonly string[]): Promise<number> {
     const { build, settings, signal } = this.#deps
     try {
       // mesh-client.c sends a compile again with this reason after it has lost a resident process.
@@ -88,6 +98,11 @@ export class Run<P extends KeyedCompile> {
       if (lost !== undefined) throw new MeshError('MESH0101', lost)
       if (!settings.isLocal)
         this.#images.push(...(await Promise.all(imageNames.map((name) => build.image(name)))))
+      const hit = await this.#language.recall?.(this.#find)
+      if (hit !== undefined) {
+        this.#tie = hit.tie
+        return this.#recordLocalHit(hit.cpuMs)
+      }
       for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
         try {
           return await this.#run(
@@ -95,6 +110,7 @@ export class Run<P extends KeyedCompile> {
           )
         } catch (error) {
           if (!(error instanceof OutdatedPlanError)) throw error
+          this.#note('planning again')
           if (this.#language.announced) break
         }
       }
@@ -113,19 +129,23 @@ export class Run<P extends KeyedCompile> {
     const { context, build, settings, signal } = this.#deps
     this.#checkEncoding(Object.keys(plan.job.env))
     this.#tie = plan.tie
+    this.#isPlanned = true
+    this.#note(`planned with ${plan.placed.size} inputs, as ${plan.key}`)
     const plannedAtMs = context.clock.nowMs()
-    const stamp = (): Promise<string | undefined> => build.stamp.current()
-    const exact = await findResult(this.#cache, plan.key, stamp)
-    const split = (this.#split = exact ? undefined : this.#language.splitKey?.(plan))
-    const hit = split ? await findEquivalentResult(this.#cache, split, stamp) : exact
+    const hit = await this.#find(plan.key)
     if (hit !== undefined) {
-      await this.#checkToolchain(plan)
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
-      if ((await this.#language.deliver(plan, hit)) === undefined) return this.#recordLocalHit(plan)
+      if ((await this.#language.deliver(plan, hit)) === undefined) {
+        // An earlier plan has missed, but the next miss must be compared with this one.
+        if (this.#miss !== undefined) this.#explainMiss(plan)
+        this.#miss = undefined
+        return this.#recordLocalHit(hit.cpuMs)
+      }
     }
     const miss = this.#explainMiss(plan)
     this.#miss ??= miss
+    this.#note(`missed: ${miss}`)
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await this.#runHere(plan, reason)
     const endWait = build.measureWait()
@@ -143,12 +163,13 @@ export class Run<P extends KeyedCompile> {
     }
     if (placement.where === 'mesh') {
       this.#wait = endWait(placement.result)
-      return await this.#take(plan, placement.result, await build.stamp.first())
+      return await this.#take(plan, placement.result, await build.firstStamp())
     }
     if (placement.result.hasCrashed) return await this.#runHere(plan, CRASHED)
-    const storing = this.#store(plan, placement.result).catch(() => undefined)
+    const save = (): void => this.#record?.save()
+    this.#storing = this.#store(plan, placement.result).then(save, save)
     // The resident process writes the cache in the background.
-    if (context.gone === undefined) await storing
+    if (context.gone === undefined) await this.#storing
     // An idle CPU was no choice if the mesh turns this build's jobs down.
     const { refusal } = build
     this.#fallback = fallbackReasonOf(refusal)
@@ -158,21 +179,22 @@ export class Run<P extends KeyedCompile> {
 
   #explainMiss(plan: P): string {
     return missReason(
-      this.#cache,
-      plan.object,
+      this.#recordOf(plan),
       this.#language.describe(plan),
       this.#deps.build.redactor,
     )
   }
 
-  #recordLocalHit(plan: P): number {
-    const { times } = this.#deps.build
-    // An earlier plan has missed, but the next miss must be compared with this one.
-    if (this.#miss !== undefined) this.#explainMiss(plan)
-    this.#miss = undefined
-    // The key has the CPU time of this very compile. An equivalent result has only the last time of its object.
-    const cachedMs = times.measuredMs(plan.key) ?? times.measuredMs(plan.object)
-    return this.record({ outcome: 'localHit', cachedMs })
+  #recordLocalHit(cpuMs: number | undefined): number {
+    const { local, worker } = this.#record?.times ?? {}
+    return this.record({ outcome: 'localHit', cachedMs: cpuMs ?? local ?? worker })
+  }
+
+  readonly #splitOf = memoizeLast((plan: P) => memoizeLast(() => this.#language.splitKey?.(plan)))
+
+  #note(event: string): void {
+    const { build, context, source } = this.#deps
+    build.note(`${source} +${(context.clock.nowMs() - this.#startMs).toFixed(1)} ms: ${event}`)
   }
 
   async #place(plan: P): ReturnType<Build['place']> {
@@ -190,8 +212,11 @@ export class Run<P extends KeyedCompile> {
     }
     try {
       return await this.#deps.build.place(
-        { ...plan, split: this.#split },
+        plan,
         {
+          times: this.#recordOf(plan).times,
+          split: this.#splitOf(plan),
+          note: (event) => this.#note(event),
           runHere: (stop, terms) => this.#compile(plan, IDLE_CPU, stop, terms),
           onEarly: deliverEarly && onEarly,
         },
@@ -204,19 +229,16 @@ export class Run<P extends KeyedCompile> {
   }
 
   /** Throws OutdatedPlanError if inputs changed since planning: make would never rebuild the stale but newer object. */
-  async #checkUnchanged(plan: P): Promise<void> {
+  async #checkUnchanged(plan: P, compileMs = 0): Promise<void> {
     // Only cargo takes early outputs, and it compares sources with the start of a compile, not with its end.
     if (this.#language.announced) return
-    await this.#checkToolchain(plan)
     // The results that arrive meanwhile share the refresh, and so one `lstat` for each common header.
     await afterPendingIo()
     await plan.index.refresh()
-    if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
-  }
-
-  /** Rechecks an expired toolchain and throws OutdatedPlanError if it differs. Local compiles skip this check and its delay. */
-  async #checkToolchain({ toolchain, key }: P): Promise<void> {
-    if (toolchain.isExpired && (await this.#language.plan()).key !== key)
+    // A local compiler would have read its files at its start too, so a check of another compile since then counts.
+    const uncheckedMs = Math.min(compileMs, UNCHECKED_MS_MAX)
+    const sinceMs = Math.max(this.#startMs, this.#deps.context.clock.nowMs() - uncheckedMs)
+    if (plan.index.presuming(sinceMs, () => isOutdated(plan, this.#cache)))
       throw new OutdatedPlanError()
   }
 
@@ -225,24 +247,23 @@ export class Run<P extends KeyedCompile> {
     const { bytes, failure, cached, node, buildMs = 0, cpuMs, cachedMs, job = failure?.job } = ended
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
-      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
-      await this.#checkUnchanged(plan)
+      const workerMs = cached ? cachedMs : cpuMs || buildMs
+      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, { stamp, cpuMs: workerMs })
+      await this.#checkUnchanged(plan, workerMs)
       const mismatch = await this.#language.deliver(plan, result)
       // A header may have been created since the inputs were scanned.
       if (mismatch !== undefined)
         throw (await this.#language.plan()).key === plan.key
           ? new LocalOnly(mismatch)
           : new OutdatedPlanError()
-      this.#list(plan.key, result)
-      if (this.#split) this.#deps.build.share(this.#split, { key: plan.key, result }, ended)
+      this.#deps.build.share(this.#splitOf(plan), { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
-      const { times } = this.#deps.build
-      const workerMs = cached ? cachedMs : cpuMs || buildMs
-      if (workerMs !== undefined) times.remember(plan.key, 'worker', workerMs)
+      const { times } = this.#recordOf(plan)
+      if (cached) times.worker ??= cachedMs
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
         ...(node === null ? {} : { ms: buildMs, cpuMs: workerMs, node }),
-        ...(cached && { cachedMs: cachedMs ?? times.measuredMs(plan.object) }),
+        ...(cached && { cachedMs: cachedMs ?? times.local ?? times.worker }),
       })
     }
     if (failure === undefined)
@@ -271,7 +292,7 @@ export class Run<P extends KeyedCompile> {
       if (this.#language.announced === undefined) throw new LocalOnly(CRASHED)
       compiled = await this.#compile(plan, reason, signal)
     }
-    if (compiled.code === 0) this.#deps.build.times.remember(plan.object, 'local', compiled.ms)
+    if (compiled.code === 0) this.#recordOf(plan).times.local = Math.max(1, compiled.ms)
     return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
   }
 
@@ -289,7 +310,7 @@ export class Run<P extends KeyedCompile> {
     signal.throwIfAborted()
     if (printed === undefined) throw new LocalOnly(reason)
     // A compile in the background also waits for the CPU, which would inflate the time that mesh claims to save.
-    const msMax = terms.isBackground ? this.#deps.build.times.of(plan.object).localMs : Infinity
+    const msMax = (terms.isBackground && printed.cpuMs) || Infinity
     const ms = Math.min(context.clock.nowMs() - startMs, Math.ceil(msMax))
     const trace = parseTrace(printed.trace)
     this.#checkEncoding(trace.variables)
@@ -310,15 +331,9 @@ export class Run<P extends KeyedCompile> {
     if (compiled.code !== 0) return undefined
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
-    storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
-    this.#deps.build.times.remember(packed.key, 'local', compiled.cpuMs || compiled.ms)
-    if (packed.key === plan.key) this.#list(plan.key, packed.result)
+    const how = { stamp: LOCAL_RESULT_STAMP, cpuMs: compiled.cpuMs || compiled.ms }
+    storeResult(this.#cache, packed.key, encodeResult(packed.result), how)
     return undefined
-  }
-
-  #list(key: Digest, result: Result): void {
-    if (this.#split)
-      listResult(this.#cache, this.#split, { key, result }, this.#deps.context.random)
   }
 
   async #finish(plan: P, compiled: LocalCompileResult, reason: string): Promise<number> {
@@ -340,6 +355,7 @@ export class Run<P extends KeyedCompile> {
     const { build, source, name, context } = this.#deps
     const path = resolve(context.cwd, source)
     const near = relative(context.cwd, path)
+    this.#note([how.outcome, how.node ?? how.local ?? []].flat().join(': '))
     build.log.add({
       file: name ?? (near.length < path.length ? near : path),
       ...how,

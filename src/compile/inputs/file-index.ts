@@ -15,8 +15,9 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
-import { Hasher, sha256, type Digest } from '../../wire/core/digest.ts'
+import { Hasher, isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { keepContents } from './recent-contents.ts'
 import { splitPath, type SplitPath } from './split-path.ts'
 
 /**
@@ -24,6 +25,9 @@ import { splitPath, type SplitPath } from './split-path.ts'
  * the same timestamp, so it is reread at the next use.
  */
 const TICK_MS = 2_100
+/** A cache hit rechecks files that it has checked longer ago. A real compiler races with edits too. */
+export const UNCHECKED_MS_MAX = 100
+const LACKED_LISTS_MAX = 64
 /** Maximum number of symlinks followed per path, as in the kernel. */
 const LINKS_MAX = 40
 /** Maximum total of entries and absent names. The index is reset when it grows larger. */
@@ -90,20 +94,25 @@ export interface WalkRecord {
   readonly version: number
 }
 
+/** Some walks end as they did while these entries keep their kinds and targets, and these directories lack these names. */
+export interface Witnesses {
+  readonly nodes: Set<FileNode>
+  readonly absent: Map<FileNode, string[]>
+}
+
 const versionOf = (node: FileNode): number => node.absentVersion + node.kindVersion
 
-/** Keeps the digests of large files between processes. */
-export interface DigestStore {
-  get(identity: string): Digest | undefined
-  set(identity: string, digest: Digest): void
+/** Keeps what was computed from a file between processes, for as long as the file is unchanged. */
+export interface FactStore {
+  get(kind: string, file: FileNode): unknown
+  set(kind: string, file: FileNode, value: unknown): void
 }
-/** Minimum file size for persisting a digest. Smaller files are faster to hash than to look up. */
-const STORED_BYTES_MIN = 512 * 1024
 
 export class FileIndex {
   readonly #clock: Clock
   readonly #stat: typeof statSync
   #root = new FileNode(undefined, '')
+  readonly #byPath = new Map<string, FileNode>()
   #epoch = 1
   #refreshedAtMs = Number.NEGATIVE_INFINITY
   #presumedSinceMs = Infinity
@@ -112,6 +121,12 @@ export class FileIndex {
   #linkCount = 0
   #refreshing: Promise<void> | undefined
   #visited: Set<FileNode> | undefined
+  #witnesses: Witnesses | undefined
+  /** The lists of names that a directory is known to lack, for one version of its absent names. */
+  readonly #lacked = new WeakMap<
+    FileNode,
+    { readonly version: number; readonly lists: Set<string> }
+  >()
   #retainedBytes = 0
 
   /** With `followsLinks`, each symlink appears as its target, under the link's path. */
@@ -138,12 +153,28 @@ export class FileIndex {
   refresh(): Promise<void> {
     return (this.#refreshing ??= nextTurn().then(() => {
       this.#refreshing = undefined
-      this.#epoch += 1
-      this.#refreshedAtMs = this.#clock.nowMs()
-      if (this.#entryCount <= ENTRIES_MAX) return
-      this.#root = new FileNode(undefined, '')
-      this.#entryCount = 0
+      this.#invalidate()
     }))
+  }
+
+  /** Changes with each refresh. */
+  get epoch(): number {
+    return this.#epoch
+  }
+
+  /** Makes the changes visible that preceded the moment of this epoch. Compiles that have queued share one refresh. */
+  refreshSince(epoch: number): void {
+    const isOld = this.#clock.nowMs() - this.#refreshedAtMs > UNCHECKED_MS_MAX
+    if (epoch === this.#epoch || isOld) this.#invalidate()
+  }
+
+  #invalidate(): void {
+    this.#epoch += 1
+    this.#refreshedAtMs = this.#clock.nowMs()
+    if (this.#entryCount <= ENTRIES_MAX) return
+    this.#root = new FileNode(undefined, '')
+    this.#byPath.clear()
+    this.#entryCount = 0
   }
 
   /**
@@ -176,13 +207,20 @@ export class FileIndex {
     let node = path.isAbsolute ? this.#root : from
     let directory = node
     for (const name of path.names) {
+      if (node.kind !== 'dir' || name === '..') this.#witnesses?.nodes.add(node)
       if (node.kind !== 'dir') return undefined
       directory = node
       if (name === '..') passed?.push(node)
       const next = name === '..' ? node.parent : this.#child(node, name)
       this.#visited?.add(node).add(next ?? node)
-      if (next === undefined) return undefined
+      if (next === undefined) {
+        const absent = this.#witnesses?.absent
+        if (absent !== undefined && absent.get(node)?.push(name) === undefined)
+          absent.set(node, [name])
+        return undefined
+      }
       if (next.kind === 'link') {
+        this.#witnesses?.nodes.add(next)
         if ((this.#linkCount += 1) > LINKS_MAX) return undefined
         passed?.push(next)
         const target = this.#walk(node, splitPath(this.targetOf(next)), passed)
@@ -190,7 +228,42 @@ export class FileIndex {
         node = target.node
       } else node = next
     }
+    this.#witnesses?.nodes.add(node)
     return { node, directory }
+  }
+
+  /** Runs `work`, and adds what its walks rely on to `witnesses`. */
+  witnessing<T>(witnesses: Witnesses, work: () => T): T {
+    this.#witnesses = witnesses
+    try {
+      return work()
+    } finally {
+      this.#witnesses = undefined
+    }
+  }
+
+  /** Whether a directory that is up to date has none of the names, which slashes separate. Throws LocalOnly. */
+  lacksAll(directory: FileNode, names: string): boolean {
+    const { absentVersion: version } = directory
+    let known = this.#lacked.get(directory)
+    if (known?.version !== version || known.lists.size >= LACKED_LISTS_MAX)
+      this.#lacked.set(directory, (known = { version, lists: new Set() }))
+    if (known.lists.has(names)) return true
+    if (names.split('/').some((name) => name !== '' && this.#child(directory, name))) return false
+    // A copy does not keep the rest of the record in memory.
+    known.lists.add(Buffer.from(names).toString())
+    return true
+  }
+
+  /** Returns the entry at a real absolute path, without following any symlink. Throws LocalOnly. */
+  entryAt(path: string): FileNode | undefined {
+    let node = path === '' ? this.#root : this.#byPath.get(path)
+    if (node !== undefined && this.stillExists(node)) return node
+    const slash = path.lastIndexOf('/')
+    const directory = slash < 0 ? undefined : this.entryAt(path.slice(0, slash))
+    node = directory?.kind === 'dir' ? this.#child(directory, path.slice(slash + 1)) : undefined
+    if (node !== undefined) this.#byPath.set(node.path, node)
+    return node
   }
 
   /** Runs `work`, and records what its walks depend on. Calls cannot be nested. */
@@ -224,19 +297,23 @@ export class FileIndex {
     return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
   }
 
-  /** Returns a text that changes when one of the paths is changed, created or removed. */
-  stampOf(paths: readonly string[]): string {
-    const identityOf = (path: string): string => {
+  /** Returns what each path leads to. A path through a directory that this user cannot enter leads nowhere. */
+  nodesAt(paths: readonly string[]): (FileNode | undefined)[] {
+    return paths.map((path) => {
       try {
-        const node = this.walk(this.root, path)?.node
-        return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
+        return this.walk(this.root, path)?.node
       } catch (error) {
-        // PATH may have directories that this user cannot enter.
-        if (error instanceof LocalOnly) return ''
+        if (error instanceof LocalOnly) return undefined
         throw error
       }
-    }
-    return paths.map(identityOf).join()
+    })
+  }
+
+  /** Returns a text that changes when one of the paths is changed, created or removed. */
+  stampOf(paths: readonly string[]): string {
+    return this.nodesAt(paths)
+      .map((node) => (node === undefined ? '' : `${node.inode}:${node.changedAtMs}`))
+      .join()
   }
 
   targetOf(link: FileNode): string {
@@ -296,19 +373,11 @@ export class FileIndex {
   }
 
   /** Returns a file's digest, hashing the file unless the digest is cached. Throws LocalOnly. */
-  digestOf(node: FileNode, stored: DigestStore): Digest {
+  digestOf(node: FileNode, facts: FactStore): Digest {
     if (node.digest !== undefined) return node.digest
-    if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = hash(node))
-    const identity = [
-      node.path,
-      node.device,
-      node.inode,
-      node.size,
-      node.changedAtMs,
-      node.modifiedAtMs,
-    ].join()
-    node.digest = stored.get(identity)
-    if (node.digest === undefined) stored.set(identity, (node.digest = hash(node)))
+    const stored = facts.get('digest', node)
+    if (typeof stored === 'string' && isDigest(stored)) return (node.digest = stored)
+    facts.set('digest', node, (node.digest = hash(node)))
     return node.digest
   }
 
@@ -319,9 +388,14 @@ export class FileIndex {
   }
 
   /** Reads a source file, and records the digest of exactly these bytes. Throws LocalOnly. */
-  readSource(node: FileNode): { readonly bytes: Buffer; readonly digest: Digest } {
+  readSource(
+    node: FileNode,
+    facts?: FactStore,
+  ): { readonly bytes: Buffer; readonly digest: Digest } {
     const bytes = read(node, SOURCE_BYTES_MAX)
     node.digest = sha256(bytes)
+    facts?.set('digest', node, node.digest)
+    keepContents(node.digest, bytes)
     return { bytes, digest: node.digest }
   }
 }

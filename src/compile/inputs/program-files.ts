@@ -8,6 +8,8 @@ import { LocalOnly } from '../local/local-only.ts'
 
 export interface RuntimeDependencies {
   readonly paths: readonly string[]
+  /** The paths at which a new library would take the place of one of these. */
+  readonly rivals: readonly string[]
   /** Sets `LD_LIBRARY_PATH` for libraries outside the loader's default directories, as workers do not get ld.so.cache. */
   readonly env: Readonly<Record<string, string>>
 }
@@ -44,6 +46,7 @@ export function findRuntimeDependencies(
   const path = [...new Set([...preferred.filter((one) => directories.has(one)), ...directories])]
   return {
     paths: [...files.keys()],
+    rivals: [...libraries.passedOver],
     env: path.length === 0 ? {} : { LD_LIBRARY_PATH: path.join(':') },
   }
 }

@@ -4,9 +4,7 @@
  * materializes the last two once for many compiles.
  */
 import { basename } from 'node:path'
-import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
-import type { IngestedBlob } from '../../files/ingest.ts'
 import {
   COMPILE_SCRIPT_NAME,
   NO_TRACER_EXIT,
@@ -18,12 +16,17 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { VariableName } from '../../wire/core/names.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import { TMP_IN_IMAGE, treeOfLayer, type LayerEntry, type LayerTree } from './layer-tree.ts'
+import {
+  TMP_IN_IMAGE,
+  treeOfLayer,
+  type LayerBlob,
+  type LayerEntry,
+  type LayerTree,
+} from './layer-tree.ts'
 import { STDERR_FILE, STDOUT_FILE, TRACE_FILE } from './result.ts'
 
 /** Lists the modification times that the tracer shows to the compiler. */
 export const TIMES_PATH_IN_IMAGE = '/.mesh-times.txt'
-const LAYERS_KNOWN_MAX = 256
 
 /**
  * Returns the script of a job around `run`, which runs the compiler command in its arguments. It finds the outputs by mtime
@@ -87,13 +90,16 @@ export interface CompileLayer {
   readonly entries: readonly LayerEntry[]
 }
 
-export function layerOf(entries: readonly LayerEntry[]): CompileLayer {
-  const lineOf = (one: LayerEntry): string => {
-    if (one.kind === 'file') return `${one.path}\0${one.digest}${one.executable ? 'x' : ''}\n`
-    return `${one.path}\0${one.kind === 'link' ? `>${one.target}` : '/'}\n`
-  }
-  return { text: entries.map(lineOf).join(''), entries }
+/** Returns what an entry is, as text. */
+export function stateOf(entry: LayerEntry): string {
+  if (entry.kind === 'file') return entry.executable ? `${entry.digest}x` : entry.digest
+  return entry.kind === 'link' ? `>${entry.target}` : '/'
 }
+
+export const layerOf = (entries: readonly LayerEntry[]): CompileLayer => ({
+  text: entries.map((one) => `${one.path}\0${stateOf(one)}\n`).join(''),
+  entries,
+})
 
 /** Everything that determines a compile job's result. */
 export interface CompileJob {
@@ -129,15 +135,13 @@ export const cacheKeyOf = (job: CompileJob, conditions: unknown): Digest =>
   )
 
 /** A sandbox has directories of its own at these paths. */
-const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|$)/
+const OF_SANDBOX =
+  /(?:^|\n)(\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|(?=\0)))/
 
 /** Returns why a job cannot have its files at their paths, if it cannot. */
 export function sandboxClashOf({ layers }: CompileJob): string | undefined {
-  for (const { entries } of layers) {
-    const clash = entries.find(({ path }) => OF_SANDBOX.test(path))
-    if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
-  }
-  return undefined
+  const clash = layers.map(({ text }) => OF_SANDBOX.exec(text)?.[1]).find(Boolean)
+  return clash && `a sandbox has its own ${clash}`
 }
 
 const isShellVariable = (name: string): boolean => VariableName.safeParse(name).success
@@ -145,65 +149,57 @@ const isShellVariable = (name: string): boolean => VariableName.safeParse(name).
 export interface DerivationWithBlobs {
   readonly derivation: Derivation
   /** The blobs of each layer, by the digest of the layer. */
-  readonly blobs: ReadonlyMap<Digest, readonly IngestedBlob[]>
+  readonly blobs: ReadonlyMap<Digest, readonly LayerBlob[]>
 }
 
-export class CompileDerivationBuilder {
-  /** Cache of each image layer's encoded tree, keyed by the digest of the layer's serialized entry list. */
-  readonly #trees = new BoundedMap<Digest, LayerTree>(LAYERS_KNOWN_MAX)
+/** A lookup and a submission of one job, and all jobs of one toolchain, share a layer. */
+const trees = new WeakMap<CompileLayer, LayerTree>()
 
-  /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
-  of(job: CompileJob, output: string): DerivationWithBlobs {
-    const trees = job.layers.flatMap((layer, at) =>
-      // The project layer differs for each compile, so it is not cached.
-      layer.entries.length === 0
-        ? []
-        : [at === 0 ? treeOfLayer(layer.entries) : this.#knownTreeOf(layer)],
-    )
-    const image = [...trees.map(({ entry }) => entry), ...job.images]
-    // A shell drops variables with names such as `a-b`, so `env` sets those.
-    const { plain = [], other = [] } = Object.groupBy(Object.entries(job.env), ([name]) =>
-      isShellVariable(name) ? 'plain' : 'other',
-    )
-    const words =
-      other.length === 0
-        ? job.words
-        : ['env', '--', ...other.map((pair) => pair.join('=')), ...job.words]
-    const env = {
-      ...Object.fromEntries(plain),
-      mesh_cwd: job.cwd,
-      mesh_outputs: job.outputDirectories.join('\n'),
-    }
-    const stem = basename(output)
-      .replaceAll(/[^\w.+-]|^[.-]/g, '_')
-      .slice(0, 100)
-    return {
-      blobs: new Map(trees.map(({ entry, blobs }) => [entry.digest, blobs])),
-      derivation: {
-        name: derivedId(stem, JSON.stringify([words, env, image]), 10),
-        builder: '/bin/sh',
-        args: ['-c', job.script ?? SCRIPT, COMPILE_SCRIPT_NAME, ...words],
-        env,
-        inputs: {},
-        outputs: ['out'],
-        system: thisSystem(),
-        hosts: [],
-        image: image.map((entry) => ({ kind: 'entry', entry })),
-        variants: [],
-        network: false,
-        sealed: true,
-        tools: [],
-        needs: DEFAULT_NEEDS,
-        // Disable the silence timeout: the job's script buffers the compiler's output.
-        run: { ...DEFAULT_LIMITS, maxSilentMs: DEFAULT_LIMITS.timeoutMs },
-      },
-    }
+function treeOf(layer: CompileLayer): LayerTree {
+  const tree = trees.get(layer) ?? treeOfLayer(layer.entries)
+  trees.set(layer, tree)
+  return tree
+}
+
+/** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
+export function derivationOf(job: CompileJob, output: string): DerivationWithBlobs {
+  const layers = job.layers.filter(({ entries }) => entries.length > 0).map(treeOf)
+  const image = [...layers.map(({ entry }) => entry), ...job.images]
+  // A shell drops variables with names such as `a-b`, so `env` sets those.
+  const { plain = [], other = [] } = Object.groupBy(Object.entries(job.env), ([name]) =>
+    isShellVariable(name) ? 'plain' : 'other',
+  )
+  const words =
+    other.length === 0
+      ? job.words
+      : ['env', '--', ...other.map((pair) => pair.join('=')), ...job.words]
+  const env = {
+    ...Object.fromEntries(plain),
+    mesh_cwd: job.cwd,
+    mesh_outputs: job.outputDirectories.join('\n'),
   }
-
-  #knownTreeOf(layer: CompileLayer): LayerTree {
-    const key = sha256(layer.text)
-    const tree = this.#trees.get(key) ?? treeOfLayer(layer.entries)
-    this.#trees.setNewest(key, tree)
-    return tree
+  const stem = basename(output)
+    .replaceAll(/[^\w.+-]|^[.-]/g, '_')
+    .slice(0, 100)
+  return {
+    blobs: new Map(layers.map(({ entry, blobs }) => [entry.digest, blobs])),
+    derivation: {
+      name: derivedId(stem, JSON.stringify([words, env, image]), 10),
+      builder: '/bin/sh',
+      args: ['-c', job.script ?? SCRIPT, COMPILE_SCRIPT_NAME, ...words],
+      env,
+      inputs: {},
+      outputs: ['out'],
+      system: thisSystem(),
+      hosts: [],
+      image: image.map((entry) => ({ kind: 'entry', entry })),
+      variants: [],
+      network: false,
+      sealed: true,
+      tools: [],
+      needs: DEFAULT_NEEDS,
+      // Disable the silence timeout: the job's script buffers the compiler's output.
+      run: { ...DEFAULT_LIMITS, maxSilentMs: DEFAULT_LIMITS.timeoutMs },
+    },
   }
 }

@@ -1,5 +1,9 @@
-/** Encodes a layer of a job as a tree. A file is encoded once for all jobs that share its `LayerEntry` object. */
+/**
+ * Encodes a layer of a job as a tree. Jobs that share a `LayerEntry` object share its encoding, and those that take the
+ * same set of files from a directory share its listing.
+ */
 import { createReadStream, readFileSync } from 'node:fs'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
@@ -9,12 +13,16 @@ import {
   TREE_DEPTH_MAX,
   type EncodedTreeEntry,
   type Entry,
+  type Tree,
 } from '../../wire/core/tree.ts'
 import { MeshError } from '../../base/errors.ts'
 
 /** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 export const TMP_IN_IMAGE = '/.mesh-tmp'
 
+const LISTINGS_MAX = 1_024
+/** A longer listing is rarely needed twice, and takes much memory. */
+const SHARED_ENTRIES_MAX = 512
 /** The scan has just read such a file, so a blocking read takes less time than a stream. */
 const READ_AT_ONCE_BYTES_MAX = 1024 * 1024
 
@@ -34,15 +42,33 @@ export type LayerEntry = { readonly path: string } & (
     }
 )
 
+/** A listing also has its bytes and entries, the latter in no particular order. */
+export interface LayerBlob extends IngestedBlob {
+  readonly bytes?: Uint8Array
+  readonly tree?: Tree
+}
+
 export interface LayerTree {
   readonly entry: Extract<Entry, { kind: 'dir' }>
   /** The files and listings. Equal files may occur more than once. */
-  readonly blobs: readonly IngestedBlob[]
+  readonly blobs: readonly LayerBlob[]
 }
 
-interface Leaf extends EncodedTreeEntry {
+/** A file, link or listing in its directory. */
+interface Item extends EncodedTreeEntry {
+  readonly entry: Entry
+  readonly blob: LayerBlob | undefined
+  /** Differs from that of any other item. */
+  readonly id: number
+}
+
+interface Leaf extends Item {
   readonly directory: string
-  readonly blob: IngestedBlob | undefined
+}
+
+interface Listing extends Item {
+  readonly entry: LayerTree['entry']
+  readonly blob: LayerBlob
 }
 
 interface Directory {
@@ -51,6 +77,9 @@ interface Directory {
 }
 
 const leaves = new WeakMap<LayerEntry, Leaf>()
+/** By the directory's path and the ids of its items. */
+const listings = new BoundedMap<string, Listing>(LISTINGS_MAX)
+let itemCount = 0
 
 const pathInImage = ({ path }: LayerEntry): string => path.replace(/^\/tmp(?=\/|$)/, TMP_IN_IMAGE)
 
@@ -72,7 +101,7 @@ export function treeOfLayer(entries: readonly LayerEntry[]): LayerTree {
     }
     return directory
   }
-  const blobs: IngestedBlob[] = []
+  const blobs: LayerBlob[] = []
   for (const one of entries) {
     if (one.kind === 'dir') directoryAt(pathInImage(one))
     else {
@@ -82,7 +111,7 @@ export function treeOfLayer(entries: readonly LayerEntry[]): LayerTree {
       if (leaf.blob !== undefined) blobs.push(leaf.blob)
     }
   }
-  return { entry: encodeDirectory(root, blobs, 1), blobs }
+  return { entry: listingOf(root, blobs, 1).entry, blobs }
 }
 
 function leafOf(one: Exclude<LayerEntry, { kind: 'dir' }>): Leaf {
@@ -97,29 +126,34 @@ function leafOf(one: Exclude<LayerEntry, { kind: 'dir' }>): Leaf {
     one.kind === 'link'
       ? undefined
       : blobOf({ digest: one.digest, size: one.size }, one.bytes ?? one.from)
-  return { name, bytes, directory, blob }
+  return { name, bytes, entry, directory, blob, id: ++itemCount }
 }
 
-function encodeDirectory(
-  { path, entries }: Directory,
-  blobs: IngestedBlob[],
-  depth: number,
-): LayerTree['entry'] {
-  const encoded: EncodedTreeEntry[] = []
-  entries.forEach((below, name) =>
-    encoded.push(
-      'entries' in below ? encodeTreeEntry(name, encodeDirectory(below, blobs, depth + 1)) : below,
-    ),
+function listingOf({ path, entries }: Directory, blobs: LayerBlob[], depth: number): Listing {
+  const items = Array.from(entries.values(), (one) =>
+    'entries' in one ? listingOf(one, blobs, depth + 1) : one,
   )
-  const bytes = joinTreeEntries(encoded)
+  const ids = Float64Array.from(items, ({ id }) => id).toSorted()
+  const key = `${path}\0${Buffer.from(ids.buffer).toString('latin1')}`
+  const listing = listings.get(key) ?? encodeListing(path, items, depth)
+  if (items.length <= SHARED_ENTRIES_MAX) listings.setNewest(key, listing)
+  blobs.push(listing.blob)
+  return listing
+}
+
+function encodeListing(path: string, items: readonly Item[], depth: number): Listing {
+  const bytes = joinTreeEntries(items)
   if (depth > TREE_DEPTH_MAX || bytes.byteLength > OBJECT_BYTES_MAX)
     throw new MeshError(
       'MESH0210',
       `the directory ${path} has a depth of ${depth} and a listing of ${bytes.byteLength} bytes, the limits are ${TREE_DEPTH_MAX} and ${OBJECT_BYTES_MAX}`,
     )
   const ref = { digest: sha256(bytes), size: bytes.byteLength }
-  blobs.push(blobOf(ref, bytes))
-  return { kind: 'dir', digest: ref.digest, size: ref.size }
+  const entry = { kind: 'dir', ...ref } as const
+  const [, name] = splitLast(path)
+  // The root has no name, and is in no listing.
+  const encoded = path === '' ? { name, bytes } : encodeTreeEntry(name, entry)
+  return { ...encoded, entry, blob: { ...blobOf(ref, bytes), bytes, tree: items }, id: ++itemCount }
 }
 
 /** `source` is the bytes or a path. The receiver refuses a file that has changed since it was hashed. */

@@ -14,13 +14,14 @@ import {
 import { readdir, rm, stat } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { crc32 } from 'node:zlib'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { randomFraction, type Random } from '../../base/random.ts'
-import { isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
-import type { DigestStore } from '../inputs/file-index.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { openFile } from '../../io/fs/file-io.ts'
+import { FileFacts } from './file-facts.ts'
 
-type Kind = 'result' | 'manifest' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
+type Kind = 'result' | 'record' | 'answer' | 'facts' | 'stamp' | 'time'
 
 const CHECKSUM_BYTES = 4
 /** Disk block size, to which file sizes are rounded up. */
@@ -29,11 +30,15 @@ const BLOCK_BYTES = 4096
 const SWEEP_SHARE = 1 / 20
 /** A sweep shrinks the cache to this fraction of its limit, leaving headroom until the next sweep. */
 const KEPT_SHARE = 0.85
+const CACHES_MAX = 16
+
+const factsByCache = new BoundedMap<string, FileFacts>(CACHES_MAX)
 
 export class LocalCache {
   readonly #deps: { readonly clock: Clock; readonly random: Random }
   readonly #directory: string
   readonly #bytesMax: number
+  #facts: FileFacts | undefined
 
   constructor(
     deps: { readonly clock: Clock; readonly random: Random },
@@ -44,12 +49,16 @@ export class LocalCache {
     this.#bytesMax = bytesMax
   }
 
-  readonly digests: DigestStore = {
-    get: (identity) => {
-      const text = this.get('digest', sha256(identity))?.toString()
-      return text !== undefined && isDigest(text) ? text : undefined
-    },
-    set: (identity, digest) => this.set('digest', sha256(identity), Buffer.from(digest)),
+  /** Shared by all users of this cache in the process. */
+  get facts(): FileFacts {
+    return (this.#facts ??= this.#sharedFacts())
+  }
+
+  #sharedFacts(): FileFacts {
+    const key = `${this.#bytesMax} ${this.#directory}`
+    const facts = factsByCache.get(key) ?? new FileFacts(this)
+    factsByCache.setNewest(key, facts)
+    return facts
   }
 
   get(kind: Kind, key: Digest): Buffer | undefined {

@@ -26,6 +26,9 @@ export interface SplitKey {
   usedBy(result: Result): readonly string[] | undefined
 }
 
+/** Only a mesh that shares manifests needs the key. */
+export type LazySplitKey = () => SplitKey | undefined
+
 export const ManifestEntries = z
   .array(z.object({ used: z.string(), sealed: z.string() }))
   .max(ENTRIES_MAX)
@@ -49,7 +52,7 @@ export class Manifest {
   readonly #seed: number
 
   /** Manifests with different `scope` share no entries. */
-  constructor(split: SplitKey, scope = '') {
+  constructor(split: SplitKey, scope: string) {
     this.#split = split
     this.#secret = `${split.fixed} ${scope}`
     this.#seed = crc32(this.#secret)

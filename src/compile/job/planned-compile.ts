@@ -10,5 +10,7 @@ export interface PlannedCompile {
   readonly command: { readonly program: string }
   /** Runs once on a worker, to show that the compiler behaves there as it does here. */
   readonly checkJob: CompileJob
-  readonly toolchain: { readonly check: { accepts(stderr: string): boolean } }
+  readonly toolchain: {
+    readonly check: { readonly expected: string; accepts(stderr: string): boolean }
+  }
 }

@@ -5,7 +5,6 @@
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { CompileSettings } from '../local/settings.ts'
-import type { LayerEntry } from './derivation.ts'
 
 /** Each of the 256 directories drops its oldest entry beyond this. */
 const ENTRIES_PER_DIRECTORY_MAX = 1_024
@@ -33,18 +32,15 @@ export function listSecretOutput(settings: CompileSettings, bytes: Buffer): void
     rmSync(path, { force: true })
 }
 
-/** Returns the path of an input that is on the list. */
-export function findSecretOutput(
-  settings: CompileSettings,
-  entries: readonly LayerEntry[],
-): string | undefined {
+/** Returns an input that is on the list. */
+export function findSecretOutput<
+  T extends { readonly path: string; readonly digest?: Digest | undefined },
+>(settings: CompileSettings, inputs: readonly T[]): T | undefined {
   if (!existsSync(topOf(settings))) return undefined
-  for (const one of entries)
-    if (
-      one.kind === 'file' &&
-      !/\.h(?:pp)?$/.test(one.path) &&
-      existsSync(`${directoryOf(settings, one.digest)}/${one.digest}`)
-    )
-      return one.from
-  return undefined
+  return inputs.find(
+    ({ path, digest }) =>
+      digest !== undefined &&
+      !/\.h(?:pp)?$/.test(path) &&
+      existsSync(`${directoryOf(settings, digest)}/${digest}`),
+  )
 }

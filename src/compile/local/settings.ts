@@ -21,6 +21,8 @@ export interface CompileSettings {
   readonly bytesMax: number
   /** A token for the named cache that holds shared manifests. */
   readonly cacheToken: string | undefined
+  /** The file that gets each compile's decisions and times. */
+  readonly debugLog: string | undefined
 }
 
 /** Reads the settings from the environment. Throws MESH0002 for an invalid value. */
@@ -47,6 +49,11 @@ export function settingsOf(env: Context['env']): CompileSettings {
     hasFallback: hasFallback || isLocal,
     idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS) : 0,
     cacheToken: read('MESH_CC_CACHE_TOKEN', (text) => text, 'a token'),
+    debugLog: read(
+      'MESH_CC_LOG',
+      (text) => (text.startsWith('/') ? text : undefined),
+      'an absolute path',
+    ),
     distributesThinLto: read('MESH_CC_THINLTO', parseSwitch, '0 or 1') ?? false,
     directory: cacheDirectoryOf(env, { variable: 'MESH_CC_CACHE', name: 'cc' }),
     bytesMax:

@@ -15,7 +15,7 @@ import { cacheKeyVariables, parseTrace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import { moduleNameOf, pathFrom, type BackEnd } from './job-file.ts'
 import { JOB_DIRECTORY, JOB_OBJECT, type BackEndPlan, type BackEndPlanner } from './plan.ts'
-import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/placement.ts'
 
 const NAMES_FILES = 'its output names a file of the link'
 

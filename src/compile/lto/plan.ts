@@ -3,7 +3,7 @@ import { resolve } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { parseCompileCommand } from '../cc/command/compile-command.ts'
 import type { Toolchain } from '../cc/inputs/toolchain.ts'
-import { ToolchainCache } from '../cc/inputs/toolchains.ts'
+import { ToolchainCache, toolchainNodesOf } from '../cc/inputs/toolchains.ts'
 import type { KeyedCompile, LanguageDeps } from '../driver/language.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import { generatedFile, layerOf, cacheKeyOf, tracedBy, type LayerEntry } from '../job/derivation.ts'
@@ -52,8 +52,7 @@ export class BackEndPlanner {
     const files = new PlacedFiles(this.#index, deps)
     const inputs = inputsOf(backEnd, files)
     const programs = layerOf([
-      ...this.#toolchains
-        .nodesOf(toolchain, cwd, false)
+      ...toolchainNodesOf(this.#index, toolchain, { cwd, isTied: false })
         .values()
         .map((node) => files.place(node)),
     ])
@@ -75,7 +74,10 @@ export class BackEndPlanner {
       images,
     })
     const secret =
-      findSecretOutput(deps.settings, [...inputs.values()]) ??
+      findSecretOutput(
+        deps.settings,
+        [...inputs.values()].filter((one) => one.kind === 'file'),
+      )?.from ??
       findFileWith(
         secretValuesOf(deps.context),
         [module, ...backEnd.imports].map((name) => files.find(name)),
@@ -99,18 +101,13 @@ export class BackEndPlanner {
   }
 
   async #toolchainOf(
-    { context, settings }: LanguageDeps,
+    { context, settings, cache }: LanguageDeps,
     program: string,
     options: readonly string[],
   ): Promise<Toolchain> {
     const target = options.filter((one) => one.startsWith('--target='))
     const command = parseCompileCommand([program, ...target, '-c', 'probe.c'], '/')
-    const toolchain =
-      command &&
-      (await this.#toolchains.of(context, command, {
-        cacheDirectory: settings.directory,
-        mayBeExpired: false,
-      }))
+    const toolchain = command && (await this.#toolchains.of(context, command, { cache, settings }))
     if (toolchain?.isClang !== true || toolchain.isWrapper)
       throw new LocalOnly(`${program} is not clang itself`)
     const variable = toolchain.variables.find(
@@ -183,7 +180,7 @@ class PlacedFiles {
     const { path, kind, size, isExecutable: executable } = node
     if (kind === 'dir') return { path, kind }
     if (kind === 'link') return { path, kind, target: this.#index.targetOf(node) }
-    const digest = this.#index.digestOf(node, this.#deps.cache.digests)
+    const digest = this.#index.digestOf(node, this.#deps.cache.facts)
     return { path, kind: 'file', digest, size, executable, from: path }
   }
 }

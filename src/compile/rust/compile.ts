@@ -4,7 +4,7 @@ import { PLUGIN_TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { LocalCompileResult } from '../build/build.ts'
-import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/placement.ts'
 import {
   OutdatedPlanError,
   type CacheableResult,

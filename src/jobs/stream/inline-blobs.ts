@@ -1,16 +1,13 @@
-/** Chooses the blobs sent inline with a job or its response. The receiver fetches any others that it needs. */
-import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
+/** Packs the blobs that travel inline with a job or its response. The receiver fetches any others that it needs. */
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
-import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { INLINE_JOB_BLOBS_MAX, WANTED_BYTES_MAX } from '../../wire/work/job-messages.ts'
-import type { Entry } from '../../wire/core/tree.ts'
+import type { Entry, Tree } from '../../wire/core/tree.ts'
+import { inlineRoutesOf, type InlineRoute } from '../input-routes.ts'
 
-/** Maximum sizes of inline blobs, before compression. */
-const INPUT_BYTES_MAX = 1024 * 1024
-const IMAGE_BYTES_MAX = 256 * 1024
+/** Before compression. */
 const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
 const SEEN_MAX = 32_768
 const PUTS_AT_ONCE = 128
@@ -18,7 +15,9 @@ const PUTS_AT_ONCE = 128
 /** A node's store, or the files and outputs of a client's job. */
 export interface JobBlobs {
   read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
-  put(bytes: Uint8Array, ref: BlobRef): Promise<BlobRef>
+  /** Spares the decoding of a listing that the sender has encoded itself. */
+  treeOf?(digest: Digest): Tree | undefined
+  put(bytes: Uint8Array, ref: BlobRef, options: { readonly isHashed: true }): Promise<BlobRef>
 }
 
 /** Shortens a digest to an unboxed integer to save memory. A collision only costs an extra fetch. */
@@ -53,15 +52,8 @@ export class InlineBlobs {
     this.#sentBlobs = sentBlobs
   }
 
-  async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
-    // Treat a compile job's first image layer as inputs: it has the project's files, needed even if under /usr.
-    const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
-    await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
-    await this.#add(
-      image.slice(ownLayers),
-      IMAGE_BYTES_MAX,
-      (path) => pathBelowUsr(path) !== undefined,
-    )
+  async addInputs(job: ResolvedDerivation): Promise<void> {
+    for (const route of inlineRoutesOf(job)) await this.#add(route)
   }
 
   async addWanted(refs: readonly BlobRef[]): Promise<void> {
@@ -70,15 +62,11 @@ export class InlineBlobs {
   }
 
   addOutputs(outputs: readonly Entry[]): Promise<void> {
-    return this.#add(outputs, OUTPUT_BYTES_MAX)
+    return this.#add({ roots: outputs, bytesMax: OUTPUT_BYTES_MAX })
   }
 
   /** Adds unseen blobs up to `bytesMax`. Trees go before files, since a missing tree costs an extra round trip. */
-  async #add(
-    roots: readonly Entry[],
-    bytesMax: number,
-    isInstalled?: (path: string) => boolean,
-  ): Promise<void> {
+  async #add({ roots, bytesMax, skips }: InlineRoute): Promise<void> {
     const budget = { bytes: bytesMax }
     const files: BlobRef[] = roots.filter((entry) => entry.kind === 'file')
     const directories = roots
@@ -86,8 +74,9 @@ export class InlineBlobs {
       .map((ref) => ({ ref, path: '' }))
     for (const { ref, path } of directories) {
       const listing = this.#sentBlobs.add(ref.digest) ? await this.#take(ref, budget) : undefined
-      const hasOwnFiles = isInstalled?.(`${path}/file`) !== true
-      for (const { name, entry } of (listing && tryDecodeTree(listing)) ?? [])
+      const hasOwnFiles = skips?.(path) !== true
+      const tree = listing && (this.#store.treeOf?.(ref.digest) ?? tryDecodeTree(listing))
+      for (const { name, entry } of tree ?? [])
         if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
         else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
     }
@@ -116,6 +105,6 @@ export function storeInlineBlobs(
   blobs: readonly Uint8Array[],
 ): Promise<BlobRef[]> {
   return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
-    store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }),
+    store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }, { isHashed: true }),
   )
 }

@@ -185,7 +185,7 @@ export class WorkerLink {
     for (const { digest } of stored) this.#sentBlobs.add(digest)
     this.#deps.onBuilt([...answer.omitted, ...roots].map(({ digest }) => digest))
     this.#allowsWithdrawal = answer.allowsWithdrawal === true
-    return { ...outcome, allowsWithdrawal: this.#allowsWithdrawal }
+    return { ...outcome, allowsWithdrawal: this.#allowsWithdrawal, machine: answer.machine }
   }
 
   async #read(): Promise<void> {

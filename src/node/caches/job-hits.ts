@@ -5,6 +5,8 @@
 import { hasPrivateResult } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
+import type { ActionCache } from '../../store/results/action-cache.ts'
+import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { CacheLookupRequest, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import {
   jobKey,
@@ -37,7 +39,16 @@ export async function fetchCacheHits(
   by: Principal,
   signal: AbortSignal,
 ): Promise<CacheLookupResponse> {
-  const hits = await hitsOf(deps, derivations, by)
+  const { actions, cacheSet } = deps.caches.index
+  const hits = await hitsOf(
+    { actions, trustStore: deps.trustStore },
+    derivations,
+    by,
+    async (jobs) =>
+      cacheSet.isRoot || cacheSet.isReplica()
+        ? undefined
+        : await (await deps.caches.get()).remote.resultsOf(jobs),
+  )
   if (indexOnly === true) return { outputs: hits.map((hit) => hit?.outputs ?? null) }
   const wanted = await findIncompleteEntries(
     deps.store,
@@ -73,10 +84,14 @@ async function fetchOutputs(
 }
 
 /** Returns a cache hit or undefined for each derivation, without checking that the outputs still exist. */
-async function hitsOf(
-  { caches, trustStore }: FetchCacheHitsDeps,
+export async function hitsOf(
+  {
+    actions,
+    trustStore,
+  }: { readonly actions: ActionCache; readonly trustStore: TrustStore | undefined },
   derivations: readonly Derivation[],
   { user, tags }: Pick<Principal, 'user' | 'tags'>,
+  askReplica?: (jobs: ResolvedDerivation[]) => Promise<CacheEntry[] | undefined>,
 ): Promise<(ActionResult | undefined)[]> {
   const isRestricted =
     (trustStore?.policy?.agree ?? 1) > 1 || requiresVm(trustStore?.vmPolicy, user, () => tags)
@@ -84,11 +99,7 @@ async function hitsOf(
     isRestricted ? undefined : cacheableJob(derivation),
   )
   const keys = jobs.map((job) => job && jobKey(job))
-  const { actions, cacheSet } = caches.index
-  const received =
-    cacheSet.isRoot || cacheSet.isReplica()
-      ? undefined
-      : await (await caches.get()).remote.resultsOf(jobs.filter((job) => job !== undefined))
+  const received = await askReplica?.(jobs.filter((job) => job !== undefined))
   const found = await actions.resultsOf(
     keys.filter((key) => key !== undefined),
     received,

@@ -1,4 +1,5 @@
 /** The worker's end of a stream of direct jobs. */
+import { machineId } from '../../io/fs/machine-id.ts'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -154,6 +155,7 @@ class JobServer {
       blobs: inlineBlobs.blobs,
       omitted: inlineBlobs.omitted,
       allowsWithdrawal: true,
+      machine: machineId(),
     }
   }
 

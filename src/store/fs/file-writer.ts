@@ -26,8 +26,9 @@ export function writeSmallBlob(
   path: string,
   bytes: Uint8Array,
   expected: BlobRef | undefined,
+  isHashed = false,
 ): BlobRef {
-  const ref = refOfBytes(bytes)
+  const ref = (isHashed ? expected : undefined) ?? refOfBytes(bytes)
   checkDigest(ref, expected)
   const file = openSync(path, 'wx', BLOB_MODE)
   try {

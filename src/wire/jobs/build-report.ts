@@ -44,6 +44,8 @@ const BuildTiming = z.object({
   /** The elapsed time without mesh, with a job for each local CPU. Only older clients give a range. */
   estimatedAloneMs: z.object({ min: count, max: count }),
   estimatedWaitMs: BuildWaits.optional(),
+  /** Set if other programs held this machine's CPUs, which makes the estimates worthless. */
+  wasBusy: z.literal(true).optional(),
   localCpus: count,
   meshCpus: count.optional(),
   jobs: count.optional(),

@@ -17,3 +17,20 @@ export const CacheLookupResponse = z.object({
   outputs: z.array(z.record(z.string(), EntryJson).nullable()),
 })
 export type CacheLookupResponse = z.infer<typeof CacheLookupResponse>
+
+/** `POST /api/confirmed-hits` asks the root instead. A node that stands in for an unreachable root answers null. */
+export const ConfirmedLookupRequest = CacheLookupRequest.pick({ derivations: true })
+export const ConfirmedLookupResponse = z.object({
+  hits: z
+    .array(
+      z
+        .object({
+          outputs: z.record(z.string(), EntryJson),
+          /** The time of the original run, or its CPU time if that is less. */
+          cachedMs: z.number().min(0),
+        })
+        .nullable(),
+    )
+    .nullable(),
+})
+export type ConfirmedLookupResponse = z.infer<typeof ConfirmedLookupResponse>

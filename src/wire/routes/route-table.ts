@@ -127,7 +127,12 @@ import { ImagePullRequest, PullState } from '../images/image-pull.ts'
 import { ImageView, PutImageRequest } from '../images/images.ts'
 import { BuildDescription, BuildUpdate, TokenBuildUpdate } from '../jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../jobs/build-report.ts'
-import { CacheLookupRequest, CacheLookupResponse } from '../jobs/cache-hits.ts'
+import {
+  CacheLookupRequest,
+  CacheLookupResponse,
+  ConfirmedLookupRequest,
+  ConfirmedLookupResponse,
+} from '../jobs/cache-hits.ts'
 import { Audits, JobDiff } from '../jobs/comparisons.ts'
 import { GraphJson } from '../jobs/derivation.ts'
 import { ReturnDirectJobsRequest } from '../jobs/direct.ts'
@@ -511,6 +516,7 @@ export const ROUTES_BY_TAG = {
     'GET /api/requests/{id}/build': get('read', 'Locate the events of a build', BuildDescription),
     'POST /api/token-builds': post('answer', 'Update a build for the holder of a cache token', TokenBuildUpdate, BuildDescription),
     'GET /api/cache-stamp': get('look', 'Get a stamp that changes with invalidations', CacheValidityStamp),
+    'POST /api/confirmed-hits': post('submit', 'Look up jobs at the root, without submitting them', ConfirmedLookupRequest, ConfirmedLookupResponse),
     'POST /api/objects': post('look', 'Look up store objects by hash', NixHashQuery, ObjectLocations),
     'POST /api/object-places': post('submit', 'Report uploaded store objects', RegisterNixObjectsRequest, RegisterNixObjectsResponse),
     'POST /api/cache-sync': post('look', 'Wait for the catalog of caches', CatalogSyncRequest, CatalogSyncResponse),

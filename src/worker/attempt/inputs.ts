@@ -1,4 +1,5 @@
 /** Downloads an action's inputs into the store, and materializes them for the duration of the build. */
+import { isCompile } from '../../wire/jobs/compile-action.ts'
 import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -130,7 +131,8 @@ export async function materializeInputs(
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
     hold(trees.acquire(entry, linked))
-  const layered = linked === 'object' ? linked : 'layer'
+  // Ordinary file modes need a copy of each file. A compiler only reads its files.
+  const layered = linked === 'object' || isCompile(action) ? linked : 'layer'
   const layerOf: PathOf = (entry) =>
     hold(action.vm ? trees.acquire(entry, layered) : trees.acquireLayer(entry, layered))
   const inputs: BuildInput[] = []

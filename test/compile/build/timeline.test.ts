@@ -117,3 +117,18 @@ test("job count: the user's last option wins, and a script's is unknown", () => 
       command,
     )
 })
+
+test('timeline: there is no verdict, estimate or advice if other programs hold the CPUs', () => {
+  const slow = times(4, (at) => remote(at * 5_000, 5_000))
+  const judge = (cpuMs: number, compiles = slow) => {
+    const timing = timingOf(compiles, { others: { cpus: 2, cpuMs } })
+    const { effect, advice } = assessBuild(timing)
+    return [effect, advice !== null, timeBars(timing).some(({ label }) => label === 'without mesh')]
+  }
+  assert.deepEqual(judge(1_000), ['slower', true, true])
+  assert.deepEqual(judge(30_000), ['unclear', false, false])
+  const ofOwnWorker = times(4, (at) =>
+    remote(at * 5_000, 5_000, { workerMs: 5_000, isWorkerHere: true }),
+  )
+  assert.deepEqual(judge(30_000, ofOwnWorker).slice(1), [true, true])
+})

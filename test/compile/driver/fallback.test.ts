@@ -222,7 +222,7 @@ test(
 test('cc: while memory is short, one local job runs at a time', async () => {
   const localLimiter = new LocalCompileLimiter({ total: 4, freeBytes: () => 0 })
   const first = await localLimiter.acquire()
-  assert.equal(localLimiter.acquireFree(4), undefined)
+  assert.equal(localLimiter.hasRoom(4), false)
   const second = localLimiter.acquire()
   first[Symbol.dispose]()
   await second

@@ -7,7 +7,7 @@ import { readPchInputs, type PchInput } from '../../../formats/clang-pch.ts'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import type { DigestStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import type { CompilerDefaults, Inputs } from './find-inputs.ts'
@@ -26,7 +26,7 @@ const known = new WeakMap<FileNode, { digest: Digest; inputs: PchInput[] | undef
 export function findPrecompiledHeaders(
   index: FileIndex,
   command: CompileCommand,
-  { cwd, builtIns, digests }: { cwd: string; builtIns: CompilerDefaults; digests: DigestStore },
+  { cwd, builtIns, facts }: { cwd: string; builtIns: CompilerDefaults; facts: FactStore },
 ): PrecompiledHeader[] {
   if (!builtIns.isClang) return []
   const paths = [
@@ -36,7 +36,7 @@ export function findPrecompiledHeaders(
   return paths.flatMap((path) => {
     const node = index.walk(index.root, path.startsWith('/') ? path : `${cwd}/${path}`)?.node
     if (node === undefined) return []
-    const digest = index.digestOf(node, digests)
+    const digest = index.digestOf(node, facts)
     if (known.get(node)?.digest !== digest)
       known.set(node, { digest, inputs: ifAccessible(() => readPchInputs(headOf(node))) })
     const inputs = known.get(node)?.inputs

@@ -92,7 +92,7 @@ export class Directives {
   /** A condition or a macro mentions `__has_include` or `__has_embed`. */
   readonly testsFiles: boolean
   /** One line per `#define` and per condition. Conditions are prefixed with `?`. */
-  readonly #lines: string
+  readonly lines: string
   #mentions: Mentions | undefined
   readonly #macros = new Map<string, readonly Macro[]>()
   readonly #tests = new Map<string, readonly HasIncludeTest[]>()
@@ -111,8 +111,8 @@ export class Directives {
       else if (literal === undefined) this.computed.push(copyOf(withoutComments(rest)))
       else this.includes.push(copyOf(literal))
     }
-    this.#lines = lines.join('\n')
-    this.testsFiles = /__has_(?:include|embed)/.test(this.#lines)
+    this.lines = lines.join('\n')
+    this.testsFiles = /__has_(?:include|embed)/.test(this.lines)
     this.origins = [...new Set(text.matchAll(LINE_MARKER).map(([, name = '']) => name))].map(copyOf)
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
@@ -122,16 +122,21 @@ export class Directives {
       inputs.includes(undefined) || (text.includes('??') && TRIGRAPH.test(text))
     this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)
     this.mayBeOnce = ONCE.test(text) && ONCE.test(withoutComments(text))
-    this.marksOthersOnce ||= ONCE.test(this.#lines)
+    this.marksOthersOnce ||= ONCE.test(this.lines)
+  }
+
+  /** `fields` are those that `JSON.stringify` has kept. */
+  static restore(fields: object): Directives {
+    return Object.assign(new Directives(''), fields)
   }
 
   get memoryBytes(): number {
-    return FIXED_BYTES + this.#lines.length
+    return FIXED_BYTES + this.lines.length
   }
 
   get mentions(): Mentions {
     const find = (pattern: RegExp): string[] => {
-      const text = [this.#lines, ...this.computed].join('\n')
+      const text = [this.lines, ...this.computed].join('\n')
       return [...new Set(text.match(pattern))].map(copyOf)
     }
     return (this.#mentions ??= {
@@ -141,7 +146,7 @@ export class Directives {
   }
 
   macroNames(): Set<string> {
-    return new Set(this.#lines.match(/^[\w$]+/gm))
+    return new Set(this.lines.match(/^[\w$]+/gm))
   }
 
   macros(name: string): readonly Macro[] {
@@ -167,7 +172,7 @@ export class Directives {
   }
 
   #linesWith(text: string): string[] {
-    const all = this.#lines
+    const all = this.lines
     const lines: string[] = []
     for (let at = all.indexOf(text); at >= 0;) {
       const end = all.indexOf('\n', at + 1)

@@ -9,7 +9,7 @@ import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
-import type { FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
+import type { FactStore, FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
 import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
 import { Candidates, HeaderLookups, type Escape, type SearchPath } from './header-lookups.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
@@ -78,6 +78,7 @@ export interface InputSearchOptions {
   /** The precompiled header that the compile writes. gcc empties it before looking for one to use. */
   readonly replaced?: string | undefined
   readonly reported: Reported | undefined
+  readonly facts?: FactStore
 }
 
 /** Returns the files that a compile may read. Throws LocalOnly. */
@@ -124,7 +125,7 @@ class Finder {
       if (this.#index.walk(this.#cwd, path)?.node.kind === 'dir') this.#take(this.#cwd, path)
     for (const path of data) this.#take(this.#cwd, path)
     for (const source of sources)
-      if (this.#include(this.#lookups.in(this.#cwd), splitPath(source))?.headers.length === 0)
+      if (this.#include(this.#lookups.in(this.#cwd), splitPath(source)).headers.length === 0)
         throw new LocalOnly('the source does not exist')
     const definitions = [...builtIns.defines, ...command.defines].map(
       (define) => `#define ${define.includes('=') ? define.replace('=', ' ') : `${define} 1`}\n`,
@@ -178,12 +179,29 @@ class Finder {
   #followLiterals(at: number): void {
     const source = this.#sources[at]
     if (source === undefined) return
-    const beside = [source.directory]
-    for (const name of source.directives.includes) this.#follow(name, beside)
+    this.#followIncludes(source.directives, source.directory)
     for (const name of source.directives.assemblerInputs) this.#followForAssembler(name)
     for (const path of source.directives.origins.map(pathOfHeader))
       if (this.#take(this.#cwd, path) !== undefined) this.#hasAbsoluteName ||= path.isAbsolute
       else if (path.isAbsolute) this.#absoluteOrigins.push(path.text)
+  }
+
+  /** All compiles with one search path share the set of candidates that a file's includes lead to. */
+  #followIncludes(directives: Directives, directory: FileNode): void {
+    const { included } = this.#wholePath()
+    const known = included.get(directives)
+    if (known?.directory === directory && known.all.every((found) => this.#takeIfCurrent(found)))
+      return
+    const all = directives.includes.flatMap((name) => this.#follow(name, [directory]))
+    // An absolute name is looked up from the working directory, and keeps the compile from moving.
+    if (!directives.includes.some((name) => name[1] === '/'))
+      included.set(directives, { directory, all })
+  }
+
+  #takeIfCurrent(found: Candidates): boolean {
+    if (!this.#lookups.holds(found)) return false
+    if (this.#lookups.take(found)) this.#add(found)
+    return true
   }
 
   #followMacros(): void {
@@ -258,12 +276,14 @@ class Finder {
   }
 
   /** Includes all candidates for a header. `beside` lists the directories of the files that may include it. */
-  #follow(name: HeaderName, beside: readonly FileNode[]): void {
+  #follow(name: HeaderName, beside: readonly FileNode[]): Candidates[] {
     const path = pathOfHeader(name)
     this.#hasAbsoluteName ||= path.isAbsolute
-    if (name.startsWith('"'))
-      for (const directory of beside) this.#include(this.#lookups.in(directory), path)
-    this.#includeFromSearchPath(path)
+    const near = name.startsWith('"') ? beside : []
+    return [
+      ...near.map((directory) => this.#include(this.#lookups.in(directory), path)),
+      this.#includeFromSearchPath(path),
+    ]
   }
 
   /** Follows an assembler input, recursively. The assembler searches the working directory and the `-I` directories. */
@@ -271,15 +291,18 @@ class Finder {
     this.#follow(`"${name}"`, [this.#cwd])
   }
 
-  #includeFromSearchPath(path: SplitPath): void {
-    this.#searchPath ??= this.#lookups.searchPath([...this.#directories])
-    this.#include(path.isAbsolute ? this.#lookups.in(this.#cwd) : this.#searchPath, path)
+  #wholePath(): SearchPath {
+    return (this.#searchPath ??= this.#lookups.searchPath([...this.#directories]))
   }
 
-  /** Adds the candidates for a header as included sources, and returns them if they are new. */
-  #include(searchPath: SearchPath, path: SplitPath): Candidates | undefined {
-    const found = this.#lookups.findOnce(searchPath, path)
-    if (found !== undefined) this.#add(found)
+  #includeFromSearchPath(path: SplitPath): Candidates {
+    return this.#include(path.isAbsolute ? this.#lookups.in(this.#cwd) : this.#wholePath(), path)
+  }
+
+  /** Adds the candidates for a header as included sources, unless this scan has them. */
+  #include(searchPath: SearchPath, path: SplitPath): Candidates {
+    const found = this.#lookups.find(searchPath, path)
+    if (this.#lookups.take(found)) this.#add(found)
     return found
   }
 
@@ -299,7 +322,10 @@ class Finder {
       if (seenIn === undefined) this.#seen.set(node, [directory])
       else seenIn.push(directory)
       if (
-        this.#sources.push({ directory, directives: directivesOf(this.#index, node) }) > FILES_MAX
+        this.#sources.push({
+          directory,
+          directives: directivesOf(this.#index, node, this.#search.facts),
+        }) > FILES_MAX
       )
         throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
     }

@@ -16,6 +16,8 @@ export class Candidates {
   readonly headers: ResolvedPath[] = []
   /** Undefined if the candidates cannot be reused. */
   record: WalkRecord | undefined
+  /** The scan that has got the candidates last. */
+  scan: object | undefined
   #isListed = false
 
   static ofHeader(
@@ -68,6 +70,11 @@ export interface SearchPath {
   readonly directories: readonly FileNode[]
   readonly isClang: boolean
   readonly known: Map<SplitPath, Candidates>
+  /** The candidates of all literal includes of a file, and the directory from which they were found. */
+  readonly included: WeakMap<
+    object,
+    { readonly directory: FileNode; readonly all: readonly Candidates[] }
+  >
 }
 
 /** Keyed by the file index's root, so that a reset of the index drops the lookups. */
@@ -79,7 +86,7 @@ export class HeaderLookups {
   readonly #isClang: boolean
   readonly #shared: NonNullable<ReturnType<typeof shared.get>>
   readonly #single = new Map<FileNode, SearchPath>()
-  readonly #returned = new Set<Candidates>()
+  readonly #scan = {}
 
   constructor(index: FileIndex, isClang: boolean) {
     const old = shared.get(index.root)
@@ -94,7 +101,12 @@ export class HeaderLookups {
     const key = `${this.#isClang}${directories.map(({ path }) => `\0${path}`).join('')}`
     const old = this.#shared.paths.get(key)
     if (old?.directories.every((one, at) => one === directories[at]) === true) return old
-    const searchPath = { directories, isClang: this.#isClang, known: new Map() }
+    const searchPath: SearchPath = {
+      directories,
+      isClang: this.#isClang,
+      known: new Map(),
+      included: new WeakMap(),
+    }
     this.#shared.paths.set(key, searchPath)
     return searchPath
   }
@@ -107,14 +119,23 @@ export class HeaderLookups {
     return searchPath
   }
 
-  /** Returns the candidates for a header, or undefined if this scan has got them already. Throws LocalOnly. */
-  findOnce(searchPath: SearchPath, path: SplitPath): Candidates | undefined {
+  /** Returns the current candidates for a header. Throws LocalOnly. */
+  find(searchPath: SearchPath, path: SplitPath): Candidates {
     let found = searchPath.known.get(path)
     if (found === undefined) this.#shared.count += 1
-    else if (this.#returned.has(found)) return undefined
-    if (found?.record === undefined || !this.#index.isCurrent(found.record))
+    if (found === undefined || !this.holds(found))
       searchPath.known.set(path, (found = Candidates.ofHeader(this.#index, searchPath, path)))
-    this.#returned.add(found)
     return found
+  }
+
+  holds({ scan, record }: Candidates): boolean {
+    return scan === this.#scan || (record !== undefined && this.#index.isCurrent(record))
+  }
+
+  /** Returns false if this scan has got the candidates already. */
+  take(found: Candidates): boolean {
+    if (found.scan === this.#scan) return false
+    found.scan = this.#scan
+    return true
   }
 }

@@ -1,7 +1,9 @@
 /** Caches the directives of each source in the file index, and the paths of the headers that they name. */
+import * as z from 'zod'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import type { Digest } from '../../../wire/core/digest.ts'
-import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import { packageVersion } from '../../../client/invocation/version.ts'
+import { DigestHex, type Digest } from '../../../wire/core/digest.ts'
+import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
@@ -13,6 +15,12 @@ interface ParsedSource {
   readonly digest: Digest
   readonly directives: Directives
 }
+
+const StoredSource = z.object({ digest: DigestHex, directives: z.custom<object>() })
+
+/** Another version may find other directives. */
+let version: string | undefined
+const factKind = (): string => (version ??= `directives 1 ${packageVersion()}`)
 
 const sources = new WeakMap<FileNode, ParsedSource>()
 const headers = new BoundedMap<HeaderName, SplitPath>(HEADERS_MAX)
@@ -30,14 +38,23 @@ export function macroIndexOf(index: FileIndex): MacroIndex {
 export const cachedParsedSource = (node: FileNode): ParsedSource | undefined => sources.get(node)
 
 /** Returns a file's directives, parsing it again if it has changed. Throws LocalOnly. */
-export function directivesOf(index: FileIndex, node: FileNode): Directives {
+export function directivesOf(index: FileIndex, node: FileNode, facts?: FactStore): Directives {
   const parsed = sources.get(node)
   if (parsed !== undefined && parsed.digest === node.digest) return parsed.directives
-  const { bytes, digest } = index.readSource(node)
+  const keep = (digest: Digest, directives: Directives): Directives => {
+    index.retain(directives.memoryBytes)
+    sources.set(node, { digest, directives })
+    return directives
+  }
+  const stored = facts?.get(factKind(), node)
+  if (facts !== undefined && stored !== undefined) {
+    const { digest, directives } = StoredSource.parse(stored)
+    if (digest === index.digestOf(node, facts)) return keep(digest, Directives.restore(directives))
+  }
+  const { bytes, digest } = index.readSource(node, facts)
   if (parsed?.digest === digest) return parsed.directives
-  const directives = new Directives(bytes.toString('latin1'))
-  index.retain(directives.memoryBytes)
-  sources.set(node, { digest, directives })
+  const directives = keep(digest, new Directives(bytes.toString('latin1')))
+  facts?.set(factKind(), node, { digest, directives })
   return directives
 }
 

@@ -30,7 +30,7 @@ const FAULTY_SOURCE = 'int a = b;\n'
 
 type Locale = Readonly<Record<string, string>>
 
-export interface Toolchain extends CompilerDefaults {
+export interface ProbedToolchain extends CompilerDefaults {
   /** The command's program, as a job names it. */
   readonly program: string
   readonly major: number
@@ -42,6 +42,8 @@ export interface Toolchain extends CompilerDefaults {
   readonly named: readonly string[]
   /** Paths watched for changes, because their contents affect the compiler driver's behaviour. */
   readonly watched: readonly string[]
+  /** Paths that the driver or the dynamic loader has looked for. Only where they lead is watched. */
+  readonly sought: readonly string[]
   readonly plugins: readonly string[]
   readonly mayLoadPlugins: boolean
   /** The replacement for the command's `-march=native`, if it has the option and there is one. */
@@ -56,15 +58,13 @@ export interface Toolchain extends CompilerDefaults {
   readonly isWrapper: boolean
   /** Whether remote diagnostics match those of the local compiler, which may be translated. */
   readonly hasSameMessages: boolean
-  /** Set if the compiler must be probed again before a result based on this toolchain is used. */
-  readonly isExpired?: true
   readonly knowsSourceDateEpoch: boolean
-  /** A dry-run compiler command for a worker, and a check that its output matches that of the local compiler. */
-  readonly check: {
-    readonly words: readonly string[]
-    readonly expected: string
-    accepts(stderr: string): boolean
-  }
+  /** A dry-run compiler command for a worker, and what `commandLinesOf` makes of its output on this machine. */
+  readonly check: { readonly words: readonly string[]; readonly expected: string }
+}
+
+export interface Toolchain extends ProbedToolchain {
+  readonly check: ProbedToolchain['check'] & { accepts(stderr: string): boolean }
 }
 
 type Where = Pick<Context, 'cwd' | 'env'>
@@ -74,7 +74,7 @@ export async function probeToolchain(
   { cwd, env }: Where,
   command: CompileCommand,
   { found, tracer }: { readonly found: string; readonly tracer: string },
-): Promise<Toolchain> {
+): Promise<ProbedToolchain> {
   const { program, toolchainOptions, language } = command
   const driver = [program, ...toolchainOptions]
   // Unset NO_COLOR to match remote jobs, because it changes the subcommands that the clang driver runs.
@@ -87,11 +87,14 @@ export async function probeToolchain(
     textOf(await runCompiler(plain, words))
   const empty = ['-x', language, '/dev/null', '-o', '/dev/null']
   const checkWords = [...driver, '-###', '-S', ...empty]
-  const [traced, planned, faulty] = await Promise.all([
+  const [traced, planned, faulty, surveyed] = await Promise.all([
     runTraced(plain, [...driver, '-v', '-c', ...empty], { tracer, source: '/dev/null' }),
     ask(checkWords),
     runCompiler({ cwd, env }, [...driver, '-fsyntax-only', '-x', 'c', '-'], FAULTY_SOURCE),
+    // No argument equals this source, so the tracer also logs the driver's search for its programs and specs.
+    runTraced(plain, [...driver, '-###', '--compile', ...empty], { tracer, source: '<none>' }),
   ])
+  const survey = parseTrace(surveyed?.trace ?? '')
   const verbose = textOf(traced)
   const trace = parseTrace(traced?.trace ?? Buffer.alloc(0))
   const variables = cacheKeyVariables(trace).toSorted()
@@ -208,7 +211,9 @@ export async function probeToolchain(
       ...(hasLocale ? localeFiles() : []),
     ],
     named: [...command.toolchainPaths, ...prefixes],
+    sought: [...survey.found, ...survey.missing, ...programs.rivals],
     watched: [
+      ...[...survey.read, ...survey.listed, '/etc/ld.so.cache', UTF8_LOCALE, ...shared],
       ...(installation === undefined ? [] : [`${installation}/..`]),
       ...prefixes.flatMap((one) => BELOW_PREFIX.flatMap((name) => [one + name, `${one}/${name}`])),
     ],
@@ -237,7 +242,6 @@ export async function probeToolchain(
     check: {
       words: [usual(program), ...checkWords.slice(1), ...(nativeCpu?.words ?? [])],
       expected,
-      accepts: (stderr) => commandLinesOf(stderr) === expected,
     },
   }
 }
@@ -276,6 +280,12 @@ const commandLinesOf = (printed: string): string =>
   (printed.match(/^ .*/gm) ?? [])
     .join('\n')
     .replaceAll(/ "-f\w+-compilation-dir(?:=|" ")[^"]*"/g, '')
+
+/** Adds what JSON cannot hold to a probe's result. */
+export const withCheck = (probed: ProbedToolchain): Toolchain => ({
+  ...probed,
+  check: { ...probed.check, accepts: (stderr) => commandLinesOf(stderr) === probed.check.expected },
+})
 
 const localeFiles = (): string[] =>
   readdirOrEmptySync(UTF8_LOCALE).map((name) =>

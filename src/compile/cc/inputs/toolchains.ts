@@ -1,31 +1,55 @@
-/** Caches probed toolchains until one of their files changes. */
+/** Caches probed toolchains, also on disk, until one of their files changes or one that they looked for appears. */
 import { basename, dirname, resolve } from 'node:path'
+import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { PLUGIN_TRACER } from '../../../install/tracers.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import type { Context } from '../../../client/invocation/context.ts'
+import { packageVersion } from '../../../client/invocation/version.ts'
+import { bootId } from '../../../proc/process-stat.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import type { LocalCache } from '../../job/local-cache.ts'
+import type { CompileSettings } from '../../local/settings.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { findTracer } from '../../trace/tracer.ts'
-import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FileIndex, FileNode, WalkRecord } from '../../inputs/file-index.ts'
 import { convertsCharsets } from './loaded-libraries.ts'
-import { probeToolchain, prefixesIn, splitsDwarf, type Toolchain } from './toolchain.ts'
+import {
+  probeToolchain,
+  prefixesIn,
+  splitsDwarf,
+  withCheck,
+  type ProbedToolchain,
+  type Toolchain,
+} from './toolchain.ts'
 
 const KNOWN_MAX = 64
-/** Lifetime of a probe result. It is limited because new files, such as `specs`, also affect the driver. */
-const FRESH_MS = 60_000
+/** The lifetimes of a failed probe or a wrapper's, and of one whose files had only just changed. */
+const DOUBTFUL_MS = 60_000
+const UNSETTLED_MS = 3_000
 const VARIABLES = [
   ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
   ...['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH', 'COMPILER_PATH', 'GCC_EXEC_PREFIX'],
 ]
 
+/** `stamp` holds the state of the watched paths at the time of the probe. */
+interface Probe<T = Toolchain> {
+  readonly toolchain: T
+  readonly watched: readonly string[]
+  readonly sought: readonly string[]
+  readonly stamp: string
+}
+
+/** The entry's checksum and the version in its key vouch for its form. */
+const StoredProbe = z.custom<Probe<ProbedToolchain> | null>()
+
 interface Known {
-  /** The probe result. `stamp` holds the inodes and change times of the watched files at that time. */
-  readonly asked: Promise<{ toolchain: Toolchain; watched: readonly string[]; stamp: string }>
-  readonly atMs: number
-  /** Whether the probe succeeded and the compiler is not a wrapper. */
-  isUsable: boolean
+  readonly probe: Promise<Probe>
+  untilMs: number
+  /** The walks by which the stamp last held, and the files that they led to. */
+  held?: { readonly walks: WalkRecord; readonly files: readonly FileNode[]; readonly times: string }
 }
 
 export class ToolchainCache {
@@ -38,79 +62,97 @@ export class ToolchainCache {
     this.#index = index
   }
 
-  /** Returns the command's toolchain. `mayBeExpired` allows an expired entry with unchanged files. Throws LocalOnly. */
+  /** Returns the command's toolchain, as of the index's last refresh. Throws LocalOnly. */
   async of(
     context: Pick<Context, 'cwd' | 'env'>,
     command: CompileCommand,
-    { cacheDirectory, mayBeExpired }: { cacheDirectory: string; mayBeExpired: boolean },
+    { cache, settings }: { readonly cache: LocalCache; readonly settings: CompileSettings },
   ): Promise<Toolchain> {
     const { cwd, env } = context
     const { program, language, toolchainOptions } = command
     const path = env['PATH'] ?? '/usr/bin:/bin'
+    const isTied = toolchainDependsOnCwd(command, env)
     const key = JSON.stringify([
-      [
-        program,
-        language,
-        toolchainOptions,
-        splitsDwarf(command),
-        convertsCharsets(command),
-        command.plugins,
-      ],
-      [toolchainDependsOnCwd(command, env) && cwd, VARIABLES.map((name) => env[name])],
+      [program, language, toolchainOptions, splitsDwarf(command), convertsCharsets(command)],
+      [command.plugins, isTied && cwd, VARIABLES.map((name) => env[name]), settings.directory],
     ])
-    let known = this.#known.get(key)
-    const isExpired = this.#clock.nowMs() - (known?.atMs ?? 0) >= FRESH_MS
-    if (known !== undefined && (!isExpired || (mayBeExpired && known.isUsable))) {
-      const { toolchain, watched, stamp } = await known.asked
-      const hasSameVariables = toolchain.variables.every(
-        (name) => env[name] === toolchain.env[name],
-      )
-      if (hasSameVariables && this.#stampOf(toolchain, watched, cwd) === stamp)
-        return isExpired ? { ...toolchain, isExpired } : toolchain
+    // The CPU of `-march=native` and the numbers of inodes hold for one boot. The tracer belongs to an installation.
+    const storedKey = (): Digest =>
+      sha256(`probe 1 ${packageVersion()} ${import.meta.dirname} ${bootId()} ${key}`)
+    const known = this.#known.get(key) ?? restored(cache.get('answer', storedKey()))
+    if (known !== undefined && this.#clock.nowMs() < known.untilMs) {
+      this.#known.set(key, known)
+      const probe = await known.probe
+      const { variables, env: probed } = probe.toolchain
+      if (this.#holds(known, probe) && variables.every((name) => env[name] === probed[name]))
+        return probe.toolchain
+      // Another compile may have started the next probe meanwhile.
+      if (this.#known.get(key) !== known)
+        return await this.of(context, command, { cache, settings })
     }
     const found = locate(program, { path, cwd })
-    const asking = findTracer(cacheDirectory).then((tracer) =>
-      probeToolchain({ cwd, env }, command, { found, tracer }),
-    )
-    const asked = asking.then(async (probed) => {
-      const toolchain = probed.mayLoadPlugins
-        ? { ...probed, tracer: await findTracer(cacheDirectory, PLUGIN_TRACER) }
-        : probed
-      const watched = watchedPathsOf(toolchain, { cwd, path })
-      return { toolchain, watched, stamp: this.#stampOf(toolchain, watched, cwd) }
-    })
-    known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
-    this.#known.setNewest(key, known)
-    const { toolchain } = await asked
-    known.isUsable = !toolchain.isWrapper
-    return toolchain
-  }
-
-  /** A directory that an option names may change, but a link on its path must lead to the same place. */
-  #stampOf({ named }: Toolchain, watched: readonly string[], cwd: string): string {
-    const index = this.#index
-    const places = named.map((path) => index.walk(index.root, absolute(path, cwd))?.node.path)
-    return `${index.stampOf(watched)} ${places.join()}`
-  }
-
-  /** The files of a toolchain, with the links and directories on the way to them. */
-  nodesOf(
-    { paths, named, searchDirectories }: Toolchain,
-    cwd: string,
-    isTied: boolean,
-  ): Set<FileNode> {
-    const passed: FileNode[] = []
-    for (const path of [
-      ...paths,
-      ...named,
-      ...searchDirectories.filter((one) => isTied || one.startsWith('/')),
-    ]) {
-      const way: FileNode[] = []
-      const node = this.#index.walk(this.#index.root, absolute(path, cwd), way)?.node
-      if (node !== undefined) passed.push(...way, node)
+    const run = async (): Promise<Probe> => {
+      const tracer = await findTracer(settings.directory)
+      const probed = await probeToolchain({ cwd, env }, command, { found, tracer })
+      const toolchain = withCheck(
+        probed.mayLoadPlugins
+          ? { ...probed, tracer: await findTracer(settings.directory, PLUGIN_TRACER) }
+          : probed,
+      )
+      const paths = watchedPathsOf(toolchain, { cwd, path, isTied })
+      await this.#index.refresh()
+      const probe = { toolchain, ...paths, stamp: this.#stampOf(paths) }
+      const isSettled = this.#index.nodesAt(paths.watched).every((node) => node?.isRacy !== true)
+      if (toolchain.isWrapper) return probe
+      asked.untilMs = isSettled ? Infinity : this.#clock.nowMs() + UNSETTLED_MS
+      if (isSettled) cache.set('answer', storedKey(), Buffer.from(JSON.stringify(probe)))
+      return probe
     }
-    return new Set(passed)
+    const asked: Known = { probe: run(), untilMs: this.#clock.nowMs() + DOUBTFUL_MS }
+    this.#known.setNewest(key, asked)
+    return (await asked.probe).toolchain
   }
+
+  /** A probe has looked at hundreds of paths, but these lead through few directories. */
+  #holds(known: Known, probe: Probe): boolean {
+    const timesOf = (files: readonly FileNode[]): string =>
+      files.map(({ inode, changedAtMs }) => `${inode}:${changedAtMs}`).join()
+    const { held } = known
+    if (held && this.#index.isCurrent(held.walks) && timesOf(held.files) === held.times) return true
+    let stamp = ''
+    const walks = this.#index.record(() => (stamp = this.#stampOf(probe)))
+    const files = this.#index.nodesAt(probe.watched).filter((node) => node !== undefined)
+    if (stamp === probe.stamp) known.held = { walks, files, times: timesOf(files) }
+    return stamp === probe.stamp
+  }
+
+  #stampOf({ watched, sought }: Pick<Probe, 'watched' | 'sought'>): string {
+    const places = this.#index.nodesAt(sought).map((node) => node?.path)
+    return `${this.#index.stampOf(watched)} ${places.join()}`
+  }
+}
+
+function restored(bytes: Buffer | undefined): Known | undefined {
+  const stored = StoredProbe.parse(JSON.parse(bytes?.toString() ?? 'null'))
+  if (stored === null) return undefined
+  const probe = { ...stored, toolchain: withCheck(stored.toolchain) }
+  return { probe: Promise.resolve(probe), untilMs: Infinity }
+}
+
+/** The files of a toolchain, with the links and directories on the way to them. */
+export function toolchainNodesOf(
+  index: FileIndex,
+  { paths, named, searchDirectories }: Toolchain,
+  { cwd, isTied }: { readonly cwd: string; readonly isTied: boolean },
+): Set<FileNode> {
+  const passed: FileNode[] = []
+  const searched = searchDirectories.filter((one) => isTied || one.startsWith('/'))
+  for (const path of [...paths, ...named, ...searched]) {
+    const way: FileNode[] = []
+    const node = index.walk(index.root, absolute(path, cwd), way)?.node
+    if (node !== undefined) passed.push(...way, node)
+  }
+  return new Set(passed)
 }
 
 const absolute = (path: string, cwd: string): string =>
@@ -118,13 +160,22 @@ const absolute = (path: string, cwd: string): string =>
 
 /** Returns the paths to watch, including same-named programs in all PATH directories, which could shadow a tool. */
 function watchedPathsOf(
-  { paths, watched, tracer }: Toolchain,
-  { cwd, path }: { cwd: string; path: string },
-): string[] {
+  { paths, watched, sought, named, tracer }: Toolchain,
+  { cwd, path, isTied }: { cwd: string; path: string; isTied: boolean },
+): Pick<Probe, 'watched' | 'sought'> {
   const directories = path.split(':').map((one) => resolve(cwd, one))
   const names = paths.flatMap((one) => (directories.includes(dirname(one)) ? [basename(one)] : []))
   const rivals = names.flatMap((name) => directories.map((directory) => `${directory}/${name}`))
-  return [...new Set([...paths, ...watched, tracer, ...rivals].map((one) => absolute(one, cwd)))]
+  const all = (some: readonly string[]): string[] => [
+    ...new Set(
+      some.filter((one) => isTied || one.startsWith('/')).map((one) => absolute(one, cwd)),
+    ),
+  ]
+  // A directory that an option names may change, but a link on its path must lead to the same place.
+  return {
+    watched: all([...paths, ...watched, tracer, ...rivals]),
+    sought: all([...sought, ...named]),
+  }
 }
 
 function locate(program: string, where: { readonly path: string; readonly cwd: string }): string {

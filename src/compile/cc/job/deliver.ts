@@ -7,10 +7,10 @@ import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
 import { latin1, mayHaveCurlyQuotes } from '../inputs/directives.ts'
-import { cachedParsedSource } from '../inputs/parsed-sources.ts'
+import { directivesOf } from '../inputs/parsed-sources.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
 import { differInColours, fitsOwnLocale, withOwnQuotes } from './message-style.ts'
-import type { Plan } from './plan.ts'
+import type { Delivery } from './plan.ts'
 import {
   isInside,
   toRelocatedPath,
@@ -23,6 +23,9 @@ import type { Result } from '../../job/result.ts'
 // oxlint-disable-next-line no-control-regex
 const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 
+/** Files that a compiler reads, but does not quote in its messages. */
+const BINARY = /\.gch(?:\/|$)|\.so[.\d]*$|^\/usr\/lib\/locale\//
+
 /** Thrown when a job that ran under a checkout-independent path gave a result that depends on that path. */
 export class PathDependentResultError extends Error {}
 
@@ -32,9 +35,9 @@ export class StyleDependentResultError extends Error {}
 /** Writes a result's files and prints its output. Throws LocalOnly before printing, or one of the errors above before writing. */
 export async function writeCompileOutputs(
   context: Context,
-  plan: Plan,
+  plan: Delivery,
   shared: Result,
-  trace: Trace,
+  trace: Pick<Trace, 'read' | 'removed'>,
 ): Promise<void> {
   const result = plan.relocation === undefined ? shared : moved(plan, shared, 'here')
   if (result === undefined) throw new PathDependentResultError()
@@ -64,14 +67,21 @@ export async function writeCompileOutputs(
   await printCompilerOutput(context, plan, { stdout, stderr: withOwnQuotes(plan.styles, stderr) })
 }
 
-function suitsStyle(context: Context, plan: Plan, { stderr }: Result, trace: Trace): boolean {
-  const { styles, addsColour, inputs, index, relocation, toolchain } = plan
+function suitsStyle(
+  context: Context,
+  plan: Delivery,
+  { stderr }: Result,
+  trace: Pick<Trace, 'read'>,
+): boolean {
+  const { styles, addsColour, cwdNode, index, relocation, toolchain } = plan
   const hasColours = stderr.includes('\u001B') && (!addsColour || showsColour(context))
   const hasCurlyQuotes = (path: string): boolean => {
     const node = /^\/(?:dev|proc)\/(?!shm\/)/.test(path)
       ? undefined
-      : index.walk(inputs.cwd, fromRelocatedPath(path, relocation))?.node
-    return node !== undefined && cachedParsedSource(node)?.directives.hasCurlyQuotes === true
+      : index.walk(cwdNode, fromRelocatedPath(path, relocation))?.node
+    return (
+      node?.kind === 'file' && !BINARY.test(node.path) && directivesOf(index, node).hasCurlyQuotes
+    )
   }
   // Before version 10, gcc aligns labels by their bytes.
   const mayReplaceQuotes = (): boolean =>
@@ -82,12 +92,12 @@ function suitsStyle(context: Context, plan: Plan, { stderr }: Result, trace: Tra
   return !(hasColours && differInColours(styles)) && fitsOwnLocale(styles, stderr, mayReplaceQuotes)
 }
 
-const wrapsMessages = ({ command }: Plan): boolean =>
+const wrapsMessages = ({ command }: Delivery): boolean =>
   command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
 
 export async function printCompilerOutput(
   context: Context,
-  { addsColour }: Plan,
+  { addsColour }: Delivery,
   { stdout, stderr }: Pick<Result, 'stdout' | 'stderr'>,
 ): Promise<void> {
   if (stdout.byteLength > 0) await context.stdout.write(stdout)
@@ -98,7 +108,7 @@ export async function printCompilerOutput(
 
 /** Converts a successful local compile to a job result. Returns undefined if it cannot be replayed. */
 export function packLocalCompileResult(
-  plan: Plan,
+  plan: Delivery,
   { stdout, stderr, trace }: TracedCompilerOutput,
 ): Result | undefined {
   if (!plan.toolchain.hasSameMessages) return undefined
@@ -125,7 +135,7 @@ function withoutOutputs(trace: Buffer): Buffer {
 }
 
 /** Returns the real paths of the files that a local compile has left. */
-function writtenFilesOf({ cwd }: Plan, trace: Buffer): string[] {
+function writtenFilesOf({ cwd }: Delivery, trace: Buffer): string[] {
   return parseTrace(trace)
     .written.map((path) => (path.startsWith('/') ? path : `${cwd}/${path}`))
     .filter((path) => path !== '/dev/null' && existsSync(path))
@@ -144,7 +154,7 @@ const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer => {
  * Rewrites a result's paths between this checkout and the fixed project directory that all checkouts share. Returns
  * undefined if the result would then differ from a real compile.
  */
-function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | undefined {
+function moved(plan: Delivery, result: Result, place: 'here' | 'shared'): Result | undefined {
   const { base = '', isAbsolute = false } = plan.relocation ?? {}
   const [from, to] =
     place === 'here' ? [CANONICAL_PROJECT_DIRECTORY, base] : [base, CANONICAL_PROJECT_DIRECTORY]
@@ -181,14 +191,15 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
 }
 
 /** Returns whether the compiler could plausibly write `path`. File names from a worker are not trusted. */
-function mayWrite({ command, job, relocation, cwd, dependencyFile }: Plan, path: string): boolean {
+function mayWrite(plan: Delivery, path: string): boolean {
+  const { command, job, placed, relocation, cwd, dependencyFile } = plan
   if (path === dependencyFile) return true
   const there = toRelocatedPath(path, relocation)
   if (command.isPlain || path !== resolve(path) || !job.outputDirectories.includes(dirname(there)))
     return false
   if (lstatSync(path, { throwIfNoEntry: false })?.isFile() === false) return false
   if (command.values.some((value) => resolve(cwd, value) === path)) return true
-  const isInput = job.layers.some(({ entries }) => entries.some((one) => one.path === there))
+  const isInput = placed.values().some((one) => one.path === there)
   const stems = [command.object, command.source].map((one) => basename(one).replace(/\.[^.]*$/, ''))
   return !isInput && stems.some((stem) => basename(path).startsWith(`${stem}.`))
 }

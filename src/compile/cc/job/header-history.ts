@@ -2,16 +2,13 @@
  * The headers that one object has needed beyond those of the scan (ADR 46). They are only a prediction, which the trace of
  * each result checks. A worker can name a header only within the compile's include directories.
  */
-import { basename, dirname, resolve } from 'node:path'
+import { basename, dirname } from 'node:path'
 import { stripVTControlCharacters } from 'node:util'
-import * as z from 'zod'
-import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { FileIndex } from '../../inputs/file-index.ts'
 import { splitPath } from '../../inputs/split-path.ts'
 import { LACKED_HEADER } from '../../job/derivation.ts'
-import type { LocalCache } from '../../job/local-cache.ts'
+import type { History, ObjectRecord } from '../../job/object-record.ts'
 import type { Trace } from '../../trace/trace.ts'
-import type { CompileCommand } from '../command/compile-command.ts'
 import { latin1, parseHeaderLiteral, type HeaderName } from '../inputs/directives.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 import { fromRelocatedPath, isInside, type Relocation } from './relocation.ts'
@@ -19,34 +16,19 @@ import { fromRelocatedPath, isInside, type Relocation } from './relocation.ts'
 const NAMES_PER_TRACE_MAX = 64
 const NOT_FOUND = /fatal error: (?:([^\n"]+): No such file or directory|'([^\n"]+)' file not found)/
 
-const History = z.object({
-  headers: z.array(z.string()),
-  /** Whether the source expanded `__DATE__` or a related macro. */
-  usesClock: z.boolean(),
-})
-type History = z.infer<typeof History>
-
 export class HeaderHistory {
-  readonly #cache: LocalCache
-  readonly #key: Digest
-  /** Kept in memory too, since the cache may be off. */
-  #last: History | undefined
+  readonly #record: Pick<ObjectRecord, 'history'>
 
-  constructor(cache: LocalCache, cwd: string, { source, object }: CompileCommand) {
-    this.#cache = cache
-    this.#key = sha256(`headers\0${resolve(cwd, source)}\0${resolve(cwd, object)}`)
+  constructor(record: Pick<ObjectRecord, 'history'>) {
+    this.#record = record
   }
 
   get(): History | undefined {
-    return (this.#last ??= History.safeParse(
-      JSON.parse(this.#cache.get('answer', this.#key)?.toString() ?? '0'),
-    ).data)
+    return this.#record.history
   }
 
   set(history: History): void {
-    const text = JSON.stringify(history)
-    if (text !== JSON.stringify(this.get())) this.#cache.set('answer', this.#key, Buffer.from(text))
-    this.#last = history
+    this.#record.history = history
   }
 
   /** Returns whether one of the names is new. */

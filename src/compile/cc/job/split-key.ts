@@ -11,13 +11,11 @@ import type { Result } from '../../job/result.ts'
 import { recordingOptionOf } from '../command/compile-command.ts'
 import { mayRecordStyle } from './message-style.ts'
 import type { Plan } from './plan.ts'
+import { LOCALES, STYLE_VARIABLES } from './placer.ts'
 import { isInside } from './relocation.ts'
 
 /** The name of the optional input that holds the locale, the colours and the spelling of the compiler's path. */
 const MESSAGE_STYLE = 'message style'
-/** `PATH` only leads to programs, which are in the key with their paths. */
-const STYLE_VARIABLES = ['LC_ALL', 'LANG', 'GCC_COLORS', 'PATH']
-const LOCALES = '/usr/lib/locale'
 const PRECOMPILED = /\.[gp]ch(?:\/|$)|^-include-pch/
 
 /** `filesUsedBy` verifies the trace of a result. Returns undefined if no input is optional. */
@@ -25,12 +23,12 @@ export function splitKeyOf(
   plan: Plan,
   filesUsedBy: (result: Result) => ReadonlySet<FileNode> | undefined,
 ): SplitKey | undefined {
-  const { job, inputs, placed, command, toolchain } = plan
+  const { job, placed } = plan
   // A header that is missing on this machine may be found in a named image.
   if (job.images.length > 0) return undefined
   const optional = new Map<string, string>()
   const omitted = new Set<LayerEntry>()
-  for (const node of toolchain.isClang && usesPrecompiled(plan) ? [] : inputs.optional) {
+  for (const node of optionalInputsOf(plan)) {
     const entry = placed.get(node)
     if (entry !== undefined) omitted.add(entry)
     if (entry?.kind === 'file') optional.set(entry.path, entry.digest)
@@ -42,7 +40,6 @@ export function splitKeyOf(
   const [program = '', ...words] = job.words
   const style = [program, layerOf(locale).text, job.env['PATH'], plan.styles.own]
   optional.set(MESSAGE_STYLE, JSON.stringify(style))
-  const isStyleRecorded = mayRecordStyle(command) || recordingOptionOf(command) !== undefined
   const fixed = {
     ...job,
     ownTracer: undefined,
@@ -60,12 +57,19 @@ export function splitKeyOf(
       const files = filesUsedBy(result)
       if (files === undefined) return undefined
       const names = Array.from(files, (file) => placed.get(file)?.path ?? '')
-      if (isStyleRecorded || result.stdout.length + result.stderr.length > 0)
-        names.push(MESSAGE_STYLE)
+      if (showsStyle(plan, result)) names.push(MESSAGE_STYLE)
       return names.filter((name) => optional.has(name))
     },
   }
 }
+
+export const showsStyle = ({ command }: Plan, { stdout, stderr }: Result): boolean =>
+  stdout.length + stderr.length > 0 ||
+  mayRecordStyle(command) ||
+  recordingOptionOf(command) !== undefined
+
+export const optionalInputsOf = (plan: Plan): readonly FileNode[] =>
+  plan.toolchain.isClang && usesPrecompiled(plan) ? [] : plan.inputs.optional
 
 /** clang may check the headers of a precompiled header before its trace begins. */
 const usesPrecompiled = ({ command, inputs }: Plan): boolean =>

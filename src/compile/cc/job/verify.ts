@@ -9,9 +9,9 @@ import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import { findPluginMismatch } from '../../plugins/verify.ts'
 import { cacheKeyVariables, pluginTraceOf, type Trace } from '../../trace/trace.ts'
-import type { Plan } from './plan.ts'
+import type { Delivery, Plan } from './plan.ts'
 import { toRelocatedPath, fromRelocatedPath } from './relocation.ts'
-import { cachedParsedSource } from '../inputs/parsed-sources.ts'
+import { directivesOf } from '../inputs/parsed-sources.ts'
 
 /** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
@@ -51,9 +51,9 @@ function mismatchWithPlugins(
   observed: TracedCompile,
   env: Context['env'],
 ): string | undefined {
-  const { index, inputs, placed, toolchain, job } = plan
+  const { index, cwdNode, placed, toolchain, job } = plan
   const nodeAt = (path: string): FileNode | undefined =>
-    index.walk(inputs.cwd, fromRelocatedPath(path, plan.relocation))?.node
+    index.walk(cwdNode, fromRelocatedPath(path, plan.relocation))?.node
   const loaded: FileNode[] = []
   for (const path of observed.trace.loaded) {
     const node = nodeAt(path)
@@ -88,10 +88,10 @@ function fileMismatchOf(
   plan: Plan,
   { trace, outputs, isHermetic, used }: TracedCompile,
 ): string | undefined {
-  const { index, inputs, relocation, job, command } = plan
+  const { index, cwdNode, relocation, job, command } = plan
   const here = (path: string): string => fromRelocatedPath(path, relocation)
   const nodeAt = (path: string, passed?: FileNode[]): FileNode | undefined =>
-    index.walk(inputs.cwd, here(path), passed)?.node
+    index.walk(cwdNode, here(path), passed)?.node
   const inJob = (node: FileNode): string => toRelocatedPath(node.path, relocation)
   const isInput = (path: string): boolean => {
     const directory = nodeAt(dirname(path))
@@ -140,7 +140,7 @@ function fileMismatchOf(
  * Checks that files with equal contents are deduplicated the same way locally and in a job. clang compares inodes; gcc
  * compares mtimes for `#pragma once` and `#import`. In a job, such files have separate inodes and equal mtimes.
  */
-function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | undefined {
+export function identityMismatchOf(plan: Delivery, used: Iterable<FileNode>): string | undefined {
   const groups = [...Map.groupBy(used, ({ digest }) => digest).values()]
   for (const files of groups.filter(({ length }) => length > 1)) {
     const countOf = (valueOf: (file: FileNode) => unknown): number =>
@@ -157,9 +157,8 @@ function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | u
 }
 
 /** Whether equal files act as distinct on a worker. Empty ones share an inode, which affects only dependency files. */
-const haveOwnInodes = ({ dependencyFile }: Plan, files: readonly FileNode[]): boolean =>
+const haveOwnInodes = ({ dependencyFile }: Delivery, files: readonly FileNode[]): boolean =>
   files[0]?.size === 0 ? dependencyFile === undefined : allGetSeparateInodes(files)
 
-const mayBeIncludedOnce = ({ inputs }: Plan, files: readonly FileNode[]): boolean =>
-  inputs.marksOthersOnce ||
-  files.some((file) => cachedParsedSource(file)?.directives.mayBeOnce === true)
+const mayBeIncludedOnce = ({ inputs, index }: Delivery, files: readonly FileNode[]): boolean =>
+  inputs.marksOthersOnce || files.some((file) => directivesOf(index, file).mayBeOnce)

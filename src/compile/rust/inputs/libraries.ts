@@ -7,7 +7,7 @@ import { readElf } from '../../../formats/elf.ts'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import type { DigestStore, FileNode } from '../../inputs/file-index.ts'
+import type { FactStore, FileNode } from '../../inputs/file-index.ts'
 import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 import { codegenValuesOf, searchPathOf, valuesOf, type RustCommand } from './command.ts'
 import type { InputSet } from './input-set.ts'
@@ -32,10 +32,7 @@ const listings = new BoundedMap<string, ReadonlyMap<string, string>>(8_192)
 export function addCrates(
   inputs: InputSet,
   command: RustCommand,
-  {
-    digests,
-    ofSysroot,
-  }: { readonly digests: DigestStore; readonly ofSysroot: ReadonlySet<string> },
+  { facts, ofSysroot }: { readonly facts: FactStore; readonly ofSysroot: ReadonlySet<string> },
 ): Set<FileNode> {
   const needed = new Set<string>()
   const crates = new Set<FileNode>()
@@ -43,7 +40,7 @@ export function addCrates(
     const node = inputs.add(path)
     if (node?.kind !== 'file') return false
     inputs.index.trustTimestamps(node)
-    const digest = inputs.index.digestOf(node, digests)
+    const digest = inputs.index.digestOf(node, facts)
     const known = hashes.get(digest) ?? readDependencyHashes(node)
     hashes.setNewest(digest, known)
     for (const hash of known.split(' ')) if (hash !== '' && !ofSysroot.has(hash)) needed.add(hash)
@@ -96,17 +93,17 @@ export function addMacroLibraries(
   inputs: InputSet,
   macros: readonly FileNode[],
   {
-    digests,
+    facts,
     env,
     ofCompiler,
   }: {
-    readonly digests: DigestStore
+    readonly facts: FactStore
     readonly env: Context['env']
     readonly ofCompiler: readonly string[]
   },
 ): string[] {
   const withLibraries = macros.filter((node) => {
-    const digest = inputs.index.digestOf(node, digests)
+    const digest = inputs.index.digestOf(node, facts)
     const needed =
       neededLibraries.get(digest) ?? (isMacro(node) ? readElf(node.path)?.needed : undefined) ?? []
     neededLibraries.setNewest(digest, needed)

@@ -105,7 +105,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   const predicted = new Set(inputs.nodes)
   const stateOfFile = (path: string): string => {
     const node = inputs.find(portable.toHere(path))
-    return stateOf(path, node?.kind === 'file' ? index.digestOf(node, asked.cache.digests) : '')
+    return stateOf(path, node?.kind === 'file' ? index.digestOf(node, asked.cache.facts) : '')
   }
   const wasAsked = new Set(extra.asked)
   const withheld: LayerEntry[] = []
@@ -216,7 +216,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
       words: [...searchPaths(compiler), toJob(compiler.program), '--version'],
       layers: [layerOf([]), compilerLayer],
     }),
-    toolchain: { check: { accepts: (stderr) => stderr === '' } },
+    toolchain: { check: { expected: '', accepts: (stderr) => stderr === '' } },
     localReason:
       (secret && `it reads ${secret}, which may be a secret`) ??
       (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
@@ -240,15 +240,15 @@ function addPredicted(
   for (const path of ['.', command.outDirectory, ...searchPathOf(command, 'crates')])
     inputs.add(path)
   if (command.links) for (const path of searchPathOf(command, 'native')) inputs.add(path)
-  const { digests } = cache
+  const { facts } = cache
   const ofCompiler = compiler.paths.map((path) => basename(path))
   const crates = addCrates(inputs, command, {
-    digests,
+    facts,
     ofSysroot: new Set(cratesIn(ofCompiler).keys()),
   })
   const macros = [...crates].filter(({ name }) => name.endsWith('.so'))
   const macroDirectories = addMacroLibraries(inputs, macros, {
-    digests,
+    facts,
     env: context.env,
     ofCompiler,
   })
@@ -288,7 +288,7 @@ function entryOf(node: FileNode, { index, cache }: RustPlanRequest): LayerEntry 
   return {
     path,
     kind: 'file',
-    digest: index.digestOf(node, cache.digests),
+    digest: index.digestOf(node, cache.facts),
     size,
     executable,
     from: path,

@@ -61,6 +61,7 @@ export function createApiParts(
       signal,
     }),
     members: deps.membersApi,
+    trustStore: () => deps.members.trust.trustStore,
     tokens: registrar && (() => ({ join: registrar.tokens, cache: deps.caches().tokens.all })),
     secrets,
     onTags: () => deps.localWorker.changed(),

@@ -2,6 +2,8 @@
 import type { FallbackTally } from '../fleet/fallback-tally.ts'
 import type { HealthReports } from '../fleet/health-reports.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
+import { hitsOf } from '../../caches/job-hits.ts'
+import type { TrustStore } from '../../../wire/trust/trust-store.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { isInPieces, type Request } from '../../../scheduler/state/model.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
@@ -92,6 +94,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly storePathIndex: Pick<BuiltStorePathIndex, 'find'>
   readonly uploads: Pick<UploadedStorePathIndex, 'take'>
   readonly members: MembersApi
+  readonly trustStore: () => TrustStore | undefined
   /** Returns the mesh's tokens; absent except at the root. */
   readonly tokens?: (() => IssuedTokens) | undefined
   /** The secret store; undefined except at the root. */
@@ -384,6 +387,24 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     invalidations:
       secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
   }),
+
+  async 'POST /api/confirmed-hits'({ actions, secrets, trustStore }, { body, call }) {
+    if (secrets === undefined) return { hits: null }
+    const found = await hitsOf(
+      { actions, trustStore: trustStore() },
+      body().derivations,
+      call.principal,
+    )
+    const hits = found.map((hit) =>
+      hit
+        ? {
+            outputs: hit.outputs,
+            cachedMs: Math.min(hit.usage.wallMs, hit.usage.cpuMs || Infinity),
+          }
+        : null,
+    )
+    return { hits }
+  },
 
   // Nix and Guix store objects.
   'POST /api/objects'({ storePathIndex, authorizer }, { body, call }) {

@@ -9,7 +9,7 @@ import { parseCompileCommand } from '../../../../src/compile/cc/command/compile-
 import { settingsOf } from '../../../../src/compile/local/settings.ts'
 import { isOutdated } from '../../../../src/compile/driver/language.ts'
 import { LocalCache } from '../../../../src/compile/job/local-cache.ts'
-import { Planner } from '../../../../src/compile/cc/job/plan.ts'
+import { Planner } from '../../../../src/compile/cc/job/planner.ts'
 import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { directoryWith } from '../../../support/directory-with.ts'
 import { lacks } from '../../../support/needs.ts'
@@ -21,9 +21,8 @@ test(
     const cwd = realpathSync(
       directoryWith({ 'a.c': '#include "a.h"\n#include "b.h"\n', 'a.h': '' }),
     )
-    let nowMs = 1
     // Move the clock an hour ahead, so that no file is reread merely for being recent.
-    const clock = { ...systemClock(), nowMs: () => nowMs, wallMs: () => Date.now() + 3_600_000 }
+    const clock = { ...systemClock(), nowMs: () => 1, wallMs: () => Date.now() + 3_600_000 }
     const env = { PATH: process.env['PATH'], MESH_CC_CACHE: directoryWith({}) }
     const settings = settingsOf(env)
     const cache = new LocalCache({ clock, random: systemRandom() }, settings)
@@ -56,10 +55,6 @@ test(
       assert.deepEqual([stale.key, isOutdated(stale, cache)], [before.key, true])
       assert.notEqual((await guess()).key, before.key)
     }
-
-    nowMs += 60_000
-    assert.equal((await guess()).toolchain.isExpired, true)
-    assert.equal((await planner.plan(asked)).toolchain.isExpired, undefined)
   },
 )
 

@@ -1,0 +1,213 @@
+/** Carries out the decisions of a build's scheduler: starts, moves and ends compiles, and measures their times. */
+import type { Clock } from '../../base/clock.ts'
+import {
+  CompileScheduler,
+  type Conditions,
+  type Decision,
+  type ScheduledCompile,
+} from '../../jobs/compile-scheduler.ts'
+import type { Job } from '../../jobs/port.ts'
+import type { CompileTimeEstimator, TimedObject } from './compile-times.ts'
+import type { LocalCompileLimiter } from './local-cpus.ts'
+
+/** No event tells that another program has left a CPU, or that a compile has stalled. */
+const TICK_MS = 100
+const MOVED = new Error('the compile goes on elsewhere')
+
+export interface RemoteOutcome {
+  readonly cached: boolean
+  readonly buildMs?: number | undefined
+  /** The encoded compile result; undefined if the job failed. */
+  readonly bytes: Buffer | undefined
+}
+
+interface LocalOutcome {
+  readonly code: number | null
+  /** The compiler was killed or lacked memory, so its exit code says nothing about the source. */
+  readonly hasCrashed?: boolean
+}
+
+/**
+ * Keeps a compile in its place, before that run gives an early output to the build tool. Two runs need not produce equal
+ * bytes, so the rest must come from the same one. Returns false if the compile has moved.
+ */
+type Claim = () => boolean
+
+export interface LocalRunTerms {
+  readonly claim: Claim
+  /** Whether the compiler gets only the CPU time that the build tool and this process leave over. */
+  readonly isBackground: boolean
+}
+
+export interface RemoteRunHooks extends Required<Pick<Job, 'costMs' | 'onRunning'>> {
+  readonly claim: Claim
+}
+
+export interface CompileTask<R, L> extends TimedObject {
+  /** Returns the team's result, and calls `onFound` before it downloads that. Never rejects. */
+  readonly lookUp: (signal: AbortSignal, onFound: () => void) => Promise<R | 'likely' | undefined>
+  /** Runs the compile on the mesh, and keeps the result in memory. */
+  readonly send: (signal: AbortSignal, hooks: RemoteRunHooks) => Promise<R>
+  /** Runs the compile locally. Settles only after all compiler processes have exited. */
+  readonly runHere: (signal: AbortSignal, terms: LocalRunTerms) => Promise<L>
+  readonly note: (event: string) => void
+}
+
+export type PlacedResult<R, L> =
+  | { readonly where: 'mesh'; readonly result: R }
+  | { readonly where: 'here'; readonly result: L; readonly wasSent: boolean }
+
+interface Ticket<R, L> extends ScheduledCompile, PromiseWithResolvers<PlacedResult<R, L>> {
+  readonly task: CompileTask<R, L>
+  readonly ended: AbortController
+  /** Stops the current run. */
+  run?: AbortController
+  /** Resolves when the last local compiler has exited. Until then it may write or remove the outputs. */
+  exited?: Promise<void>
+  isClaimed?: true
+}
+
+export type MeshConditions = Omit<Conditions, 'overheadMs' | 'hasRoom' | 'hasIdleCpu'>
+
+interface Deps {
+  readonly clock: Clock
+  readonly localLimiter: LocalCompileLimiter
+  readonly times: CompileTimeEstimator
+  readonly conditions: () => MeshConditions
+  /** Called when the last compile is interrupted. */
+  readonly onAbandoned: () => void
+}
+
+export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
+  readonly scheduler: CompileScheduler<Ticket<R, L>>
+  readonly #deps: Deps
+  #isTickDue = false
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+    this.scheduler = new CompileScheduler(deps.clock.nowMs())
+  }
+
+  async place(task: CompileTask<R, L>, signal: AbortSignal): Promise<PlacedResult<R, L>> {
+    signal.throwIfAborted()
+    const { clock, times, onAbandoned } = this.#deps
+    const ticket: Ticket<R, L> = {
+      ...Promise.withResolvers<PlacedResult<R, L>>(),
+      ...{ task, ended: new AbortController(), estimate: () => times.of(task) },
+      ...{ place: 'held', sinceMs: clock.nowMs(), lookup: 'none' },
+      ...{ isAtWorker: false, isBackground: false, isPinned: false },
+    }
+    const leave = (): void => {
+      this.#end(ticket, () => ticket.reject(signal.reason))
+      if (this.scheduler.size === 0) onAbandoned()
+    }
+    signal.addEventListener('abort', leave, { once: true })
+    this.scheduler.add(ticket)
+    this.advance()
+    try {
+      return await ticket.promise
+    } finally {
+      signal.removeEventListener('abort', leave)
+      await ticket.exited
+    }
+  }
+
+  /** Call whenever the conditions may have changed. */
+  advance(): void {
+    const { clock, conditions, localLimiter, times } = this.#deps
+    while (this.scheduler.size > 0) {
+      const now = conditions()
+      const hasRoom = localLimiter.hasRoom(now.localCpus)
+      const hasIdleCpu = now.localCpus > 0 && localLimiter.hasIdleCpu()
+      const all = { ...now, hasRoom, hasIdleCpu, overheadMs: times.overheadMs }
+      const decision = this.scheduler.next(clock.nowMs(), all)
+      if (decision === undefined) break
+      this.#perform(decision)
+    }
+    if (this.scheduler.size === 0 || this.#isTickDue) return
+    this.#isTickDue = true
+    clock.setTimer(TICK_MS, () => {
+      this.#isTickDue = false
+      this.advance()
+    })
+  }
+
+  #perform({ kind, compile: ticket, why }: Decision<Ticket<R, L>>): void {
+    ticket.task.note(`${kind}: ${why}`)
+    if (kind === 'lookUp') return void this.#lookUp(ticket)
+    const wasSent = ticket.run !== undefined
+    ticket.run?.abort(MOVED)
+    const { signal } = (ticket.run = new AbortController())
+    const claim = (): boolean => !signal.aborted && (ticket.isPinned = ticket.isClaimed = true)
+    const fail = (error: unknown): void => {
+      if (!signal.aborted) this.#end(ticket, () => ticket.reject(error))
+    }
+    if (kind === 'send') this.#send(ticket, signal, claim).catch(fail).finally(this.#onChange)
+    else
+      ticket.exited = this.#runHere(ticket, signal, { claim, wasSent })
+        .catch(fail)
+        .finally(this.#onChange)
+  }
+
+  readonly #onChange = (): void => this.advance()
+
+  async #lookUp(ticket: Ticket<R, L>): Promise<void> {
+    const { scheduler } = this
+    const found = await ticket.task.lookUp(ticket.ended.signal, () =>
+      scheduler.answered(ticket, 'found'),
+    )
+    if (ticket.ended.signal.aborted) return
+    if (typeof found !== 'object') scheduler.answered(ticket, found ?? 'miss')
+    else if (!ticket.isClaimed)
+      this.#end(ticket, () => ticket.resolve({ where: 'mesh', result: found }))
+    this.advance()
+  }
+
+  async #runHere(
+    ticket: Ticket<R, L>,
+    signal: AbortSignal,
+    { claim, wasSent }: { readonly claim: Claim; readonly wasSent: boolean },
+  ): Promise<void> {
+    const { clock, localLimiter, times } = this.#deps
+    const { task, isBackground, sinceMs } = ticket
+    using _ = localLimiter.take()
+    const result = await task.runHere(signal, { claim, isBackground })
+    if (signal.aborted) return
+    if (result.hasCrashed === true && !ticket.isClaimed)
+      return this.#perform(this.scheduler.crashed(ticket, clock.nowMs()))
+    // The time of a compile in the background says more about the load than about the source.
+    if (!isBackground && result.code === 0) times.add(task, 'local', clock.nowMs() - sinceMs)
+    this.#end(ticket, () => ticket.resolve({ where: 'here', result, wasSent }))
+  }
+
+  async #send(ticket: Ticket<R, L>, signal: AbortSignal, claim: Claim): Promise<void> {
+    const { clock, times, conditions } = this.#deps
+    const { task, sinceMs } = ticket
+    const hasFreeSlot = this.scheduler.size <= (conditions().meshCpus ?? 1)
+    const onRunning = (isRunning: boolean): void => {
+      if (signal.aborted || isRunning === ticket.isAtWorker) return
+      task.note(isRunning ? 'at a worker' : 'back in the queue')
+      Object.assign(ticket, { isAtWorker: isRunning, sinceMs: clock.nowMs() })
+    }
+    // An early output of the job must not meet the files of a local compiler.
+    if (ticket.exited !== undefined) await ticket.exited
+    const costMs = (): number => ticket.estimate().workerMs
+    const result = await task.send(signal, { claim, onRunning, costMs })
+    if (signal.aborted) return
+    const { cached, bytes, buildMs = 0 } = result
+    if (cached || ticket.lookup === 'likely')
+      this.scheduler.answered(ticket, cached ? 'likely' : 'miss')
+    if (!cached && bytes !== undefined && buildMs > 0) {
+      times.add(task, 'worker', buildMs)
+      if (hasFreeSlot) times.addOverhead(clock.nowMs() - sinceMs - buildMs)
+    }
+    this.#end(ticket, () => ticket.resolve({ where: 'mesh', result }))
+  }
+
+  #end(ticket: Ticket<R, L>, settle: () => void): void {
+    this.scheduler.remove(ticket)
+    settle()
+    ticket.ended.abort(MOVED)
+    ticket.run?.abort(MOVED)
+  }
+}

@@ -1,0 +1,318 @@
+/** Where compiles run, and when they move. The cases drive the pure scheduler through its shell. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { CompileTimeEstimator } from '../../src/compile/build/compile-times.ts'
+import { LocalCompileLimiter } from '../../src/compile/build/local-cpus.ts'
+import {
+  Placement,
+  type LocalRunTerms,
+  type MeshConditions,
+  type RemoteOutcome,
+  type RemoteRunHooks,
+} from '../../src/compile/build/placement.ts'
+import { nextTurn } from '../../src/io/async/map-limited.ts'
+import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { derivation } from '../scheduler/samples.ts'
+import { boundOf, readRecordings, replay } from '../sim/build-replay.ts'
+import { SimClock } from '../sim/sim-clock.ts'
+
+type Started<T> = PromiseWithResolvers<T> &
+  Partial<LocalRunTerms & RemoteRunHooks> & {
+    readonly signal: AbortSignal
+    readonly workerMs: number | undefined
+  }
+type Found = RemoteOutcome | 'likely' | undefined
+
+const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
+const HIT = { ...BUILT, cached: true }
+
+function openBuild(given: Partial<MeshConditions> = {}) {
+  const state = {
+    mesh: 'ready',
+    meshCpus: 8,
+    localCpus: 1,
+    machine: 'laptop',
+    isWorker: false,
+    ...given,
+  } satisfies Partial<MeshConditions>
+  const facts = {
+    isIdle: true,
+    abandonedCount: 0,
+    lookupCount: 0,
+    found: (): Found | Promise<Found> => undefined,
+  }
+  const clock = new SimClock()
+  const sent: Started<RemoteOutcome>[] = []
+  const here: Started<{ code: number; hasCrashed?: boolean }>[] = []
+  const ended: string[] = []
+  let placedCount = 0
+  const placement = new Placement<RemoteOutcome, { code: number }>({
+    clock,
+    localLimiter: new LocalCompileLimiter({
+      total: 4,
+      idle: { hasOne: () => facts.isIdle, forget() {} },
+    }),
+    times: new CompileTimeEstimator({ get: () => undefined, set() {} }),
+    conditions: () => ({ compileCount: placedCount - ended.length, ...state }),
+    onAbandoned: () => (facts.abandonedCount += 1),
+  })
+  /** Starts a compile for each of the times, which are those of an earlier build. */
+  const place = (
+    all: readonly (number | undefined)[] = [undefined],
+    signal = new AbortController().signal,
+  ) => {
+    placedCount += all.length
+    for (const workerMs of all) {
+      const starter =
+        <T>(runs: Started<T>[]) =>
+        (stop: AbortSignal, terms: LocalRunTerms | RemoteRunHooks) => {
+          const run = { ...Promise.withResolvers<T>(), signal: stop, workerMs, ...terms }
+          runs.push(run)
+          return run.promise
+        }
+      const lookUp = async (_: AbortSignal, onFound: () => void) => {
+        facts.lookupCount += 1
+        const found = await facts.found()
+        if (typeof found === 'object') onFound()
+        return found
+      }
+      const task = { times: { worker: workerMs }, note() {}, lookUp }
+      placement.place({ ...task, send: starter(sent), runHere: starter(here) }, signal).then(
+        ({ where }) => ended.push(where),
+        () => ended.push('error'),
+      )
+    }
+  }
+  /** Advances the clock and returns the numbers of remote and local runs that have started. */
+  const after = async (ms = 0) => {
+    await nextTurn()
+    const untilMs = clock.nowMs() + ms
+    while (clock.step(untilMs)) await nextTurn()
+    await nextTurn()
+    return [sent.length, here.length]
+  }
+  return { state, facts, place, after, sent, here, ended, placement }
+}
+
+const many = (count: number, ms?: number) => Array.from({ length: count }, () => ms)
+const never = () => new Promise<Found>(() => undefined)
+
+test('scheduler: a single edit starts here before its lookup has ended, and runs once', async () => {
+  const { facts, place, after, here } = openBuild()
+  facts.found = never
+  place()
+  assert.deepEqual([here.length, here[0]?.isBackground], [1, false])
+  assert.deepEqual(await after(60_000), [0, 1])
+})
+
+test('scheduler: a long compile that is new to a worker is not started again here', async () => {
+  const { facts, place, after, sent } = openBuild()
+  facts.isIdle = false
+  place()
+  assert.deepEqual(await after(), [1, 0])
+  sent[0]?.onRunning?.(true)
+  facts.isIdle = true
+  assert.deepEqual(await after(60_000), [1, 0])
+})
+
+test('scheduler: a wide build feeds the workers first, and keeps its shortest compile for a local CPU', async () => {
+  const { facts, place, after, sent, here } = openBuild({ meshCpus: 1 })
+  facts.isIdle = false
+  place([900, 700, 100, 800, 600])
+  assert.deepEqual(await after(1_000), [4, 0])
+  facts.isIdle = true
+  assert.deepEqual(await after(100), [4, 1])
+  assert.deepEqual([here[0]?.workerMs, here[0]?.isBackground], [100, true])
+  assert(sent.every(({ signal }) => !signal.aborted))
+})
+
+test('scheduler: the rest of a large -j waits in the client, and only the first misses are looked up', async () => {
+  const { facts, place, after, sent } = openBuild({ meshCpus: 2, localCpus: 0 })
+  place(many(8))
+  await after()
+  place(many(492))
+  assert.deepEqual([await after(60_000), facts.lookupCount], [[64, 0], 8])
+  sent[0]?.resolve(HIT)
+  assert.deepEqual(await after(), [65, 0])
+  place()
+  assert.equal(facts.lookupCount, 9, "the root's hit ends the row of misses")
+})
+
+test("scheduler: a colleague's hits start no job, and stop the compiler that began before the first", async () => {
+  const { facts, place, after, here, ended } = openBuild()
+  facts.found = () => HIT
+  place()
+  assert.deepEqual([await after(), here[0]?.signal.aborted, ended], [[0, 1], true, []])
+  here[0]?.reject(new Error('stopped'))
+  await after()
+  for (const _ of many(20)) {
+    place()
+    await after()
+  }
+  assert.deepEqual([await after(), ended], [[0, 1], many(21).map(() => 'mesh')])
+})
+
+test('scheduler: a hit that an older root cannot confirm becomes a job', async () => {
+  const { facts, place, after, here } = openBuild()
+  facts.found = () => 'likely'
+  place()
+  await after()
+  here[0]?.reject(new Error('stopped'))
+  assert.deepEqual(await after(60_000), [1, 1])
+})
+
+test('scheduler: a lookup that hangs delays only the first compiles', async () => {
+  const { facts, place, after } = openBuild({ localCpus: 0 })
+  facts.found = never
+  place()
+  assert.deepEqual(
+    [await after(2_900), await after(200)],
+    [
+      [0, 0],
+      [1, 0],
+    ],
+  )
+  place()
+  assert.deepEqual(await after(), [2, 0])
+})
+
+test('scheduler: a short build uploads no compiler, and uses the local CPUs whatever the load is', async () => {
+  const { facts, place, after, here } = openBuild({ mesh: 'cold', localCpus: 2 })
+  facts.isIdle = false
+  place(many(5))
+  assert.deepEqual(await after(500), [0, 2])
+  here[0]?.resolve({ code: 0 })
+  assert.deepEqual(await after(), [0, 3])
+  // The build proves to be longer.
+  assert.deepEqual(await after(2_500), [2, 3])
+})
+
+test('scheduler: a large build uploads its compiler at once, and local CPUs take jobs back meanwhile', async () => {
+  const { place, after, sent, here } = openBuild({ mesh: 'cold', localCpus: 2, meshCpus: 16 })
+  place(many(20))
+  await after()
+  const isActive = ({ signal }: { signal: AbortSignal }) => !signal.aborted
+  assert.deepEqual([sent.filter(isActive).length, here.length], [18, 2])
+  here[0]?.resolve({ code: 0 })
+  await after()
+  assert.deepEqual([sent.filter(isActive).length, here.length], [17, 3])
+})
+
+test('scheduler: a job that has stalled on its worker moves here, once', async () => {
+  const { facts, place, after, sent, here, ended } = openBuild()
+  facts.isIdle = false
+  place([1_000])
+  await after()
+  sent[0]?.onRunning?.(true)
+  facts.isIdle = true
+  assert.deepEqual(
+    [await after(4_900), await after(300)],
+    [
+      [1, 0],
+      [1, 1],
+    ],
+  )
+  assert.deepEqual([sent[0]?.signal.aborted, sent[0]?.claim?.()], [true, false])
+  sent[0]?.reject(new Error('cancelled'))
+  facts.isIdle = false
+  assert.deepEqual(await after(60_000), [1, 1])
+  here[0]?.resolve({ code: 0 })
+  await after()
+  assert.deepEqual(ended, ['here'])
+})
+
+test('scheduler: a compile that starves in the background moves to a free worker', async () => {
+  const { facts, place, after, sent, here } = openBuild({ meshCpus: 1 })
+  place([900, 100, 800])
+  await after()
+  facts.isIdle = false
+  for (const run of sent) run.resolve(BUILT)
+  const [count] = await after(1_000)
+  await after(2_000)
+  assert.deepEqual([here[0]?.signal.aborted, sent.length], [true, count])
+  here[0]?.reject(new Error('stopped'))
+  await after()
+  assert.equal(sent.at(-1)?.workerMs, 100)
+})
+
+test('scheduler: a silent mesh loses its jobs to this machine, unless one has given an early output', async () => {
+  const { state, facts, place, after, sent, here } = openBuild({ localCpus: 2 })
+  facts.isIdle = false
+  place(many(2))
+  assert.deepEqual([await after(), sent[0]?.claim?.()], [[2, 0], true])
+  Object.assign(state, { mesh: 'silent' })
+  assert.deepEqual([await after(60_000), here[0]?.isBackground], [[2, 1], false])
+})
+
+test('scheduler: a local compile that has announced an output beats a hit', async () => {
+  const { facts, place, after, here, ended } = openBuild()
+  facts.found = () => HIT
+  place()
+  assert.equal(here[0]?.claim?.(), true)
+  await after()
+  here[0]?.resolve({ code: 0 })
+  await after()
+  assert.deepEqual(ended, ['here'])
+})
+
+test('scheduler: the mesh decides a compile whose local compiler was killed', async () => {
+  const { place, after, sent, here, ended } = openBuild()
+  place()
+  here[0]?.resolve({ code: 1, hasCrashed: true })
+  assert.deepEqual([await after(60_000), ended], [[1, 1], []])
+  sent[0]?.resolve(BUILT)
+  await after()
+  assert.deepEqual(ended, ['mesh'])
+})
+
+for (const [machine, localCount] of [
+  ['laptop', 0],
+  ['other', 2],
+] as const)
+  test(`scheduler: beside two slots on the machine ${machine}, ${localCount} compiles run here`, async () => {
+    const { placement, place, after } = openBuild({ meshCpus: 2, localCpus: 2 })
+    const { slots } = placement.scheduler
+    const job = { derivation: derivation('a'), title: '', signal: new AbortController().signal }
+    const session = 's-0123456789abcdef'
+    slots.join(slots.add(job), 'r-1', () => session)
+    const pool = {
+      shape: slotKindOf(job.derivation) ?? assert.fail(),
+      peerId: 'w',
+      name: 'w',
+      record: '',
+    }
+    slots.update('r-1', {
+      session,
+      cleared: ['a'],
+      withheld: [],
+      pools: [{ ...pool, slots: ['1', '2'] }],
+    })
+    const [effect] = slots.takeEffects()
+    assert(effect?.kind === 'run')
+    const result = { name: 'a', cached: false, node: 'w', buildMs: 1 }
+    slots.answered(effect.record, effect.run, { kind: 'built', result, machine })
+    place(many(10, 500))
+    assert.equal((await after(1_000))[1], localCount)
+  })
+
+test('scheduler: the request is cancelled when the last compile is interrupted, not before', async () => {
+  const { place, after, facts, sent, here } = openBuild()
+  const callers = [new AbortController(), new AbortController()]
+  for (const { signal } of callers) place([undefined], signal)
+  await after()
+  callers[0]?.abort()
+  assert.deepEqual([facts.abandonedCount, here[0]?.signal.aborted], [0, true])
+  callers[1]?.abort()
+  assert.deepEqual([facts.abandonedCount, sent[0]?.signal.aborted], [1, true])
+})
+
+for (const [name, stages] of Object.entries(readRecordings()))
+  test(`scheduler: a replay of ${name} runs each compile once, and ends near its bound`, () => {
+    for (const meshCpus of [1, 8, 32, 256]) {
+      const farm = { meshCpus, localCpus: 2, isKnown: true }
+      const { ms, runCount } = replay(stages, farm)
+      const ratio = ms / boundOf(stages, farm)
+      assert.equal(runCount, stages.flat().length)
+      assert(ratio >= 1 && ratio <= 1.15, `${meshCpus} CPUs: ${ratio}`)
+    }
+  })
