@@ -18,6 +18,7 @@ const Results = z.looseObject({
       unit: z.string(),
       peer: z.union([z.number(), z.string()]).exactOptional(),
       ratio: z.number().exactOptional(),
+      range: z.tuple([z.number(), z.number()]).readonly().exactOptional(),
     }),
   ),
 })
@@ -53,11 +54,13 @@ export function circumstances(): Readonly<Record<string, string | number>> {
 }
 
 export function printTable(name: string, figures: Figures): void {
-  const rows = Object.entries(figures).map(([what, { value, unit, peer, ratio }]) => [
+  const rows = Object.entries(figures).map(([what, { value, unit, peer, ratio, range }]) => [
     what,
     `${value} ${unit}`,
     typeof peer === 'number' ? `${peer} ${unit}` : (peer ?? ''),
-    ratio === undefined ? '' : ratio.toFixed(2),
+    ratio === undefined
+      ? ''
+      : ratio.toFixed(2) + (range ? ` (${range.map((one) => one.toFixed(2)).join(' to ')})` : ''),
   ])
   const table = [[name.toUpperCase(), 'VALUE', 'PEER', 'RATIO'], ...rows]
   const widths = [0, 1, 2].map((column) =>

@@ -7,6 +7,8 @@ export interface Figure {
   readonly peer?: number | string
   /** value / peer, unless the figure's name says otherwise. */
   readonly ratio?: number
+  /** The least and the greatest ratio of the rounds. */
+  readonly range?: readonly [number, number]
 }
 
 /** Figures by name, in table order. */
@@ -62,6 +64,19 @@ export function mediansOf(rounds: readonly Figures[]): Figures {
     const value = median(all.map((each) => each.value))
     const peers = all.flatMap(({ peer }) => (typeof peer === 'number' ? peer : []))
     return [name, peers.length === 0 ? figure(value, unit) : compared(value, unit, median(peers))]
+  })
+  return Object.fromEntries(figures)
+}
+
+/** Like `mediansOf`, for rounds that have run each tool once. A ratio is the median of the rounds' own, which cancels drift. */
+export function pairedMediansOf(rounds: readonly Figures[]): Figures {
+  const figures = Object.entries(mediansOf(rounds)).map(([name, one]): [string, Figure] => {
+    const ratios = rounds.flatMap((round) => round[name]?.ratio ?? [])
+    if (ratios.length < 2) return [name, one]
+    return [
+      name,
+      { ...one, ratio: median(ratios), range: [Math.min(...ratios), Math.max(...ratios)] },
+    ]
   })
   return Object.fromEntries(figures)
 }

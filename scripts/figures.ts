@@ -53,12 +53,13 @@ function figureOf(subject: string, name: string): Figure {
 }
 
 /** Returns the cells for mesh, its peer and their ratio. A loss is bold: a lower rate, or more of anything else. */
-export function cellsOf({ value, unit, peer, ratio }: Figure): string[] {
+export function cellsOf({ value, unit, peer, ratio, range }: Figure): string[] {
   const own = `${digits(value)} ${unit}`
   if (typeof peer !== 'number' || ratio === undefined) return [own, '', '']
   const isLoss = unit.endsWith('/s') ? ratio < 1 : ratio > 1
   const times = `${digits(ratio)} ×`
-  return [own, `${digits(peer)} ${unit}`, isLoss ? `**${times}**` : times]
+  const spread = range === undefined ? '' : ` (${range.map(digits).join(' to ')})`
+  return [own, `${digits(peer)} ${unit}`, (isLoss ? `**${times}**` : times) + spread]
 }
 
 /** Three digits: more would be noise. */

@@ -1,18 +1,20 @@
-/** One project on one new farm: a build on workers that have never seen it, and one after an edit of a central header. */
+/** One project on one new farm: a build on workers that have never seen it, and the builds that follow. */
 import { chmodSync, existsSync, mkdtempDisposableSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { run } from '../../scripts/cluster.ts'
-import { timed, type Context } from '../subject.ts'
+import { recordBuild } from './record-build.ts'
+import { mean, timed, type Context } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
-import { sourcesOf, type Project } from './projects.ts'
+import { sourcesOf, type Project, type Step } from './projects.ts'
 import { SlowHosts } from './slow-hosts.ts'
 import type { StartTool, Tool } from './tools.ts'
 
-export const PHASES = ['first use', 'edited header'] as const
-export type Phase = (typeof PHASES)[number]
-
 const IDLE_SAMPLE_MS = 3_000
+/** Neither mesh nor ccache trusts the times of a file that has only just changed. */
+const THINK_MS = 2_500
+/** A worker with less than this share of the workers' mean CPU time has been left out of a clean build. */
+const IDLE_SHARE = 0.1
 /** Gives each worker the compiler, by compiles that include no header. */
 const WARM_UP = `mkdir warm; cd warm
   for at in $(seq 24); do echo "int a$at;" >c$at.c; echo "int a$at;" >x$at.cc; echo "all: c$at.o x$at.o"; done >Makefile`
@@ -31,6 +33,8 @@ export interface BuildCost {
   readonly timerSeconds: number
   readonly peakBytes: { readonly resident: number; readonly daemon: number }
   readonly objects: string
+  /** Why the build says nothing about the tool, if so. */
+  readonly fault: string | undefined
 }
 
 export interface Trial extends Context {
@@ -42,7 +46,7 @@ export interface Trial extends Context {
 export interface Farm {
   readonly start: StartTool
   readonly machineCount: number
-  readonly phases: readonly Phase[]
+  readonly steps: readonly Step[]
   /** If set, one worker has a third of the speed, and another one is killed after this scaled time. */
   readonly crashAfterSeconds?: number | undefined
 }
@@ -80,7 +84,7 @@ export async function buildAlone(
   return { cpuSeconds: accounts.seconds('alone'), objects: await objectsOf(trial) }
 }
 
-export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<Phase, BuildCost>> {
+export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string, BuildCost>> {
   const { project, signal, log } = trial
   await using stack = new AsyncDisposableStack()
   const directory = stack.use(mkdtempDisposableSync('/var/tmp/mesh-farm-')).path
@@ -97,32 +101,49 @@ export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<Phase, 
   )
   await onLaptop(tool.configure?.(project.configure) ?? project.configure)
 
-  const costs = new Map<Phase, BuildCost>()
+  const costs = new Map<string, BuildCost>()
   const crashAfterMs = farm.crashAfterSeconds && (1000 * farm.crashAfterSeconds) / hosts.speed
-  for (const phase of farm.phases) {
-    // A comment at the end changes no object.
-    if (phase === 'edited header') await shell(trial, `echo '/* edited */' >>${project.header}`)
-    const idleRate = tool.daemons ? await idleRateOf(hosts, tool) : 0
+  let idleRate: number | undefined
+  for (const { name: phase, prepare = ':', isAfterPause } of farm.steps) {
+    await shell(trial, prepare)
+    if (isAfterPause) tool.resident?.[Symbol.dispose]()
+    idleRate ??= tool.daemons ? await idleRateOf(hosts, tool) : 0
+    await delay(THINK_MS)
     using slow = new DisposableStack()
     slow.use(hosts.slowDown(crashAfterMs === undefined ? {} : { w2: 1 / 3 }))
     if (crashAfterMs !== undefined)
       slow.use(setTimeout(() => hosts.machines.at(-1)?.crash(), crashAfterMs))
     const used = meterOf(hosts, tool)
     log(`${phase}: started`)
-    const ms = await timed(async () =>
-      log(await onLaptop(`${tool.build(project.build)} 2>&1 >/dev/null`)),
+    let messages = ''
+    const ms = await timed(
+      async () => (messages = await onLaptop(`${tool.build(project.build)} 2>&1 >/dev/null`)),
     )
+    const spent = used()
+    log(messages)
+    const isFirst = costs.size === 0 && crashAfterMs === undefined
+    if (isFirst && tool.resident && process.env['BENCH_RECORD'] === '1') recordBuild(trial, tool)
     const peakOf = (pids: Iterable<number> = []): number =>
       Math.max(0, ...[...pids].filter(isAlive).map(peakResidentBytes))
     costs.set(phase, {
       elapsedSeconds: (ms / 1000) * hosts.speed,
-      hosts: used(),
+      hosts: spent,
+      fault:
+        /^(?:ICECC|distcc)\[.*(?:error|fail|local).*/im.exec(messages)?.[0] ??
+        (isFirst ? idleWorkerIn(spent) : undefined),
       timerSeconds: (ms / 1000) * idleRate,
       peakBytes: { resident: peakOf(tool.resident?.pids), daemon: peakOf(tool.daemons?.values()) },
       objects: await objectsOf(trial),
     })
   }
   return costs
+}
+
+function idleWorkerIn(hosts: ReadonlyMap<string, HostCost>): string | undefined {
+  const workers = [...hosts].filter(([name]) => name !== 'laptop')
+  const least = IDLE_SHARE * mean(workers.map(([, { all }]) => all))
+  const [name] = workers.find(([, { all, daemon }]) => all - daemon < least) ?? []
+  return name && `${name} stayed idle`
 }
 
 const isAlive = (pid: number): boolean => existsSync(`/proc/${pid}`)

@@ -2,7 +2,9 @@
  * How much sooner a build ends with 2, 4 and 8 emulated machines: by mesh with its default settings, by icecream and by
  * distcc. Needs root, the peers, newer-distcc.sh for the pump mode, and the sources of large-projects.sh.
  * All cases take hours, so BENCH_CASES chooses among names such as `Linux, 8 machines, first use, icecream`.
- * `--long` gives medians of three rounds. The README's chart needs these cases from one commit, which take an hour:
+ * `a day` is a series of builds of TagLib beside ccache with icecream. `--long` gives three rounds, in which the tools'
+ * order alternates, and the median and range of their ratios. A round is repeated if a peer fails or leaves a worker idle.
+ * The README's chart needs these cases from one commit, which take an hour:
  * `BENCH_CASES='^short.*first use, (icecream|distcc|mesh)$' npm run bench -- --long farm`
  */
 import { mkdtempDisposableSync } from 'node:fs'
@@ -10,18 +12,24 @@ import {
   compared,
   figure,
   isChosen,
-  mediansOf,
+  pairedMediansOf,
   type Figure,
   type Figures,
   type Subject,
 } from '../subject.ts'
-import { buildAlone, buildOnFarm, PHASES, type BuildCost, type Trial } from './farm-run.ts'
-import { PROJECTS } from './projects.ts'
-import { startDistcc, startIcecream, startMesh, startPump } from './tools.ts'
+import { buildAlone, buildOnFarm, type BuildCost, type Farm, type Trial } from './farm-run.ts'
+import { DAY, edit, PROJECTS } from './projects.ts'
+import {
+  startCcacheWithIcecream,
+  startDistcc,
+  startIcecream,
+  startMesh,
+  startPump,
+} from './tools.ts'
 
 const MACHINE_COUNTS = [8, 4, 2]
 const FAULTY = 'mesh with a slow and a killed worker'
-/** The peers come first, since the figures of mesh refer to icecream's. */
+const VOID_ROUNDS_MAX = 2
 const TOOLS = {
   icecream: startIcecream,
   distcc: startDistcc,
@@ -61,38 +69,91 @@ function figuresOf(
   return figures
 }
 
+type Costs = ReadonlyMap<string, BuildCost>
+
+/** Runs each tool on a new farm, and returns their costs. Throws if mesh gives another object, or a peer keeps failing. */
+async function runRound(
+  trial: Trial,
+  farms: ReadonlyMap<string, Farm>,
+  { round, alone }: { readonly round: number; readonly alone: Alone },
+): Promise<Map<string, Costs>> {
+  for (let voidCount = 0; ; voidCount += 1) {
+    const all = new Map<string, Costs>()
+    let fault: string | undefined
+    for (const [tool, farm] of round % 2 === 0 ? farms : [...farms].toReversed()) {
+      const costs = await buildOnFarm(trial, farm)
+      all.set(tool, costs)
+      for (const [step, cost] of costs) {
+        trial.log(`round ${round + 1}, ${tool}, ${step}: ${cost.elapsedSeconds.toFixed(2)} s`)
+        if (!tool.startsWith('mesh')) fault ??= cost.fault && `${tool}, ${step}: ${cost.fault}`
+        else if (cost.objects !== alone.objects)
+          throw new Error(`${tool}, ${step} gave other objects than the compiler`)
+      }
+    }
+    if (fault === undefined) return all
+    if (voidCount === VOID_ROUNDS_MAX) throw new Error(fault)
+    trial.log(`the round is void: ${fault}`)
+  }
+}
+
 async function measureFarm(
   trial: Trial,
-  name: string,
-  machineCount: number,
+  {
+    name,
+    machineCount,
+    round,
+  }: { readonly name: string; readonly machineCount: number; readonly round: number },
   getAlone: () => Promise<Alone>,
 ): Promise<Figures> {
-  const figures: Record<string, Figure> = {}
-  let icecream: ReadonlyMap<string, BuildCost> | undefined
+  const titleOf = (step: string, tool: string): string =>
+    `${name}, ${machineCount} machines, ${step}, ${tool}`
+  const all = [
+    { name: 'first use' },
+    { name: 'edited header', prepare: edit(trial.project.header) },
+  ]
+  const farms = new Map<string, Farm>()
   for (const [tool, start] of Object.entries(TOOLS)) {
-    const titleOf = (phase: string): string =>
-      `${name}, ${machineCount} machines, ${phase}, ${tool}`
-    const offered = tool !== FAULTY ? PHASES : PHASES.slice(0, machineCount > 2 ? 1 : 0)
+    const offered = tool !== FAULTY ? all : all.slice(0, machineCount > 2 ? 1 : 0)
     // An edit needs the build before it.
-    const phases = offered.slice(0, offered.findLastIndex((phase) => isChosen(titleOf(phase))) + 1)
-    if (phases.length === 0) continue
-    const alone = await getAlone()
+    const steps = offered.slice(
+      0,
+      offered.findLastIndex((step) => isChosen(titleOf(step.name, tool))) + 1,
+    )
+    if (steps.length === 0) continue
     // A build takes about one and a half times its ideal, so this is near its middle.
-    const crashAfterSeconds = tool === FAULTY ? (0.75 * alone.cpuSeconds) / machineCount : undefined
-    const costs = await buildOnFarm(trial, { start, machineCount, phases, crashAfterSeconds })
-    for (const [phase, cost] of costs) {
-      trial.log(`${titleOf(phase)}: ${cost.elapsedSeconds.toFixed(1)} s`)
-      if (tool.startsWith('mesh') && cost.objects !== alone.objects)
-        throw new Error(`${titleOf(phase)} gave other objects than the compiler`)
-      const peer = tool === FAULTY ? undefined : icecream?.get(phase)
-      for (const [what, value] of Object.entries(
-        figuresOf(cost, peer, phase === 'first use' ? alone : undefined),
-      ))
-        figures[`${titleOf(phase)}: ${what}`] = value
-    }
-    if (tool === 'icecream') icecream = costs
+    const crashAfterSeconds =
+      tool === FAULTY ? (0.75 * (await getAlone()).cpuSeconds) / machineCount : undefined
+    farms.set(tool, { start, machineCount, steps, crashAfterSeconds })
   }
+  if (farms.size === 0) return {}
+  const alone = await getAlone()
+  const costs = await runRound(trial, farms, { round, alone })
+  const figures: Record<string, Figure> = {}
+  for (const [tool, ofTool] of costs)
+    for (const [step, cost] of ofTool) {
+      const peer =
+        tool === FAULTY || tool === 'icecream' ? undefined : costs.get('icecream')?.get(step)
+      for (const [what, value] of Object.entries(
+        figuresOf(cost, peer, step === 'first use' ? alone : undefined),
+      ))
+        figures[`${titleOf(step, tool)}: ${what}`] = value
+    }
   return figures
+}
+
+async function measureDay(trial: Trial, round: number, alone: Alone): Promise<Figures> {
+  const farmOf = (start: Farm['start']): Farm => ({ start, machineCount: 8, steps: DAY })
+  const farms = new Map([
+    ['peer', farmOf(startCcacheWithIcecream)],
+    ['mesh', farmOf(TOOLS.mesh)],
+  ])
+  const costs = await runRound(trial, farms, { round, alone })
+  const figures = [...(costs.get('mesh') ?? [])].flatMap(([step, cost]) =>
+    Object.entries(figuresOf(cost, costs.get('peer')?.get(step), undefined))
+      .filter(([, { peer }]) => peer !== undefined)
+      .map(([what, value]) => [`a day, ${step}: ${what}`, value]),
+  )
+  return Object.fromEntries(figures)
 }
 
 export const subject: Subject = {
@@ -101,16 +162,20 @@ export const subject: Subject = {
     // A job copies the inputs that it has below /tmp.
     using checkout = mkdtempDisposableSync('/var/tmp/mesh-checkout-')
     const figures = {}
+    const inRounds = async (measure: (round: number) => Promise<Figures>): Promise<void> => {
+      const rounds: Figures[] = []
+      while (rounds.length < (context.scale === 'long' ? 3 : 1))
+        rounds.push(await measure(rounds.length))
+      Object.assign(figures, pairedMediansOf(rounds))
+    }
     for (const [name, project] of Object.entries(PROJECTS)) {
       const trial = { ...context, project, checkout: checkout.path }
       let alone: Promise<Alone> | undefined
       const getAlone = (): Promise<Alone> => (alone ??= buildAlone(trial))
-      for (const machineCount of MACHINE_COUNTS) {
-        const rounds: Figures[] = []
-        while (rounds.length < (context.scale === 'long' ? 3 : 1))
-          rounds.push(await measureFarm(trial, name, machineCount, getAlone))
-        Object.assign(figures, mediansOf(rounds))
-      }
+      for (const machineCount of MACHINE_COUNTS)
+        await inRounds((round) => measureFarm(trial, { name, machineCount, round }, getAlone))
+      if (project === PROJECTS['short C++'] && isChosen('a day'))
+        await inRounds(async (round) => await measureDay(trial, round, await getAlone()))
     }
     return figures
   },

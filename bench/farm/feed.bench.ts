@@ -21,15 +21,19 @@ const SOURCES =
   bad_inode file filesystems namespace seq_file xattr libfs fs-writeback pnode splice sync utimes d_path stack fs_struct statfs
   fs_pin nsfs fs_types fs_context fs_parser fsopen init kernel_read_file remap_range`.split(/\s+/)
 
+/** A directory of sources without any header, whose compiles show the fixed cost. */
+const BARE = 'bare'
+
 /** Writes a makefile that compiles each source once for each round, by the command line of Linux's own build. */
-function writeMakefile(checkout: string, first: number, count: number): void {
+function writeMakefile(checkout: string, sources: string, first: number, count: number): void {
   const [, command = ''] =
     /:= (.+) -c -o /.exec(readFileSync(join(checkout, 'fs/.open.o.cmd'), 'utf8')) ?? []
+  const options = sources === BARE ? command.replaceAll(/ -include \S+/g, '') : command
   const rules = Array.from({ length: count }, (_, at) => {
     const round = `round-${String(first + at).padStart(3, '0')}`
     mkdirSync(join(checkout, round))
     const objects = SOURCES.map((name) => `${round}/${name}.o`).join(' ')
-    return `all: ${objects}\n${round}/%.o: fs/%.c\n\t${command.replace('fs/.open.o.d', '$@.d')} -c -o $@ $<\n`
+    return `all: ${objects}\n${round}/%.o: ${sources}/%.c\n\t${options.replace('fs/.open.o.d', '$@.d')} -c -o $@ $<\n`
   })
   writeFileSync(join(checkout, 'rounds.mk'), rules.join(''))
 }
@@ -69,25 +73,39 @@ export const subject: Subject = {
       if (code !== 0) throw new Error(`${script} ended with ${code}: ${stderr}`)
       log(stderr)
     }
-    const build = (first: number, count: number, jobs: number): Promise<void> => {
-      writeMakefile(join(top.path, 'linux'), first, count)
+    let roundCount = 0
+    const build = (sources: string, count: number, jobs = WORKERS * CPUS): Promise<void> => {
+      writeMakefile(join(top.path, 'linux'), sources, roundCount, count)
+      roundCount += count
       return shell(`${MESH} make -s -r -j${jobs} -C linux -f rounds.mk`)
     }
-    await shell(`cp -a ${sourcesOf(PROJECTS.Linux)} linux; make -s -C linux fs/open.o`)
-    await build(0, 1, WORKERS)
-    await build(1, ROUNDS.warmUp, WORKERS * CPUS)
+    await shell(`cp -a ${sourcesOf(PROJECTS.Linux)} linux; cd linux; make -s fs/open.o; mkdir ${BARE}
+      for name in ${SOURCES.join(' ')}; do echo 'int a;' >${BARE}/$name.c; done`)
+    for (const sources of [BARE, 'fs']) await build(sources, 1, WORKERS)
+    await build('fs', ROUNDS.warmUp)
     const [client = 0] = resident.pids
     const threads = Object.entries({
       'the resident process': client,
       "the laptop's node": laptop.pid,
       'the root': root.pid,
-    }).map(([name, pid]) => ({ name, pid, before: mainThreadSeconds(pid) }))
-    log('measuring')
-    await build(1 + ROUNDS.warmUp, ROUNDS.measured, WORKERS * CPUS)
-    const rates = threads.map(({ name, pid, before }): [string, Figure] => [
-      `simulated: compiles for a second of the main thread of ${name}`,
-      figure((ROUNDS.measured * SOURCES.length) / (mainThreadSeconds(pid) - before), '1/s'),
-    ])
+    })
+    const rates: [string, Figure][] = []
+    for (const [sources, what] of [
+      [BARE, 'compiles without headers'],
+      ['fs', 'compiles'],
+    ] as const) {
+      log(`measuring ${what}`)
+      const before = threads.map(([, pid]) => mainThreadSeconds(pid))
+      await build(sources, ROUNDS.measured)
+      for (const [at, [name, pid]] of threads.entries())
+        rates.push([
+          `simulated: ${what} for a second of the main thread of ${name}`,
+          figure(
+            (ROUNDS.measured * SOURCES.length) / (mainThreadSeconds(pid) - (before[at] ?? 0)),
+            '1/s',
+          ),
+        ])
+    }
     return {
       ...Object.fromEntries(rates),
       'simulated: peak memory of the resident process': figure(

@@ -38,3 +38,37 @@ export function sourcesOf({ sources }: Project): string {
     throw new Error('run bench/compile/large-projects.sh DIR, and set MESH_LARGE_PROJECTS=DIR')
   return join(directory, sources)
 }
+
+/** What a developer does between two builds. */
+export interface Step {
+  readonly name: string
+  readonly prepare?: string
+  /** Whether mesh's resident process has ended, as it does after five minutes. */
+  readonly isAfterPause?: true
+}
+
+/** A comment at the end changes no object. */
+export const edit = (path: string): string =>
+  `cp -n ${path} ${path}.old; echo '/* edited */' >>${path}`
+
+const EDITED = [
+  'taglib/ogg/opus/opusfile.cpp',
+  'taglib/mp4/mp4tag.cpp',
+  'taglib/ape/apetag.h',
+] as const
+const DELETE = "find out -name '*.o' ! -path '*/_CMakeLTOTest-*' -delete"
+
+/** The builds that follow a clean one of TagLib. */
+export const DAY: readonly Step[] = [
+  { name: 'clean' },
+  { name: 'nothing to do' },
+  { name: 'a short source edited', prepare: edit(EDITED[0]) },
+  { name: 'a long source edited', prepare: edit(EDITED[1]) },
+  { name: 'a header of nine sources edited', prepare: edit(EDITED[2]) },
+  {
+    name: 'back to the old branch',
+    prepare: EDITED.map((path) => `cat ${path}.old >${path}`).join('; '),
+  },
+  { name: 'objects deleted', prepare: DELETE },
+  { name: 'objects deleted after a pause', prepare: DELETE, isAfterPause: true },
+]

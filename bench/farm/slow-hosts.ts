@@ -47,6 +47,8 @@ export class SlowHosts implements Disposable {
       cpuSeconds: () => this.#accounts.seconds(nameOf(at)),
       crash: () => lan.signal(at, 'SIGKILL'),
     })
+    // Without a quota, mesh would take the hosts of one core for one machine.
+    for (const name of names) this.#accounts.limit(name, CORES)
     this.laptop = hostAt(0)
     this.first = hostAt(1)
     this.machines = names.slice(1).map((_, at) => hostAt(at + 1))
@@ -72,7 +74,7 @@ export class SlowHosts implements Disposable {
     }
     for (const { name } of [this.laptop, ...this.machines]) {
       this.#accounts.limit(name, this.speed * (factors[name] ?? 1))
-      stack.defer(() => this.#accounts.limit(name, undefined))
+      stack.defer(() => this.#accounts.limit(name, CORES))
     }
     return stack
   }

@@ -12,6 +12,8 @@ import type { SlowHost, SlowHosts } from './slow-hosts.ts'
 
 const SLOW_TIMERS = import.meta.resolve('./slow-timers.ts')
 
+const COMPILERS = ['cc', 'c++', 'gcc', 'g++']
+
 type Env = Readonly<Record<string, string>>
 
 export interface Tool {
@@ -102,6 +104,20 @@ export const startIcecream: StartTool = async (site) => {
   return peerOf(site, '/usr/bin/icecc', { ...socketOf(hosts.laptop), ICECC_CARET_WORKAROUND: '0' })
 }
 
+/** The usual set-up of a team. Depend mode spares ccache a second run of the preprocessor. */
+export const startCcacheWithIcecream: StartTool = async (site) => {
+  const { env, build } = await startIcecream(site)
+  const links = join(site.directory, 'ccache')
+  mkdirSync(links)
+  for (const name of COMPILERS) symlinkSync('/usr/bin/ccache', join(links, name))
+  const ofCcache = {
+    CCACHE_DIR: join(site.directory, 'cache'),
+    CCACHE_DEPEND: '1',
+    CCACHE_PREFIX: 'icecc',
+  }
+  return { build, env: { ...env, ...ofCcache, PATH: `${links}:${SYSTEM_PATH}` } }
+}
+
 export const startDistcc: StartTool = (site) => startDistccFrom(site, '/usr/bin', '')
 
 export const startPump: StartTool = async (site) => {
@@ -145,7 +161,7 @@ function startOn({ within }: SlowHost, words: readonly string[], env: Env = {}):
 function peerOf({ hosts, directory }: Site, program: string, env: Env): Tool {
   const links = join(directory, 'compilers')
   mkdirSync(links)
-  for (const name of ['cc', 'c++', 'gcc', 'g++']) symlinkSync(program, join(links, name))
+  for (const name of COMPILERS) symlinkSync(program, join(links, name))
   return {
     env: { ...env, PATH: `${links}:${SYSTEM_PATH}` },
     build: (command) => `${command} -j${2 * hosts.machines.length + 1}`,
