@@ -52,14 +52,23 @@ function isSlow(lane: Lane, lanes: readonly Lane[]): boolean {
   return alike.filter((other) => speed < SLOW * speedOf(other)).length >= alike.length / 2
 }
 
+/** Several workers may share a machine. */
+const machineOf = ({ worker, pool }: Lane): string => worker.machine ?? pool.peerId
+
 /** Returns the best lane with a free slot, or else the least loaded one whose worker may queue a job. */
 export function chooseLane(
   lanes: readonly Lane[],
   mayQueue: (lane: Lane) => boolean,
 ): Lane | undefined {
   const free = lanes.filter((lane) => loadOf(lane) < 1)
+  const byMachine = Map.groupBy(lanes, machineOf)
   // Jobs on one machine share its caches and cores, so a full machine counts as half as fast.
-  if (free.length > 0) return maxBy(free, (lane) => speedOf(lane) / (1 + loadOf(lane)))
+  const speedNow = (lane: Lane): number => {
+    const runCount = byMachine.get(machineOf(lane))?.reduce((sum, { runs }) => sum + runs.size, 0)
+    return speedOf(lane) / (1 + (runCount ?? 0) / lane.pool.slots.length)
+  }
+  const emptiestFirst = free.toSorted((a, b) => loadOf(a) - loadOf(b))
+  if (free.length > 0) return maxBy(emptiestFirst, speedNow)
   return maxBy(
     lanes.filter((lane) => loadOf(lane) < 2 && mayQueue(lane)),
     (lane) => -loadOf(lane),

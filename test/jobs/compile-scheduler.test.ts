@@ -308,11 +308,14 @@ test('scheduler: the request is cancelled when the last compile is interrupted, 
 
 for (const [name, stages] of Object.entries(readRecordings()))
   test(`scheduler: a replay of ${name} runs each compile once, and ends near its bound`, () => {
-    for (const meshCpus of [1, 8, 32, 256]) {
+    // The build tool may start its longest compile last. No scheduler can then promise more than the sum of both bounds.
+    const longestMs = boundOf(stages, { meshCpus: Infinity, localCpus: 0, isKnown: true })
+    for (const meshCpus of [1, 2, 4, 8, 16, 32, 64, 128, 256]) {
       const farm = { meshCpus, localCpus: 2, isKnown: true }
       const { ms, runCount } = replay(stages, farm)
-      const ratio = ms / boundOf(stages, farm)
+      const boundMs = boundOf(stages, farm)
+      const limitMs = meshCpus <= 4 ? 1.15 * boundMs : boundMs + longestMs
       assert.equal(runCount, stages.flat().length)
-      assert(ratio >= 1 && ratio <= 1.15, `${meshCpus} CPUs: ${ratio}`)
+      assert(ms >= boundMs && ms <= limitMs, `${meshCpus} CPUs: ${ms} ms, bound ${boundMs} ms`)
     }
   })

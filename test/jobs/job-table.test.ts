@@ -187,6 +187,15 @@ test('job table: a worker whose jobs got a third of a CPU counts as slow', () =>
   assert.equal(sent.at(-1), 'c@w2')
 })
 
+test('job table: an idle machine comes before the second worker of a busy one', () => {
+  const { sent, clear, end } = open(true, 'w1', 'w2', 'w3')
+  clear('a', 'b', 'c')
+  for (const [name, machine] of Object.entries({ a: 'one', b: 'one', c: 'other' }))
+    end(name, { ...BUILT, machine })
+  clear('d', 'e', 'f')
+  assert.deepEqual(sent.slice(3), ['d@w1', 'e@w3', 'f@w2'])
+})
+
 test('job table: a short job is overtaken only a bounded number of times', () => {
   const { sent, costs, clear, end } = open(true, 'w1')
   Object.assign(costs, { short: 1, long0: 9 })
