@@ -270,6 +270,7 @@ async function callBlobs(client: CheckingClient, from: object): Promise<void> {
   await client.call('POST /api/blobs/access', { body: [digest] })
   await client.call('POST /api/blobs/announce', { body: [ref] })
   await client.call('POST /api/cache-hits', { body: { derivations: [] } })
+  await client.call('POST /api/confirmed-hits', { body: { derivations: [] } })
   await client.call('POST /api/blobs/fetch', {
     body: [{ ...ref, kind: 'file', executable: false }],
   })

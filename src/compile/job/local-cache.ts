@@ -30,9 +30,9 @@ const BLOCK_BYTES = 4096
 const SWEEP_SHARE = 1 / 20
 /** A sweep shrinks the cache to this fraction of its limit, leaving headroom until the next sweep. */
 const KEPT_SHARE = 0.85
-const CACHES_MAX = 16
+const OPEN_DIRECTORIES_MAX = 16
 
-const factsByCache = new BoundedMap<string, FileFacts>(CACHES_MAX)
+const factsByCache = new BoundedMap<string, FileFacts>(OPEN_DIRECTORIES_MAX)
 
 export class LocalCache {
   readonly #deps: { readonly clock: Clock; readonly random: Random }

@@ -63,7 +63,7 @@ test('reapi: jobs are submitted in batches, and a rejected job does not fail the
   const { parts, run } = start()
   for (const name of ['a', 'b']) void run(name)
   await assert.rejects(run('bad'), { code: 'MESH0211' })
-  assert.deepEqual(parts, [['a'], ['b', 'bad'], ['b'], ['bad']])
+  assert.deepEqual(parts, [['a', 'b', 'bad'], ['a'], ['b'], ['bad']])
 })
 
 test('reapi: a request stays open during a long action, and closes after an idle timeout', async () => {

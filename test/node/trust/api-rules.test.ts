@@ -78,6 +78,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   submit: [
     'POST builds',
+    'POST confirmed-hits',
     'POST dry-run',
     'POST images/ID/pull',
     'POST object-places',
