@@ -24,6 +24,12 @@ const STALL = { factor: 3, ms: 2_000 }
 /** The upload of a compiler takes about this long and uses local CPUs, so it would only slow a shorter build down. */
 const UPLOAD_MS = 3_000
 
+const UNREADY = {
+  cold: 'the mesh may lack the compiler',
+  stalled: 'the workers are busy, or fetch the compiler',
+  silent: 'the mesh does not answer',
+}
+
 export interface CompileEstimate {
   readonly localMs: number
   /** The run time on a worker, without transfers and queueing. */
@@ -139,7 +145,7 @@ export class CompileScheduler<T extends ScheduledCompile> {
       // A slot's own stream has heartbeats, so its job is fine even if the root is silent.
       const isRunning = now.mesh === 'cold' || (now.mesh === 'silent' && this.slots.slotCount > 0)
       const compile = shortestOf(held) ?? shortestOf(queued) ?? shortestOf(isRunning ? [] : movable)
-      return compile && start(compile, `the mesh is ${now.mesh}`)
+      return compile && start(compile, UNREADY[now.mesh])
     }
     const cpus = now.meshCpus ?? Infinity
     // A long compile must not depend on this machine's spare time, and workers must not be idle beside a busy laptop.
@@ -181,7 +187,8 @@ export class CompileScheduler<T extends ScheduledCompile> {
 
   #fillMesh(nowMs: number, now: Conditions): Decision<T> | undefined {
     const { mesh } = this.#at
-    const cpus = now.meshCpus ?? 1
+    // Without workers, compiles are sent too: the root may power one on, or refuses them with a reason.
+    const cpus = now.meshCpus || 1
     if (mesh.size >= Math.max(WINDOW_MIN, cpus * WINDOW_PER_CPU)) return undefined
     const all = [...this.#at.held, ...this.#at.here]
     const likely = all.find(({ lookup, isPinned }) => lookup === 'likely' && !isPinned)
@@ -192,7 +199,8 @@ export class CompileScheduler<T extends ScheduledCompile> {
     const longest = isReserved ? undefined : maxBy(ready, (one) => one.estimate().workerMs)
     // A root that is slow to answer must not hold up later compiles too.
     if (longest?.lookup === 'open') this.#missCount = MISSES_MIN
-    if (longest !== undefined) return this.#move(longest, 'mesh', nowMs, 'no local CPU is sooner')
+    if (longest !== undefined)
+      return this.#move(longest, 'mesh', nowMs, 'no local CPU would end it sooner')
     const isStarved = (one: T): boolean =>
       one.isBackground && !one.isPinned && hasStalled(one, one.estimate().localMs, nowMs)
     const starved =

@@ -77,7 +77,7 @@ test(
         miss.decisions,
         /^\S+Z r-\w+ s1\.c \+[\d.]+ ms: missed: options changed: -DN=2 added/m,
       )
-      assert.match(miss.decisions, / s1\.c .* send: [^]* s1\.c .* remote: w1$/m)
+      assert.match(miss.decisions, / s1\.c .* sending: [^]* s1\.c .* remote: w1$/m)
     })
 
     for (const isNew of [false, true])

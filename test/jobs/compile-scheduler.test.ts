@@ -105,6 +105,13 @@ test('scheduler: a single edit starts here before its lookup has ended, and runs
   assert.deepEqual(await after(60_000), [0, 1])
 })
 
+test('scheduler: without workers, no compile waits for a busy laptop to become idle', async () => {
+  const { facts, place, after } = openBuild({ meshCpus: 0, localCpus: 2 })
+  facts.isIdle = false
+  place(many(2))
+  assert.deepEqual(await after(), [2, 0])
+})
+
 test('scheduler: a long compile that is new to a worker is not started again here', async () => {
   const { facts, place, after, sent } = openBuild()
   facts.isIdle = false

@@ -12,6 +12,7 @@ import type { LocalCompileLimiter } from './local-cpus.ts'
 
 /** No event tells that another program has left a CPU, or that a compile has stalled. */
 const TICK_MS = 100
+const VERBS = { lookUp: 'looking up', runHere: 'compiling here', send: 'sending' }
 const MOVED = new Error('the compile goes on elsewhere')
 
 export interface RemoteOutcome {
@@ -133,7 +134,7 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
   }
 
   #perform({ kind, compile: ticket, why }: Decision<Ticket<R, L>>): void {
-    ticket.task.note(`${kind}: ${why}`)
+    ticket.task.note(`${VERBS[kind]}: ${why}`)
     if (kind === 'lookUp') return void this.#lookUp(ticket)
     const wasSent = ticket.run !== undefined
     ticket.run?.abort(MOVED)
