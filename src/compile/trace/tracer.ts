@@ -2,9 +2,10 @@
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
-import { findProgram } from '../../install/c-program.ts'
+import { compileProgram, findProgram } from '../../install/c-program.ts'
 import { TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { sha256 } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { runCompiler, type CompilerOutput, type CompilerProcess } from '../local/run-compiler.ts'
 import { tracerEnvironment } from './trace.ts'
@@ -14,11 +15,18 @@ export interface TracedCompilerOutput extends CompilerOutput {
   readonly trace: Buffer
 }
 
-/** Returns the tracer's path. In a source checkout, compiles it into `cacheDirectory` first. Throws LocalOnly. */
+/** Returns the tracer's path. In a source checkout, compiles it into `cacheDirectory` if it is missing or damaged. Throws LocalOnly. */
 export async function findTracer(cacheDirectory: string, tracer = TRACER): Promise<string> {
   try {
     mkdirSync(cacheDirectory, { recursive: true, mode: 0o700 })
-    return await findProgram(tracer, cacheDirectory)
+    const path = await findProgram(tracer, cacheDirectory)
+    if (!path.startsWith(join(cacheDirectory, '/'))) return path
+    const digestOf = (): string => sha256(readFileSync(path))
+    const known = ifAccessible(() => readFileSync(`${path}.sha256`, 'utf8'))
+    if (known === digestOf()) return path
+    if (known !== undefined) await compileProgram(tracer, cacheDirectory)
+    ifAccessible(() => writeFileSync(`${path}.sha256`, digestOf()), 'ENOSPC', 'EDQUOT', 'EROFS')
+    return path
   } catch (error) {
     throw new LocalOnly(`${tracer.name} cannot be built: ${messageOf(error)}`, { cause: error })
   }

@@ -1,10 +1,11 @@
 /** The tracers change only together with their version, and do not change what the dynamic loader finds. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { globSync, readFileSync } from 'node:fs'
+import { globSync, readFileSync, truncateSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { isPureSymbol } from '../../../src/compile/plugins/pure-symbols.ts'
+import { findTracer } from '../../../src/compile/trace/tracer.ts'
 import { PLUGIN_TRACER, TRACER } from '../../../src/install/tracers.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { directoryWith } from '../../support/directory-with.ts'
@@ -21,6 +22,18 @@ test('tracers: the version belongs to these sources', () => {
     'raise TRACE_VERSION if any compile can give another trace now, and then update this test',
   )
 })
+
+test(
+  'tracers: a damaged one in the local cache is built again',
+  { skip: lacks('cc') },
+  async () => {
+    const cache = directoryWith({})
+    const path = await findTracer(cache)
+    const bytes = readFileSync(path)
+    truncateSync(path, 10_000)
+    assert.deepEqual(readFileSync(await findTracer(cache)), bytes)
+  },
+)
 
 test('tracers: dlopen and dlsym still see their caller', { skip: lacks('cc') }, () => {
   const cwd = directoryWith({
