@@ -17,6 +17,7 @@ import { LocalOnly } from '../local/local-only.ts'
 import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { ObjectRecord } from '../job/object-record.ts'
+import { findInOlderManifest } from '../job/older-manifests.ts'
 import { allowFallback, fallbackReasonOf, reasonOf } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
@@ -95,7 +96,10 @@ export class Run<P extends KeyedCompile> {
     try {
       // mesh-client.c sends a compile again with this reason after it has lost a resident process.
       const lost = this.#deps.context.env['MESH_CC_LOST']
-      if (lost !== undefined) throw new MeshError('MESH0101', lost)
+      if (lost !== undefined) {
+        this.#fallback = 'other'
+        throw new MeshError('MESH0101', lost)
+      }
       if (!settings.isLocal)
         this.#images.push(...(await Promise.all(imageNames.map((name) => build.image(name)))))
       const hit = await this.#language.recall?.(this.#find)
@@ -132,7 +136,9 @@ export class Run<P extends KeyedCompile> {
     this.#isPlanned = true
     this.#note(`planned with ${plan.placed.size} inputs, as ${plan.key}`)
     const plannedAtMs = context.clock.nowMs()
-    const hit = await this.#find(plan.key)
+    let hit = await this.#find(plan.key)
+    if (this.#recordOf(plan).results.length === 0)
+      hit ??= await findInOlderManifest(this.#cache, plan, this.#splitOf(plan), this.#find)
     if (hit !== undefined) {
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
