@@ -117,6 +117,26 @@ for (const compiler of ['gcc', 'clang'] as const)
         },
       )
 
+      await t.test(
+        'a local compile needs the preprocessor only if the scan was wrong',
+        async () => {
+          const env = { ...envOf('laptop'), MESH_CC_FALLBACK: '' }
+          const compileHere = async (text: string) => {
+            desk.write('here.c', `${MACRO}#include S(x/y/c.h, 0, 0)\n${text}`)
+            const command = `${compiler} -Ilib -c here.c`
+            await succeeds(
+              desk,
+              `${command} -o plain.o && MESH_SOCKET=/nowhere mesh with -- ${command} && cmp here.o plain.o`,
+              env,
+            )
+            return [outcomesOf(await lastBuild(desk, env)), preprocessorRuns('laptop')]
+          }
+          assert.deepEqual(await compileHere(''), [{ local: 1 }, 1])
+          assert.deepEqual(await compileHere('int more;\n'), [{ local: 1 }, 1])
+          assert.deepEqual(await compileHere('int more;\n'), [{ localHit: 1 }, 1])
+        },
+      )
+
       await t.test('a job cannot ask for a secret', async () => {
         desk.write('lib/.env', 'int key = 1234;\n')
         desk.write('secret.c', including('.env'))

@@ -55,8 +55,8 @@ export class CcCompile implements Language<Plan> {
   /** A local run has a CPU, on which its preprocessor runs too. */
   #hasCpu = false
   #learntCount = 0
-  /** The plan of the last local run. */
-  #confirmed: Plan | undefined
+  /** The plan of the last local run, if that has all files which the run has read. */
+  #hashedPlan: Plan | undefined
 
   constructor(deps: LanguageDeps & PlanRequest) {
     if (planner === undefined || planner.isFull) planner = new Planner(deps.context.clock)
@@ -205,13 +205,13 @@ export class CcCompile implements Language<Plan> {
     signal: AbortSignal,
     { isBackground }: LocalRunTerms,
   ): Promise<TracedCompilerOutput | undefined> {
-    // A local compiler sees all files, so its inputs must be hashed, and its secrets known, before it starts.
-    this.#hasCpu = true
-    const plan = (this.#confirmed = await this.confirm(guess))
-    signal.throwIfAborted()
     const { cwd, env, stderr } = this.#deps.context
-    if (plan.command.colour === 'recorded' && stderr.isTty && plan.secret === undefined)
-      return undefined
+    this.#hasCpu = true
+    // Only the original command can record a terminal's colours. It is not traced, so its secrets must be known first.
+    const needsTerminal = guess.command.colour === 'recorded' && stderr.isTty
+    const plan = (this.#hashedPlan = needsTerminal ? await this.confirm(guess) : guess)
+    signal.throwIfAborted()
+    if (needsTerminal && plan.secret === undefined) return undefined
     const printed = await runTraced(
       { cwd, env: { ...env, MESH_TRACE_OUTPUTS: '1' }, gone: signal, isBackground },
       plan.localWords,
@@ -220,8 +220,18 @@ export class CcCompile implements Language<Plan> {
         source: plan.command.source,
       },
     )
-    this.#listIfSecret(plan)
+    if (plan.isTentative && printed?.code === 0 && !this.#hasForeseen(plan, printed)) {
+      // The compiler has read files that were neither hashed before it started nor searched for secrets.
+      this.#hashedPlan = undefined
+      this.#planner.distrust(plan)
+      this.#listIfSecret(await this.confirm(plan))
+    } else this.#listIfSecret(plan)
     return printed
+  }
+
+  #hasForeseen(plan: Plan, printed: TracedCompilerOutput): boolean {
+    const result = packLocalCompileResult(plan, printed)
+    return result !== undefined && !this.#verify(plan, result, parseTrace(printed.trace), false)
   }
 
   /** Call it right after the verification, since the proof's nodes follow later changes of the files. */
@@ -236,8 +246,9 @@ export class CcCompile implements Language<Plan> {
   }
 
   /** A local compile is cached if its traced file accesses match the predicted inputs, and those are unchanged. */
-  async pack(guess: Plan, compiled: LocalCompileResult): Promise<CacheableResult> {
-    const plan = this.#confirmed ?? guess
+  async pack(_: Plan, compiled: LocalCompileResult): Promise<CacheableResult> {
+    const plan = this.#hashedPlan
+    if (plan === undefined) return { mismatch: undefined }
     const result = packLocalCompileResult(plan, compiled)
     const after = result && (await this.plan().catch(() => undefined))
     if (!result || after?.key !== plan.key || hasChangedSince(after, compiled.startWallMs))
