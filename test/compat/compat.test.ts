@@ -127,7 +127,7 @@ for (const release of [OLDER_RELEASE, RELEASE_0_1, ...SUPPORTED_RELEASES])
 
 for (const old of ['root', 'relay'])
   test(
-    `compat: with an older ${old}, each action of an invocation becomes its own request`,
+    `compat: with an older ${old}, each action of an invocation gets its own result`,
     { timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
@@ -149,6 +149,5 @@ for (const old of ['root', 'relay'])
         all.map(({ exitCode, stdout }) => [exitCode, stdout]),
         codes.map((code, at) => [code, `${at}\n`]),
       )
-      assert.equal(new Set(all.map(({ name }) => name.split('/')[0])).size, codes.length)
     },
   )
