@@ -6,7 +6,7 @@ import {
   RequestView as RequestViewSchema,
   type RequestView,
 } from '../../wire/api/api.ts'
-import { EXIT, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { entryCid } from '../../client/api/entry-cid.ts'
@@ -60,10 +60,16 @@ export async function fetchOrRebuildOutputs(
       })
     for (const name of lost) {
       progress.notice(`no node has the outputs of ${name} any more; it is built again`)
-      await client.call('POST /api/requests/{id}/lost', RequestViewSchema, {
-        id: request.id,
-        query: { derivation: name },
-      })
+      try {
+        await client.call('POST /api/requests/{id}/lost', RequestViewSchema, {
+          id: request.id,
+          query: { derivation: name },
+        })
+      } catch (error) {
+        if (!hasCode(error, 'MESH0120')) throw error
+        // Following the request waits for the root, which may bring the outputs back with it.
+        break
+      }
     }
     const again = await followWithProgress(following, request.id)
     if (again === undefined) return undefined
