@@ -50,7 +50,7 @@ test(
       return {
         outcomes: outcomesOf(await lastBuild(place, more)),
         compilers: all('process').filter((program) => !/^(?:git|\/bin\/sh)$/.test(program)),
-        files: all('file').filter((path) => !/\.(?:facts|stamp|time)$/.test(path)).length,
+        files: all('file').filter((path) => !/\.(?:facts|stamp|time)$/.test(path)),
         hashedBytes: all('hashed').reduce((sum, bytes) => sum + Number(bytes), 0),
         calls: all('call'),
         decisions: readFileSync(log, 'latin1').slice(logBytes),
@@ -61,9 +61,11 @@ test(
       budget: { files: number; hashedBytes: number; calls: number },
     ) => {
       const { compilers, files, hashedBytes, calls } = cost
-      t.diagnostic(JSON.stringify({ ...cost, decisions: undefined, calls: calls.length }))
+      t.diagnostic(
+        JSON.stringify({ ...cost, decisions: undefined, files: files.length, calls: calls.length }),
+      )
       assert.deepEqual(compilers, [])
-      assert(files <= budget.files, `${files} files`)
+      assert(files.length <= budget.files, files.join('\n'))
       assert(hashedBytes <= budget.hashedBytes, `${hashedBytes} bytes were hashed`)
       assert(calls.length <= budget.calls, calls.join('\n'))
     }

@@ -30,5 +30,16 @@ if (process.argv[1]?.includes('warm-main') === true) {
       const { method, path } = Reflect.get(Object(message), 'request')
       fs.writeSync(log, `call ${method} ${path}\n`)
     })
+  // As with a distant root, the first hits of a process must wait for the stamp.
+  let isFirstStamp = true
+  process
+    .getBuiltinModule('diagnostics_channel')
+    .subscribe('http.client.request.start', (message) => {
+      const { path, socket } = Reflect.get(Object(message), 'request')
+      if (path !== '/api/cache-stamp' || !isFirstStamp) return
+      isFirstStamp = false
+      socket.pause()
+      setTimeout(() => socket.resume(), 1_500)
+    })
   process.getBuiltinModule('module').syncBuiltinESMExports()
 }

@@ -38,6 +38,8 @@ import type { LocalRunTerms } from '../build/placement.ts'
 
 /** After this many jobs that lacked a header, the next such job makes the local preprocessor find them all. */
 const LEARNING_JOBS_MAX = 2
+/** How often a record is checked before its compile is planned, if each check is followed by a wait. */
+const RECALLS_MAX = 3
 
 /** Shared by all compiles of the process, usually the resident client. */
 let planner: Planner | undefined
@@ -71,17 +73,20 @@ export class CcCompile implements Language<Plan> {
     this.#mayShareStyle = !deps.settings.isLocal || env['GCC_COLORS'] === undefined
   }
 
-  async recall(find: FindResult): Promise<RecalledHit | undefined> {
+  async recall(find: FindResult, triesLeft = RECALLS_MAX): Promise<RecalledHit | undefined> {
     const { context, record, images } = this.#deps
     const { results } = record()
-    if (results.length === 0 || images.length > 0) return undefined
+    if (results.length === 0 || images.length > 0 || triesLeft === 0) return undefined
     const arrival = this.#arrival ?? this.#planner.epoch
     for (const recalled of await this.#planner.recall(this.#deps, results, arrival)) {
       const { entry, files, localWords, object } = recalled
       const checkedAtMs = context.clock.nowMs()
       const result = await find(entry.key)
       // After a wait for the mesh's stamp, the files need another check.
-      if (context.clock.nowMs() - checkedAtMs > UNCHECKED_MS_MAX) return undefined
+      if (context.clock.nowMs() - checkedAtMs > UNCHECKED_MS_MAX) {
+        this.#arrival = this.#planner.epoch
+        return await this.recall(find, triesLeft - 1)
+      }
       if (result === undefined) continue
       const trace = {
         removed: entry.removed,
