@@ -64,8 +64,8 @@ test(
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
     await desk.untilReady('one')
-    using warm = withWarmProcess(desk)
     using project = projectDirectory()
+    using warm = withWarmProcess(desk)
     const cache = `${project.path}/spare/cache`
     const place = { directory: project.path, env: { ...desk.env, MESH_CC_CACHE: cache } }
     await succeeds(place, SET_UP)

@@ -34,8 +34,8 @@ test(
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
     const desk = mesh.desk(node)
     await desk.untilReady('one')
-    using _ = withWarmProcess(desk)
     using top = projectDirectory()
+    using _ = withWarmProcess(desk)
     const checkoutOf = (name: string, files: Readonly<Record<string, string>> = FILES) => {
       const directory = join(top.path, name)
       for (const [path, text] of Object.entries({ ...files, 'out/.keep': '' })) {

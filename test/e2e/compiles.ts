@@ -1,7 +1,7 @@
 /** Helpers for the `mesh cc` tests: a shell, and the statistics of the last build. */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
-import { mkdtempDisposableSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
 import { z } from 'zod'
 import { BuildReport } from '../../src/wire/jobs/build-report.ts'
 import type { Workplace } from '../cli/mesh-process.ts'
@@ -38,7 +38,12 @@ export async function succeeds(...args: Parameters<typeof shell>): Promise<Said>
 }
 
 /** A directory outside /tmp. A job copies its files below /tmp, which hides faults in how a worker materializes them. */
-export const projectDirectory = () => mkdtempDisposableSync('/var/tmp/mesh-project-')
+export function projectDirectory() {
+  const path = mkdtempSync('/var/tmp/mesh-project-')
+  // A resident process may still write to a cache in it.
+  const remove = () => rmSync(path, { recursive: true, force: true, maxRetries: 5 })
+  return { path, remove, [Symbol.dispose]: remove }
+}
 
 const Stats = z.object({ build: BuildReport.extend({ requests: z.array(z.string()) }) })
 

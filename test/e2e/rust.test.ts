@@ -66,8 +66,8 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))
   await desk.untilReady('solo')
-  using _ = withWarmProcess(desk)
   using top = projectDirectory()
+  using _ = withWarmProcess(desk)
   const open = (name: string, env = {}) =>
     new Checkout(desk, join(top.path, name), { RUST_BIN: join(NEWER_RUST, 'bin'), ...env })
   const first = open('first one').write(WORKSPACE)

@@ -4,6 +4,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { bearerTokenPath } from '../../../src/node/api/web/access.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { order } from '../caches/cache-client.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 import { hashPartOfPath } from '../../../src/nix/store-path.ts'
@@ -122,6 +124,10 @@ test(
     const status = async (): Promise<number> =>
       (await fetch(`${b.file.http}/nix/${hashPartOfPath(path)}.narinfo`)).status
     await upload(a)
+    // Until the root knows a holder, the other node would check by fetching the contents, and then have them.
+    const bytes = readFileSync(join(import.meta.dirname, 'prelude.nix'))
+    const digest = sha256(bytes)
+    assert.deepEqual(await order(a, 'blobs/announce', [{ digest, size: bytes.length }]), [digest])
     await until('the path at the other node', async () => (await status()) === 200 || undefined)
     await a.kill()
     assert.equal(await status(), 404)
