@@ -29,11 +29,11 @@ export function withFigures(page: string): string {
 /** Returns the README with updated figures between its two markers. */
 export function withSummary(readme: string): string {
   if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
-  const taglib = secondsOf('farm.long', 'short C++, 8 machines, first use, mesh: elapsed')
+  const taglib = secondsOf('farm.long', 'a day, clean: elapsed')
   const luabind = secondsOf('projects', 'Boost.MPL: elapsed')
   const edit = secondsOf('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')
   const lines = [
-    `- On eight emulated machines, TagLib builds in ${taglib.mesh}, and with icecream in ${taglib.peer}.`,
+    `- On eight emulated machines, TagLib builds in ${taglib.mesh}, and with ccache and icecream in ${taglib.peer}.`,
     `- Without a spare machine, luabind builds in ${luabind.mesh}, and without mesh in ${luabind.peer}.`,
     `- With the mesh 30 ms away, one edited C file takes ${edit.mesh}, and with plain make ${edit.peer}.`,
   ]
