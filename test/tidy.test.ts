@@ -165,6 +165,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'driver',
     'cc',
     'lto',
+    'tidy',
     'rust',
   ],
   'compile/rust': ['inputs', 'job'],

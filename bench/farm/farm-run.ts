@@ -70,7 +70,8 @@ const copySources = (trial: Trial): Promise<string> =>
 const objectsOf = (trial: Trial): Promise<string> =>
   shell(
     trial,
-    `find ${trial.project.outputs} -name '*.o' ! -path '*/_CMakeLTOTest-*' | sort | xargs sha256sum`,
+    trial.project.result ??
+      `find ${trial.project.outputs} -name '*.o' ! -path '*/_CMakeLTOTest-*' | sort | xargs sha256sum`,
   )
 
 /** Builds without any tool on both cores, which are then as crowded as under a farm. */

@@ -4,6 +4,7 @@
  * All cases take hours, so BENCH_CASES chooses among names such as `Linux, 8 machines, first use, icecream`.
  * `a day` is a series of builds of TagLib beside ccache with icecream. `--long` gives three rounds, in which the tools'
  * order alternates, and the median and range of their ratios. A round is repeated if a peer fails or leaves a worker idle.
+ * `clang-tidy` checks ninja. Its peer is the laptop alone, since icecream and ccache do not run checks.
  * The README's chart needs these cases from one commit, which take an hour:
  * `BENCH_CASES='^short.*first use, (icecream|distcc|mesh)$' npm run bench -- --long farm`
  */
@@ -18,7 +19,7 @@ import {
   type Subject,
 } from '../subject.ts'
 import { buildAlone, buildOnFarm, type BuildCost, type Farm, type Trial } from './farm-run.ts'
-import { DAY, edit, PROJECTS } from './projects.ts'
+import { DAY, edit, LINT, PROJECTS } from './projects.ts'
 import {
   startCcacheWithIcecream,
   startDistcc,
@@ -156,6 +157,26 @@ async function measureDay(trial: Trial, round: number, alone: Alone): Promise<Fi
   return Object.fromEntries(figures)
 }
 
+async function measureLint(trial: Trial, round: number): Promise<Figures> {
+  const alone = await buildAlone(trial)
+  const steps = [
+    { name: 'first use' },
+    { name: 'unchanged' },
+    { name: 'edited header', prepare: edit(trial.project.header) },
+  ]
+  const farms = new Map([['mesh', { start: TOOLS.mesh, machineCount: 8, steps }]])
+  const costs = (await runRound(trial, farms, { round, alone })).get('mesh') ?? []
+  return Object.fromEntries(
+    [...costs].flatMap(([step, { elapsedSeconds, hosts }]) => [
+      [`clang-tidy, ${step}: elapsed`, compared(elapsedSeconds, 's', alone.cpuSeconds)],
+      [
+        `clang-tidy, ${step}: the laptop's CPU time`,
+        compared(hosts.get('laptop')?.all ?? 0, 's', alone.cpuSeconds),
+      ],
+    ]),
+  )
+}
+
 export const subject: Subject = {
   name: 'farm',
   async run(context) {
@@ -177,6 +198,10 @@ export const subject: Subject = {
       if (project === PROJECTS['short C++'] && isChosen('a day'))
         await inRounds(async (round) => await measureDay(trial, round, await getAlone()))
     }
+    if (isChosen('clang-tidy'))
+      await inRounds((round) =>
+        measureLint({ ...context, project: LINT, checkout: checkout.path }, round),
+      )
     return figures
   },
 }

@@ -9,6 +9,8 @@ export interface Project {
   readonly build: string
   /** The directories of the objects. */
   readonly outputs: string
+  /** Prints what each tool must leave as it would be without it, if that is not the objects. */
+  readonly result?: string
   /** A header that most sources include. */
   readonly header: string
 }
@@ -31,6 +33,14 @@ export const PROJECTS = {
   'long C++': { ...CMAKE, sources: 'ninja-build', header: 'src/util.h' },
   'short C++': { ...CMAKE, sources: 'taglib', header: 'taglib/toolkit/taglib.h' },
 } as const satisfies Record<string, Project>
+
+/** The checks of ninja's own `.clang-tidy`. */
+export const LINT: Project = {
+  ...PROJECTS['long C++'],
+  configure: `${CMAKE.configure} -DCMAKE_EXPORT_COMPILE_COMMANDS=ON`,
+  build: `sh -c 'run-clang-tidy -quiet -p out "$@" >findings || true' lint`,
+  result: String.raw`grep -aE '(warning|error): ' findings >lines; sort lines`,
+}
 
 export function sourcesOf({ sources }: Project): string {
   const directory = process.env['MESH_LARGE_PROJECTS']

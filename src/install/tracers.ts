@@ -19,3 +19,11 @@ export const PLUGIN_TRACER: CProgram = {
   sources: ['../compile/trace/mesh-trace-plugins.c', ...TRACER.sources],
   isPreloaded: true,
 }
+
+export const TIDY_TRACER: CProgram = {
+  name: `mesh-trace-tidy-${TRACE_VERSION}.so`,
+  sources: ['../compile/trace/mesh-trace-tidy.c', ...TRACER.sources],
+  isPreloaded: true,
+}
+
+export const TRACERS: readonly CProgram[] = [TRACER, PLUGIN_TRACER, TIDY_TRACER]

@@ -1,5 +1,6 @@
 /** Display helpers for builds, the open requests to which make, ninja or Bazel add jobs. */
 import { EXIT } from '../base/errors.ts'
+import { plural } from '../base/units.ts'
 import type { RequestView } from '../wire/api/api.ts'
 import type { BuildReport } from '../wire/jobs/build-report.ts'
 import { shortName } from './short-name.ts'
@@ -29,28 +30,64 @@ export interface OutcomeCount {
   readonly count: number
 }
 
-export const jobNounOf = ({ unit = 'compile' }: BuildReport): string => unit
-
-export function reportedOutcomeCounts({ unit, counts }: BuildReport): OutcomeCount[] {
-  const { localHit, remoteHit, remote, local, failed } = counts
-  const outcomes =
-    unit === 'action'
-      ? [
-          // Bazel sees a hit on its local node as a remote hit too.
-          { kind: 'remoteHit', label: 'remote cache hits', count: localHit + remoteHit },
-          { kind: 'remote', label: 'executed on the mesh', count: remote },
-          { kind: 'local', label: 'executed locally', count: local },
-        ]
-      : [
-          { kind: 'localHit', label: 'local cache hits', count: localHit },
-          { kind: 'remoteHit', label: 'remote cache hits', count: remoteHit },
-          { kind: 'remote', label: 'compiled on the mesh', count: remote },
-          { kind: 'local', label: 'compiled locally', count: local },
-        ]
-  return [...outcomes, { kind: 'failed', label: 'failed', count: failed }].filter(
-    ({ count }) => count > 0,
-  )
+/** The outcomes of one kind of work, such as compiles. */
+export interface OutcomeGroup {
+  readonly noun: string
+  readonly total: number
+  readonly failed: number
+  readonly outcomes: readonly OutcomeCount[]
 }
+
+const VERBS = { compile: 'compiled', check: 'checked', action: 'executed' } as const
+
+/** Returns a group for each kind of work in a build. Failures come first, among the groups and in each. */
+export function reportedGroupsOf({
+  unit = 'compile',
+  counts,
+  checks,
+}: BuildReport): OutcomeGroup[] {
+  const less = (name: keyof typeof counts): number =>
+    Math.max(0, counts[name] - (checks?.[name] ?? 0))
+  const others = {
+    ...{ localHit: less('localHit'), remoteHit: less('remoteHit'), remote: less('remote') },
+    ...{ local: less('local'), failed: less('failed') },
+  }
+  const groups = [groupOf(unit, others), ...(checks ? [groupOf('check', checks)] : [])]
+  const used = groups.filter(({ total }) => total > 0)
+  return used.length === 0
+    ? groups.slice(0, 1)
+    : used.toSorted((a, b) => Number(b.failed > 0) - Number(a.failed > 0))
+}
+
+function groupOf(noun: keyof typeof VERBS, counts: BuildReport['counts']): OutcomeGroup {
+  const { localHit, remoteHit, remote, local, failed } = counts
+  // Bazel sees a hit on its local node as a remote hit too.
+  const ownHits = noun === 'action' ? 0 : localHit
+  const outcomes = [
+    { kind: 'failed', label: 'failed', count: failed },
+    { kind: 'localHit', label: 'local cache hits', count: ownHits },
+    { kind: 'remoteHit', label: 'remote cache hits', count: remoteHit + localHit - ownHits },
+    { kind: 'remote', label: `${VERBS[noun]} on the mesh`, count: remote },
+    { kind: 'local', label: `${VERBS[noun]} locally`, count: local },
+  ].filter(({ count }) => count > 0)
+  return { noun, total: sumOutcomeCounts(outcomes), failed, outcomes }
+}
+
+/** Formats outcomes as a list, such as `1 failed, 2 local cache hits`. */
+export const outcomesText = (outcomes: readonly OutcomeCount[]): string =>
+  outcomes
+    .map(({ label, count }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`)
+    .join(', ')
+
+/** Formats a count of each group, such as `3 compiles and 1 check`. */
+export const totalsText = (groups: readonly OutcomeGroup[], of: 'total' | 'failed'): string =>
+  groups
+    .filter((group, at) => at === 0 || group[of] > 0)
+    .map((group) => plural(group[of], group.noun))
+    .join(' and ')
+
+export const localTitleOf = ({ checks }: BuildReport): string =>
+  checks ? 'Run locally' : 'Compiled locally'
 
 /** Returns the job counts to show. A build that goes on has cancelled only jobs that it finished in another way. */
 export function shownCountsOf(

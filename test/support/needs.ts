@@ -32,6 +32,7 @@ const PACKAGES = {
   'clang-22': 'clang-22',
   // `npm run check:static` needs this and shellcheck.
   'clang-format': 'clang-format',
+  'clang-tidy': 'clang-tidy',
   cmake: 'cmake',
   curl: 'curl',
   'docker-registry': 'docker-registry',
@@ -99,6 +100,7 @@ export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
 export const NEWER_COMPILERS = placeOf('MESH_NEWER_COMPILERS', 'compilers')
+export const NEWER_TIDY = placeOf('MESH_NEWER_TIDY', 'tidy')
 export const NEWER_RUST = placeOf('MESH_NEWER_RUST', 'rust')
 export const RUST_PROJECTS = placeOf('MESH_RUST_PROJECTS', 'rust-projects')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
@@ -186,6 +188,11 @@ const MADE = {
   'newer compilers': {
     isThere: () => has(join(NEWER_COMPILERS, 'bin/clang++')),
     command: `scripts/newer-compilers.sh ${NEWER_COMPILERS}`,
+    after: [],
+  },
+  'a newer clang-tidy': {
+    isThere: () => has(join(NEWER_TIDY, 'bin/clang-tidy')),
+    command: `scripts/newer-tidy.sh ${NEWER_TIDY}`,
     after: [],
   },
   'a newer Rust': {

@@ -79,11 +79,11 @@ async function bundleInto(directory: string): Promise<void> {
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { SANDBOX_HELPER } = await import('../../src/worker/sandbox/helper-program.ts')
-  const { PLUGIN_TRACER, TRACER } = await import('../../src/install/tracers.ts')
+  const { TRACERS } = await import('../../src/install/tracers.ts')
   // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
-    for (const program of [SANDBOX_HELPER, TRACER, PLUGIN_TRACER])
+    for (const program of [SANDBOX_HELPER, ...TRACERS])
       await compileProgram(program, join(directory, 'dist/worker/sandbox'), process.arch, {
         isStrict: true,
       })

@@ -171,6 +171,19 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
     assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 360)
   })
 
+  await t.test('checks are counted apart from compiles, and failures come first', async () => {
+    const counts = { ...REPORT.counts, failed: 2 }
+    const checks = { localHit: 10, remoteHit: 0, remote: 8, local: 0, failed: 2 }
+    await report(mesh, { report: { ...REPORT, counts, checks }, isLast: false })
+    await page.getByText('20 checks so far').waitFor()
+    assert.deepEqual(await page.locator('main .counts').allInnerTexts(), [
+      '20 checks so far: 2 failed, 10 local cache hits, 8 checked on the mesh',
+      '105 compiles so far: 80 local cache hits, 1 remote cache hit, 22 compiled on the mesh, 2 compiled locally',
+    ])
+    assert.equal((await rowsOf(page, 'Cache hits and misses of checks'))[0], 'failed 2 10%')
+    await cardOf(page, '2 checks failed').waitFor()
+  })
+
   await t.test('the page of a Bazel build counts actions instead of compiles', async () => {
     const counts = { ...REPORT.counts, local: 0 }
     await report(mesh, { report: { ...REPORT, unit: 'action', counts }, isLast: false })

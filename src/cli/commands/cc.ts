@@ -19,6 +19,8 @@ import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand, type RustCommand } from '../../compile/rust/inputs/command.ts'
 import { remappingsOf } from '../../compile/rust/job/remap.ts'
+import { TidyCheck } from '../../compile/tidy/check.ts'
+import { parseTidyCommand, type TidyCommand } from '../../compile/tidy/command.ts'
 import { distributorOptionsFor } from '../../compile/lto/link.ts'
 import { findReplacedWrapper } from '../../compile/tools/own-settings.ts'
 import { statsLines } from '../../compile/build/stats.ts'
@@ -77,6 +79,8 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
   }
   const crate = parseRustCommand(words)
   if (crate !== undefined) return await compileCrate(context, args, words, crate)
+  const check = parseTidyCommand(words)
+  if (check !== undefined) return await runCheck(context, args, words, check)
   const expanded = expandResponseFiles(words, context.cwd)
   const asGiven = expanded && parseCompileCommand(expanded.words, context.cwd)
   if (expanded === undefined || asGiven === undefined) {
@@ -119,6 +123,22 @@ function compileCrate(
     source: command.source,
     name: `${context.env['CARGO_PKG_NAME'] ?? command.stem} (${basename(command.source)})`,
     open: (deps) => new RustCompile({ ...deps, command }),
+  })
+}
+
+function runCheck(
+  context: Context,
+  args: Arguments,
+  words: readonly string[],
+  command: TidyCommand,
+): Promise<number> {
+  const sources = command.sources.map((path) => resolve(context.cwd, path))
+  return compile(context, args, {
+    words,
+    kind: 'check',
+    source: command.sources[0],
+    object: ['clang-tidy', context.cwd, ...sources].join('\0'),
+    open: (deps) => new TidyCheck(deps, command),
   })
 }
 

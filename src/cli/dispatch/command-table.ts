@@ -246,7 +246,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMin: 0,
     operandsMax: Infinity,
     isCommand: true,
-    sentence: 'Run one compile of gcc or clang on the mesh, or take its result from a cache.',
+    sentence: 'Run gcc, clang or clang-tidy on the mesh, or take the result from a cache.',
     examples: [
       ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'or simply: mesh make'],
       ['cmake -DCMAKE_C_COMPILER_LAUNCHER="mesh;cc" .', 'the same for C++: CMAKE_CXX_…'],

@@ -1,6 +1,6 @@
 /** Runs the command of `mesh with`, with the launchers and a job count. */
 import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
 import type { BuildLog } from '../../compile/build/build-log.ts'
@@ -15,11 +15,12 @@ import {
   withJobCount,
 } from '../../compile/build/job-count.ts'
 import type { MeshContact } from '../../compile/build/mesh-contact.ts'
-import { installLaunchers } from '../../compile/cc/launchers.ts'
+import { installLaunchers, writeTidyLauncher } from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
 import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
 import type { CompileSettings } from '../../compile/local/settings.ts'
+import { bypassAdviceOf, TidyBypassWatch } from '../../compile/tidy/bypass.ts'
 import { findOrderNotice } from '../../compile/tools/goal-order.ts'
 import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -80,6 +81,7 @@ export async function runBuild(
     jobserver: jobserver?.option ?? '',
   })
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
+  using tidy = new TidyBypassWatch(context, command)
   const { code, problem } = await runCommand(
     {
       words: counted.words,
@@ -100,6 +102,14 @@ export async function runBuild(
   const usedJobs = notice === undefined ? offeredJobs : undefined
 
   const { commandMs, commandCpuMs, localLoad, others } = measure()
+  // mesh itself starts clang-tidy by its path, if a check stays local.
+  const path = log.hasBegun && log.stats().checks ? undefined : tidy.path
+  const launcher = path && writeTidyLauncher(context, launchers.env, resolve(cwd, path))
+  if (path && launcher) {
+    const { cmakeDirectory } = directory
+    const advice = bypassAdviceOf({ path, launcher, command, spelling, cmakeDirectory })
+    await stderr.write(`mesh: ${advice}\n`)
+  }
   if (log.hasBegun) {
     log.add({ commandMs, atWallMs: context.clock.wallMs() })
     const meshCpus = mesh?.contact.status?.cpus.total || undefined
@@ -115,7 +125,7 @@ export async function runBuild(
     if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
   } else if (log.exists) log.remove()
   // Configuring with cmake compiles only probes, which need no launcher.
-  else if (obstacle === undefined && !directory.usesCmake && commandCpuMs > BUSY_MS)
+  else if ((obstacle ?? path) === undefined && !directory.usesCmake && commandCpuMs > BUSY_MS)
     await stderr.write(
       'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
     )

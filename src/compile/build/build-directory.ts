@@ -30,6 +30,8 @@ const COMPILER_CALL =
 export interface BuildDirectory {
   /** Whether cmake runs, or may be started to regenerate the build files. */
   readonly usesCmake: boolean
+  /** The build directory, if cmake has configured it. */
+  readonly cmakeDirectory?: string | undefined
   /** The launchers that cmake has recorded as compilers, as it did under version 0.2. */
   readonly launchers?: string | undefined
   /** The make that `cmake --build` starts. */
@@ -93,7 +95,7 @@ function inspectCmakeDirectory(
       )
       .join('')
   const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
-  const found = { usesCmake: true, launchers }
+  const found = { usesCmake: true, cmakeDirectory: directory, launchers }
   if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build')) return found
 
   const hasHook = [LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY].every((name) =>

@@ -28,6 +28,7 @@ const OWN_CANCELS_MAX = 100_000
 const BUILDS_KEPT = 20
 const MAPPINGS_MAX = 16
 const OTHER_REASONS = 'other reasons'
+const NO_COUNTS = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
 const TIME_KINDS = {
   localHit: 'cached',
   remoteHit: 'cached',
@@ -39,6 +40,9 @@ const TIME_KINDS = {
 const CompileLogEntry = z.object({
   file: z.string(),
   outcome: z.enum(['localHit', 'remoteHit', 'remote', 'local', 'failed']),
+  kind: z.literal('check').optional(),
+  /** Set if the exit code is not 0. A check with errors has a result all the same. */
+  hasFailed: z.literal(true).optional(),
   /** How long the compiler ran, and on which node. */
   ms: z.number().optional(),
   node: z.string().optional(),
@@ -116,7 +120,8 @@ export class BuildLog {
   readonly #id: string
   readonly #path: string
   readonly #fallbacks: FallbackCounts = {}
-  readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
+  readonly #counts = { ...NO_COUNTS }
+  #checks: BuildReport['checks']
   readonly #misses = new ReasonTally()
   readonly #local = new ReasonTally()
   readonly #tied = new ReasonTally()
@@ -211,6 +216,7 @@ export class BuildLog {
       name: this.#name,
       requests: [...this.#requests],
       counts: { ...this.#counts },
+      ...(this.#checks && { checks: { ...this.#checks } }),
       misses: this.#misses.list(),
       local: this.#local.list(),
       ...(fallbackTotalOf(this.#fallbacks) > 0 && {
@@ -266,13 +272,15 @@ export class BuildLog {
         })
       this.#lastCompileWallMs = atWallMs
       const file = bounded(line.file)
-      this.#counts[outcome] += 1
+      const counted = line.hasFailed ? 'failed' : outcome
+      this.#counts[counted] += 1
+      if (line.kind === 'check') (this.#checks ??= { ...NO_COUNTS })[counted] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)
       if (local !== undefined) this.#local.add(bounded(local), file)
       if (line.fallback !== undefined)
         this.#fallbacks[line.fallback] = (this.#fallbacks[line.fallback] ?? 0) + 1
       if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file)
-      if (outcome === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
+      if (counted === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
       if (ms !== undefined)
         this.#slowest = [...this.#slowest, { file, ms: Math.round(ms), node: node ?? null }]
           .toSorted((a, b) => b.ms - a.ms)

@@ -280,7 +280,7 @@ export class Build {
     { runHere, onEarly, split, ...hooks }: PlacementHooks,
     signal: AbortSignal,
   ): Promise<PlacedResult<RemoteCompileResult, LocalCompileResult>> {
-    const { job, object, sourceBytes } = plan
+    const { job, object, sourceBytes, costFactor } = plan
     void this.firstStamp()
     const check = this.#checkOf(plan)
     const send = async (
@@ -303,7 +303,10 @@ export class Build {
         return undefined
       }
     }
-    return this.#placement.place({ ...hooks, sourceBytes, send, runHere, lookUp }, signal)
+    return this.#placement.place(
+      { ...hooks, sourceBytes, costFactor, send, runHere, lookUp },
+      signal,
+    )
   }
 
   /** Starts to measure a wait for the mesh. The returned function ends it. */

@@ -15,6 +15,7 @@ export interface TimedObject {
   /** The last run times of the object, in ms. */
   readonly times: { local?: number | undefined; worker?: number | undefined }
   readonly sourceBytes?: number | undefined
+  readonly costFactor?: number | undefined
 }
 
 const averaged = (average: number, sample: number): number =>
@@ -42,19 +43,23 @@ export class CompileTimeEstimator {
   }
 
   /** An object without a record is judged by the size of its source. */
-  of({ times: { local, worker }, sourceBytes = HEADER_BYTES }: TimedObject): CompileEstimate {
-    const bySize = ((sourceBytes + HEADER_BYTES) * this.#sized.ms) / this.#sized.bytes
+  of({
+    times: { local, worker },
+    sourceBytes = HEADER_BYTES,
+    costFactor = 1,
+  }: TimedObject): CompileEstimate {
+    const bySize = (costFactor * (sourceBytes + HEADER_BYTES) * this.#sized.ms) / this.#sized.bytes
     const workerMs = worker ?? (local === undefined ? bySize : local * this.#ratio)
     const isMeasured = (local ?? worker) !== undefined
     return { localMs: local ?? workerMs / this.#ratio, workerMs, isMeasured }
   }
 
   add(object: TimedObject, where: 'local' | 'worker', ms: number): void {
-    const { times, sourceBytes = HEADER_BYTES } = object
+    const { times, sourceBytes = HEADER_BYTES, costFactor = 1 } = object
     const sample = (times[where] = Math.max(1, Math.round(ms)))
     if (times.local !== undefined && times.worker !== undefined)
       this.#ratio = averaged(this.#ratio, times.worker / times.local)
-    const localMs = where === 'local' ? sample : sample / this.#ratio
+    const localMs = (where === 'local' ? sample : sample / this.#ratio) / costFactor
     this.#typicalMs = averaged(this.#typicalMs, localMs)
     this.#sized.bytes += sourceBytes + HEADER_BYTES
     this.#sized.ms += localMs * this.#ratio

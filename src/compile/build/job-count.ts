@@ -5,6 +5,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import { goalOrderEnvOf } from '../tools/goal-order.ts'
 import { makeJobsOf, parseMakeArguments, withMakeFlags } from '../tools/make-command.ts'
 import { hasPresetJobs } from '../tools/own-settings.ts'
+import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
 import { isWaf, MAKE, NINJA, type BuildDirectory } from './build-directory.ts'
 
 /** The variable with the job count, for the build tools that a script starts. */
@@ -45,7 +46,7 @@ export function effectiveJobCount(
     ['meson', ''],
     ['scons', ''],
   ]).get(name)
-  if (inherited === undefined && !NINJA.test(name)) return undefined
+  if (inherited === undefined && !NINJA.test(name) && !isTidyRunner(name)) return undefined
   const options = [...[inherited, ...rest].join(' ').matchAll(JOB_COUNT)]
   return Number(options.at(-1)?.[1]) || undefined
 }
@@ -88,7 +89,7 @@ export function withJobCount(
       }),
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
-  if (takesNinjaJobs(name, env) || (name === 'scons' && isGiven))
+  if (takesNinjaJobs(name, env) || takesTidyJobs(words) || (name === 'scons' && isGiven))
     return { words: [program, `-j${jobs}`, ...rest], env: told }
   if (name === 'meson' && rest[0] === 'compile')
     return { words: [program, 'compile', `-j${jobs}`, ...rest.slice(1)], env: told }

@@ -1,7 +1,13 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
 import { quoteIfNeeded } from '../../base/quote.ts'
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
-import { reportedOutcomeCounts, percentOf, jobNounOf } from '../../views/build.ts'
+import {
+  localTitleOf,
+  outcomesText,
+  percentOf,
+  reportedGroupsOf,
+  totalsText,
+} from '../../views/build.ts'
 import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
 import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
 import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
@@ -41,7 +47,7 @@ export function statsLines(
   return joined([
     chartOf(stats, options.style),
     reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
-    reasonLines('COMPILED LOCALLY', local, options, { rowsMax, command }),
+    reasonLines(localTitleOf(stats).toUpperCase(), local, options, { rowsMax, command }),
     reasonLines('TIED TO THIS PATH BY', tied, options, { rowsMax, command }),
     slowest.length === 0
       ? []
@@ -73,13 +79,14 @@ export function summaryLines(
   if (compileCountOf(stats) === 0) return link
   if (stats.fallbacks !== undefined || (stats.timing?.elapsedMs ?? 0) >= LONG_BUILD_MS)
     return ['', ...tableLines(stats, options, verdict), ...link]
-  const parts = reportedOutcomeCounts(stats).map(
-    ({ label, count }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`,
+  const groups = reportedGroupsOf(stats)
+  const parts = groups.map(
+    ({ noun, outcomes }) => `${groups.length > 1 ? `${noun}s: ` : ''}${outcomesText(outcomes)}`,
   )
   const reason = stats.local.find((one) => !isUsual(one))?.reason
   const time = stats.timing ? ` in ${formatDuration(stats.timing.elapsedMs)}` : ''
-  const total = plural(compileCountOf(stats), jobNounOf(stats))
-  const line = `${stats.name}: ${total}${time}: ${parts.join(', ')}${reason === undefined ? '' : ` (${reason})`}`
+  const total = totalsText(groups, 'total')
+  const line = `${stats.name}: ${total}${time}: ${parts.join('; ')}${reason === undefined ? '' : ` (${reason})`}`
   const end = verdict.state === 'done' ? [] : [...failedLines(stats), verdict.text]
   return [printableLine([line, ...end, ...link.slice(1)].join('; '))]
 }
@@ -94,7 +101,7 @@ function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerd
     reasons.every(isUsual)
       ? []
       : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
-  const local = unusual('COMPILED LOCALLY', stats.local)
+  const local = unusual(localTitleOf(stats).toUpperCase(), stats.local)
   if (verdict.state !== 'done') return joined([chart, local, [...failedLines(stats), verdict.text]])
   // The build has succeeded, so it has expected any compile that failed.
   return joined([
@@ -114,13 +121,17 @@ const failedLines = ({ failed }: BuildStats): string[] =>
 
 function chartOf(stats: BuildStats, style: Style): string[] {
   const { name, requests } = stats
-  const total = compileCountOf(stats)
+  const groups = reportedGroupsOf(stats)
   const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
-  const bars = reportedOutcomeCounts(stats).map(({ label, count }) => {
-    const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
-    return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
-  })
-  return [`${printableLine(name)}: ${plural(total, jobNounOf(stats))}${where}`, ...bars]
+  const width = String(compileCountOf(stats)).length
+  const bars = groups.flatMap(({ noun, total, outcomes }) => [
+    ...(groups.length > 1 ? [plural(total, noun)] : []),
+    ...outcomes.map(({ label, count }) => {
+      const figures = `${String(count).padStart(width)} ${percentOf(count, total).padStart(4)}`
+      return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
+    }),
+  ])
+  return [`${printableLine(name)}: ${totalsText(groups, 'total')}${where}`, ...bars]
 }
 
 function timingLines(

@@ -23,10 +23,11 @@ import {
   STAND_IN,
   type CargoChoices,
 } from '../tools/own-settings.ts'
+import { isClangTidy } from '../tools/tidy-programs.ts'
 import { isCompiler } from './command/compile-command.ts'
 import { hasClient, LauncherWriter } from './launcher-files.ts'
 import { isBuildTool } from './nested-tools.ts'
-import { writeToolHooks } from './tool-hooks.ts'
+import { launcherHomeOf, writeToolHooks } from './tool-hooks.ts'
 
 const PREFIX = 'mesh-cc'
 /** The variable with the compilers' launchers, which the launcher of a build tool adds to PATH for a sub-build. */
@@ -135,7 +136,7 @@ function namesIn(clock: Clock, directory: string): readonly string[] {
   const names =
     listings.get(key) ??
     readdirOrEmptySync(directory).filter(
-      (one) => getsLauncher(one) || isBuildTool(one) || BINUTILS.test(one),
+      (one) => getsLauncher(one) || isBuildTool(one) || isClangTidy(one) || BINUTILS.test(one),
     )
   if (clock.wallMs() - found.ctimeMs > RACY_MS) listings.setNewest(key, names)
   return names
@@ -168,12 +169,26 @@ function pathWith(clock: Clock, PATH: string, launchers: readonly string[]): str
   return entries.toSpliced(Math.max(0, first), 0, ...launchers).join(':')
 }
 
-/** Writes a launcher for each build tool in PATH, and returns their directory. */
+/** Writes a launcher for each build tool and clang-tidy in PATH, and returns their directory. A build by cmake keeps it. */
 function writeToolLaunchers(writer: LauncherWriter, home: string, programs: Programs): string {
-  const tools = new Map(programs.filter(([name]) => isBuildTool(name)))
+  const tools = new Map(programs.filter(([name]) => isBuildTool(name) || isClangTidy(name)))
   const directory = join(home, derivedId('path-tools', JSON.stringify([...tools.values()])))
-  for (const [name, path] of tools) writer.forBuildTool(join(directory, name), path)
+  for (const [name, path] of tools)
+    if (isClangTidy(name)) writer.forCompiler(join(directory, name), path)
+    else writer.forBuildTool(join(directory, name), path)
   return directory
+}
+
+/** Writes a launcher for the clang-tidy at an absolute path, and returns it. `env` has the variables of `installLaunchers`. */
+export function writeTidyLauncher(
+  context: Context,
+  env: Context['env'],
+  path: string,
+): string | undefined {
+  const home = launcherHomeOf(env)
+  if (home === undefined) return undefined
+  const launcher = join(home, derivedId('path-tidy', path), basename(path))
+  return ifAccessible(() => new LauncherWriter(context, home).forCompiler(launcher, path), 'ENOSPC')
 }
 
 /** Writes a launcher for each compiler in PATH, and returns their directories. */

@@ -1,4 +1,4 @@
-/** Adjusts a make, ninja, cmake or cargo that a script below `mesh with` starts. Its launcher asks through `mesh cc`. */
+/** Adjusts a make, ninja, cmake, cargo or run-clang-tidy that a script below `mesh with` starts. Its launcher asks through `mesh cc`. */
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import {
@@ -18,6 +18,7 @@ import {
 import { NO_GOAL_ORDER } from '../tools/goal-order.ts'
 import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
 import { cargoChoicesOf, isRustLauncher } from '../tools/own-settings.ts'
+import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
 import { withCmakeHooks } from './tool-hooks.ts'
 
 type Env = Context['env']
@@ -26,7 +27,9 @@ type Env = Context['env']
 export const ADJUSTED_ENV = 'MESH_ADJUSTED'
 
 export const isBuildTool = (name: string): boolean =>
-  name === 'cargo' || [CMAKE, MAKE, NINJA].some((pattern) => pattern.test(name))
+  name === 'cargo' ||
+  isTidyRunner(name) ||
+  [CMAKE, MAKE, NINJA].some((pattern) => pattern.test(name))
 
 export const isNestedTool = ([program = '']: readonly string[], env: Context['env']): boolean =>
   env[ADJUSTED_ENV] !== undefined && isBuildTool(basename(program))
@@ -44,7 +47,8 @@ export async function runNestedTool(context: Context, given: readonly string[]):
     ...changes.flatMap(([name, value]) => (value === undefined ? ['-u', name] : [])),
     ...changes.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`)),
   ]
-  const takesOption = obstacle === undefined && takesNinjaJobs(basename(program), env)
+  const takesOption =
+    takesTidyJobs(given) || (obstacle === undefined && takesNinjaJobs(basename(program), env))
   return await context.become([
     ...(forEnv.length > 0 ? ['/usr/bin/env', ...forEnv] : []),
     program,

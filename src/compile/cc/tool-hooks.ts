@@ -64,6 +64,10 @@ export function writeToolHooks(
   }
 }
 
+/** Returns the directory of the launchers, from the variables that `writeToolHooks` has returned. */
+export const launcherHomeOf = ({ [CMAKE_CACHE_ENV]: path }: Env): string | undefined =>
+  path && dirname(path)
+
 /** Returns the command and the further variables with which all compiles of a cmake directory reach mesh. */
 export function withCmakeHooks(
   words: readonly string[],

@@ -90,6 +90,8 @@ export interface Language<P extends KeyedCompile> {
   ): Promise<TracedCompilerOutput | undefined>
   /** Verifies a successful local compile. Reads the outputs synchronously, since the build tool may then change them. */
   pack(plan: P, compiled: LocalCompileResult): Promise<CacheableResult>
+  /** The exit code that belongs to the printed result, if a result can have one other than 0. */
+  readonly exitCode?: number | undefined
   print(plan: P, printed: Pick<Result, 'stdout' | 'stderr'>): Promise<void>
 }
 
@@ -97,6 +99,8 @@ export interface CompilerCall<P extends KeyedCompile> {
   /** The command as it was given. */
   readonly words: readonly string[]
   readonly source: string
+  /** Set if the statistics must not count the command as a compile. */
+  readonly kind?: 'check'
   /** Identifies the object before it is planned. */
   readonly object?: string
   /** Names the compile in statistics, in place of the path of its source. */

@@ -357,14 +357,16 @@ export class Run<P extends KeyedCompile> {
     return await this.#deps.originals.run(context, words, signal)
   }
 
-  record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {
-    const { build, source, name, context } = this.#deps
+  record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = this.#language.exitCode ?? 0): number {
+    const { build, source, name, kind, context } = this.#deps
     const path = resolve(context.cwd, source)
     const near = relative(context.cwd, path)
     this.#note([how.outcome, how.node ?? how.local ?? []].flat().join(': '))
     build.log.add({
       file: name ?? (near.length < path.length ? near : path),
       ...how,
+      kind,
+      hasFailed: code !== 0 || undefined,
       local: how.local && build.redactor.text(how.local),
       fallback: how.outcome === 'local' ? this.#fallback : undefined,
       miss: this.#miss,

@@ -3,8 +3,12 @@ import { realpathSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
 import { LibraryResolver } from '../../formats/libraries.ts'
-import { interpreterOf } from '../../io/fs/find-program.ts'
+import { findOnPath, interpreterOf } from '../../io/fs/find-program.ts'
 import { LocalOnly } from '../local/local-only.ts'
+
+/** Programs that a job's script needs in addition to the compiler. */
+const SCRIPT_PROGRAMS = ['cat', 'cp', 'env', 'sort', 'wc']
+export const SCRIPT_PATH = '/usr/bin:/bin'
 
 export interface RuntimeDependencies {
   readonly paths: readonly string[]
@@ -54,3 +58,25 @@ export function findRuntimeDependencies(
 /** In an inherited run path, `$ORIGIN` means the directory of the file that has the run path. */
 const originOf = (rpaths: readonly string[], path: string): string[] =>
   rpaths.map((one) => one.replaceAll(/\$(?:ORIGIN|\{ORIGIN\})/g, dirname(realpathSync(path))))
+
+/** Like `findRuntimeDependencies`, and adds what the script of a job and its tracer need. */
+export function findJobPrograms(
+  programs: readonly string[],
+  plugins: readonly string[],
+  env: Readonly<Record<string, string | undefined>>,
+): RuntimeDependencies {
+  const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
+  const found = findRuntimeDependencies([...programs, '/bin/sh', ...tools, ...plugins], env)
+  const forTracer = found.paths.flatMap((one) =>
+    one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
+  )
+  return { ...found, paths: [...found.paths, ...forTracer] }
+}
+
+/** Whether a program, or the interpreter of a script, loads a preloaded library. */
+export function loads(program: string, library: string): boolean {
+  const elf = readElf(program)
+  return (
+    elf === undefined || (elf.interpreter !== undefined && elf.system === readElf(library)?.system)
+  )
+}

@@ -69,6 +69,15 @@ export const TENTATIVE_SCRIPT = jobScript(`${COMPILE} || {
   esac
 }`)
 
+/** For a program that exits with 1 if it has findings. Those are a result, whose trace has the exit code. */
+export const CHECKER_SCRIPT = jobScript(`${COMPILE}
+code=$?
+case $code:$(cat ${STDERR_FILE}) in
+  1:*'LLVM ERROR'* | 1:*'Error opening output'*) ${FAIL} ;;
+  [01]:*) [ -f ${TRACE_FILE}.log ] && echo "=$code" >>${TRACE_FILE}.log || exit 125 ;;
+  *) ${FAIL} ;;
+esac`)
+
 export type { LayerEntry }
 
 export function generatedFile(path: string, text: string | Buffer): LayerEntry {

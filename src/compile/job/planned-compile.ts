@@ -7,6 +7,8 @@ export interface PlannedCompile {
   readonly object: string
   /** The size of the main source, from which the time of a first compile is estimated. */
   readonly sourceBytes?: number | undefined
+  /** How many times as long as a compile of that size it takes. */
+  readonly costFactor?: number | undefined
   readonly command: { readonly program: string }
   /** Runs once on a worker, to show that the compiler behaves there as it does here. */
   readonly checkJob: CompileJob

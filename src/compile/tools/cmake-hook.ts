@@ -85,6 +85,14 @@ function(_mesh_launch target language tool step rule_name)
   endif()
 endfunction()
 
+# A generator expression may be empty, which turns the check off.
+function(_mesh_launch_tidy target language)
+  get_property(tidy TARGET @{target} PROPERTY @{language}_CLANG_TIDY)
+  if("@{tidy};" MATCHES "^([^;$]*/)?clang-tidy(-[0-9.]+)?;" AND NOT "@{tidy}" MATCHES "^[^;]*/launchers/")
+    set_property(TARGET @{target} PROPERTY @{language}_CLANG_TIDY "@{${LAUNCHER_ENTRY}};@{tidy}")
+  endif()
+endfunction()
+
 # Extends \`used\`.
 function(_mesh_add_to target type)
   get_property(languages GLOBAL PROPERTY ENABLED_LANGUAGES)
@@ -98,6 +106,7 @@ function(_mesh_add_to target type)
     elseif(type STREQUAL "MODULE_LIBRARY")
       _mesh_launch(@{target} @{language} LINKER LINK CREATE_SHARED_MODULE)
     endif()
+    _mesh_launch_tidy(@{target} @{language})
     _mesh_launch(@{target} @{language} COMPILER COMPILE COMPILE_OBJECT)
     if(language MATCHES "^(C|CXX)$")
       list(APPEND used @{launcher})

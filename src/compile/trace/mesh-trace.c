@@ -74,6 +74,13 @@ static void log_status(int is_found)
 #define find_next(name) dlsym(RTLD_NEXT, name)
 #endif
 
+/* mesh-trace-tidy.c includes this file, and defines these. */
+#ifndef FOR_TIDY
+#define base_of(kind, text) ""
+#define is_source(path) (!strcmp(path, source))
+#define enter_directory() (is_surveying ? (void)0 : log_line('!', "another working directory"))
+#endif
+
 static char *variable(const char *name)
 {
 	size_t size = strlen(name);
@@ -148,8 +155,10 @@ __attribute__((noinline)) static void log_part(char kind, const char *text, size
 	if (log_fd < 0) return;
 	if (memchr(text, '\n', size) != NULL) kind = '!', text = refused, size = sizeof refused - 1;
 	size_t mark = (size_t)is_plugin();
-	const struct iovec line[] = {{(void *)"m", mark}, {&kind, 1}, {(void *)text, size}, {(void *)"\n", 1}};
-	if (syscall(SYS_writev, log_fd, line, 4) != (long)(mark + size + 2)) discard_log();
+	const char *base = base_of(kind, text);
+	const struct iovec line[] = {
+		{(void *)"m", mark}, {&kind, 1}, {(void *)base, strlen(base)}, {(void *)text, size}, {(void *)"\n", 1}};
+	if (syscall(SYS_writev, log_fd, line, 5) != (long)(mark + strlen(base) + size + 2)) discard_log();
 }
 
 static void log_line(char kind, const char *text)
@@ -228,7 +237,7 @@ static void log_write(const char *path)
 
 static void log_open(int base, const char *path, int flags, int is_open)
 {
-	if (is_surveying && is_open && !strcmp(path, source)) is_surveying = 0;
+	if (is_surveying && is_open && is_source(path)) is_surveying = 0;
 	char full[PATH_MAX];
 	path = path_at(base, path, full);
 	if (is_open && (flags & O_ACCMODE) != O_RDONLY) log_output(path);
@@ -367,7 +376,7 @@ WRAP_TEST(faccessat, (int base, const char *path, int mode, int flags), (base, p
 WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL);
 	 if (result == NULL) log_of_plugin('d', path))
 WRAP(int, unlink, (const char *path), (path), log_removal(path, result == 0))
-WRAP(int, chdir, (const char *path), (path), if (!is_surveying) log_line('!', "another working directory"))
+WRAP(int, chdir, (const char *path), (path), enter_directory())
 WRAP(void *, localtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))

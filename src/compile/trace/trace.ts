@@ -30,6 +30,9 @@ export interface Trace {
   readonly symbols: string[]
   /** The call stacks with which a plug-in got the status of a file. */
   readonly statusStacks: string[]
+  /** Only for clang-tidy: see mesh-trace-tidy.c and `CHECKER_SCRIPT`. */
+  readonly streamChanges: string[]
+  readonly exitCodes: string[]
 }
 
 const FIELDS: Readonly<Record<string, keyof Trace>> = {
@@ -50,6 +53,8 @@ const FIELDS: Readonly<Record<string, keyof Trace>> = {
   '?': 'absent',
   y: 'symbols',
   S: 'statusStacks',
+  p: 'streamChanges',
+  '=': 'exitCodes',
 }
 
 export function parseTrace(log: Buffer | string): Trace {
@@ -72,6 +77,8 @@ export function parseTrace(log: Buffer | string): Trace {
     absent: [],
     symbols: [],
     statusStacks: [],
+    streamChanges: [],
+    exitCodes: [],
     untraceable: text.includes('\uFFFD') ? ['a name that is not UTF-8'] : [],
   }
   for (const line of text.split('\n'))

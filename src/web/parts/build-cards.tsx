@@ -2,11 +2,13 @@
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
 import {
-  reportedOutcomeCounts,
+  localTitleOf,
+  outcomesText,
+  reportedGroupsOf,
   jobOutcomeCounts,
   percentOf,
   sumOutcomeCounts,
-  jobNounOf,
+  type OutcomeCount,
   shownCountsOf,
 } from '../../views/build.ts'
 import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
@@ -30,28 +32,33 @@ export function BuildReportCounts({
   report,
 }: BuildProps & { readonly report: BuildReport }) {
   const counts = shownCountsOf(request)
-  const parts = [
-    ...reportedOutcomeCounts(report),
-    ...(['cancelled', 'running', 'waiting'] as const)
-      .map((kind) => ({ kind, label: kind, count: counts[kind] }))
-      .filter(({ count }) => count > 0),
-  ]
-  const listed = parts.map(
-    ({ count, label }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`,
-  )
-  if (parts.length === 0) return null
+  const groups = reportedGroupsOf(report)
+  const unfinished = (['cancelled', 'running', 'waiting'] as const)
+    .map((kind) => ({ kind, label: kind, count: counts[kind] }))
+    .filter(({ count }) => count > 0)
+  // The mesh does not know which of its unfinished jobs are checks.
+  const rows =
+    groups.length === 1
+      ? groups.map(({ noun, outcomes }) => ({ noun, outcomes: [...outcomes, ...unfinished] }))
+      : [...groups, { noun: 'other job', outcomes: unfinished }]
   return (
-    <div class="counts">
-      <span class="progress" aria-hidden="true">
-        {parts.map(({ kind, count }) => (
-          <i key={kind} class={`part-${kind}`} style={{ flexGrow: count }} />
+    <>
+      {rows
+        .filter(({ outcomes }) => outcomes.length > 0)
+        .map(({ noun, outcomes }) => (
+          <div class="counts" key={noun}>
+            <span class="progress" aria-hidden="true">
+              {outcomes.map(({ kind, count }) => (
+                <i key={kind} class={`part-${kind}`} style={{ flexGrow: count }} />
+              ))}
+            </span>
+            <span>
+              {plural(sumOutcomeCounts(outcomes), noun)}
+              {request.isOpen === true && ' so far'}: {outcomesText(outcomes)}
+            </span>
+          </div>
         ))}
-      </span>
-      <span>
-        {plural(sumOutcomeCounts(parts), jobNounOf(report))}
-        {request.isOpen === true && ' so far'}: {listed.join(', ')}
-      </span>
-    </div>
+    </>
   )
 }
 
@@ -76,7 +83,7 @@ export function BuildCards({
         {slowest.length + local.length > 0 && (
           <div>
             <Slowest title={`Slowest ${things}`} rows={slowest} />
-            <ReasonsCard title="Compiled locally" reasons={local} />
+            {report && <ReasonsCard title={localTitleOf(report)} reasons={local} />}
           </div>
         )}
       </div>
@@ -123,14 +130,36 @@ function TimingCards({
 }
 
 function HitsAndMisses({ request, report }: BuildProps) {
-  const outcomes = report === undefined ? jobOutcomeCounts(request) : reportedOutcomeCounts(report)
+  const groups = report
+    ? reportedGroupsOf(report)
+    : [{ noun: 'job', outcomes: jobOutcomeCounts(request) }]
+  if (sumOutcomeCounts(groups.flatMap(({ outcomes }) => outcomes)) + request.counts.total === 0)
+    return null
+  return (
+    <>
+      {groups.map(({ noun, outcomes }) => (
+        <OutcomesCard
+          key={noun}
+          title={`Cache hits and misses${groups.length > 1 ? ` of ${noun}s` : ''}`}
+          outcomes={outcomes}
+        />
+      ))}
+    </>
+  )
+}
+
+function OutcomesCard({
+  title,
+  outcomes,
+}: {
+  readonly title: string
+  readonly outcomes: readonly OutcomeCount[]
+}) {
   const total = sumOutcomeCounts(outcomes)
-  if (total + request.counts.total === 0) return null
-  const hits =
-    report === undefined ? request.counts.cached : report.counts.localHit + report.counts.remoteHit
+  const hits = sumOutcomeCounts(outcomes.filter(({ kind }) => /Hit$|^cached$/.test(kind)))
   return (
     <Card
-      title="Cache hits and misses"
+      title={title}
       aside={total > 0 && <span class="dim">hit rate {percentOf(hits, total)}</span>}
     >
       {total === 0 ? (

@@ -1,7 +1,13 @@
 /** Shows a request's failed jobs, each with the tail of its log. */
 import { useContext, useState } from 'preact/hooks'
 import { formatTruncatedList, plural } from '../../base/units.ts'
-import { failedCountOf, failureNote, isBuild, jobNounOf } from '../../views/build.ts'
+import {
+  failedCountOf,
+  failureNote,
+  isBuild,
+  reportedGroupsOf,
+  totalsText,
+} from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { Failure, RequestView } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
@@ -61,11 +67,13 @@ function ReportedFailures({ request, report }: FailuresProps & { readonly report
   const count = report.counts.failed
   if (count === 0 || request.state === 'done') return null
   return (
-    <Card class="failure" title={`${plural(count, jobNounOf(report))} failed`}>
+    <Card class="failure" title={`${totalsText(reportedGroupsOf(report), 'failed')} failed`}>
       <ReportedFileList files={report.failed} count={count} />
       {report.unit !== 'action' && count > request.counts.failed && (
         <p>
-          A compile that ran only locally has no log here. Its errors are in the build's output.
+          {report.checks?.failed
+            ? "A check with errors has no log here, nor has a local compile. The errors are in the build's output."
+            : "A compile that ran only locally has no log here. Its errors are in the build's output."}
         </p>
       )}
     </Card>

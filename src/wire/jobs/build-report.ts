@@ -52,17 +52,21 @@ const BuildTiming = z.object({
 })
 export type BuildTiming = z.infer<typeof BuildTiming>
 
+const Counts = z.object({
+  localHit: count,
+  remoteHit: count,
+  remote: count,
+  local: count,
+  failed: count,
+})
+
 export const BuildReport = z.object({
   /** The unit of the counts: `compile` by default, `action` for Remote Execution API clients. */
   unit: z.enum(['compile', 'action']).optional(),
   /** Compiles by where their result came from. Failed ones count only as failed. */
-  counts: z.object({
-    localHit: count,
-    remoteHit: count,
-    remote: count,
-    local: count,
-    failed: count,
-  }),
+  counts: Counts,
+  /** The part of `counts` that is runs of clang-tidy. Older roots drop it, and show those as compiles. */
+  checks: Counts.optional(),
   /** Reasons for cache misses, most frequent first. */
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
-import { PLUGIN_TRACER, TRACER } from '../../install/tracers.ts'
+import { TRACERS } from '../../install/tracers.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -37,7 +37,7 @@ export async function withTracer(
 ): Promise<(Disposable & { readonly action: Action }) | undefined> {
   if (!isCompile(action) || action.inputs.length > 0) return undefined
   const path = action.env[TRACER_VARIABLE] ?? ''
-  const tracer = [TRACER, PLUGIN_TRACER].find(({ name }) => workerTracerPath(name) === path)
+  const tracer = TRACERS.find(({ name }) => workerTracerPath(name) === path)
   const arch = ARCHITECTURES.get(action.system)
   if (tracer === undefined || arch === undefined) return undefined
   const loading =

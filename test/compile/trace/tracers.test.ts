@@ -6,19 +6,19 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { isPureSymbol } from '../../../src/compile/plugins/pure-symbols.ts'
 import { findTracer } from '../../../src/compile/trace/tracer.ts'
-import { PLUGIN_TRACER, TRACER } from '../../../src/install/tracers.ts'
+import { TRACER, TRACERS } from '../../../src/install/tracers.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks } from '../../support/needs.ts'
 import { DIST } from '../../support/programs.ts'
 
 test('tracers: the version belongs to these sources', () => {
-  const texts = PLUGIN_TRACER.sources.map((path) =>
+  const texts = [...new Set(TRACERS.flatMap(({ sources }) => sources))].map((path) =>
     readFileSync(join(import.meta.dirname, '../../../src/worker', path)),
   )
   assert.equal(
     `${TRACER.name} ${sha256(Buffer.concat(texts)).slice(0, 12)}`,
-    'mesh-trace-2.so ab5cb740d52b',
+    'mesh-trace-2.so 3a533ddd924a',
     'raise TRACE_VERSION if any compile can give another trace now, and then update this test',
   )
 })
@@ -53,7 +53,7 @@ test('tracers: dlopen and dlsym still see their caller', { skip: lacks('cc') }, 
   const printed = globSync(`${DIST}/worker/sandbox/*/mesh-trace*.so`).map((LD_PRELOAD) =>
     execFileSync(join(cwd, 'a.out'), { cwd, env: { LD_PRELOAD }, encoding: 'utf8' }),
   )
-  assert.deepEqual(printed, ['1 1', '1 1'])
+  assert.deepEqual(printed, ['1 1', '1 1', '1 1'])
 })
 
 test('tracers: functions that ask the machine are not pure', () => {

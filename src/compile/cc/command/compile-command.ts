@@ -118,6 +118,14 @@ const headerOptionsIn = (all: readonly Option[]): HeaderOptions => ({
 export const readHeaderOptions = (words: readonly string[]): HeaderOptions =>
   headerOptionsIn(optionsOf(words))
 
+/** Returns a command line without its operands. */
+export const optionWordsOf = (words: readonly string[]): string[] =>
+  optionsOf(words).flatMap((one) => (one.name === '' ? [] : one.words))
+
+/** Returns the options that decide which programs a driver runs and where it looks for headers. */
+export const toolchainWordsOf = (words: readonly string[]): string[] =>
+  optionsOf(words).flatMap((one) => (isOfToolchain(one) ? one.words : []))
+
 /** Parses a compile. Returns undefined for other commands, such as links, probes and `-E`. */
 export function parseCompileCommand(
   words: readonly string[],

@@ -13,15 +13,12 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { runCompiler, type CompilerOutput } from '../../local/run-compiler.ts'
 import { parseTrace, cacheKeyVariables } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
-import { readSmallTextFile } from '../command/response-files.ts'
+import { commandLinesOf, impliedBy, matchesIn, readDriverReport } from './driver-report.ts'
 import { charsetModulesOf, convertsCharsets, findPlugins } from './loaded-libraries.ts'
 import { resolveNativeCpu, type NativeCpu } from './native-cpu.ts'
 import type { CompilerDefaults } from './find-inputs.ts'
-import { findRuntimeDependencies } from '../../inputs/program-files.ts'
+import { findJobPrograms, loads, SCRIPT_PATH } from '../../inputs/program-files.ts'
 
-/** Programs that a job's script needs in addition to the compiler. */
-const SCRIPT_PROGRAMS = ['cat', 'cp', 'env', 'sort', 'wc']
-const SCRIPT_PATH = '/usr/bin:/bin'
 /** Names that a driver looks for below a prefix of `-B` or `COMPILER_PATH`. */
 const BELOW_PREFIX = ['as', 'cc1', 'cc1plus', 'objcopy', 'specs', 'include']
 const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
@@ -99,13 +96,10 @@ export async function probeToolchain(
   const trace = parseTrace(traced?.trace ?? Buffer.alloc(0))
   const variables = cacheKeyVariables(trace).toSorted()
   const isClang = /clang version \d/.test(verbose)
-  const major = Number(/^(?:gcc|.*clang) version (\d+)/m.exec(verbose)?.[1])
-  const [, searchList] =
-    /^#include "\.\.\." search starts here:$([^]*?)^End of search/m.exec(verbose) ?? []
-  if (searchList === undefined || Number.isNaN(major))
-    throw new LocalOnly(`${program} is neither gcc nor clang`)
-  const matches = (pattern: RegExp, text = verbose): string[] =>
-    [...text.matchAll(pattern)].map(([, match = '']) => match)
+  const report = readDriverReport(verbose, cwd)
+  if (report === undefined) throw new LocalOnly(`${program} is neither gcc nor clang`)
+  const { major, searchList, configuration } = report
+  const matches = (pattern: RegExp, text = verbose): string[] => matchesIn(text, pattern)
 
   const path = env['PATH'] ?? SCRIPT_PATH
   const locate = (name: string): string => {
@@ -128,29 +122,20 @@ export async function probeToolchain(
     throw new LocalOnly(
       `${untraceable} cannot be traced: it is linked statically, or for another system`,
     )
-  const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
   const asGiven = commandLinesOf(planned)
   const plugins = await findPlugins(
     command,
     asGiven,
     isClang ? undefined : async () => (await ask([...driver, '-print-file-name=plugin'])).trim(),
   )
-  const configuration = withIncludedFiles(
-    matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
-    cwd,
-  )
   // A spec may load a plug-in only under an option that the probe does not have.
   const loadable = [
     ...plugins,
     ...matches(/-fplugin=([^\s};]*\/[^\s};]+)/g, [...configuration.values()].join('\n')),
   ]
-  const programs = findRuntimeDependencies(
-    [
-      ...compilers,
-      '/bin/sh',
-      ...tools,
-      ...loadable.map((one) => resolve(cwd, one)).filter((one) => existsSync(one)),
-    ],
+  const programs = findJobPrograms(
+    compilers,
+    loadable.map((one) => resolve(cwd, one)).filter((one) => existsSync(one)),
     env,
   )
   const nativeCpu = await resolveNativeCpu(command, {
@@ -161,8 +146,6 @@ export async function probeToolchain(
   })
   const prefixes = [...command.programPrefixes, ...prefixesIn(env)]
 
-  const [installation] = matches(/^Selected GCC installation: (.*)$/gm)
-  const shared = matches(/ -resource-dir "?([^\s"]+)/g).map((one) => join(one, 'share'))
   const quotation = /error: (?:use of undeclared identifier )?(['‘])b['’]/.exec(
     faulty?.stderr.toString() ?? '',
   )?.[1]
@@ -185,36 +168,23 @@ export async function probeToolchain(
     plugins,
     mayLoadPlugins: loadable.length > 0,
     nativeCpu,
-    isConfiguredNative: configuration.values().some((text) => /(?:^|[\s:])-m\w+=native/.test(text)),
-    searchDirectories: [
-      ...matches(/^ (.+)$/gm, searchList),
-      ...matches(/^ignoring (?:nonexistent|duplicate) directory "(.*)"$/gm),
-    ],
-    forced: ['stdc-predef.h', ...matches(/ "?-i(?:nclude|macros)"? "?([^\s"]+)/g, expected)],
-    // Predefined macros without underscores can be expanded inside a computed header name.
-    defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
+    isConfiguredNative: report.isConfiguredNative,
+    searchDirectories: report.searchDirectories,
+    ...impliedBy(expected),
     paths: [
       ...programs.paths,
-      // The preloaded file access tracer needs this part of the C library.
-      ...programs.paths.flatMap((one) =>
-        one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
-      ),
       ...configuration.keys(),
       // The driver reaches these by their own spellings, which may pass through other directories.
       ...[program, ...passes].filter((one) => /^[^/].*\/|\/\.\.\//.test(one)),
       ...loadable,
       ...(convertsCharsets(command) ? charsetModulesOf(programs.paths) : []),
-      // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
-      ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
-      ...matches(/^Candidate multilib: (.*);/gm).map((one) => `${installation}/${one}/crtbegin.o`),
-      ...shared.flatMap((one) => readdirOrEmptySync(one).map((name) => join(one, name))),
+      ...report.paths,
       ...(hasLocale ? localeFiles() : []),
     ],
     named: [...command.toolchainPaths, ...prefixes],
     sought: [...survey.found, ...survey.missing, ...programs.rivals],
     watched: [
-      ...[...survey.read, ...survey.listed, '/etc/ld.so.cache', UTF8_LOCALE, ...shared],
-      ...(installation === undefined ? [] : [`${installation}/..`]),
+      ...[...survey.read, ...survey.listed, '/etc/ld.so.cache', UTF8_LOCALE, ...report.watched],
       ...prefixes.flatMap((one) => BELOW_PREFIX.flatMap((name) => [one + name, `${one}/${name}`])),
     ],
     tracer,
@@ -246,40 +216,12 @@ export async function probeToolchain(
   }
 }
 
-/** Whether a program, or the interpreter of a script, loads a preloaded library. */
-function loads(program: string, library: string): boolean {
-  const elf = readElf(program)
-  return (
-    elf === undefined || (elf.interpreter !== undefined && elf.system === readElf(library)?.system)
-  )
-}
-
 export const splitsDwarf = ({ options }: CompileCommand): boolean =>
   options.some((option) => option.startsWith('-gsplit-dwarf'))
 
 /** Returns the prefixes that variables add to those of `-B`. */
 export const prefixesIn = (env: Where['env']): string[] =>
   ['COMPILER_PATH', 'GCC_EXEC_PREFIX'].flatMap((name) => env[name]?.split(':') ?? [])
-
-/** Returns the text of each configuration file by its path, and of the files that clang's include with `@FILE`. */
-function withIncludedFiles(paths: readonly string[], cwd: string): Map<string, string> {
-  const texts = new Map(paths.map((path) => [path, '']))
-  for (const path of texts.keys()) {
-    const text = readSmallTextFile(resolve(cwd, path)) ?? ''
-    texts.set(path, text)
-    for (const [, name = ''] of text.matchAll(/(?:^|\s)(?:@|--config=)(?:<CFGDIR>\/?)?(\S+)/g)) {
-      const included = resolve(cwd, dirname(path), name)
-      if (!texts.has(included)) texts.set(included, '')
-    }
-  }
-  return texts
-}
-
-/** The commands in the output of `-###`, without the options that name the working directory. */
-const commandLinesOf = (printed: string): string =>
-  (printed.match(/^ .*/gm) ?? [])
-    .join('\n')
-    .replaceAll(/ "-f\w+-compilation-dir(?:=|" ")[^"]*"/g, '')
 
 /** Adds what JSON cannot hold to a probe's result. */
 export const withCheck = (probed: ProbedToolchain): Toolchain => ({

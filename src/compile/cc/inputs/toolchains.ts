@@ -3,6 +3,7 @@ import { basename, dirname, resolve } from 'node:path'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
+import type { CProgram } from '../../../install/c-program.ts'
 import { PLUGIN_TRACER } from '../../../install/tracers.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import type { Context } from '../../../client/invocation/context.ts'
@@ -52,6 +53,20 @@ interface Known {
   held?: { readonly walks: WalkRecord; readonly files: readonly FileNode[]; readonly times: string }
 }
 
+/** Probes a program that has a compiler's driver, but another command line. */
+export interface Prober {
+  /** All that the result depends on, besides the command's program, its files and the environment. */
+  readonly key: unknown
+  readonly tracer: CProgram
+  probe(program: string, tracer: string): Promise<ProbedToolchain>
+}
+
+interface ProbeOptions {
+  readonly cache: LocalCache
+  readonly settings: CompileSettings
+  readonly prober?: Prober
+}
+
 export class ToolchainCache {
   readonly #clock: Clock
   readonly #index: FileIndex
@@ -66,8 +81,9 @@ export class ToolchainCache {
   async of(
     context: Pick<Context, 'cwd' | 'env'>,
     command: CompileCommand,
-    { cache, settings }: { readonly cache: LocalCache; readonly settings: CompileSettings },
+    options: ProbeOptions,
   ): Promise<Toolchain> {
+    const { cache, settings, prober } = options
     const { cwd, env } = context
     const { program, language, toolchainOptions } = command
     const path = env['PATH'] ?? '/usr/bin:/bin'
@@ -75,6 +91,7 @@ export class ToolchainCache {
     const key = JSON.stringify([
       [program, language, toolchainOptions, splitsDwarf(command), convertsCharsets(command)],
       [command.plugins, isTied && cwd, VARIABLES.map((name) => env[name]), settings.directory],
+      prober?.key,
     ])
     // The CPU of `-march=native` and the numbers of inodes hold for one boot. The tracer belongs to an installation.
     const storedKey = (): Digest =>
@@ -87,13 +104,13 @@ export class ToolchainCache {
       if (this.#holds(known, probe) && variables.every((name) => env[name] === probed[name]))
         return probe.toolchain
       // Another compile may have started the next probe meanwhile.
-      if (this.#known.get(key) !== known)
-        return await this.of(context, command, { cache, settings })
+      if (this.#known.get(key) !== known) return await this.of(context, command, options)
     }
     const found = locate(program, { path, cwd })
     const run = async (): Promise<Probe> => {
-      const tracer = await findTracer(settings.directory)
-      const probed = await probeToolchain({ cwd, env }, command, { found, tracer })
+      const tracer = await findTracer(settings.directory, prober?.tracer)
+      const probed = await (prober?.probe(found, tracer) ??
+        probeToolchain({ cwd, env }, command, { found, tracer }))
       const toolchain = withCheck(
         probed.mayLoadPlugins
           ? { ...probed, tracer: await findTracer(settings.directory, PLUGIN_TRACER) }

@@ -140,11 +140,7 @@ export function fixedKeyOf(frame: Frame, compiler: string, { cache }: PlanReques
 export function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
   const { localReason, options, object, dependencyFile = object } = command
   if (localReason !== undefined) throw new LocalOnly(localReason)
-  const steering = command.language.startsWith('objective')
-    ? [...STEERING, ...OBJC_VARIABLES]
-    : STEERING
-  const variable = steering.find((name) => (env[name] ?? '') !== '')
-  if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+  checkVariables(env, command)
   if (command.output !== 'scan' && enablesModules(command)) {
     const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
     const text = map === undefined ? undefined : readSmallTextFile(resolve(cwd, map))
@@ -158,8 +154,15 @@ export function checkCommand({ context: { cwd, env }, command }: PlanRequest): v
     throw new LocalOnly('a path has a line break or is not UTF-8')
 }
 
+/** Throws LocalOnly if a variable steers the compiler. */
+export function checkVariables(env: Context['env'], { language }: CompileCommand): void {
+  const steering = language.startsWith('objective') ? [...STEERING, ...OBJC_VARIABLES] : STEERING
+  const variable = steering.find((name) => (env[name] ?? '') !== '')
+  if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+}
+
 /** Returns the working directory as a compiler records it: `$PWD`, if that refers to the same directory. */
-function spelledCwdOf(index: FileIndex, { cwd, env }: PlanRequest['context']): string {
+export function spelledCwdOf(index: FileIndex, { cwd, env }: PlanRequest['context']): string {
   const { PWD = cwd } = env
   const isSame = PWD.startsWith('/') && index.walk(index.root, PWD)?.node.path === cwd
   if (!isSame || PWD === cwd) return cwd

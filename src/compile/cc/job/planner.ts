@@ -47,7 +47,7 @@ import {
 const HIDDEN_DATA = /\/\.(?:[^/]*$|(?:ssh|gnupg|aws)\/)/
 
 /** The memory for known files, beyond which a planner is replaced. */
-const MEMORY_BYTES_MAX = 64 * 1024 * 1024
+export const MEMORY_BYTES_MAX = 64 * 1024 * 1024
 const DEEP_INCLUDES_MAX = 4_096
 
 interface PlanOptions {
@@ -376,7 +376,7 @@ function needsPreprocessor({ inputs, index, command }: Plan): boolean {
 
 /** Returns a secret among the words of a command and the project's files. */
 export function findSecret(
-  { context, settings }: PlanRequest,
+  { context, settings }: Pick<PlanRequest, 'context' | 'settings'>,
   words: readonly string[],
   files: readonly FileNode[],
 ): string | undefined {
@@ -406,8 +406,8 @@ function nativeReasonOf(
  * Splits the inputs into project and system layers. A system header identical to a project file joins the project's
  * layer: clang identifies files by inode, and duplicates get separate inodes only within one layer.
  */
-function splitInputs(
-  { nodes, systemDirectories }: Inputs,
+export function splitInputs(
+  { nodes, systemDirectories }: Pick<Inputs, 'nodes' | 'systemDirectories'>,
   {
     relocation,
     isClang,

@@ -19,6 +19,14 @@ const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/
 /** Variables that a worker or the job's script sets, whatever this machine has. */
 const SET_IN_JOB = /^(?:HOME|TMPDIR|TZ|(?:OLD)?PWD|LD_PRELOAD|out|MESH_.*|mesh_.*)$/
 
+type Identities = Pick<Delivery, 'toolchain' | 'dependencyFile' | 'inputs' | 'index'>
+
+/** The part of a plan that a trace is compared with. */
+export interface Foreseen
+  extends Identities, Pick<Plan, 'cwdNode' | 'relocation' | 'placed' | 'job' | 'usesDate'> {
+  readonly command: Pick<Plan['command'], 'program' | 'source'>
+}
+
 export interface TracedCompile {
   readonly trace: Trace
   /** The files that the compile wrote, by their paths in the job. */
@@ -31,7 +39,7 @@ export interface TracedCompile {
 
 /** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
 export function findTraceMismatch(
-  plan: Plan,
+  plan: Foreseen,
   observed: TracedCompile,
   env: Context['env'],
 ): string | undefined {
@@ -47,7 +55,7 @@ export function findTraceMismatch(
 }
 
 function mismatchWithPlugins(
-  plan: Plan,
+  plan: Foreseen,
   observed: TracedCompile,
   env: Context['env'],
 ): string | undefined {
@@ -85,7 +93,7 @@ function mismatchWithPlugins(
 }
 
 function fileMismatchOf(
-  plan: Plan,
+  plan: Foreseen,
   { trace, outputs, isHermetic, used }: TracedCompile,
 ): string | undefined {
   const { index, cwdNode, relocation, job, command } = plan
@@ -140,7 +148,7 @@ function fileMismatchOf(
  * Checks that files with equal contents are deduplicated the same way locally and in a job. clang compares inodes; gcc
  * compares mtimes for `#pragma once` and `#import`. In a job, such files have separate inodes and equal mtimes.
  */
-export function identityMismatchOf(plan: Delivery, used: Iterable<FileNode>): string | undefined {
+export function identityMismatchOf(plan: Identities, used: Iterable<FileNode>): string | undefined {
   const groups = [...Map.groupBy(used, ({ digest }) => digest).values()]
   for (const files of groups.filter(({ length }) => length > 1)) {
     const countOf = (valueOf: (file: FileNode) => unknown): number =>
@@ -157,8 +165,8 @@ export function identityMismatchOf(plan: Delivery, used: Iterable<FileNode>): st
 }
 
 /** Whether equal files act as distinct on a worker. Empty ones share an inode, which affects only dependency files. */
-const haveOwnInodes = ({ dependencyFile }: Delivery, files: readonly FileNode[]): boolean =>
+const haveOwnInodes = ({ dependencyFile }: Identities, files: readonly FileNode[]): boolean =>
   files[0]?.size === 0 ? dependencyFile === undefined : allGetSeparateInodes(files)
 
-const mayBeIncludedOnce = ({ inputs, index }: Delivery, files: readonly FileNode[]): boolean =>
+const mayBeIncludedOnce = ({ inputs, index }: Identities, files: readonly FileNode[]): boolean =>
   inputs.marksOthersOnce || files.some((file) => directivesOf(index, file).mayBeOnce)
