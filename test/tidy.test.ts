@@ -166,6 +166,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'cc',
     'lto',
     'tidy',
+    'testing',
     'rust',
   ],
   'compile/rust': ['inputs', 'job'],

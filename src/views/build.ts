@@ -38,21 +38,26 @@ export interface OutcomeGroup {
   readonly outcomes: readonly OutcomeCount[]
 }
 
-const VERBS = { compile: 'compiled', check: 'checked', action: 'executed' } as const
+const VERBS = { compile: 'compiled', check: 'checked', test: 'run', action: 'executed' } as const
 
 /** Returns a group for each kind of work in a build. Failures come first, among the groups and in each. */
 export function reportedGroupsOf({
   unit = 'compile',
   counts,
   checks,
+  tests,
 }: BuildReport): OutcomeGroup[] {
   const less = (name: keyof typeof counts): number =>
-    Math.max(0, counts[name] - (checks?.[name] ?? 0))
+    Math.max(0, counts[name] - (checks?.[name] ?? 0) - (tests?.[name] ?? 0))
   const others = {
     ...{ localHit: less('localHit'), remoteHit: less('remoteHit'), remote: less('remote') },
     ...{ local: less('local'), failed: less('failed') },
   }
-  const groups = [groupOf(unit, others), ...(checks ? [groupOf('check', checks)] : [])]
+  const groups = [
+    groupOf(unit, others),
+    ...(checks ? [groupOf('check', checks)] : []),
+    ...(tests ? [groupOf('test', tests)] : []),
+  ]
   const used = groups.filter(({ total }) => total > 0)
   return used.length === 0
     ? groups.slice(0, 1)
@@ -86,8 +91,8 @@ export const totalsText = (groups: readonly OutcomeGroup[], of: 'total' | 'faile
     .map((group) => plural(group[of], group.noun))
     .join(' and ')
 
-export const localTitleOf = ({ checks }: BuildReport): string =>
-  checks ? 'Run locally' : 'Compiled locally'
+export const localTitleOf = ({ checks, tests }: BuildReport): string =>
+  (checks ?? tests) ? 'Run locally' : 'Compiled locally'
 
 /** Returns the job counts to show. A build that goes on has cancelled only jobs that it finished in another way. */
 export function shownCountsOf(

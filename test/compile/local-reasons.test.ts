@@ -12,9 +12,9 @@ const TOP = join(import.meta.dirname, '../..')
 const HEADING = '## Reasons for a local compile'
 const LITERAL = /(new LocalOnly\(\s*)?(?<![\w\\[])(['"`])((?:\\.|(?!\2).)*)\2/g
 
-/** project-files.ts serves `mesh run`, which has no local fallback. */
+/** cc/project-files.ts serves `mesh run`, which has no local fallback. */
 const sources = globSync(`${TOP}/src/compile/**/*.ts`).filter(
-  (path) => !path.endsWith('/project-files.ts'),
+  (path) => !path.endsWith('/cc/project-files.ts'),
 )
 const literals = sources.flatMap((path) => {
   const code = readFileSync(path, 'utf8')

@@ -59,6 +59,7 @@ const PACKAGES = {
   lintian: 'lintian',
   'llvm-bcanalyzer-22': 'llvm-22',
   make: 'make',
+  meson: 'meson',
   mke2fs: 'e2fsprogs',
   mmdebstrap: 'mmdebstrap arch-test',
   nft: 'nftables',

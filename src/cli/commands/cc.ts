@@ -19,6 +19,7 @@ import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand, type RustCommand } from '../../compile/rust/inputs/command.ts'
 import { remappingsOf } from '../../compile/rust/job/remap.ts'
+import { isWrappedTest, runTest } from '../../compile/testing/run-test.ts'
 import { TidyCheck } from '../../compile/tidy/check.ts'
 import { parseTidyCommand, type TidyCommand } from '../../compile/tidy/command.ts'
 import { distributorOptionsFor } from '../../compile/lto/link.ts'
@@ -60,6 +61,7 @@ export const needsCpu = ([, ...rest]: readonly string[]): boolean =>
 
 async function dispatch(context: Context, args: Arguments): Promise<number> {
   const given = args.operands
+  if (isWrappedTest(given)) return await runTest(context, args, given)
   if (isNestedTool(given, context.env)) return await runNestedTool(context, given)
   const wrapper = findReplacedWrapper(context)
   if (wrapper !== undefined)

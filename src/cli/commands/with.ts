@@ -1,6 +1,7 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { basename } from 'node:path'
 import { sleep } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
 import { quoteIfNeeded } from '../../base/quote.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
@@ -18,6 +19,7 @@ import { MeshContact } from '../../compile/build/mesh-contact.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import { jobCountFor } from '../../compile/build/job-count.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
+import { isHarness } from '../../compile/testing/session.ts'
 import { summaryLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -46,6 +48,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
     'a number above 0',
   )
+  const tests = testChoicesOf(args)
   const identity = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
   const { id } = identity
   const { settings, warning } = await withUsableCache(context, wanted)
@@ -73,6 +76,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
           mesh: mesh && page && { contact: mesh, asked: page.contacted },
           log,
           given,
+          tests,
           env,
           spelling: spellingOf(args),
         })
@@ -114,6 +118,30 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   }
   // An unanswered connection would keep the process alive.
   return isSilent ? context.leave(code) : code
+}
+
+/** Throws MESH0002. */
+function testChoicesOf(args: Arguments): { readonly localPattern: RegExp | undefined } | undefined {
+  const localPattern = args.parsed('local-tests', parsePattern, 'a regular expression')
+  if (!args.flag('tests') && localPattern === undefined) return undefined
+  if (args.flag('tests') && isHarness(args.operands)) return { localPattern }
+  const problem = args.flag('tests')
+    ? `--tests needs ctest or meson test as its command, not ${args.operands[0]}`
+    : '--local-tests needs --tests'
+  throw new MeshError('MESH0002', `mesh with: ${problem}`, {
+    hints: [
+      'mesh with --tests -- ctest --test-dir build',
+      'mesh with --tests -- meson test -C build',
+    ],
+  })
+}
+
+function parsePattern(text: string): RegExp | undefined {
+  try {
+    return new RegExp(text)
+  } catch {
+    return undefined
+  }
 }
 
 /** mesh-client.c passes the build's exit code, after its pid, if it has run the build and then lost the resident process. */

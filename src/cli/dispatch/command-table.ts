@@ -236,6 +236,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh with -- cmake -B build -G Ninja', 'once for each build directory of cmake'],
       ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
       ['mesh with -- cargo build --release', 'also check, test and clippy'],
+      ['mesh with --tests -- ctest --test-dir build', 'or: meson test -C build'],
     ],
     exit: "CMD's own.",
     load: async () => (await import('../commands/with.ts')).withMesh,

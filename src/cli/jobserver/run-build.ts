@@ -12,14 +12,24 @@ import {
   isMakeWithoutJobs,
   jobCountFor,
   JOBS_ENV,
+  testJobsOf,
   withJobCount,
 } from '../../compile/build/job-count.ts'
 import type { MeshContact } from '../../compile/build/mesh-contact.ts'
-import { installLaunchers, writeTidyLauncher } from '../../compile/cc/launchers.ts'
+import {
+  installLaunchers,
+  prefixLauncherOf,
+  writeTidyLauncher,
+} from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
 import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
 import type { CompileSettings } from '../../compile/local/settings.ts'
+import {
+  openTestSession,
+  type TestOptions,
+  type TestSession,
+} from '../../compile/testing/session.ts'
 import { bypassAdviceOf, TidyBypassWatch } from '../../compile/tidy/bypass.ts'
 import { findOrderNotice } from '../../compile/tools/goal-order.ts'
 import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
@@ -38,6 +48,8 @@ interface BuildOptions {
   readonly log: BuildLog
   /** The value of `--jobs`. */
   readonly given: number | undefined
+  /** Set by `--tests`. */
+  readonly tests: Pick<TestOptions, 'localPattern'> | undefined
   readonly env: Context['env']
   /** `mesh` with the options that choose its node, for a line that the user may type. */
   readonly spelling: string
@@ -46,7 +58,7 @@ interface BuildOptions {
 export async function runBuild(
   context: SpawningContext,
   command: readonly string[],
-  { settings, mesh, log, given, env, spelling }: BuildOptions,
+  { settings, mesh, log, given, tests, env, spelling }: BuildOptions,
 ): Promise<{ readonly code: number; readonly jobs: number }> {
   const { stdout, stderr, cwd } = context
   const isPlainMake = isMakeWithoutJobs(command, context.env)
@@ -73,7 +85,15 @@ export async function runBuild(
     ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs, env: context.env })
     : undefined
   if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
-  const hooked = withCmakeHooks(command, launched, directory)
+  using session =
+    tests &&
+    (await openTests(
+      context,
+      command,
+      { ...tests, settings, log, jobs: given ?? testJobsOf(jobs) },
+      launchers.env,
+    ))
+  const hooked = session ?? withCmakeHooks(command, launched, directory)
   const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
     skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
     skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
@@ -97,6 +117,7 @@ export async function runBuild(
     context.spawn,
   )
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
+  session?.finish()
   const offeredJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
   // A make that keeps its goals in order passes the count only to its sub-makes.
   const usedJobs = notice === undefined ? offeredJobs : undefined
@@ -125,11 +146,32 @@ export async function runBuild(
     if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
   } else if (log.exists) log.remove()
   // Configuring with cmake compiles only probes, which need no launcher.
-  else if ((obstacle ?? path) === undefined && !directory.usesCmake && commandCpuMs > BUSY_MS)
+  else if (
+    (obstacle ?? path ?? tests) === undefined &&
+    !directory.usesCmake &&
+    commandCpuMs > BUSY_MS
+  )
     await stderr.write(
       'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
     )
   return { code, jobs }
+}
+
+/** Returns undefined, after a line that says why, if the harness must run unchanged. */
+async function openTests(
+  context: Context,
+  command: readonly string[],
+  options: Omit<TestOptions, 'prefix'>,
+  launched: Context['env'],
+): Promise<TestSession | undefined> {
+  const prefix = prefixLauncherOf(launched)
+  const session =
+    prefix === undefined
+      ? 'mesh has no launchers'
+      : await openTestSession(context, command, { ...options, prefix })
+  if (typeof session !== 'string') return session
+  await context.stderr.write(`mesh: the tests run on this machine: ${session}\n`)
+  return undefined
 }
 
 /** scons ignores PATH, unless its project passes that on. */

@@ -27,5 +27,11 @@ export const WITH_SYNTAX: CommandSyntax = {
       name: 'thinlto',
       text: 'also run the ThinLTO back ends of links by clang and lld on the mesh',
     },
+    { name: 'tests', text: 'also run the tests of ctest or meson test on the mesh' },
+    {
+      name: 'local-tests',
+      value: 'REGEX',
+      text: 'with --tests, keep the tests with these names on this machine',
+    },
   ],
 }

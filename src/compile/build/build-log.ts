@@ -40,7 +40,7 @@ const TIME_KINDS = {
 const CompileLogEntry = z.object({
   file: z.string(),
   outcome: z.enum(['localHit', 'remoteHit', 'remote', 'local', 'failed']),
-  kind: z.literal('check').optional(),
+  kind: z.enum(['check', 'test']).optional(),
   /** Set if the exit code is not 0. A check with errors has a result all the same. */
   hasFailed: z.literal(true).optional(),
   /** How long the compiler ran, and on which node. */
@@ -65,6 +65,8 @@ export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
+  /** Only the harness judges a test, so its failure follows its entry. */
+  z.object({ failedTest: z.string(), of: z.enum(['remote', 'local']) }),
   z.object({ capacity: BuildCapacity }),
   z.object({ mapping: PathMapping }),
   z.object({ commandMs: z.number(), atWallMs: z.number() }),
@@ -121,7 +123,7 @@ export class BuildLog {
   readonly #path: string
   readonly #fallbacks: FallbackCounts = {}
   readonly #counts = { ...NO_COUNTS }
-  #checks: BuildReport['checks']
+  readonly #kinds: Pick<BuildReport, 'checks' | 'tests'> = {}
   readonly #misses = new ReasonTally()
   readonly #local = new ReasonTally()
   readonly #tied = new ReasonTally()
@@ -216,7 +218,7 @@ export class BuildLog {
       name: this.#name,
       requests: [...this.#requests],
       counts: { ...this.#counts },
-      ...(this.#checks && { checks: { ...this.#checks } }),
+      ...structuredClone(this.#kinds),
       misses: this.#misses.list(),
       local: this.#local.list(),
       ...(fallbackTotalOf(this.#fallbacks) > 0 && {
@@ -243,8 +245,19 @@ export class BuildLog {
     }
   }
 
+  #takeFailedTest({ failedTest, of }: { failedTest: string; of: 'remote' | 'local' }): void {
+    const { tests } = this.#kinds
+    if (tests === undefined || tests[of] === 0) return
+    for (const counts of [tests, this.#counts]) {
+      counts[of] -= 1
+      counts.failed += 1
+    }
+    if (this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(bounded(failedTest))
+  }
+
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
+    else if ('failedTest' in line) this.#takeFailedTest(line)
     else if ('capacity' in line) this.#capacity = { ...this.#capacity, ...line.capacity }
     else if ('mapping' in line) this.#takeMapping(line.mapping)
     else if ('commandMs' in line)
@@ -274,7 +287,7 @@ export class BuildLog {
       const file = bounded(line.file)
       const counted = line.hasFailed ? 'failed' : outcome
       this.#counts[counted] += 1
-      if (line.kind === 'check') (this.#checks ??= { ...NO_COUNTS })[counted] += 1
+      if (line.kind !== undefined) (this.#kinds[`${line.kind}s`] ??= { ...NO_COUNTS })[counted] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)
       if (local !== undefined) this.#local.add(bounded(local), file)
       if (line.fallback !== undefined)

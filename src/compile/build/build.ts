@@ -309,6 +309,26 @@ export class Build {
     )
   }
 
+  /** Runs a job that no cache has. If it should rather run here, `onIdleCpu` takes the CPU and throws. */
+  async placeUncached(
+    { job, name }: { readonly job: CompileJob; readonly name: string },
+    {
+      onIdleCpu,
+      ...hooks
+    }: Pick<PlacementHooks, 'times' | 'note'> & { readonly onIdleCpu: () => never },
+    signal: AbortSignal,
+  ): Promise<RemoteCompileResult> {
+    const task: CompileTask<RemoteCompileResult, never> = {
+      ...hooks,
+      lookUp: async () => undefined,
+      runHere: async () => onIdleCpu(),
+      send: (stop, { costMs, onRunning }) =>
+        this.#runOnce(job, name, { costMs, onRunning, signal: stop }),
+    }
+    const placed = await this.#placement.place(task, signal)
+    return placed.where === 'mesh' ? placed.result : onIdleCpu()
+  }
+
   /** Starts to measure a wait for the mesh. The returned function ends it. */
   measureWait(): (outcome?: JobOutcome) => MeshWait {
     const { clock } = this.#deps.context

@@ -20,6 +20,10 @@ const DEBIAN_BUILD = /(?:^|\/)(?:dpkg-buildpackage|debian\/rules)$/
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
   Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
 
+/** A harness starts its longest tests first, so it needs only half as many that wait for a worker. */
+export const testJobsOf = (jobs: number, localCpus = availableParallelism()): number =>
+  Math.ceil((jobs + localCpus) / 2)
+
 export const isMakeWithoutJobs = (
   [program = '', ...rest]: readonly string[],
   env: Context['env'],

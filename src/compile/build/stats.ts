@@ -31,6 +31,7 @@ export const USUAL_REASONS = {
   firstCompile: 'first compile of this object here',
   idleCpu: 'a CPU was idle',
   wonRace: 'it ended here before the mesh answered',
+  shortTest: 'it is too short for a worker',
 } as const
 
 export const compileCountOf = ({ counts }: BuildStats): number =>
@@ -83,7 +84,12 @@ export function summaryLines(
   const parts = groups.map(
     ({ noun, outcomes }) => `${groups.length > 1 ? `${noun}s: ` : ''}${outcomesText(outcomes)}`,
   )
-  const reason = stats.local.find((one) => !isUsual(one))?.reason
+  const unusual = stats.counts.local > 0 ? stats.local.find((one) => !isUsual(one)) : undefined
+  const reason =
+    unusual &&
+    (stats.local.length > 1 && stats.tests
+      ? `${unusual.count} because ${unusual.reason}`
+      : unusual.reason)
   const time = stats.timing ? ` in ${formatDuration(stats.timing.elapsedMs)}` : ''
   const total = totalsText(groups, 'total')
   const line = `${stats.name}: ${total}${time}: ${parts.join('; ')}${reason === undefined ? '' : ` (${reason})`}`
@@ -179,7 +185,7 @@ function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableO
   ]
 }
 
-function sharingNotesOf({ unit, counts, local, tied = [], requests }: BuildStats): string[] {
+function sharingNotesOf({ unit, counts, tests, local, tied = [], requests }: BuildStats): string[] {
   if (unit === 'action' || requests.length === 0) return []
   const optional: readonly string[] = [USUAL_REASONS.idleCpu, USUAL_REASONS.wonRace]
   const advice = local.some(({ reason }) => optional.includes(reason))
@@ -193,9 +199,9 @@ function sharingNotesOf({ unit, counts, local, tied = [], requests }: BuildStats
       reasons.reduce((sum, { count }) => sum + count, 0),
       'result',
     )}`
+  const unshared = counts.local - (tests?.local ?? 0)
   return [
-    counts.local > 0 &&
-      `The team does not get ${plural(counts.local, 'result')} compiled here.${advice}`,
+    unshared > 0 && `The team does not get ${plural(unshared, 'result')} compiled here.${advice}`,
     other.length > 0 &&
       `${subjectOf(other)}, ${other.length > 1 ? 'mostly ' : ''}because of ${other[0]?.reason}.`,
     unmapped.length > 0 &&

@@ -179,6 +179,12 @@ function writeToolLaunchers(writer: LauncherWriter, home: string, programs: Prog
   return directory
 }
 
+/** Returns the launcher that takes any command. `env` has the variables of `installLaunchers`. */
+export function prefixLauncherOf(env: Context['env']): string | undefined {
+  const home = launcherHomeOf(env)
+  return home && join(home, PREFIX)
+}
+
 /** Writes a launcher for the clang-tidy at an absolute path, and returns it. `env` has the variables of `installLaunchers`. */
 export function writeTidyLauncher(
   context: Context,

@@ -60,10 +60,45 @@ export function compileAll<P extends KeyedCompile>(
   })
 }
 
-async function inBuild<P extends KeyedCompile>(
+function inBuild<P extends KeyedCompile>(
   context: Context,
   args: Arguments,
   work: (run: RunCall<P>, signal: AbortSignal) => Promise<number>,
+): Promise<number> {
+  return withBuild(context, args, (parts) => {
+    const { build, signal, warning } = parts
+    const runCall: RunCall<P> = async (call, own) => {
+      if (warning !== undefined && mayWarn(own, call.source) && own.isDue?.(warning) !== false)
+        await own.stderr.write(`mesh cc: ${warning}\n`)
+      const run = new Run({ ...call, ...parts, context: own })
+      try {
+        return await run.untilDone(args.all('image'))
+      } catch (error) {
+        if (error instanceof CancelledByUser) build.log.add({ isCancelled: true })
+        else if (!signal.aborted) run.record({ outcome: 'failed' })
+        throw error
+      }
+    }
+    return work(runCall, signal)
+  })
+}
+
+export interface BuildParts {
+  readonly build: Build
+  readonly settings: CompileSettings
+  /** Why the cache is not the one that the user has chosen. */
+  readonly warning: string | undefined
+  readonly localLimiter: LocalCompileLimiter
+  readonly originals: OriginalCommands
+  /** Aborts when the caller is interrupted. */
+  readonly signal: AbortSignal
+}
+
+/** Runs `work` as a part of the caller's build, and resolves to its exit status. */
+export async function withBuild(
+  context: Context,
+  args: Arguments,
+  work: (parts: BuildParts) => Promise<number>,
 ): Promise<number> {
   // A wrapper only waits for this compile, which may need its CPU.
   originals.cpuAbove(context.pid)?.[Symbol.dispose]()
@@ -77,20 +112,8 @@ async function inBuild<P extends KeyedCompile>(
   // The resident background process does not get the user's Ctrl-C, so it treats a disconnect as an interrupt.
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
   const signal = context.gone ?? interrupted.signal
-  const runCall: RunCall<P> = async (call, own) => {
-    if (warning !== undefined && mayWarn(own, call.source) && own.isDue?.(warning) !== false)
-      await own.stderr.write(`mesh cc: ${warning}\n`)
-    const run = new Run({ ...call, context: own, settings, build, localLimiter, originals, signal })
-    try {
-      return await run.untilDone(args.all('image'))
-    } catch (error) {
-      if (error instanceof CancelledByUser) build.log.add({ isCancelled: true })
-      else if (!signal.aborted) run.record({ outcome: 'failed' })
-      throw error
-    }
-  }
   try {
-    return await work(runCall, signal)
+    return await work({ build, settings, warning, localLimiter, originals, signal })
   } catch (error) {
     if (interrupted.signal.aborted) return EXIT_INTERRUPTED
     throw error

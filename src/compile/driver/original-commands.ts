@@ -18,7 +18,11 @@ export class OriginalCommands {
 
   /** Waits for a CPU and runs the command. */
   async run(context: Context, words: readonly string[], signal = context.gone): Promise<number> {
-    const cpu = await this.#localLimiter.acquire(signal)
+    return await this.runOn(await this.#localLimiter.acquire(signal), context, words)
+  }
+
+  /** Runs the command on a CPU that the caller has taken, and then releases that. */
+  async runOn(cpu: Disposable, context: Context, words: readonly string[]): Promise<number> {
     let timer: Timer
     const held = {
       [Symbol.dispose]: (): void => {

@@ -36,6 +36,11 @@ export const isSecretVariable = (
   URL_WITH_PASSWORD.test(value) ||
   findValueIn(secrets, [value]) !== undefined
 
+/** Like `isSecretVariable`, but a value that only says where a secret is does not count. */
+export const isPrivateVariable = (name: string, value: string, secrets: SecretValueSet): boolean =>
+  isSecretVariable(name, value, secrets) &&
+  (!LOCATION.test(value) || findValueIn(secrets, [value]) !== undefined)
+
 /** Returns the secrets in the environment and in the working directory's `.env`. */
 export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): SecretValueSet {
   const dotenv = ifAccessible(() => {

@@ -125,6 +125,8 @@ export interface CompileJob {
   readonly images: readonly Entry[]
   /** This machine's tracer, for workers that have none. Only its name, in `env`, belongs to a key. */
   readonly ownTracer?: LayerEntry
+  /** Set if the result must be neither cached nor audited. */
+  readonly isUncached?: true
 }
 
 /** Makes a job ask its worker for a tracer with the name, and so the version, of this machine's. */
@@ -208,7 +210,11 @@ export function derivationOf(job: CompileJob, output: string): DerivationWithBlo
       tools: [],
       needs: DEFAULT_NEEDS,
       // Disable the silence timeout: the job's script buffers the compiler's output.
-      run: { ...DEFAULT_LIMITS, maxSilentMs: DEFAULT_LIMITS.timeoutMs },
+      run: {
+        ...DEFAULT_LIMITS,
+        maxSilentMs: DEFAULT_LIMITS.timeoutMs,
+        ...(job.isUncached && { cache: false }),
+      },
     },
   }
 }

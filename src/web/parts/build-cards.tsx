@@ -69,7 +69,14 @@ export function BuildCards({
 }: BuildProps & { readonly jobs: readonly JobView[] }) {
   const reported = report?.slowest.length === 0 ? undefined : report?.slowest
   const slowest = useMemo(() => reported ?? slowestOf(jobs), [reported ?? jobs])
-  const things = report === undefined ? 'jobs' : report.unit === 'action' ? 'actions' : 'files'
+  const things =
+    report === undefined
+      ? 'jobs'
+      : report.unit === 'action'
+        ? 'actions'
+        : report.tests
+          ? 'files and tests'
+          : 'files'
   const local = report?.local ?? []
   return (
     <>
@@ -140,7 +147,12 @@ function HitsAndMisses({ request, report }: BuildProps) {
       {groups.map(({ noun, outcomes }) => (
         <OutcomesCard
           key={noun}
-          title={`Cache hits and misses${groups.length > 1 ? ` of ${noun}s` : ''}`}
+          title={
+            noun === 'test'
+              ? 'Tests'
+              : `Cache hits and misses${groups.length > 1 ? ` of ${noun}s` : ''}`
+          }
+          hasCache={noun !== 'test'}
           outcomes={outcomes}
         />
       ))}
@@ -150,9 +162,11 @@ function HitsAndMisses({ request, report }: BuildProps) {
 
 function OutcomesCard({
   title,
+  hasCache,
   outcomes,
 }: {
   readonly title: string
+  readonly hasCache: boolean
   readonly outcomes: readonly OutcomeCount[]
 }) {
   const total = sumOutcomeCounts(outcomes)
@@ -160,7 +174,7 @@ function OutcomesCard({
   return (
     <Card
       title={title}
-      aside={total > 0 && <span class="dim">hit rate {percentOf(hits, total)}</span>}
+      aside={hasCache && total > 0 && <span class="dim">hit rate {percentOf(hits, total)}</span>}
     >
       {total === 0 ? (
         <EmptyState>No job has finished.</EmptyState>

@@ -71,8 +71,8 @@ function ReportedFailures({ request, report }: FailuresProps & { readonly report
       <ReportedFileList files={report.failed} count={count} />
       {report.unit !== 'action' && count > request.counts.failed && (
         <p>
-          {report.checks?.failed
-            ? "A check with errors has no log here, nor has a local compile. The errors are in the build's output."
+          {report.checks?.failed || report.tests?.failed
+            ? "Checks, tests and local compiles have no log here. Their errors are in the build's output."
             : "A compile that ran only locally has no log here. Its errors are in the build's output."}
         </p>
       )}

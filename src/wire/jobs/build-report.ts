@@ -65,8 +65,9 @@ export const BuildReport = z.object({
   unit: z.enum(['compile', 'action']).optional(),
   /** Compiles by where their result came from. Failed ones count only as failed. */
   counts: Counts,
-  /** The part of `counts` that is runs of clang-tidy. Older roots drop it, and show those as compiles. */
+  /** The parts of `counts` that are runs of clang-tidy, and tests. Older roots drop them, and show those as compiles. */
   checks: Counts.optional(),
+  tests: Counts.optional(),
   /** Reasons for cache misses, most frequent first. */
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */

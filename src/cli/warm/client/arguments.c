@@ -7,6 +7,9 @@
 static int is_probe(char **words)
 {
 	int has_operand = 0, preprocesses = 0, may_scan_modules = 0;
+	const char *name = strrchr(*words, '/');
+	/* The arguments of a test mean nothing to mesh. */
+	if (name != NULL && !strcmp(name, "/mesh-test")) return 0;
 	for (char **at = words + 1; *at != NULL; at++) {
 		const char *word = *at, *last = at[-1];
 		int is_file = *last != '-' || !strcmp(last, "-o") || !strcmp(last, "-c") || !strcmp(last, "-S");

@@ -6,7 +6,7 @@ import { cachedParsedSource, pathOfHeader } from './parsed-sources.ts'
 /** Headers, sources, and the inputs of generators that `#line` names. */
 const SOURCE =
   /\.(?:[chit](?:pp|xx|cc|\+\+)?|cc|hh|in[cl]|def|mm?|s|cuh?|moc|gch|yy?|ll?|rl|re|gperf|pyx|xs)$/i
-const PRIVATE_NAME = /(?:^|[._-])(?:secrets?|credentials|passwords?)\./i
+export const PRIVATE_NAME = /(?:^|[._-])(?:secrets?|credentials|passwords?)\./i
 
 /** The files that a compile uses, according to the local preprocessor. */
 interface Uses {

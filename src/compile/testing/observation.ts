@@ -1,0 +1,174 @@
+/**
+ * Decides whether a test has seen on a worker what it would see here. The observer lists each path that the test has
+ * used or looked for, and each must be now as the job had it.
+ */
+import { readFileSync } from 'node:fs'
+import { findItem, identityAt, listingAt, type Item, type View } from './inputs/layer.ts'
+
+/** What a test has left at a path. */
+interface Output {
+  readonly kind: 'file' | 'dir' | 'link'
+  readonly mode: number
+  readonly modifiedAtNs: bigint
+}
+
+export interface Observation {
+  readonly found: ReadonlySet<string>
+  readonly missed: ReadonlySet<string>
+  readonly written: ReadonlySet<string>
+  readonly listed: ReadonlySet<string>
+  readonly started: ReadonlySet<string>
+  /** The files whose contents the test has asked for in vain. */
+  readonly wanted: ReadonlySet<string>
+  readonly outputs: ReadonlyMap<string, Output>
+  /** Why the observer has ended the test, or has no verdict. */
+  readonly doubt: { readonly what: string; readonly detail: string } | undefined
+  readonly end: { readonly code: number } | { readonly signal: number } | undefined
+  readonly ms: number
+  readonly cpuMs: number
+  /** By the worker's clock. */
+  readonly startNs: bigint
+  readonly endNs: bigint
+}
+
+const OUTPUT_KINDS: Readonly<Record<string, Output['kind']>> = { f: 'file', D: 'dir', l: 'link' }
+
+/** The reasons for the observer's doubts. Those in `PASSING` may not hold for the next run. */
+const DOUBTS: Readonly<Record<string, (detail: string) => string>> = {
+  call: (name) => `it uses ${name}, which a sandbox denies or alters`,
+  denied: (path) => `a sandbox has denied its use of ${path}`,
+  device: (path) => `it uses the device ${path}`,
+  network: () => 'it uses the network',
+  write: (path) => `it writes ${path}, outside the project`,
+  update: (path) =>
+    /\.(?:gcda|profraw)$/.test(path) ? 'it counts coverage' : `it updates ${path} in place`,
+  output: (path) => `it leaves ${path}, which cannot come back`,
+  process: () => 'it leaves a process running',
+  input: () => 'it reads its standard input',
+  name: () => 'it uses a name that is too long, has a line break or is not UTF-8',
+  size: () => 'it prints, writes or reads too much',
+  time: () => 'it has exceeded its timeout on a worker',
+  space: () => 'it has lacked memory or disk space on a worker',
+  killed: () => 'it has lacked memory or disk space on a worker',
+  debugger: () => 'it has failed after it saw a tracer',
+}
+const PASSING = /^(?:time|space|killed|debugger)$/
+
+export function parseObservation(trace: Buffer): Observation {
+  const text = trace.toString()
+  const lines = Map.groupBy(text.split('\n'), (line) => line.charAt(0))
+  const textsOf = (kind: string): string[] => lines.get(kind)?.map((line) => line.slice(1)) ?? []
+  const pathsOf = (kind: string): Set<string> => new Set(textsOf(kind))
+  const outputs = Object.entries(OUTPUT_KINDS).flatMap(([letter, kind]) =>
+    textsOf(letter).map((line): [string, Output] => {
+      const [, mode, atNs = '0', path = ''] = /^(\d+) (\d+) (.*)$/s.exec(line) ?? []
+      return [path, { kind, mode: Number(mode), modifiedAtNs: BigInt(atNs) }]
+    }),
+  )
+  const [, what, detail = ''] = /^(\w+) (.*)$/s.exec(textsOf('!')[0] ?? '') ?? []
+  const [, how, number] = /^(exit|signal) (\d{1,3})$/.exec(textsOf('=')[0] ?? '') ?? []
+  const [ms = 0n, cpuMs = 0n, startNs = 0n, endNs = 0n] =
+    textsOf('T')[0]?.match(/\d+/g)?.map(BigInt) ?? []
+  const doubt = what ?? (text.includes('\uFFFD') ? 'name' : undefined)
+  return {
+    ...{ found: pathsOf('+'), missed: pathsOf('-'), written: pathsOf('w'), listed: pathsOf('d') },
+    ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
+    ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
+    doubt: doubt === undefined ? undefined : { what: doubt, detail },
+    end:
+      how === undefined
+        ? undefined
+        : how === 'exit'
+          ? { code: Number(number) }
+          : { signal: Number(number) },
+  }
+}
+
+export interface Refusal {
+  readonly reason: string
+  /** Whether later runs of the test would meet it too. */
+  readonly isLasting: boolean
+}
+
+/** Returns why the test must run here, whatever files a job has. */
+export function refusalOf({ doubt }: Observation): Refusal | undefined {
+  const reason =
+    doubt && Object.hasOwn(DOUBTS, doubt.what) ? DOUBTS[doubt.what]?.(doubt.detail) : undefined
+  return reason === undefined ? undefined : { reason, isLasting: !PASSING.test(doubt?.what ?? '') }
+}
+
+/** How a job's files differ from this machine's, in what the test has used. */
+export interface Differences {
+  /** The paths that exist here, and that the job had not, or not with their contents. */
+  readonly lacked: readonly string[]
+  /** The directories of which it had not all entries. */
+  readonly unlisted: readonly string[]
+  /** The paths that have changed since the job was planned. */
+  readonly changed: readonly string[]
+  /** The paths that only the sandbox has. */
+  readonly foreign: readonly string[]
+}
+
+export function differencesOf(view: View, observation: Observation): Differences {
+  const { found, missed, written, listed, wanted, doubt } = observation
+  const lacked = [...wanted, ...(doubt?.what === 'interpreter' ? [doubt.detail] : [])]
+  const [changed, foreign, unlisted]: [string[], string[], string[]] = [[], [], []]
+  for (const path of found.union(missed).union(written)) {
+    if (path === '/' || path === '/tmp') continue
+    const [then, now] = [findItem(view, path)?.identity, identityAt(path)]
+    if (then === undefined && now !== undefined) lacked.push(path)
+    else if (then !== now) changed.push(path)
+    else if (then === undefined && !missed.has(path) && !written.has(path)) foreign.push(path)
+  }
+  for (const path of listed) {
+    const listings = view.flatMap(({ items }) => items.get(path)?.listing ?? [])
+    if (listings[0] !== listingAt(path)) unlisted.push(path)
+  }
+  return { lacked, unlisted, changed, foreign }
+}
+
+const mentions = new WeakMap<Item, { readonly names: string; readonly found: string | undefined }>()
+
+/** No system call shows that a variable is read. So a withheld one counts as read if a file of the test has its name. */
+export function findMention(
+  view: View,
+  { found }: Observation,
+  names: readonly string[],
+): string | undefined {
+  for (const path of names.length === 0 ? [] : found) {
+    const item = findItem(view, path)
+    if (item?.entry.kind !== 'file' || item.presence !== 'present') continue
+    let known = mentions.get(item)
+    if (known?.names !== names.join()) {
+      const bytes = readFileSync(path)
+      mentions.set(
+        item,
+        (known = { names: names.join(), found: names.find((one) => bytes.includes(one)) }),
+      )
+    }
+    if (known.found !== undefined) return known.found
+  }
+  return undefined
+}
+
+/**
+ * Forgets the temporary files that the test has made and removed, if another test of this run has made one of the same
+ * name here. The two could have run one after the other.
+ */
+export function withoutNamesakes(
+  observation: Observation,
+  isOfOtherTest: (path: string) => boolean,
+): Observation {
+  const { found, missed, written, outputs } = observation
+  const gone = new Set(
+    written
+      .values()
+      .filter((path) => missed.has(path) && !outputs.has(path) && isOfOtherTest(path)),
+  )
+  return {
+    ...observation,
+    found: found.difference(gone),
+    missed: missed.difference(gone),
+    written: written.difference(gone),
+  }
+}

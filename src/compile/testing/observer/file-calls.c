@@ -1,0 +1,304 @@
+/* Follows the system calls that name a file; part of mesh-test.c. */
+
+#define FREE_BYTES_MIN (1L << 20)
+#define NONE (-1)
+
+enum action {
+	LOOK,
+	ACCESS,
+	STAT,
+	STATX,
+	OPEN,
+	START,
+	LIST,
+	CREATE,
+	MAKE_DIRECTORY,
+	CHANGE,
+	REMOVE,
+	RENAME,
+	LINK,
+	SOCKET
+};
+
+/* The numbers are positions of arguments. `flags` has AT_SYMLINK_NOFOLLOW, and `more` depends on the action. */
+static const struct call {
+	long number;
+	enum action action;
+	signed char directory, path, follows, flags, more;
+} CALLS[] = {
+/* clang-format off */
+#ifdef SYS_open
+	{SYS_open, OPEN, NONE, 0, 1, NONE, 1}, {SYS_creat, OPEN, NONE, 0, 1, NONE, NONE},
+	{SYS_stat, STAT, NONE, 0, 1, NONE, 1}, {SYS_lstat, STAT, NONE, 0, 0, NONE, 1},
+	{SYS_access, ACCESS, NONE, 0, 1, NONE, 1}, {SYS_readlink, LOOK, NONE, 0, 0, NONE, NONE},
+	{SYS_getdents, LIST, 0, NONE, 0, NONE, NONE}, {SYS_mkdir, MAKE_DIRECTORY, NONE, 0, 0, NONE, NONE},
+	{SYS_mknod, CREATE, NONE, 0, 0, NONE, NONE}, {SYS_symlink, CREATE, NONE, 1, 0, NONE, NONE},
+	{SYS_chmod, CHANGE, NONE, 0, 1, NONE, NONE}, {SYS_utime, CHANGE, NONE, 0, 1, NONE, NONE},
+	{SYS_utimes, CHANGE, NONE, 0, 1, NONE, NONE}, {SYS_futimesat, CHANGE, 0, 1, 1, NONE, NONE},
+	{SYS_unlink, REMOVE, NONE, 0, 0, NONE, NONE}, {SYS_rmdir, REMOVE, NONE, 0, 0, NONE, NONE},
+	{SYS_rename, RENAME, NONE, 0, 0, NONE, 1}, {SYS_link, LINK, NONE, 0, 0, NONE, 1},
+#endif
+	{SYS_openat, OPEN, 0, 1, 1, NONE, 2}, {SYS_fstat, STAT, 0, NONE, 0, NONE, 1},
+	{SYS_newfstatat, STAT, 0, 1, 1, 3, 2}, {SYS_statx, STATX, 0, 1, 1, 2, 4},
+	{SYS_faccessat, ACCESS, 0, 1, 1, NONE, 2}, {SYS_faccessat2, ACCESS, 0, 1, 1, 3, 2},
+	{SYS_readlinkat, LOOK, 0, 1, 0, NONE, NONE}, {SYS_chdir, LOOK, NONE, 0, 1, NONE, NONE},
+	{SYS_statfs, LOOK, NONE, 0, 1, NONE, NONE}, {SYS_inotify_add_watch, LOOK, NONE, 1, 1, NONE, NONE},
+	{SYS_execve, START, NONE, 0, 1, NONE, NONE}, {SYS_execveat, START, 0, 1, 1, 4, NONE},
+	{SYS_getdents64, LIST, 0, NONE, 0, NONE, NONE}, {SYS_mkdirat, MAKE_DIRECTORY, 0, 1, 0, NONE, NONE},
+	{SYS_mknodat, CREATE, 0, 1, 0, NONE, NONE}, {SYS_symlinkat, CREATE, 1, 2, 0, NONE, NONE},
+	{SYS_fchmod, CHANGE, 0, NONE, 0, NONE, NONE}, {SYS_fchmodat, CHANGE, 0, 1, 1, NONE, NONE},
+	{SYS_utimensat, CHANGE, 0, 1, 1, 3, NONE}, {SYS_truncate, CHANGE, NONE, 0, 1, NONE, NONE},
+	{SYS_unlinkat, REMOVE, 0, 1, 0, NONE, NONE}, {SYS_linkat, LINK, 0, 1, 0, NONE, 3},
+	{SYS_renameat, RENAME, 0, 1, 0, NONE, 3}, {SYS_renameat2, RENAME, 0, 1, 0, NONE, 3},
+	{SYS_connect, SOCKET, NONE, NONE, 1, NONE, NONE}, {SYS_bind, SOCKET, NONE, NONE, 0, NONE, NONE},
+	/* clang-format on */
+};
+
+/* A call that a thread is in. */
+struct pending {
+	struct pending *next;
+	pid_t pid;
+	enum action action;
+	uint64_t buffer;
+	int is_of_image, makes_fresh, replaces_withheld;
+	struct attributes attributes;
+	char path[];
+};
+
+static struct pending *pendings;
+/* Whether the current call overwrites or removes a file whose contents the job lacks. */
+static int replaces_withheld;
+
+/* The kernel's ptrace_syscall_info, which older C libraries lack. */
+struct call_info {
+	uint8_t stop, padding[3];
+	uint32_t abi;
+	uint64_t instruction, stack;
+	union {
+		struct {
+			uint64_t number, words[6];
+		};
+		int64_t result;
+	};
+	uint64_t spare;
+};
+
+/* Returns 0 if the process has been killed meanwhile. */
+static int read_call(pid_t pid, struct call_info *info)
+{
+	if (ptrace(0x420e /* PTRACE_GET_SYSCALL_INFO */, pid, sizeof *info, info) > 0) return 1;
+	if (errno != ESRCH) doubt("unobservable", "");
+	return 0;
+}
+
+/* Reads no page beyond the text's end. A bad address gives an empty text, and the call then fails by itself. */
+static void read_text(pid_t pid, uint64_t address, char text[static PATH_MAX + 1])
+{
+	memset(text, 0, PATH_MAX + 1);
+	for (size_t at = 0, size; address != 0 && at < PATH_MAX && strlen(text) == at; at += size) {
+		size = 4096 - (address + at) % 4096;
+		if (size > PATH_MAX - at) size = PATH_MAX - at;
+		copy_memory(pid, address + at, text + at, size, 0);
+	}
+}
+
+/* A test may have taken a full disk for a failure of its own. */
+static void check_space(void)
+{
+	const char *const places[] = {"/tmp", "/"};
+	struct statvfs space;
+	for (size_t at = 0; at < COUNT_OF(places); at++)
+		if (statvfs(places[at], &space) == 0 && space.f_bavail * space.f_frsize < FREE_BYTES_MIN) doubt("space", "");
+}
+
+static void note_lookup(const struct place *place)
+{
+	if (place->kind != NO_FILE) note(place->path, place->kind == EXISTS ? FOUND : MISSED);
+	require(place, 0);
+}
+
+static int is_own(const struct place *place)
+{
+	return (uses_of(place->path) & WRITTEN) || is_in_fresh_directory(place->path);
+}
+
+/* Call it before the test creates, changes or removes the entry. */
+static void note_write(pid_t pid, struct place *place)
+{
+	static struct place parent;
+	if (place->kind == NO_FILE || is_in_fresh_directory(place->path)) return;
+	if (is_of_kernel(place->path)) {
+		if (is_below(place->path, "/sys") || is_below(place->path, "/proc/sys")) doubt("write", place->path);
+		return;
+	}
+	if (place->kind == NO_PARENT) {
+		/* The call fails here, and would succeed on a machine that has the directory. */
+		drop_last_name(place->path);
+		note(place->path, MISSED);
+		return;
+	}
+	if (!is_below_any(place->path, (const char *const *)spec.roots)) doubt("write", place->path);
+	struct attributes found;
+	replaces_withheld |= find_attributes(place, &found) && found.presence != PRESENT;
+	make_real(place);
+	strcpy(parent.path, place->path);
+	drop_last_name(parent.path);
+	walk(pid, &parent, "", 0);
+	if (place->kind == ABSENT) note_lookup(&parent);
+	if (strcmp(parent.path, "/tmp")) make_real(&parent);
+	note(place->path, WRITTEN);
+}
+
+static void enter_open(pid_t pid, struct place *place, int flags)
+{
+	int exists = place->kind == EXISTS, writes = (flags & O_ACCMODE) != O_RDONLY || (flags & O_TRUNC);
+	int is_fresh = (flags & O_TRUNC) || (flags & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL);
+	if ((flags & O_PATH) || (flags & O_TMPFILE) == O_TMPFILE || (exists && (flags & O_CREAT) && (flags & O_EXCL)))
+		return;
+	if (!is_fresh) require(place, 1);
+	if (exists ? !writes || !S_ISREG(place->status.st_mode) : !(flags & O_CREAT)) return;
+	/* Other tests may update such a file at the same time, as they do with counts for coverage. */
+	if (!is_fresh && place->kind <= ABSENT && !is_own(place) && !is_of_kernel(place->path))
+		doubt("update", place->path);
+	note_write(pid, place);
+}
+
+/* Returns whether the target becomes a directory with only the test's own files. */
+static int enter_move(pid_t pid, enum action action, struct place *from, struct place *to)
+{
+	note_lookup(to);
+	if (from->kind != EXISTS) return 0;
+	int is_directory = S_ISDIR(from->status.st_mode);
+	/* An overlay moves no directory of its image, and the client returns no hard link. */
+	if (is_directory ? !(uses_of(from->path) & FRESH) && !is_in_fresh_directory(from->path)
+					 : action == LINK && !is_own(from))
+		doubt("call", action == LINK ? "a new link to a file of the project" : "a move of a directory of the project");
+	require(from, 1);
+	note_write(pid, from);
+	if (to->kind == EXISTS && S_ISDIR(to->status.st_mode)) note(to->path, LISTED);
+	note_write(pid, to);
+	return is_directory;
+}
+
+static void read_socket_path(pid_t pid, const uint64_t *words, char *text)
+{
+	struct sockaddr_un address = {0};
+	copy_memory(pid, words[1], &address, words[2] < sizeof address ? words[2] : sizeof address, 0);
+	if (address.sun_family != AF_UNIX || *address.sun_path == 0) doubt("network", "");
+	sprintf(text, "%.*s", (int)sizeof address.sun_path, address.sun_path);
+}
+
+static struct pending *take_pending(pid_t pid)
+{
+	struct pending **slot = &pendings;
+	while (*slot != NULL && (*slot)->pid != pid) slot = &(*slot)->next;
+	struct pending *found = *slot;
+	if (found != NULL) *slot = found->next;
+	return found;
+}
+
+/* Handles the start of a call. Returns whether `leave_call` must see its end. */
+static int enter_call(pid_t pid)
+{
+	static struct place place, target;
+	char text[PATH_MAX + 1] = "";
+	struct call_info info;
+	free(take_pending(pid));
+	replaces_withheld = 0;
+	if (!read_call(pid, &info)) return 0;
+	const struct call *call = CALLS;
+	while (call < CALLS + COUNT_OF(CALLS) && call->number != (long)info.number) call++;
+	/* A filter of the test's own asks for a tracer. */
+	if (call == CALLS + COUNT_OF(CALLS)) doubt("call", "seccomp");
+	const uint64_t *words = info.words, more = call->more == NONE ? O_WRONLY | O_CREAT | O_TRUNC : words[call->more];
+	int directory = call->directory == NONE ? AT_FDCWD : (int)words[call->directory], makes_fresh = 0;
+	int follows = call->follows && (call->flags == NONE || !(words[call->flags] & AT_SYMLINK_NOFOLLOW));
+	if (call->action == OPEN && ((more & O_NOFOLLOW) || (more & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL))) follows = 0;
+	if (call->number == SYS_linkat) follows = (words[4] & AT_SYMLINK_FOLLOW) != 0;
+	if (call->action == SOCKET) read_socket_path(pid, words, text);
+	else if (call->path != NONE) read_text(pid, words[call->path], text);
+	resolve(pid, directory, text, follows, &place);
+	/* A descriptor's file was noted when it was opened. */
+	if (*text != 0) note_lookup(&place);
+	int exists = place.kind == EXISTS;
+
+	switch (call->action) {
+	case ACCESS:
+		if (!exists || !(more & W_OK) || is_of_kernel(place.path)) break;
+		/* The job's user owns all files of the image. */
+		if (spec.uid != 0 && !is_below_any(place.path, (const char *const *)spec.roots)) doubt("write", place.path);
+		require(&place, 1);
+		make_real(&place);
+		break;
+	case OPEN: enter_open(pid, &place, (int)more); break;
+	case START:
+		require(&place, 1);
+		if (exists) note(place.path, STARTED);
+		break;
+	case LIST:
+		if (exists && !(uses_of(place.path) & FRESH)) note(place.path, LISTED);
+		break;
+	case SOCKET:
+		if (call->number == SYS_bind && !exists) note_write(pid, &place);
+		break;
+	case CREATE:
+	case MAKE_DIRECTORY:
+		makes_fresh = call->action == MAKE_DIRECTORY;
+		if (!exists) note_write(pid, &place);
+		break;
+	case CHANGE:
+		if (!exists) break;
+		require(&place, 1);
+		note_write(pid, &place);
+		break;
+	case REMOVE:
+		if (!exists) break;
+		check_space();
+		if (S_ISDIR(place.status.st_mode) && !(uses_of(place.path) & FRESH)) note(place.path, LISTED);
+		note_write(pid, &place);
+		break;
+	case RENAME:
+	case LINK:
+		if (call->number == SYS_renameat2 && (words[4] & ~(uint64_t)RENAME_NOREPLACE)) doubt("call", "renameat2");
+		read_text(pid, more, text);
+		resolve(pid, call->directory == NONE ? AT_FDCWD : (int)words[2], text, 0, &target);
+		makes_fresh = enter_move(pid, call->action, &place, &target);
+		break;
+	default: break;
+	}
+	if (place.kind != EXISTS && call->action == LOOK) return 0;
+	const char *path = call->action == RENAME || call->action == LINK ? target.path
+		: place.kind == NO_FILE                                       ? ""
+																	  : place.path;
+	struct pending *pending = allocate(sizeof *pending + strlen(path) + 1);
+	*pending = (struct pending){pendings, pid, call->action, more, 0, makes_fresh, replaces_withheld, {0}};
+	pending->is_of_image = find_attributes(&place, &pending->attributes);
+	strcpy(pending->path, path);
+	pendings = pending;
+	return 1;
+}
+
+static void leave_call(pid_t pid)
+{
+	struct call_info info;
+	struct pending *pending = take_pending(pid);
+	if (pending != NULL && read_call(pid, &info)) {
+		const struct attributes *found = pending->is_of_image ? &pending->attributes : NULL;
+		int error = info.result < 0 ? (int)-info.result : 0;
+		if (error == 0 && pending->action == STAT) correct_stat(pid, pending->buffer, found);
+		if (error == 0 && pending->action == STATX) correct_statx(pid, pending->buffer, found);
+		if (error == 0 && pending->makes_fresh) note(pending->path, FRESH);
+		if (error != 0 && pending->replaces_withheld) {
+			note(pending->path, WANTED);
+			doubt("withheld", pending->path);
+		}
+		if (error == ENOSPC || error == EDQUOT || error == ENOMEM) doubt("space", "");
+		/* The kernel has looked for the program's interpreter, which no call shows. */
+		if (error == ENOENT && pending->action == START && (uses_of(pending->path) & STARTED))
+			doubt("interpreter", pending->path);
+		if (error == EPERM || error == EXDEV || error == EROFS || error == EOPNOTSUPP ||
+			(error == EACCES && spec.uid == 0))
+			doubt("denied", pending->path);
+	}
+	free(pending);
+}

@@ -1,0 +1,265 @@
+/*
+ * The seccomp filter of an observed test; part of mesh-test.c. A call is allowed, goes to file-calls.c, or raises
+ * SIGSYS. Only that last action takes precedence over the errors of the sandbox's own filter, so it shows each call
+ * that the sandbox would deny or alter. The tracer answers those about the user and about extended attributes, and ends
+ * the test at any other.
+ */
+
+#if defined(__x86_64__)
+#define OWN_ABI AUDIT_ARCH_X86_64
+#define RESULT_OF(registers) (registers).rax
+#define WORDS_OF(r) \
+	{ \
+		(r).rdi, (r).rsi, (r).rdx, (r).r10 \
+	}
+#elif defined(__aarch64__)
+#define OWN_ABI AUDIT_ARCH_AARCH64
+#define RESULT_OF(registers) (registers).regs[0]
+#define WORDS_OF(r) \
+	{ \
+		(r).regs[0], (r).regs[1], (r).regs[2], (r).regs[3] \
+	}
+#endif
+
+#define RULES_MAX 1024
+#define OWN_TRAP 0x6d74u
+#define TRAP (SECCOMP_RET_TRAP | OWN_TRAP)
+#define SET_ID_BITS 06000u
+#define UNUSUAL_CLONE \
+	(CLONE_UNTRACED | CLONE_NEWNS | CLONE_NEWUSER | CLONE_NEWPID | CLONE_NEWNET | CLONE_NEWUTS | CLONE_NEWIPC | \
+		CLONE_NEWCGROUP)
+#define NR_FCHMODAT2 452
+
+/* These act only on the test's own processes, memory and descriptors, or tell the time and the hardware. */
+static const short ALLOWED[] = {
+/* clang-format off */
+#ifdef SYS_open
+	SYS_poll, SYS_select, SYS_pipe, SYS_dup2, SYS_pause, SYS_alarm, SYS_fork, SYS_vfork, SYS_getpgrp, SYS_arch_prctl,
+	SYS_time, SYS_epoll_create, SYS_epoll_wait, SYS_eventfd, SYS_signalfd, SYS_inotify_init,
+#endif
+	SYS_read, SYS_write, SYS_close, SYS_lseek, SYS_mmap, SYS_mprotect, SYS_munmap, SYS_brk, SYS_futex, SYS_pread64,
+	SYS_pwrite64, SYS_readv, SYS_writev, SYS_preadv, SYS_pwritev, SYS_preadv2, SYS_pwritev2, SYS_rt_sigaction,
+	SYS_rt_sigprocmask, SYS_rt_sigreturn, SYS_rt_sigpending, SYS_rt_sigtimedwait, SYS_rt_sigqueueinfo, SYS_rt_sigsuspend,
+	SYS_rt_tgsigqueueinfo, SYS_sigaltstack, SYS_sched_yield, SYS_mremap, SYS_msync, SYS_mincore, SYS_madvise, SYS_dup,
+	SYS_dup3, SYS_pipe2, SYS_nanosleep, SYS_clock_nanosleep, SYS_clock_gettime, SYS_clock_getres, SYS_gettimeofday,
+	SYS_getitimer, SYS_setitimer, SYS_timer_create, SYS_timer_settime, SYS_timer_gettime, SYS_timer_getoverrun,
+	SYS_timer_delete, SYS_timerfd_create, SYS_timerfd_settime, SYS_timerfd_gettime, SYS_getpid, SYS_getppid, SYS_gettid,
+	SYS_getpgid, SYS_setpgid, SYS_getsid, SYS_setsid, SYS_exit, SYS_exit_group, SYS_wait4, SYS_waitid, SYS_kill, SYS_tkill,
+	SYS_tgkill, SYS_pidfd_open, SYS_pidfd_send_signal, SYS_uname, SYS_sysinfo, SYS_times, SYS_getrusage, SYS_getrlimit,
+	SYS_setrlimit, SYS_prlimit64, SYS_fcntl, SYS_flock, SYS_fsync, SYS_fdatasync, SYS_ftruncate, SYS_fallocate,
+	SYS_fadvise64, SYS_readahead, SYS_fstatfs, SYS_sendfile, SYS_splice, SYS_tee, SYS_vmsplice, SYS_copy_file_range,
+	SYS_getcwd, SYS_fchdir, SYS_umask, SYS_close_range, SYS_ppoll, SYS_pselect6, SYS_epoll_create1, SYS_epoll_ctl,
+	SYS_epoll_pwait, SYS_eventfd2, SYS_signalfd4, SYS_inotify_init1, SYS_inotify_rm_watch, SYS_memfd_create,
+	SYS_socketpair, SYS_listen, SYS_accept, SYS_accept4, SYS_shutdown, SYS_sendmsg, SYS_recvmsg, SYS_recvfrom,
+	SYS_getsockname, SYS_getpeername, SYS_getsockopt, SYS_setsockopt, SYS_set_tid_address, SYS_set_robust_list, SYS_rseq,
+	SYS_restart_syscall, SYS_getrandom, SYS_membarrier, SYS_prctl, SYS_personality, SYS_getcpu, SYS_getpriority,
+	SYS_sched_getaffinity, SYS_sched_getparam, SYS_sched_getscheduler, SYS_sched_get_priority_max,
+	SYS_sched_get_priority_min, SYS_get_mempolicy,
+	/* clang-format on */
+};
+
+/* The requests that mean the same for any file system. `cp` copies a file that it cannot clone. */
+static const uint32_t ALLOWED_IOCTLS[] = {TCGETS, 0x802c542a /* TCGETS2 */, TIOCGWINSZ, TIOCGPGRP, FIONREAD, FIONBIO,
+	FIOCLEX, FIONCLEX, 0x40049409 /* FICLONE */};
+
+/* The calls with a mode, and its position. The sandbox drops the setuid and setgid bits. */
+static const short MODES[][2] = {
+#ifdef SYS_open
+	{SYS_chmod, 1}, {SYS_creat, 1}, {SYS_mknod, 1},
+#endif
+	{SYS_fchmod, 1}, {SYS_fchmodat, 2}, {SYS_mknodat, 2}};
+
+static struct sock_filter rules[RULES_MAX];
+static unsigned short rule_count;
+
+static void put(unsigned short code, uint32_t value, unsigned char if_true, unsigned char if_false)
+{
+	rules[rule_count++] = (struct sock_filter){code, if_true, if_false, value};
+}
+
+static void load(size_t offset)
+{
+	put(BPF_LD | BPF_W | BPF_ABS, (uint32_t)offset, 0, 0);
+}
+
+static void load_word(int position)
+{
+	load(offsetof(struct seccomp_data, args) + (size_t)position * sizeof(uint64_t));
+}
+
+static void answer(long number, uint32_t action)
+{
+	put(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)number, 0, 1);
+	put(BPF_RET | BPF_K, action, 0, 0);
+}
+
+/* Answers a call if the test of its argument holds. Otherwise the next rule applies. */
+static void answer_if(long number, int position, unsigned short test, uint32_t value, uint32_t action)
+{
+	put(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)number, 0, 4);
+	load_word(position);
+	put(BPF_JMP | test | BPF_K, value, 0, 1);
+	put(BPF_RET | BPF_K, action, 0, 0);
+	load(offsetof(struct seccomp_data, nr));
+}
+
+/* The argument after the flags is a mode only with O_CREAT. */
+static void trap_set_id_open(long number, int flags)
+{
+	put(BPF_JMP | BPF_JEQ | BPF_K, (uint32_t)number, 0, 6);
+	load_word(flags);
+	put(BPF_JMP | BPF_JSET | BPF_K, O_CREAT | (O_TMPFILE & ~O_DIRECTORY), 0, 3);
+	load_word(flags + 1);
+	put(BPF_JMP | BPF_JSET | BPF_K, SET_ID_BITS, 0, 1);
+	put(BPF_RET | BPF_K, TRAP, 0, 0);
+	load(offsetof(struct seccomp_data, nr));
+}
+
+static int install_filter(void)
+{
+	load(offsetof(struct seccomp_data, arch));
+	put(BPF_JMP | BPF_JEQ | BPF_K, OWN_ABI, 1, 0);
+	put(BPF_RET | BPF_K, TRAP, 0, 0);
+	load(offsetof(struct seccomp_data, nr));
+	for (size_t at = 0; at < COUNT_OF(ALLOWED); at++) answer(ALLOWED[at], SECCOMP_RET_ALLOW);
+	for (size_t at = 0; at < COUNT_OF(MODES); at++) answer_if(MODES[at][0], MODES[at][1], BPF_JSET, SET_ID_BITS, TRAP);
+#ifdef SYS_open
+	trap_set_id_open(SYS_open, 1);
+#endif
+	trap_set_id_open(SYS_openat, 2);
+	for (size_t at = 0; at < COUNT_OF(CALLS); at++) answer(CALLS[at].number, SECCOMP_RET_TRACE);
+	for (size_t at = 0; at < COUNT_OF(ALLOWED_IOCTLS); at++)
+		answer_if(SYS_ioctl, 1, BPF_JEQ, ALLOWED_IOCTLS[at], SECCOMP_RET_ALLOW);
+	answer_if(SYS_socket, 0, BPF_JEQ, AF_UNIX, SECCOMP_RET_ALLOW);
+	answer_if(SYS_sendto, 5, BPF_JEQ, 0, SECCOMP_RET_ALLOW);
+	answer_if(SYS_clone, 0, BPF_JSET, UNUSUAL_CLONE, TRAP);
+	answer(SYS_clone, SECCOMP_RET_ALLOW);
+	/* The C library then uses the older calls. */
+	answer(SYS_clone3, SECCOMP_RET_ERRNO | ENOSYS);
+	answer(NR_FCHMODAT2, SECCOMP_RET_ERRNO | ENOSYS);
+	put(BPF_RET | BPF_K, TRAP, 0, 0);
+	const struct sock_fprog program = {rule_count, rules};
+	return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0;
+}
+
+/* Returns 0 if the file exists, and otherwise the call's error. Without an address, `directory` is the file. */
+static long error_of_lookup(pid_t pid, int directory, uint64_t address, int follows)
+{
+	static struct place place;
+	char text[PATH_MAX + 1];
+	read_text(pid, address, text);
+	resolve(pid, directory, text, follows, &place);
+	if (*text == 0) return 0;
+	note_lookup(&place);
+	return place.kind == ABSENT || place.kind == NO_PARENT ? -ENOENT : 0;
+}
+
+static int keeps(uint64_t id, uint32_t own)
+{
+	return (uint32_t)id == own || (uint32_t)id == (uint32_t)-1;
+}
+
+/* A change to the present owner changes nothing. */
+static long change_owner(const uint64_t *ids, long error)
+{
+	if (!keeps(ids[0], spec.uid) || !keeps(ids[1], spec.gid)) doubt("call", "chown");
+	return error;
+}
+
+static long tell_ids(pid_t pid, const uint64_t *addresses, uint32_t id)
+{
+	for (int at = 0; at < 3; at++) copy_memory(pid, addresses[at], &id, sizeof id, 1);
+	return 0;
+}
+
+/* `cp -p` and `sed -i` set a file's mode by an access control list that has only the three usual entries. */
+static long set_mode_by_list(pid_t pid, const uint64_t *words)
+{
+	static struct place place;
+	char name[PATH_MAX + 1];
+	struct {
+		uint32_t version;
+		struct {
+			uint16_t tag, permissions;
+			uint32_t id;
+		} entries[3];
+	} list = {0};
+	read_text(pid, words[1], name);
+	resolve(pid, (int)words[0], "", 0, &place);
+	if (strcmp(name, "system.posix_acl_access") || words[3] != sizeof list || place.kind != EXISTS || !is_own(&place))
+		doubt("call", "setxattr");
+	copy_memory(pid, words[2], &list, sizeof list, 0);
+	mode_t mode = 0;
+	for (size_t at = 0; at < COUNT_OF(list.entries); at++) mode = mode << 3 | (list.entries[at].permissions & 7);
+	return chmod(place.path, (place.status.st_mode & S_ISVTX) | mode) < 0 ? -errno : 0;
+}
+
+static long result_of(pid_t pid, int number, const uint64_t *words)
+{
+	char text[32];
+	long error;
+	switch (number) {
+	case SYS_getuid:
+	case SYS_geteuid: return spec.uid;
+	case SYS_getgid:
+	case SYS_getegid: return spec.gid;
+	case SYS_getresuid: return tell_ids(pid, words, spec.uid);
+	case SYS_getresgid: return tell_ids(pid, words, spec.gid);
+	case SYS_getgroups:
+		if ((int)words[0] != 0 && (size_t)(int)words[0] < spec.group_count) return -EINVAL;
+		if ((int)words[0] != 0) copy_memory(pid, words[1], spec.groups, spec.group_count * sizeof *spec.groups, 1);
+		return (long)spec.group_count;
+	/* `posix_spawn` does this for make. */
+	case SYS_setresuid:
+	case SYS_setresgid:
+		for (int at = 0; at < 3; at++)
+			if (!keeps(words[at], number == SYS_setresuid ? spec.uid : spec.gid)) doubt("call", "setresuid");
+		return 0;
+#ifdef SYS_open
+	case SYS_chown:
+	case SYS_lchown: return change_owner(words + 1, error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_chown));
+#endif
+	case SYS_fchown: return change_owner(words + 1, 0);
+	case SYS_fchownat: return change_owner(words + 2, error_of_lookup(pid, (int)words[0], words[1], 0));
+	/* No file of a job has extended attributes. */
+	case SYS_flistxattr: return 0;
+	case SYS_fgetxattr: return -ENODATA;
+	case SYS_listxattr:
+	case SYS_llistxattr: return error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_listxattr);
+	case SYS_getxattr:
+	case SYS_lgetxattr:
+		error = error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_getxattr);
+		return error == 0 ? -ENODATA : error;
+	case SYS_setxattr:
+	case SYS_lsetxattr: doubt("call", "setxattr");
+	case SYS_fsetxattr: return set_mode_by_list(pid, words);
+	case SYS_socket:
+	case SYS_sendto: doubt("network", "");
+	case SYS_ptrace:
+	case SYS_clone: doubt("call", "ptrace or a namespace");
+	case SYS_ioctl: snprintf(text, sizeof text, "ioctl 0x%x", (unsigned)words[1]); doubt("call", text);
+	default:
+		for (size_t at = 0; at < COUNT_OF(CALLS); at++)
+			if (CALLS[at].number == number) doubt("call", "a setuid or setgid bit");
+		snprintf(text, sizeof text, "the system call %d", number);
+		doubt("call", text);
+	}
+}
+
+/* Returns whether a SIGSYS is that of the filter. The call then has its result, and the test must not get the signal.
+ */
+static int emulate_call(pid_t pid)
+{
+	siginfo_t signal;
+	struct user_regs_struct registers;
+	struct iovec all = {&registers, sizeof registers};
+	if (ptrace(PTRACE_GETSIGINFO, pid, 0, &signal) < 0 || signal.si_code != 1 /* SYS_SECCOMP */ ||
+		signal.si_errno != OWN_TRAP)
+		return 0;
+	if (signal.si_arch != OWN_ABI) doubt("call", "another instruction set");
+	if (ptrace(PTRACE_GETREGSET, pid, NT_PRSTATUS, &all) < 0) return 1;
+	const uint64_t words[] = WORDS_OF(registers);
+	RESULT_OF(registers) = (unsigned long long)result_of(pid, signal.si_syscall, words);
+	ptrace(PTRACE_SETREGSET, pid, NT_PRSTATUS, &all);
+	return 1;
+}

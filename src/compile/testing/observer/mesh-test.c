@@ -1,0 +1,311 @@
+/*
+ * Runs one test of a project (ADR 63).
+ *
+ *   mesh-test run OUT PROGRAM [ARG]...          in a job: observes the test's system calls, and writes its result to
+ * OUT mesh-test limit SECONDS ID PROGRAM [ARG]... on the client's machine: only enforces the test's timeout
+ *
+ * `raise` and `times` repeat there the signal and the file times of a test that has run in a job.
+ *
+ * `run` is a tracer. A seccomp filter stops the test at the calls that name a file, and at each call that is not known
+ * to act in a sandbox as it does outside. Static programs and scripts are therefore observed like any other.
+ */
+#define _GNU_SOURCE
+#include <dirent.h>
+#include <elf.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <linux/audit.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <poll.h>
+#include <sched.h>
+#include <signal.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/ptrace.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <sys/uio.h>
+#include <sys/un.h>
+#include <sys/user.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
+
+/* job.ts writes the files in this directory of the image. */
+#define OWN "/.mesh-test"
+#define STDOUT_FILE "/build/work/stdout"
+#define STDERR_FILE "/build/work/stderr"
+#define GROUPS_MAX 256
+#define PRINTED_BYTES_MAX (64L << 20)
+/* How long the other processes of a test may outlive its first one. */
+#define LINGER_MS 2000
+#define EXIT_OWN_FAULT 125
+#define COUNT_OF(array) (sizeof(array) / sizeof *(array))
+
+/* How the harness has started the test on the client's machine. */
+static struct {
+	const char *cwd;
+	long limit_ms;
+	uint32_t uid, gid, groups[GROUPS_MAX];
+	size_t group_count;
+	mode_t umask;
+	rlim_t stack, files;
+	int merges_streams, has_input;
+	/* Both end with NULL. The test may write below the roots. */
+	char **roots, **env;
+} spec;
+
+/* Ends the test without a verdict. `what` is a key of DOUBTS in observation.ts. */
+__attribute__((noreturn)) static void doubt(const char *what, const char *detail);
+
+static void *allocate(size_t size)
+{
+	void *memory = calloc(1, size);
+	if (memory == NULL) _exit(EXIT_OWN_FAULT);
+	return memory;
+}
+
+static long now_ms(void)
+{
+	struct timespec now;
+	clock_gettime(CLOCK_MONOTONIC, &now);
+	return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+/* Returns NULL for a missing or empty file. */
+static char *map_file(const char *path, struct stat *status)
+{
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0) return NULL;
+	char *text =
+		fstat(fd, status) < 0 ? MAP_FAILED : mmap(NULL, (size_t)status->st_size, PROT_READ, MAP_PRIVATE, fd, 0);
+	close(fd);
+	return text == MAP_FAILED ? NULL : text;
+}
+
+/* clang-format off */
+#include "paths.c"
+#include "attributes.c"
+#include "file-calls.c"
+#include "filter.c"
+#include "result.c"
+/* clang-format on */
+
+/* The file has words that end in NUL: the numbers, the groups, the directory, the roots, an empty word, the variables.
+ */
+static void read_spec(void)
+{
+	struct stat status;
+	char *at = map_file(OWN "/spec", &status);
+	if (at == NULL) _exit(EXIT_OWN_FAULT);
+	char *end = at + status.st_size, **words = allocate(((size_t)status.st_size + 1) * sizeof *words);
+	for (size_t count = 0; at < end; at += strlen(at) + 1) words[count++] = at;
+	sscanf(words[0], "%ld %u %u %u %ld %ld %d %d", &spec.limit_ms, &spec.uid, &spec.gid, &spec.umask,
+		(long *)&spec.stack, (long *)&spec.files, &spec.merges_streams, &spec.has_input);
+	for (at = words[1]; *at != 0 && spec.group_count < GROUPS_MAX;)
+		spec.groups[spec.group_count++] = (uint32_t)strtoul(at, &at, 10);
+	spec.cwd = words[2];
+	for (spec.env = spec.roots = words + 3; **spec.env != 0;) spec.env++;
+	*spec.env++ = NULL;
+	load_attributes(status.st_mtime);
+}
+
+/* Copies the test's pipes to files. A harness gives pipes, and `>/dev/stdout` would truncate a file. */
+__attribute__((noreturn)) static void collect(int out, int err)
+{
+	static char bytes[65536];
+	struct pollfd pipes[] = {{out, POLLIN, 0}, {err, POLLIN, 0}};
+	const int files[] = {open(STDOUT_FILE, O_WRONLY), open(STDERR_FILE, O_WRONLY)};
+	prctl(PR_SET_PDEATHSIG, SIGKILL);
+	for (long total = 0; pipes[0].fd >= 0 || pipes[1].fd >= 0;) {
+		if (poll(pipes, 2, -1) < 0) continue;
+		for (int at = 0; at < 2; at++) {
+			if (pipes[at].revents == 0) continue;
+			ssize_t size = read(pipes[at].fd, bytes, sizeof bytes);
+			if (size <= 0) pipes[at].fd = -1;
+			else if ((total += size) > PRINTED_BYTES_MAX || write(files[at], bytes, (size_t)size) != size) _exit(1);
+		}
+	}
+	_exit(0);
+}
+
+static int set_limit(int resource, rlim_t value)
+{
+	struct rlimit limit;
+	getrlimit(resource, &limit);
+	limit.rlim_cur = resource == RLIMIT_NOFILE && value > limit.rlim_max ? limit.rlim_max : value;
+	return setrlimit(resource, &limit) == 0;
+}
+
+/* Waits for the tracer, and becomes the test. Only a failure returns. */
+static void start_test(char **words, const int streams[3])
+{
+	for (int fd = 0; fd < 3; fd++) dup2(streams[fd], fd);
+	umask(spec.umask);
+	environ = spec.env;
+	if (!set_limit(RLIMIT_STACK, spec.stack) || !set_limit(RLIMIT_NOFILE, spec.files) || !set_limit(RLIMIT_CORE, 0))
+		return;
+	if (chdir(spec.cwd) == 0 && raise(SIGSTOP) == 0 && install_filter()) execvp(words[0], words);
+}
+
+static void ignore(int signal)
+{
+	(void)signal;
+}
+
+/* Makes `waitpid` return at each interval. */
+static void start_ticks(long interval_ms)
+{
+	const struct timeval interval = {interval_ms / 1000, interval_ms % 1000 * 1000};
+	sigaction(SIGALRM, &(struct sigaction){.sa_handler = ignore}, NULL);
+	setitimer(ITIMER_REAL, &(struct itimerval){interval, interval}, NULL);
+}
+
+static void resume(pid_t pid, int status)
+{
+	int signal = WSTOPSIG(status), event = status >> 16, request = PTRACE_CONT;
+	if (event == PTRACE_EVENT_SECCOMP) request = enter_call(pid) ? PTRACE_SYSCALL : PTRACE_CONT;
+	else if (signal == (SIGTRAP | 0x80)) leave_call(pid);
+	else if (event == PTRACE_EVENT_STOP && signal != SIGTRAP) request = PTRACE_LISTEN;
+	int is_for_test = event == 0 && signal != (SIGTRAP | 0x80) && !(signal == SIGSYS && emulate_call(pid));
+	ptrace(request, pid, 0, is_for_test ? signal : 0);
+}
+
+/* Traces all processes of the test until they have ended, and returns the status of the first. */
+static int trace(pid_t test, pid_t collector)
+{
+	const int options = PTRACE_O_TRACESECCOMP | PTRACE_O_TRACESYSGOOD | PTRACE_O_TRACEFORK | PTRACE_O_TRACEVFORK |
+		PTRACE_O_TRACECLONE | PTRACE_O_TRACEEXEC | PTRACE_O_EXITKILL;
+	int status, of_test = 0, has_started = 0;
+	if (waitpid(test, &status, WUNTRACED) < 0 || !WIFSTOPPED(status) || ptrace(PTRACE_SEIZE, test, 0, options) < 0)
+		doubt("unobservable", "");
+	kill(test, SIGCONT);
+	start_ticks(100);
+	for (long start_ms = now_ms(), end_ms = 0;;) {
+		pid_t pid = waitpid(-1, &status, __WALL);
+		if (pid < 0 && errno == ECHILD) break;
+		if (end_ms > 0 && now_ms() - end_ms > LINGER_MS) doubt("process", "");
+		if (end_ms == 0 && spec.limit_ms > 0 && now_ms() - start_ms > spec.limit_ms) doubt("time", "");
+		if (pid < 0) continue;
+		has_started |= status >> 16 == PTRACE_EVENT_EXEC;
+		if (WIFSTOPPED(status)) resume(pid, status);
+		else if (pid == collector && status != 0) doubt("size", "");
+		else if (pid == test) of_test = status, end_ms = now_ms();
+	}
+	if (!has_started) doubt("unstarted", "");
+	return of_test;
+}
+
+__attribute__((noreturn)) static void run(const char *out_path, char **words)
+{
+	int out[2], err[2], input[2];
+	read_spec();
+	chmod("/tmp", 01777);
+	begin_result(out_path);
+	if (pipe2(out, O_CLOEXEC) < 0 || pipe2(err, O_CLOEXEC) < 0) _exit(EXIT_OWN_FAULT);
+	pid_t collector = fork();
+	if (collector == 0) {
+		close(out[1]), close(err[1]);
+		collect(out[0], err[0]);
+	}
+	/* A test that takes this byte would have read the harness's standard input. */
+	if (pipe2(input, O_CLOEXEC) < 0 || write(input[1], "\n", 1) != 1) _exit(EXIT_OWN_FAULT);
+	close(input[1]);
+	const int streams[] = {spec.has_input ? input[0] : open("/dev/null", O_RDWR | O_CLOEXEC), out[1],
+		spec.merges_streams ? out[1] : err[1]};
+	pid_t test = collector < 0 ? -1 : fork();
+	if (test < 0) _exit(EXIT_OWN_FAULT);
+	if (test == 0) {
+		start_test(words, streams);
+		_exit(EXIT_OWN_FAULT);
+	}
+	close(out[1]), close(err[1]);
+	int status = trace(test, collector), unread = 0;
+	if (ioctl(input[0], FIONREAD, &unread) < 0 || unread == 0) doubt("input", "");
+	check_space();
+	if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL) doubt("killed", "");
+	/* Some frameworks find the tracer there, and then raise SIGTRAP at a failed assertion. */
+	if (status != 0 && has_read_own_status) doubt("debugger", "");
+	end_result(status);
+}
+
+/* Ends this process as another one has ended. */
+__attribute__((noreturn)) static void exit_like(int status)
+{
+	if (WIFSIGNALED(status)) {
+		set_limit(RLIMIT_CORE, 0);
+		signal(WTERMSIG(status), SIG_DFL);
+		raise(WTERMSIG(status));
+	}
+	_exit(WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_OWN_FAULT);
+}
+
+static void signal_tree(pid_t pid, int signal)
+{
+	char path[64];
+	snprintf(path, sizeof path, "/proc/%d/task/%d/children", pid, pid);
+	FILE *children = fopen(path, "re");
+	for (pid_t child; children != NULL && fscanf(children, "%d", &child) == 1;) signal_tree(child, signal);
+	if (children != NULL) fclose(children);
+	kill(pid, signal);
+}
+
+/*
+ * The harness has a longer timeout than the test's own, since the test may wait for a CPU. A test that exceeds its own
+ * is stopped here. This process then stays until the harness kills it, so the verdict is the harness's timeout.
+ */
+__attribute__((noreturn)) static void limit(double seconds, char **words)
+{
+	long start_ms = now_ms();
+	pid_t test = seconds > 0 ? fork() : 0;
+	if (test <= 0) {
+		if (seconds > 0) prctl(PR_SET_PDEATHSIG, SIGKILL);
+		execvp(words[0], words);
+		perror(words[0]);
+		_exit(127);
+	}
+	start_ticks(100);
+	for (int status; (double)(now_ms() - start_ms) < seconds * 1000;)
+		if (waitpid(test, &status, 0) == test) exit_like(status);
+	signal_tree(test, SIGSTOP);
+	signal_tree(test, SIGKILL);
+	/* ctest.ts looks for this text. */
+	fprintf(stderr, "\nmesh: the test has exceeded its timeout of %g s\n", seconds);
+	/* This frees the CPU that the resident client has given. */
+	for (int fd = 3; fd < 1024; fd++) close(fd);
+	for (pid_t harness = getppid(); getppid() == harness;) pause();
+	_exit(EXIT_OWN_FAULT);
+}
+
+/* Reads lines of `TIME PATH`. Node cannot set a time to the nanosecond. */
+static int set_times(void)
+{
+	char path[PATH_MAX];
+	for (long ns; scanf("%ld %4095[^\n]", &ns, path) == 2;) {
+		const struct timespec times[] = {{0, UTIME_OMIT}, {ns / NS_PER_SECOND, ns % NS_PER_SECOND}};
+		if (utimensat(AT_FDCWD, path, times, AT_SYMLINK_NOFOLLOW) < 0) return 1;
+	}
+	return 0;
+}
+
+int main(int count, char **words)
+{
+	if (count > 3 && !strcmp(words[1], "run")) run(words[2], words + 3);
+	if (count > 4 && !strcmp(words[1], "limit")) limit(strtod(words[2], NULL), words + 4);
+	if (count == 2 && !strcmp(words[1], "times")) return set_times();
+	/* Repeats the signal that has ended a test on a worker. */
+	if (count == 3 && !strcmp(words[1], "raise")) exit_like(atoi(words[2]) & 0x7f);
+	return 2;
+}

@@ -1,0 +1,284 @@
+/** One run of a test that a harness has started through mesh: on a worker if its result holds here, and otherwise here. */
+import { realpathSync } from 'node:fs'
+import { basename } from 'node:path'
+import { deadline } from '../../base/clock.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
+import type { CompileLogEntry } from '../build/build-log.ts'
+import type { RemoteCompileResult } from '../build/build.ts'
+import { USUAL_REASONS } from '../build/stats.ts'
+import { withBuild, type BuildParts } from '../driver/compile.ts'
+import { allowFallback, fallbackReasonOf } from '../driver/fallback.ts'
+import { findValueIn } from '../inputs/secret-values.ts'
+import { sandboxClashOf, type CompileJob } from '../job/derivation.ts'
+import { decodeResult, type Result } from '../job/result.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { identityAt, statusOf, type View } from './inputs/layer.ts'
+import { environmentOf, jobOf, type TestEnvironment } from './job.ts'
+import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
+import {
+  differencesOf,
+  findMention,
+  parseObservation,
+  refusalOf,
+  withoutNamesakes,
+  type Observation,
+  type Refusal,
+} from './observation.ts'
+import { findForbiddenWrite, writeOutputs, writeTimes } from './outputs.ts'
+import { Suite } from './suite.ts'
+
+/** A test runs here after this many jobs that lacked a file, or after this many whose files have changed meanwhile. */
+const ATTEMPTS_MAX = { lacked: 8, changed: 3 }
+const TEMPORARY = ['/tmp', '/var/tmp']
+
+/** Thrown if a test stays on this machine in later runs too. */
+class LastinglyLocal extends LocalOnly {}
+
+/** Whether a command is `mesh-test limit SECONDS ID PROGRAM [ARG]...`, which runs the test itself if mesh is gone. */
+export const isWrappedTest = ([program = '', mode, ...rest]: readonly string[]): boolean =>
+  basename(program) === OBSERVER.name && mode === 'limit' && rest.length > 2
+
+export function runTest(
+  context: Context,
+  args: Arguments,
+  given: readonly string[],
+): Promise<number> {
+  const [observer = '', , , wanted = '', ...words] = given
+  return withBuild(context, args, async (parts) => {
+    const suite = Suite.at(context.env[LIST_ENV] ?? '', context, parts.settings)
+    const id = suite?.find(wanted, words) ?? -1
+    const test = suite?.list.tests[id]
+    if (suite === undefined || test === undefined) return await parts.originals.run(context, given)
+    return await new TestRun({
+      ...parts,
+      context,
+      suite,
+      observer,
+      id,
+      test: { ...test, words },
+    }).untilDone()
+  })
+}
+
+interface Deps extends BuildParts {
+  readonly context: Context
+  readonly suite: Suite
+  /** The path of mesh-test. */
+  readonly observer: string
+  readonly id: number
+  readonly test: ListedTest
+}
+
+interface Accepted {
+  readonly result: Result
+  readonly observation: Observation
+  readonly entry: Pick<CompileLogEntry, 'node' | 'wait'>
+}
+
+class TestRun {
+  readonly #deps: Deps
+  readonly #startMs: number
+  readonly #scratch: readonly string[]
+  /** The local CPU that the scheduler has given to the test. */
+  #cpu: Disposable | undefined
+  #fallback: FallbackReason | undefined
+  #sentAtMs = 0
+
+  constructor(deps: Deps) {
+    const { clock, env } = deps.context
+    this.#deps = deps
+    this.#startMs = clock.nowMs()
+    const named = [...TEMPORARY, env['TMPDIR'] || '/tmp']
+    this.#scratch = [
+      ...new Set(named.flatMap((path) => ifAccessible(() => realpathSync(path)) ?? [])),
+    ]
+  }
+
+  async untilDone(): Promise<number> {
+    const { context, settings, signal, observer, suite, id } = this.#deps
+    let accepted: Accepted
+    try {
+      suite.activeCount += 1
+      accepted = await this.#runOnMesh().finally(() => (suite.activeCount -= 1))
+    } catch (error) {
+      if (signal.aborted) this.#cpu?.[Symbol.dispose]()
+      signal.throwIfAborted()
+      // The source is small, so no warning goes into the test's output.
+      const reason = await allowFallback({ context, settings, source: '/dev/null' }, error)
+      this.#fallback ??= fallbackReasonOf(error)
+      return await this.#runHere({ reason, isLasting: error instanceof LastinglyLocal })
+    }
+    const { result, observation, entry } = accepted
+    const { ms, cpuMs, end } = observation
+    const spanMs = Math.max(1, context.clock.nowMs() - this.#startMs)
+    this.#record({ ...entry, outcome: 'remote', ms, cpuMs, spanMs })
+    addTestRun(suite.path, { id, outcome: 'remote', ms })
+    for (const stream of ['stdout', 'stderr'] as const)
+      if (result[stream].length > 0) await context[stream].write(result[stream])
+    if (end === undefined || 'code' in end) return end?.code ?? 0
+    return await context.become([observer, 'raise', String(end.signal)])
+  }
+
+  /** Resolves when the files that the test has written are in place. Throws LocalOnly, or the mesh's error. */
+  async #runOnMesh(): Promise<Accepted> {
+    const { context, settings, suite, test, observer, build, signal } = this.#deps
+    const { words, limitMs, localReason } = test
+    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : localReason
+    if (reason !== undefined) throw new LocalOnly(reason)
+    const { inputs, secrets, list } = suite
+    if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
+      throw new LocalOnly('its working directory is outside the project')
+    const { env, withheld } = environmentOf(context, secrets)
+    const secret =
+      findValueIn(secrets, words) ?? withheld.find((name) => words.join().includes(name))
+    if (secret !== undefined) throw new LocalOnly(`it reads ${secret}, which may be a secret`)
+    const late = (): Error => new LocalOnly('it has waited too long for the mesh')
+    using patience =
+      limitMs > 0 ? deadline(context.clock, 2 * limitMs + list.graceMs, late, signal) : undefined
+    const counts = { lacked: 0, changed: 0 }
+    for (;;) {
+      const isOrdered = test.isOrdered === true || suite.activeCount === 1
+      const view = await inputs.viewOf({ words, env, isOrdered, cwd: context.cwd }, this.#scratch)
+      const roots = [...inputs.project.roots, ...this.#scratch, '/dev/shm']
+      const job = jobOf(context, {
+        words,
+        env,
+        limitMs,
+        roots,
+        view,
+        observer: suite.observerAt(observer),
+      })
+      const clash = sandboxClashOf(job)
+      if (clash !== undefined) throw new LocalOnly(clash)
+      this.#sentAtMs = context.clock.wallMs()
+      const endWait = build.measureWait()
+      const ended = await this.#place(job, patience?.signal ?? signal)
+      const result = ended.bytes && decodeResult(ended.bytes)
+      if (result === undefined) {
+        this.#fallback = 'failed'
+        throw new LocalOnly(
+          `it failed on the mesh: ${ended.failure?.message ?? 'its result cannot be read'}`,
+        )
+      }
+      const observation = withoutNamesakes(
+        parseObservation(result.trace),
+        (path) =>
+          this.#isTemporary(path) && (statusOf(path)?.birthtimeMs ?? 0) >= suite.startWallMs,
+      )
+      const fault = await this.#accept(view, { result, observation }, { env, withheld })
+      if (fault === undefined)
+        return {
+          result,
+          observation,
+          entry: { node: ended.node ?? undefined, wait: endWait(ended) },
+        }
+      this.#note(`${fault.kind}: ${fault.paths.slice(0, 10).join(' ')}`)
+      if ((counts[fault.kind] += 1) < ATTEMPTS_MAX[fault.kind]) continue
+      throw new LocalOnly(
+        fault.kind === 'changed'
+          ? 'its inputs keep changing'
+          : `it still lacks ${fault.paths[0]} on a worker`,
+      )
+    }
+  }
+
+  #isTemporary(path: string): boolean {
+    const { project } = this.#deps.suite.inputs
+    return this.#scratch.some((one) => path.startsWith(`${one}/`)) && !project.has(path)
+  }
+
+  #place(job: CompileJob, signal: AbortSignal): Promise<RemoteCompileResult> {
+    const { build, test, localLimiter } = this.#deps
+    const onIdleCpu = (): never => {
+      this.#cpu = localLimiter.take()
+      throw new LocalOnly(USUAL_REASONS.idleCpu)
+    }
+    const hooks = {
+      times: { worker: test.ms },
+      note: (event: string) => this.#note(event),
+      onIdleCpu,
+    }
+    return build.placeUncached({ job, name: test.name }, hooks, signal)
+  }
+
+  /** Writes the outputs if the result holds here. Returns what another job may mend, and otherwise throws LocalOnly. */
+  async #accept(
+    view: View,
+    { result, observation }: Omit<Accepted, 'entry'>,
+    { env, withheld }: TestEnvironment,
+  ): Promise<
+    { readonly kind: keyof typeof ATTEMPTS_MAX; readonly paths: readonly string[] } | undefined
+  > {
+    const { context, suite } = this.#deps
+    const { inputs } = suite
+    const { lacked, unlisted, changed, foreign } = differencesOf(view, observation)
+    const paths = [...lacked, ...unlisted]
+    if (paths.length + changed.length > 0) {
+      const present = changed.filter((path) => !inputs.project.has(path))
+      const programs = [
+        ...observation.started,
+        ...observation.found.values().filter((path) => /\.so[.\d]*$/.test(path)),
+      ]
+      const refused = await inputs.learn(
+        { lacked: [...lacked, ...present], unlisted, programs },
+        env,
+      )
+      if (refused !== undefined && identityAt(refused) !== undefined) {
+        // Another program may only just have had a temporary file of that name.
+        throw new (this.#isTemporary(refused) ? LocalOnly : LastinglyLocal)(
+          `it uses ${refused}, which is not public`,
+        )
+      }
+      return paths.length > 0 ? { kind: 'lacked', paths } : { kind: 'changed', paths: changed }
+    }
+    const refusal = refusalOf(observation)
+    if (refusal !== undefined)
+      throw new (refusal.isLasting ? LastinglyLocal : LocalOnly)(refusal.reason)
+    if (observation.doubt !== undefined || observation.end === undefined)
+      throw new LocalOnly('a worker cannot start or observe it')
+    if (foreign.length > 0)
+      throw new LastinglyLocal(`it uses ${foreign[0]}, which only a sandbox has`)
+    const secret = findMention(view, observation, withheld)
+    if (secret !== undefined) throw new LastinglyLocal(`it reads ${secret}, which may be a secret`)
+    const isInProject = (path: string): boolean => inputs.project.has(path)
+    const path = findForbiddenWrite(observation, { view, isInProject, scratch: this.#scratch })
+    if (path !== undefined) throw new LastinglyLocal(`it leaves ${path}, which cannot come back`)
+    try {
+      writeOutputs(context, observation, result.files)
+      const { observer } = this.#deps
+      writeTimes(observation, { observer, sentAtMs: this.#sentAtMs, nowMs: context.clock.wallMs() })
+    } catch (error) {
+      throw new LocalOnly('its files cannot be written', { cause: error })
+    }
+    return undefined
+  }
+
+  async #runHere({ reason, isLasting }: Refusal): Promise<number> {
+    const { context, observer, test, id, suite, localLimiter, originals, signal, build } =
+      this.#deps
+    const cpu = this.#cpu ?? (await localLimiter.acquire(signal))
+    const local = build.redactor.text(reason)
+    this.#record({ outcome: 'local', local, fallback: this.#fallback })
+    addTestRun(suite.path, { id, outcome: 'local', lastingReason: isLasting ? local : undefined })
+    const startMs = context.clock.nowMs()
+    const held = new DisposableStack()
+    held.use(cpu)
+    held.defer(() => addTestRun(suite.path, { id, ms: context.clock.nowMs() - startMs }))
+    const words = [observer, 'limit', String(test.limitMs / 1000), String(id), ...test.words]
+    return await originals.runOn(held, context, words)
+  }
+
+  #record(how: Omit<CompileLogEntry, 'file'>): void {
+    const { build, test, context } = this.#deps
+    this.#note([how.outcome, how.node ?? how.local ?? []].flat().join(': '))
+    build.log.add({ ...how, file: test.name, kind: 'test', atWallMs: context.clock.wallMs() })
+  }
+
+  #note(event: string): void {
+    const { build, context, test } = this.#deps
+    build.note(`${test.name} +${(context.clock.nowMs() - this.#startMs).toFixed(1)} ms: ${event}`)
+  }
+}

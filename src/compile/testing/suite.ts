@@ -1,0 +1,73 @@
+/** What the resident process keeps for one run of a harness: its list, and the files that its tests share. */
+import { readFileSync, realpathSync, statSync } from 'node:fs'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import { secretValuesOf, type SecretValueSet } from '../inputs/secret-values.ts'
+import type { LayerEntry } from '../job/derivation.ts'
+import { LocalCache } from '../job/local-cache.ts'
+import type { CompileSettings } from '../local/settings.ts'
+import { TestInputs } from './inputs/test-inputs.ts'
+import { OBSERVER_IN_IMAGE } from './job.ts'
+import { TestList, TestsByCommand } from './list.ts'
+
+const SUITES_MAX = 4
+/** The files of a suite leave the memory this long after the start of its last test. */
+const IDLE_MS = 60_000
+
+const suites = new BoundedMap<string, Suite>(SUITES_MAX)
+
+export class Suite {
+  readonly path: string
+  readonly list: TestList
+  readonly secrets: SecretValueSet
+  readonly inputs: TestInputs
+  readonly startWallMs: number
+  /** The tests that are on the mesh, or on their way there. */
+  activeCount = 0
+  readonly #byCommand: TestsByCommand
+  #observer: LayerEntry | undefined
+  #expiry: { cancel(): void } | undefined
+
+  /** Returns undefined if the list is gone, as for a process that has outlived its harness. */
+  static at(path: string, context: Context, settings: CompileSettings): Suite | undefined {
+    const suite = suites.get(path) ?? ifAccessible(() => new Suite(path, context, settings))
+    if (suite === undefined) return undefined
+    suites.setNewest(path, suite)
+    suite.#expiry?.cancel()
+    suite.#expiry = context.clock.setTimer(IDLE_MS, () => void suites.delete(path))
+    return suite
+  }
+
+  private constructor(path: string, context: Context, settings: CompileSettings) {
+    this.path = path
+    this.startWallMs = statSync(path).mtimeMs
+    this.list = TestList.parse(JSON.parse(readFileSync(path, 'utf8')))
+    this.secrets = secretValuesOf({ cwd: this.list.sourceDirectory, env: context.env })
+    this.inputs = new TestInputs(
+      context.clock,
+      this.list,
+      new LocalCache(context, settings),
+      this.secrets,
+    )
+    this.#byCommand = new TestsByCommand(this.list.tests)
+  }
+
+  /** `id` is a position in the list, or `any`. */
+  find(id: string, words: readonly string[]): number | undefined {
+    return id === 'any' ? this.#byCommand.find(words) : Number(id)
+  }
+
+  observerAt(path: string): LayerEntry {
+    if (this.#observer !== undefined) return this.#observer
+    const bytes = readFileSync(path)
+    const file = {
+      kind: 'file',
+      digest: sha256(bytes),
+      size: bytes.length,
+      executable: true,
+    } as const
+    return (this.#observer = { ...file, path: OBSERVER_IN_IMAGE, from: realpathSync(path) })
+  }
+}

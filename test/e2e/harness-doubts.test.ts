@@ -1,0 +1,141 @@
+/** A test that a worker cannot run as this machine does stays here, and private files and variables do not leave. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { lacks } from '../support/needs.ts'
+import { lastBuild, shell, succeeds } from './compiles.ts'
+import { allOf, openTestFarm, verdictsIn } from './harnesses.ts'
+
+const CTEST = 'mesh with --tests -- ctest --test-dir out'
+const SECRET = 'correct-horse-battery-staple'
+/** A static program, whose calls no preloaded library would see. It passes whether they succeed or not. */
+const CALLS = `#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/xattr.h>
+int main(int count, char **words) {
+  if (*words[1] == 's') chmod("file", 04755);
+  if (*words[1] == 'x') setxattr("file", "user.a", "b", 1, 0);
+  if (*words[1] == 'n') socket(AF_INET, SOCK_STREAM, 0);
+}`
+
+test(
+  'tests: in doubt, a test stays local',
+  { skip: lacks('bash', 'cmake', 'make', 'gcc'), timeout: 600_000 },
+  async (t) => {
+    await using farm = await openTestFarm(t)
+
+    await t.test('what a sandbox denies or alters is found, remembered and listed', async () => {
+      const scripts = {
+        setuid: '../calls s',
+        xattr: '../calls x',
+        network: '../calls n',
+        device: 'test -e /dev/pts || true',
+        daemon: 'sleep 4 >/dev/null 2>&1 &',
+        input: 'read line || true',
+        outside: ': >../../outside',
+        // This fails, since the directory is not empty.
+        system: 'rmdir /usr/bin 2>/dev/null || true',
+        coverage: '../counted',
+        leaks: '../checked',
+        setup: 'true',
+        client: 'true',
+        gpu_one: 'true',
+      }
+      const { place, run } = await farm.newCmakeProject(
+        scripts,
+        `set_tests_properties(setup PROPERTIES FIXTURES_SETUP db)
+set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
+        { 'calls.c': CALLS, 'main.c': 'int main(void) {}', 'out/file': '' },
+      )
+      await succeeds(
+        place,
+        'gcc -static calls.c -o calls; gcc --coverage main.c -o counted; gcc -fsanitize=address main.c -o checked',
+      )
+      const denied = (what: string) => `it uses ${what}, which a sandbox denies or alters`
+      const reasons = {
+        setuid: denied('a setuid or setgid bit'),
+        xattr: denied('setxattr'),
+        network: 'it uses the network',
+        device: 'it uses the device /dev/pts',
+        daemon: 'it leaves a process running',
+        input: 'it reads its standard input',
+        outside: `it leaves ${farm.top.path}/outside, which cannot come back`,
+        system: 'it writes /usr/bin, outside the project',
+        coverage: 'it counts coverage',
+        leaks: denied('ptrace or a namespace'),
+        ...allOf(['setup', 'client'], 'it sets up or needs a fixture'),
+        gpu_one: '--local-tests names it',
+      }
+      const command = "echo | mesh with --tests --local-tests '^gpu_' -- ctest --test-dir out"
+      const first = await run(command)
+      assert.deepEqual(first.places, reasons, first.decisions)
+      assert.deepEqual(verdictsIn(first.stdout), allOf(Object.keys(scripts), 'Passed'))
+      const second = await run(command)
+      assert.doesNotMatch(second.decisions, /sending/)
+      const { local } = await lastBuild(place)
+      const listed = local.flatMap(({ reason, files }) => files.map((file) => [file, reason]))
+      assert.deepEqual(Object.fromEntries(listed), reasons)
+    })
+
+    await t.test('private files and variables reach no worker', async () => {
+      const { place, run } = await farm.newCmakeProject(
+        {
+          hidden: 'grep -q . ../.env || exit 77',
+          copied: 'grep -q . ../settings.txt || exit 77',
+          beside: 'grep -q . ../../notes || exit 77',
+          linked: 'grep -q . ../link || exit 77',
+          variable: 'test -n "$DEPLOY_TOKEN" || exit 77',
+          others: 'name=DEPLOY; ! env | grep "${name}_"; test "$PLAIN" = yes',
+        },
+        '',
+        {
+          '.env': 'A=private-by-its-name',
+          'settings.txt': SECRET,
+          '../notes': 'private-by-its-place',
+        },
+        { DEPLOY_TOKEN: SECRET, PLAIN: 'yes' },
+      )
+      await succeeds(place, 'ln -s ../notes link')
+      const { places, stdout, decisions } = await run(CTEST)
+      const notPublic = (path: string) => `it uses ${path}, which is not public`
+      assert.deepEqual(
+        places,
+        {
+          hidden: notPublic(`${place.directory}/.env`),
+          copied: notPublic(`${place.directory}/settings.txt`),
+          ...allOf(['beside', 'linked'], notPublic(`${farm.top.path}/notes`)),
+          variable: 'it reads DEPLOY_TOKEN, which may be a secret',
+          others: 'remote',
+        },
+        decisions,
+      )
+      assert.deepEqual(verdictsIn(stdout), allOf(Object.keys(places), 'Passed'))
+      const found = await shell(place, `grep -rlE '${SECRET}|private-by-its' ${farm.nodes}`)
+      assert.equal(found.stdout, '')
+      await succeeds(place, `grep -rq 'test "$PLAIN" = yes' ${farm.nodes}`)
+    })
+
+    await t.test('known short tests are not wrapped, and are still counted', async () => {
+      const { place, run } = await farm.newCmakeProject({ a: 'true', b: 'false' })
+      await succeeds(
+        place,
+        "mkdir -p out/Testing/Temporary; printf 'a 1 0.01\\nb 1 0.01\\n---\\n' >out/Testing/Temporary/CTestCostData.txt",
+      )
+      const { places, stderr } = await run(CTEST)
+      assert.deepEqual(places, {})
+      assert.match(stderr, /: 2 tests.*: 1 failed, 1 run locally; failed: b; ctest exited with 8/)
+    })
+
+    await t.test('without the mesh or the means, the tests run here', async () => {
+      const { run } = await farm.newCmakeProject({ a: 'sleep 0.2' })
+      const offline = await run(`MESH_SOCKET=/nowhere ${CTEST}`)
+      assert.deepEqual(verdictsIn(offline.stdout), { a: 'Passed' })
+      assert.match(offline.places['a'] ?? '', /the mesh daemon is not running/)
+      const alone = await run(`MESH_WARM=0 ${CTEST}`)
+      assert.deepEqual(verdictsIn(alone.stdout), { a: 'Passed' })
+      assert.match(alone.stderr, /the tests run on this machine: mesh has no resident process/)
+      const wrong = await run('mesh with --tests -- make test')
+      assert.match(wrong.stderr, /--tests needs ctest or meson test as its command, not make/)
+      assert.equal(wrong.code, 2)
+    })
+  },
+)
