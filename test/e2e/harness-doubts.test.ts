@@ -114,6 +114,23 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
       await succeeds(place, `grep -rq 'test "$PLAIN" = yes' ${farm.nodes}`)
     })
 
+    await t.test('a test finds the temporary files that an earlier one has left', async () => {
+      const shared = `${farm.top.path}-shared`
+      const { run } = await farm.newCmakeProject(
+        {
+          first: `mkdir ${shared}; echo a >${shared}/data`,
+          second: `mkdir -p ${shared}; text=$(cat ${shared}/data || true); rm -r ${shared}; test "$text" = a`,
+        },
+        'set_tests_properties(second PROPERTIES DEPENDS first)',
+      )
+      const { places, stdout } = await run(CTEST)
+      assert.deepEqual(verdictsIn(stdout), allOf(['first', 'second'], 'Passed'))
+      assert.deepEqual(places, {
+        first: 'remote',
+        second: `it uses ${shared}, which is not public`,
+      })
+    })
+
     await t.test('known short tests are not wrapped, and are still counted', async () => {
       const { place, run } = await farm.newCmakeProject({ a: 'true', b: 'false' })
       await succeeds(

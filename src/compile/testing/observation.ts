@@ -153,7 +153,7 @@ export function findMention(
 
 /**
  * Forgets the temporary files that the test has made and removed, if another test of this run has made one of the same
- * name here. The two could have run one after the other.
+ * name here. Unless the harness orders the two, this test could have run first.
  */
 export function withoutNamesakes(
   observation: Observation,

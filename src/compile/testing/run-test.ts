@@ -166,7 +166,9 @@ class TestRun {
       const observation = withoutNamesakes(
         parseObservation(result.trace),
         (path) =>
-          this.#isTemporary(path) && (statusOf(path)?.birthtimeMs ?? 0) >= suite.startWallMs,
+          !isOrdered &&
+          this.#isTemporary(path) &&
+          (statusOf(path)?.birthtimeMs ?? 0) >= suite.startWallMs,
       )
       const fault = await this.#accept(view, { result, observation }, { env, withheld })
       if (fault === undefined)
