@@ -97,6 +97,7 @@ set_tests_properties(tool listing static asan PROPERTIES SKIP_RETURN_CODE 77 ENV
       assert.deepEqual(first.places, allOf(names, 'remote'), first.decisions)
       assert.deepEqual(verdictsIn(first.stdout), allOf(names, 'Passed'))
       assert.match(first.decisions, /lacked: .*large\.bin/)
+      assert.doesNotMatch(first.decisions, /lacked: .*gconv/)
       const second = await run(CTEST)
       assert.deepEqual(verdictsIn(second.stdout), allOf(names, 'Passed'))
       assert.doesNotMatch(second.decisions, /lacked/)

@@ -3,7 +3,7 @@
  * may be wrong either way: observation.ts checks each result.
  */
 import { readFileSync } from 'node:fs'
-import { resolve } from 'node:path'
+import { dirname, resolve } from 'node:path'
 import * as z from 'zod'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Clock } from '../../../base/clock.ts'
@@ -116,7 +116,7 @@ export class TestInputs {
     const programs = USUAL_PROGRAMS.flatMap((name) => findOnPath(name, SCRIPT_PATH) ?? [])
     for (const path of [...USUAL_FILES, '/bin/sh', ...programs]) this.#take(path, env, false)
     if (Object.keys(env).some((name) => /^(?:LANG|LC_\w+)$/.test(name)))
-      this.#take('/usr/lib/locale', env, false)
+      for (const path of localePathsOf(env)) this.#take(path, env, false)
     for (const [path, isListed] of this.#learnt) this.#take(path, env, isListed)
     this.#isPrepared = true
   }
@@ -215,6 +215,14 @@ export class TestInputs {
 
 const isShellScript = ({ path, name, size }: FileNode): boolean =>
   size <= SCRIPT_BYTES_MAX && (name.endsWith('.sh') || /sh$|\/env$/.test(interpreterOf(path) ?? ''))
+
+/** The C library loads its converters from a directory beside itself. */
+const localePathsOf = (env: Context['env']): string[] => [
+  '/usr/lib/locale',
+  ...needsOf('/bin/sh', env).flatMap((path) =>
+    path.endsWith('/libc.so.6') ? `${dirname(path)}/gconv` : [],
+  ),
+]
 
 function needsOf(program: string, env: Context['env']): readonly string[] {
   try {
