@@ -124,7 +124,7 @@ export async function runBuild(
 
   const { commandMs, commandCpuMs, localLoad, others } = measure()
   // mesh itself starts clang-tidy by its path, if a check stays local.
-  const path = log.hasBegun && log.stats().checks ? undefined : tidy.path
+  const path = tidy.path && log.hasBegun && log.stats().checks ? undefined : tidy.path
   const launcher = path && writeTidyLauncher(context, launchers.env, resolve(cwd, path))
   if (path && launcher) {
     const { cmakeDirectory } = directory

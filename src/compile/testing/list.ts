@@ -39,7 +39,7 @@ export const TestList = z.object({
   /** Real paths. */
   buildDirectory: z.string(),
   sourceDirectory: z.string(),
-  /** What a test may spend on the mesh, beyond twice its timeout. */
+  /** A test may spend this time on the mesh, beyond twice its timeout. */
   graceMs: z.number(),
   tests: z.array(ListedTest),
 })

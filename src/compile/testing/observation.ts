@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { findItem, identityAt, listingAt, type Item, type View } from './inputs/layer.ts'
 
-/** What a test has left at a path. */
+/** A file, directory or link that a test has left. */
 interface Output {
   readonly kind: 'file' | 'dir' | 'link'
   readonly mode: number

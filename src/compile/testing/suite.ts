@@ -1,4 +1,4 @@
-/** What the resident process keeps for one run of a harness: its list, and the files that its tests share. */
+/** The resident process's state for one run of a harness: its list, and the files that its tests share. */
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Context } from '../../client/invocation/context.ts'

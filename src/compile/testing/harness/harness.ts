@@ -1,4 +1,4 @@
-/** What mesh needs of a program that runs tests. The program itself still selects, orders and judges them. */
+/** The interface to a harness, such as ctest. The harness itself still selects, orders and judges them. */
 import type { Context } from '../../../client/invocation/context.ts'
 import type { ListedTest } from '../list.ts'
 

@@ -42,6 +42,12 @@ export function identityAt(path: string): string | undefined {
 export const listingOf = (names: readonly string[]): string => sha256(names.toSorted().join('/'))
 export const listingAt = (path: string): string => listingOf(readdirOrEmptySync(path))
 
+/** Returns the entries of a directory whose names a job can have. Throws LocalOnly. */
+export function childrenOf(index: FileIndex, { path }: FileNode): FileNode[] {
+  const names = readdirOrEmptySync(path).filter((name) => !/[\n\uFFFD]/.test(name))
+  return names.flatMap((name) => index.entryAt(`${path}/${name}`) ?? [])
+}
+
 /** Throws LocalOnly if a present file cannot be read. */
 export function itemOf(
   { index, facts }: { readonly index: FileIndex; readonly facts: FactStore },

@@ -3,13 +3,13 @@
  * that a test is likely to read, or has asked for.
  */
 import { basename, dirname } from 'node:path'
-import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { isInside } from '../../cc/job/relocation.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { findFileWith, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import {
+  childrenOf,
   identityOfNode,
   itemOf,
   Layer,
@@ -81,16 +81,11 @@ export class ProjectFiles {
   want(node: FileNode): void {
     for (let at = node; this.has(at.path); at = at.parent) this.#wanted.add(at.path)
     if (node.kind !== 'file') return
-    const siblings = this.#childrenOf(node.parent).filter(
+    const siblings = childrenOf(this.#deps.index, node.parent).filter(
       ({ kind, name }) => kind === 'file' && !OF_BUILD.test(name),
     )
     if (siblings.reduce((sum, { size }) => sum + size, 0) > SIBLINGS_BYTES_MAX) return
     for (const { path } of siblings) this.#wanted.add(path)
-  }
-
-  #childrenOf(directory: FileNode): FileNode[] {
-    const names = readdirOrEmptySync(directory.path).filter((name) => !/[\n\uFFFD]/.test(name))
-    return names.flatMap((name) => this.#deps.index.entryAt(`${directory.path}/${name}`) ?? [])
   }
 
   /** Reads the project as of the index's last refresh. Throws LocalOnly. */
@@ -113,7 +108,7 @@ export class ProjectFiles {
       let item = this.#itemOf(node, kind !== 'file' || size === 0 || isWanted || isEager)
       const isClosed = CLOSED_DIRECTORY.test(name) && !isWanted && !this.roots.includes(path)
       if (kind === 'dir' && item.presence === 'present' && !isClosed) {
-        const children = this.#childrenOf(node)
+        const children = childrenOf(this.#deps.index, node)
         const listing = listingOf(children.map((child) => child.name))
         if (item.listing !== listing) item = { ...item, listing }
         for (const child of children) nodes.push(child)

@@ -1,9 +1,9 @@
 /** The files outside the project that tests get. Only public files of the system may leave this machine. */
-import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import { findFileWith } from '../../inputs/secret-values.ts'
 import {
+  childrenOf,
   identityOfNode,
   itemOf,
   Layer,
@@ -46,6 +46,10 @@ export class SystemFiles {
     return this.#layer
   }
 
+  has(path: string): boolean {
+    return this.#items.has(path)
+  }
+
   /** Throws LocalOnly. */
   isPublic(node: FileNode): boolean {
     const { path, kind } = node
@@ -81,7 +85,7 @@ export class SystemFiles {
 
   /** Adds the names in a public directory, and returns its entries. Throws LocalOnly. */
   list(directory: FileNode): FileNode[] {
-    const children = this.#childrenOf(directory)
+    const children = childrenOf(this.#deps.index, directory)
     if (children.length > LISTED_MAX) return []
     for (const child of children)
       if (!this.isPublic(child)) this.put(child, 'private')
@@ -120,14 +124,10 @@ export class SystemFiles {
     let bytes = 0
     const nodes = [top]
     for (const node of nodes) {
-      if (node.kind === 'dir') for (const child of this.#childrenOf(node)) nodes.push(child)
+      if (node.kind === 'dir')
+        for (const child of childrenOf(this.#deps.index, node)) nodes.push(child)
       if ((bytes += node.size) > PACKAGE_MAX.bytes || nodes.length > PACKAGE_MAX.files) return false
     }
     return true
-  }
-
-  #childrenOf({ path }: FileNode): FileNode[] {
-    const names = readdirOrEmptySync(path).filter((name) => !/[\n\uFFFD]/.test(name))
-    return names.flatMap((name) => this.#deps.index.entryAt(`${path}/${name}`) ?? [])
   }
 }

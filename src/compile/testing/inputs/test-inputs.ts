@@ -21,7 +21,7 @@ import { ProjectFiles, type FileDeps } from './project-files.ts'
 import { SystemFiles } from './system-files.ts'
 
 const POSITIONS = { own: 0, changes: 1, system: 2, base: 3 }
-/** What the C library reads for many programs. */
+/** The C library reads these files for many programs. */
 const USUAL_FILES = [
   ...['ld.so.cache', 'localtime', 'nsswitch.conf', 'passwd', 'group'].map((name) => `/etc/${name}`),
   '/usr/share/locale/locale.alias',
@@ -168,7 +168,7 @@ export class TestInputs {
     let isAllowed = last !== undefined
     for (const node of nodes) {
       const isInProject = this.project.has(node.path)
-      const isKnown = node.kind === 'dir' && !isListed && this.#system.layer.items.has(node.path)
+      const isKnown = node.kind === 'dir' && !isListed && this.#system.has(node.path)
       if (isInProject ? this.project.isPrivate(node) : !this.#system.isPublic(node))
         isAllowed &&= isKnown || !own.has(node)
       else if (isInProject) this.project.want(node)
