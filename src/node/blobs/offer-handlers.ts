@@ -8,8 +8,8 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
-  readonly fetcher: Fetcher
-  readonly swarms: Swarms | undefined
+  readonly fetcher: Pick<Fetcher, 'fetchAll'>
+  readonly swarms: Pick<Swarms, 'onEntered'> | undefined
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
   readonly sizeAt: (
     sources: readonly BlobSource[],
@@ -36,7 +36,13 @@ export function createUploadHandlers(
     },
     async onForward(refs, from, signal) {
       const only = refs.length === 1 ? refs[0] : undefined
-      if (only?.size === 0) return deps.sizeAt(deps.sourcesOf(from), only.digest, signal)
+      if (only?.size === 0) {
+        // If the holder's upload has begun, its reply would wait behind the data.
+        const begun = Promise.withResolvers<number>()
+        using _ = swarms?.onEntered(only.digest, ({ size }) => begun.resolve(size))
+        const told = deps.sizeAt(deps.sourcesOf(from), only.digest, signal)
+        return await Promise.race([begun.promise, told])
+      }
       const large = only !== undefined && isChunked(only.size) ? only : undefined
       if (large !== undefined && lists.has(large.digest)) return undefined
       const meter = { missing: (): void => undefined, came: deps.onForwarded }
