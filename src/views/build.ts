@@ -46,7 +46,7 @@ export function reportedGroupsOf({
   counts,
   checks,
   tests,
-}: BuildReport): OutcomeGroup[] {
+}: Pick<BuildReport, 'unit' | 'counts' | 'checks' | 'tests'>): OutcomeGroup[] {
   const less = (name: keyof typeof counts): number =>
     Math.max(0, counts[name] - (checks?.[name] ?? 0) - (tests?.[name] ?? 0))
   const others = {

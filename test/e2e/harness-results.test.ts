@@ -64,6 +64,7 @@ add_subdirectory(sub)`,
               .toSorted()
           assert.deepEqual(casesIn('mesh.xml'), casesIn('own.xml'))
           assert.equal(ofMesh.decisions.match(/ fails .*sending/g)?.length, 1)
+          assert.match(ofMesh.stderr, /failed: .*fails \(on \S+\)/)
           const { tests, failed } = await lastBuild(place)
           assert.deepEqual(
             [tests?.remote, tests?.failed, failed.toSorted()],

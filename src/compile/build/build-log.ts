@@ -62,11 +62,16 @@ const CompileLogEntry = z.object({
   isOptional: z.boolean().optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
+/** Only the harness judges a test, so its failure follows its entry. */
+const FailedTest = z.object({
+  failedTest: z.string(),
+  of: z.enum(['remote', 'local']),
+  node: z.string().optional(),
+})
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
-  /** Only the harness judges a test, so its failure follows its entry. */
-  z.object({ failedTest: z.string(), of: z.enum(['remote', 'local']) }),
+  FailedTest,
   z.object({ capacity: BuildCapacity }),
   z.object({ mapping: PathMapping }),
   z.object({ commandMs: z.number(), atWallMs: z.number() }),
@@ -83,6 +88,8 @@ export interface BuildStats extends BuildReport {
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
   readonly assessment?: BuildAssessment
+  /** The tests among `failed` that ran on workers. */
+  readonly failedOnWorkers?: readonly { readonly test: string; readonly node: string }[]
   /** The directories that mesh made the compilers record under other names. */
   readonly mappings?: readonly PathMapping[]
 }
@@ -130,6 +137,7 @@ export class BuildLog {
   readonly #mappings = new Map<string, PathMapping>()
   readonly #requests = new Set<string>()
   readonly #failed: string[] = []
+  readonly #failedOnWorkers: { readonly test: string; readonly node: string }[] = []
   readonly #timeline = new BuildTimeline()
   #capacity: BuildCapacity = {}
   #slowest: BuildReport['slowest'] = []
@@ -227,6 +235,7 @@ export class BuildLog {
       tied: this.#tied.list(),
       slowest: this.#slowest,
       failed: [...this.#failed],
+      ...(this.#failedOnWorkers.length > 0 && { failedOnWorkers: [...this.#failedOnWorkers] }),
       ...(this.#mappings.size > 0 && { mappings: [...this.#mappings.values()] }),
     }
     return timing ? { ...stats, timing, assessment: assessBuild(timing, stats) } : stats
@@ -245,14 +254,17 @@ export class BuildLog {
     }
   }
 
-  #takeFailedTest({ failedTest, of }: { failedTest: string; of: 'remote' | 'local' }): void {
+  #takeFailedTest({ failedTest, of, node }: z.infer<typeof FailedTest>): void {
     const { tests } = this.#kinds
     if (tests === undefined || tests[of] === 0) return
     for (const counts of [tests, this.#counts]) {
       counts[of] -= 1
       counts.failed += 1
     }
-    if (this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(bounded(failedTest))
+    if (this.#failed.length >= REPORT_SLOWEST_MAX) return
+    const test = bounded(failedTest)
+    this.#failed.push(test)
+    if (node !== undefined) this.#failedOnWorkers.push({ test, node })
   }
 
   #count(line: z.infer<typeof Line>): void {

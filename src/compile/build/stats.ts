@@ -122,8 +122,11 @@ function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerd
 const joined = (sections: readonly string[][]): string[] =>
   sections.filter((lines) => lines.length > 0).flatMap((lines, at) => (at ? ['', ...lines] : lines))
 
-const failedLines = ({ failed }: BuildStats): string[] =>
-  failed.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(failed))}`]
+function failedLines({ failed, failedOnWorkers = [] }: BuildStats): string[] {
+  const nodes = new Map(failedOnWorkers.map(({ test, node }) => [test, node]))
+  const names = failed.map((name) => (nodes.has(name) ? `${name} (on ${nodes.get(name)})` : name))
+  return names.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(names))}`]
+}
 
 function chartOf(stats: BuildStats, style: Style): string[] {
   const { name, requests } = stats
@@ -160,7 +163,7 @@ function timingLines(
   }
   const limits =
     advice === null ? [] : section(advice, showsLimits && limit !== null ? limitBars(timing) : [])
-  return joined([section(summary, timeBars(timing)), limits])
+  return joined([section(summary, timeBars(timing, stats)), limits])
 }
 
 function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableOptions): string[] {

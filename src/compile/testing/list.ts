@@ -49,6 +49,7 @@ const TestRunLine = z.object({
   id: z.int(),
   /** Set when the run begins or ends on the mesh, and absent when a local run ends. */
   outcome: z.enum(['remote', 'local']).optional(),
+  node: z.string().optional(),
   ms: z.number().optional(),
   /** Why later runs should not try the mesh either. */
   lastingReason: z.string().optional(),

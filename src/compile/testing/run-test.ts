@@ -98,7 +98,7 @@ class TestRun {
   }
 
   async untilDone(): Promise<number> {
-    const { context, settings, signal, observer, suite, id } = this.#deps
+    const { context, settings, signal, observer, suite, id, test } = this.#deps
     let accepted: Accepted
     try {
       suite.activeCount += 1
@@ -115,7 +115,8 @@ class TestRun {
     const { ms, cpuMs, end } = observation
     const spanMs = Math.max(1, context.clock.nowMs() - this.#startMs)
     this.#record({ ...entry, outcome: 'remote', ms, cpuMs, spanMs })
-    addTestRun(suite.path, { id, outcome: 'remote', ms })
+    addTestRun(suite.path, { id, outcome: 'remote', node: entry.node, ms })
+    if (ms !== undefined) suite.shortTests.ended(test, ms, 'remote')
     for (const stream of ['stdout', 'stderr'] as const)
       if (result[stream].length > 0) await context[stream].write(result[stream])
     if (end === undefined || 'code' in end) return end?.code ?? 0
@@ -124,11 +125,13 @@ class TestRun {
 
   /** Resolves when the files that the test has written are in place. Throws LocalOnly, or the mesh's error. */
   async #runOnMesh(): Promise<Accepted> {
-    const { context, settings, suite, test, observer, build, signal } = this.#deps
+    const { context, settings, suite, test, observer, build, localLimiter, signal } = this.#deps
     const { words, limitMs, localReason } = test
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : localReason
     if (reason !== undefined) throw new LocalOnly(reason)
-    const { inputs, secrets, list } = suite
+    const { inputs, secrets, list, shortTests } = suite
+    if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, localLimiter, signal)
+    if (this.#cpu !== undefined) throw new LocalOnly(USUAL_REASONS.shortTest)
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
       throw new LocalOnly('its working directory is outside the project')
     const { env, withheld } = environmentOf(context, secrets)
@@ -268,7 +271,11 @@ class TestRun {
     const startMs = context.clock.nowMs()
     const held = new DisposableStack()
     held.use(cpu)
-    held.defer(() => addTestRun(suite.path, { id, ms: context.clock.nowMs() - startMs }))
+    held.defer(() => {
+      const ms = context.clock.nowMs() - startMs
+      addTestRun(suite.path, { id, ms })
+      suite.shortTests.ended(test, ms, 'local')
+    })
     const words = [observer, 'limit', String(test.limitMs / 1000), String(id), ...test.words]
     return await originals.runOn(held, context, words)
   }

@@ -17,9 +17,8 @@ import { openCtest } from './harness/ctest.ts'
 import { UnsupportedHarness, type Harness, type HarnessTest } from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
 import { LIST_ENV, OBSERVER, readTestRuns, type TestList } from './list.ts'
+import { SHORT_MS } from './short-tests.ts'
 
-/** A job costs this machine about as much as a test of this length. */
-const SHORT_MS = 100
 /** A test that had to stay here gets another try on the mesh after this time. */
 const REASON_MS = 7 * 24 * 3600_000
 /** The files of a run that was killed are removed after this time. */
@@ -130,7 +129,7 @@ async function begin(
         const [test, verdict, own = []] = [tests[id], verdicts.at(-1), runs.get(id)]
         if (test === undefined || verdict === undefined) continue
         const { name: file, localReason } = test
-        const outcome = own.findLast((one) => one.outcome)?.outcome
+        const { outcome, node } = own.findLast((one) => one.outcome) ?? {}
         if (!log.hasBegun) log.begin(`${basename(sourceDirectory)}: ${basename(words[0] ?? '')}`)
         if (outcome === undefined)
           log.add({
@@ -140,7 +139,7 @@ async function begin(
             local: localReason,
             atWallMs: startWallMs,
           })
-        if (verdict.hasFailed) log.add({ failedTest: file, of: outcome ?? 'local' })
+        if (verdict.hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node })
         // The harness's time includes waits: for a worker, or beside other tests.
         const isStillShort = !wrapped.has(id) && verdict.ms < Math.ceil(jobs / localCpus) * SHORT_MS
         const ms =

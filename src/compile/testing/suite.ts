@@ -11,6 +11,7 @@ import type { CompileSettings } from '../local/settings.ts'
 import { TestInputs } from './inputs/test-inputs.ts'
 import { OBSERVER_IN_IMAGE } from './job.ts'
 import { TestList, TestsByCommand } from './list.ts'
+import { ShortTests } from './short-tests.ts'
 
 const SUITES_MAX = 4
 /** The files of a suite leave the memory this long after the start of its last test. */
@@ -23,6 +24,7 @@ export class Suite {
   readonly list: TestList
   readonly secrets: SecretValueSet
   readonly inputs: TestInputs
+  readonly shortTests: ShortTests
   readonly startWallMs: number
   /** The tests that are on the mesh, or on their way there. */
   activeCount = 0
@@ -51,6 +53,7 @@ export class Suite {
       new LocalCache(context, settings),
       this.secrets,
     )
+    this.shortTests = new ShortTests(context.clock, this.list.tests)
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 

@@ -129,7 +129,7 @@ function TimingCards({
   }
   return (
     <div class="columns">
-      {card('Build time', summary, timeBars(timing))}
+      {card('Build time', summary, timeBars(timing, report))}
       {advice !== null &&
         card('What limited the build', advice, limit === null ? [] : limitBars(timing))}
     </div>
