@@ -1,6 +1,6 @@
 #!/bin/sh
-# large-projects.sh DIR: puts Debian's Linux, configured as tinyconfig, a part of its LLVM, ninja and TagLib at DIR, for the
-# benches `large`, `farm` and `feed`: MESH_LARGE_PROJECTS=DIR. Needs flex, bison, m4 and bc; downloads 300 MB, and installs nothing.
+# large-projects.sh DIR: puts Debian's Linux, configured as tinyconfig, a part of its LLVM, ninja, TagLib and libjpeg-turbo at
+# DIR, for the benches `large`, `farm`, `pipeline` and `feed`: MESH_LARGE_PROJECTS=DIR. Needs flex, bison, m4 and bc; downloads 300 MB, and installs nothing.
 set -eu
 mkdir -p "${1:?usage: large-projects.sh DIR}/apt/lists/partial"
 cd "$1/apt"
@@ -11,11 +11,11 @@ sources() {
 # shellcheck disable=SC2016 # apt-get expands the format.
 apt-get indextargets --format 'deb-src $(SITE) $(RELEASE) main' | grep -v 'security\|updates' | head -n 1 >sources.list
 sources update
-for package in ninja-build taglib; do
+for package in ninja-build taglib libjpeg-turbo; do
   [ ! -d "../$package" ] || continue
   sources source --download-only "$package"
   mkdir "$package"
-  tar -xf "$package"_*.orig.tar.gz -C "$package" --strip-components=1
+  tar -xf "$package"_*.orig.tar.?z -C "$package" --strip-components=1
   mv "$package" ..
 done
 if [ ! -d ../linux ]; then

@@ -6,7 +6,7 @@ import { recordBuild } from './record-build.ts'
 import { mean, timed, type Context } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
-import { sourcesOf, type Project, type Step } from './projects.ts'
+import { sourcesOf, type Project, type Step, type Task } from './projects.ts'
 import { SlowHosts } from './slow-hosts.ts'
 import type { StartTool, Tool } from './tools.ts'
 
@@ -28,6 +28,8 @@ interface HostCost {
 export interface BuildCost {
   /** Scaled to hosts with a whole core each. */
   readonly elapsedSeconds: number
+  /** The configuration before the first step. It runs one process at a time, so it is timed on a whole core. */
+  readonly configureSeconds: number
   readonly hosts: ReadonlyMap<string, HostCost>
   /** The CPU time that idle daemons would have used meanwhile. Their timers do not slow down with the hosts. */
   readonly timerSeconds: number
@@ -51,7 +53,7 @@ export interface Farm {
   readonly crashAfterSeconds?: number | undefined
 }
 
-async function shell(
+export async function shell(
   { checkout, signal }: Trial,
   script: string,
   within: readonly string[] = [],
@@ -67,22 +69,29 @@ const copySources = (trial: Trial): Promise<string> =>
   shell(trial, `find . -mindepth 1 -delete; cp -a ${sourcesOf(trial.project)}/. .`)
 
 /** Leaves out cmake's probes for LTO, to which gcc gives random symbols. */
-const objectsOf = (trial: Trial): Promise<string> =>
+const objectsOf = (trial: Trial, task?: Task): Promise<string> =>
   shell(
     trial,
-    trial.project.result ??
+    task?.result ??
       `find ${trial.project.outputs} -name '*.o' ! -path '*/_CMakeLTOTest-*' | sort | xargs sha256sum`,
   )
 
-/** Builds without any tool on both cores, which are then as crowded as under a farm. */
-export async function buildAlone(
-  trial: Trial,
-): Promise<{ readonly cpuSeconds: number; readonly objects: string }> {
+export interface Alone {
+  readonly cpuSeconds: number
+  readonly objects: string
+}
+
+/** Runs the task, or the build, without any tool on both cores, which are then as crowded as under a farm. */
+export async function runAlone(trial: Trial, task?: Task): Promise<Alone> {
   using accounts = new CpuAccounts(['alone'])
+  await shell(trial, `${task?.command ?? trial.project.build} -j2`, accounts.within('alone'))
+  return { cpuSeconds: accounts.seconds('alone'), objects: await objectsOf(trial, task) }
+}
+
+export async function buildAlone(trial: Trial): Promise<Alone> {
   await copySources(trial)
   await shell(trial, trial.project.configure)
-  await shell(trial, `${trial.project.build} -j2`, accounts.within('alone'))
-  return { cpuSeconds: accounts.seconds('alone'), objects: await objectsOf(trial) }
+  return await runAlone(trial)
 }
 
 export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string, BuildCost>> {
@@ -100,13 +109,15 @@ export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string,
   await onLaptop(
     `cd ${directory}; ${WARM_UP}; MESH_CC_LOCAL_CPUS=0 ${tool.build('make -s CC=gcc')}`,
   )
-  await onLaptop(tool.configure?.(project.configure) ?? project.configure)
+  const configureMs = await timed(() =>
+    onLaptop(tool.configure?.(project.configure) ?? project.configure),
+  )
 
   const costs = new Map<string, BuildCost>()
   const crashAfterMs = farm.crashAfterSeconds && (1000 * farm.crashAfterSeconds) / hosts.speed
   let idleRate: number | undefined
-  for (const { name: phase, prepare = ':', isAfterPause } of farm.steps) {
-    await shell(trial, prepare)
+  for (const { name: phase, task, prepare = ':', isAfterPause } of farm.steps) {
+    await shell(trial, prepare, [], tool.env)
     if (isAfterPause) tool.resident?.[Symbol.dispose]()
     idleRate ??= tool.daemons ? await idleRateOf(hosts, tool) : 0
     await delay(THINK_MS)
@@ -117,9 +128,8 @@ export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string,
     const used = meterOf(hosts, tool)
     log(`${phase}: started`)
     let messages = ''
-    const ms = await timed(
-      async () => (messages = await onLaptop(`${tool.build(project.build)} 2>&1 >/dev/null`)),
-    )
+    const line = ((task?.isHarness && tool.test) || tool.build)(task?.command ?? project.build)
+    const ms = await timed(async () => (messages = await onLaptop(`${line} 2>&1 >/dev/null`)))
     const spent = used()
     log(messages)
     const isFirst = costs.size === 0 && crashAfterMs === undefined
@@ -128,13 +138,14 @@ export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string,
       Math.max(0, ...[...pids].filter(isAlive).map(peakResidentBytes))
     costs.set(phase, {
       elapsedSeconds: (ms / 1000) * hosts.speed,
+      configureSeconds: configureMs / 1000,
       hosts: spent,
       fault:
         /^(?:ICECC|distcc)\[.*(?:error|fail|local).*/im.exec(messages)?.[0] ??
         (isFirst ? idleWorkerIn(spent) : undefined),
       timerSeconds: (ms / 1000) * idleRate,
       peakBytes: { resident: peakOf(tool.resident?.pids), daemon: peakOf(tool.daemons?.values()) },
-      objects: await objectsOf(trial),
+      objects: await objectsOf(trial, task),
     })
   }
   return costs

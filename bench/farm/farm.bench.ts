@@ -4,22 +4,12 @@
  * All cases take hours, so BENCH_CASES chooses among names such as `Linux, 8 machines, first use, icecream`.
  * `a day` is a series of builds of TagLib beside ccache with icecream. `--long` gives three rounds, in which the tools'
  * order alternates, and the median and range of their ratios. A round is repeated if a peer fails or leaves a worker idle.
- * `clang-tidy` checks ninja. Its peer is the laptop alone, since icecream and ccache do not run checks.
- * The README's chart needs these cases from one commit, which take an hour:
- * `BENCH_CASES='^short.*first use, (icecream|distcc|mesh)$' npm run bench -- --long farm`
  */
 import { mkdtempDisposableSync } from 'node:fs'
-import {
-  compared,
-  figure,
-  isChosen,
-  pairedMediansOf,
-  type Figure,
-  type Figures,
-  type Subject,
-} from '../subject.ts'
-import { buildAlone, buildOnFarm, type BuildCost, type Farm, type Trial } from './farm-run.ts'
-import { DAY, edit, LINT, PROJECTS } from './projects.ts'
+import { compared, figure, isChosen, type Figure, type Figures, type Subject } from '../subject.ts'
+import { buildAlone, type Alone, type BuildCost, type Farm, type Trial } from './farm-run.ts'
+import { DAY, edit, PROJECTS } from './projects.ts'
+import { inRounds, runRound } from './rounds.ts'
 import {
   startCcacheWithIcecream,
   startDistcc,
@@ -30,7 +20,6 @@ import {
 
 const MACHINE_COUNTS = [8, 4, 2]
 const FAULTY = 'mesh with a slow and a killed worker'
-const VOID_ROUNDS_MAX = 2
 const TOOLS = {
   icecream: startIcecream,
   distcc: startDistcc,
@@ -39,8 +28,6 @@ const TOOLS = {
   'mesh without local compiles': startMesh('0'),
   [FAULTY]: startMesh(''),
 }
-
-type Alone = Awaited<ReturnType<typeof buildAlone>>
 
 function figuresOf(
   cost: BuildCost,
@@ -68,33 +55,6 @@ function figuresOf(
       figures[`${host} in its daemon`] = figure((100 * daemon) / cost.elapsedSeconds, '%')
   }
   return figures
-}
-
-type Costs = ReadonlyMap<string, BuildCost>
-
-/** Runs each tool on a new farm, and returns their costs. Throws if mesh gives another object, or a peer keeps failing. */
-async function runRound(
-  trial: Trial,
-  farms: ReadonlyMap<string, Farm>,
-  { round, alone }: { readonly round: number; readonly alone: Alone },
-): Promise<Map<string, Costs>> {
-  for (let voidCount = 0; ; voidCount += 1) {
-    const all = new Map<string, Costs>()
-    let fault: string | undefined
-    for (const [tool, farm] of round % 2 === 0 ? farms : [...farms].toReversed()) {
-      const costs = await buildOnFarm(trial, farm)
-      all.set(tool, costs)
-      for (const [step, cost] of costs) {
-        trial.log(`round ${round + 1}, ${tool}, ${step}: ${cost.elapsedSeconds.toFixed(2)} s`)
-        if (!tool.startsWith('mesh')) fault ??= cost.fault && `${tool}, ${step}: ${cost.fault}`
-        else if (cost.objects !== alone.objects)
-          throw new Error(`${tool}, ${step} gave other objects than the compiler`)
-      }
-    }
-    if (fault === undefined) return all
-    if (voidCount === VOID_ROUNDS_MAX) throw new Error(fault)
-    trial.log(`the round is void: ${fault}`)
-  }
 }
 
 async function measureFarm(
@@ -157,51 +117,23 @@ async function measureDay(trial: Trial, round: number, alone: Alone): Promise<Fi
   return Object.fromEntries(figures)
 }
 
-async function measureLint(trial: Trial, round: number): Promise<Figures> {
-  const alone = await buildAlone(trial)
-  const steps = [
-    { name: 'first use' },
-    { name: 'unchanged' },
-    { name: 'edited header', prepare: edit(trial.project.header) },
-  ]
-  const farms = new Map([['mesh', { start: TOOLS.mesh, machineCount: 8, steps }]])
-  const costs = (await runRound(trial, farms, { round, alone })).get('mesh') ?? []
-  return Object.fromEntries(
-    [...costs].flatMap(([step, { elapsedSeconds, hosts }]) => [
-      [`clang-tidy, ${step}: elapsed`, compared(elapsedSeconds, 's', alone.cpuSeconds)],
-      [
-        `clang-tidy, ${step}: the laptop's CPU time`,
-        compared(hosts.get('laptop')?.all ?? 0, 's', alone.cpuSeconds),
-      ],
-    ]),
-  )
-}
-
 export const subject: Subject = {
   name: 'farm',
   async run(context) {
     // A job copies the inputs that it has below /tmp.
     using checkout = mkdtempDisposableSync('/var/tmp/mesh-checkout-')
     const figures = {}
-    const inRounds = async (measure: (round: number) => Promise<Figures>): Promise<void> => {
-      const rounds: Figures[] = []
-      while (rounds.length < (context.scale === 'long' ? 3 : 1))
-        rounds.push(await measure(rounds.length))
-      Object.assign(figures, pairedMediansOf(rounds))
-    }
+    const add = async (measure: (round: number) => Promise<Figures>): Promise<void> =>
+      void Object.assign(figures, await inRounds(context, measure))
     for (const [name, project] of Object.entries(PROJECTS)) {
       const trial = { ...context, project, checkout: checkout.path }
       let alone: Promise<Alone> | undefined
       const getAlone = (): Promise<Alone> => (alone ??= buildAlone(trial))
       for (const machineCount of MACHINE_COUNTS)
-        await inRounds((round) => measureFarm(trial, { name, machineCount, round }, getAlone))
+        await add((round) => measureFarm(trial, { name, machineCount, round }, getAlone))
       if (project === PROJECTS['short C++'] && isChosen('a day'))
-        await inRounds(async (round) => await measureDay(trial, round, await getAlone()))
+        await add(async (round) => await measureDay(trial, round, await getAlone()))
     }
-    if (isChosen('clang-tidy'))
-      await inRounds((round) =>
-        measureLint({ ...context, project: LINT, checkout: checkout.path }, round),
-      )
     return figures
   },
 }

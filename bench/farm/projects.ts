@@ -1,5 +1,5 @@
 /** The builds of the farm, from the sources of large-projects.sh. */
-import { join } from 'node:path'
+import { resolve } from 'node:path'
 import { asOneGoal } from '../compile/one-goal.ts'
 
 export interface Project {
@@ -9,13 +9,11 @@ export interface Project {
   readonly build: string
   /** The directories of the objects. */
   readonly outputs: string
-  /** Prints what each tool must leave as it would be without it, if that is not the objects. */
-  readonly result?: string
   /** A header that most sources include. */
   readonly header: string
 }
 
-const CMAKE = {
+export const CMAKE = {
   configure:
     'cmake -G Ninja -B out -DCMAKE_BUILD_TYPE=RelWithDebInfo -DBUILD_TESTING=OFF -DBUILD_SHARED_LIBS=ON',
   build: 'ninja -C out',
@@ -34,24 +32,25 @@ export const PROJECTS = {
   'short C++': { ...CMAKE, sources: 'taglib', header: 'taglib/toolkit/taglib.h' },
 } as const satisfies Record<string, Project>
 
-/** The checks of ninja's own `.clang-tidy`. */
-export const LINT: Project = {
-  ...PROJECTS['long C++'],
-  configure: `${CMAKE.configure} -DCMAKE_EXPORT_COMPILE_COMMANDS=ON`,
-  build: `sh -c 'run-clang-tidy -quiet -p out "$@" >findings || true' lint`,
-  result: String.raw`grep -aE '(warning|error): ' findings >lines; sort lines`,
-}
-
 export function sourcesOf({ sources }: Project): string {
   const directory = process.env['MESH_LARGE_PROJECTS']
   if (directory === undefined)
     throw new Error('run bench/compile/large-projects.sh DIR, and set MESH_LARGE_PROJECTS=DIR')
-  return join(directory, sources)
+  return resolve(directory, sources)
 }
 
-/** What a developer does between two builds. */
+/** A command other than the project's build. It takes `-j`. */
+export interface Task {
+  readonly command: string
+  /** Prints what mesh must leave as it would be without it. */
+  readonly result: string
+  readonly isHarness?: true
+}
+
+/** A build or a task, and what a developer does before it. */
 export interface Step {
   readonly name: string
+  readonly task?: Task
   readonly prepare?: string
   /** Whether mesh's resident process has ended, as it does after five minutes. */
   readonly isAfterPause?: true

@@ -21,6 +21,7 @@ export interface Tool {
   /** Turns a command of make or ninja into the line that a user of this tool types. */
   readonly build: (command: string) => string
   readonly configure?: (command: string) => string
+  readonly test?: (command: string) => string
   /** The pids of mesh's daemons, by host. */
   readonly daemons?: ReadonlyMap<string, number>
   readonly resident?: WarmClient
@@ -72,6 +73,7 @@ export const startMesh =
       },
       build: withMesh,
       configure: withMesh,
+      test: (command) => `${MESH} with --tests -- ${command}`,
       daemons: new Map(daemons.map(({ name, pid }) => [name, pid])),
       resident,
     }

@@ -1,0 +1,66 @@
+/**
+ * The resident process's memory while it passes a suite of 10,000 tests to a worker. As under `gtest_discover_tests`,
+ * they are cases of one program. Each reads its own file, writes another, and sleeps, so that it is worth sending.
+ */
+import { mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import * as z from 'zod'
+import { openCluster, run } from '../../scripts/cluster.ts'
+import { startSmallMesh } from '../../scripts/small-mesh.ts'
+import { MESH, PROGRAMS } from '../../test/support/programs.ts'
+import { figure, type Subject } from '../subject.ts'
+import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
+import { WarmClient } from '../support/warm-client.ts'
+
+const COUNT = 10_000
+const CMAKE_LISTS = `cmake_minimum_required(VERSION 3.18)
+project(suite C)
+enable_testing()
+add_executable(cases cases.c)
+file(MAKE_DIRECTORY \${CMAKE_BINARY_DIR}/results)
+foreach(at RANGE 1 ${COUNT})
+  add_test(NAME case\${at} COMMAND cases \${CMAKE_SOURCE_DIR}/data/\${at} results/\${at})
+endforeach()
+`
+const CASES = `#include <stdio.h>
+#include <unistd.h>
+int main(int count, char **words) {
+  FILE *in = fopen(words[1], "r"), *out = fopen(words[2], "w");
+  return !in || !out || fputc(fgetc(in), out) == EOF || usleep(200000);
+}`
+const Stats = z.object({ tests: z.object({ remote: z.number() }) })
+
+export const subject: Subject = {
+  name: 'suite',
+  async run({ signal, log }) {
+    using top = mkdtempDisposableSync('/var/tmp/mesh-suite-')
+    const project = join(top.path, 'project')
+    mkdirSync(join(project, 'data'), { recursive: true })
+    writeFileSync(join(project, 'CMakeLists.txt'), CMAKE_LISTS)
+    writeFileSync(join(project, 'cases.c'), CASES)
+    for (let at = 1; at <= COUNT; at += 1) writeFileSync(join(project, `data/${at}`), `${at}\n`)
+    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+    const { dev } = await startSmallMesh(cluster, { workerCount: 1, cpus: 16 })
+    using resident = new WarmClient(dev)
+    const env = {
+      ...resident.env,
+      MESH_SOCKET: dev.file.socket,
+      MESH_CC_CACHE: join(top.path, 'cache'),
+    }
+    const shell = async (script: string): Promise<string> => {
+      const ended = await run('sh', ['-ec', script], { cwd: project, env }, signal)
+      if (ended.code !== 0) throw new Error(`${script} ended with ${ended.code}: ${ended.stderr}`)
+      log(ended.stderr)
+      return ended.stdout
+    }
+    await shell(`${MESH} with -- cmake -B out; ${MESH} with -- cmake --build out`)
+    await shell(`${MESH} with --tests -- ctest --test-dir out -Q`)
+    const { tests } = Stats.parse(JSON.parse(await shell(`${MESH} cc --stats --json`)))
+    const [pid = 0] = resident.pids
+    return {
+      'tests that ran on the worker': figure((100 * tests.remote) / COUNT, '%'),
+      'peak memory of the resident process': figure(peakResidentBytes(pid) / 2 ** 20, 'MiB'),
+      'its CPU time for a test': figure((1000 * ownCpuSeconds(pid)) / COUNT, 'ms'),
+    }
+  },
+}
