@@ -138,6 +138,27 @@ set_tests_properties(${counters.join(' ')} PROPERTIES RESOURCE_LOCK count)`,
       assert.equal(left.stdout, '555 5\ndeep/a\nCMakeLists.txt\ncount\nlines\nout\nreplaced\nt\n')
     })
 
+    await t.test(
+      'tests that overwrite one scratch file run once; one that reads it, again',
+      async () => {
+        // The first test to end changes the file under the other one, which has started with it.
+        const pairOf = (script: string) => ({ a: `${script}; sleep 1`, b: `${script}; sleep 1` })
+        const runPair = async (script: string) => {
+          const { run, read } = await farm.newCmakeProject(pairOf(script), '', { 'out/n': '0\n' })
+          const { places, decisions } = await run(CTEST)
+          assert.deepEqual(places, allOf(['a', 'b'], 'remote'), decisions)
+          return { read, repeats: decisions.match(/(?:changed|lacked): \S*\/out\//g) ?? [] }
+        }
+        const blind = await runPair('echo 7 >n; read n <n; echo $n >new; : >gone; rm gone')
+        assert.deepEqual(
+          [blind.repeats, blind.read('out/n'), blind.read('out/new')],
+          [[], '7\n', '7\n'],
+        )
+        const reading = await runPair('read n <n; echo $((n + 1)) >n')
+        assert.equal(reading.read('out/n'), '2\n')
+      },
+    )
+
     await t.test('times, modes and usual commands are as they are here', async () => {
       const { place, run } = await farm.newCmakeProject(
         {

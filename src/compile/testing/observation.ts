@@ -3,7 +3,8 @@
  * used or looked for, and each must be now as the job had it.
  */
 import { readFileSync } from 'node:fs'
-import { findItem, identityAt, listingAt, type Item, type View } from './inputs/layer.ts'
+import { dirname } from 'node:path'
+import { findItem, identityAt, listingAt, statusOf, type Item, type View } from './inputs/layer.ts'
 
 /** A file, directory or link that a test has left. */
 interface Output {
@@ -16,6 +17,8 @@ export interface Observation {
   readonly found: ReadonlySet<string>
   readonly missed: ReadonlySet<string>
   readonly written: ReadonlySet<string>
+  /** The written files whose earlier contents, or absence, the test cannot have seen. */
+  readonly overwritten: ReadonlySet<string>
   readonly listed: ReadonlySet<string>
   readonly started: ReadonlySet<string>
   /** The files whose contents the test has asked for in vain. */
@@ -73,6 +76,7 @@ export function parseObservation(trace: Buffer): Observation {
   return {
     ...{ found: pathsOf('+'), missed: pathsOf('-'), written: pathsOf('w'), listed: pathsOf('d') },
     ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
+    overwritten: pathsOf('o'),
     ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
     doubt: doubt === undefined ? undefined : { what: doubt, detail },
     end:
@@ -109,12 +113,29 @@ export interface Differences {
   readonly foreign: readonly string[]
 }
 
+/**
+ * Returns the files that the test would have overwritten in the same way here, whatever has been written to them
+ * meanwhile. Tests often share the names of their scratch files, and its result is that of running last.
+ */
+export function findReplaceable(view: View, { overwritten, outputs }: Observation): Set<string> {
+  const isReplaceable = (path: string): boolean => {
+    const [status, output] = [statusOf(path), outputs.get(path)]
+    if (!status?.isFile() || status.nlink > 1 || status.uid !== process.getuid?.()) return false
+    // Truncation keeps the mode.
+    const isAlike = output === undefined || (status.mode & 0o7777) === output.mode
+    const isListed = findItem(view, dirname(path))?.listing !== undefined
+    return isAlike && isListed && (status.mode & 0o600) === 0o600
+  }
+  return new Set(overwritten.values().filter(isReplaceable))
+}
+
 export function differencesOf(view: View, observation: Observation): Differences {
   const { found, missed, written, listed, wanted, doubt } = observation
+  const replaceable = findReplaceable(view, observation)
   const lacked = [...wanted, ...(doubt?.what === 'interpreter' ? [doubt.detail] : [])]
   const [changed, foreign, unlisted]: [string[], string[], string[]] = [[], [], []]
   for (const path of found.union(missed).union(written)) {
-    if (path === '/' || path === '/tmp') continue
+    if (path === '/' || path === '/tmp' || replaceable.has(path)) continue
     const [then, now] = [findItem(view, path)?.identity, identityAt(path)]
     if (then === undefined && now !== undefined) lacked.push(path)
     else if (then !== now) changed.push(path)

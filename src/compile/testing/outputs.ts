@@ -15,7 +15,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { replaceFile } from '../local/replace-file.ts'
 import { findItem, identityAt, NS_PER_SECOND, statusOf, type View } from './inputs/layer.ts'
-import type { Observation } from './observation.ts'
+import { findReplaceable, type Observation } from './observation.ts'
 
 interface Places {
   readonly view: View
@@ -26,19 +26,24 @@ interface Places {
 
 /** Returns a path that the test has changed, and that must not be changed here. */
 export function findForbiddenWrite(
-  { written, outputs }: Observation,
+  observation: Observation,
   { view, isInProject, scratch }: Places,
 ): string | undefined {
+  const { written, outputs } = observation
+  const replaceable = findReplaceable(view, observation)
   const isAllowed = (path: string): boolean => {
     if (path !== resolve(path)) return false
     const item = findItem(view, path)
-    if (item?.identity !== identityAt(path) || item?.presence === 'private') return false
+    const parent = dirname(path)
+    const isReal = (): boolean => ifAccessible(() => realpathSync.native(parent)) === parent
+    if (item?.presence === 'private') return false
+    if (replaceable.has(path)) return isInProject(path) && isReal()
+    if (item?.identity !== identityAt(path)) return false
     // A new file would not change the other names of this one.
     if (item?.entry.kind === 'file' && (statusOf(path)?.nlink ?? 0) > 1) return false
     if (item === undefined && !outputs.has(path)) return true
-    const parent = dirname(path)
     if (outputs.has(parent) && outputs.has(path)) return outputs.get(parent)?.kind === 'dir'
-    if (ifAccessible(() => realpathSync.native(parent)) !== parent) return false
+    if (!isReal()) return false
     if (!isInProject(path)) return item === undefined && scratch.includes(parent)
     return item !== undefined || findItem(view, parent)?.listing !== undefined
   }

@@ -125,12 +125,12 @@ class TestRun {
 
   /** Resolves when the files that the test has written are in place. Throws LocalOnly, or the mesh's error. */
   async #runOnMesh(): Promise<Accepted> {
-    const { context, settings, suite, test, observer, build, localLimiter, signal } = this.#deps
+    const { context, settings, suite, test, observer, build, signal } = this.#deps
     const { words, limitMs, localReason } = test
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : localReason
     if (reason !== undefined) throw new LocalOnly(reason)
     const { inputs, secrets, list, shortTests } = suite
-    if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, localLimiter, signal)
+    if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, signal)
     if (this.#cpu !== undefined) throw new LocalOnly(USUAL_REASONS.shortTest)
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
       throw new LocalOnly('its working directory is outside the project')

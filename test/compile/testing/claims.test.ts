@@ -84,7 +84,9 @@ test("tests: a result changes only the project's public files", async () => {
     'no/new',
   ])
     assert(isRefused(file(path)), path)
-  assert(isRefused(`w${top}/home/notes`))
+  for (const path of ['.git/config', 'secrets.json', 'link/notes', '../home/notes'])
+    assert(isRefused(`w${cwd}/${path}`, `o${cwd}/${path}`), path)
+  assert(isRefused(`w${top}/home/notes`, `o${top}/home/notes`))
   assert(isRefused(`w${top}/home`, `D511 0 ${top}/home`, `f420 0 ${top}/home/new`))
   assert(isRefused(`l511 0 ${cwd}/new`, file('new/below')))
   assert(!isRefused(file('a.o'), `D493 0 ${cwd}/new`, file('new/below')))

@@ -13,9 +13,10 @@ function setUp(signal: AbortSignal, ...times: number[]) {
   const shorts = new ShortTests(
     clock,
     times.map((ms) => ({ words: ['cases', String(ms)], ms })),
+    limiter,
   )
   const isKept = async (one: { words: string[]; ms?: number } = unknown) => {
-    using cpu = await shorts.cpuFor(one, limiter, signal)
+    using cpu = await shorts.cpuFor(one, signal)
     return cpu !== undefined
   }
   return { clock, limiter, shorts, isKept }

@@ -32,6 +32,8 @@ export class SystemFiles {
   readonly #deps: FileDeps
   readonly #items = new Map<string, Item>()
   readonly #expanded = new Set<string>()
+  /** The first file that was wanted of each package. */
+  readonly #firsts = new Map<string, string>()
   #layer: Layer
   #hasChanged = false
 
@@ -100,10 +102,15 @@ export class SystemFiles {
     return children
   }
 
-  /** Adds the rest of a public entry's package. An interpreter would otherwise ask for one module in each run. */
+  /**
+   * Adds the rest of a public entry's package. An interpreter would otherwise ask for one module in each run. A single
+   * file is no reason: `cmake -E` only checks that one of its 3,000 modules exists.
+   */
   expand(node: FileNode): void {
     const [top] = PACKAGE.exec(node.path) ?? []
     if (top === undefined) return
+    if (!this.#firsts.has(top)) this.#firsts.set(top, node.path)
+    if (node.kind !== 'dir' && this.#firsts.get(top) === node.path) return
     const directories: FileNode[] = []
     for (let at = node; at.path.startsWith(top); at = at.parent)
       if (at.kind === 'dir') directories.unshift(at)

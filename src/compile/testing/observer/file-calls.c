@@ -60,7 +60,7 @@ struct pending {
 	pid_t pid;
 	enum action action;
 	uint64_t buffer;
-	int is_of_image, makes_fresh, replaces_withheld;
+	int is_of_image, makes_fresh, overwrites, replaces_withheld;
 	struct attributes attributes;
 	char path[];
 };
@@ -218,6 +218,8 @@ static int enter_call(pid_t pid)
 	if (call->action == SOCKET) read_socket_path(pid, words, text);
 	else if (call->path != NONE) read_text(pid, words[call->path], text);
 	resolve(pid, directory, text, follows, &place);
+	int overwrites = call->action == OPEN && uses_of(place.path) == 0 &&
+		(more & (O_CREAT | O_TRUNC | O_EXCL | O_PATH)) == (O_CREAT | O_TRUNC);
 	/* A descriptor's file was noted when it was opened. */
 	if (*text != 0) note_lookup(&place);
 	int exists = place.kind == EXISTS;
@@ -271,7 +273,7 @@ static int enter_call(pid_t pid)
 		: place.kind == NO_FILE                                       ? ""
 																	  : place.path;
 	struct pending *pending = allocate(sizeof *pending + strlen(path) + 1);
-	*pending = (struct pending){pendings, pid, call->action, more, 0, makes_fresh, replaces_withheld, {0}};
+	*pending = (struct pending){pendings, pid, call->action, more, 0, makes_fresh, overwrites, replaces_withheld, {0}};
 	pending->is_of_image = find_attributes(&place, &pending->attributes);
 	strcpy(pending->path, path);
 	pendings = pending;
@@ -288,6 +290,7 @@ static void leave_call(pid_t pid)
 		if (error == 0 && pending->action == STAT) correct_stat(pid, pending->buffer, found);
 		if (error == 0 && pending->action == STATX) correct_statx(pid, pending->buffer, found);
 		if (error == 0 && pending->makes_fresh) note(pending->path, FRESH);
+		if (error == 0 && pending->overwrites && (uses_of(pending->path) & WRITTEN)) note(pending->path, OVERWRITTEN);
 		if (error != 0 && pending->replaces_withheld) {
 			note(pending->path, WANTED);
 			doubt("withheld", pending->path);

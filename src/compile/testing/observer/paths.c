@@ -4,9 +4,12 @@
 #define PATHS_MAX 200000
 #define LINKS_MAX 40
 
-/* What a test has done with a path. The letters of the first six in the trace are in USE_LETTERS. */
-enum use { FOUND = 1, MISSED = 2, WRITTEN = 4, LISTED = 8, STARTED = 16, WANTED = 32, FRESH = 64 };
-#define USE_LETTERS "+-wdxs"
+/*
+ * What a test has done with a path. The letters of the first seven in the trace are in USE_LETTERS. OVERWRITTEN means
+ * that its first use has created or truncated the file, whichever was needed.
+ */
+enum use { FOUND = 1, MISSED = 2, WRITTEN = 4, LISTED = 8, STARTED = 16, WANTED = 32, OVERWRITTEN = 64, FRESH = 128 };
+#define USE_LETTERS "+-wdxso"
 
 /* FRESH marks a directory that the test has made. What happens inside depends on no input, and is not recorded. */
 struct record {
