@@ -242,8 +242,10 @@ class TestRun {
     const refusal = refusalOf(observation)
     if (refusal !== undefined)
       throw new (refusal.isLasting ? LastinglyLocal : LocalOnly)(refusal.reason)
-    if (observation.doubt !== undefined || observation.end === undefined)
+    if (observation.doubt !== undefined || observation.end === undefined) {
+      this.#note(`no verdict: ${JSON.stringify(observation.doubt)}`)
       throw new LocalOnly('a worker cannot start or observe it')
+    }
     if (foreign.length > 0)
       throw new LastinglyLocal(`it uses ${foreign[0]}, which only a sandbox has`)
     const secret = findMention(view, observation, withheld)
