@@ -52,7 +52,7 @@ interface Round {
 export class HolderSearch {
   readonly #deps: HolderSearchDeps
   /** The last round, until it starts. An answer to an earlier question could predate the blob. */
-  #open: Round | undefined
+  #unstartedRound: Round | undefined
   #nextRoundAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: HolderSearchDeps) {
@@ -81,7 +81,7 @@ export class HolderSearch {
 
   /** Returns undefined if there is no child to ask, or if no round with room starts within `limitMs`. */
   #join({ digests, depth }: BlobSearch, limitMs: number): Round | undefined {
-    const open = this.#open
+    const open = this.#unstartedRound
     if (open !== undefined && open.found.size + digests.length <= LOCATE_ITEMS_MAX) {
       for (const digest of digests) open.found.set(digest, new Set())
       return open
@@ -94,7 +94,7 @@ export class HolderSearch {
       nowMs + waitMs + Math.max(ROUND_INTERVAL_MS_MIN, childCount / CALLS_PER_MS_MAX)
     const found: Found = new Map(digests.map((digest) => [digest, new Set()]))
     const round = { found, done: this.#run(found, { depth, waitMs }) }
-    if (waitMs > 0) this.#open = round
+    if (waitMs > 0) this.#unstartedRound = round
     return round
   }
 
@@ -105,7 +105,7 @@ export class HolderSearch {
   ): Promise<void> {
     const { clock, log, children, signal } = this.#deps
     if (waitMs > 0) await sleep(clock, waitMs, signal).catch(() => undefined)
-    if (this.#open?.found === found) this.#open = undefined
+    if (this.#unstartedRound?.found === found) this.#unstartedRound = undefined
     const late = (): Error => new MeshError('MESH0120', `no answer within ${SEARCH_MS / 1000} s`)
     using limit = deadline(clock, SEARCH_MS, late, signal)
     const search = { digests: [...found.keys()], depth: Math.min(depth + 1, ANCESTORS_MAX) }

@@ -242,7 +242,7 @@ export class JobTable {
     this.#enter(record, 'durable')
     if (answer.kind === 'built') {
       const { result, blobs, cpuMs, machine } = answer
-      this.#learn(run, answer, elapsedMs)
+      this.#updateEstimates(run, answer, elapsedMs)
       this.end(record.name, { ...result, blobs, cpuMs, machine })
       if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
     } else if (run.reported !== undefined) this.end(record.name, run.reported)
@@ -259,7 +259,7 @@ export class JobTable {
     return undefined
   }
 
-  #learn(
+  #updateEstimates(
     { lane: { worker }, isQueued }: JobRun,
     answer: Extract<SlotOutcome, { kind: 'built' }>,
     elapsedMs: number,

@@ -5,7 +5,7 @@ import type { Job } from './port.ts'
 /** A worker below this share of the typical speed gets the shortest jobs. */
 const SLOW = 0.8
 /** A job is not queued behind jobs that are all this many times as long as itself, or as the average job. */
-const LONGER = 1.2
+const LONG_JOB_RATIO = 1.2
 /** A short job, which others may depend on, is overtaken by at most this many jobs for each slot. */
 const OVERTAKES_PER_SLOT_MAX = 16
 
@@ -79,7 +79,7 @@ export function chooseLane(
 export function isBehindLongJobs({ runs }: Lane, lanes: readonly Lane[], costMs: number): boolean {
   const all = lanes.flatMap((lane) => [...lane.runs])
   const meanMs = all.reduce((sum, run) => sum + run.costMs, 0) / all.length
-  return costMs > 0 && runs.values().every((run) => run.costMs > LONGER * Math.min(costMs, meanMs))
+  return costMs > 0 && runs.values().every((run) => run.costMs > LONG_JOB_RATIO * Math.min(costMs, meanMs))
 }
 
 /** Returns the job for `lane`. `waiting` is in order of arrival, which also holds for jobs without an estimate. */

@@ -38,7 +38,7 @@ export const make = (context: Context, args: Arguments): Promise<number> =>
 
 export async function withMesh(context: Context, args: Arguments): Promise<number> {
   const { stdout, stderr, clock, pid } = context
-  // Inside another `mesh with`, this one has the settings of that.
+  // A nested `mesh with` inherits the settings of the outer one.
   const inherited = lastingContextOf(context)
   const wanted = settingsOf(inherited.env)
   // A malformed file is refused once, instead of by each compile.

@@ -330,7 +330,7 @@ class DerivationPlan {
           if (input.optional === true) this.#optional.push(variable)
           return [variable, planned]
         }
-        // Inputs with a dot in a plain name already appear read-only in the working directory.
+        // The worker puts an input with a name such as `main.c` into the working directory anyway, read-only.
         if (isPlain && (!isPlaced || (!writable && isFileName))) return add(name)
         const isVariable = isPlain && !isFileName && !outputs.includes(name)
         const known = placed.find((one) => one.name === name && one.isWritable === writable)

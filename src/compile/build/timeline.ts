@@ -115,7 +115,7 @@ export class BuildTimeline {
     const waits = { machine: 0, steps: elapsedMs, link: 0, workers: 0, order: 0, jobs: 0 }
     // Full workers are not the limit if this machine is busier still: more of them would only wait for it.
     const workerLoad = this.#compileMs.remote / (elapsedMs * (meshCpus ?? 1))
-    const ofFullWorkers = localLoad >= Math.max(FULL, workerLoad) ? 'machine' : 'workers'
+    const limitIfWorkersAreFull = localLoad >= Math.max(FULL, workerLoad) ? 'machine' : 'workers'
     let asObservedMs = 0
     // If workers did most of the work, a compile on an idle CPU shows no lack of local CPUs.
     const isHelping = this.#compileMs.remote > this.#compileMs.local
@@ -131,7 +131,7 @@ export class BuildTimeline {
       waits.steps -= ms
       asObservedMs += work / Math.min(localCpus, open / ms)
       if (fills(running, meshCpus)) {
-        waits[ofFullWorkers] += ms
+        waits[limitIfWorkersAreFull] += ms
         continue
       }
       // A compile that runs beside free CPUs shows that the build tool started too few.

@@ -22,7 +22,7 @@ import { stepOutcomeOf } from '../state/tally.ts'
 
 /** Maximum number of failures listed for an open request, or one in pieces. */
 const FAILURES_LISTED_MAX = 20
-/** How long the progress of a running request in pieces is reused, since computing it visits every step. */
+/** How long the progress of a large graph is cached. Computing it visits every step. */
 const REUSE_MS = 1_000
 
 /** Returns the request's API state. It is `waiting` until one of its jobs is running or has been built. */

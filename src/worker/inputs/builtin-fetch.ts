@@ -12,9 +12,9 @@ import { Hasher, type Digest } from '../../wire/core/digest.ts'
 
 const SOURCE_BYTES_MAX = 64 * 1024 ** 3
 const CONNECT_MS = 10_000
-/** Initial idle timeout. A silent server is retried after the others, with the timeout multiplied by `LONGER`. */
+/** Initial idle timeout. A silent server is retried after the others, with the timeout multiplied by `BACKOFF_FACTOR`. */
 const SILENCE_MS = 10_000
-const LONGER = 4
+const BACKOFF_FACTOR = 4
 /** Maximum idle timeout. Some servers generate an archive before they send anything. */
 const SOURCE_SILENCE_MS_MAX = 300_000
 
@@ -67,7 +67,7 @@ export async function fetchSource(
       options.signal.throwIfAborted()
       outcome = { error: messageOf(error) }
       if (error instanceof Silence && silenceMs < SOURCE_SILENCE_MS_MAX)
-        tries.push({ url, silenceMs: Math.min(LONGER * silenceMs, SOURCE_SILENCE_MS_MAX) })
+        tries.push({ url, silenceMs: Math.min(BACKOFF_FACTOR * silenceMs, SOURCE_SILENCE_MS_MAX) })
     }
     if ('got' in outcome && outcome.got === (options.sha256 ?? outcome.got))
       return { kind: 'fetched' }

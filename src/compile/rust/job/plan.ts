@@ -201,7 +201,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     ...{ command, index, inputs, variables, placed, relocation, portable, job, tracer },
     ...{ tracerEnv, roots, inheritedSecret, stateOfFile, withheld, foreseen },
     localWords: [tools.program, ...wordsOf(command.options)],
-    tie: tieOf(command, relocation),
+    tie: whyNotShared(command, relocation),
     omitsWidth: options.length < command.options.length,
     // No such file exists. The path identifies the compile, and its last part names the job.
     object: `${command.outDirectory}/${command.stem}/${valuesOf(command, '--crate-name').join()}.crate`,
@@ -224,7 +224,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   }
 }
 
-function tieOf(command: RustCommand, { roots }: RustRelocation): string | undefined {
+function whyNotShared(command: RustCommand, { roots }: RustRelocation): string | undefined {
   if (command.isClippy) return 'clippy'
   const option = findOptionWithRealPaths(command)
   if (valuesOf(command, '--remap-path-prefix').length === 0)
