@@ -159,6 +159,15 @@ set_tests_properties(${counters.join(' ')} PROPERTIES RESOURCE_LOCK count)`,
       },
     )
 
+    await t.test("the observer's timer does not interrupt its work on files", async () => {
+      const names = Array.from({ length: 300 }, (_, at) => `out/files/${at}`)
+      const script = `(while [ ! -e done ]; do for _ in $(seq 500); do kill -ALRM $PPID; done; done) &
+        for name in files/*; do echo b >$name; done; : >done; wait`
+      const { run } = await farm.newCmakeProject({ a: script }, '', allOf(names, 'a'.repeat(100_000)))
+      const { places, decisions } = await run(CTEST)
+      assert.deepEqual(places, { a: 'remote' }, decisions)
+    })
+
     await t.test('times, modes and usual commands are as they are here', async () => {
       const { place, run } = await farm.newCmakeProject(
         {

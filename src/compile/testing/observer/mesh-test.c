@@ -173,6 +173,18 @@ static void start_ticks(long interval_ms)
 	setitimer(ITIMER_REAL, &(struct itimerval){interval, interval}, NULL);
 }
 
+/* A tick may only interrupt this wait. It would also abort an overlay's copy of a file that the tracer changes. */
+static pid_t wait_for_any(int *status)
+{
+	sigset_t tick;
+	sigemptyset(&tick);
+	sigaddset(&tick, SIGALRM);
+	sigprocmask(SIG_UNBLOCK, &tick, NULL);
+	pid_t pid = waitpid(-1, status, __WALL);
+	sigprocmask(SIG_BLOCK, &tick, NULL);
+	return pid;
+}
+
 static void resume(pid_t pid, int status)
 {
 	int signal = WSTOPSIG(status), event = status >> 16, request = PTRACE_CONT;
@@ -194,7 +206,7 @@ static int trace(pid_t test, pid_t collector)
 	kill(test, SIGCONT);
 	start_ticks(100);
 	for (long start_ms = now_ms(), end_ms = 0;;) {
-		pid_t pid = waitpid(-1, &status, __WALL);
+		pid_t pid = wait_for_any(&status);
 		if (pid < 0 && errno == ECHILD) break;
 		if (end_ms > 0 && now_ms() - end_ms > LINGER_MS) doubt("process", "");
 		if (end_ms == 0 && spec.limit_ms > 0 && now_ms() - start_ms > spec.limit_ms) doubt("time", "");
