@@ -1,6 +1,6 @@
 /**
  * The resident process's memory while it passes a suite of 10,000 tests to a worker. As under `gtest_discover_tests`,
- * they are cases of one program. Each reads its own file, writes another, and sleeps, so that it is worth sending.
+ * they are cases of one program. Each reads its own file and writes another. None has a recorded time, and local CPUs are off.
  */
 import { mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -23,12 +23,11 @@ foreach(at RANGE 1 ${COUNT})
 endforeach()
 `
 const CASES = `#include <stdio.h>
-#include <unistd.h>
 int main(int count, char **words) {
   FILE *in = fopen(words[1], "r"), *out = fopen(words[2], "w");
-  return !in || !out || fputc(fgetc(in), out) == EOF || usleep(200000);
+  return !in || !out || fputc(fgetc(in), out) == EOF;
 }`
-const Stats = z.object({ tests: z.object({ remote: z.number() }) })
+const Stats = z.object({ build: z.object({ tests: z.object({ remote: z.number() }) }) })
 
 export const subject: Subject = {
   name: 'suite',
@@ -40,7 +39,7 @@ export const subject: Subject = {
     writeFileSync(join(project, 'cases.c'), CASES)
     for (let at = 1; at <= COUNT; at += 1) writeFileSync(join(project, `data/${at}`), `${at}\n`)
     await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
-    const { dev } = await startSmallMesh(cluster, { workerCount: 1, cpus: 16 })
+    const { dev } = await startSmallMesh(cluster, { workerCount: 1, cpus: 2 })
     using resident = new WarmClient(dev)
     const env = {
       ...resident.env,
@@ -54,8 +53,8 @@ export const subject: Subject = {
       return ended.stdout
     }
     await shell(`${MESH} with -- cmake -B out; ${MESH} with -- cmake --build out`)
-    await shell(`${MESH} with --tests -- ctest --test-dir out -Q`)
-    const { tests } = Stats.parse(JSON.parse(await shell(`${MESH} cc --stats --json`)))
+    await shell(`${MESH} with --tests -- ctest --test-dir out -Q -j 18`)
+    const { tests } = Stats.parse(JSON.parse(await shell(`${MESH} cc --stats --json`))).build
     const [pid = 0] = resident.pids
     return {
       'tests that ran on the worker': figure((100 * tests.remote) / COUNT, '%'),

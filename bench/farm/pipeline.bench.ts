@@ -2,7 +2,7 @@
  * clang-tidy and tests on the emulated farm of eight machines, with the needs of `farm`. The peer compiles with ccache
  * and icecream. It runs the rest on the laptop, for which it is charged only the CPU time of a run without mesh.
  * `ninja` configures, builds, lints and tests that project. `libjpeg-turbo` runs its 310 tests, of which ten take
- * nearly all the time, and then only its 296 tiny ones.
+ * nearly all the time, and then only 230 tiny ones.
  * The workers have the compiler, but have never seen clang-tidy or the libraries of the tests.
  */
 import { mkdtempDisposableSync } from 'node:fs'
@@ -102,21 +102,23 @@ async function measureNinja(trial: Trial): Promise<Figures> {
 }
 
 async function measureLibjpeg(sources: Trial): Promise<Figures> {
+  const suites = { long: ctest(''), tiny: ctest("-E '^tj(unittest|bench)'") }
+  // At a first run, neither ctest nor mesh knows the time of any test.
+  const forget = `rm -rf out/Testing; ${MESH} cc --clear`
+  const chosen = Object.entries(suites).filter(([name]) => isChosen(`libjpeg-turbo, ${name} tests`))
+  if (chosen.length === 0) return {}
+  const steps = chosen.flatMap(([name, task]) => [
+    { name: `${name} tests, first run`, task, prepare: forget },
+    { name: `${name} tests, second run`, task },
+  ])
   await buildAlone(sources)
   using built = mkdtempDisposableSync('/var/tmp/mesh-built-')
   await shell(sources, `cp -a . ${built.path}`)
   const trial = { ...sources, project: { ...LIBJPEG, sources: built.path, configure: 'true' } }
-  const suites = { long: ctest(''), tiny: ctest("-E '^tj(unittest|bench)'") }
-  // At a first run, neither ctest nor mesh knows the time of any test.
-  const forget = `rm -rf out/Testing; ${MESH} cc --clear`
-  const steps = Object.entries(suites).flatMap(([name, task]) => [
-    { name: `${name} tests, first run`, task, prepare: forget },
-    { name: `${name} tests, second run`, task },
-  ])
   const farms = new Map([['mesh', { start: startMesh(''), machineCount: MACHINE_COUNT, steps }]])
   return await inRounds(trial, async (round) => {
     const expected = await runEachAlone(trial, steps)
-    const alone = need(expected, 'long tests, first run')
+    const alone = need(expected, steps[0]?.name ?? '')
     const costs = (await runRound(trial, farms, { round, alone, expected })).get('mesh')
     return Object.fromEntries(
       steps.flatMap(({ name }) =>
@@ -132,7 +134,7 @@ export const subject: Subject = {
     using checkout = mkdtempDisposableSync('/var/tmp/mesh-checkout-')
     const trialOf = (project: Project): Trial => ({ ...context, project, checkout: checkout.path })
     return {
-      ...(isChosen('libjpeg-turbo') && (await measureLibjpeg(trialOf(LIBJPEG)))),
+      ...(await measureLibjpeg(trialOf(LIBJPEG))),
       ...(isChosen('ninja') && (await measureNinja(trialOf(NINJA)))),
     }
   },

@@ -79,7 +79,10 @@ export function chooseLane(
 export function isBehindLongJobs({ runs }: Lane, lanes: readonly Lane[], costMs: number): boolean {
   const all = lanes.flatMap((lane) => [...lane.runs])
   const meanMs = all.reduce((sum, run) => sum + run.costMs, 0) / all.length
-  return costMs > 0 && runs.values().every((run) => run.costMs > LONG_JOB_RATIO * Math.min(costMs, meanMs))
+  return (
+    costMs > 0 &&
+    runs.values().every((run) => run.costMs > LONG_JOB_RATIO * Math.min(costMs, meanMs))
+  )
 }
 
 /** Returns the job for `lane`. `waiting` is in order of arrival, which also holds for jobs without an estimate. */

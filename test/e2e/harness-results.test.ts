@@ -163,7 +163,11 @@ set_tests_properties(${counters.join(' ')} PROPERTIES RESOURCE_LOCK count)`,
       const names = Array.from({ length: 300 }, (_, at) => `out/files/${at}`)
       const script = `(while [ ! -e done ]; do for _ in $(seq 500); do kill -ALRM $PPID; done; done) &
         for name in files/*; do echo b >$name; done; : >done; wait`
-      const { run } = await farm.newCmakeProject({ a: script }, '', allOf(names, 'a'.repeat(100_000)))
+      const { run } = await farm.newCmakeProject(
+        { a: script },
+        '',
+        allOf(names, 'a'.repeat(100_000)),
+      )
       const { places, decisions } = await run(CTEST)
       assert.deepEqual(places, { a: 'remote' }, decisions)
     })
@@ -252,6 +256,20 @@ test('hangs', sh, args: ['-c', 'sleep 100'], timeout: 1)
       assert.deepEqual((await lastBuild(place)).failed.toSorted(), ['crashes', 'hangs', 'tap'])
       assert.equal((await shell(place, 'meson test -C out')).code, code)
       assert.deepEqual(ofMesh, results())
+    })
+
+    await t.test('tests of meson with one command have their own verdicts', async () => {
+      const { run, place } = farm.newProject({
+        'meson.build': `project('p')
+foreach code : ['0', '1', '2', '77']
+  test('exits' + code, find_program('sh'), args: ['-c', 'exit $CODE'], env: ['CODE=' + code])
+endforeach
+`,
+      })
+      await succeeds(place, 'meson setup out')
+      await run('mesh with --tests -- meson test -C out')
+      const { tests, failed } = await lastBuild(place)
+      assert.deepEqual([tests?.remote, failed.toSorted()], [2, ['exits1', 'exits2']])
     })
   },
 )

@@ -78,6 +78,11 @@ export class TestsByCommand {
     this.#ids = Map.groupBy(tests.keys(), (id) => tests[id]?.words.join('\0') ?? '')
   }
 
+  /** Whether another test has the same command. */
+  isShared(id: number): boolean {
+    return this.#ids.get(this.#tests[id]?.words.join('\0') ?? '')?.length !== 1
+  }
+
   /** Of several tests with one command, returns the one with the longest timeout. */
   find(words: readonly string[]): number | undefined {
     const limitOf = (id: number): number => this.#tests[id]?.limitMs || Number.MAX_VALUE

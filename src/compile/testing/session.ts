@@ -17,7 +17,7 @@ import { openCtest } from './harness/ctest.ts'
 import { UnsupportedHarness, type Harness, type HarnessTest } from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
 import { LIST_ENV, OBSERVER, readTestRuns, type TestList } from './list.ts'
-import { SHORT_MS } from './short-tests.ts'
+import { isTooShortForMesh, SHORT_MS } from './short-tests.ts'
 
 /** A test that had to stay here gets another try on the mesh after this time. */
 const REASON_MS = 7 * 24 * 3600_000
@@ -86,7 +86,7 @@ async function begin(
     History.safeParse(JSON.parse(cache.get('answer', key)?.toString() ?? '{}')).data ?? {}
   const localCpus = availableParallelism()
   const crowding = Math.ceil(options.jobs / localCpus)
-  const tests = harness.tests.map((test): HarnessTest => {
+  const timed = harness.tests.map((test): HarnessTest => {
     const last = history[historyKeyOf(test)]
     const ms = last?.ms ?? test.ms
     const reasons = [
@@ -97,8 +97,13 @@ async function begin(
     ]
     return { ...test, ms, localReason: reasons.find((one) => one !== undefined) }
   })
+  const isSmall = settings.idleCpusMax > 0 && isTooShortForMesh(timed)
+  const tests = isSmall
+    ? timed.map((test) => ({ ...test, localReason: test.localReason ?? USUAL_REASONS.shortTest }))
+    : timed
   // A short test needs no turn at a CPU, unless the others could make it miss its timeout.
   const isBare = ({ isUnwrappable, ms = Infinity, limitMs }: HarnessTest): boolean =>
+    isSmall ||
     isUnwrappable === true ||
     (ms < SHORT_MS && (limitMs === 0 || limitMs > 2 * crowding * SHORT_MS))
   const wrapped = new Set(tests.keys().filter((id) => tests[id] && !isBare(tests[id])))
@@ -122,13 +127,15 @@ async function begin(
       const runs = Map.groupBy(readTestRuns(stem), ({ id }) => id)
       const next: History = { ...history }
       // A test that was repeated counts by its last run.
-      for (const [id, verdicts] of Map.groupBy(
-        harness.verdictsSince(startWallMs),
-        (one) => one.id,
-      )) {
-        const [test, verdict, own = []] = [tests[id], verdicts.at(-1), runs.get(id)]
-        if (test === undefined || verdict === undefined) continue
-        const { name: file, localReason } = test
+      const verdicts = new Map(
+        harness.verdictsSince(startWallMs).map((one) => [`${one.id} ${one.name}`, one]),
+      )
+      for (const verdict of verdicts.values()) {
+        const { id } = verdict
+        const [test, own = []] = [tests[id], runs.get(id)]
+        if (test === undefined) continue
+        const { localReason } = test
+        const file = verdict.name ?? test.name
         const { outcome, node } = own.findLast((one) => one.outcome) ?? {}
         if (!log.hasBegun) log.begin(`${basename(sourceDirectory)}: ${basename(words[0] ?? '')}`)
         if (outcome === undefined)
@@ -143,7 +150,8 @@ async function begin(
         // The harness's time includes waits: for a worker, or beside other tests.
         const isStillShort = !wrapped.has(id) && verdict.ms < Math.ceil(jobs / localCpus) * SHORT_MS
         const ms =
-          own.findLast((one) => one.ms !== undefined)?.ms ?? (isStillShort ? test.ms : verdict.ms)
+          own.findLast((one) => one.ms !== undefined)?.ms ??
+          Math.min(verdict.ms, (isStillShort && test.ms) || Infinity)
         const reason = own.findLast((one) => one.lastingReason)?.lastingReason
         const last = history[historyKeyOf(test)]
         next[historyKeyOf(test)] = {

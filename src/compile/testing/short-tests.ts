@@ -1,16 +1,27 @@
-/** Keeps the first run of a test on this machine if the other tests of its program have been too short for a worker. */
+/** Finds the tests that would take longer on a worker than here. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import type { ListedTest } from './list.ts'
 
 /** A job costs this machine about as much as a test of this length. */
 export const SHORT_MS = 100
+/** Workers need about this long to get a project's files. */
+const SUITE_MS_MIN = 2_000
 const SAMPLES_MIN = 3
 /** A longer wait means that the tests which hold the CPUs are long after all. */
 const WAIT_MS_MAX = 1_000
 
 type Test = Pick<ListedTest, 'words' | 'ms'>
 
+/** Whether all tests that could go to a worker are known to take very little time together. */
+export const isTooShortForMesh = (
+  tests: readonly Pick<ListedTest, 'ms' | 'localReason'>[],
+): boolean =>
+  tests
+    .filter(({ localReason }) => localReason === undefined)
+    .reduce((sum, { ms = Infinity }) => sum + ms, 0) < SUITE_MS_MIN
+
+/** Keeps the first run of a test on this machine if the other tests of its program have been short. */
 export class ShortTests {
   readonly #clock: Clock
   /** By program, so the list of tests bounds it. */

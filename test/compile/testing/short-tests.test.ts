@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
-import { ShortTests } from '../../../src/compile/testing/short-tests.ts'
+import { isTooShortForMesh, ShortTests } from '../../../src/compile/testing/short-tests.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 
 const unknown = { words: ['cases', 'new'] }
@@ -44,4 +44,10 @@ test('short tests: they go to the mesh while a long test holds the local CPUs', 
   held[Symbol.dispose]()
   shorts.ended({ words: ['long'] }, 5_000, 'local')
   assert.equal(await isKept(), true)
+})
+
+test('short tests: a suite stays here if all that could leave is known to be brief', () => {
+  assert(isTooShortForMesh([{ ms: 900 }, { ms: 900 }, { ms: 60_000, localReason: 'a fixture' }]))
+  assert(!isTooShortForMesh([{ ms: 900 }, { ms: 1_200 }]))
+  assert(!isTooShortForMesh([{ ms: 200 }, {}]))
 })

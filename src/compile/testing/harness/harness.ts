@@ -14,6 +14,8 @@ export interface HarnessTest extends ListedTest {
 export interface Verdict {
   /** The position in `tests`. */
   readonly id: number
+  /** Set if several tests share a command, and so one `id`. */
+  readonly name?: string | undefined
   readonly ms: number
   readonly hasFailed: boolean
 }

@@ -32,7 +32,12 @@ const Tests = z.array(
     is_parallel: z.boolean(),
   }),
 )
-const LogLine = z.object({ command: z.array(z.string()), duration: z.number(), result: z.string() })
+const LogLine = z.object({
+  name: z.string(),
+  command: z.array(z.string()),
+  duration: z.number(),
+  result: z.string(),
+})
 
 /** Throws UnsupportedHarness. */
 export function openMeson({ cwd, env }: Context, command: readonly string[]): Harness {
@@ -111,10 +116,16 @@ function verdictsIn(log: string, tests: TestsByCommand, wrapper: readonly string
   const verdicts: Verdict[] = []
   for (const line of log.split('\n'))
     quietly(() => {
-      const { command, duration, result } = LogLine.parse(JSON.parse(line))
+      const { name, command, duration, result } = LogLine.parse(JSON.parse(line))
       const id = tests.find(command.slice(wrapper.length))
       const hasFailed = !/^(?:OK|SKIP|EXPECTEDFAIL|IGNORED)$/.test(result)
-      if (id !== undefined) verdicts.push({ id, ms: 1000 * duration, hasFailed })
+      if (id === undefined) return
+      verdicts.push({
+        id,
+        name: tests.isShared(id) ? name : undefined,
+        ms: 1000 * duration,
+        hasFailed,
+      })
     })
   return verdicts
 }
