@@ -2,7 +2,7 @@
  * clang-tidy and tests on the emulated farm of eight machines, with the needs of `farm`. The peer compiles with ccache
  * and icecream. It runs the rest on the laptop, for which it is charged only the CPU time of a run without mesh.
  * `ninja` configures, builds, lints and tests that project. `libjpeg-turbo` runs its 310 tests, of which ten take
- * nearly all the time, and then only 230 tiny ones.
+ * nearly all the time, and then only 230 tiny ones. Its static and shared tests write the same files, so one may rarely fail.
  * The workers have the compiler, but have never seen clang-tidy or the libraries of the tests.
  */
 import { mkdtempDisposableSync } from 'node:fs'
