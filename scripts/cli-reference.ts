@@ -19,10 +19,23 @@ const EXIT_MEANINGS: readonly (readonly [number, string])[] = [
   [EXIT.configuration, 'the data was written by a newer version'],
 ]
 
+const USUAL_EXITS = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied'
+/** The lines that most commands have, which the page gives once. */
+const REPEATED = new RegExp(
+  `\\n+(?: +-h, --help .*| +--json +the result as one line of JSON on stdout|Exit status: ${USUAL_EXITS}\\.)$`,
+  'gm',
+)
+
+const shortHelpOf = (command: (typeof COMMANDS)[number]): string =>
+  helpOf(command)
+    .join('\n')
+    .replaceAll(REPEATED, '')
+    .replace(/\n+Options:(?=$|\n\n)/, '')
+
 export function cliMarkdown(): string {
   return `# The command line
 
-Made from \`src/cli/dispatch/command-table.ts\`; \`mesh COMMAND --help\` prints the same.
+Made from \`src/cli/dispatch/command-table.ts\`; \`mesh COMMAND --help\` prints the same. Every command also takes \`--json\` and \`--help\`.
 
 The result of a command (ids, paths, tables, JSON) goes to stdout; progress, hints and errors go to stderr.
 Under \`--json\` the result is one line, the last on stdout; an error is
@@ -46,6 +59,8 @@ The second command within a minute starts a process that makes those after it te
 
 ## Exit status
 
+A command that lists none below has these: ${USUAL_EXITS}.
+
 ${EXIT_MEANINGS.map(([code, meaning]) => `- **${code}**: ${meaning}`).join('\n')}
 
 \`mesh run\` ends with the exit status of its command, or with one of its own:
@@ -56,5 +71,5 @@ ${EXIT_MEANINGS.map(([code, meaning]) => `- **${code}**: ${meaning}`).join('\n')
 - **126**: the command cannot be executed; **127**: it was not found
 - **128+N**: signal N ended it; **130** also after ^C
 
-${COMMANDS.map((command) => `## mesh ${command.name}\n\n\`\`\`text\n${helpOf(command).join('\n')}\n\`\`\`\n`).join('\n')}`
+${COMMANDS.map((command) => `## mesh ${command.name}\n\n\`\`\`text\n${shortHelpOf(command)}\n\`\`\`\n`).join('\n')}`
 }

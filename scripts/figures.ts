@@ -1,16 +1,30 @@
-/** Writes the newest results of `npm run bench` into the tables of docs/figures.md, README.md and the farm's chart. */
+/** Writes the newest results of `npm run bench` into the tables of docs/figures.md and the README's chart. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { readFigures, readResults } from '../bench/report.ts'
+import { readFigures } from '../bench/report.ts'
 import type { Figure } from '../bench/subject.ts'
-import { farmChart } from './farm-chart.ts'
+import { dayChart } from './day-chart.ts'
 
-const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
+export const CHART_FILE = 'docs/images/day.svg'
 
-export const CHART_FILE = 'docs/images/farm.svg'
+const CHART_ROWS = [
+  ['TagLib: a clean build', 'farm.long', 'a day, clean'],
+  ['a short source is edited', 'farm.long', 'a day, a short source edited'],
+  ['a long source is edited', 'farm.long', 'a day, a long source edited'],
+  ['a change of branch', 'farm.long', 'a day, back to the old branch'],
+  ['nothing to do', 'farm.long', 'a day, nothing to do'],
+  ['ninja: clang-tidy, first run', 'pipeline.long', 'ninja, clang-tidy'],
+  ['libjpeg-turbo: all tests, first run', 'pipeline.long', 'libjpeg-turbo, long tests, first run'],
+  ['only its tiny tests, first run', 'pipeline.long', 'libjpeg-turbo, tiny tests, first run'],
+] as const
 
-/** Returns the chart of the medians of three rounds. */
-export const currentChart = (): string => farmChart(readResults('farm.long'))
+export const currentChart = (): string =>
+  dayChart(
+    CHART_ROWS.map(([label, subject, name]) => ({
+      label,
+      figure: figureOf(subject, `${name}: elapsed`),
+    })),
+  )
 
 /** Fills in the page's tables. The last column of each row names its figure as `subject: name`. */
 export function withFigures(page: string): string {
@@ -24,26 +38,6 @@ export function withFigures(page: string): string {
       return `| ${filled.join(' | ')} |`
     })
     .join('\n')
-}
-
-/** Returns the README with updated figures between its two markers. */
-export function withSummary(readme: string): string {
-  if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
-  const taglib = secondsOf('farm.long', 'a day, clean: elapsed')
-  const luabind = secondsOf('projects', 'Boost.MPL: elapsed')
-  const edit = secondsOf('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')
-  const lines = [
-    `- On eight emulated machines, TagLib builds in ${taglib.mesh}, and with ccache and icecream in ${taglib.peer}.`,
-    `- Without a spare machine, luabind builds in ${luabind.mesh}, and without mesh in ${luabind.peer}.`,
-    `- With the mesh 30 ms away, one edited C file takes ${edit.mesh}, and with plain make ${edit.peer}.`,
-  ]
-  return readme.replace(SUMMARY, `$1\n\n${lines.join('\n')}\n\n$2`)
-}
-
-function secondsOf(subject: string, name: string): { mesh: string; peer: string } {
-  const [mesh = '', peer = ''] = cellsOf(figureOf(subject, name))
-  if (peer === '') throw new Error(`${subject}: ${name} was measured without its peer`)
-  return { mesh, peer }
 }
 
 function figureOf(subject: string, name: string): Figure {
@@ -74,6 +68,5 @@ function rewrite(file: string, change: (text: string) => string): void {
 
 if (import.meta.main) {
   rewrite('docs/figures.md', withFigures)
-  rewrite('README.md', withSummary)
   writeFileSync(pathOf(CHART_FILE), currentChart())
 }

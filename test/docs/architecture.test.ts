@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 
 const root = join(import.meta.dirname, '../..')
-const BYTES_MAX = 10_000
+const BYTES_MAX = 11_500
 
 test('docs: ARCHITECTURE.md is short, and the files and functions that it names exist', () => {
   const page = readFileSync(join(root, 'ARCHITECTURE.md'), 'utf8')

@@ -1,16 +1,10 @@
-/** The figures in docs/figures.md, README.md and the chart are the newest results of the benches. */
+/** The figures in docs/figures.md and the README's chart are the newest results of the benches. */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { farmChart } from '../../scripts/farm-chart.ts'
-import {
-  cellsOf,
-  CHART_FILE,
-  currentChart,
-  withFigures,
-  withSummary,
-} from '../../scripts/figures.ts'
+import { dayChart } from '../../scripts/day-chart.ts'
+import { cellsOf, CHART_FILE, currentChart, withFigures } from '../../scripts/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */
@@ -38,29 +32,26 @@ test('docs: a figure missing from bench/results is an error', () => {
   )
 })
 
-test("docs: the README's figures match bench/results (npm run figures updates them)", () => {
-  const readme = readFileSync(join(import.meta.dirname, '../../README.md'), 'utf8')
-  assert.equal(withSummary(readme), readme)
-  assert.throws(() => withSummary('# mesh\n'), /no markers/)
+test('docs: figures.md has at most 30 figures', () => {
+  assert((page.match(/` +\|$/gm)?.length ?? Infinity) <= 30)
 })
 
-test("docs: the farm's chart matches bench/results (npm run figures updates it)", () => {
+test("docs: the README's chart matches bench/results (npm run figures updates it)", () => {
   assert.equal(readFileSync(join(import.meta.dirname, '../..', CHART_FILE), 'utf8'), currentChart())
 })
 
-test('docs: the chart marks figures that are missing or of another commit, and draws no bar', () => {
-  const name = (count: number, tool: string): string =>
-    `short C++, ${count} machines, first use, ${tool}: speed-up`
-  const results = { commit: 'new', cpu: 'Xeon', earlier: { [name(2, 'mesh')]: 'old, Xeon' } }
-  const chart = farmChart({
-    ...results,
-    figures: {
-      [name(2, 'mesh')]: { value: 1.9, unit: '×' },
-      [name(4, 'distcc')]: { value: 3.1, unit: '×' },
-      [name(8, 'mesh')]: { value: 6.2, unit: '×' },
-    },
+test('docs: the chart draws a win to the left and a loss to the right, and needs a range', () => {
+  const rowOf = (ratio: number) => ({
+    label: 'a build',
+    figure: { value: ratio, unit: 's', peer: 1, ratio, range: [ratio, ratio] as const },
   })
-  assert.deepEqual(chart.match(/(?<=>)\d\.\d(?=<)/g), ['3.1', '6.2'])
-  assert.equal(chart.match(/not measured/g)?.length, 7)
-  assert.throws(() => farmChart({ ...results, figures: {} }), /no figure short C\+\+, 8 machines/)
+  const bars = dayChart([rowOf(0.5), rowOf(2)]).matchAll(
+    /class="(faster|slower)" x="(\S+)" y="\S+" width="(\S+)"/g,
+  )
+  const [win, loss] = Array.from(bars, ([, kind, x, width]) => ({ kind, x: Number(x), width }))
+  assert(win && loss)
+  assert.deepEqual([win.kind, loss.kind, win.width], ['faster', 'slower', loss.width])
+  assert.equal(Math.round(loss.x - win.x), Math.round(Number(win.width)))
+  const single = { label: 'once', figure: { value: 1, unit: 's', peer: 1, ratio: 1 } }
+  assert.throws(() => dayChart([single]), /once was not measured in paired rounds/)
 })

@@ -53,14 +53,14 @@ export async function explain(context: Context, args: Arguments): Promise<number
 }
 
 export function errorsMarkdown(): string {
-  const sections = codes().map(
-    (code) =>
-      `## ${code}\n\n**${ERRORS[code].title}.** ${ERRORS[code].explain}\n\n${facts(code)}\n`,
-  )
+  const sections = codes().map((code) => {
+    const { title, explain: text, exit, retryable } = ERRORS[code]
+    return `## ${code}\n\n**${title}.** ${text}\n\nExit status ${exit}${retryable ? ', temporary' : ''}.\n`
+  })
   return `# Error codes
 
 Generated from \`src/base/errors.ts\` (\`mesh explain CODE\` prints the same). A code never changes its meaning.
-Each message has the observed values; this page has what they mean and what to do.
+Each message has the observed values; this page has what they mean and what to do. Retrying helps only if an error is temporary.
 
 ${sections.join('\n')}`
 }
