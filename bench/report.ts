@@ -22,7 +22,7 @@ const Results = z.looseObject({
     }),
   ),
 })
-export type Results = z.infer<typeof Results>
+type Results = z.infer<typeof Results>
 
 function git(...args: readonly string[]): string {
   return execFileSync('git', args, {
@@ -107,7 +107,7 @@ export function withEarlier(
 }
 
 /** Returns the stored figures with their commits and CPUs. */
-export function readResults(file: string): Results {
+function readResults(file: string): Results {
   const path = join(RESULTS, `${file}.json`)
   return Results.parse(existsSync(path) ? JSON.parse(readFileSync(path, 'utf8')) : { figures: {} })
 }
