@@ -270,6 +270,9 @@ endforeach
       await run('mesh with --tests -- meson test -C out')
       const { tests, failed } = await lastBuild(place)
       assert.deepEqual([tests?.remote, failed.toSorted()], [2, ['exits1', 'exits2']])
+      await succeeds(place, 'mesh cc --clear; rm out/meson-logs/testlog*')
+      const { places } = await run('mesh with --tests --local-tests exits2 -- meson test -C out')
+      assert.deepEqual(Object.values(places), ['--local-tests names it'])
     })
   },
 )

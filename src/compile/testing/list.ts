@@ -78,9 +78,10 @@ export class TestsByCommand {
     this.#ids = Map.groupBy(tests.keys(), (id) => tests[id]?.words.join('\0') ?? '')
   }
 
-  /** Whether another test has the same command. */
-  isShared(id: number): boolean {
-    return this.#ids.get(this.#tests[id]?.words.join('\0') ?? '')?.length !== 1
+  /** Returns the tests that have the command of this one, and so cannot be told from it. */
+  alike(id: number): ListedTest[] {
+    const ids = this.#ids.get(this.#tests[id]?.words.join('\0') ?? '') ?? []
+    return ids.flatMap((one) => this.#tests[one] ?? [])
   }
 
   /** Of several tests with one command, returns the one with the longest timeout. */

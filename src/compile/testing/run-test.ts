@@ -49,17 +49,9 @@ export function runTest(
   const [observer = '', , , wanted = '', ...words] = given
   return withBuild(context, args, async (parts) => {
     const suite = Suite.at(context.env[LIST_ENV] ?? '', context, parts.settings)
-    const id = suite?.find(wanted, words) ?? -1
-    const test = suite?.list.tests[id]
-    if (suite === undefined || test === undefined) return await parts.originals.run(context, given)
-    return await new TestRun({
-      ...parts,
-      context,
-      suite,
-      observer,
-      id,
-      test: { ...test, words },
-    }).untilDone()
+    const found = suite?.find(wanted, words)
+    if (suite === undefined || found === undefined) return await parts.originals.run(context, given)
+    return await new TestRun({ ...parts, ...found, context, suite, observer }).untilDone()
   })
 }
 
@@ -116,7 +108,7 @@ class TestRun {
     const spanMs = Math.max(1, context.clock.nowMs() - this.#startMs)
     this.#record({ ...entry, outcome: 'remote', ms, cpuMs, spanMs })
     addTestRun(suite.path, { id, outcome: 'remote', node: entry.node, ms })
-    if (ms !== undefined) suite.shortTests.ended(test, ms, 'remote')
+    suite.shortTests.ended(test, ms, 'remote')
     for (const stream of ['stdout', 'stderr'] as const)
       if (result[stream].length > 0) await context[stream].write(result[stream])
     if (end === undefined || 'code' in end) return end?.code ?? 0

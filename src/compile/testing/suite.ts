@@ -10,7 +10,7 @@ import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { TestInputs } from './inputs/test-inputs.ts'
 import { OBSERVER_IN_IMAGE } from './job.ts'
-import { TestList, TestsByCommand } from './list.ts'
+import { TestList, TestsByCommand, type ListedTest } from './list.ts'
 import { ShortTests } from './short-tests.ts'
 
 const SUITES_MAX = 4
@@ -57,9 +57,14 @@ export class Suite {
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 
-  /** `id` is a position in the list, or `any`. */
-  find(id: string, words: readonly string[]): number | undefined {
-    return id === 'any' ? this.#byCommand.find(words) : Number(id)
+  /** `wanted` is a position in the list, or `any`. Of tests with one command, all stay local if one must. */
+  find(wanted: string, words: readonly string[]): { id: number; test: ListedTest } | undefined {
+    const id = (wanted === 'any' ? this.#byCommand.find(words) : Number(wanted)) ?? -1
+    const test = this.list.tests[id]
+    if (test === undefined) return undefined
+    const alike = wanted === 'any' ? this.#byCommand.alike(id) : [test]
+    const localReason = alike.find((one) => one.localReason !== undefined)?.localReason
+    return { id, test: { ...test, words: [...words], localReason } }
   }
 
   observerAt(path: string): LayerEntry {

@@ -122,7 +122,7 @@ function verdictsIn(log: string, tests: TestsByCommand, wrapper: readonly string
       if (id === undefined) return
       verdicts.push({
         id,
-        name: tests.isShared(id) ? name : undefined,
+        name: tests.alike(id).length > 1 ? name : undefined,
         ms: 1000 * duration,
         hasFailed,
       })
