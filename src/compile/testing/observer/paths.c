@@ -5,8 +5,8 @@
 #define LINKS_MAX 40
 
 /*
- * What a test has done with a path. The letters of the first seven in the trace are in USE_LETTERS. OVERWRITTEN means
- * that its first use has created or truncated the file, whichever was needed.
+ * These flags say what a test has done with a path. USE_LETTERS has the trace's letter for each of the first seven.
+ * OVERWRITTEN means that the test's first use of the path has created or truncated the file.
  */
 enum use { FOUND = 1, MISSED = 2, WRITTEN = 4, LISTED = 8, STARTED = 16, WANTED = 32, OVERWRITTEN = 64, FRESH = 128 };
 #define USE_LETTERS "+-wdxso"
