@@ -22,8 +22,7 @@ import {
   type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 
-/** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */ const LEASES_ANSWER_MS = 3_000
-
+/** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
 export interface HolderIndex {
   locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
   announce(announcement: BlobAnnouncement, signal: AbortSignal): Promise<BlobAnnouncementAck>
@@ -49,6 +48,7 @@ interface BlobIndexClientDeps {
 /** Placeholder blob for a query that only lists the store nodes. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
+const LEASES_ANSWER_MS = 3_000
 const SEARCH_ANSWER_MS = SEARCH_MS + 2_000
 const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 

@@ -452,7 +452,10 @@ export class BlobTransfers implements AsyncDisposable {
     using relay = this.#openRelay([{ kind: 'file', digest, size: 0, executable: false }], signal)
     const lastly = (): Promise<readonly BlobSource[]> => relay.find(near)
     yield* this.#sizesAt([...near, ...this.#outside], digest, { lastly, results, signal })
-    if (peers.length > 0) yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
+    if (peers.length === 0) return
+    const early = await relay.askWhileCopying((source) => this.#sizeAt([source], digest, signal))
+    if (early !== undefined) yield early
+    yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
   }
 
   /** Like `#toldSizes`, and goes on with the holders that only a search finds. */
@@ -539,7 +542,8 @@ export class BlobTransfers implements AsyncDisposable {
               swarms: this.#swarms,
               encodedListOf,
               sourcesOf: (peers) => this.sourcesOf(peers),
-              sizeAt: (sources, digest, signal) => this.#sizeAt(sources, digest, signal),
+              sizeAt: async (sources, digest, signal) =>
+                (await this.#sizeAt(sources, digest, signal))?.[0],
               announce: (root) => this.#announceRoot(root),
               onForwarded: (byteCount) => {
                 this.forwardedBytes += byteCount
@@ -585,15 +589,15 @@ export class BlobTransfers implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<Entry> {
     if (entry.kind !== 'file' || entry.size > 0 || entry.digest === EMPTY_DIGEST) return entry
-    return { ...entry, size: (await this.#sizeAt(sources, entry.digest, signal)) ?? 0 }
+    return { ...entry, size: (await this.#sizeAt(sources, entry.digest, signal))?.[0] ?? 0 }
   }
 
   async #sizeAt(
     sources: readonly BlobSource[],
     digest: Digest,
     signal: AbortSignal,
-  ): Promise<number | undefined> {
-    for await (const [size] of this.#sizesAt(sources, digest, { signal })) return size
+  ): Promise<ToldSize | undefined> {
+    for await (const told of this.#sizesAt(sources, digest, { signal })) return told
     return undefined
   }
 

@@ -40,6 +40,8 @@ export class StoreRelay implements FetchRelay, Disposable {
   readonly #signal: AbortSignal
   #isOver = false
   #copy: Promise<Copy> | undefined
+  /** The source that passes blobs on, for as long as the copy to the store node runs. */
+  #passing: BlobSource | undefined
   found: readonly BlobSource[] = []
 
   constructor(
@@ -70,6 +72,20 @@ export class StoreRelay implements FetchRelay, Disposable {
     return (await (this.#copy ??= this.#begin(others))).done
   }
 
+  /**
+   * Repeats `ask` until it has an answer, or the copy to the store node has ended. A busy node can miss a query, and the
+   * complete copy may be minutes away. `ask` needs a timeout: without an answer, the source waits for that copy.
+   */
+  async askWhileCopying<T>(
+    ask: (source: BlobSource) => Promise<T | undefined>,
+  ): Promise<T | undefined> {
+    while (this.#passing !== undefined) {
+      const answer = await ask(this.#passing)
+      if (answer !== undefined) return answer
+    }
+    return undefined
+  }
+
   async #begin(others: readonly BlobSource[]): Promise<Copy> {
     const { index, peers } = this.#deps
     const holders = peers.recordsOf(others)
@@ -91,7 +107,10 @@ export class StoreRelay implements FetchRelay, Disposable {
       this.found = []
     })
     if (chosen === undefined || holders.length === 0) return { early: [], done }
-    this.found = [this.#through(chosen, holders.slice(0, PROXY_FETCH_SOURCES_MAX), done)]
+    this.#passing = this.#through(chosen, holders.slice(0, PROXY_FETCH_SOURCES_MAX), done)
+    const end = (): void => (this.#passing = undefined)
+    done.then(end, end)
+    this.found = [this.#passing]
     return { early: this.found, done }
   }
 
