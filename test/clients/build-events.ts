@@ -140,7 +140,7 @@ async function checkBuilds(t: TestContext, program: string): Promise<void> {
       `--remote_executor=${origin.replace('https', 'grpcs')}`,
     )
     await shows('log of //:failing remotely')
-    await shows('2 actions: 1 executed on the mesh, 1 failed', 'main')
+    await shows('2 actions: 1 failed, 1 executed on the mesh', 'main')
     assert.equal(await download('remote'), 'remote content\n')
     const all = await requests()
     assert.deepEqual([all.length - before, all[0]?.counts.total], [1, 2])
