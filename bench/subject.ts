@@ -57,29 +57,32 @@ export function quantile(samples: readonly number[], share: number): number {
 
 export const median = (samples: readonly number[]): number => quantile(samples, 0.5)
 
-/** Returns the median of each figure and of its baseline across rounds. */
-export function mediansOf(rounds: readonly Figures[]): Figures {
-  const figures = Object.entries(rounds[0] ?? {}).map(([name, { unit }]): [string, Figure] => {
-    const all = rounds.flatMap((round) => round[name] ?? [])
-    const value = median(all.map((each) => each.value))
-    const peers = all.flatMap(({ peer }) => (typeof peer === 'number' ? peer : []))
-    return [name, peers.length === 0 ? figure(value, unit) : compared(value, unit, median(peers))]
-  })
-  return Object.fromEntries(figures)
+/** Returns the median of a figure and of its baseline across rounds. */
+function medianOf(rounds: readonly Figure[]): Figure {
+  const [value, unit] = [median(rounds.map((each) => each.value)), rounds[0]?.unit ?? '']
+  const peers = rounds.flatMap(({ peer }) => (typeof peer === 'number' ? peer : []))
+  return peers.length === 0 ? figure(value, unit) : compared(value, unit, median(peers))
 }
 
-/** Like `mediansOf`, for rounds that have run each tool once. A ratio is the median of the rounds' own, which cancels drift. */
-export function pairedMediansOf(rounds: readonly Figures[]): Figures {
-  const figures = Object.entries(mediansOf(rounds)).map(([name, one]): [string, Figure] => {
-    const ratios = rounds.flatMap((round) => round[name]?.ratio ?? [])
-    if (ratios.length < 2) return [name, one]
-    return [
-      name,
-      { ...one, ratio: median(ratios), range: [Math.min(...ratios), Math.max(...ratios)] },
-    ]
-  })
-  return Object.fromEntries(figures)
+/** Like `medianOf`, for rounds that have run each tool once. The ratio is the median of the rounds' own, which cancels drift. */
+export function pairedMedianOf(rounds: readonly Figure[]): Figure {
+  const ratios = rounds.flatMap(({ ratio }) => ratio ?? [])
+  if (ratios.length < 2) return medianOf(rounds)
+  const range = [Math.min(...ratios), Math.max(...ratios)] as const
+  return { ...medianOf(rounds), ratio: median(ratios), range }
 }
+
+const byName = (rounds: readonly Figures[], merge: (all: Figure[]) => Figure): Figures =>
+  Object.fromEntries(
+    Object.keys(rounds[0] ?? {}).map((name) => [
+      name,
+      merge(rounds.flatMap((round) => round[name] ?? [])),
+    ]),
+  )
+
+export const mediansOf = (rounds: readonly Figures[]): Figures => byName(rounds, medianOf)
+export const pairedMediansOf = (rounds: readonly Figures[]): Figures =>
+  byName(rounds, pairedMedianOf)
 
 export const mean = (samples: readonly number[]): number =>
   samples.reduce((sum, sample) => sum + sample, 0) / samples.length

@@ -20,8 +20,10 @@ import {
   figure,
   isChosen,
   median,
+  pairedMedianOf,
   timed,
   type Context,
+  type Figure,
   type Figures,
   type Subject,
 } from '../subject.ts'
@@ -70,7 +72,8 @@ async function smallActions(
     })
     return wallMs / ACTIONS
   }
-  const [onMesh, alone, cached]: [number[], number[], number[]] = [[], [], []]
+  const [alone, cached]: [number[], number[]] = [[], []]
+  const paired: Figure[] = []
   const cpuMs = new Map<string, number[]>()
   let firstMs = 0
   // The first round warms up the JIT compilers.
@@ -91,14 +94,14 @@ async function smallActions(
     firstMs ||= onMeshMs
     if (round === 0) continue
     alone.push(aloneMs)
-    onMesh.push(onMeshMs)
+    paired.push(compared(onMeshMs, 'ms', aloneMs))
     cached.push(cachedMs)
     for (const [who, seconds] of Object.entries(after))
       cpuMs.set(who, [...(cpuMs.get(who) ?? []), ((seconds - (before[who] ?? 0)) * 1000) / ACTIONS])
     log(`round ${round} of ${ROUNDS}: ${onMeshMs.toFixed(1)} ms, alone ${aloneMs.toFixed(1)} ms`)
   }
   return {
-    'an action, each (peer: without a mesh)': compared(median(onMesh), 'ms', median(alone)),
+    'an action, each (peer: without a mesh)': pairedMedianOf(paired),
     'an action of fresh daemons, each (peer: without a mesh)': compared(
       firstMs,
       'ms',

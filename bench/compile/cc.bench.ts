@@ -15,7 +15,7 @@ import { make, meshFarm, NO_FARM, startDistcc, type Farm } from './compile-farms
 import { luaFrom, oneLiners, type Project } from './compile-projects.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { openSlowLink } from '../support/slow-link.ts'
-import { compared, figure, isChosen, median, timedFromNow } from '../subject.ts'
+import { compared, figure, isChosen, pairedMedianOf, timedFromNow } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 
 const TINY_SOURCES = 500
@@ -113,19 +113,14 @@ async function overSlowLink(site: Site): Promise<Figures> {
       const words = [...args, `CC=${farm.launcher}cc`, 'lfunc.o']
       samples.push((await site.costOfMake(farm, directory, words)).wall)
     }
-  const edit = (farm: Farm): number => median(seconds.get(farm) ?? [])
+  const edit = (farm: Farm, other: Farm): Figure =>
+    pairedMedianOf(
+      (seconds.get(farm) ?? []).map((one, at) => compared(one, 's', seconds.get(other)?.[at] ?? 0)),
+    )
   return {
-    '30 ms: one edited file, remote (peer: distcc)': compared(edit(mesh), 's', edit(distcc)),
-    '30 ms: one edited file, by default (peer: the compiler)': compared(
-      edit(byDefault),
-      's',
-      edit(NO_FARM),
-    ),
-    '30 ms: one edited file, under mesh make (peer: the compiler)': compared(
-      edit(wrapped),
-      's',
-      edit(NO_FARM),
-    ),
+    '30 ms: one edited file, remote (peer: distcc)': edit(mesh, distcc),
+    '30 ms: one edited file, by default (peer: the compiler)': edit(byDefault, NO_FARM),
+    '30 ms: one edited file, under mesh make (peer: the compiler)': edit(wrapped, NO_FARM),
     '30 ms: whole project (peer: distcc)': compared(whole.wall, 's', peer.wall),
     '30 ms: whole project, fresh daemons (peer: distcc)': compared(first.wall, 's', peer.wall),
   }

@@ -4,7 +4,7 @@
  * sources of large-projects.sh. ripgrep is in the bench `rust`.
  *
  * A laptop's CPU time is that of the build, the resident process and its node. A shared hit is that of a colleague with
- * another checkout and an empty local cache. Every build must give the compiler's objects.
+ * another checkout, a new node and an empty local cache, in paired rounds. Every build must give the compiler's objects.
  */
 import { mkdtempDisposableSync } from 'node:fs'
 import { join } from 'node:path'
@@ -21,6 +21,7 @@ import {
   compared,
   figure,
   isChosen,
+  pairedMediansOf,
   timed,
   type Context,
   type Figure,
@@ -70,6 +71,7 @@ const PROJECTS: Readonly<Record<string, Project>> = {
   },
 }
 
+const ROUNDS = 3
 const MANY_COUNT = 1_740
 /** Linux's sources inside `#if 0`. mesh reads and sends all their headers, but the workers' compiles take no time. */
 const MANY_COMPILES = String.raw`cd laptop; mkdir many; count=0
@@ -165,55 +167,78 @@ async function measure(
       CCACHE_REMOTE_STORAGE: nginx.url,
     })
   const alone = await ccache('misses', 'laptop')
-  const theirs = {
-    shared: await ccache('shared hits', 'colleague'),
-    local: await ccache('local hits', 'laptop'),
-    misses: await (peer === 'distcc'
-      ? build(peer, 'laptop', `PATH=${top.path}/distcc:$PATH make -j${distcc.jobs}`, {
-          ...distcc.env,
-          DISTCC_FALLBACK: '1',
-          DISTCC_NO_REWRITE_CROSS: '1',
-        })
-      : peer === 'ccache'
-        ? alone
-        : build(peer, 'laptop', 'make -j2 CPPFLAGS=-E')),
-  }
+  const peerMisses = await (peer === 'distcc'
+    ? build(peer, 'laptop', `PATH=${top.path}/distcc:$PATH make -j${distcc.jobs}`, {
+        ...distcc.env,
+        DISTCC_FALLBACK: '1',
+        DISTCC_NO_REWRITE_CROSS: '1',
+      })
+    : peer === 'ccache'
+      ? alone
+      : build(peer, 'laptop', 'make -j2 CPPFLAGS=-E'))
 
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { root, dev, workers } = await startSmallMesh(cluster, { hosts })
-  const colleague = await joinHost(cluster, root, {
-    name: 'colleague',
-    role: 'client',
-    within: hosts.colleague.within,
-  })
-  const nodes: Record<Side, Daemon> = { root, laptop: dev, colleague }
-  for (const side of SIDES) accounts.move(nodes[side].pid, side)
-  using stack = new DisposableStack()
-  const residents = {
-    laptop: stack.use(new WarmClient(dev)),
-    colleague: stack.use(new WarmClient(colleague)),
-  }
-  const envOf = (side: Exclude<Side, 'root'>): Env => ({
-    ...residents[side].env,
-    MESH_SOCKET: nodes[side].file.socket,
-    MESH_CC_CACHE: join(top.path, `mesh-${side}`),
+  accounts.move(root.pid, 'root')
+  accounts.move(dev.pid, 'laptop')
+  using resident = new WarmClient(dev)
+  const envOf = (node: Daemon, client: WarmClient): Env => ({
+    ...client.env,
+    MESH_SOCKET: node.file.socket,
+    MESH_CC_CACHE: join(top.path, `mesh-${node.name}`),
     MESH_CC_FALLBACK: '0',
   })
-  const mesh = (title: string, side: Exclude<Side, 'root'>): Promise<Cost> =>
-    build(`mesh, ${title}`, side, `${MESH} make`, envOf(side))
+  const mesh = (title: string): Promise<Cost> =>
+    build(`mesh, ${title}`, 'laptop', `${MESH} make`, envOf(dev, resident))
+  const sharedHits = {
+    async ccache(): Promise<Cost> {
+      await shell('rm -rf ccache-colleague')
+      return await ccache('shared hits', 'colleague')
+    },
+    async mesh(round: number): Promise<Cost> {
+      const { within } = hosts.colleague
+      const node = await joinHost(cluster, root, {
+        name: `colleague-${round}`,
+        role: 'client',
+        within,
+      })
+      await using stack = new AsyncDisposableStack()
+      stack.defer(() => node.stop())
+      accounts.move(node.pid, 'colleague')
+      const env = envOf(node, stack.use(new WarmClient(node)))
+      return await build('mesh, shared hits', 'colleague', `${MESH} make`, env)
+    },
+  }
   const workerSeconds = (): number => workers.reduce((sum, { pid }) => sum + ownCpuSeconds(pid), 0)
   const idle = workerSeconds()
-  const misses = await mesh('misses', 'laptop')
+  const misses = await mesh('misses')
   const perCompile = (seconds: number): Figure =>
     figure((1000 * seconds) / misses.objectCount, 'ms')
   const onWorkers = perCompile(workerSeconds() - idle)
-  const shared = await mesh('shared hits', 'colleague')
-  const local = await mesh('local hits', 'laptop')
+  const rounds: Figures[] = []
+  for (let round = 0; round < ROUNDS; round++) {
+    const first = round % 2 === 0 ? await sharedHits.ccache() : undefined
+    const ours = await sharedHits.mesh(round)
+    const theirs = first ?? (await sharedHits.ccache())
+    rounds.push({
+      [`${name}: shared hits, elapsed (peer: ccache with nginx)`]: compared(
+        ours.elapsed,
+        's',
+        theirs.elapsed,
+      ),
+      [`${name}: shared hits, the laptop's CPU time (peer: ccache with nginx)`]: compared(
+        ours.laptop,
+        's',
+        theirs.laptop,
+      ),
+    })
+  }
+  const [local, peerLocal] = [await mesh('local hits'), await ccache('local hits', 'laptop')]
   const peak = (): Figure =>
-    figure(Math.max(...residents.laptop.pids.map(peakResidentBytes)) / 2 ** 20, 'MiB')
+    figure(Math.max(...resident.pids.map(peakResidentBytes)) / 2 ** 20, 'MiB')
   const memory = { [`${name}: peak memory of the resident process`]: peak() }
   if (name === 'linux') {
-    await shell(MANY_COMPILES, hosts.developer.within, envOf('laptop'))
+    await shell(MANY_COMPILES, hosts.developer.within, envOf(dev, resident))
     memory[`${name}: peak memory after ${MANY_COUNT} more compiles`] = peak()
   }
   return {
@@ -221,31 +246,22 @@ async function measure(
     [`${name}: misses, the laptop's CPU time (peer: ${peer})`]: compared(
       misses.laptop,
       's',
-      theirs.misses.laptop,
+      peerMisses.laptop,
     ),
     ...(peer === 'distcc' && {
       [`${name}: misses, elapsed (peer: distcc)`]: compared(
         misses.elapsed,
         's',
-        theirs.misses.elapsed,
+        peerMisses.elapsed,
       ),
     }),
     [`${name}: a miss, the root's CPU time`]: perCompile(misses.root),
     [`${name}: a miss, the CPU time of the workers' daemons`]: onWorkers,
-    [`${name}: shared hits, elapsed (peer: ccache with nginx)`]: compared(
-      shared.elapsed,
-      's',
-      theirs.shared.elapsed,
-    ),
-    [`${name}: shared hits, the laptop's CPU time (peer: ccache with nginx)`]: compared(
-      shared.laptop,
-      's',
-      theirs.shared.laptop,
-    ),
+    ...pairedMediansOf(rounds),
     [`${name}: local hits, elapsed (peer: ccache)`]: compared(
       local.elapsed,
       's',
-      theirs.local.elapsed,
+      peerLocal.elapsed,
     ),
   }
 }

@@ -3,7 +3,7 @@
  * at 1 Gbit/s. One worker has all CPUs of this machine, and except after an edit no compile runs on an idle local CPU. CPU
  * time is counted by cgroup, so the bench needs root.
  *
- * `BENCH_CASES` chooses among `cold`, `cached`, `remapped` and `edit`.
+ * `BENCH_CASES` chooses among `cold`, `cached`, `second checkout`, `remapped` and `edit`.
  */
 import { appendFileSync, readFileSync, rmSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
@@ -18,8 +18,18 @@ import { checkOutRipgrep } from '../../test/support/rust-projects.ts'
 import { warmPidsIn } from '../../test/support/warm-process.ts'
 import { meshFarm } from './compile-farms.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
-import { compared, figure, isChosen, median, timed, type Figure, type Subject } from '../subject.ts'
+import {
+  compared,
+  figure,
+  isChosen,
+  median,
+  pairedMedianOf,
+  timed,
+  type Figure,
+  type Subject,
+} from '../subject.ts'
 
+const ROUNDS = 3
 const EDITS = 7
 const PREFIXES = {
   alone: [],
@@ -89,8 +99,11 @@ export const subject: Subject = {
       rmSync(join(cwd, 'target'), { recursive: true, force: true })
       return cargo(tool, cwd, '--release', ...words)
     }
+    const besideSccache = async (cwd: string): Promise<Figure> =>
+      compared((await clean('mesh', cwd)).wall, 's', (await clean('sccache', cwd)).wall)
     const figures: Record<string, Figure> = {}
-    if (isChosen('cold') || isChosen('cached')) {
+    const isCached = isChosen('cached') || isChosen('second checkout')
+    if (isChosen('cold') || isCached) {
       const toolchain = await cargo('mesh', first, '--package=itoa')
       figures['first crate, with the upload of the toolchain'] = figure(toolchain.wall, 's')
       const [alone, cold] = [await clean('alone', first), await clean('mesh', first)]
@@ -101,15 +114,16 @@ export const subject: Subject = {
         alone.cpu,
       )
     }
-    if (isChosen('cached')) {
+    if (isCached) {
       await clean('sccache', first)
-      for (const [name, cwd] of Object.entries({ cached: first, 'second checkout': second })) {
-        const [ours, peer] = [await clean('mesh', cwd), await clean('sccache', cwd)]
-        figures[`${name} (peer: sccache)`] = compared(ours.wall, 's', peer.wall)
-      }
+      const rounds = []
+      while (rounds.length < ROUNDS) rounds.push(await besideSccache(first))
+      figures['cached (peer: sccache)'] = pairedMedianOf(rounds)
       const peak = Math.max(...warmPidsIn(cluster.directory).map(peakMiB))
       figures['peak memory of the resident client'] = figure(peak, 'MiB')
     }
+    if (isChosen('second checkout'))
+      figures['second checkout (peer: sccache)'] = await besideSccache(second)
     if (isChosen('remapped')) {
       const shared = async (tool: Tool): Promise<number> => {
         const buildIn = (cwd: string): ReturnType<typeof cargo> =>

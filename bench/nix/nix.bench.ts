@@ -18,6 +18,7 @@ import {
   figure,
   isChosen,
   median,
+  pairedMedianOf,
   quantile,
   timed,
   type Context,
@@ -69,14 +70,18 @@ export const subject: Subject = {
 async function building(context: Context) {
   const one = await costs(1, context)
   const two = await costs(2, context)
+  const medianOf = (rounds: typeof one, name: keyof (typeof one)[number]): number =>
+    median(rounds.map((round) => round[name]))
   return {
-    'mesh submit, each, one worker (peer: nix-store -r)': compared(one.submitMs, 'ms', one.nixMs),
-    'mesh submit, each, two workers': figure(two.submitMs, 'ms'),
-    'by mesh-serve, each': figure(one.serveMs, 'ms', 'by ssh-ng: 370-411 ms'),
+    'mesh submit, each, one worker (peer: nix-store -r)': pairedMedianOf(
+      one.map(({ submitMs, nixMs }) => compared(submitMs, 'ms', nixMs)),
+    ),
+    'mesh submit, each, two workers': figure(medianOf(two, 'submitMs'), 'ms'),
+    'by mesh-serve, each': figure(medianOf(one, 'serveMs'), 'ms', 'by ssh-ng: 370-411 ms'),
     'sleeping 100 ms each, one worker / two workers': compared(
-      one.sleepingMs,
+      medianOf(one, 'sleepingMs'),
       'ms',
-      two.sleepingMs,
+      medianOf(two, 'sleepingMs'),
     ),
   }
 }
@@ -137,13 +142,13 @@ async function remoteStore({ signal, log }: Context) {
   }
 }
 
-/** Measures the median milliseconds per derivation when many are submitted at once. */
+/** Measures the milliseconds per derivation when many are submitted at once. Each round builds in every way. */
 async function costs(workerCount: number, { signal, log }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { dev } = await startSmallMesh(cluster, { workerCount })
   const nix = new Nix(cluster.directory)
   writeFileSync(join(nix.directory, 'many.nix'), MANY)
-  let round = 0
+  let tag = 0
   const each = async (
     count: number,
     build: (
@@ -151,43 +156,34 @@ async function costs(workerCount: number, { signal, log }: Context) {
     ) => Promise<{ readonly code: number; readonly stderr: string }>,
     sleep = '0',
   ): Promise<number> => {
-    const samples: number[] = []
-    for (let left = ROUNDS; left > 0; left--) {
-      const args = ['--arg', 'n', `${count}`, '--argstr', 'tag', `${round++}`]
-      const paths = await nix.lines(
-        'nix-instantiate',
-        'many.nix',
-        ...args,
-        '--argstr',
-        'sleep',
-        sleep,
-      )
-      const tookMs = await timed(async () => {
-        const { code, stderr } = await build(paths)
-        if (code !== 0) throw new Error(stderr)
-      })
-      samples.push(tookMs / count)
-    }
-    return median(samples)
+    const args = `many.nix --arg n ${count} --argstr tag ${tag++} --argstr sleep ${sleep}`
+    const paths = await nix.lines('nix-instantiate', ...args.split(' '))
+    const tookMs = await timed(async () => {
+      const { code, stderr } = await build(paths)
+      if (code !== 0) throw new Error(stderr)
+    })
+    return tookMs / count
   }
   const submit = (paths: readonly string[]) =>
     cluster.mesh(dev, [
-      ...['submit', '--progress', 'quiet', '-o', join(nix.directory, `r${round}`)],
+      ...['submit', '--progress', 'quiet', '-o', join(nix.directory, `r${tag}`)],
       ...paths.map((path) => nix.root + path),
     ])
   const builders = `ssh://localhost?remote-program=${MESH_SERVE} x86_64-linux,aarch64-linux - 100`
-  const result = {
-    submitMs: await each(DERIVATIONS, submit),
-    sleepingMs: await each(SLEEPING, submit, '0.1'),
-    nixMs: await each(DERIVATIONS, (paths) => nix.run('nix-store', ['-r', ...paths])),
-    serveMs: await each(DERIVATIONS, (paths) =>
-      nix.run('nix-store', ['-r', '-j0', '--builders', builders, ...paths], {
-        MESH_SOCKET: dev.file.socket,
-      }),
-    ),
-  }
-  log(`${workerCount} worker: ${JSON.stringify(result)}`)
-  return result
+  const rounds = []
+  while (rounds.length < ROUNDS)
+    rounds.push({
+      submitMs: await each(DERIVATIONS, submit),
+      nixMs: await each(DERIVATIONS, (paths) => nix.run('nix-store', ['-r', ...paths])),
+      sleepingMs: await each(SLEEPING, submit, '0.1'),
+      serveMs: await each(DERIVATIONS, (paths) =>
+        nix.run('nix-store', ['-r', '-j0', '--builders', builders, ...paths], {
+          MESH_SOCKET: dev.file.socket,
+        }),
+      ),
+    })
+  log(`${workerCount} worker: ${JSON.stringify(rounds)}`)
+  return rounds
 }
 
 /** Measures the root's traffic per build, and the delay from submission to start. */

@@ -1,6 +1,7 @@
 /**
  * Compares a named cache with nginx and WebDAV, each as one process over plain HTTP. Only mesh's clients send a token.
  * The million entries have distinct keys but share values; `restart-store` covers a million blobs.
+ * `BENCH_CASES=hits` measures only the small hits.
  */
 import { randomBytes } from 'node:crypto'
 import { cp, mkdir, readFile, rm, writeFile } from 'node:fs/promises'
@@ -17,7 +18,7 @@ import { PROGRAMS } from '../../test/support/programs.ts'
 import { make, NO_FARM } from '../compile/compile-farms.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
 import { residentBytes } from '../support/processes.ts'
-import { compared, figure, median, timed } from '../subject.ts'
+import { compared, figure, isChosen, pairedMedianOf, timed } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 
 const MIB = 1024 ** 2
@@ -47,12 +48,10 @@ async function beside(
   unit: string,
   measure: (server: Server) => Promise<number>,
 ): Promise<Figure> {
-  const [ours, theirs]: [number[], number[]] = [[], []]
-  for (let round = 0; round < ROUNDS; round++) {
-    ours.push(await measure(mesh))
-    theirs.push(await measure(nginx))
-  }
-  return compared(median(ours), unit, median(theirs))
+  const rounds: Figure[] = []
+  while (rounds.length < ROUNDS)
+    rounds.push(compared(await measure(mesh), unit, await measure(nginx)))
+  return pairedMedianOf(rounds)
 }
 
 /** Measures the request rate for random keys, using wrk. */
@@ -195,13 +194,17 @@ export const subject: Subject = {
     for (const { origin } of Object.values(servers))
       for (const [at, value] of values.entries())
         await new CacheClient(origin, { token }).put(`k${at}`, value)
-    const figures = {
+    const hits = {
       'hits of 20 kB': await beside(servers, '/s', (server) =>
         hitsPerSecond(server, SMALL.count, directory),
       ),
       'hits of 20 kB, all for 1,000 values': await beside(servers, '/s', (server) =>
         hitsPerSecond(server, HOT_COUNT, directory),
       ),
+    }
+    if (!isChosen('all')) return hits
+    const figures = {
+      ...hits,
       ...(await transfers(servers, directory)),
       'redis by ccache': await redisRebuilds(servers, directory, context),
     }
