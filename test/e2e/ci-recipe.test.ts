@@ -30,9 +30,8 @@ test(
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     await startPair(mesh, root, { isSealed: true })
-    const created = await mesh
-      .desk(root)
-      .mesh('token', 'create', '--quiet', '--role', 'client', '--uses', '1000', '--ttl', '30d')
+    const [, tokenArgs = ''] = /^## In CI$[^]*?`mesh (token create [^`]+)`/m.exec(PAGE) ?? []
+    const created = await mesh.desk(root).mesh(...tokenArgs.split(' '))
     using checkout = projectDirectory()
     const runJob = async (source: string) => {
       using runner = new Workplace({ MESH_TOKEN: created.stdout.trim() })
@@ -61,5 +60,6 @@ test(
     const failing = await runJob(SOURCE.replace('!=', '=='))
     assert.match(failing.stderr, /failed: runs/)
     assert.equal(failing.code, 8)
+    assert.doesNotMatch(readFileSync(`${root.directory}.log`, 'utf8'), /peer refused/)
   },
 )

@@ -149,7 +149,12 @@ export class PeerAuthorizer implements HandshakeHandler {
     return { v: 1, ...this.#self(), ...(renewal && { renewal }) }
   }
 
-  async answer(greeting: Handshake, from: RemoteEnd): Promise<HandshakeResponse> {
+  /** With `isProbe`, the peer expects a refusal, which is then not logged. */
+  async answer(
+    greeting: Handshake,
+    from: RemoteEnd,
+    { isProbe = false } = {},
+  ): Promise<HandshakeResponse> {
     const { clock, log, join, roots } = this.#deps
     try {
       if (greeting.join !== undefined) {
@@ -168,7 +173,7 @@ export class PeerAuthorizer implements HandshakeHandler {
     } catch (error) {
       const { peerId: peer, address } = from
       const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
-      if (this.#refusals.take(addressPrefixOf(host), clock.nowMs()) === 0)
+      if (!isProbe && this.#refusals.take(addressPrefixOf(host), clock.nowMs()) === 0)
         log.info({ peer, address, reason: messageOf(error) }, 'peer refused')
       if (this.#standings.has(peer)) this.#refused.setNewest(peer, messageOf(error))
       return refusalOf(error)

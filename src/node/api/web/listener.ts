@@ -143,10 +143,10 @@ export class WebListener {
     const question = await this.#body(request, WEB_HANDSHAKE_BYTES_MAX)
     const { words, speaker } = verifyHandshake(question, server)
     const address = request.socket.remoteAddress ?? ''
-    const answer = await peerAuthorizer.answer(decodeObject(Handshake, words, 'greeting'), {
-      peerId: speaker,
-      address,
-    })
+    const greeting = decodeObject(Handshake, words, 'greeting')
+    // Before a client sends a token's secret, it learns from the signature of a refusal who the server is.
+    const isProbe = greeting.certificate === undefined && greeting.join === undefined
+    const answer = await peerAuthorizer.answer(greeting, { peerId: speaker, address }, { isProbe })
     const bytes = signHandshakeResponse(
       encodeObject(HandshakeResponse, answer),
       question,
