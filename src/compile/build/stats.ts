@@ -223,7 +223,7 @@ function reasonLines(
     files.slice(0, FILES_NAMED).join(' ') + (count > FILES_NAMED ? ' ...' : '')
   const lines = table(
     [
-      { header: 'FILES', cell: ({ count }) => String(count), align: 'right' },
+      { header: 'COUNT', cell: ({ count }) => String(count), align: 'right' },
       { header, cell: ({ reason }) => reason },
       { header: 'FOR EXAMPLE', cell: examplesOf, spare: 1 },
     ],
