@@ -42,16 +42,17 @@ for (const [title, reason, byteCount, isBlocked, isUsed] of [
   })
 
 test('store relay: a missed query is repeated for as long as the copy runs', async (t) => {
-  const [laptop, store] = ['laptop', 'store'].map((name) => ({ name, peerId: name }) as PeerRecord)
+  const store: PeerRecord = { name: 'store', peerId: 'store', roles: [], addresses: [], http: null }
+  const laptop = { ...store, name: 'laptop', peerId: 'laptop' }
   const copy = Promise.withResolvers<BlobLocations>()
   using relay = new StoreRelay(
     {
       health: new SourceHealth({ random: systemRandom() }),
       log: pino({ level: 'silent' }),
-      index: { recentStores: async () => [store!], locate: () => copy.promise },
+      index: { recentStores: async () => [store], locate: () => copy.promise },
       peers: {
         of: (peers) => peers.map(({ name }) => lazySource(name, () => assert.fail())),
-        recordsOf: () => [laptop!],
+        recordsOf: () => [laptop],
         linkTo: () => assert.fail(),
         attribute: () => undefined,
       },
@@ -69,7 +70,7 @@ test('store relay: a missed query is repeated for as long as the copy runs', asy
   assert.deepEqual(asked, Array(3).fill('laptop (through store)'))
 
   const late = await relay.askWhileCopying(async () => {
-    copy.resolve({ peers: [store!], providers: [] })
+    copy.resolve({ peers: [store], providers: [] })
     await relay.use([holder])
     return undefined
   })
