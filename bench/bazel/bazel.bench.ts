@@ -23,7 +23,6 @@ import {
   pairedMedianOf,
   timed,
   type Context,
-  type Figure,
   type Figures,
   type Subject,
 } from '../subject.ts'
@@ -72,8 +71,7 @@ async function smallActions(
     })
     return wallMs / ACTIONS
   }
-  const [alone, cached]: [number[], number[]] = [[], []]
-  const paired: Figure[] = []
+  const rounds: Readonly<Record<'aloneMs' | 'onMeshMs' | 'cachedMs', number>>[] = []
   const cpuMs = new Map<string, number[]>()
   let firstMs = 0
   // The first round warms up the JIT compilers.
@@ -93,21 +91,24 @@ async function smallActions(
     const cachedMs = await each()
     firstMs ||= onMeshMs
     if (round === 0) continue
-    alone.push(aloneMs)
-    paired.push(compared(onMeshMs, 'ms', aloneMs))
-    cached.push(cachedMs)
+    rounds.push({ aloneMs, onMeshMs, cachedMs })
     for (const [who, seconds] of Object.entries(after))
       cpuMs.set(who, [...(cpuMs.get(who) ?? []), ((seconds - (before[who] ?? 0)) * 1000) / ACTIONS])
     log(`round ${round} of ${ROUNDS}: ${onMeshMs.toFixed(1)} ms, alone ${aloneMs.toFixed(1)} ms`)
   }
   return {
-    'an action, each (peer: without a mesh)': pairedMedianOf(paired),
+    'an action, each (peer: without a mesh)': pairedMedianOf(
+      rounds.map(({ onMeshMs, aloneMs }) => compared(onMeshMs, 'ms', aloneMs)),
+    ),
     'an action of fresh daemons, each (peer: without a mesh)': compared(
       firstMs,
       'ms',
-      median(alone),
+      median(rounds.map(({ aloneMs }) => aloneMs)),
     ),
-    'an action with a known result, each': figure(median(cached), 'ms'),
+    'an action with a known result, each': figure(
+      median(rounds.map(({ cachedMs }) => cachedMs)),
+      'ms',
+    ),
     ...Object.fromEntries(
       [...cpuMs].map(([who, all]) => [`CPU time of an action: ${who}`, figure(median(all), 'ms')]),
     ),

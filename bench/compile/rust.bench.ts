@@ -24,8 +24,10 @@ import {
   isChosen,
   median,
   pairedMedianOf,
+  pairedMediansOf,
   timed,
   type Figure,
+  type Figures,
   type Subject,
 } from '../subject.ts'
 
@@ -106,24 +108,30 @@ export const subject: Subject = {
     if (isChosen('cold') || isCached) {
       const toolchain = await cargo('mesh', first, '--package=itoa')
       figures['first crate, with the upload of the toolchain'] = figure(toolchain.wall, 's')
-      const [alone, cold] = [await clean('alone', first), await clean('mesh', first)]
-      figures['cold (peer: cargo alone)'] = compared(cold.wall, 's', alone.wall)
-      figures['cold, CPU time of the developer (peer: cargo alone)'] = compared(
-        cold.cpu,
-        's',
-        alone.cpu,
-      )
+      const rounds: Figures[] = []
+      while (rounds.length < ROUNDS) {
+        // A new flag makes every crate a miss. The last round has none, and fills the cache for the cases below.
+        const left = ROUNDS - 1 - rounds.length
+        const salt = left === 0 ? [] : [`--config=build.rustflags=["--cfg=round_${left}"]`]
+        const alone = await clean('alone', first, ...salt)
+        const cold = await clean('mesh', first, ...salt)
+        rounds.push({
+          'cold (peer: cargo alone)': compared(cold.wall, 's', alone.wall),
+          'cold, CPU time of the developer (peer: cargo alone)': compared(cold.cpu, 's', alone.cpu),
+        })
+      }
+      Object.assign(figures, pairedMediansOf(rounds))
     }
     if (isCached) {
       await clean('sccache', first)
       const rounds = []
       while (rounds.length < ROUNDS) rounds.push(await besideSccache(first))
       figures['cached (peer: sccache)'] = pairedMedianOf(rounds)
+      if (isChosen('second checkout'))
+        figures['second checkout (peer: sccache)'] = await besideSccache(second)
       const peak = Math.max(...warmPidsIn(cluster.directory).map(peakMiB))
       figures['peak memory of the resident client'] = figure(peak, 'MiB')
     }
-    if (isChosen('second checkout'))
-      figures['second checkout (peer: sccache)'] = await besideSccache(second)
     if (isChosen('remapped')) {
       const shared = async (tool: Tool): Promise<number> => {
         const buildIn = (cwd: string): ReturnType<typeof cargo> =>
