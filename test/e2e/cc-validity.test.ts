@@ -78,7 +78,7 @@ test(
 )
 
 test(
-  'cc: neither an edit during a queued compile nor a revoked worker yields a stale object @core',
+  'cc: neither an edit during a queued compile nor a revoked worker yields a stale object',
   { skip: skip || lacksSandbox(), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

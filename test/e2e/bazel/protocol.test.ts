@@ -1,4 +1,4 @@
-/** Each field of the Remote Execution API is honoured or refused by name. @core */
+/** Each field of the Remote Execution API is honoured or refused by name. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { test, type TestContext } from 'node:test'
@@ -60,7 +60,7 @@ test(
   },
 )
 
-test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, async (t) => {
+test('reapi: salt, timeout and skip_cache_lookup affect cache hits @core', options, async (t) => {
   const { root, client } = await start(t)
   const action = await client.action(RANDOM, { outputs: ['o'] })
   const first = await client.execute(action)
@@ -90,7 +90,7 @@ test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, as
 })
 
 test(
-  'reapi: request fields such as digest_function are either honoured or rejected with an error that names them',
+  'reapi: request fields such as digest_function are either honoured or rejected with an error that names them @core',
   options,
   async (t) => {
     const { client } = await start(t)
