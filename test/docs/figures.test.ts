@@ -32,8 +32,13 @@ test('docs: a figure missing from bench/results is an error', () => {
   )
 })
 
-test('docs: figures.md has at most 30 figures', () => {
-  assert((page.match(/` +\|$/gm)?.length ?? Infinity) <= 30)
+test('docs: figures.md has at most 30 figures, all from paired rounds', () => {
+  const rows = page.match(/^.*` +\|$/gm) ?? []
+  assert(rows.length > 0 && rows.length <= 30)
+  assert.deepEqual(
+    rows.filter((row) => !/ \([\d.]+ to [\d.]+\) /.test(row)),
+    [],
+  )
 })
 
 test("docs: the README's chart matches bench/results (npm run figures updates it)", () => {
