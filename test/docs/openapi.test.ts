@@ -396,7 +396,7 @@ async function callOperations(client: CheckingClient): Promise<void> {
 }
 
 test(
-  "openapi: each route's responses match the document",
+  "openapi: each route's responses match the document @slow",
   { skip: lacksSandbox(), timeout: 120_000 },
   async (t) => {
     const root = await startNode(t, 'root', {

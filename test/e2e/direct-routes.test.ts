@@ -1,4 +1,4 @@
-/** Tests the network paths by which direct jobs reach a worker, with real daemons. @core */
+/** Tests the network paths by which direct jobs reach a worker, with real daemons. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openJobClient } from './job-client.ts'

@@ -37,7 +37,7 @@ test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes @slow', () 
   for (const nodeCount of [1, 2, 20]) runSeeds(1_000, 4, { nodeCount })
 })
 
-test('simulation: all invariants hold when journal records and messages are serialized', () => {
+test('simulation: all invariants hold when journal records and messages are serialized @slow', () => {
   runSeeds(2_000, 3, { nodeCount: 4, isEncoded: true })
 })
 

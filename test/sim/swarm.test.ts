@@ -56,7 +56,7 @@ for (const [nodes, seeds] of [
     for (const seed of seeds) check({ seed, nodes }, { egress: 1.1, slowest: 1.5 })
   })
 
-test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time', () => {
+test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time @slow', () => {
   for (const seed of [1, 2])
     check({ seed, nodes: 16 }, { egress: 1.1, slowest: 1.5 }, crowdOf(seed))
 })

@@ -261,7 +261,7 @@ syncBuiltinESMExports()
 `
 
 test(
-  'resident client: an uncaught error ends only the command that caused it',
+  'resident client: an uncaught error ends only the command that caused it @slow',
   { skip },
   async () => {
     const fault = place.write('fault.mjs', FAULT)
@@ -297,7 +297,7 @@ test(
 )
 
 test(
-  'resident client: a build-wide reason for compiling locally is printed once, a per-source reason each time',
+  'resident client: a build-wide reason for compiling locally is printed once, a per-source reason each time @slow',
   { skip },
   async () => {
     daemon.hold = { class: 'drain', text: 'w1: a new disk' }

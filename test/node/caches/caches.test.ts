@@ -23,7 +23,7 @@ test('caches: eviction frees disk space at once, and a store that is too small i
   )
 })
 
-test('caches: a keeper recovers all entries after its clock was temporarily ahead', async (t) => {
+test('caches: a keeper recovers all entries after its clock was temporarily ahead @slow', async (t) => {
   const root = { file: (await startNode(t, 'root')).ready }
   const system = systemClock()
   let aheadMs = 0

@@ -157,7 +157,7 @@ test('tree: all invariants hold when another root takes over @slow', () => {
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
-test('tree: all invariants hold for the regression seeds', () => {
+test('tree: all invariants hold for the regression seeds @slow', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS)
     new TreeSimulation({ seed, shape, mood, workerCount }).run()
   for (const seed of SWEPT) new TreeSimulation({ seed, workerCount: 6 }).run()

@@ -55,7 +55,7 @@ for (const [title, bulk] of [
   ['shows another certificate than its record has', 'impostor'],
   ['and the reader run on a Node without socket handles', 'without handles'],
 ] as const)
-  test(`bulk: falls back to the libp2p link when the origin ${title}`, async () => {
+  test(`bulk: falls back to the libp2p link when the origin ${title} @slow`, async () => {
     await using mesh = new SwarmMesh()
     const origin = await mesh.add('origin', bulk === undefined ? {} : { bulk })
     await origin.store.put(WHOLE)
@@ -81,7 +81,7 @@ test('bulk: nodes serve the verified ranges of partial blobs to each other @slow
   assert(readers.some((reader) => reader.servedBytes > 0))
 })
 
-test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched elsewhere', async () => {
+test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched elsewhere @slow', async () => {
   await using mesh = new SwarmMesh()
   const clock = new StepClock()
   const liar = await mesh.add('liar', { bulk: 'reachable' })

@@ -86,7 +86,7 @@ test('swarm: eight concurrent downloaders get the blob, and the origin sends it 
   await clock.run(until(() => [origin, ...nodes].every(({ swarms }) => swarms.count === 0)))
 })
 
-test('swarm: the origin may leave once every chunk is on some peer', async () => {
+test('swarm: the origin may leave once every chunk is on some peer @slow', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const nodes = await Promise.all(Array.from({ length: 4 }, (_, at) => mesh.add(`node ${at}`)))

@@ -95,7 +95,7 @@ test('schema-coder: decodes mutated messages like dag-cbor and zod @slow', () =>
 test('schema-coder: encodes mutated messages like dag-cbor and zod @slow', () =>
   writesAlike(WorkMessage, MESSAGES))
 
-test('schema-coder: decodes mutated journal records like dag-cbor and zod', () =>
+test('schema-coder: decodes mutated journal records like dag-cbor and zod @slow', () =>
   readsAlike(JournalRecord, FACTS))
 
 test('schema-coder: encodes mutated journal records like dag-cbor and zod @slow', () =>

@@ -354,7 +354,7 @@ test('web-listener: a bearer token acts as the member who created it until it ex
   )
 })
 
-test('web-listener: too many login attempts get 429 with Retry-After', async (t) => {
+test('web-listener: too many login attempts get 429 with Retry-After @slow', async (t) => {
   const port = await openPort(t)
   const guess = () => port.login('guess')
   for (let n = 0; n < 200; n++) assert.equal((await guess()).status, 403)
