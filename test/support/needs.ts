@@ -97,6 +97,7 @@ export const BARE = placeOf('MESH_TEST_BARE', 'bare')
 export const DEBIAN_MIRROR = placeOf('MESH_TEST_DEBIAN', 'debian')
 export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
 export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
+export const GUIX = placeOf('MESH_TEST_GUIX', 'guix')
 export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
@@ -148,6 +149,11 @@ const MADE = {
   'an arm64 userland': {
     isThere: () => has(join(ARM64, 'usr/bin/gcc')),
     command: `scripts/arm64-userland.sh ${ARM64}`,
+    after: ['mmdebstrap'],
+  },
+  'a userland with Guix': {
+    isThere: () => has(join(GUIX, 'usr/bin/guix-daemon')),
+    command: `scripts/guix-userland.sh ${GUIX}`,
     after: ['mmdebstrap'],
   },
   'a kernel for guests': {
