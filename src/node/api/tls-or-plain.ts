@@ -36,7 +36,7 @@ export interface ListenerLimits {
   readonly headersMs: number
   /** Timeout for the unread rest of a request after its response. Bodies being read have no timeout. */
   readonly restMs: number
-  /** Timeout of a connection with no traffic in either direction. */
+  /** Timeout of a connection with no traffic in either direction, unless it is the server that has yet to act. */
   readonly idleMs: number
 }
 
@@ -181,6 +181,14 @@ function openHttp(
         if (request.complete) return
         const timer = clock.setTimer(limits.restMs, () => request.destroy())
         request.once('close', () => timer.cancel())
+      })
+      // With this listener, Node leaves it to us to close an idle connection.
+      response.on('timeout', (socket: Socket) => {
+        const isServersTurn =
+          !response.headersSent && (request.complete || request.readableLength > 0)
+        // Keep-alive probes find a client that vanishes meanwhile.
+        if (isServersTurn) socket.setTimeout(limits.idleMs).setKeepAlive(true, limits.idleMs)
+        else socket.destroy()
       })
       listener(request, response)
     }),

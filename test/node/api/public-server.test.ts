@@ -498,6 +498,44 @@ test('tls-or-plain: an unfinished request body times out once the response has b
   await closed
 })
 
+test('tls-or-plain: a connection is idle while it waits for the client, but not while the server works', async (t) => {
+  const working: (() => void)[] = []
+  const opened = await openListener(
+    {
+      clock: new ManualClock(),
+      log,
+      listener(request, response) {
+        if (request.url === '/stalled-response') response.write('half')
+        if (request.url !== '/unread') request.resume()
+        if (request.url?.startsWith('/stalled') !== true) working.push(() => response.end('done'))
+      },
+    },
+    { ...LOOPBACK, tls: SERVER_TLS, limits: { ...LISTENER_LIMITS, idleMs: 100 } },
+  )
+  t.after(() => opened[Symbol.asyncDispose]())
+  const put = (path: string, length: number): ReturnType<typeof stall> =>
+    stall(
+      opened.port,
+      `PUT ${path} HTTP/1.1\r\nhost: here\r\ncontent-length: ${length}\r\n\r\nbody`,
+    )
+  const waiting = [await put('/unpacking', 4), await put('/unread', 9)]
+  // Each of these takes one idle period, which so passes twice for the earlier connections.
+  for (const [path, length] of [
+    ['/stalled-request', 9],
+    ['/stalled-response', 4],
+  ] as const) {
+    const { closed } = await put(path, length)
+    await closed
+  }
+  assert.deepEqual(
+    waiting.map(({ socket }) => socket.closed),
+    [false, false],
+  )
+  const responses = waiting.map(({ socket }) => once(socket, 'data'))
+  for (const finish of working) finish()
+  for (const [bytes] of await Promise.all(responses)) assert.match(String(bytes), /done$/)
+})
+
 test('tls-or-plain: connections beyond the limit are closed', async (t) => {
   const { port } = await door(t, { connectionsMax: 2 })
   const held = [await stall(port, 'GET'), await stall(port, 'GET')]
