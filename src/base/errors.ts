@@ -271,7 +271,7 @@ const TABLE = {
     'a build exceeded a limit',
     EXIT.buildFailed,
     false,
-    "It ran longer than run.timeout, printed nothing for run.max-silent, printed more than run.max-log, made larger outputs than run.max-output, printed a line that run.fatal names, used more disk space than needs.disk, or exceeded its node's process limit; the message says which, and how much. It and all its processes were killed. It is not retried, since it would end the same way.",
+    "It ran longer than run.timeout, printed nothing for run.max-silent, printed more than run.max-log, made larger outputs than run.max-output, printed a line that run.fatal names, used more disk space than needs.disk, or exceeded its node's process limit; the message says which, and how much. For a derivation of Nix or Guix, the limits are the options --timeout, --max-silent-time and --max-build-log-size of mesh submit, or of a client that passes them on; Nix does so over ssh://, but not over ssh-ng://. The build and all its processes were killed. It is not retried, since it would end the same way.",
   ),
   MESH0403: entry(
     'a builder did not create an output',

@@ -11,6 +11,7 @@ import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import { inputEntriesOfAction, type Action } from '../wire/jobs/action.ts'
+import { NIX_STORE_BUILDER } from '../wire/jobs/derivation.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
 import type { Usage } from '../wire/jobs/result.ts'
 import type { Signer } from '../wire/core/signature.ts'
@@ -51,7 +52,7 @@ import { withTracer } from './attempt/tracer-input.ts'
 import { InputDownloadMeter } from './attempt/input-meter.ts'
 import type { BuildEnd, BuildSpec, IsolationBackend } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/output-redactor.ts'
-import { diskLimitOf, type BuildDiskSpace } from './executor/limit-failure.ts'
+import { diskLimitOf, LIMIT_NAMES, type BuildDiskSpace } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/local-share.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
@@ -450,9 +451,11 @@ export class Worker {
     attempt.enter('uploading')
     this.#share()
     await this.#checkRoom(attempt, done)
+    const isStoreBuild = this.#prefetcher.actionOf(lease).argv[0] === NIX_STORE_BUILDER
     const outcome = outcomeOfBuildEnd(done, {
       lease,
       limits: attempt.limits,
+      limitNames: LIMIT_NAMES[isStoreBuild ? 'store' : 'file'],
       node: this.#options.name,
       signal,
     })

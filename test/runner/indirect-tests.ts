@@ -106,7 +106,12 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/cli/*/storage*': ['e2e/storage'],
   'src/cli/views/bucket-text.ts': ['e2e/bucket/one-node'],
   'src/cli/views/member-views.ts': ['e2e/join'],
-  'src/cli/store-graph/*': ['e2e/nix/submit', 'e2e/nix/existing', 'e2e/nix/remote-store'],
+  'src/cli/store-graph/*': [
+    'e2e/nix/submit',
+    'e2e/nix/existing',
+    'e2e/nix/remote-store',
+    'e2e/nix/limits',
+  ],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
   'src/cli/warm/**': [
     'cli/warm/{warm,shared-rules,mesh-serve,checkout}',

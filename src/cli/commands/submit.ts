@@ -27,7 +27,8 @@ import {
 import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
 import { isQuiet, openProgress } from '../progress/progress.ts'
 import { submitGraph, warnIfNoResponse } from '../../client/submit/submission.ts'
-import { parseDuration } from '../../base/units.ts'
+import { parseDuration, parseSize } from '../../base/units.ts'
+import { buildLimitsOf } from '../../nix/build-limits.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
@@ -35,12 +36,18 @@ import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
 
 const OUT_DEFAULT = 'result'
 const HINTS_MAX = 5
+const TIME_LIMIT = 'seconds, a time such as 90m or 2d, or 0 for no limit'
 
 export async function submit(context: Context, args: Arguments): Promise<number> {
   const priority =
     args.parsed('priority', parsePriority, 'a number from 0 to 100') ?? PRIORITY_DEFAULT
   const waitLimitMs = args.parsed('wait-limit', parseWaitLimit, 'a time up to 30d, such as 24h')
   const verify = args.parsed('verify', parseVerify, `a number from 1 to ${VERIFICATION_BUILDS_MAX}`)
+  const limits = buildLimitsOf({
+    timeoutMs: args.parsed('timeout', parseTimeLimit, TIME_LIMIT),
+    maxSilentMs: args.parsed('max-silent-time', parseTimeLimit, TIME_LIMIT),
+    maxLogBytes: args.parsed('max-build-log-size', parseLogLimit, 'a size such as 1G, or 0'),
+  })
   if (waitLimitMs !== undefined && args.flag('no-wait'))
     throw new MeshError('MESH0002', 'mesh submit: --no-wait and --wait-limit contradict each other')
   if (args.flag('detach') && args.flag('follow'))
@@ -59,6 +66,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     const graph = await source.graph(client, upload)
     const submission = {
       graph: withRun(graph, {
+        ...limits,
         ...(verify === undefined ? {} : { verify }),
         ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
       }),
@@ -126,8 +134,15 @@ function parseVerify(text: string): number | undefined {
   return count >= 1 && count <= VERIFICATION_BUILDS_MAX ? count : undefined
 }
 
+/** A bare number means seconds, as in Nix and Guix. */
+const parseTimeLimit = (text: string): number | undefined =>
+  /^\d+$/.test(text) ? Number(text) * 1000 : parseDuration(text)
+
+const parseLogLimit = (text: string): number | undefined =>
+  /^\d+$/.test(text) ? Number(text) : parseSize(text)
+
 /** Overrides run options on every derivation. */
-function withRun(graph: Graph, run: Pick<RunLimits, 'verify' | 'keepFailed'>): Graph {
+function withRun(graph: Graph, run: Partial<RunLimits>): Graph {
   const derivations = graph.derivations.map((derivation) => ({
     ...derivation,
     run: { ...derivation.run, ...run },

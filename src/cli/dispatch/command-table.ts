@@ -20,6 +20,8 @@ const LIST_OPTIONS: readonly OptionSpec[] = [
 ]
 const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 
+const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
+const BUILD_LIMITS = 'limits of each build; 0 for none'
 const ON_CACHE_FAILURE = 'if a cache of Nix or Guix fails: build from source (default), or exit 75'
 
 export const COMMANDS: readonly CommandSpec[] = [
@@ -71,11 +73,34 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'dry-run',
         text: 'show cache hits, downloads, jobs to build, matching nodes and expected time',
       },
-      { name: 'no-wait', text: 'fail now (exit 4) if no node can build it, not after 5m' },
+      {
+        name: 'no-wait',
+        text: 'fail now (exit 4) if no node can build it, not after 5m',
+        sharedText: WAIT_FOR_NODE,
+      },
       {
         name: 'wait-limit',
         value: 'TIME',
         text: 'how long a job may wait for a node (default: 24h)',
+        sharedText: WAIT_FOR_NODE,
+      },
+      {
+        name: 'timeout',
+        value: 'TIME',
+        text: 'kill a build after this time; 0 for no limit (default: file; 10h for a .drv)',
+        sharedText: BUILD_LIMITS,
+      },
+      {
+        name: 'max-silent-time',
+        value: 'TIME',
+        text: 'kill a build after this time without output; 0 for no limit (default: file; 1h for a .drv)',
+        sharedText: BUILD_LIMITS,
+      },
+      {
+        name: 'max-build-log-size',
+        value: 'SIZE',
+        text: 'kill a build that prints more; 0 for no limit (default: file; 64M for a .drv)',
+        sharedText: BUILD_LIMITS,
       },
       { name: 'priority', value: 'N', text: '0-100 (default: 50)' },
       {

@@ -1,14 +1,26 @@
 /** Parses a list of derivations from stdin: `.drv` paths, or the output of `nix-eval-jobs`. */
+import { basename } from 'node:path'
 import * as z from 'zod'
+import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 
+/** nixpkgs does not check `meta` by default, so a malformed limit is ignored. Hydra also takes one as a string. */
+const SecondsAsMs = z
+  .union([z.int().min(0), z.string().regex(/^\d+$/)])
+  .transform((seconds) => Number(seconds) * 1000)
+  .optional()
+  .catch(undefined)
+const Meta = z.object({ timeout: SecondsAsMs, maxSilent: SecondsAsMs })
+
 const Line = z.union([
-  z.object({ attr: z.string(), drvPath: z.string() }),
+  z.object({ attr: z.string(), drvPath: z.string(), meta: Meta.optional().catch(undefined) }),
   z.object({ attr: z.string(), error: z.string() }),
 ])
 
 export interface ListedDerivations {
   readonly paths: readonly string[]
+  /** The limits that packages set in `meta`, by the file name of their derivation. */
+  readonly limits: ReadonlyMap<string, BuildLimits>
   /** Messages about attributes that failed to evaluate. */
   readonly problems: GraphSource['hints']
 }
@@ -20,6 +32,7 @@ export function parseDerivationList(
 ): ListedDerivations | undefined {
   const paths: string[] = []
   const problems: string[] = []
+  const limits = new Map<string, BuildLimits>()
   for (const [line] of text.matchAll(/[^\n]+/g)) {
     if (line.trim() === '') continue
     if (/^\/\S+\.drv$/.test(line)) {
@@ -31,10 +44,20 @@ export function parseDerivationList(
     const told = Line.safeParse(parseJson(line)).data
     if (told === undefined) return undefined
     if (attributes.length > 0 && !attributes.includes(told.attr)) continue
-    if ('drvPath' in told) paths.push(told.drvPath)
-    else problems.push(`${told.attr} is left out, for it cannot be evaluated: ${told.error.trim()}`)
+    if ('error' in told) {
+      problems.push(`${told.attr} is left out, for it cannot be evaluated: ${told.error.trim()}`)
+      continue
+    }
+    const { drvPath, meta } = told
+    const name = basename(drvPath)
+    paths.push(drvPath)
+    // Aliases of a package share its derivation, and only some may have `meta`.
+    limits.set(name, {
+      ...limits.get(name),
+      ...buildLimitsOf({ timeoutMs: meta?.timeout, maxSilentMs: meta?.maxSilent }),
+    })
   }
-  return paths.length + problems.length === 0 ? undefined : { paths, problems }
+  return paths.length + problems.length === 0 ? undefined : { paths, limits, problems }
 }
 
 function parseJson(line: string): unknown {

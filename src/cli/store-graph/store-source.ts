@@ -1,6 +1,7 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
+import type { BuildLimits } from '../../nix/build-limits.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
@@ -22,12 +23,14 @@ interface DrvSourceOptions {
   readonly fallback: boolean
   /** Whether to build the given derivations even if their outputs exist. */
   readonly rebuilds: boolean
+  /** Limits of single derivations, by their file names. */
+  readonly limits?: ReadonlyMap<string, BuildLimits>
 }
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds }: DrvSourceOptions = { fallback: true, rebuilds: false },
+  { fallback, rebuilds, limits }: DrvSourceOptions = { fallback: true, rebuilds: false },
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
@@ -65,11 +68,16 @@ export function openDrvGraphSource(
         warn(failure && `${failure} (--no-fallback refuses that)`)
         warn(bootstrapWarningOf(toBuild))
       }
-      return await graphFromDrvFiles(
+      const graph = await graphFromDrvFiles(
         { upload, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )
+      const derivations = graph.derivations.map((derivation) => ({
+        ...derivation,
+        run: { ...derivation.run, ...limits?.get(basename(derivation.where ?? '')) },
+      }))
+      return { ...graph, derivations }
     },
     // Extract the store object itself from the output, which holds its whole closure.
     async placed({ name, entry }, read) {

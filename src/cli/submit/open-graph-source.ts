@@ -49,7 +49,11 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     const listed = parseDerivationList(text, args.all('attr'))
     if (listed !== undefined) {
       const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
-      return openDrvGraphSource(listed.paths, options, listed.problems)
+      return openDrvGraphSource(
+        listed.paths,
+        { ...options, limits: listed.limits },
+        listed.problems,
+      )
     }
   }
   const file =

@@ -4,6 +4,7 @@
  * A path is valid if any node has it, so that a client uploads only the paths that the whole mesh lacks.
  */
 import { MeshError } from '../../base/errors.ts'
+import { buildLimitsOf } from '../../nix/build-limits.ts'
 import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { CommandReader, encodeFields, type CommandField } from './command-reader.ts'
@@ -138,9 +139,12 @@ class Session {
     }
     const run = {
       ...NIX_BUILD_TIME_LIMITS,
-      ...(maxSilentS === 0 ? {} : { maxSilentMs: maxSilentS * 1000 }),
-      ...(timeoutS === 0 ? {} : { timeoutMs: timeoutS * 1000 }),
-      ...(maxLogBytes === 0 ? {} : { maxLogBytes: Math.max(1024, maxLogBytes) }),
+      // Nix also sends 0 for a limit that was never set, so that keeps the default.
+      ...buildLimitsOf({
+        timeoutMs: timeoutS * 1000 || undefined,
+        maxSilentMs: maxSilentS * 1000 || undefined,
+        maxLogBytes: maxLogBytes || undefined,
+      }),
     }
     const { tell, signal } = this.#client
     const result = await buildDerivation(

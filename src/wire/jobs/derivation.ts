@@ -78,10 +78,9 @@ export type InputRef =
 
 const Env = z.record(VariableName, text(ARG_BYTES_MAX))
 const Args = z.array(text(ARG_BYTES_MAX)).max(ARGS_MAX)
-const ms = z
-  .int()
-  .min(1)
-  .max(30 * 24 * 3600 * 1000)
+export const RUN_TIME_MS_MAX = 30 * 24 * 3600 * 1000
+export const RUN_LOG_BYTES = { min: 1024, max: 2 ** 34 } as const
+const ms = z.int().min(1).max(RUN_TIME_MS_MAX)
 
 /** A job's resource requirements. Not part of the cache key, so raising memory causes no rebuild. */
 export const ResourceNeeds = z.object({
@@ -103,10 +102,7 @@ export type ResourceNeeds = z.infer<typeof ResourceNeeds>
 export const RunLimits = z.object({
   timeoutMs: ms,
   maxSilentMs: ms,
-  maxLogBytes: z
-    .int()
-    .min(1024)
-    .max(2 ** 34),
+  maxLogBytes: z.int().min(RUN_LOG_BYTES.min).max(RUN_LOG_BYTES.max),
   /** Retries after a failure of the infrastructure; a failure of the build is never retried. */
   retries: z.int().min(0).max(20),
   /** Maximum total size of the outputs; unlimited by default. */

@@ -8,7 +8,7 @@ import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome, Lease, Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
-import { describeExceededLimit } from '../executor/limit-failure.ts'
+import { describeExceededLimit, type LimitNames } from '../executor/limit-failure.ts'
 import { MissingInputsError } from './inputs.ts'
 
 const MESSAGE_CHARS_MAX = 4096
@@ -57,6 +57,7 @@ export function outcomeOfBuildEnd(
   of: {
     readonly lease: Lease
     readonly limits: Limits
+    readonly limitNames?: LimitNames
     readonly node: string
     readonly signal: AbortSignal
   },
@@ -80,7 +81,7 @@ export function outcomeOfBuildEnd(
         throw new TooLargeError(
           `the disk of ${of.node} is full, as far as one build may fill it: ${lease.name} took more than ${formatSize(end.value ?? 0)}; say how much it needs in needs.disk`,
         )
-      const { message, ...limit } = describeExceededLimit(end, of.limits)
+      const { message, ...limit } = describeExceededLimit(end, of.limits, of.limitNames)
       return { ...failedOutcome('MESH0402', message, 1), ...limit }
     }
     case 'exited':

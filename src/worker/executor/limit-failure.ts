@@ -9,24 +9,32 @@ interface LimitFailure extends Pick<Failed, 'limit' | 'exceeded'> {
   readonly message: string
 }
 
+/** What a user sets to change a limit: a key of a derivation file, or for Nix and Guix an option. */
+export const LIMIT_NAMES = {
+  file: { timeout: 'run.timeout', silent: 'run.max-silent', log: 'run.max-log' },
+  store: { timeout: '--timeout', silent: '--max-silent-time', log: '--max-build-log-size' },
+} as const
+export type LimitNames = (typeof LIMIT_NAMES)[keyof typeof LIMIT_NAMES]
+
 export function describeExceededLimit(
   { limit, value = 0, line = '' }: Extract<BuildEnd, { kind: 'limit' }>,
   { timeoutMs, maxSilentMs, maxLogBytes }: Limits,
+  names: LimitNames = LIMIT_NAMES.file,
 ): LimitFailure {
   switch (limit) {
     case 'timeout':
       return {
-        message: `ran longer than run.timeout (${timeoutMs / 1000} s) and was killed`,
+        message: `ran longer than ${names.timeout} (${timeoutMs / 1000} s) and was killed`,
         limit: { name: limit, value: timeoutMs },
       }
     case 'silent':
       return {
-        message: `printed nothing for run.max-silent (${maxSilentMs / 1000} s) and was killed`,
+        message: `printed nothing for ${names.silent} (${maxSilentMs / 1000} s) and was killed`,
         limit: { name: limit, value: maxSilentMs },
       }
     case 'log':
       return {
-        message: `printed more than run.max-log (${formatSize(maxLogBytes)}) and was killed`,
+        message: `printed more than ${names.log} (${formatSize(maxLogBytes)}) and was killed`,
         limit: { name: limit, value: maxLogBytes },
       }
     case 'output':
