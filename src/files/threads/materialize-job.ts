@@ -10,9 +10,11 @@ import {
   futimesSync,
   lchownSync,
   linkSync,
+  lstatSync,
   lutimesSync,
   openSync,
   symlinkSync,
+  unlinkSync,
   utimesSync,
   writeSync,
 } from 'node:fs'
@@ -36,6 +38,8 @@ export interface TreeAttributes {
   readonly fileMode: number
   /** Without an owner, files are hard links to the store's, so their mode and time must be the store's too. */
   readonly owner?: { readonly uid: number; readonly gid: number } | undefined
+  /** Whether no two files of all trees with this attribute may share an inode. */
+  readonly isSeparate?: boolean
 }
 
 interface FileToPlace {
@@ -108,7 +112,19 @@ class Linker {
   /** Empty files are not linked: that saves nothing, and all would share one inode. */
   place(file: FileToPlace): Generator<undefined, void> {
     if (file.isCopied || file.entry.size === 0) return this.#copy(file)
+    if (this.#attributes.isSeparate === true) return this.#linkIfFirst(file)
     return this.#pool === undefined ? this.#linkToStore(file) : this.#linkToPool(file, this.#pool)
+  }
+
+  /** Keeps a link only if it is the file's one name outside the store. Counting afterwards is safe among threads. */
+  *#linkIfFirst(file: FileToPlace): Generator<undefined, void> {
+    if (isLinked(file.from, file.to)) {
+      // The store may have dropped its name meanwhile, so count at that name.
+      const stored = lstatSync(file.from, { throwIfNoEntry: false })
+      if (stored?.nlink === 2 && stored.ino === lstatSync(file.to).ino) return
+      unlinkSync(file.to)
+    }
+    yield* this.#copy(file)
   }
 
   *#linkToStore(file: FileToPlace): Generator<undefined, void> {

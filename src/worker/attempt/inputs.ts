@@ -148,7 +148,12 @@ export async function materializeInputs(
       source:
         entry.kind === 'symlink'
           ? { kind: 'symlink', target: entry.target }
-          : { kind: entry.kind, hostPath: await pathOf(entry) },
+          : {
+              kind: entry.kind,
+              hostPath: await (linked === 'object'
+                ? hold(trees.acquireObject(entry, basename(path)))
+                : pathOf(entry)),
+            },
     })
   }
   const layers = action.image && (await layersOf(action.image, layerOf))

@@ -94,7 +94,7 @@ export class FilePlacer {
         continue
       }
       const isLinkedToStore = !isCopied && attributes.owner === undefined
-      if (!isLinkedToStore) costBytes += entry.size
+      if (!isLinkedToStore || attributes.isSeparate === true) costBytes += entry.size
       files.push({ to, from: await this.#pathOf(entry, isLinkedToStore), entry, isCopied })
       if (files.length % PATHS_PER_TURN === 0) await nextTurn()
     }

@@ -18,8 +18,8 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { wrapDiskFullError } from '../../store/disk.ts'
 import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { DecodedListings } from '../../store/trees/decoded-listings.ts'
-import type { BlobRef } from '../../wire/core/digest.ts'
-import type { Entry } from '../../wire/core/tree.ts'
+import { refOfBytes, type BlobRef } from '../../wire/core/digest.ts'
+import { encodeTree, type Entry } from '../../wire/core/tree.ts'
 import { WritableCopyPool } from './copy-pool.ts'
 import { FilePlacer, notInStoreError } from './file-placer.ts'
 import { TreeAssembly } from './tree-assembly.ts'
@@ -39,8 +39,8 @@ type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
 /**
- * Kinds of hard-linked tree: `link` is the default, and `object` has the directory modes of a Nix store. A `layer` of an
- * image has ordinary file modes, so it links to copies of the blobs.
+ * Kinds of hard-linked tree: `link` is the default, and `object` has the directory modes of a Nix store, and shares no
+ * inode with another `object`. A `layer` of an image has ordinary file modes, so it links to copies of the blobs.
  */
 type Linked = 'link' | 'object' | 'layer'
 /**
@@ -69,6 +69,8 @@ interface Materialised {
 export interface MaterializedTrees extends AsyncDisposable {
   /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
   acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
+  /** Like `acquire`, for the store object of Nix or Guix with this base name. Equal files of objects are separate files. */
+  acquireObject(entry: MountableEntry, name: string): Promise<Materialised>
   /** Like `acquire`, for a layer of the image that a sandbox mounts as its root. */
   acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised>
   /** Whether writable trees are supported, which requires a sandbox that can mount overlays. */
@@ -117,7 +119,7 @@ function attributesByKind(owner: TreeAttributes['owner']): Record<How, TreeAttri
   return {
     link,
     layer,
-    object: { ...link, directoryMode: 0o555 },
+    object: { ...link, directoryMode: 0o555, isSeparate: true },
     owned: { ...layer, owner },
     writable: { ...layer, owner, timeSeconds: WRITABLE_TIME_SECONDS },
   }
@@ -136,7 +138,7 @@ class Trees implements MaterializedTrees {
   readonly #needsOwnedLayers: boolean
   readonly #pool: WritableCopyPool
   readonly #cache: TreeCache
-  /** By digest and kind of materialization. */
+  /** By digest, kind of materialization, and the name of a store object. */
   readonly #shared = new Map<string, SharedTree>()
   readonly #sharedOf = new WeakMap<CachedTree, SharedTree>()
   #pathCount = 0
@@ -192,6 +194,16 @@ class Trees implements MaterializedTrees {
     return await this.#acquire(entry, how)
   }
 
+  async acquireObject(entry: MountableEntry, name: string): Promise<Materialised> {
+    if (entry.kind === 'dir') return await this.#acquire(entry, 'object', name)
+    // The store's own file may also be in another object, so a single file gets a tree around it.
+    const listing = encodeTree([{ name, entry }])
+    const ref = refOfBytes(listing)
+    if (!(await this.#store.has(ref.digest))) await this.#store.put(listing, ref)
+    const tree = await this.#acquire({ kind: 'dir', ...ref }, 'object')
+    return { ...tree, path: join(tree.path, name) }
+  }
+
   acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised> {
     return this.#acquire(entry, this.#needsOwnedLayers ? 'owned' : how)
   }
@@ -200,8 +212,8 @@ class Trees implements MaterializedTrees {
     return this.#acquire(entry, 'writable')
   }
 
-  async #acquire(entry: DirEntry, how: How): Promise<Materialised> {
-    const key = `${entry.digest}.${how}`
+  async #acquire(entry: DirEntry, how: How, name = ''): Promise<Materialised> {
+    const key = `${entry.digest}.${how}.${name}`
     for (;;) {
       const shared = this.#shared.get(key) ?? this.#share(key, entry, how)
       if (shared.useCount++ === 0 && shared.tree !== undefined) this.#cache.use(shared.tree)
@@ -269,10 +281,10 @@ class Trees implements MaterializedTrees {
     }
   }
 
-  async #giveWayTo(entry: DirEntry, { owner }: TreeAttributes): Promise<void> {
+  async #giveWayTo(entry: DirEntry, { owner, isSeparate = false }: TreeAttributes): Promise<void> {
     await this.trim()
-    // Only a tree with an owner consists of copies.
-    const copied = owner === undefined ? [] : await listReachableBlobs(this.#store, [entry])
+    const hasCopies = owner !== undefined || isSeparate
+    const copied = hasCopies ? await listReachableBlobs(this.#store, [entry]) : []
     await this.#makeRoom?.(copied.reduce((sum, { size }) => sum + size, 0))
   }
 

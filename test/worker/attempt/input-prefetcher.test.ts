@@ -52,6 +52,7 @@ function expecting(obtain: InputDownloader) {
     },
     hasWritable: false,
     acquireLayer: () => assert.fail(),
+    acquireObject: () => assert.fail(),
     acquireWritable: () => assert.fail(),
     trim: async () => undefined,
     distrust: () => undefined,
