@@ -29,6 +29,7 @@ export class Attributes {
     let value = this.#structured
     for (const name of path) {
       if (!isObject(value) || !Object.hasOwn(value, name)) return undefined
+      if (value[name] === null) return undefined
       value = value[name]
     }
     return [value].flat().map((word) => (word === true ? '1' : word === false ? '' : String(word)))

@@ -37,13 +37,15 @@ export function builderInvocationOf(
   { store, cores, proxies = {}, ...source }: Surroundings,
 ): BuilderInvocation {
   const directory = directoryOf(derivation, store)
-  const placeholders = placeholdersOf(derivation)
+  // Guix has no placeholders, structured attributes or `passAsFile`, and sets fewer variables.
+  const isNix = store === '/nix/store'
+  const placeholders = isNix ? placeholdersOf(derivation) : new Map<string, string>()
   const filled = (what: string, value: string): string =>
     decoded(what, value).replaceAll(PLACEHOLDER, (found) => placeholders.get(found) ?? found)
   const attributes = new Map(
     derivation.env.map(([name, value]) => [name, filled(`the variable ${name}`, value)]),
   )
-  const text = attributes.get('__json')
+  const text = isNix ? attributes.get('__json') : undefined
   const json = text === undefined ? undefined : parseJson(text)
   const files = new Map<string, string>()
   const env: Record<string, string> = {
@@ -53,7 +55,7 @@ export function builderInvocationOf(
     NIX_BUILD_CORES: `${cores}`,
   }
   if (json === undefined) {
-    const inFiles = new Set(words(attributes.get('passAsFile')))
+    const inFiles = new Set(isNix ? words(attributes.get('passAsFile')) : [])
     for (const [name, value] of attributes)
       if (inFiles.has(name)) {
         const file = `.attr-${encodeNix32(hash('sha256', name, 'buffer'))}`
@@ -73,12 +75,10 @@ export function builderInvocationOf(
   for (const name of ['NIX_BUILD_TOP', 'TMPDIR', 'TEMPDIR', 'TMP', 'TEMP', 'PWD'])
     env[name] = directory
   if (fixedOutput(derivation) !== undefined) {
-    env['NIX_OUTPUT_CHECKED'] = '1'
+    if (isNix) env['NIX_OUTPUT_CHECKED'] = '1'
     // `impureEnvVars` may name any variable, but only proxy settings are passed through; the rest are empty.
     for (const name of impureVariables(attributes, json)) env[name] = proxies[name] ?? ''
   }
-  // Only Nix sets NIX_LOG_FD and TERM.
-  const isNix = store === '/nix/store'
   return {
     directory,
     argv: [

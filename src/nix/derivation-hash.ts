@@ -17,6 +17,8 @@ import {
 } from './store-path.ts'
 
 const SUFFIX = '.drv'
+/** What an impure derivation has in place of each output's hash. */
+const IMPURE = 'impure'
 const sha256 = (text: string): string => hash('sha256', Buffer.from(text, 'latin1'), 'hex')
 
 /** Returns the output of a fixed-output derivation; undefined for any other derivation. */
@@ -24,7 +26,9 @@ export function fixedOutput({
   outputs,
 }: StoreDerivation): StoreDerivation['outputs'][number] | undefined {
   const [output] = outputs
-  return outputs.length === 1 && output?.name === 'out' && output.hash !== '' ? output : undefined
+  return outputs.length === 1 && output?.name === 'out' && !['', IMPURE].includes(output.hash)
+    ? output
+    : undefined
 }
 
 /** Computes the derivation's store path. `name` ends with `.drv`. */
@@ -113,7 +117,14 @@ function outputsOf(path: string, derivation: StoreDerivation): Map<string, strin
     throw new MeshError(
       'MESH0203',
       'derivations whose outputs have no path yet are not supported',
-      { where: path, hints: ['set __contentAddressed = false'] },
+      {
+        where: path,
+        hints: [
+          isImpure(derivation)
+            ? 'remove __impure, and give the output a hash'
+            : 'set __contentAddressed = false',
+        ],
+      },
     )
   const inner = sha256(printDerivation(masked(derivation)))
   return new Map(
@@ -136,3 +147,6 @@ function masked(derivation: StoreDerivation): StoreDerivation {
 
 const forged = (path: string, why: string): MeshError =>
   new MeshError('MESH0203', `${path} was changed, or copied without its name: ${why}`)
+
+const isImpure = ({ outputs }: StoreDerivation): boolean =>
+  outputs.some((output) => output.hash === IMPURE)

@@ -1,7 +1,9 @@
 /** Checks a Nix build's outputs against the derivation's reference and size restrictions. */
 import { Attributes } from './attributes.ts'
 import { closureOf, type Closure } from './closure.ts'
+import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
+import { parseStorePath } from './store-path.ts'
 
 /** Describes the first violation, if any. `known` must contain the outputs and their closures. */
 export function findOutputViolation(
@@ -10,10 +12,19 @@ export function findOutputViolation(
 ): string | undefined {
   const attributes = new Attributes(derivation)
   return (
+    findReferenceOfFixed(derivation, known) ??
     findCircle(derivation, known) ??
     findForbidden(derivation, attributes, known) ??
     findTooLarge(derivation, attributes, known)
   )
+}
+
+/** Nix computes the path of a fixed output as one without references. Guix registers them. */
+function findReferenceOfFixed(derivation: StoreDerivation, known: Closure): string | undefined {
+  const path = fixedOutput(derivation)?.path ?? ''
+  const [reference] = known.get(path)?.references ?? []
+  if (reference === undefined || parseStorePath(path)?.store !== '/nix/store') return undefined
+  return `${path} refers to ${reference}, but a fixed output of Nix may refer to no store path`
 }
 
 /** Detects reference cycles between outputs, which could never be garbage-collected. */
@@ -58,6 +69,9 @@ function findForbidden(
       const listed = new Set(
         value.map((word) => outputs.find((one) => one.name === word)?.path ?? word),
       )
+      const unknown = [...listed].find((word) => parseStorePath(word) === undefined)
+      if (unknown !== undefined)
+        return `the ${name} of ${path} has ${JSON.stringify(unknown)}, which is no store path and none of its outputs (${outputs.map((one) => one.name).join(', ')})`
       const named = isWhole
         ? [...closureOf(known, [path]).keys()].filter((other) => isOfEach || other !== path)
         : (known.get(path)?.references ?? [])

@@ -80,9 +80,9 @@ export interface BlobStore extends AsyncDisposable {
   putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef>
   /**
    * Stores a file, symlink or directory tree, moving files as `putFile` does; anything left at `path` is garbage.
-   * Throws MESH0207 for entries that a tree cannot contain.
+   * With `move: false` the files are copied. Throws MESH0207 for entries that a tree cannot contain.
    */
-  putTree(path: string): Promise<Entry>
+  putTree(path: string, options?: { readonly move: boolean }): Promise<Entry>
   /** Returns false if the blob was not stored. Open readers are unaffected. */
   delete(digest: Digest): Promise<boolean>
   stats(): StoreStats

@@ -394,10 +394,10 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  async putTree(path: string): Promise<Entry> {
+  async putTree(path: string, { move } = { move: true }): Promise<Entry> {
     try {
       await this.#settle()
-      return await this.#importer.tree(path)
+      return await this.#importer.tree(path, { move })
     } catch (error) {
       throw wrapDiskFullError(error, this.#parts.layout.directory)
     }

@@ -111,7 +111,7 @@ export class OfferedBlobs {
       pathOf: (digest, executable) => store.pathOf(digest, executable),
       put: (source, expected) => store.put(source, expected),
       putFile: (path, options) => store.putFile(path, options),
-      putTree: (path) => store.putTree(path),
+      putTree: (path, options) => store.putTree(path, options),
       delete: (digest) => store.delete(digest),
       stats: () => store.stats(),
       list: () => store.list(),

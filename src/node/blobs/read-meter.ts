@@ -48,8 +48,8 @@ export class ByteCountingStore implements BlobStore {
   putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef> {
     return this.#store.putFile(path, options)
   }
-  putTree(path: string): Promise<Entry> {
-    return this.#store.putTree(path)
+  putTree(path: string, options?: { readonly move: boolean }): Promise<Entry> {
+    return this.#store.putTree(path, options)
   }
   delete(digest: Digest): Promise<boolean> {
     return this.#store.delete(digest)

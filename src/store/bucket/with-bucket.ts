@@ -44,7 +44,7 @@ export function withBucketFallback(
     pathOf: (digest, executable) => store.pathOf(digest, executable),
     put: (source, expected) => store.put(source, expected),
     putFile: (path, options) => store.putFile(path, options),
-    putTree: (path) => store.putTree(path),
+    putTree: (path, options) => store.putTree(path, options),
     delete: (digest) => store.delete(digest),
     stats: () => store.stats(),
     list: () => store.list(),

@@ -117,10 +117,10 @@ export class FileImporter {
     }
   }
 
-  async tree(path: string): Promise<Entry> {
+  async tree(path: string, { move }: { readonly move: boolean }): Promise<Entry> {
     const stat = ifAccessible(() => lstatSync(path, { bigint: true }))
     if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
-    const options = this.#options(true)
+    const options = this.#options(move)
     // The last files of a large tree must not evict its first.
     using lease = this.#deps.lease()
     const job = this.#workersFor(path).start('take-tree', { path, ...options })

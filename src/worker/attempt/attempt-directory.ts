@@ -61,6 +61,8 @@ function writeFiles(
   { files }: NixStoreSpec,
   owner: { uid: number; gid: number } | undefined,
 ): void {
+  // The builder can make setuid files, and open its own directories to everybody. It cannot reach this one.
+  chmodSync(directory, 0o700)
   chmodSync(join(directory, 'tmp'), 0o1777)
   for (const [name, content] of Object.entries(files)) {
     const path = join(directory, 'work', name)

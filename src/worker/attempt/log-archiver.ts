@@ -22,6 +22,7 @@ import {
 import { outcomeLogLine } from '../logs/last-line.ts'
 import type { Attempt } from './attempt.ts'
 import type { FailedOutcome } from './outcomes.ts'
+import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
 /** Number of bytes from the end of the log that are sent with a failure. */
@@ -137,7 +138,8 @@ export class LogArchiver {
       const { path, sizeBytes } = isRemoteAction(action)
         ? await prepareKeptOutputs(directory, { sizeBytesMax, wasKilled: code !== 'MESH0401' })
         : await prepareKeptDirectory(directory, { id, job, name }, action, { sizeBytesMax })
-      const entry = await store.putTree(path)
+      // The files of a Guix build may have extended attributes, which a move would take along.
+      const entry = await store.putTree(path, { move: action.argv[0] !== NIX_STORE_BUILDER })
       if (entry.kind !== 'dir') return null
       // Cap the size charged to the retention quota, so that one action's large outputs do not evict all logs.
       return {

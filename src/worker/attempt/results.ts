@@ -52,10 +52,14 @@ export async function storeOutputs(
 export async function storeOutput(
   store: BlobStore,
   name: string,
-  { directory, path }: { readonly directory: string; readonly path: string },
+  {
+    directory,
+    path,
+    move = true,
+  }: { readonly directory: string; readonly path: string; readonly move?: boolean },
 ): Promise<{ readonly kind: 'taken'; readonly entry: Entry } | FailedOutcome> {
   try {
-    return { kind: 'taken', entry: await store.putTree(join(directory, 'out', path)) }
+    return { kind: 'taken', entry: await store.putTree(join(directory, 'out', path), { move }) }
   } catch (error) {
     if (!(error instanceof MeshError) || !REFUSALS.includes(error.code)) throw error
     const message = error.message.replaceAll(directory, BUILD_ROOT)

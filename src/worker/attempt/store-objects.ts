@@ -1,10 +1,11 @@
 /** Checks the outputs of a Nix or Guix build as their daemons do, and stores them as closures. */
 import { createHash } from 'node:crypto'
-import { readdir } from 'node:fs/promises'
+import { lstat, readdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { isAttributeTrue } from '../../nix/attributes.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
 import { fixedOutput } from '../../nix/derivation-hash.ts'
+import { hasBuiltinBuilder } from '../../nix/download.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
 import { streamNar, hashNar, type BlobStreamer } from '../../nix/nar.ts'
 import { encodeNix32 } from '../../nix/nix32.ts'
@@ -21,7 +22,7 @@ import type { NixBuild } from './store-build.ts'
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeNixOutputs(
   blobs: BlobStore,
-  { derivation, inputs, existing }: NixBuild,
+  { derivation, inputs, existing, store }: NixBuild,
   directory: string,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
@@ -39,8 +40,20 @@ export async function storeNixOutputs(
   const wanted = new CandidateHashSet(paths.keys())
   const pour: BlobStreamer = (ref, take) => pipeBlob(blobs, ref, take)
   const known = new Map(inputs)
+  const fixed = fixedOutput(derivation)
+  const isBuiltin = hasBuiltinBuilder(derivation)
+  // A moved file would keep the ACLs and other attributes of a Guix builder. A builder with the host's network can also
+  // pass an open file to a process that outlives it.
+  const move = isBuiltin || (store === '/nix/store' && fixed === undefined)
   for (const { name, path } of derivation.outputs) {
-    const taken = await storeOutput(blobs, name, { directory, path: basename(path) })
+    const stat = await lstat(join(directory, 'out', basename(path)))
+    if (!isBuiltin && !stat.isSymbolicLink() && (stat.mode & 0o022) !== 0)
+      return failedOutcome(
+        'MESH0408',
+        `${path} has the mode ${(stat.mode & 0o777).toString(8)}, but only its owner may write an output`,
+        1,
+      )
+    const taken = await storeOutput(blobs, name, { directory, path: basename(path), move })
     if (taken.kind === 'failed') return taken
     const { entry } = taken
     const scanner = new ReferenceScanner(wanted)
@@ -51,7 +64,6 @@ export async function storeNixOutputs(
     const references = found.flatMap((hash) => paths.get(hash) ?? []).toSorted()
     known.set(path, { path, entry, nar, references })
   }
-  const fixed = fixedOutput(derivation)
   const object = known.get(fixed?.path ?? '')
   if (fixed !== undefined && object !== undefined) {
     // Nix's flat hash mode covers only the file's content, not its executable bit.

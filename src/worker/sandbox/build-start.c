@@ -3,8 +3,11 @@
 
 #include "mesh-filter.c"
 #include "set-id-calls.c"
+#include "log-terminal.c"
 
 #define OPEN_FILES_SOFT 1024u
+/* The limit that the service of nix-daemon sets. That of guix-daemon sets none, and so gets the one above. */
+#define NIX_OPEN_FILES_SOFT 1048576u
 /* Well above the descriptors that scripts use. Must match src/worker/jobserver/build-jobs.ts. */
 static const int JOBSERVER_FDS[] = {198, 199};
 
@@ -35,7 +38,7 @@ static void prepare_start(const struct spec *spec)
 	check(setdomainname("(none)", 6), "setdomainname");
 	write_file("/proc/self/oom_score_adj", "500"); /* OOM-kill builds before the daemon */
 	limit(RLIMIT_CORE, 0);
-	limit(RLIMIT_NOFILE, OPEN_FILES_SOFT);
+	limit(RLIMIT_NOFILE, spec->daemon == NIX ? NIX_OPEN_FILES_SOFT : OPEN_FILES_SOFT);
 }
 
 /* make 4.2 and 4.3 take their tokens from inherited descriptors alone. */
@@ -78,7 +81,7 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 		handle_terminal(SIG_DFL);
 	} else check(setsid(), "setsid");
 	if (spec->linux32) check(personality(PER_LINUX32), "set the personality linux32");
-	if (spec->fixed_addresses) personality((spec->linux32 ? PER_LINUX32 : PER_LINUX) | ADDR_NO_RANDOMIZE);
+	if (spec->daemon != NO_DAEMON) personality((spec->linux32 ? PER_LINUX32 : PER_LINUX) | ADDR_NO_RANDOMIZE);
 	check(chdir(spec->cwd), "chdir %s", spec->cwd);
 	if (spec->jobserver != NULL) open_jobserver(spec->jobserver);
 	umask(022);
@@ -97,6 +100,7 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 struct start {
 	const struct spec *spec;
 	int is_filtered, listener;
+	struct log_terminal log;
 };
 
 /* Runs with the init's memory and descriptors, so that the init gets the filter's listener but not the filter. */
@@ -105,29 +109,31 @@ static int start_build(void *argument)
 	struct start *start = argument;
 	if (start->is_filtered) start->listener = apply_filter(start->spec);
 	check(unshare(CLONE_FILES), "unshare the descriptors");
+	write_to_terminal(start->log);
 	run_build(start->spec);
 }
 
-/* Reaps processes and answers the filter until the builder has ended. Returns its status. */
-static int await_build(pid_t build, int listener)
+/* Reaps processes, answers the filter and copies the log until the builder has ended. Returns its status. */
+static int await_build(pid_t build, int listener, struct log_terminal log)
 {
 	sigset_t child;
 	sigemptyset(&child);
 	sigaddset(&child, SIGCHLD);
 	sigprocmask(SIG_BLOCK, &child, NULL);
-	struct pollfd events[] = {
-		{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = listener, .events = POLLIN}};
+	struct pollfd events[] = {{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN},
+		{.fd = listener, .events = POLLIN}, {.fd = log.reader, .events = POLLIN}};
 	check(events[0].fd, "signalfd");
 	for (;;) {
 		int status;
 		pid_t pid = waitpid(-1, &status, WNOHANG);
 		check(pid, "wait for the build");
 		if (pid == build) return status;
-		if (pid > 0 || poll(events, 2, -1) < 0) continue;
+		if (pid > 0 || poll(events, 3, -1) < 0) continue;
 		struct signalfd_siginfo received;
 		if (events[0].revents != 0) check(read(events[0].fd, &received, sizeof received), "read a signal");
 		if (events[1].revents & POLLIN) answer_set_id_call(listener);
 		if (events[1].revents & POLLHUP) events[1].fd = -1;
+		if (events[2].revents != 0) copy_from_terminal(log);
 	}
 }
 
@@ -135,12 +141,13 @@ static int await_build(pid_t build, int listener)
 static int run_and_reap(const struct spec *spec, int is_filtered)
 {
 	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
-	struct start start = {spec, is_filtered, -1};
+	struct start start = {spec, is_filtered, -1, open_log_terminal(spec)};
 	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | CLONE_FILES | SIGCHLD, &start);
 	check(build, "fork");
-	int status = await_build(build, start.listener);
+	int status = await_build(build, start.listener, start.log);
 	kill(-1, SIGKILL);
 	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
+	while (start.log.reader >= 0 && copy_from_terminal(start.log)) continue;
 	if (WIFSIGNALED(status)) tell("signalled", "%d", WTERMSIG(status));
 	else tell("exited", "%d", WEXITSTATUS(status));
 	return status;

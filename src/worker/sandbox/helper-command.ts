@@ -51,8 +51,7 @@ export function encodeSandboxSpec(
     if (spec.store.allowsNamespaces === true) words.push('namespaces')
     const group = NIX_BUILD_GIDS[spec.store.directory]
     words.push(
-      'fixed-addresses',
-      'refuse-set-id',
+      spec.store.directory === '/nix/store' ? 'nix' : 'guix',
       'host',
       'localhost',
       'group-id',

@@ -10,6 +10,7 @@ export const SHARED_C_SOURCES = [
   'build-start.c',
   'mesh-filter.c',
   'set-id-calls.c',
+  'log-terminal.c',
 ].map((name) => `sandbox/${name}`)
 
 export const HELPER_SOURCE = join(import.meta.dirname, 'mesh-sandbox.c')

@@ -7,6 +7,10 @@
  * own processes is allowed, because tests use debuggers. Most calls with a setuid or setgid bit go to set-id-calls.c
  * instead of failing.
  *
+ * Builds of Nix and Guix get their daemon's rules for that metadata instead: Nix refuses set-id bits in chmod, and
+ * reading and writing attributes; Guix refuses nothing. Such a bit has no effect: every writable mount is nosuid, and
+ * on the host only the node's user can enter the attempt's directory.
+ *
  * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
  * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
  * their sockets.
@@ -38,6 +42,7 @@ struct filter {
 	int has_listener;
 	/* Mounts and owners are left to the kernel, which allows them in the build's own namespaces. */
 	int allows_namespaces;
+	enum daemon daemon;
 	place allowed, refused; /* the ALLOW and EPERM returns of the current section */
 };
 
@@ -102,17 +107,19 @@ static place check_id(struct filter *filter, int argument, uint32_t own, place n
 	return check_argument(filter, argument, BPF_JEQ, ~0u, next, other);
 }
 
-/* Refuses chown to other IDs with EPERM, as fakeroot expects. The kernel would return EINVAL for unmapped IDs. */
+/* Refuses chown to other IDs with EPERM, as fakeroot expects. The kernel returns EINVAL, also under Nix. */
 static place check_owners(struct filter *filter, int argument, gid_t gid)
 {
-	if (filter->allows_namespaces) return filter->allowed;
+	if (filter->allows_namespaces || filter->daemon == NIX) return filter->allowed;
 	return check_id(filter, argument, INNER_ID, check_id(filter, argument + 1, gid, filter->allowed));
 }
 
-/* Allows only Unix, IPv4 and IPv6 sockets, and NETLINK_ROUTE for listing interfaces. */
+/* Allows only Unix, IPv4 and IPv6 sockets, and NETLINK_ROUTE for listing interfaces; for Nix and Guix all netlink. */
 static place check_socket(struct filter *filter)
 {
-	place netlink = check_argument(filter, 2, BPF_JEQ, 0, filter->allowed, answer_error(filter, EPROTONOSUPPORT));
+	place netlink = filter->allowed;
+	if (filter->daemon == NO_DAEMON)
+		netlink = check_argument(filter, 2, BPF_JEQ, 0, filter->allowed, answer_error(filter, EPROTONOSUPPORT));
 	place next = branch(filter, BPF_JEQ, AF_NETLINK, netlink, answer_error(filter, EAFNOSUPPORT));
 	next = branch(filter, BPF_JEQ, AF_INET6, filter->allowed, next);
 	next = branch(filter, BPF_JEQ, AF_INET, filter->allowed, next);
@@ -122,7 +129,7 @@ static place check_socket(struct filter *filter)
 /* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
-	const short *forbidden, *mounts, *absent, *attributes;
+	const short *forbidden, *mounts, *absent, *attribute_values, *attribute_names;
 	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket,
 		socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
@@ -148,6 +155,28 @@ static place search(struct filter *filter, const place *calls, const unsigned sh
 	return branch(filter, BPF_JGE, starts[half], above, below);
 }
 
+/* Sets the rules for setuid and setgid bits and for extended attributes. */
+static void check_metadata(struct filter *filter, const struct abi *abi, place *calls, place absent)
+{
+	if (filter->daemon == GUIX) return;
+	place unsupported = answer_error(filter, ENOTSUP);
+	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
+	place mode = check_mode(filter, 1, set_id), mode_at = check_mode(filter, 2, set_id);
+	set_calls(calls, abi->attribute_values, unsupported);
+	set_call(calls, abi->chmod, mode);
+	set_call(calls, abi->fchmod, mode);
+	set_call(calls, abi->fchmodat, mode_at);
+	set_call(calls, 452 /* fchmodat2 */, mode_at);
+	if (filter->daemon == NIX) return;
+	set_calls(calls, abi->attribute_names, unsupported);
+	set_call(calls, abi->creat, mode);
+	set_call(calls, abi->mknod, check_mode(filter, 1, filter->refused));
+	set_call(calls, abi->mknodat, check_mode(filter, 2, filter->refused));
+	set_call(calls, abi->open, check_open(filter, 1, set_id));
+	set_call(calls, abi->openat, check_open(filter, 2, set_id));
+	set_call(calls, 437 /* openat2 has its mode in memory, where no filter sees it */, absent);
+}
+
 /* Emits the filter section for one ABI. */
 static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 {
@@ -158,23 +187,12 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	set_calls(calls, abi->forbidden, filter->refused);
 	if (!filter->allows_namespaces) set_calls(calls, abi->mounts, filter->refused);
 	set_calls(calls, abi->absent, absent);
-	set_calls(calls, abi->attributes, answer_error(filter, ENOTSUP));
-	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
-	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1, set_id),
-		  mode_at = check_mode(filter, 2, set_id), socket = check_socket(filter);
+	check_metadata(filter, abi, calls, absent);
+	place owners = check_owners(filter, 1, gid), socket = check_socket(filter);
 	set_call(calls, abi->chown, owners);
 	set_call(calls, abi->lchown, owners);
 	set_call(calls, abi->fchown, owners);
 	set_call(calls, abi->fchownat, check_owners(filter, 2, gid));
-	set_call(calls, abi->chmod, mode);
-	set_call(calls, abi->fchmod, mode);
-	set_call(calls, abi->creat, mode);
-	set_call(calls, abi->mknod, check_mode(filter, 1, filter->refused));
-	set_call(calls, abi->fchmodat, mode_at);
-	set_call(calls, 452 /* fchmodat2 */, mode_at);
-	set_call(calls, abi->mknodat, check_mode(filter, 2, filter->refused));
-	set_call(calls, abi->open, check_open(filter, 1, set_id));
-	set_call(calls, abi->openat, check_open(filter, 2, set_id));
 	set_call(calls, abi->ioctl, check_argument(filter, 1, BPF_JEQ, TERMINAL_INPUT, filter->refused, filter->allowed));
 	set_call(calls, abi->socket, socket);
 	set_call(calls, abi->socketpair, socket);
@@ -196,13 +214,15 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
  * Mounts: mount, umount, umount2, pivot_root, setns; open_tree 428, move_mount 429,
  * fsopen 430, fsconfig 431, fsmount 432, fspick 433, mount_setattr 442, open_tree_attr 467.
  * Absent: add_key, request_key, keyctl, userfaultfd, io_uring_setup 425, io_uring_enter 426,
- * io_uring_register 427, openat2 437 (its mode is in memory, where no filter sees it).
- * Attributes: {,l,f}{set,get,list,remove}xattr; setxattrat 463, getxattrat, listxattrat, removexattrat 466.
+ * io_uring_register 427.
+ * Values of attributes: {,l,f}{set,get}xattr; setxattrat 463, getxattrat 464.
+ * Names of attributes: {,l,f}{list,remove}xattr; listxattrat 465, removexattrat 466.
  */
 #define FORBIDDEN_EVERYWHERE 443, -1
 #define MOUNTS_EVERYWHERE 428, 429, 430, 431, 432, 433, 442, 467, -1
-#define ABSENT_EVERYWHERE 425, 426, 427, 437, -1
-#define ATTRIBUTES_EVERYWHERE 463, 464, 465, 466, -1
+#define ABSENT_EVERYWHERE 425, 426, 427, -1
+#define VALUES_EVERYWHERE 463, 464, -1
+#define NAMES_EVERYWHERE 465, 466, -1
 
 /* clang-format off */
 #if defined(__x86_64__)
@@ -212,8 +232,8 @@ static const struct abi ABIS[] = {
 			172, 173, 300, 103, 304, 212, 180, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){165, 166, 155, 308, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){248, 249, 250, 323, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){188, 189, 190, 191, 192, 193, 194, 195, 196, 197, 198, 199,
-			ATTRIBUTES_EVERYWHERE},
+		.attribute_values = (const short[]){188, 189, 190, 191, 192, 193, VALUES_EVERYWHERE},
+		.attribute_names = (const short[]){194, 195, 196, 197, 198, 199, NAMES_EVERYWHERE},
 		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268,
 		.open = 2, .openat = 257, .creat = 85, .mknod = 133, .mknodat = 259, .socket = 41, .socketpair = 53,
 		.ioctl = 16},
@@ -222,8 +242,8 @@ static const struct abi ABIS[] = {
 			405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 22, 52, 217, 346, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){286, 287, 288, 374, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237,
-			ATTRIBUTES_EVERYWHERE},
+		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
+		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306,
 		.open = 5, .openat = 295, .creat = 8, .mknod = 14, .mknodat = 297, .socket = 359, .socketpair = 360,
 		.ioctl = 54},
@@ -235,7 +255,8 @@ static const struct abi ABIS[] = {
 			116, 265, 18, 42, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){40, 39, 41, 268, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){217, 218, 219, 282, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, ATTRIBUTES_EVERYWHERE},
+		.attribute_values = (const short[]){5, 6, 7, 8, 9, 10, VALUES_EVERYWHERE},
+		.attribute_names = (const short[]){11, 12, 13, 14, 15, 16, NAMES_EVERYWHERE},
 		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53,
 		.open = -1, .openat = 56, .creat = -1, .mknod = -1, .mknodat = 33, .socket = 198, .socketpair = 199,
 		.ioctl = 29},
@@ -244,8 +265,8 @@ static const struct abi ABIS[] = {
 			405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 52, 218, 375, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){309, 310, 311, 388, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237,
-			ATTRIBUTES_EVERYWHERE},
+		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
+		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333,
 		.open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288,
 		.ioctl = 54},
@@ -259,7 +280,8 @@ static int install_filter(const struct spec *spec, unsigned flags)
 {
 	struct filter filter = {.first = RULES_MAX,
 		.has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0,
-		.allows_namespaces = spec->allows_namespaces};
+		.allows_namespaces = spec->allows_namespaces,
+		.daemon = spec->daemon};
 	place other = answer_error(&filter, ENOSYS);
 	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;)
 		other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
@@ -270,13 +292,13 @@ static int install_filter(const struct spec *spec, unsigned flags)
 
 /*
  * Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. Returns
- * the listener for set-id-calls.c, or -1 if the filter refuses those calls. It also does so in a container that has a
- * listener itself, because the kernel allows only one.
+ * the listener for set-id-calls.c, or -1 for Nix and Guix. In a container that has a listener itself, the filter
+ * refuses those calls, because the kernel allows only one.
  */
 static int apply_filter(const struct spec *spec)
 {
 	if (ABIS[0].name == 0) return -1;
-	if (!spec->refuses_set_id) {
+	if (spec->daemon == NO_DAEMON) {
 		unsigned flags = SPECULATION_ALLOWED | SECCOMP_FILTER_FLAG_NEW_LISTENER;
 		int listener = install_filter(spec, flags | WAIT_KILLABLE);
 		if (listener < 0) listener = install_filter(spec, flags); /* before Linux 5.19 */

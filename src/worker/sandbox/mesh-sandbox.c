@@ -16,9 +16,8 @@
  *   scratch DIR           that overlay's work directory: empty, on the file system of `upper`
  *   terminal              interactive: stay in the user's session, and deliver ^C to the build
  *   linux32               use the 32-bit personality
- *   fixed-addresses       disable address randomization, if permitted
- *   refuse-set-id         calls with a setuid or setgid bit fail, as under Nix
- *   namespaces            with refuse-set-id: the build may create user namespaces, and mount in them
+ *   nix, guix             filter, limits and output as under that daemon (docs/nix-sandbox.md)
+ *   namespaces            with nix or guix: the build may create user namespaces, and mount in them
  *   emulator PROGRAM      a static emulator on the host
  *   binary FORMAT         the emulator's binfmt_misc pattern, `offset:magic:mask`
  *   flags FLAGS           the emulator's binfmt_misc flags

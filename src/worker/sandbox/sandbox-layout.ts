@@ -233,7 +233,7 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
   let places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
-    if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec.argv[0] ?? ''))
+    if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec))
   } else if (spec.image === undefined) places.push(...layout.etc, ...layout.tools)
   else {
     const generated = layout.etc.filter(({ at }) => !NAMES.includes(at))
@@ -250,8 +250,12 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
       )
   }
   places.push(
-    ...(spec.image === undefined ? [VAR_TMP] : []),
-    { kind: 'link', from: 'pts/ptmx', at: '/dev/ptmx' },
+    ...(spec.image === undefined && spec.store === undefined ? [VAR_TMP] : []),
+    {
+      kind: 'link',
+      from: spec.store === undefined ? 'pts/ptmx' : '/dev/pts/ptmx',
+      at: '/dev/ptmx',
+    },
     { kind: 'link', from: '/proc/self/fd', at: '/dev/fd' },
     { kind: 'link', from: '/proc/self/fd/0', at: '/dev/stdin' },
     { kind: 'link', from: '/proc/self/fd/1', at: '/dev/stdout' },

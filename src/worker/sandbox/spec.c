@@ -9,6 +9,9 @@
 /* Maximum number of a build's own mounts with a shared root, where each needs a descriptor. */
 #define TAKEN_MAX 512
 
+/* The daemon whose sandbox a build gets. */
+enum daemon { NO_DAEMON, NIX, GUIX };
+
 struct spec {
 	char *bytes;
 	size_t size;
@@ -19,7 +22,8 @@ struct spec {
 	/* The only supplementary group of the build; 0 for none. */
 	gid_t device_gid;
 	const char *root, *cwd, *jobserver, *program, *host;
-	int network, linux32, fixed_addresses, refuses_set_id, allows_namespaces, terminal;
+	int network, linux32, allows_namespaces, terminal;
+	enum daemon daemon;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
 	int layer_count, in_memory;
 	const char *overlay, *upper, *scratch;
@@ -77,9 +81,9 @@ static int is_mount(const char *key)
 /* Keys without a value. */
 static int is_flag(const char *key)
 {
-	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
-		!strcmp(key, "refuse-set-id") || !strcmp(key, "namespaces") || !strcmp(key, "terminal") ||
-		!strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
+	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "nix") || !strcmp(key, "guix") ||
+		!strcmp(key, "namespaces") || !strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") ||
+		!strcmp(key, "in-memory");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -135,8 +139,8 @@ static void parse_spec(struct spec *spec)
 		if (is_flag(key)) {
 			if (!strcmp(key, "network")) spec->network = 1;
 			else if (!strcmp(key, "linux32")) spec->linux32 = 1;
-			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
-			else if (!strcmp(key, "refuse-set-id")) spec->refuses_set_id = 1;
+			else if (!strcmp(key, "nix")) spec->daemon = NIX;
+			else if (!strcmp(key, "guix")) spec->daemon = GUIX;
 			else if (!strcmp(key, "namespaces")) spec->allows_namespaces = 1;
 			else if (!strcmp(key, "plain")) spec->plain = 1;
 			else if (!strcmp(key, "shared")) spec->shared_size = at;

@@ -2,14 +2,17 @@
  * Provides `/bin/sh` to Nix builds. Nix's own sandbox has a shell that is not an input, and `system`, `popen` and
  * scripts fail without it. Guix gives its builders none.
  */
-import { realpathSync } from 'node:fs'
+import { lstatSync, readlinkSync, realpathSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
 import { LibraryResolver } from '../../formats/libraries.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import type { BuildInput, BuildSpec } from '../executor/executor-protocol.ts'
 
-/** A file mount or symlink in the sandbox. */
+/** A file mount in the sandbox. */
 interface Place {
-  readonly kind: 'file' | 'link'
+  readonly kind: 'file'
   readonly from: string
   readonly at: string
 }
@@ -18,15 +21,46 @@ const PLACE = '/bin/sh'
 /** Matches builders that are shells, as in nearly all of nixpkgs. Being inputs, they are the same on all machines. */
 const SHELLS = /(?:^|[/-])(?:(?:ba|da|a|k|mk|z)?sh|busybox)$/
 const FILES_MAX = 32
+/** Maximum number of symlinks in one path, as in Linux. */
+const LINKS_MAX = 40
 
 const isInStore = (path: string): boolean =>
   STORE_DIRECTORIES.some((directory) => path.startsWith(`${directory}/`))
 
-/** Returns the mounts that provide `/bin/sh` and its dependencies to a build with this builder. */
-export function binShMountsFor(builder: string): readonly Place[] {
-  return isInStore(builder) && SHELLS.test(builder)
-    ? [{ kind: 'link', from: builder, at: PLACE }]
-    : ownShell()
+/** Returns the mounts that provide `/bin/sh` and its dependencies. It is a file: a link would reveal a store path. */
+export function binShMountsFor({ argv: [builder = ''], inputs }: BuildSpec): readonly Place[] {
+  const from = SHELLS.test(builder) ? findInputFile(inputs, builder) : undefined
+  return from === undefined ? ownShell() : [{ kind: 'file', from, at: PLACE }]
+}
+
+/** Returns the host path of the regular file that the build sees at `path`. Links lead only to other inputs. */
+function findInputFile(inputs: readonly BuildInput[], path: string): string | undefined {
+  const pending = path.split('/')
+  let at = '/'
+  let linkCount = 0
+  for (let name = pending.shift(); name !== undefined; name = pending.shift()) {
+    const next = join(at, name)
+    const source = sourceAt(inputs, next)
+    if (source?.kind === 'file') return pending.length === 0 ? source.hostPath : undefined
+    if (source?.kind !== 'symlink') at = next
+    else if (++linkCount > LINKS_MAX) return undefined
+    else {
+      pending.unshift(...source.target.split('/'))
+      at = source.target.startsWith('/') ? '/' : dirname(next)
+    }
+  }
+  return undefined
+}
+
+/** Describes what the inputs have at `path`, whose parents must not be links. */
+function sourceAt(inputs: readonly BuildInput[], path: string): BuildInput['source'] | undefined {
+  const input = inputs.find((one) => `${path}/`.startsWith(`${one.path}/`))
+  if (input?.source.kind !== 'dir') return input?.source
+  const hostPath = input.source.hostPath + path.slice(input.path.length)
+  const found = ifAccessible(() => lstatSync(hostPath))
+  if (found === undefined) return undefined
+  if (found.isSymbolicLink()) return { kind: 'symlink', target: readlinkSync(hostPath) }
+  return { kind: found.isFile() ? 'file' : 'dir', hostPath }
 }
 
 /** The shell of this machine, with its loader and libraries; empty where they cannot be given to a build. */
