@@ -237,6 +237,12 @@ const TABLE = {
     false,
     'The message names the limit, its value and the observed one. docs/limits.md lists all limits.',
   ),
+  MESH0212: entry(
+    'the references of a source are unknown',
+    EXIT.usage,
+    false,
+    'mesh asks Nix or Guix which store paths a source of a derivation refers to. Without an answer it accepts only references that reproduce the hash in the path of the source. That fails for the output of a build, for changed content, and if a reference is missing from the store directory.',
+  ),
   MESH0301: entry(
     'no node can build it',
     EXIT.unsatisfiable,

@@ -52,6 +52,24 @@ export function textFileStorePath(
   return makePath(store, ['text', ...references.toSorted()].join(':'), sha256, name)
 }
 
+/** Computes the store path of an added file or tree, from the hash of its NAR. `references` exclude its own path. */
+export function sourceStorePath(
+  store: StoreDirectory,
+  name: string,
+  {
+    sha256,
+    references,
+    hasSelf = false,
+  }: {
+    readonly sha256: string
+    readonly references: readonly string[]
+    readonly hasSelf?: boolean
+  },
+): string {
+  const type = ['source', ...references.toSorted(), ...(hasSelf ? ['self'] : [])].join(':')
+  return makePath(store, type, sha256, name)
+}
+
 export function outputPath(
   store: StoreDirectory,
   name: string,

@@ -111,6 +111,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/nix/existing',
     'e2e/nix/remote-store',
     'e2e/nix/limits',
+    'e2e/nix/source-references',
   ],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
   'src/cli/warm/**': [

@@ -13,9 +13,8 @@ const PRELUDE = `(use-modules (guix store) (guix base16))
 /** An older Guix cannot ask its daemon. */
 const URLS = `(row (or (false-if-exception (substitute-urls store)) %default-substitute-urls))`
 const REGISTRATION = `(lambda (path)
-  (when (valid-path? store path)
-    (let ((info (query-path-info store path)))
-      (row (cons* path (bytevector->base16-string (path-info-hash info)) (path-info-references info))))))`
+  (let ((info (query-path-info store path)))
+    (row (cons* path (bytevector->base16-string (path-info-hash info)) (path-info-references info)))))`
 
 export function openLocalGuix(context: Context): LocalStore {
   const query = async (expression: string): Promise<string[][]> => {
@@ -30,10 +29,11 @@ export function openLocalGuix(context: Context): LocalStore {
     return rows
   }
   return {
-    async registrations(paths) {
-      const rows = await query(
-        `(for-each ${REGISTRATION} '(${paths.map((path) => JSON.stringify(path)).join(' ')}))`,
-      )
+    async registrations(paths, options) {
+      const listed = paths.map((path) => JSON.stringify(path)).join(' ')
+      const valid = `(filter (lambda (path) (valid-path? store path)) '(${listed}))`
+      const wanted = options?.withClosure ? `(requisites store ${valid})` : valid
+      const rows = await query(`(for-each ${REGISTRATION} ${wanted})`)
       return rows.map(([path = '', narSha256 = '', ...references]) => ({
         path,
         narSha256,

@@ -1,4 +1,5 @@
 /** Queries the user's Nix. */
+import { existsSync } from 'node:fs'
 import type { Context } from '../../client/invocation/context.ts'
 import type { LocalStore, Registration } from './local-store.ts'
 import { NIX, runTool } from './run-tool.ts'
@@ -16,27 +17,32 @@ export async function readNixSettings(context: Context): Promise<Map<string, str
 
 /** `root` is the directory that contains `nix/store`, or empty. */
 export function openLocalNix(context: Context, root: string): LocalStore {
-  const nixStore = async (args: readonly string[], paths: readonly string[]): Promise<string> => {
+  const nixStore = async (
+    args: readonly string[],
+    paths: readonly string[],
+    isQuiet = true,
+  ): Promise<string> => {
     const store = root === '' ? [] : ['--store', root]
     let printed = ''
     for (let at = 0; at < paths.length; at += PATHS_PER_COMMAND)
-      printed += await runTool(context, [
-        'nix-store',
-        ...store,
-        ...args,
-        ...paths.slice(at, at + PATHS_PER_COMMAND),
-      ])
+      printed += await runTool(
+        context,
+        ['nix-store', ...store, ...args, ...paths.slice(at, at + PATHS_PER_COMMAND)],
+        { isQuiet },
+      )
     return printed
   }
   return {
-    async registrations(paths) {
+    async registrations(paths, options) {
+      // Nix would create a database beside a copy of a store.
+      if (root !== '' && !existsSync(`${root}/nix/var/nix/db`))
+        throw new Error(`${root} has no database of Nix`)
       const invalid = new Set(words(await nixStore(['--check-validity', '--print-invalid'], paths)))
-      return parseDump(
-        await nixStore(
-          ['--dump-db'],
-          paths.filter((path) => !invalid.has(path)),
-        ),
-      )
+      const valid = paths.filter((path) => !invalid.has(path))
+      const wanted = options?.withClosure
+        ? words(await nixStore(['--query', '--requisites'], valid))
+        : valid
+      return parseDump(await nixStore(['--dump-db'], [...new Set(wanted)]))
     },
     async substituters() {
       const settings = await readNixSettings(context)
@@ -51,6 +57,7 @@ export function openLocalNix(context: Context, root: string): LocalStore {
       void (await nixStore(
         ['--realise', '--ignore-unknown', '--keep-going', '--no-gc-warning'],
         paths,
+        false,
       )),
   }
 }

@@ -13,8 +13,11 @@ export interface SubstituterSettings {
 }
 
 export interface LocalStore {
-  /** Returns the registrations of those paths that are valid. */
-  registrations(paths: readonly string[]): Promise<Registration[]>
+  /** Returns the registrations of those paths that are valid, and `withClosure` of all that they refer to. */
+  registrations(
+    paths: readonly string[],
+    options?: { readonly withClosure: boolean },
+  ): Promise<Registration[]>
   substituters(): Promise<SubstituterSettings>
   /** Downloads those of the paths that a substituter has into the store, and builds nothing. */
   readonly substitute?: (paths: readonly string[]) => Promise<void>

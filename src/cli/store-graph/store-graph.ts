@@ -10,13 +10,16 @@ import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
 import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
+import { LocalSources } from './local-sources.ts'
+import type { LocalStore } from './local-store.ts'
 import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
 
 export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> {
   readonly upload: Upload
+  readonly store: LocalStore
 }
 
-/** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and MESH0205 for missing sources. */
+/** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and those of `LocalSources`. */
 export async function graphFromDrvFiles(
   deps: DrvGraphDeps,
   files: readonly DrvFileLocation[],
@@ -26,7 +29,10 @@ export async function graphFromDrvFiles(
   const root = files[0]?.root ?? ''
   const known = new Map<string, DerivationSummary>()
   for (const [path, derivation] of readDerivations(files)) known.set(path, summaryOf(derivation))
-  const objects = new LocalNixStoreReader(deps.upload)
+  const objects = new LocalSources(
+    { store: deps.store, reader: new LocalNixStoreReader(deps.upload), root },
+    known.values().flatMap(({ sources }) => sources),
+  )
   return planDerivationGraph(
     {
       ...deps,
@@ -39,7 +45,7 @@ export async function graphFromDrvFiles(
         for (const source of sources)
           inputs[inputNameOfPath(source)] = {
             kind: 'entry',
-            entry: await objects.closure(root, source),
+            entry: await objects.closure(source),
           }
         return inputs
       },

@@ -69,7 +69,7 @@ export function openDrvGraphSource(
         warn(bootstrapWarningOf(toBuild))
       }
       const graph = await graphFromDrvFiles(
-        { upload, find: finder.find, rebuilds, onPlanned },
+        { upload, store, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )
