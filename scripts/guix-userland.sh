@@ -8,9 +8,10 @@ grep -qs '^guixbuilder4:' "$dir/etc/passwd" && exit 0
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
 mmdebstrap --quiet --variant=minbase --aptopt='Acquire::Check-Valid-Until "false"' \
   --include=guix,nix-bin sid "$dir" "$site"
+# The daemons kill all processes of a build user, so these must not have the ids of this machine's users, such as Nix's.
 # shellcheck disable=SC2016 # The inner shell expands the variable.
 chroot "$dir" sh -ec 'groupadd --force --system nixbld
 groupadd --system guixbuild
 for number in 1 2 3 4; do
-  useradd -g guixbuild -G guixbuild -d /var/empty -s /usr/sbin/nologin --system "guixbuilder$number"
+  useradd -g guixbuild -G guixbuild -d /var/empty -s /usr/sbin/nologin --uid "6020$number" "guixbuilder$number"
 done'
