@@ -18,11 +18,12 @@ export function encodeNarNumber(value: number): Buffer {
 }
 
 /** Encodes a length-prefixed string, padded to a multiple of 8 bytes. */
-export function encodeNarString(text: string): Buffer {
+export function encodeNarString(text: string | Uint8Array): Buffer {
   const size = Buffer.byteLength(text)
   const bytes = Buffer.alloc(8 + size + paddingOf(size))
   bytes.writeBigUInt64LE(BigInt(size))
-  bytes.write(text, 8)
+  if (typeof text === 'string') bytes.write(text, 8)
+  else bytes.set(text, 8)
   return bytes
 }
 

@@ -176,6 +176,19 @@ export const COMMANDS: readonly CommandSpec[] = [
     load: async () => (await import('../commands/nix-serve.ts')).nixServe,
   },
   {
+    name: 'guix-offload',
+    operands: '',
+    operandsMin: 0,
+    operandsMax: 0,
+    sentence: 'Print the build hook that makes guix-daemon build on the mesh.',
+    examples: [
+      ['mesh guix-offload >/etc/guix/extensions/offload.scm', 'the rest of the set-up: docs/guix.md'],
+    ],
+    options: [],
+    exit: '0.',
+    load: async () => (await import('../commands/guix-offload.ts')).guixOffload,
+  },
+  {
     name: 'run',
     operands: '-- CMD [ARG]...',
     operandsMin: 1,
@@ -1343,6 +1356,7 @@ export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly 
       'thinlto',
       'jobserver',
       'nix-serve',
+      'guix-offload',
       'cancel',
       'graph',
     ],

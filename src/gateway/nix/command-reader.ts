@@ -117,13 +117,13 @@ export function storePath(text: string): string {
 }
 
 /** A value of a response. An array is a list of strings. */
-export type CommandField = number | string | readonly string[]
+export type CommandField = number | string | Uint8Array | readonly string[]
 
 export const encodeFields = (fields: readonly CommandField[]): Buffer =>
   Buffer.concat(
     fields.map((field) => {
       if (typeof field === 'number') return encodeNarNumber(field)
-      return typeof field === 'string'
+      return typeof field === 'string' || field instanceof Uint8Array
         ? encodeNarString(field)
         : encodeFields([field.length, ...field])
     }),

@@ -1,5 +1,5 @@
 /**
- * Serves Nix's remote builder protocol (`nix-store --serve`).
+ * Serves Nix's remote builder protocol (`nix-store --serve`), which the build hook for Guix also uses.
  *
  * A path is valid if any node has it, so that a client uploads only the paths that the whole mesh lacks.
  */
@@ -9,6 +9,7 @@ import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { CommandReader, encodeFields, type CommandField } from './command-reader.ts'
 import { DAEMON_CLIENT_MAGIC, serveDaemonProtocol } from './daemon-session.ts'
+import { GUIX_COMMAND, GuixCommands } from './guix-commands.ts'
 import type { NixClient, ServeDeps } from './session.ts'
 import { buildDerivation } from './single-build.ts'
 import type { LocatedStoreObject } from './store-objects.ts'
@@ -39,6 +40,7 @@ class Session {
   readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #minor: number
+  readonly #guix: GuixCommands
 
   constructor(
     deps: ServeDeps,
@@ -49,6 +51,7 @@ class Session {
     this.#client = client
     this.#reader = reader
     this.#minor = minor
+    this.#guix = new GuixCommands(deps, client, reader)
   }
 
   async answer(command: number): Promise<void> {
@@ -65,6 +68,12 @@ class Session {
         return this.#buildDerivation()
       case 9:
         return this.#addToStoreNar()
+      case GUIX_COMMAND.offer:
+        return this.#guix.offer()
+      case GUIX_COMMAND.obtain:
+        return this.#guix.obtain()
+      case GUIX_COMMAND.build:
+        return this.#guix.build()
       default:
         throw new MeshError('MESH0210', `the mesh does not answer command ${command} of Nix`)
     }

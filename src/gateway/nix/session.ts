@@ -1,7 +1,7 @@
 /** The interfaces that both of Nix's remote protocols use. */
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { RequestView } from '../../wire/api/api.ts'
+import type { DryRun, RequestView } from '../../wire/api/api.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import type { NixObjectStore, UploadReporter } from './store-objects.ts'
 
@@ -30,6 +30,7 @@ export interface ServeDeps {
     submission: { readonly graph: Graph; readonly takesCopy: boolean },
     observer: BuildObserver,
   ) => Promise<RequestView>
+  readonly dryRun: (graph: Graph) => Promise<DryRun>
   /** Protects valid paths from eviction until the session ends. */
   readonly keep: (paths: Iterable<string>) => void
   readonly announce: UploadReporter

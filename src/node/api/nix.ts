@@ -12,6 +12,8 @@ import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
 import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
+import { DryRun } from '../../wire/api/api.ts'
+import { GraphJson } from '../../wire/jobs/derivation.ts'
 import { ObjectLocations } from '../../wire/jobs/store-objects.ts'
 import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -118,8 +120,10 @@ export function addNixRoutes(
     const requests = requestsOf(request)
     const build: ServeDeps['build'] = (submission, observer) =>
       followBuild({ clock, random, objects, keep, requests }, submission, observer)
+    const dryRun: ServeDeps['dryRun'] = (graph) =>
+      callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, { body: { graph: GraphJson.parse(graph) } })
     const { announce } = requests
-    serveNix({ clock, store, objects, build, keep, announce, sign }, client)
+    serveNix({ clock, store, objects, build, dryRun, keep, announce, sign }, client)
       .catch((error: unknown) => {
         if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
       })

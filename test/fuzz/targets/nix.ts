@@ -209,6 +209,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     ...{ clock, store, objects },
     sign: () => 'key:signature',
     build: () => Promise.reject(new Error('there is no worker')),
+    dryRun: () => Promise.reject(new Error('there is no root')),
     // Other nodes have to read what this one announces.
     async announce(report) {
       for (const { closure } of report.objects)

@@ -1,0 +1,124 @@
+/**
+ * The commands that Guix's build hook (cli/commands/guix-offload.scm) needs beside those of a remote builder of Nix.
+ * Users keep copies of the hook, so a command never changes; a new meaning gets a new number.
+ */
+import type { Timer } from '../../base/clock.ts'
+import { messageOf } from '../../base/errors.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { buildLimitsOf } from '../../nix/build-limits.ts'
+import { parseDerivation } from '../../nix/derivation-text.ts'
+import { hasBuiltinBuilder } from '../../nix/download.ts'
+import {
+  nameOfDerivation,
+  NIX_BUILD_TIME_LIMITS,
+  toMeshDerivation,
+} from '../../nix/mesh-derivation.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
+import { refOfBytes } from '../../wire/core/digest.ts'
+import { encodeFields, type CommandField, type CommandReader } from './command-reader.ts'
+import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
+import { buildDerivation, STATUS } from './single-build.ts'
+
+export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
+
+export class GuixCommands {
+  readonly #deps: ServeDeps
+  readonly #client: NixClient
+  readonly #reader: CommandReader
+
+  constructor(deps: ServeDeps, client: NixClient, reader: CommandReader) {
+    this.#deps = deps
+    this.#client = client
+    this.#reader = reader
+  }
+
+  /** Responds with the reason why the mesh cannot build a derivation, or with an empty text. */
+  async offer(): Promise<void> {
+    const path = await this.#reader.path()
+    const text = await this.#reader.text()
+    await this.#send(await this.#refusalOf(path, text).catch(messageOf))
+  }
+
+  async #refusalOf(path: string, text: string): Promise<string> {
+    const derivation = parseDerivation(text, path)
+    if (hasBuiltinBuilder(derivation)) return `the builder ${derivation.builder} is part of guix-daemon`
+    const name = nameOfDerivation(path)
+    // The inputs have no say in which nodes match.
+    const job = toMeshDerivation(derivation, {
+      name,
+      recipe: { kind: 'file', ...refOfBytes(Buffer.from(text, 'latin1')), executable: false },
+      inputs: {},
+      run: NIX_BUILD_TIME_LIMITS,
+      where: path,
+    })
+    const { unsatisfiable = [], derivations } = await this.#deps.dryRun({
+      v: 1,
+      name,
+      derivations: [job],
+      wanted: [name],
+    })
+    return unsatisfiable.length === 0 ? '' : (derivations[0]?.reason ?? 'no node matches')
+  }
+
+  /** Brings the contents of store paths to this node, and responds with 1 if the mesh has them all. */
+  async obtain(): Promise<void> {
+    const { objects, keep } = this.#deps
+    const paths = await this.#reader.paths()
+    const found = await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
+      const object = await objects.findWhole(hashPartOfPath(path), this.#client.signal)
+      keep([path])
+      return object?.path === path
+    })
+    await this.#send(found.every(Boolean) ? 1 : 0)
+  }
+
+  /**
+   * Builds a derivation from its direct inputs. Responds with pairs of an event and its text: `started`, `log` and
+   * `notice`, and last `failed`, `timed-out` or `error`, or `built` without a text.
+   */
+  async build(): Promise<void> {
+    const path = await this.#reader.path()
+    const parsed = parseDerivation(await this.#reader.text(), path)
+    const derivation = { ...parsed, inputSources: await this.#reader.paths() }
+    const maxSilentMs = (await this.#reader.number()) * 1000
+    const timeoutMs = (await this.#reader.number()) * 1000
+    // Guix has no limit on logs.
+    const limits = buildLimitsOf({ timeoutMs, maxSilentMs, maxLogBytes: 0 })
+    let reminder: Timer | undefined
+    // The daemon kills a silent hook, but a job is also silent in the queue. The worker limits the builder's silence.
+    const remindLater = (): void => {
+      reminder?.cancel()
+      if (maxSilentMs === 0) return
+      reminder = this.#deps.clock.setTimer(maxSilentMs / 2, () =>
+        notice(`${nameOfDerivation(path)} is still queued or building: mesh jobs`),
+      )
+    }
+    const event = (kind: string, text: string | Uint8Array): Promise<void> => {
+      remindLater()
+      return this.#send(kind, text)
+    }
+    // A write fails only if the client has left, which cancels the build.
+    const notice = (text: string): void =>
+      void event('notice', text).catch(() => undefined)
+    remindLater()
+    const [status, message = ''] = await buildDerivation(
+      this.#deps,
+      { path, derivation, run: { ...NIX_BUILD_TIME_LIMITS, ...limits } },
+      {
+        signal: this.#client.signal,
+        notice,
+        async started(_, node) {
+          if (node !== '') await event('started', node)
+          return { write: (bytes) => event('log', bytes), end: async () => undefined }
+        },
+      },
+    ).finally(() => reminder?.cancel())
+    if (status === STATUS.built) return this.#send('built')
+    const end = status === STATUS.failed ? 'failed' : status === STATUS.timedOut ? 'timed-out' : 'error'
+    await this.#send(end, message)
+  }
+
+  #send(...fields: readonly CommandField[]): Promise<void> {
+    return this.#client.write(encodeFields(fields))
+  }
+}

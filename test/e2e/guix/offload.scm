@@ -1,0 +1,35 @@
+;; Prints the names and files of derivations whose only tool is the static busybox in $TOOLS.
+(use-modules (guix store) (guix derivations))
+
+(with-store store
+  (define tools (add-to-store store "tools" #t "sha256" (getenv "TOOLS")))
+  (define out derivation->output-path)
+  (define* (make name script #:key (inputs '()) (outputs '("out")) (features "") local?)
+    (let ((drv (derivation store name (string-append tools "/busybox") (list "sh" "-euc" script)
+                           #:sources (list tools) #:inputs (map derivation-input inputs)
+                           #:outputs outputs #:local-build? local?
+                           #:env-vars `(("PATH" . ,tools) ("requiredSystemFeatures" . ,features)))))
+      (format #t "~a ~a~%" name (derivation-file-name drv))
+      drv))
+  (define (above inputs name . options)
+    (apply make name (string-append "echo " (string-join (map out inputs)) " > $out")
+           #:inputs inputs options))
+
+  (let* ((library (make "library"
+                        "echo compiling; mkdir $out $doc; ln -s $PATH $out/tools; echo $out > $doc/manual
+                         file=$out/$(printf '\\303\\251'); echo $out > $file; chmod +x $file"
+                        #:outputs '("out" "doc")))
+         (local (above (list library) "local" #:local? #t))
+         (extra (above '() "extra"))
+         ;; With --cores=77 it has other contents, and no reference.
+         (varying (make "varying"
+                        (string-append "if [ $NIX_BUILD_CORES != 77 ]; then echo " (out extra) "; fi > $out")
+                        #:inputs (list extra))))
+    (above (list local library) "program")
+    (make "copy" (string-append "cat " (out varying) " > $out") #:inputs (list varying))
+    (make "broken" "seq 30000; echo no such header; exit 3")
+    (above '() "odd" #:features "odd")
+    (above (list (above '() "damaged" #:local? #t)) "user")
+    (for-each (lambda (name) (make name (string-append "echo " name " has begun; sleep 600")))
+              '("left" "right" "third"))
+    (for-each (lambda (name) (above '() name)) '("shared" "last"))))
