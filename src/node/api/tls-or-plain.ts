@@ -182,13 +182,20 @@ function openHttp(
         const timer = clock.setTimer(limits.restMs, () => request.destroy())
         request.once('close', () => timer.cancel())
       })
-      // With this listener, Node leaves it to us to close an idle connection.
-      response.on('timeout', (socket: Socket) => {
-        const isServersTurn =
-          !response.headersSent && (request.complete || request.readableLength > 0)
-        // Keep-alive probes find a client that vanishes meanwhile.
-        if (isServersTurn) socket.setTimeout(limits.idleMs).setKeepAlive(true, limits.idleMs)
-        else socket.destroy()
+      // With a listener for this event, Node does not close an idle connection itself.
+      response.on('timeout', function onIdle(socket: Socket) {
+        if (response.headersSent || !(request.complete || request.readableLength > 0)) {
+          socket.destroy()
+          return
+        }
+        // It is the server's turn. Keep-alive probes find a client that vanishes meanwhile.
+        socket.setKeepAlive(true, limits.idleMs)
+        // Node repeats the event only after new traffic.
+        const bytesSoFar = socket.bytesRead + socket.bytesWritten
+        clock.setTimer(limits.idleMs, () => {
+          if (!socket.destroyed && socket.bytesRead + socket.bytesWritten === bytesSoFar)
+            onIdle(socket)
+        })
       })
       listener(request, response)
     }),

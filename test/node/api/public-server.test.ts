@@ -500,13 +500,16 @@ test('tls-or-plain: an unfinished request body times out once the response has b
 
 test('tls-or-plain: a connection is idle while it waits for the client, but not while the server works', async (t) => {
   const working: (() => void)[] = []
+  const clock = new ManualClock()
+  let abandoned: IncomingMessage | undefined
   const opened = await openListener(
     {
-      clock: new ManualClock(),
+      clock,
       log,
       listener(request, response) {
         if (request.url === '/stalled-response') response.write('half')
-        if (request.url !== '/unread') request.resume()
+        if (request.url === '/stalled-later') abandoned = request
+        else if (request.url !== '/unread') request.resume()
         if (request.url?.startsWith('/stalled') !== true) working.push(() => response.end('done'))
       },
     },
@@ -519,6 +522,7 @@ test('tls-or-plain: a connection is idle while it waits for the client, but not 
       `PUT ${path} HTTP/1.1\r\nhost: here\r\ncontent-length: ${length}\r\n\r\nbody`,
     )
   const waiting = [await put('/unpacking', 4), await put('/unread', 9)]
+  const later = await put('/stalled-later', 9)
   // Each of these takes one idle period, which so passes twice for the earlier connections.
   for (const [path, length] of [
     ['/stalled-request', 9],
@@ -534,6 +538,11 @@ test('tls-or-plain: a connection is idle while it waits for the client, but not 
   const responses = waiting.map(({ socket }) => once(socket, 'data'))
   for (const finish of working) finish()
   for (const [bytes] of await Promise.all(responses)) assert.match(String(bytes), /done$/)
+  // Once the server has read what there is, it is the client's turn again.
+  assert.equal(later.socket.closed, false)
+  assert.equal(String(abandoned?.read()), 'body')
+  clock.step(100)
+  await later.closed
 })
 
 test('tls-or-plain: connections beyond the limit are closed', async (t) => {
