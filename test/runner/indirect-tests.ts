@@ -122,6 +122,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/{cli,client}/**': ['cli/commands/*', 'e2e/contracts', 'e2e/bad-graphs'],
 
+  'src/{cli/commands/guix-offload.*,gateway/nix/{guix-commands,serve-session}.ts}': [
+    'e2e/guix/offload',
+  ],
   'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],

@@ -182,7 +182,10 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMax: 0,
     sentence: 'Print the build hook that makes guix-daemon build on the mesh.',
     examples: [
-      ['mesh guix-offload >/etc/guix/extensions/offload.scm', 'the rest of the set-up: docs/guix.md'],
+      [
+        'mesh guix-offload >/etc/guix/extensions/offload.scm',
+        'the rest of the set-up: docs/guix.md',
+      ],
     ],
     options: [],
     exit: '0.',

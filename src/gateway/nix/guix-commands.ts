@@ -41,7 +41,8 @@ export class GuixCommands {
 
   async #refusalOf(path: string, text: string): Promise<string> {
     const derivation = parseDerivation(text, path)
-    if (hasBuiltinBuilder(derivation)) return `the builder ${derivation.builder} is part of guix-daemon`
+    if (hasBuiltinBuilder(derivation))
+      return `the builder ${derivation.builder} is part of guix-daemon`
     const name = nameOfDerivation(path)
     // The inputs have no say in which nodes match.
     const job = toMeshDerivation(derivation, {
@@ -98,8 +99,7 @@ export class GuixCommands {
       return this.#send(kind, text)
     }
     // A write fails only if the client has left, which cancels the build.
-    const notice = (text: string): void =>
-      void event('notice', text).catch(() => undefined)
+    const notice = (text: string): void => void event('notice', text).catch(() => undefined)
     remindLater()
     const [status, message = ''] = await buildDerivation(
       this.#deps,
@@ -114,7 +114,8 @@ export class GuixCommands {
       },
     ).finally(() => reminder?.cancel())
     if (status === STATUS.built) return this.#send('built')
-    const end = status === STATUS.failed ? 'failed' : status === STATUS.timedOut ? 'timed-out' : 'error'
+    const end =
+      status === STATUS.failed ? 'failed' : status === STATUS.timedOut ? 'timed-out' : 'error'
     await this.#send(end, message)
   }
 

@@ -121,7 +121,9 @@ export function addNixRoutes(
     const build: ServeDeps['build'] = (submission, observer) =>
       followBuild({ clock, random, objects, keep, requests }, submission, observer)
     const dryRun: ServeDeps['dryRun'] = (graph) =>
-      callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, { body: { graph: GraphJson.parse(graph) } })
+      callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, {
+        body: { graph: GraphJson.parse(graph) },
+      })
     const { announce } = requests
     serveNix({ clock, store, objects, build, dryRun, keep, announce, sign }, client)
       .catch((error: unknown) => {
