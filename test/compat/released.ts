@@ -1,4 +1,4 @@
-/** Fixtures made by `scripts/released.ts`: the programs of five releases, and each release's data directories. */
+/** Fixtures made by `scripts/released.ts`: the programs of six releases, and each release's data directories. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -36,6 +36,8 @@ function unpack(packed: Buffer, directory: string): void {
 }
 
 const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+/** This release guesses the references of Nix's sources, links equal inputs, and allows two contents of a store path. */
+export const RELEASE_0_5 = '6e52ce0'
 /** The workers of this release do not report their sandbox's revision, and its client sends no User-Agent. */
 export const RELEASE_0_4 = 'e4b166b'
 /** This release has no large graphs or optional inputs, and the files of its images are read-only. */
@@ -43,7 +45,12 @@ export const RELEASE_0_3 = '8b9dd33'
 /** This release has no offers of blobs, tunnels or verified copies, and its workers have no tracer. */
 export const RELEASE_0_2 = 'f966cd3'
 /** The releases whose nodes work in one mesh with this version. */
-export const SUPPORTED_RELEASES: readonly string[] = [RELEASE_0_2, RELEASE_0_3, LAST_RELEASE]
+export const SUPPORTED_RELEASES: readonly string[] = [
+  RELEASE_0_2,
+  RELEASE_0_3,
+  RELEASE_0_4,
+  LAST_RELEASE,
+]
 /** This release has no slots, hand-over, replicated results or build events. */
 export const RELEASE_0_1 = 'bb48960'
 /** This release has no open requests, named caches, registries, buckets, virtual machines or standby roots. */

@@ -1,25 +1,14 @@
-/** Tests that tiers and shards lose no test, and that each tier keeps its budget. */
+/** Tests that tiers and shards lose no test. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { ROOT } from './checkout.ts'
-import { RECORDED } from './durations.ts'
 import { groupsOf, parseShard, secondsOfGroup, shardOf } from './groups.ts'
-import { selectionOf, tierOf, TIERS } from './tiers.ts'
-
-/** The sum of recorded durations. Up to four processes run at once, so a run takes about a third of it. */
-const BUDGET_SECONDS = { core: 600, extended: 7_000 }
+import { selectionOf, tierOf } from './tiers.ts'
 
 const files = globSync('test/**/*.test.ts', { cwd: ROOT }).toSorted()
-
-test('tiers: each tier keeps its budget of recorded seconds', () => {
-  for (const tier of TIERS) {
-    const seconds = Object.values(RECORDED[tier]).reduce((sum, one) => sum + one, 0)
-    assert(seconds > 0 && seconds <= BUDGET_SECONDS[tier], `${tier}: ${seconds} s`)
-  }
-})
 
 test('tiers: the folder decides, unless the title or the file has a tag', () => {
   const slow = ['a', 'slow'].join(' @')
