@@ -144,6 +144,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'driver',
     'calls',
     'blobs',
+    'paths',
     'children',
     'queries',
     'fleet',

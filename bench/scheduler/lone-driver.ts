@@ -17,6 +17,7 @@ export const loneDriver = (
     onResult: () => {},
     providersOf: () => [],
     onCopy: () => {},
+    onAgree: () => undefined,
     onCheck: () => {},
     hasParents: false,
     onUplink: () => {},

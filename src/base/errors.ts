@@ -271,7 +271,7 @@ const TABLE = {
     'a builder failed',
     EXIT.buildFailed,
     false,
-    'The command ended with an exit code other than 0 or by a signal. `mesh logs JOB` shows all it printed. Failures are never cached and not retried: the same action would fail again.',
+    'The command ended with an exit code other than 0 or by a signal. `mesh logs JOB` shows all it printed. It is not retried, since the same action would fail again. A later request builds it anew, unless it has --skip-failed.',
   ),
   MESH0402: entry(
     'a build exceeded a limit',
@@ -320,6 +320,12 @@ const TABLE = {
     EXIT.buildFailed,
     false,
     'Its kernel panicked, hung or was shut down, or the kernel in needs.kernel cannot boot. The log of the job ends with the console of the guest. A kernel needs virtio-pci, virtio-blk, virtio-fs, ext4 and overlayfs, built in or as modules. The job is not retried.',
+  ),
+  MESH0410: entry(
+    'a build is known to fail',
+    EXIT.buildFailed,
+    false,
+    'The request has --skip-failed, and the builder of the same job has failed lately. `mesh logs JOB` shows the log of that build. `mesh retry JOB`, or a request without the option, builds it again.',
   ),
   MESH0501: entry(
     'an input is not available',

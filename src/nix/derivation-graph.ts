@@ -67,7 +67,12 @@ export async function planDerivationGraph(
 ): Promise<Graph> {
   const { upload, find, read, inputsFor, rebuilds = false } = deps
   const taken = new Set(wanted.values())
-  const plan = new StoreObjectFetchPlan(find, taken)
+  const beside = new Map<string, readonly string[]>()
+  for (const { outputs } of known.values()) {
+    const paths = outputs.size > 1 ? [...outputs.values()] : []
+    for (const path of paths) beside.set(path, paths)
+  }
+  const plan = new StoreObjectFetchPlan(find, taken, (path) => beside.get(path) ?? [])
   const forced = new Set(rebuilds ? wanted.keys() : [])
   const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
   deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))

@@ -15,6 +15,7 @@ import {
   type ResourceNeeds,
   type RunLimits,
 } from '../wire/jobs/derivation.ts'
+import { STORE_REVISION_ENV, STORE_REVISION_FEATURE } from '../wire/jobs/store-revision.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
 import { normalizeSystemName } from '../wire/core/systems.ts'
 import { encodeTree, type Entry } from '../wire/core/tree.ts'
@@ -108,7 +109,7 @@ export function closureFetchDerivation(
     builder: NIX_STORE_BUILDER,
     args: [],
     // Record the output paths, so that the job that produced a store path can be found.
-    env: Object.fromEntries(outputs),
+    env: { ...Object.fromEntries(outputs), ...STORE_REVISION_ENV },
     inputs,
     outputs: [...outputs.keys()],
     system: 'any',
@@ -144,6 +145,6 @@ function needsOf(derivation: StoreDerivation, where: string): ResourceNeeds {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,
     diskBytes: 0,
-    features: [NIX_BUILDS_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
+    features: [STORE_REVISION_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
   }
 }

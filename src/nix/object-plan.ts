@@ -30,12 +30,18 @@ export class StoreObjectFetchPlan {
   /** The output that builds or fetches each store path. */
   readonly #provided = new Map<string, InputRef>()
   readonly #taken: Set<string>
+  readonly #outputsBeside: (path: string) => readonly string[]
   readonly derivations: Derivation[] = []
   /** Blobs that `derivations` refer to, which the caller must store. */
   readonly blobs = new Map<Digest, Uint8Array>()
 
-  /** `taken` holds the derivation names already used in the graph. */
-  constructor(find: LocateStoreObjects, taken: Set<string>) {
+  /** `taken` holds the derivation names already used in the graph. `outputsBeside` returns all outputs of a path's derivation. */
+  constructor(
+    find: LocateStoreObjects,
+    taken: Set<string>,
+    outputsBeside: (path: string) => readonly string[] = () => [],
+  ) {
+    this.#outputsBeside = outputsBeside
     this.#find = find
     this.#taken = taken
   }
@@ -53,7 +59,10 @@ export class StoreObjectFetchPlan {
     ) {
       const found = await this.#find(unknown)
       for (const path of unknown) this.#found.set(path, found.get(path))
-      const references = [...found.values()].flatMap((object) => referencesOf(object))
+      const references = [...found.values()].flatMap((object) => [
+        ...referencesOf(object),
+        ...(object.kind === 'local' ? this.#outputsBeside(object.path) : []),
+      ])
       unknown = [...new Set(references)].filter((path) => !this.#found.has(path))
     }
   }
@@ -108,12 +117,26 @@ export class StoreObjectFetchPlan {
     const object = this.#found.get(path)
     if (object === undefined) throw new Error(`${path} is not available`)
     if (object.kind === 'mesh') return inputOfClosure(object.closure)
-    const output = { kind: 'output', derivation: this.#nameFor(path), output: 'out' } as const
-    this.provide(path, output)
-    const inputs = this.inputsFor(referencesOf(object))
-    if (object.kind === 'local') inputs[inputNameOfPath(path)] = inputOfClosure(object.closure)
-    this.add(output.derivation, new Map([['out', path]]), inputs)
-    return output
+    const derivation = this.#nameFor(path)
+    const objects = [object, ...(object.kind === 'local' ? this.#localSiblingsOf(path) : [])]
+    const outputs = new Map(objects.map((one, at) => [at === 0 ? 'out' : `out${at + 1}`, one.path]))
+    for (const [output, one] of outputs) this.provide(one, { kind: 'output', derivation, output })
+    const own = new Set(outputs.values())
+    const inputs = this.inputsFor(objects.flatMap(referencesOf).filter((one) => !own.has(one)))
+    for (const one of objects)
+      if (one.kind === 'local') inputs[inputNameOfPath(one.path)] = inputOfClosure(one.closure)
+    this.add(derivation, outputs, inputs)
+    return { kind: 'output', derivation, output: 'out' }
+  }
+
+  /** One job imports all outputs of a local build, so that the mesh never mixes them with those of another build. */
+  #localSiblingsOf(path: string): StoreObjectLocation[] {
+    return this.#outputsBeside(path).flatMap((other) => {
+      const object = this.#found.get(other)
+      const isImported =
+        other !== path && !this.#provided.has(other) && this.missingFrom(other).size === 0
+      return object?.kind === 'local' && isImported ? object : []
+    })
   }
 
   /** Adds a derivation that outputs existing store objects, taken from `inputs` or fetched. */

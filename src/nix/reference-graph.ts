@@ -1,8 +1,7 @@
 /** The closures that `exportReferencesGraph` gives to a builder, as Nix writes them. */
 import { closureOf, type Closure, type StoreObject } from './closure.ts'
+import { contentAddressOf } from './content-address.ts'
 import { nixHash } from './narinfo.ts'
-import { encodeNix32 } from './nix32.ts'
-import { fixedOutputPath, nameOf, parseStorePath, textFileStorePath } from './store-path.ts'
 
 export interface ReferenceGraphInputs {
   /** All objects that the builder sees. */
@@ -44,18 +43,4 @@ function objectsOf(
   return [...closureOf(inputs, [...named, ...outputs]).values()].toSorted((a, b) =>
     a.path < b.path ? -1 : 1,
   )
-}
-
-/** Infers the object's content address, which closures do not record, by trying each sha256 scheme. */
-function contentAddressOf({ path, entry, nar, references }: StoreObject): string | undefined {
-  const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
-  const name = nameOf(base)
-  if (fixedOutputPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
-    return `fixed:r:sha256:${nixHash(nar)}`
-  if (entry.kind !== 'file') return undefined
-  const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
-  if (textFileStorePath(store, name, { sha256: entry.digest, references }) === path)
-    return `text:sha256:${hash}`
-  const isFlat = fixedOutputPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
-  return isFlat ? `fixed:sha256:${hash}` : undefined
 }

@@ -71,9 +71,11 @@ async function startOn(
     const startup: StartupContext = { ...given, stack }
     const parts = await openNodeComponents(startup)
     const handOver = Promise.withResolvers<HandOver>()
-    const opened = await openOwner(startup, parts, handOver.promise)
+    const lazyCaches = Promise.withResolvers<LazyCaches>()
+    const opened = await openOwner(startup, parts, handOver.promise, lazyCaches.promise)
     parts.coordinatorProxy.connect(opened.coordinator)
     const caches = stack.use(await openCaches(startup, parts))
+    lazyCaches.resolve(caches)
     const saver = stack.use(await openSaver(startup, parts, caches))
     const handing = openHandOver(startup, parts, { caches, saver })
     handOver.resolve(handing)
@@ -100,6 +102,7 @@ function openOwner(
   startup: StartupContext,
   parts: NodeComponents,
   handOver: Promise<HandOver>,
+  caches: Promise<LazyCaches>,
 ): Promise<OpenedCoordinator> {
   const { clock, config, stack } = startup
   const { signer, members, plane, host, listeners, record } = parts
@@ -125,6 +128,7 @@ function openOwner(
       self: record,
       membersApi,
       answerHandOver: async (call) => (await handOver).answer(call),
+      keepOutputs: () => void caches.then((opened) => opened.keepOutputs()),
       temporary: new FsLayout(join(config.data, 'store')).temporary,
       onParent() {
         plane.tokens.renew()

@@ -129,6 +129,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
   const storeObjects = new NixObjectStore({
     clock: startup.clock,
     index: base.objects,
+    isRoot: config.parents.length === 0,
     store: base.store,
     upstreams: stack.use(
       new UpstreamCacheClient(

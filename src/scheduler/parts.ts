@@ -78,6 +78,9 @@ import { DirectJobAdmission } from './work/clearing.ts'
 import { UnrecordedJobs } from './work/unrecorded-jobs.ts'
 import { DirectJobRecorder } from './work/slot-reports.ts'
 import { SlotRecalls } from './plan/recalls.ts'
+import { PathQuestions } from './queue/path-questions.ts'
+import { PathAnswers } from './work/path-answers.ts'
+import { KnownFailures } from './work/known-failures.ts'
 import { GraphAssembler } from './work/graph-assembler.ts'
 
 export interface SchedulerOptions {
@@ -145,10 +148,25 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
 
   const programSearch = new ProgramSearch(context)
   const freshness = new CacheFreshnessChecker(context)
-  const steps = new StepJobLinker(context, { freshness, userlands, lookups, builders, queues })
+  const pathQuestions = new PathQuestions(context)
+  const steps = new StepJobLinker(context, {
+    pathQuestions,
+    freshness,
+    userlands,
+    lookups,
+    builders,
+    queues,
+  })
+  const pathAnswers = new PathAnswers(context, { pathQuestions, steps })
   const divergences = new DivergenceRecorder(context)
-  const resultAssigner = new StepResultAssigner(context, { stores, divergences, steps })
+  const resultAssigner = new StepResultAssigner(context, {
+    stores,
+    pathQuestions,
+    divergences,
+    steps,
+  })
   const requests = new RequestFinisher(context, stores)
+  const knownFailures = new KnownFailures(context, steps)
   const openRequests = new OpenRequests(context, requests)
   const poison = new PoisonJobs(context, requests)
   const runMeasurements = new RunMeasurements(context, criticalPaths)
@@ -192,6 +210,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     quarantine,
   })
   const outcomes = new AttemptOutcomeHandler(context, {
+    knownFailures,
     slotSupply,
     programSearch,
     attempts,
@@ -214,6 +233,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   })
   const leases = new LeaseExpirer(context, { resourceTracker, attempts })
   const results = new CacheHitHandler(context, {
+    knownFailures,
     directJobRecorder,
     freshness,
     lookups,
@@ -417,6 +437,9 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
 
   return {
     context,
+    pathQuestions,
+    pathAnswers,
+    knownFailures,
     drains,
     cpuOverrides,
     quarantine,

@@ -31,8 +31,16 @@ import { acceptsCachedResult } from './state/credentials.ts'
 import { hasNoChildWorkers } from './tree/subtree-offer.ts'
 import type { DesiredNodeState, Effect, Event, EventTime } from './state/events.ts'
 import type { DescendantNodes } from './state/members.ts'
-import { isAttemptLive, lacksPieces, type Job, type Request, type Step } from './state/model.ts'
+import {
+  hasWorkLeft,
+  isAttemptLive,
+  lacksPieces,
+  type Job,
+  type Request,
+  type Step,
+} from './state/model.ts'
 import type { NodeEntry, RelayedLease } from './state/node-entry.ts'
+import { recordsOfDecisions } from './state/path-decisions.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { CacheFreshnessChecker } from './work/freshness.ts'
@@ -181,7 +189,7 @@ export class Scheduler {
       if (request.state !== 'active') continue
       request.rootBytesBefore = eventTime.ownBlobBytes
       for (const step of request.steps.values()) parts.steps.open(step)
-      const isMade = request.unsettledCount + request.failedCount + request.cancelledCount === 0
+      const isMade = !hasWorkLeft(request) && request.failedCount + request.cancelledCount === 0
       if (isMade && request.inParts?.isOpen !== true && !lacksPieces(request))
         parts.outputReplication.resume(request)
       else context.marks.requests.add(request)
@@ -300,6 +308,13 @@ export class Scheduler {
         return
       case 'remembered':
         liveness.remember(event.nodes)
+        return
+      case 'agreed':
+        this.#parts.pathAnswers.take(event)
+        return
+      case 'decided':
+        for (const fact of recordsOfDecisions(event.decisions, context.eventTime.wallMs))
+          context.fact(fact)
         return
       case 'looked-up':
         this.#parts.results.lookedUp(event.job, event.results)

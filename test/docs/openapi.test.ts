@@ -298,6 +298,7 @@ async function callNix(client: CheckingClient, node: string): Promise<void> {
   await client.call('POST /api/nix/objects', { body: { paths: [path] } })
   await client.call('POST /api/object-places', { body: { objects, node } })
   await client.call('POST /api/objects', { body: { hashes: [hash] } })
+  await client.call('POST /api/dropped-paths', { body: { paths: [path] }, error: 404 })
   await client.call('POST /api/nix/serve', { body: 'no handshake' })
   await client.call('PUT /nix/{file}', { id: `${hash}.ls`, body: '{}' })
 }

@@ -126,6 +126,11 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/guix/offload',
   ],
   'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],
+  'src/{node/coordinator/paths/*,scheduler/*/path-*,cli/commands/drop.ts}': [
+    'e2e/nix/one-content',
+    'compat/store-paths',
+  ],
+  'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],
   'src/{gateway/cache,node/caches,node/coordinator/caches,store/caches}/*': [

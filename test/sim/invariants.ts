@@ -121,10 +121,11 @@ export class StoringWatch {
       wire,
       state,
       unsettledCount,
+      unagreed,
       failedCount,
       inParts,
     } of scheduler.state.requests.values()) {
-      if (unsettledCount > 0 || failedCount > 0 || inParts?.isOpen === true)
+      if (unsettledCount + unagreed.size > 0 || failedCount > 0 || inParts?.isOpen === true)
         this.#sinceMs.delete(wire.id)
       else if (!this.#sinceMs.has(wire.id)) this.#sinceMs.set(wire.id, nowMs)
       else if (state === 'active')
@@ -350,6 +351,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
     ]),
     factSeq: String(state.factSeq),
     learnt: stable([...state.estimates.snapshot()]),
+    paths: stable(state.paths.all()),
     open: stable(
       [...state.openJobs]
         .filter(([, [job]]) => job?.slot === undefined)
@@ -375,6 +377,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
         step.job?.id,
         step.earlier.map((job) => job.id),
         step.outputs,
+        step.replacedInputs,
         step.rewinds,
         step.rebuild,
         [...step.stores],

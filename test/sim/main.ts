@@ -14,7 +14,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -28,6 +28,7 @@ const { values } = parseArgs({
     hasty: { type: 'boolean', default: false },
     parts: { type: 'boolean', default: false },
     direct: { type: 'boolean', default: false },
+    nix: { type: 'boolean', default: false },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
     trace: { type: 'boolean', default: false },
@@ -74,6 +75,7 @@ function run(number: number, onTrace: (line: string) => void): void {
         isHasty: values.hasty,
         isInParts: values.parts,
         isDirect: values.direct,
+        isNix: values.nix,
         onTrace,
       }).run(),
     )

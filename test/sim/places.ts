@@ -22,7 +22,7 @@ export class Places {
 
   /** Reports whether the peer has ever held the blob. */
   had(digest: Digest, peerId: string): boolean {
-    return this.#ever.get(digest)?.has(peerId) === true
+    return this.#everywhere.has(digest) || this.#ever.get(digest)?.has(peerId) === true
   }
 
   /** Moves a machine's blobs to its new peer id. */

@@ -15,9 +15,11 @@ import type {
   EventTime,
   LastSeenNode,
 } from '../../src/scheduler/state/events.ts'
-import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
+import {
+  compactionFilterOf,
+  snapshotOf,
+} from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { snapshotRunStatistics } from '../../src/scheduler/state/run-statistics.ts'
 import { seenBy } from '../scheduler/samples.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
@@ -132,7 +134,7 @@ export class SimOwner {
     return {
       count: this.allFacts.length,
       isNeeded: compactionFilterOf(state),
-      learnt: [...snapshotRunStatistics(state, this.#sim.clock.wallMs())],
+      learnt: snapshotOf(state, this.#sim.clock.wallMs()),
     }
   }
 
@@ -281,6 +283,7 @@ export class SimOwner {
     for (const effect of effects) {
       if (effect.type === 'desired') this.#askDesired(effect.peerId)
       if (effect.type === 'copy') this.#copy(effect.copy)
+      if (effect.type === 'agree') this.#sim.storePaths.answer(this, effect.question)
       if (effect.type === 'check') this.#check(effect)
       if (effect.type !== 'lookup') continue
       const { job, key } = effect

@@ -20,6 +20,7 @@ import {
   type RunningAttempt,
   type SyncMessage,
 } from '../../src/wire/work/work-messages.ts'
+import { NIX_STORE_BUILDER } from '../../src/wire/jobs/derivation.ts'
 import { fileEntry, peerOf, sha, sourceOf, unsigned } from '../scheduler/samples.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
@@ -429,12 +430,15 @@ export class SimWorker {
         : behaviour === 'random'
           ? lease.attempt
           : lease.actionDigest
-    const outputs = Object.fromEntries(
-      lease.action.outputs.map(([name]): [string, Entry] => [
-        name,
-        sourceOf(lease.action) ?? fileEntry(`${name} ${salt}`),
-      ]),
-    )
+    const outputs =
+      lease.action.argv[0] === NIX_STORE_BUILDER
+        ? this.#sim.storePaths.build(lease.action, salt ?? '')
+        : Object.fromEntries(
+            lease.action.outputs.map(([name]): [string, Entry] => [
+              name,
+              sourceOf(lease.action) ?? fileEntry(`${name} ${salt}`),
+            ]),
+          )
     const result: ActionResult = {
       v: 1,
       action: lease.actionDigest,

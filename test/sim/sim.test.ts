@@ -65,6 +65,12 @@ test('simulation: all invariants hold where builds send their jobs to slots @slo
   runSeeds(6_119, 1, { nodeCount: 4, isDirect: true })
 })
 
+test('simulation: a store path has one content among builds, imports and uploads @slow', () => {
+  const reports = runSeeds(8_000, 10, { nodeCount: 5, isNix: true })
+  assert(reports.reduce((sum, { replacedClosures }) => sum + replacedClosures, 0) > 50)
+  runSeeds(8_100, 2, { nodeCount: 4, isNix: true, isCompared: true, isEncoded: true })
+})
+
 test('simulation: all invariants hold for the regression seeds', () => {
   for (const seed of REGRESSIONS) new Simulation({ seed, nodeCount: 6 }).run()
   // A cached result was rejected for lacking tools that no eligible node had.

@@ -21,6 +21,7 @@ import {
   wantedBlobs,
   isQuiet,
 } from './invariants.ts'
+import { SimStorePaths } from './sim-store-paths.ts'
 import { Places } from './places.ts'
 import { SimClock } from './sim-clock.ts'
 import { Disk, SimOwner, type Revocation } from './sim-owner.ts'
@@ -62,6 +63,8 @@ export interface SimOptions {
   readonly isInParts?: boolean
   /** Further builds send their jobs to slots. */
   readonly isDirect?: boolean
+  /** The derivations are builds of Nix. */
+  readonly isNix?: boolean
 }
 
 export interface SimReport {
@@ -75,6 +78,8 @@ export interface SimReport {
   /** Number of completed copies. `unreached` counts inputs that existed but could not reach a node. */
   readonly copies: number
   readonly unreached: number
+  /** Number of closures in which an object was replaced by the mesh's. */
+  readonly replacedClosures: number
 }
 
 /** An invariant does not hold; the message names the seed. */
@@ -99,6 +104,7 @@ export class Simulation {
   readonly #clients: readonly Client[]
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
+  readonly storePaths = new SimStorePaths(this)
   readonly #made: Digest[] = []
   /** The system and userland that each action was built with. */
   readonly userlands = new Map<
@@ -137,6 +143,7 @@ export class Simulation {
       isCalm: !this.isEventful,
       isCompared: this.isCompared,
       isHasty: options.isHasty === true,
+      ...(options.isNix === true && { convert: (one) => this.storePaths.convert(one) }),
     })
     if (options.isDirect === true) plans.push(...directPlans(dice))
     this.#clients = plans.map((plan, at) => ({
@@ -334,6 +341,9 @@ export class Simulation {
       () => this.#loseBlobs(),
       () => this.#askLost(),
       () => this.#leave(),
+      ...(this.#options.isNix === true
+        ? [() => this.owner && this.storePaths.upload(this.owner)]
+        : []),
     ]
     dice.pick(troubles)()
   }
@@ -484,6 +494,7 @@ export class Simulation {
         this.check(client.hasCancelled, `${id} is cancelled, and nobody cancelled it`)
         return
       case 'done':
+        this.storePaths.checkOutputs(request)
         this.check(
           steps.length === client.plan.wire.graph.derivations.length,
           `${id} lacks a part: ${phases}`,
@@ -603,6 +614,7 @@ export class Simulation {
       crashes: this.#crashes,
       copies: this.copies,
       unreached: this.unreached,
+      replacedClosures: this.storePaths.replacedCount,
     }
   }
 }

@@ -89,6 +89,7 @@ export interface WorkloadOptions {
   readonly isCompared?: boolean
   /** Whether many requests use no-wait or a wait limit of a few seconds. */
   readonly isHasty?: boolean
+  readonly convert?: (derivation: Derivation) => Derivation
 }
 
 export function makePlans(dice: Dice, options: WorkloadOptions): Plan[] {
@@ -117,7 +118,7 @@ export function makePlans(dice: Dice, options: WorkloadOptions): Plan[] {
       isImpossible,
       cancelAtMs:
         !options.isCalm && dice.chance(0.15) ? atMs + dice.between(10, 15_000) : undefined,
-      wire: requestWire(`request-${at}`, graph, {
+      wire: requestWire(`request-${at}`, options.convert ? graph.map(options.convert) : graph, {
         wanted: [...wanted],
         // Calm runs never abandon a job.
         keepGoing: options.isCalm || dice.chance(0.4),

@@ -42,6 +42,11 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const priority =
     args.parsed('priority', parsePriority, 'a number from 0 to 100') ?? PRIORITY_DEFAULT
   const waitLimitMs = args.parsed('wait-limit', parseWaitLimit, 'a time up to 30d, such as 24h')
+  const knownFailuresMs = args.parsed(
+    'skip-failed',
+    parseWaitLimit,
+    'a time up to 30d, such as 24h',
+  )
   const verify = args.parsed('verify', parseVerify, `a number from 1 to ${VERIFICATION_BUILDS_MAX}`)
   const limits = buildLimitsOf({
     timeoutMs: args.parsed('timeout', parseTimeLimit, TIME_LIMIT),
@@ -75,6 +80,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
       noWait: args.flag('no-wait'),
       takesCopy: !args.flag('detach'),
       ...(waitLimitMs === undefined ? {} : { waitLimitMs }),
+      ...(knownFailuresMs === undefined ? {} : { knownFailuresMs }),
     }
     return { upload, submission }
   }

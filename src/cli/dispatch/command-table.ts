@@ -20,6 +20,7 @@ const LIST_OPTIONS: readonly OptionSpec[] = [
 ]
 const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 
+const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const BUILD_LIMITS = 'limits of each build; 0 for none'
 const ON_CACHE_FAILURE = 'if a cache of Nix or Guix fails: build from source (default), or exit 75'
@@ -62,7 +63,17 @@ export const COMMANDS: readonly CommandSpec[] = [
         short: 'k',
         text: 'continue after a failure and build as much as possible',
       },
-      { name: 'keep-failed', text: 'keep the build directory of a failed job: mesh get CID' },
+      {
+        name: 'keep-failed',
+        text: 'keep the build directory of a failed job: mesh get CID',
+        sharedText: FAILED_JOBS,
+      },
+      {
+        name: 'skip-failed',
+        value: 'TIME',
+        text: 'fail a job at once if its builder has failed within this time, such as 24h',
+        sharedText: FAILED_JOBS,
+      },
       {
         name: 'fallback',
         text: 'build from source if a binary cache fails (default)',
@@ -719,6 +730,17 @@ export const COMMANDS: readonly CommandSpec[] = [
     options: [],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/operator-actions.ts')).undrain,
+  },
+  {
+    name: 'drop',
+    operands: 'PATH...',
+    operandsMin: 1,
+    operandsMax: 1_000,
+    sentence: 'Drop bad store paths of Nix or Guix, with the other outputs of their builds.',
+    examples: [['mesh drop /nix/store/…-hello-2.12', 'it is no longer served, and is built again']],
+    options: [],
+    exit: EXIT_QUERY,
+    load: async () => (await import('../commands/drop.ts')).drop,
   },
   {
     name: 'machine',
@@ -1386,7 +1408,19 @@ export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly 
   ['Scheduling', ['boost', 'hold', 'release', 'retry', 'slots']],
   [
     'Machines',
-    ['nodes', 'drain', 'undrain', 'machine', 'power', 'autoscale', 'du', 'gc', 'pin', 'unpin'],
+    [
+      'nodes',
+      'drain',
+      'undrain',
+      'machine',
+      'power',
+      'autoscale',
+      'du',
+      'gc',
+      'pin',
+      'unpin',
+      'drop',
+    ],
   ],
   ['Roots', ['root', 'backup']],
   ['Members', ['token', 'login', 'logout', 'whoami', 'members', 'secret']],

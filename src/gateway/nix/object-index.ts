@@ -1,19 +1,27 @@
 /**
- * Maps the hash of a Nix or Guix store path to a closure that contains the object.
- *
- * The index is only a cache: missing objects are built or substituted again, and entries are verified against the
- * closure.
+ * Maps the hash of a Nix or Guix store path to a closure that contains the object. The root's entries are its decisions
+ * (ADR 64). A path without an entry is built or substituted again.
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import { EMPTY_IMAGE_TREE } from '../../nix/mesh-derivation.ts'
+import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
 import { hashPartOfPath, isDerivation } from '../../nix/store-path.ts'
 import type { LegacyDatabaseFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
-import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import {
+  digestBytes,
+  digestFromBytes,
+  refOfBytes,
+  type BlobRef,
+  type Digest,
+} from '../../wire/core/digest.ts'
 import { NixPathIndexEntry, type UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
 
-export interface IndexedObject {
+export interface IndexedObject extends Omit<PathDecision, 'content'> {
+  /** Set if the entry is a decision. Versions up to 0.5 made none. */
+  readonly content?: Digest | undefined
   /** Store path of an object or a derivation. */
   readonly path: string
   /** The listing of a closure that contains the object. For a derivation, its build log. */
@@ -25,6 +33,16 @@ export interface IndexedObject {
   /** The public key of each user in `users`, or null if unknown. */
   readonly holders?: readonly (string | null)[] | undefined
 }
+
+export const decisionIn = ({ content, ...entry }: IndexedObject): PathDecision | undefined =>
+  content && { ...entry, content }
+
+/** Older nodes do not know `isDropped`, so a dropped path leads them to an empty directory. */
+export const entryOfDecision = (decision: PathDecision): IndexedObject =>
+  decision.isDropped ? { ...decision, closure: refOfBytes(EMPTY_IMAGE_TREE) } : decision
+
+export const byHashPart = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
+  new Map(found.map((object) => [hashPartOfPath(object.path), object]))
 
 /** The hash of a store path has 32 characters, and a key has 32 bytes. */
 const keyOf = (hash: string): Digest => digestFromBytes(Buffer.alloc(32, hash))
@@ -56,6 +74,10 @@ export class ObjectIndex implements AsyncDisposable {
         found.set(entry.key, object)
     }
     return keys.flatMap((key) => found.get(key) ?? [])
+  }
+
+  async findByHash(hashes: readonly string[]): Promise<Map<string, IndexedObject>> {
+    return byHashPart(await this.find(hashes))
   }
 
   /** Never rejects: an object that cannot be indexed is a miss. */

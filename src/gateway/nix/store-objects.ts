@@ -15,49 +15,43 @@ import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import {
-  OBJECTS_PER_QUERY_MAX,
   type RegisterNixObjectsResponse,
   type UploadedNarinfoFields,
   type UploadReport,
 } from '../../wire/jobs/store-objects.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { IndexedObject, ObjectIndex } from './object-index.ts'
+import { contentIdOf } from '../../nix/path-agreement.ts'
+import { PathLookups, type PathLookupsDeps } from './path-lookups.ts'
 import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/upstreams.ts'
-import { uploadRecordKeyOf, uploadInfoOf, toUploadRecord } from './upload-records.ts'
-import type { Clock } from '../../base/clock.ts'
+import { uploadInfoOf, toUploadRecord } from './upload-records.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { hasLogin } from '../../io/net/external-http.ts'
 
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
 const LOOKUPS_AT_ONCE = 64
+/** The lookups of a closure's objects that fit into one query. */
+const REFERENCES_AT_ONCE = 500
 /** How long a narinfo request waits for the object's download. If it is still running, the object counts as present. */
 const CHECK_MS = 20_000
-/** Timeout for fetching an upload's metadata from the root. After a failure, queries pause for `PAUSE_MS`. */
-const RECORD_MS = 2_000
-const PAUSE_MS = 5_000
 
-export interface NixObjectStoreDeps {
-  readonly clock: Clock
-  readonly index: ObjectIndex
+export interface NixObjectStoreDeps extends PathLookupsDeps {
   readonly store: BlobStore
   readonly upstreams: UpstreamCacheClient
   /** Whether a failing upstream is an error instead of a miss, in lookups that do not choose. */
   readonly isStrict: boolean
-  /** Queries the coordinator's index for these store path hashes. */
-  readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
-  /** Brings one blob into the store. Throws MESH0501. */
-  readonly obtainBlob: (ref: BlobRef, signal: AbortSignal) => Promise<unknown>
+  /** Brings one blob into the store. `within` is a tree that contains it. Throws MESH0501. */
+  readonly obtainBlob: (ref: BlobRef, signal: AbortSignal, within?: BlobRef) => Promise<unknown>
   /** The size of a blob that another endpoint has. */
   readonly sizeAtEndpoints: (digest: Digest) => Promise<number | undefined>
   /** True if another node has this content, and this node should not fetch it before a client downloads it. */
-  readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal) => Promise<boolean>
+  readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal, within?: BlobRef) => Promise<boolean>
   /** Downloads an object from an upstream binary cache into the store. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
   /** Advertises to other nodes that this node has the blob. */
   readonly announce: (ref: BlobRef) => void
   /** Downloads an entry into the store, recursively. */
-  readonly obtain: (entry: Entry, signal: AbortSignal) => Promise<unknown>
+  readonly obtain: (entry: Entry, signal: AbortSignal, within?: BlobRef) => Promise<unknown>
 }
 
 /** Reports uploads to the coordinator in the name of their client. */
@@ -81,11 +75,6 @@ export interface LocateOptions extends Pick<UpstreamLookup, 'fallback'> {
   readonly onFallback?: (path: string, error: unknown) => void
 }
 
-interface Question {
-  readonly hashes: Set<string>
-  readonly answer: Promise<ReadonlyMap<string, IndexedObject>>
-}
-
 export class NixObjectStore {
   readonly #deps: NixObjectStoreDeps
   readonly #known = new BoundedMap<string, LocatedStoreObject>(KNOWN_MAX)
@@ -93,30 +82,36 @@ export class NixObjectStore {
   readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
   readonly #bringing = new Map<string, Promise<StoreObject>>()
   readonly #loading = new Map<string, Promise<StoredClosure | undefined>>()
-  #question: Question | undefined
-  #pausedUntilMs = Number.NEGATIVE_INFINITY
+  readonly #lookups: PathLookups
 
   constructor(deps: NixObjectStoreDeps) {
     this.#deps = deps
+    this.#lookups = new PathLookups(deps)
   }
 
   /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
   async find(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
-    const known = this.#known.get(hash)
+    const cached = this.#known.get(hash)
     // If the closure was evicted here, that may have been its last copy, so look it up again.
-    if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
+    const known =
+      cached && (await this.sizeOf(cached.place.entry.digest)) !== undefined ? cached : undefined
+    if (known === undefined) this.#known.delete(hash)
+    const { decided, record } = await this.#lookups.find(hash, { isKnown: known !== undefined })
+    if (decided?.isDropped) return undefined
+    const content = decided?.content
+    if (known !== undefined && (content === undefined || content === contentIdOf(known)))
       return known
-    this.#known.delete(hash)
-    const indexed = placeOf(
-      hash,
-      byHash(await this.#deps.index.find([hash, uploadRecordKeyOf(hash)])),
-    )
-    if (indexed !== undefined && (await this.load(indexed.closure, signal)) !== undefined)
-      return this.#known.get(hash)
-    const told = placeOf(hash, await this.#ask(hash))
-    if (told === undefined) return undefined
-    await this.load(told.closure, signal)
-    return this.#known.get(hash)
+    return this.#loadObject(hash, (decided ?? record)?.closure, signal)
+  }
+
+  async #loadObject(
+    hash: string,
+    closure: BlobRef | undefined,
+    signal: AbortSignal,
+  ): Promise<LocatedStoreObject | undefined> {
+    const place = closure && (await this.#load(closure, signal))
+    const object = place?.objects.values().find(({ path }) => hashPartOfPath(path) === hash)
+    return place && object && { ...object, place }
   }
 
   /** Looks up objects by store path, and omits those that no node has. */
@@ -141,22 +136,9 @@ export class NixObjectStore {
 
   /** The signatures, deriver and content address with which these contents were uploaded. */
   async uploadInfo(object: StoreObject): Promise<UploadedNarinfoFields | undefined> {
-    const { clock, index } = this.#deps
-    const hash = hashPartOfPath(object.path)
-    const infoIn = (record: IndexedObject | undefined): UploadedNarinfoFields | undefined =>
-      record &&
-      record.closure.digest === encodeClosure(new Map([[object.path, object]])).entry.digest
-        ? record.upload
-        : undefined
-    const own = infoIn((await index.find([uploadRecordKeyOf(hash)]))[0])
-    if (own !== undefined || clock.nowMs() < this.#pausedUntilMs) return own
-    const told = await withTimeoutFallback(
-      clock,
-      this.#ask(hash).catch(() => undefined),
-      { limitMs: RECORD_MS, late: undefined },
-    )
-    if (told === undefined) this.#pausedUntilMs = clock.nowMs() + PAUSE_MS
-    return infoIn(told?.get(uploadRecordKeyOf(hash)))
+    const { record } = await this.#lookups.find(hashPartOfPath(object.path), { isKnown: true })
+    const own = record && encodeClosure(new Map([[object.path, object]])).entry
+    return record?.closure.digest === own?.digest ? record?.upload : undefined
   }
 
   /** Fetches an archive that was uploaded to any endpoint, and returns its size. Throws MESH0501. */
@@ -178,16 +160,16 @@ export class NixObjectStore {
     })
   }
 
-  async #open(ref: BlobRef, signal: AbortSignal): Promise<BlobReader> {
+  async #open(ref: BlobRef, signal: AbortSignal, within?: BlobRef): Promise<BlobReader> {
     const { store, obtainBlob } = this.#deps
-    const reader = await openVerified({ store, fetch: () => obtainBlob(ref, signal) }, ref)
+    const reader = await openVerified({ store, fetch: () => obtainBlob(ref, signal, within) }, ref)
     if (reader === undefined) throw new MeshError('MESH0501', `${ref.digest} is gone`)
     return reader
   }
 
   /** Reads verified blobs, and fetches those that are missing or damaged here. */
-  pourer(signal: AbortSignal): BlobStreamer {
-    return async (ref, take) => pipeBlobReader(await this.#open(ref, signal), take)
+  pourer(signal: AbortSignal, within?: BlobRef): BlobStreamer {
+    return async (ref, take) => pipeBlobReader(await this.#open(ref, signal, within), take)
   }
 
   /** Sends the verified archive of an object that was obtained. Throws MESH0501 and MESH0502. */
@@ -205,7 +187,8 @@ export class NixObjectStore {
     if (this.#lost.has(hash)) return this.findWhole(hash, signal)
     const known = await this.find(hash, signal)
     const content = known && blobOf(known.entry)
-    if (content === undefined || (await mayFetchLater(content, signal))) return known
+    if (content === undefined || (await mayFetchLater(content, signal, known && treeAround(known))))
+      return known
     return withTimeoutFallback(clock, this.findWhole(hash, signal), {
       limitMs: CHECK_MS,
       late: known,
@@ -217,9 +200,11 @@ export class NixObjectStore {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
     // The known copy is unavailable, so query the index again: the path may have been rebuilt or uploaded elsewhere.
-    const told = placeOf(hash, await this.#ask(hash))
-    if (told === undefined || told.closure.digest === known.place.entry.digest) return undefined
-    const newer = (await this.load(told.closure, signal)) && this.#known.get(hash)
+    this.#lookups.forget(hash)
+    const { decided, record } = await this.#lookups.find(hash, { isKnown: true })
+    const told = decided ?? record
+    if (told?.isDropped || told?.closure.digest === known.place.entry.digest) return undefined
+    const newer = await this.#loadObject(hash, told?.closure, signal)
     return newer && (await this.#canObtain(newer, signal)) ? newer : undefined
   }
 
@@ -293,55 +278,51 @@ export class NixObjectStore {
     path,
     place,
   }: LocatedStoreObject): Promise<{ closure: BlobRef; needs: string[] }> {
-    const own = new Map<string, StoreObject>()
-    const needs: string[] = []
-    const pending = [path]
-    for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-      if (own.has(next)) continue
-      const object = place.objects.get(next)
-      if (object === undefined) needs.push(next)
-      else {
-        own.set(next, object)
-        pending.push(...object.references)
-      }
-    }
+    const whole = reachableIn(place.objects, path)
+    const dropped = await this.#droppedAmong([...whole.own.keys()].filter((one) => one !== path))
+    const { own, needs } = dropped.size === 0 ? whole : reachableIn(place.objects, path, dropped)
     const { entry, blobs } =
       own.size === place.objects.size ? { ...place, blobs: [] } : encodeClosure(own)
     for (const [ref, bytes] of blobs) await this.#deps.store.put(bytes, ref)
-    return { closure: { digest: entry.digest, size: entry.size }, needs: [...new Set(needs)] }
+    return { closure: { digest: entry.digest, size: entry.size }, needs: [...needs] }
   }
 
-  /** Queries the coordinator. Lookups of one event loop turn are batched, since clients send a hundred at once. */
-  #ask(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
-    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
-      const hashes = new Set<string>()
-      const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
-        if (this.#question?.hashes === hashes) this.#question = undefined
-        return byHash(await this.#deps.ask([...hashes]))
-      })
-      this.#question = { hashes, answer }
-    }
-    this.#question.hashes.add(hash).add(uploadRecordKeyOf(hash))
-    return this.#question.answer
+  async #droppedAmong(paths: readonly string[]): Promise<Set<string>> {
+    const lookups = this.#lookups
+    const dropped = new Set<string>()
+    const unasked = paths.filter((path) => {
+      const recent = lookups.recent(hashPartOfPath(path))
+      if (recent?.decided?.isDropped) dropped.add(path)
+      return recent === undefined
+    })
+    await mapLimited(unasked, REFERENCES_AT_ONCE, async (path) => {
+      const { decided } = await lookups.find(hashPartOfPath(path), { isKnown: true })
+      if (decided?.isDropped) dropped.add(path)
+    })
+    return dropped
   }
 
   /** Loads a closure and caches its objects. Returns undefined if it is no longer available. */
-  load({ digest, size }: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
+  #load({ digest, size }: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     const loading = this.#loading.get(digest)
     if (loading !== undefined) return loading
-    const loaded = this.#read({ digest, size }, signal).finally(() => this.#loading.delete(digest))
+    const loaded = this.read({ digest, size }, signal)
+      .then((objects) => objects && this.#keep({ entry: { kind: 'dir', digest, size }, objects }))
+      .finally(() => this.#loading.delete(digest))
     this.#loading.set(digest, loaded)
     return loaded
   }
 
-  async #read(ref: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
+  /** Reads a closure's metadata, and nothing of its objects. Returns undefined if it is no longer available. */
+  async read(ref: BlobRef, signal: AbortSignal): Promise<Closure | undefined> {
+    const { store, obtainBlob } = this.#deps
     try {
-      const objects = await readClosure(ref, (blob, bytesMax) =>
-        this.#whole(blob, bytesMax, signal),
-      )
-      const place: StoredClosure = { entry: { kind: 'dir', ...ref }, objects }
-      await this.#keep(place)
-      return place
+      return await readClosure(ref, async (blob, bytesMax) => {
+        await obtainBlob(blob, signal, ref)
+        const bytes = await store.read(blob.digest, bytesMax)
+        if (bytes === undefined) throw new MeshError('MESH0501', `${blob.digest} is gone`)
+        return bytes
+      })
     } catch (error) {
       signal.throwIfAborted()
       // A closure that cannot be parsed must not keep its path from being uploaded or built.
@@ -350,21 +331,11 @@ export class NixObjectStore {
     }
   }
 
-  async #whole(ref: BlobRef, bytesMax: number, signal: AbortSignal): Promise<Uint8Array> {
-    await this.#deps.obtainBlob(ref, signal)
-    const bytes = await this.#deps.store.read(ref.digest, bytesMax)
-    if (bytes === undefined) throw new MeshError('MESH0501', `${ref.digest} is gone`)
-    return bytes
-  }
-
-  /** Caches and indexes all objects of a closure, because clients usually request an object's references next. */
-  async #keep(place: StoredClosure): Promise<void> {
+  /** Caches all objects of a closure, because clients usually request an object's references next. */
+  #keep(place: StoredClosure): StoredClosure {
     for (const [path, object] of place.objects)
       this.#known.setNewest(hashPartOfPath(path), { ...object, place })
-    const { digest, size } = place.entry
-    // Skip `.drv` paths: the index uses those keys for build logs.
-    const paths = [...place.objects.keys()].filter((path) => !isDerivation(path))
-    await this.#deps.index.add(paths.map((path) => ({ path, closure: { digest, size } })))
+    return place
   }
 
   /**
@@ -397,7 +368,7 @@ export class NixObjectStore {
       )
       if (discarded.includes(path)) return false
     }
-    await this.#add(place)
+    this.#add(place)
     return true
   }
 
@@ -414,9 +385,13 @@ export class NixObjectStore {
     return { entry, objects }
   }
 
-  async #add(place: StoredClosure): Promise<void> {
-    await this.#keep(place)
-    for (const path of place.objects.keys()) this.#lost.delete(hashPartOfPath(path))
+  /** Caches the objects of a closure that has just been built, uploaded or downloaded. */
+  #add(place: StoredClosure): void {
+    this.#keep(place)
+    for (const path of place.objects.keys()) {
+      this.#lost.delete(hashPartOfPath(path))
+      this.#lookups.forget(hashPartOfPath(path))
+    }
   }
 
   sizeOf(digest: Digest): Promise<number | undefined> {
@@ -441,7 +416,7 @@ export class NixObjectStore {
           await this.#deps.index.add([
             toUploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info)),
           ])
-          await this.#add(place)
+          this.#add(place)
           return object
         })
         .catch((error: unknown) => {
@@ -455,14 +430,15 @@ export class NixObjectStore {
   }
 
   /** Lists an object's files, fetching only its directories. Throws MESH0501. */
-  listing({ entry }: StoreObject, signal: AbortSignal): Promise<NarListing> {
-    return narListingOf(entry, this.pourer(signal))
+  listing(object: MaybeLocated, signal: AbortSignal): Promise<NarListing> {
+    return narListingOf(object.entry, this.pourer(signal, treeAround(object)))
   }
 
   /** Downloads an object's content into the local store. Throws MESH0501. */
-  async obtain({ path, entry }: StoreObject, signal: AbortSignal): Promise<void> {
+  async obtain(object: MaybeLocated, signal: AbortSignal): Promise<void> {
+    const { path, entry } = object
     try {
-      if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal)
+      if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal, treeAround(object))
       this.#lost.delete(hashPartOfPath(path))
     } catch (error) {
       if (hasCode(error, 'MESH0501')) this.#lost.setNewest(hashPartOfPath(path), true)
@@ -472,22 +448,35 @@ export class NixObjectStore {
 
   /** Returns the paths of the closure. */
   async built(closure: BlobRef, signal: AbortSignal): Promise<string[]> {
-    const paths = [...((await this.load(closure, signal))?.objects.keys() ?? [])]
-    for (const path of paths) this.#lost.delete(hashPartOfPath(path))
-    return paths
+    const place = await this.#load(closure, signal)
+    if (place !== undefined) this.#add(place)
+    return [...(place?.objects.keys() ?? [])]
   }
 }
 
-const byHash = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
-  new Map(found.map((object) => [hashPartOfPath(object.path), object]))
+type MaybeLocated = StoreObject & Partial<Pick<LocatedStoreObject, 'place'>>
 
-/** Returns the index entry with the object's closure. A `.drv` has it under its upload key; its own key has the log. */
-function placeOf(
-  hash: string,
-  found: ReadonlyMap<string, IndexedObject>,
-): IndexedObject | undefined {
-  const indexed = found.get(hash)
-  return indexed === undefined || isDerivation(indexed.path)
-    ? found.get(uploadRecordKeyOf(hash))
-    : indexed
+/** Nodes announce a closure, but not the objects inside it. */
+const treeAround = ({ place }: MaybeLocated): BlobRef | undefined =>
+  place && { digest: place.entry.digest, size: place.entry.size }
+
+/** Returns the objects that `root` leads to, and the references that are not among `objects`, or are in `without`. */
+function reachableIn(
+  objects: Closure,
+  root: string,
+  without?: ReadonlySet<string>,
+): { readonly own: Closure; readonly needs: ReadonlySet<string> } {
+  const own = new Map<string, StoreObject>()
+  const needs = new Set<string>()
+  const pending = [root]
+  for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
+    if (own.has(next)) continue
+    const object = without?.has(next) ? undefined : objects.get(next)
+    if (object === undefined) needs.add(next)
+    else {
+      own.set(next, object)
+      pending.push(...object.references)
+    }
+  }
+  return { own, needs }
 }

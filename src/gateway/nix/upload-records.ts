@@ -1,7 +1,7 @@
 /**
  * An upload has a second entry in the index of objects, with the signatures, deriver and content address of its narinfo.
- * The entry under the path itself cannot hold them: any closure with that path replaces it, and for a derivation it
- * names the build log.
+ * The entry under the path itself cannot hold them: it is the root's decision, and for a derivation it names
+ * the build log.
  */
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'

@@ -27,6 +27,9 @@ export function requestFromSubmission(
     ...(submission.waitLimitMs === undefined ? {} : { waitLimitMs: submission.waitLimitMs }),
     ...(submission.traceparent === undefined ? {} : { traceparent: submission.traceparent }),
     ...(submission.replacesCached === true ? { replacesCached: true } : {}),
+    ...(submission.knownFailuresMs === undefined
+      ? {}
+      : { knownFailuresMs: submission.knownFailuresMs }),
     ...(submission.partOf === undefined ? {} : { partOf: submission.partOf }),
     ...(submission.piece === undefined ? {} : { piece: submission.piece }),
     ...(submission.session === undefined ? {} : { session: submission.session }),

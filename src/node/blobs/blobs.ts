@@ -211,6 +211,18 @@ export class BlobTransfers implements AsyncDisposable {
     return await this.#obtain(entries, { ...options, hints: this.sourcesOf(peers), relay })
   }
 
+  /** Like `obtain`, for an entry that no node announces, because it lies inside `tree`. */
+  async obtainWithin(
+    entry: Entry,
+    tree: BlobRef,
+    { peers, signal }: { readonly peers: readonly PeerRecord[]; readonly signal: AbortSignal },
+  ): Promise<FetchedBytes> {
+    const { sources } = await this.#holdersOf(tree.digest, signal)
+    const hints = [...sources, ...this.sourcesOf(peers)]
+    using relay = this.#openRelay([{ kind: 'dir', ...tree }], signal)
+    return await this.#obtain([entry], { hints, relay, within: tree.digest, signal })
+  }
+
   async #obtain(
     entries: readonly Entry[],
     options: Route & TransferOptions & { readonly within?: Digest | undefined },
@@ -420,8 +432,11 @@ export class BlobTransfers implements AsyncDisposable {
     )
   }
 
-  /** Whether another node, the bucket or a mirror says that it has the blob. */
-  async isHeld({ digest, size }: BlobRef, signal: AbortSignal): Promise<boolean> {
+  /** Whether another node, the bucket or a mirror says that it has the blob. `within` is a tree that contains it. */
+  async isHeld({ digest, size }: BlobRef, signal: AbortSignal, within?: Digest): Promise<boolean> {
+    const { sources } = await this.#holdersOf(within, signal)
+    for await (const [told] of this.#sizesAt(sources, digest, { signal }))
+      if (told === size) return true
     for await (const [told] of this.#toldSizes(digest, { signal })) if (told === size) return true
     return false
   }

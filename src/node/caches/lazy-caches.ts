@@ -15,6 +15,8 @@ export interface LazyCaches extends AsyncDisposable {
   readonly index: CacheServiceDeps['cacheIndex']
   readonly get: () => Promise<CacheService>
   readonly ifOpen: () => Promise<CacheService | undefined>
+  /** Starts the keeper of a mesh's only store node. Without it, a Nix or Guix path stays on the worker that built it. */
+  readonly keepOutputs: () => void
 }
 
 /** Sets up lazy opening of the caches, and starts following the root's catalog if this node may need it. */
@@ -37,10 +39,12 @@ export async function openLazyCaches(
     catalog.follow()
     return caches
   })
+  let keepsOutputs = false
   const isNeeded = async (): Promise<boolean> => {
     const { self, current } = catalog
     if (current === undefined) return false
     const hasWork =
+      keepsOutputs ||
       current.nodes.size > 1 ||
       current.byId.size > 0 ||
       options.hasBucket ||
@@ -83,6 +87,11 @@ export async function openLazyCaches(
     index: deps.cacheIndex,
     get,
     ifOpen,
+    keepOutputs() {
+      if (keepsOutputs || !options.isStore) return
+      keepsOutputs = true
+      deps.tasks.run('start-keeper', onChange)
+    },
     async [Symbol.asyncDispose]() {
       await catalog[Symbol.asyncDispose]()
       await (await ifOpen())?.[Symbol.asyncDispose]()

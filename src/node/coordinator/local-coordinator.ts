@@ -57,6 +57,8 @@ export async function openLocalCoordinator(
   )
   const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, hello)
   await coordinator.driver.start()
+  if (!deps.hasParents && coordinator.driver.scheduler.state.paths.all().length > 0)
+    deps.tasks.run('path-index', () => coordinator.reindexPaths())
   coordinator.driver.apply({ type: 'remembered', nodes: knownNodes.read() })
   return coordinator
 }
@@ -108,6 +110,9 @@ class LocalCoordinator implements Coordinator {
 
   get reported(): CoordinatorParts['api']['reported'] {
     return this.#parts.api.reported
+  }
+  reindexPaths(): Promise<void> {
+    return this.#parts.pathAuthority.table.reindex(this.#lifetime.signal)
   }
   get requestCount(): number {
     return this.driver.scheduler.state.requests.size

@@ -2,6 +2,7 @@
  * Determines the main reason why a step waits, as a code and a sentence. Node checks are cached per job class, so this
  * is cheap enough for long job lists.
  */
+import { isCurrentStoreJob } from '../../wire/jobs/store-revision.ts'
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -207,6 +208,8 @@ export class WaitReasons {
     const missing = step.dependencies.filter((dependency) => isAwaitedBy(step, dependency))
     if (lacksPieces(step.request))
       return { class: 'lookup', text: 'its client is still sending the graph' }
+    if (missing.length === 0 && isCurrentStoreJob(step.derivation))
+      return { class: 'lookup', text: "comparing its inputs with the mesh's store paths" }
     if (missing.length === 0)
       return { class: 'lookup', text: 'asking the nodes which of its tools they have' }
     const named = missing

@@ -13,7 +13,7 @@ import type { WaitingJobs } from './waiting.ts'
 import type { Drains, ActiveDrain } from '../nodes/drains.ts'
 import type { OutputReplication } from './copies.ts'
 import type { RequestFinisher } from '../work/requests.ts'
-import { isAttemptLive, lacksPieces, type Request } from '../state/model.ts'
+import { hasWorkLeft, isAttemptLive, lacksPieces, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { OpenRequests } from '../work/open-requests.ts'
 import type { SlotProvisioner } from '../work/slot-supply.ts'
@@ -116,7 +116,7 @@ export class ChangeReconciler {
       outputReplication.repair(request)
       return
     }
-    if (lacksPieces(request) || (request.unsettledCount > 0 && !endsEarly(request))) return
+    if (lacksPieces(request) || (hasWorkLeft(request) && !endsEarly(request))) return
     if (request.failedCount > 0) requests.close(request, 'failed')
     else if (request.cancelledCount > 0) requests.close(request, stateAfterCancelledJobs(request))
     else outputReplication.settle(request)

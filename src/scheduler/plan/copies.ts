@@ -13,7 +13,7 @@ import { COPIES_WANTED, outputEntriesOf, isStore, type StoreNodes } from '../nod
 import type { RequestFinisher } from '../work/requests.ts'
 import type { StepJobLinker } from '../work/steps.ts'
 import type { OutputCopy, Event } from '../state/events.ts'
-import { executingNodeOf, type Request, type Step } from '../state/model.ts'
+import { executingNodeOf, hasWorkLeft, type Request, type Step } from '../state/model.ts'
 
 /** Stores inside subtrees are added as copy targets only until there are this many candidates. */
 const TAKERS_MAX = 256
@@ -296,7 +296,7 @@ export class OutputReplication {
   #advance(request: Request): void {
     const care = this.#storing.get(request)
     if (care === undefined) return
-    if (request.state !== 'active' || request.unsettledCount > 0) {
+    if (request.state !== 'active' || hasWorkLeft(request)) {
       this.#storing.delete(request)
       return
     }

@@ -2,8 +2,14 @@
 import type { EncodedAction } from '../../wire/jobs/action.ts'
 import type { BuildUpdate } from '../../wire/jobs/build-details.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
-import type { Digest } from '../../wire/core/digest.ts'
-import type { JournalRecord, NodeRef, RequestWire } from '../../wire/work/journal-records.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type {
+  BuildProvenance,
+  JournalRecord,
+  NodeRef,
+  RequestWire,
+} from '../../wire/work/journal-records.ts'
+import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
@@ -39,6 +45,27 @@ export interface BlobCheckResponses {
   readonly answered: ReadonlySet<string>
 }
 
+/** Asks whether closures of Nix or Guix have the mesh's content at each store path. */
+export interface PathQuestion {
+  readonly id: string
+  /** `output` is the store path of a job's output. A job's inputs have none. */
+  readonly closures: readonly (BlobRef & { readonly output?: string | undefined })[]
+  readonly built?: BuildProvenance | undefined
+  readonly isCached?: boolean
+  readonly isWanted?: boolean
+}
+
+export interface PathAnswer {
+  readonly id: string
+  /** The closure to use for each one of the question. */
+  readonly closures: readonly BlobRef[]
+  /** An output of a cache hit that has the content which an operator has dropped. */
+  readonly dropped?: string
+  /** The outputs for which the mesh keeps other contents, and those that became valid beside them. */
+  readonly refused?: readonly string[]
+  readonly mixed?: readonly string[]
+}
+
 /** A job reported from a slot. `result` is its decoded result, if the signature is valid. */
 export type ReportedDirectJob = SlotJob & { readonly result?: ActionResult | undefined }
 
@@ -71,6 +98,9 @@ export type Event =
   | { type: 'copied'; copy: string; ok: boolean; message: string; lost: ReadonlySet<Digest> }
   /** The response to a `check` effect. */
   | ({ type: 'checked'; attempt: string } & BlobCheckResponses)
+  /** The response to an `agree` effect. */
+  | ({ type: 'agreed' } & PathAnswer)
+  | { type: 'decided'; decisions: readonly PathDecision[] }
   | { type: 'looked-up'; job: string; results: readonly ActionResult[] }
   /** Results from other coordinators, for use by steps that wait for the same jobs. */
   | { type: 'found'; results: readonly ActionResult[] }
@@ -135,6 +165,8 @@ export type Effect =
   | { type: 'fact'; fact: JournalRecord }
   /** Look the key up in the cache; answer with `looked-up`. */
   | { type: 'lookup'; job: string; key: Digest }
+  /** Compare the closures with the mesh's store paths; answer with `agreed`. */
+  | { type: 'agree'; question: PathQuestion }
   /** Countersign and store the attempt's result, before this batch's journal records. */
   | { type: 'commit'; peerId: string; result: ActionResult; signed: SignedResult }
   /** The node has the outputs of an uncommitted result, which is either private or awaiting verification. */

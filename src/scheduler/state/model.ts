@@ -67,6 +67,9 @@ interface Slot {
   isRecalled: boolean
 }
 
+/** For each input closure of Nix or Guix that has other contents than the mesh, the closure to use instead. */
+export type ReplacedInputs = [Digest, BlobRef][]
+
 /** One derivation of one request. */
 export interface Step {
   /** The job id in the user interface; derived from request and derivation. */
@@ -105,6 +108,8 @@ export interface Step {
   /** Jobs of earlier runs, before a rewind. */
   readonly earlier: Job[]
   key: Digest | undefined
+  /** The input closures of its job that were replaced by ones with the mesh's contents. */
+  replacedInputs: ReplacedInputs | undefined
   outputs: Readonly<Record<string, Entry>> | undefined
   /** Names of the store nodes that have all outputs, by peer id. Tracked only for requested steps. */
   readonly stores: Map<string, string>
@@ -174,6 +179,8 @@ export interface Request {
   state: 'active' | 'done' | 'failed' | 'cancelled'
   /** Number of steps that are waiting for their inputs or for their job. */
   unsettledCount: number
+  /** Volatile: the finished steps of Nix and Guix whose outputs are being compared with the mesh's contents. */
+  readonly unagreed: Set<Step>
   failedCount: number
   cancelledCount: number
   /** A user's override of the submitted priority. */
@@ -405,6 +412,10 @@ export function isAttemptLive(attempt: Attempt): boolean {
 export function isStepUnfinished({ phase }: Pick<Step, 'phase'>): boolean {
   return phase === 'blocked' || phase === 'open'
 }
+
+/** Whether a step is unfinished, or may still get other outputs. */
+export const hasWorkLeft = ({ unsettledCount, unagreed }: Request): boolean =>
+  unsettledCount + unagreed.size > 0
 
 /** Whether the step has failed, been skipped or been cancelled. */
 export function hasEndedBadly({ phase }: Step): boolean {

@@ -6,11 +6,31 @@ import {
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Step } from './model.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { ReplacedInputs, Step } from './model.ts'
 import { missingInputsOf, withoutInputs } from './dependencies.ts'
 
 /** Returns undefined until all of the step's inputs are built. */
 export function resolveStep(step: Step): ResolvedDerivation | undefined {
+  const resolved = resolveAsSubmitted(step)
+  return resolved && withReplacedInputs(resolved, step.replacedInputs)
+}
+
+export function withReplacedInputs(
+  resolved: ResolvedDerivation,
+  replaced: ReplacedInputs = [],
+): ResolvedDerivation {
+  if (replaced.length === 0) return resolved
+  const others = new Map(replaced)
+  const inputs = Object.entries(resolved.inputs).map(([name, entry]): [string, Entry] => [
+    name,
+    entry.kind === 'dir' ? { ...entry, ...others.get(entry.digest) } : entry,
+  ])
+  return { ...resolved, inputs: Object.fromEntries(inputs) }
+}
+
+/** Like `resolveStep`, but with the inputs that the derivation names, also where its job has others. */
+export function resolveAsSubmitted(step: Step): ResolvedDerivation | undefined {
   const { derivation, request } = step
   const missing = missingInputsOf(step)
   const available =

@@ -50,6 +50,7 @@ import { makeSlot } from './make-slot.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
 import type { RequestHistory } from './request-history.ts'
+import { RecentPathDecisions } from './path-decisions.ts'
 import { hasFailedDependency } from './dependencies.ts'
 
 /** Notices kept per request; later ones are dropped. */
@@ -79,6 +80,7 @@ export class State implements RunStatistics {
   readonly comparisons = new VerificationHistory()
   readonly nodeFacts = new DurableNodeState()
   readonly images = new ImageNameTable()
+  readonly paths = new RecentPathDecisions()
   /** Sequence number of the latest `epoch` record. */
   epochSeq = 0
   /** Sequence number of the latest record that caused an attempt to be pruned. */
@@ -166,6 +168,7 @@ export class State implements RunStatistics {
       }
       case 'learnt':
         restoreRunStatistics(this, fact)
+        this.paths.add(fact.paths ?? [])
         return
       case 'evicted':
         for (const [id, { job }] of this.stoppedSlots)
@@ -323,6 +326,7 @@ export class State implements RunStatistics {
   #join(fact: Extract<JournalRecord, { type: 'joined' | 'joined-incomplete' }>): void {
     const step = this.requests.get(fact.request)?.steps.get(fact.derivation)
     if (step === undefined) return
+    if (fact.isDurable !== true) step.replacedInputs = fact.replaced
     let job = this.jobs.get(fact.job)
     if (job === undefined) {
       const resolved = resolveStep(step)
@@ -438,6 +442,7 @@ export class State implements RunStatistics {
         return
       case 'failed':
         step.failure = fact.failure
+        step.log = fact.log ?? step.log
         this.#tables.settle(step, 'failed')
         this.#tables.skipDependents(step)
         return

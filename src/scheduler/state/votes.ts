@@ -172,3 +172,6 @@ export function verificationMachineOf({
   )
   return first === undefined ? undefined : (first.machine ?? first.system)
 }
+
+/** Failures that the build itself causes. Exceeded limits and missing programs depend on the node instead. */
+export const OWN_FAILURES: readonly string[] = ['MESH0401', 'MESH0403', 'MESH0408']

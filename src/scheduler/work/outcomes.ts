@@ -5,6 +5,7 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
+import type { KnownFailures } from './known-failures.ts'
 import type { ProgramSearch } from './program-search.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import type { MissingInputHandler } from './missing-inputs.ts'
@@ -32,6 +33,7 @@ import type { SlotProvisioner } from './slot-supply.ts'
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
 interface Parts {
+  readonly knownFailures: KnownFailures
   readonly slotSupply: SlotProvisioner
   readonly programSearch: ProgramSearch
   readonly attempts: AttemptFinisher
@@ -193,6 +195,7 @@ export class AttemptOutcomeHandler {
         )
       return
     }
+    this.#parts.knownFailures.forget(job)
     // Without waiters, skip verification and store the result as unverified.
     if (job.votesWanted > 1 && job.waiters.size > 0) {
       this.#parts.verify.built(attempt, finished, result)
@@ -270,6 +273,7 @@ export class AttemptOutcomeHandler {
         logTail: outcome.logTail,
         ...keptOf(outcome),
       })
+      this.#parts.knownFailures.add(step)
     }
   }
 }

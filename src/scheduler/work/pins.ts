@@ -2,6 +2,7 @@
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { buildersWithTimes } from '../state/built-by.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
+import type { PathQuestions } from '../queue/path-questions.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { StepJobLinker } from './steps.ts'
@@ -22,6 +23,7 @@ export type AssignableResult = Pick<
 
 interface Parts {
   readonly stores: StoreNodes
+  readonly pathQuestions: PathQuestions
   readonly divergences: DivergenceRecorder
   readonly steps: StepJobLinker
 }
@@ -83,6 +85,7 @@ export class StepResultAssigner {
           if (dependent.phase === 'open' && dependent.job?.phase !== 'leased')
             this.#parts.steps.reopen(dependent)
       }
+      this.#parts.pathQuestions.askAboutOutputs(step)
       this.#parts.steps.openAll(step.dependents)
     }
   }

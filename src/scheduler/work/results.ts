@@ -3,6 +3,7 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import { latestBuildTimeWall } from '../state/built-by.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
+import type { KnownFailures } from './known-failures.ts'
 import type { StepJobLinker } from './steps.ts'
 import type { StepResultAssigner } from './pins.ts'
 import type { BuildVerifier } from './verify.ts'
@@ -27,6 +28,7 @@ interface Held {
 
 interface Parts {
   readonly directJobRecorder: DirectJobRecorder
+  readonly knownFailures: KnownFailures
   readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
   readonly steps: StepJobLinker
@@ -119,6 +121,7 @@ export class CacheHitHandler {
       this.#parts.resultAssigner.pinAll(job, few, result, true)
       this.#parts.verify.lookedUp(job, new Set(takers), result)
     }
+    if (results.length === 0) this.#parts.knownFailures.failWaiters(job)
     if (job.waiters.size === 0) return
     job.passedOver = passedOver
     job.waitingSinceMs = this.#context.eventTime.nowMs

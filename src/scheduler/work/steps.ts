@@ -6,6 +6,7 @@ import type { Userland } from '../../wire/jobs/environment.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
+import type { PathQuestions } from '../queue/path-questions.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import { secretsAllowSharing, acceptsCachedResult } from '../state/credentials.ts'
@@ -21,7 +22,7 @@ import {
   type Step,
 } from '../state/model.ts'
 import { declaredHostProgramsOf } from '../match/programs.ts'
-import { resolveStep } from '../state/resolved.ts'
+import { resolveAsSubmitted, withReplacedInputs } from '../state/resolved.ts'
 import { isAudit, isAuditJob } from '../state/votes.ts'
 import type { CacheFreshnessChecker } from './freshness.ts'
 import { bindUserland } from './bind.ts'
@@ -36,11 +37,13 @@ import {
 import { slotKindOfStep } from '../state/make-slot.ts'
 import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
 import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
+import { isOutdatedStoreBuild } from '../../wire/jobs/store-revision.ts'
 import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 interface Parts {
   readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
+  readonly pathQuestions: PathQuestions
   readonly builders: BuilderAvailability
   readonly queues: JobClassQueues
   readonly userlands: UserlandChoice
@@ -50,6 +53,8 @@ interface Parts {
 const SLICE_COST_MAX = 2_000
 const OPEN_COST = 20
 const SLICE_PAUSE_MS = 5
+const OUTDATED_NOTICE =
+  'mesh 0.5 or earlier has planned these builds of Nix or Guix, so their outputs may be wrong, and are neither cached nor served: upgrade the client and its node'
 
 /** Returns a key that is equal for steps of one job that have the same requirements. */
 const demandOf = ({ request, derivation, rebuild }: Step): string =>
@@ -101,9 +106,10 @@ export class StepJobLinker {
     const { request } = step
     if (step.phase !== 'blocked' || request.state !== 'active') return
     if (lacksPieces(request) || waitsForDependency(step)) return
-    const resolved = resolveStep(step)
-    if (resolved === undefined) return
-    const key = jobKey(resolved)
+    const resolved = resolveAsSubmitted(step)
+    const replaced = resolved && this.#parts.pathQuestions.takeInputs(step, resolved)
+    if (resolved === undefined || replaced === undefined) return
+    const key = jobKey(withReplacedInputs(resolved, replaced))
     const existing = this.#jobFor(step, key)
     const runs = allJobsOfStep(step).length
     const id = existing?.id ?? (runs === 0 ? step.id : derivedId('j', `${step.id}/${runs}`))
@@ -113,12 +119,15 @@ export class StepJobLinker {
       derivation: step.derivation.name,
       job: id,
       key,
+      ...(replaced.length > 0 && { replaced }),
     })
     const job = this.#context.state.jobs.get(id)
     if (job === undefined) return
     step.joinedMs = this.#context.eventTime.nowMs
     if (existing === undefined) {
       job.waitingSinceMs = step.joinedMs
+      if (isOutdatedStoreBuild(job.resolved) && !request.notices.includes(OUTDATED_NOTICE))
+        this.#context.notice(request, OUTDATED_NOTICE)
       if (!acceptsCachedResult(job)) this.#context.enqueue(job)
       else {
         this.#parts.lookups.begun(job)

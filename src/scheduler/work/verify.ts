@@ -30,6 +30,7 @@ import {
   firstDifferingVote,
   hasVoted,
   isAuditJob,
+  OWN_FAILURES,
   voteOf,
   votesWantedBy,
 } from '../state/votes.ts'
@@ -38,12 +39,6 @@ import { isCacheable } from '../state/credentials.ts'
 import { sandboxOfVote } from '../match/sandboxes.ts'
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
-
-/**
- * Failures caused by the build itself, which show non-reproducibility if another node succeeded. Exceeded limits and
- * missing programs depend on the node instead.
- */
-const OWN_FAILURES: readonly Failed['code'][] = ['MESH0401', 'MESH0403', 'MESH0408']
 
 interface Parts {
   readonly builders: BuilderAvailability

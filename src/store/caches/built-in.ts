@@ -84,7 +84,12 @@ export function blobsReferencedBy({ cache, blob, group, inline }: CacheEntry): {
   if (inline === undefined) return { blobs: [{ kind: 'file', ...blob }] }
   try {
     if (cache.startsWith('p')) {
-      const { path, closure } = decodeObject(NixPathIndexEntry, inline, 'indexed store path')
+      const { path, closure, isDropped } = decodeObject(
+        NixPathIndexEntry,
+        inline,
+        'indexed store path',
+      )
+      if (isDropped) return { blobs: [] }
       return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
     }
     // Entries without a `group` are tombstones and the list of invalidated results, which reference no blobs.

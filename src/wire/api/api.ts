@@ -32,6 +32,8 @@ export const Priority = z.int().min(0).max(100)
 export const QUEUE_WAIT_MS_DEFAULT = 24 * 3600 * 1000
 const WAIT_MS_MAX = 30 * 24 * 3600 * 1000
 export const WaitLimitMs = z.int().min(0).max(WAIT_MS_MAX)
+/** How long a failure counts for a request that skips known failures. */
+export const KnownFailuresMs = z.int().min(0).max(WAIT_MS_MAX)
 
 export const Submission = z.object({
   graph: GraphJson,
@@ -48,6 +50,8 @@ export const Submission = z.object({
   traceparent: Traceparent.optional(),
   /** The results of derivations with `run.cache = false` and no credentials replace the cached ones. */
   replacesCached: z.boolean().optional(),
+  /** A job whose builder has failed within this time fails at once. Older nodes ignore the field, and build. */
+  knownFailuresMs: KnownFailuresMs.optional(),
   /**
    * Adds the derivations to the open request with this id, creating it if needed. The response describes that request.
    * Older coordinators ignore the field and create an ordinary request.

@@ -1,9 +1,12 @@
 /** Messages for locating and registering Nix and Guix store objects at the coordinator. */
 import * as z from 'zod'
-import { BlobRefJson, BlobRefWire } from '../core/digest.ts'
+import { BlobRefJson, DigestHex } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
+import { PathDecision } from './path-decisions.ts'
 
 export const OBJECTS_PER_QUERY_MAX = 1_000
+/** How long a node uses the root's answer about a store path without asking again. */
+export const DECISION_CACHE_MS = 2_000
 
 /** Looks up objects by the hash part of their store paths. */
 export const NixHashQuery = z.object({
@@ -37,10 +40,9 @@ export const UploadedNarinfoFields = z.object({
 })
 export type UploadedNarinfoFields = z.infer<typeof UploadedNarinfoFields>
 
-/** The value of an entry in the built-in cache of store paths. */
-export const NixPathIndexEntry = z.object({
+/** The value of an entry in the built-in cache of store paths. Only a decision has a `content`. */
+export const NixPathIndexEntry = PathDecision.partial({ content: true }).extend({
   path: z.string(),
-  closure: BlobRefWire,
   upload: UploadedNarinfoFields.optional(),
   holders: z.array(z.string().nullable()).readonly().optional(),
   users: z.array(z.string()).readonly().optional(),
@@ -54,6 +56,10 @@ export const ObjectLocations = z.object({
         /** The listing of a closure that contains the object. */
         closure: BlobRefJson,
         upload: UploadedNarinfoFields.optional(),
+        /** Identifies the content that the root has chosen for the path. */
+        content: DigestHex.optional(),
+        /** Set if an operator has dropped that content. `closure` is then an empty directory. */
+        isDropped: z.literal(true).optional(),
       }),
     )
     .max(OBJECTS_PER_QUERY_MAX),
@@ -97,3 +103,13 @@ export const NixPathQueryResponse = z.object({
     .max(OBJECTS_PER_QUERY_MAX),
 })
 export type NixPathQueryResponse = z.infer<typeof NixPathQueryResponse>
+
+export const DropPathsRequest = z.object({
+  paths: z.array(text(512)).min(1).max(OBJECTS_PER_QUERY_MAX),
+})
+
+export const DroppedPaths = z.object({
+  /** The named paths, and the other outputs of their builds. */
+  dropped: z.array(text(512)),
+})
+export type DroppedPaths = z.infer<typeof DroppedPaths>

@@ -138,6 +138,8 @@ import { GraphJson } from '../jobs/derivation.ts'
 import { ReturnDirectJobsRequest } from '../jobs/direct.ts'
 import { Invalidation, InvalidationResponse } from '../jobs/invalidation.ts'
 import {
+  DropPathsRequest,
+  DroppedPaths,
   NixHashQuery,
   NixPathQuery,
   NixPathQueryResponse,
@@ -495,6 +497,7 @@ export const ROUTES_BY_TAG = {
   },
   'Nix and Guix': {
     'POST /api/nix/objects': post('submit', 'Locate store paths', NixPathQuery, NixPathQueryResponse),
+    'POST /api/dropped-paths': post('dropPaths', 'Drop store paths', DropPathsRequest, DroppedPaths, { audit: 'drop' }),
     'POST /api/nix/serve': post('submit', 'Run a `nix-store --serve` or `nix-daemon` session', BYTES, BYTES, {
       description:
         'The response is a sequence of frames: a u8 kind (1 stdout, 2 stderr), a u32 length (little-endian) and the bytes.',

@@ -5,7 +5,7 @@
  * Wall-clock fields are for display. Records about unknown requests or jobs are ignored.
  */
 import * as z from 'zod'
-import { Failure, Priority, WaitLimitMs } from '../api/api.ts'
+import { Failure, KnownFailuresMs, Priority, WaitLimitMs } from '../api/api.ts'
 import { BuildDescription } from '../jobs/build-details.ts'
 import { BuildReport } from '../jobs/build-report.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
@@ -15,6 +15,7 @@ import {
   DERIVATIONS_MAX,
   DerivationWire,
   GraphWire,
+  INPUTS_MAX,
   VERIFICATION_BUILDS_MAX,
 } from '../jobs/derivation.ts'
 import { Isolation, UserlandWire } from '../jobs/environment.ts'
@@ -35,6 +36,7 @@ import { CPU_OVERRIDE_MAX } from '../machines/cpu-overrides.ts'
 import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryWire } from '../core/tree.ts'
+import { PathDecision } from '../jobs/path-decisions.ts'
 import { CallerProofBytes } from '../trust/proof.ts'
 import { GRAPH_DERIVATIONS_MAX, GraphPiece } from '../jobs/graph-pieces.ts'
 
@@ -83,6 +85,8 @@ export const RequestWire = z.object({
   traceparent: Traceparent.optional(),
   /** Whether new results replace cached ones. Unsigned: older nodes drop the field and would reject the signature. */
   replacesCached: z.boolean().optional(),
+  /** A job whose builder has failed within this time fails at once. Unsigned, since older nodes drop the field. */
+  knownFailuresMs: KnownFailuresMs.optional(),
   /** The open request that this part is added to. Unsigned, since older nodes drop the field. */
   partOf: RequestId.optional(),
   /** Set if `graph` is a piece of a large one. Only for nodes with FEATURE_GRAPH_PIECES. */
@@ -185,6 +189,11 @@ const Joined = z.object({
   key: DigestBytes,
   /** Set when this record is written again because a direct job has moved to the scheduler's queue. */
   isDurable: z.boolean().optional(),
+  /** For each input closure of Nix or Guix that has other contents than the mesh, the closure that the job gets. */
+  replaced: z
+    .array(z.tuple([DigestBytes, BlobRefWire]))
+    .max(INPUTS_MAX)
+    .optional(),
 })
 
 export const JournalRecord = z.discriminatedUnion('type', [
@@ -306,6 +315,8 @@ export const JournalRecord = z.discriminatedUnion('type', [
       .max(STATISTICS_PER_RECORD_MAX),
     /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
+    /** Decisions about store paths, new ones or a snapshot. A new type of record would keep a root of 0.5 from taking over. */
+    paths: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).optional(),
     atWall: wallMs,
   }),
   /** The step got its result; the request uses these outputs from now on. */
@@ -340,6 +351,8 @@ export const JournalRecord = z.discriminatedUnion('type', [
     request: RequestId,
     derivation: DerivationName,
     failure: Failure,
+    /** Set if the failure is that of an earlier request: the log of its build. */
+    log: BlobRefWire.optional(),
   }),
   /** An output of the step was lost; its producer runs again. */
   z.object({ type: z.literal('rewound'), request: RequestId, derivation: DerivationName }),

@@ -195,6 +195,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     ).objects,
     upstreams: stack.use(new UpstreamCacheClient({ clock, log }, { urls: [], keys: [] })),
     isStrict: false,
+    isRoot: true,
     ask: async () => [],
     clock,
     sizeAtEndpoints: async () => undefined,
@@ -213,7 +214,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     // Other nodes have to read what this one announces.
     async announce(report) {
       for (const { closure } of report.objects)
-        assert(await objects.load(closure, never), 'an unreadable closure')
+        assert(await objects.read(closure, never), 'an unreadable closure')
       return { discarded: [] }
     },
   }

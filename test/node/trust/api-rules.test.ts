@@ -85,6 +85,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST renewals',
   ],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
+  dropPaths: ['POST dropped-paths'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget', 'POST nodes/check'],
   answer: ['GET oidc-providers', 'POST login-starts', 'POST logins', 'POST token-builds'],
   find: ['POST detours', 'POST hand-over-plan', 'POST node-health'],

@@ -82,6 +82,7 @@ class Root implements AsyncDisposable {
       onResult() {},
       providersOf: () => [],
       onCopy() {},
+      onAgree: () => undefined,
       onCheck() {},
       hasParents: false,
       onUplink() {},

@@ -22,6 +22,7 @@ const TABLE = `
   nameImages     .      .      x       .      .       x        x
   replaceImages  .      .      .       .      .       .        x
   drain          .      .      .       .      .       .        x
+  dropPaths      .      .      .       .      .       .        x
   slots          .      .      .       .      .       .        x
   machines       .      .      .       .      .       .        x
   readCaches     .      .      .       .      .       x        x

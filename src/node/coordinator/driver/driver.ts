@@ -27,12 +27,12 @@ import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { checkNoRedefinitions, requestForPart } from '../../../scheduler/state/destination.ts'
 import { LoadHistory } from './history.ts'
 import { JobMetrics } from './job-tally.ts'
-import { snapshotRunStatistics } from '../../../scheduler/state/run-statistics.ts'
 import type { Attempt, StepOutcome, Request, Step } from '../../../scheduler/state/model.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type {
   BlobCheckQuery,
   OutputCopy,
+  PathQuestion,
   UnrecordedRuns,
   DesiredNodeState,
   Effect,
@@ -45,7 +45,7 @@ import type { FairShareOptions } from '../../../scheduler/queue/shares.ts'
 import { lookUp, type Lookup } from './cache-lookups.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
-import { compactionFilterOf } from '../journal/compaction-filter.ts'
+import { compactionFilterOf, snapshotOf } from '../journal/compaction-filter.ts'
 import { TimelineRecorder } from './timeline.ts'
 import type { SlotJob } from '../../../wire/work/slot-leases.ts'
 import { compressInMemory } from './pack.ts'
@@ -110,6 +110,8 @@ export interface SchedulerDriverDeps {
   /** Called when the scheduler wants blobs copied or checked. They report back with `copied` and `checked` events. */
   readonly onCopy: (copy: OutputCopy) => void
   readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
+  /** Called with a question about store paths, which an `agreed` event answers. */
+  readonly onAgree: (question: PathQuestion) => void
   /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean
   /** False if other nodes cannot dial this node. */
@@ -210,8 +212,7 @@ export class SchedulerDriver {
   #compaction(): () => Promise<void> {
     const { state } = this.scheduler
     const isNeeded = compactionFilterOf(state)
-    // Append a snapshot of the run statistics, since compaction drops the journal records that they came from.
-    const learnt = [...snapshotRunStatistics(state, this.#deps.clock.wallMs())]
+    const learnt = snapshotOf(state, this.#deps.clock.wallMs())
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
 
@@ -565,6 +566,9 @@ export class SchedulerDriver {
           break
         case 'lookup':
           lookups.push(effect)
+          break
+        case 'agree':
+          this.#deps.onAgree(effect.question)
           break
         case 'desired':
           desired.add(effect.peerId)

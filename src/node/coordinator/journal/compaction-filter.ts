@@ -1,4 +1,6 @@
 /** Selects the journal records that compaction must keep to restore the same state. */
+import { recordsOfDecisions } from '../../../scheduler/state/path-decisions.ts'
+import { snapshotRunStatistics } from '../../../scheduler/state/run-statistics.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import type { JournalRecord } from '../../../wire/work/journal-records.ts'
 
@@ -21,6 +23,12 @@ export function compactionFilterOf(state: State): (fact: JournalRecord) => boole
   return (fact) => isNeeded(fact, known)
 }
 
+/** Returns the records that restore the state whose own records the filter drops. */
+export const snapshotOf = (state: State, atWall: number): JournalRecord[] => [
+  ...snapshotRunStatistics(state, atWall),
+  ...recordsOfDecisions(state.paths.all(), atWall),
+]
+
 /** Returns whether a journal record refers to something that is still in the state. */
 function isNeeded(fact: JournalRecord, state: Known): boolean {
   switch (fact.type) {
@@ -42,7 +50,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'adopted':
     case 'ended':
       return state.attempts.has(fact.attempt)
-    // Drop old snapshots of the run statistics, since compaction writes a new one.
+    // Compaction writes a new snapshot of the run statistics and of the decisions about store paths.
     case 'learnt':
       return false
     case 'drained':

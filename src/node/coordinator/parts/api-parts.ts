@@ -4,7 +4,7 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { readDirectory } from '../../blobs/read-directory.ts'
 import { saveLastCopies, blobsToPreserve } from '../blobs/last-copies.ts'
 import { MemberRateLimits } from '../calls/member-rate-limits.ts'
-import { UploadedStorePathIndex } from '../blobs/uploaded-objects.ts'
+import { UploadedStorePathIndex } from '../paths/uploaded-objects.ts'
 import { SubmissionsApi } from '../routes/submissions.ts'
 import { CoordinatorApi } from '../routes/coordinator-api.ts'
 import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
@@ -28,6 +28,7 @@ export function createApiParts(
   const { registrar } = deps.members.trust
   const { descendantRpc, trustChecker, locator, children, subtreeQueries, copying } = parts
   const { shutdownTracker, images, pulls, storePathIndex, sources, bucket, copies } = parts
+  const { pathAuthority } = parts
   const rateLimits = new MemberRateLimits({ clock, exactMs: preciseNowMs, threadMs: threadCpuMs })
   const submissions = new SubmissionsApi({
     driver,
@@ -54,8 +55,11 @@ export function createApiParts(
     copies,
     shutdownTracker,
     storePathIndex,
+    pathAuthority,
     uploads: new UploadedStorePathIndex({
       ...deps,
+      pathAuthority,
+      locator,
       audit,
       recordOf: (peerId) => descendantRpc.recordOf(peerId),
       signal,

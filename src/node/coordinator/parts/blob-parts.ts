@@ -6,7 +6,8 @@ import { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import { PromisedEntryTable } from '../blobs/promised-entries.ts'
 import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
-import { BuiltStorePathIndex } from '../blobs/built-objects.ts'
+import { StorePathAuthority } from '../paths/path-authority.ts'
+import { StorePathIndex } from '../paths/path-index.ts'
 import { ActionCacheExchange } from '../blobs/shared-results.ts'
 import { RequestSourceReplicator } from '../blobs/request-sources.ts'
 import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
@@ -15,7 +16,8 @@ import type { FleetParts } from './fleet-parts.ts'
 
 export interface BlobParts {
   readonly results: ActionCacheExchange
-  readonly storePathIndex: BuiltStorePathIndex
+  readonly pathAuthority: StorePathAuthority
+  readonly storePathIndex: StorePathIndex
   readonly sources: RequestSourceReplicator
   readonly bucket: BucketUploadDispatcher
   readonly effects: BlobEffectRunner
@@ -43,7 +45,12 @@ export function createBlobParts(
     actions,
     mayBuild: (peerId) => trustChecker.mayBuild(peerId),
   })
-  const storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver })
+  const pathAuthority = new StorePathAuthority({
+    ...{ ...deps, driver, signal, log: log.child({ component: 'store-paths' }) },
+    provide: (entry) => locator.add(entry, deps.signer.peerId),
+    onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
+  })
+  const storePathIndex = new StorePathIndex({ ...deps, driver, decisions: pathAuthority.table })
   const isStore = (peerId: string): boolean =>
     descendantRpc.recordOf(peerId)?.roles.includes('store') === true
   const sources = new RequestSourceReplicator({
@@ -94,7 +101,17 @@ export function createBlobParts(
     call: (peerId, keep, limit) => descendantRpc.keep(peerId, keep, limit),
   })
   const copies = (): ReplicationStatus => replicationStatusOf(deps, bucket)
-  return { results, storePathIndex, sources, bucket, effects, promised, leaseSets, copies }
+  return {
+    results,
+    pathAuthority,
+    storePathIndex,
+    sources,
+    bucket,
+    effects,
+    promised,
+    leaseSets,
+    copies,
+  }
 }
 
 function replicationStatusOf(

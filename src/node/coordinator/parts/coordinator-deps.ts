@@ -36,6 +36,8 @@ export interface LocalCoordinatorDeps {
   readonly actions: ActionCache
   readonly objects: ObjectIndex
   readonly storeObjects: NixObjectStore
+  /** Makes a store node copy the outputs that other nodes build, if it does not yet. */
+  readonly keepOutputs: () => void
   readonly blobs: BlobTransfers
   readonly replicator: Replicator
   readonly store: FsBlobStore

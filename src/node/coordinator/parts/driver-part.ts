@@ -5,7 +5,8 @@ import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import type { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import { auditUnrecordedJobs } from '../routes/direct-api.ts'
 import type { WorkerTrustChecker } from '../routes/builder-rules.ts'
-import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
+import type { StorePathAuthority } from '../paths/path-authority.ts'
+import type { StorePathIndex } from '../paths/path-index.ts'
 import { SchedulerDriver } from '../driver/driver.ts'
 import type { CoordinatorApi } from '../routes/coordinator-api.ts'
 import type { LocalCoordinatorDeps, CoordinatorContext } from './coordinator-deps.ts'
@@ -14,7 +15,8 @@ import type { LocalCoordinatorDeps, CoordinatorContext } from './coordinator-dep
 interface DriverTargets {
   readonly trustChecker: WorkerTrustChecker
   readonly locator: LocalBlobIndex
-  readonly storePathIndex: BuiltStorePathIndex
+  readonly pathAuthority: StorePathAuthority
+  readonly storePathIndex: StorePathIndex
   readonly effects: BlobEffectRunner
   readonly bucket: BucketUploadDispatcher
   readonly api: CoordinatorApi
@@ -40,7 +42,7 @@ export function createDriver(
     onResult: (result, peerId) => {
       const { locator, storePathIndex, bucket } = targets()
       locator.addResult(result, peerId)
-      storePathIndex.learn(result)
+      storePathIndex.learnLog(result.attempt, result.log)
       bucket.offer(result, { isNew: false })
     },
     onFailureLog: (attempt, failureLog) => targets().storePathIndex.learnLog(attempt, failureLog),
@@ -50,6 +52,7 @@ export function createDriver(
     providersOf: (digest) => targets().locator.providersOf(digest),
     onCopy: (copy) => targets().effects.copy(copy),
     onCheck: (attempt, asks) => targets().effects.check(attempt, asks),
+    onAgree: (question) => targets().pathAuthority.ask(question),
     hasParents: deps.hasParents,
     takesChildren: deps.takesChildren,
     auditShare: deps.auditShare,

@@ -16,8 +16,9 @@ import { parseStorePath } from '../../../nix/store-path.ts'
 import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
-import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
-import type { UploadedStorePathIndex } from '../blobs/uploaded-objects.ts'
+import type { StorePathAuthority } from '../paths/path-authority.ts'
+import type { StorePathIndex } from '../paths/path-index.ts'
+import type { UploadedStorePathIndex } from '../paths/uploaded-objects.ts'
 import { tokenOwnerOf, updateBuild } from './builds-api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
@@ -91,7 +92,8 @@ export interface CoordinatorApiDeps extends Pick<
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
   readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly storePathIndex: Pick<BuiltStorePathIndex, 'find'>
+  readonly storePathIndex: Pick<StorePathIndex, 'find'>
+  readonly pathAuthority: Pick<StorePathAuthority, 'drop'>
   readonly uploads: Pick<UploadedStorePathIndex, 'take'>
   readonly members: MembersApi
   readonly trustStore: () => TrustStore | undefined
@@ -411,6 +413,9 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const { hashes } = body()
     return storePathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
   },
+  'POST /api/dropped-paths': async ({ pathAuthority }, { body }) => ({
+    dropped: await pathAuthority.drop(body().paths),
+  }),
   'POST /api/object-places'({ uploads }, { body, call }) {
     const told = body()
     const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)

@@ -1,10 +1,10 @@
 /** Indexes the store objects that clients upload to any node, unless their paths exist, and audits each upload. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { NixObjectStore } from '../../../gateway/nix/store-objects.ts'
-import { encodeClosure } from '../../../nix/closure.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
@@ -15,7 +15,9 @@ import type {
 import type { BlobTransfers } from '../../blobs/blobs.ts'
 import { downloadCopier } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
+import type { StorePathAuthority } from './path-authority.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
+import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import {
   uploadRecordKeyOf,
@@ -31,7 +33,9 @@ interface UploadedObjectsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly objects: ObjectIndex
-  readonly storeObjects: Pick<NixObjectStore, 'findWhole'>
+  readonly storeObjects: Pick<NixObjectStore, 'read'>
+  readonly pathAuthority: StorePathAuthority
+  readonly locator: Pick<LocalBlobIndex, 'add'>
   readonly blobs: BlobTransfers
   readonly replicator: Replicator
   readonly self: () => PeerRecord
@@ -79,33 +83,37 @@ export class UploadedStorePathIndex {
   }
 
   async #decide(object: IndexedObject, node: string): Promise<boolean> {
-    const { objects, storeObjects, signal } = this.#deps
+    const { objects, storeObjects, pathAuthority, signal } = this.#deps
     const { path, closure, upload } = object
     const hash = hashPartOfPath(path)
-    const [[indexed], [record]] = await Promise.all([
-      objects.find([hash]),
-      objects.find([uploadRecordKeyOf(hash)]),
-    ])
     // A `.drv` path's main index entry is its build log, so the file itself is indexed only under its upload key.
     const isFile = isDerivation(path)
     if (isFile && upload === undefined) return false
+    const [indexed] = await objects.find([hash])
     if (indexed && (indexed.upload !== undefined || isDerivation(indexed.path) !== isFile))
       return false
-    const before = isFile ? record : (indexed ?? record)
-    const isPlaced = before?.closure.digest === closure.digest
-    const known =
-      before === undefined || isPlaced ? undefined : await storeObjects.findWhole(hash, signal)
-    if (known && encodeClosure(new Map([[known.path, known]])).entry.digest !== closure.digest)
-      return false
+    this.#deps.locator.add({ kind: 'dir', ...closure }, node)
+    const before = (await pathAuthority.table.load([hash]))(hash)
+    const contents = await storeObjects.read(closure, signal)
+    if (contents?.has(path) !== true) {
+      if (before !== undefined && before.isDropped !== true) return false
+      throw new MeshError('MESH0501', `the root cannot read ${path} from the node that received it`)
+    }
+    const agreed = await pathAuthority.agree({
+      closures: [{ ref: closure, objects: contents, output: path }],
+      isUpload: true,
+    })
+    if (agreed.kind === 'dropped' || agreed.refused.length > 0) return false
+    await pathAuthority.table.untilStored([hash])
+    const [record] = await objects.find([uploadRecordKeyOf(hash)])
     const first = record?.closure.digest === closure.digest ? record.upload : undefined
+    const [decided] = agreed.decisions
+    const isNew =
+      decided !== undefined && (before?.content !== decided.content || before.isDropped === true)
     // For an existing path, take only the upload's signatures: a false content address would make Nix reject the path.
-    const info = upload && (isPlaced || known ? mergeUploadSignatures(first, upload) : upload)
-    await objects.add([
-      ...(isFile || known ? [] : [{ path, closure }]),
-      ...(info ? [toUploadRecord(hash, closure, info)] : []),
-    ])
-    if (known !== undefined) return true
-    await this.#copy(object, node)
+    const info = upload && (isNew ? upload : mergeUploadSignatures(first, upload))
+    if (info !== undefined) await objects.add([toUploadRecord(hash, closure, info)])
+    if (decided !== undefined) await this.#copy(object, node)
     return true
   }
 

@@ -1,39 +1,31 @@
-/** Looks up the outputs and logs of Nix and Guix builds by the store paths that their derivations name. */
-import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
+/** Indexes the logs of Nix and Guix builds by their `.drv` paths, and answers the nodes' lookups of store paths. */
+import {
+  entryOfDecision,
+  type IndexedObject,
+  type ObjectIndex,
+} from '../../../gateway/nix/object-index.ts'
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
-import type { ActionResult } from '../../../wire/jobs/result.ts'
 import type { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { isDerivation } from '../../../nix/store-path.ts'
+import type { PathDecisionTable } from './decision-table.ts'
+import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
 /** Maximum number of users stored with a log. Other users can read the log while their requests are retained. */
 const USERS_MAX = 16
 
-interface BuiltObjectsDeps {
+interface StorePathIndexDeps {
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
+  readonly decisions: PathDecisionTable
 }
 
-export class BuiltStorePathIndex {
-  readonly #deps: BuiltObjectsDeps
+export class StorePathIndex {
+  readonly #deps: StorePathIndexDeps
 
-  constructor(deps: BuiltObjectsDeps) {
+  constructor(deps: StorePathIndexDeps) {
     this.#deps = deps
-  }
-
-  learn({ attempt, outputs, log }: ActionResult): void {
-    const { resolved } = this.#deps.driver.scheduler.state.attempts.get(attempt)?.job ?? {}
-    if (resolved?.builder !== NIX_STORE_BUILDER) return
-    const objects = Object.entries(outputs).flatMap(([name, entry]) => {
-      const path = resolved.env[name]
-      if (path === undefined || entry.kind !== 'dir') return []
-      const { digest, size } = entry
-      return { path, closure: { digest, size } }
-    })
-    void this.#deps.objects.add(objects)
-    this.learnLog(attempt, log)
   }
 
   /** Indexes the attempt's log under the derivation's store path. */
@@ -57,7 +49,19 @@ export class BuiltStorePathIndex {
     hashes: readonly string[],
     mayRead: (submitter: Submitter) => boolean,
   ): Promise<ObjectLocations> {
-    const found = await this.#deps.objects.find(hashes)
+    const { objects, decisions } = this.#deps
+    const others = (await objects.find(hashes)).filter(
+      ({ path, upload }) => upload !== undefined || isDerivation(path),
+    )
+    const taken = new Set(others.map(({ path }) => hashPartOfPath(path)))
+    const paths = hashes.filter((hash) => !taken.has(hash))
+    const lookup = await decisions.load(paths)
+    const decided = paths.flatMap((hash) => lookup(hash) ?? [])
+    await decisions.untilStored(paths)
+    const found = [
+      ...others,
+      ...decided.filter(({ path }) => !isDerivation(path)).map(entryOfDecision),
+    ]
     const isOpen = ({ path, users = [''], holders }: IndexedObject): boolean =>
       !isDerivation(path) ||
       users.some((user, at) => mayRead({ user, holder: holders?.[at] ?? undefined })) ||
@@ -66,10 +70,12 @@ export class BuiltStorePathIndex {
       isOpen(one) ? 'open' : 'withheld',
     )
     return {
-      objects: open.map(({ path, closure, upload }) => ({
+      objects: open.map(({ path, closure, upload, content, isDropped }) => ({
         path,
         closure,
         ...(upload && { upload }),
+        ...(content && { content }),
+        ...(isDropped && { isDropped }),
       })),
       ...(withheld.length === 0 ? {} : { withheld: withheld.map(({ path }) => path) }),
     }

@@ -1,0 +1,130 @@
+/** Asks the root which content each store path has. While the root does not answer, the local index stands in. */
+import { BoundedMap } from '../../base/bounded-map.ts'
+import type { Clock } from '../../base/clock.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import { isDerivation } from '../../nix/store-path.ts'
+import { DECISION_CACHE_MS, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/store-objects.ts'
+import { byHashPart, type IndexedObject, type ObjectIndex } from './object-index.ts'
+import { uploadRecordKeyOf } from './upload-records.ts'
+
+const ANSWERS_MAX = 50_000
+/** How long a lookup that the local index can answer waits for the root. After that, such lookups pause for `PAUSE_MS`. */
+const ROOT_MS = 2_000
+const PAUSE_MS = 5_000
+
+/** What the mesh has for the hash of a store path. */
+export interface PathEntries {
+  /** The root's decision. An older root gives any closure that has the path, without a `content`. */
+  readonly decided: IndexedObject | undefined
+  /** The record of an upload or of a download from an upstream cache. */
+  readonly record: IndexedObject | undefined
+}
+
+export interface PathLookupsDeps {
+  readonly clock: Clock
+  readonly index: ObjectIndex
+  /** Whether `index` has the root's decisions, so that no answer may be written to it. */
+  readonly isRoot: boolean
+  /** Queries the coordinator's index for these store path hashes. */
+  readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
+}
+
+interface Question {
+  readonly hashes: Set<string>
+  readonly answer: Promise<ReadonlyMap<string, IndexedObject>>
+}
+
+export class PathLookups {
+  readonly #deps: PathLookupsDeps
+  readonly #answers = new BoundedMap<string, PathEntries & { readonly askedAtMs: number }>(
+    ANSWERS_MAX,
+  )
+  #question: Question | undefined
+  #pausedUntilMs = Number.NEGATIVE_INFINITY
+
+  constructor(deps: PathLookupsDeps) {
+    this.#deps = deps
+  }
+
+  /** Returns the root's answer if it is at most `DECISION_CACHE_MS` old. */
+  recent(hash: string): PathEntries | undefined {
+    const answer = this.#answers.get(hash)
+    return answer && this.#deps.clock.nowMs() - answer.askedAtMs < DECISION_CACHE_MS
+      ? answer
+      : undefined
+  }
+
+  /** Makes the next lookup ask the root. */
+  forget(hash: string): void {
+    this.#answers.delete(hash)
+  }
+
+  /** A miss is never cached. Throws if the root cannot be asked, unless the path is in the local index or `isKnown`. */
+  async find(hash: string, { isKnown }: { readonly isKnown: boolean }): Promise<PathEntries> {
+    const { clock } = this.#deps
+    const recent = this.recent(hash)
+    if (recent !== undefined && (isKnown || isValid(recent))) return recent
+    const standIn = async (): Promise<PathEntries | undefined> => {
+      const local = await this.#local(hash)
+      return isKnown || local.decided || local.record ? local : undefined
+    }
+    const whilePaused = clock.nowMs() < this.#pausedUntilMs ? await standIn() : undefined
+    if (whilePaused !== undefined) return whilePaused
+    const asking = this.#ask(hash)
+    const told = await withTimeoutFallback(
+      clock,
+      asking.catch(() => undefined),
+      { limitMs: ROOT_MS, late: undefined },
+    )
+    if (told !== undefined) return told
+    this.#pausedUntilMs = clock.nowMs() + PAUSE_MS
+    return (await standIn()) ?? asking
+  }
+
+  /** An entry of 0.5 or earlier has no `content`, and may lead to a wrong result. */
+  async #local(hash: string): Promise<PathEntries> {
+    const found = await this.#deps.index.findByHash([hash, uploadRecordKeyOf(hash)])
+    const { decided, record } = entriesIn(found, hash)
+    return { decided: decided?.content === undefined ? undefined : decided, record }
+  }
+
+  async #ask(hash: string): Promise<PathEntries> {
+    const { clock, index, isRoot } = this.#deps
+    const askedAtMs = clock.nowMs()
+    const { decided, record } = entriesIn(await this.#batched(hash), hash)
+    // The root does not know of this node's downloads from upstream caches.
+    const [own] = record === undefined ? await index.find([uploadRecordKeyOf(hash)]) : []
+    const answer = { decided, record: record ?? own, askedAtMs }
+    const before = this.#answers.get(hash)?.decided
+    this.#answers.setNewest(hash, answer)
+    const isNew = decided?.content !== before?.content || decided?.isDropped !== before?.isDropped
+    if (!isRoot && isNew && decided?.content !== undefined) void index.add([decided])
+    return answer
+  }
+
+  /** Lookups of one event loop turn share a query, since clients send a hundred at once. */
+  #batched(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
+    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
+      const hashes = new Set<string>()
+      const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
+        if (this.#question?.hashes === hashes) this.#question = undefined
+        return byHashPart(await this.#deps.ask([...hashes]))
+      })
+      this.#question = { hashes, answer }
+    }
+    this.#question.hashes.add(hash).add(uploadRecordKeyOf(hash))
+    return this.#question.answer
+  }
+}
+
+const isValid = ({ decided, record }: PathEntries): boolean =>
+  decided === undefined ? record !== undefined : decided.isDropped !== true
+
+/** The entry of a `.drv` path itself names its build log. */
+function entriesIn(found: ReadonlyMap<string, IndexedObject>, hash: string): PathEntries {
+  const entry = found.get(hash)
+  return {
+    decided: entry && !isDerivation(entry.path) ? entry : undefined,
+    record: found.get(uploadRecordKeyOf(hash)),
+  }
+}

@@ -1,0 +1,130 @@
+/** Reads and stores the decisions about store paths: first in the journal, and then in the index that keepers replicate. */
+import {
+  decisionIn,
+  entryOfDecision,
+  type IndexedObject,
+  type ObjectIndex,
+} from '../../../gateway/nix/object-index.ts'
+import { uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
+import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
+import type { Closure, StoreObject } from '../../../nix/closure.ts'
+import { contentAddressOf } from '../../../nix/content-address.ts'
+import { contentIdOf } from '../../../nix/path-agreement.ts'
+import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
+import type { BlobRef } from '../../../wire/core/digest.ts'
+import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
+
+/** Entries read or written in one turn of the event loop. Each may need a signature check. */
+const BATCH = 256
+const READS_AT_ONCE = 16
+
+interface PathDecisionTableDeps {
+  readonly driver: SchedulerDriver
+  readonly objects: ObjectIndex
+  /** Reads a closure's metadata; undefined if no node has it. */
+  readonly read: (closure: BlobRef) => Promise<Closure | undefined>
+}
+
+/** Returns the current decision about a path that was loaded, given its hash part. */
+export type DecisionLookup = (hash: string) => PathDecision | undefined
+
+export class PathDecisionTable {
+  readonly #deps: PathDecisionTableDeps
+  /** The writes that are not durable yet, by the hash part of their paths. */
+  readonly #writing = new Map<string, Promise<void>>()
+
+  constructor(deps: PathDecisionTableDeps) {
+    this.#deps = deps
+  }
+
+  /** Reads the index. The lookup also sees later decisions, so that its caller can decide without a lock. */
+  async load(hashes: Iterable<string>): Promise<DecisionLookup> {
+    const { scheduler, hasParents } = this.#deps.driver
+    const { paths: recent, nodeFacts } = scheduler.state
+    // Below a root, the journal has only what this node decided while it was cut off, and the root's decisions win.
+    const stored = new Map<string, PathDecision | undefined>()
+    for (const hash of hashes) stored.set(hash, hasParents ? undefined : recent.find(hash))
+    const unknown = [...stored.keys()].filter((hash) => stored.get(hash) === undefined)
+    for (let at = 0; at < unknown.length; at += BATCH) {
+      if (at > 0) await nextTurn()
+      for (const [hash, one] of await this.#read(unknown.slice(at, at + BATCH)))
+        stored.set(hash, one)
+    }
+    return (hash) => {
+      const one = hasParents
+        ? (stored.get(hash) ?? recent.find(hash))
+        : (recent.find(hash) ?? stored.get(hash))
+      const { by = '', atWall = 0 } = one?.built ?? {}
+      const isRevoked = atWall >= (nodeFacts.revoked.get(by)?.sinceWall ?? Infinity)
+      return one && isRevoked ? { ...one, isDropped: true } : one
+    }
+  }
+
+  async #read(hashes: readonly string[]): Promise<[string, PathDecision | undefined][]> {
+    const entries = await this.#deps.objects.findByHash(
+      hashes.flatMap((hash) => [hash, uploadRecordKeyOf(hash)]),
+    )
+    return mapLimited(hashes, READS_AT_ONCE, async (hash) => {
+      const entry = entries.get(hash)
+      const record = entries.get(uploadRecordKeyOf(hash))
+      return [hash, (entry && decisionIn(entry)) ?? (await this.#implied(hash, entry, record))]
+    })
+  }
+
+  /** Returns the decision that an entry of 0.5 or earlier, or a download from an upstream cache, stands for. */
+  async #implied(
+    hash: string,
+    entry: IndexedObject | undefined,
+    record: IndexedObject | undefined,
+  ): Promise<PathDecision | undefined> {
+    const closure = (record ?? (entry && !isDerivation(entry.path) ? entry : undefined))?.closure
+    const objects = closure && (await this.#deps.read(closure))
+    const object = objects?.values().find(({ path }) => hashPartOfPath(path) === hash)
+    if (closure === undefined || objects === undefined || object === undefined) return undefined
+    if (record === undefined && mayBeBuiltWrongly(object, objects)) return undefined
+    return { path: object.path, content: contentIdOf(object), closure }
+  }
+
+  /** Resolves when the decisions about these paths are durable. */
+  async untilStored(hashes: readonly string[]): Promise<void> {
+    await Promise.all(new Set(hashes.flatMap((hash) => this.#writing.get(hash) ?? [])))
+  }
+
+  /** The decisions take effect at once. Resolves when they are durable, and never rejects. */
+  async write(decisions: readonly PathDecision[]): Promise<void> {
+    if (decisions.length === 0) return
+    const hashes = decisions.map(({ path }) => hashPartOfPath(path))
+    const writing = this.#deps.driver.applyDurably({ type: 'decided', decisions })
+    for (const hash of hashes) this.#writing.set(hash, writing)
+    await writing
+    for (const hash of hashes) if (this.#writing.get(hash) === writing) this.#writing.delete(hash)
+    await this.#index(decisions)
+  }
+
+  /** Writes the journal's decisions to the index, which may have lost its last entries in a crash or a fail-over. */
+  async reindex(signal: AbortSignal): Promise<void> {
+    const all = this.#deps.driver.scheduler.state.paths.all()
+    for (let at = 0; at < all.length; at += BATCH) {
+      if (signal.aborted) return
+      await this.#index(all.slice(at, at + BATCH))
+    }
+  }
+
+  /** The index entry of a `.drv` path names its build log. */
+  #index(decisions: readonly PathDecision[]): Promise<void> {
+    const { paths: recent } = this.#deps.driver.scheduler.state
+    return this.#deps.objects.add(
+      decisions
+        .filter(({ path }) => !isDerivation(path))
+        .map((one) => entryOfDecision(recent.find(hashPartOfPath(one.path)) ?? one)),
+    )
+  }
+}
+
+/** Only an upload lacks its references, and a hash proves the object of a download. */
+function mayBeBuiltWrongly(object: StoreObject, closure: Closure): boolean {
+  return object.references.length === 0
+    ? contentAddressOf(object) === undefined
+    : object.references.every((path) => closure.has(path))
+}

@@ -1,0 +1,39 @@
+/**
+ * The latest decisions about the contents of store paths. The index of paths has all of them, but its last writes can
+ * be lost with a leader, so the journal has these too.
+ */
+import { BoundedMap } from '../../base/bounded-map.ts'
+import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
+import { STATISTICS_PER_RECORD_MAX, type JournalRecord } from '../../wire/work/journal-records.ts'
+
+const JOURNALED_DECISIONS_MAX = 20_000
+const HASH_PART = /\/store\/(\w+)-/
+
+export class RecentPathDecisions {
+  readonly #byHash = new BoundedMap<string, PathDecision>(JOURNALED_DECISIONS_MAX)
+
+  /** Looks a decision up by the hash part of its path. */
+  find(hash: string): PathDecision | undefined {
+    return this.#byHash.get(hash)
+  }
+
+  /** Returns all decisions, oldest first. */
+  all(): PathDecision[] {
+    return [...this.#byHash.values()]
+  }
+
+  add(decisions: readonly PathDecision[]): void {
+    for (const one of decisions) this.#byHash.setNewest(HASH_PART.exec(one.path)?.[1] ?? '', one)
+  }
+}
+
+/** Returns the journal records of these decisions. */
+export function* recordsOfDecisions(
+  decisions: readonly PathDecision[],
+  atWall: number,
+): Generator<JournalRecord> {
+  for (let at = 0; at < decisions.length; at += STATISTICS_PER_RECORD_MAX) {
+    const paths = decisions.slice(at, at + STATISTICS_PER_RECORD_MAX)
+    yield { type: 'learnt', isFirst: false, estimates: [], usage: [], paths, atWall }
+  }
+}

@@ -1,0 +1,92 @@
+/** Fails a step at once if its request asks for that, and the builder of the same job has failed lately. */
+import { BoundedMap } from '../../base/bounded-map.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { isDownload } from '../../wire/jobs/derivation.ts'
+import {
+  allJobsOfStep,
+  executingNodeOf,
+  type Attempt,
+  type Job,
+  type Step,
+} from '../state/model.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
+import { OWN_FAILURES } from '../state/votes.ts'
+import { userlandSuitsStep } from '../match/userlands.ts'
+import type { StepJobLinker } from './steps.ts'
+
+const KNOWN_FAILURES_MAX = 50_000
+/** The exit codes of SIGKILL and SIGTERM, which usually come from the machine or its operator. */
+const KILLED = new Set([137, 143])
+const MACHINE_TROUBLE =
+  /No space left on device|Disk quota exceeded|Cannot allocate memory|Input\/output error|Killed signal terminated/
+
+export class KnownFailures {
+  readonly #context: SchedulerContext
+  readonly #steps: StepJobLinker
+  /** The id of the step that failed last, by job key. A failure is known for as long as its request is kept. */
+  readonly #byKey = new BoundedMap<Digest, string>(KNOWN_FAILURES_MAX)
+
+  constructor(context: SchedulerContext, steps: StepJobLinker) {
+    this.#context = context
+    this.#steps = steps
+  }
+
+  recover(): void {
+    for (const { failedCount, steps } of this.#context.state.requests.values())
+      if (failedCount > 0) for (const step of steps.loaded()) this.add(step)
+  }
+
+  add(step: Step): void {
+    const attempt = failedAttemptOf(step)
+    if (attempt !== undefined) this.#byKey.setNewest(attempt.job.key, step.id)
+  }
+
+  forget({ key }: Job): void {
+    this.#byKey.delete(key)
+  }
+
+  /** Fails those waiters of a job without a cached result that skip known failures. A retry always builds. */
+  failWaiters(job: Job): void {
+    const id = this.#byKey.get(job.key)
+    const failed = id === undefined ? undefined : this.#context.state.steps.get(id)
+    const attempt = failed && failedAttemptOf(failed)
+    if (failed?.failure === undefined || attempt === undefined) return
+    const { endedAtWall = 0, system, userland, log } = attempt
+    const ageMs = this.#context.eventTime.wallMs - endedAtWall
+    for (const step of [...job.waiters]) {
+      const { id: request, knownFailuresMs = 0 } = step.request.wire
+      if (knownFailuresMs === 0 || ageMs > knownFailuresMs || allJobsOfStep(step).length > 1)
+        continue
+      if (!userlandSuitsStep(userland, system, step)) continue
+      if (!this.#steps.isServed(step, system, userland)) continue
+      const { name } = step.derivation
+      const { code, message, logTail } = failed.failure
+      const node = executingNodeOf(attempt).name
+      const when = new Date(endedAtWall).toISOString().replace(/\.\d+Z$/, 'Z')
+      const text = `not built, since it failed on ${node} at ${when} as ${failed.id} (${code}: ${message.slice(0, 2048)})`
+      this.#context.fact({
+        type: 'failed',
+        ...{ request, derivation: name },
+        failure: {
+          job: step.id,
+          name,
+          code: 'MESH0410',
+          message: text.toWellFormed(),
+          node,
+          logTail,
+        },
+        ...(log && { log }),
+      })
+    }
+  }
+}
+
+/** Returns the step's last attempt if the builder itself failed, and would fail on any machine. */
+function failedAttemptOf({ phase, failure, job, derivation }: Step): Attempt | undefined {
+  if (phase !== 'failed' || failure === undefined || job === undefined) return undefined
+  if (derivation.network || isDownload(derivation) || job.isPrivate) return undefined
+  if (job.credentials.length > 0 || job.votes.length > 0) return undefined
+  const attempt = job.attempts.findLast(({ state }) => state === 'failed')
+  const isOwn = OWN_FAILURES.includes(failure.code) && !MACHINE_TROUBLE.test(failure.logTail)
+  return isOwn && !KILLED.has(attempt?.exitCode ?? 0) ? attempt : undefined
+}
