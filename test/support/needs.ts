@@ -98,6 +98,7 @@ export const DEBIAN_MIRROR = placeOf('MESH_TEST_DEBIAN', 'debian')
 export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
 export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
 export const GUIX = placeOf('MESH_TEST_GUIX', 'guix')
+export const COLLECTION = placeOf('MESH_TEST_COLLECTION', 'collection')
 export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
@@ -155,6 +156,11 @@ const MADE = {
     isThere: () => has(join(GUIX, 'usr/bin/guix-daemon')),
     command: `scripts/guix-userland.sh ${GUIX}`,
     after: ['mmdebstrap'],
+  },
+  'a seed and archives for Guix': {
+    isThere: () => has(join(COLLECTION, 'base.archives')),
+    command: `MESH_TEST_COLLECTION=${COLLECTION} node_modules/.bin/node scripts/guix-collection.ts`,
+    after: ['/bin/busybox', 'curl'],
   },
   'a kernel for guests': {
     isThere: () => has(join(GUEST_KERNEL, 'boot')),
