@@ -270,6 +270,7 @@ const UNUSED_CODES: readonly string[] = []
 /** The folders of test that have no counterpart in src. */
 const TEST_ONLY_FOLDERS = new Set([
   'clients',
+  'collections',
   'compat',
   'contract',
   'docs',
