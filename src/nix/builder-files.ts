@@ -28,13 +28,14 @@ export interface BuilderInvocation {
 interface Surroundings extends ReferenceGraphInputs {
   readonly store: StoreDirectory
   readonly cores: number
-  readonly proxies?: Readonly<Record<string, string>> | undefined
+  /** The values that `impureEnvVars` can have: proxy settings and secrets. Other variables are empty. */
+  readonly impureEnv?: Readonly<Record<string, string>> | undefined
 }
 
 /** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
 export function builderInvocationOf(
   derivation: StoreDerivation,
-  { store, cores, proxies = {}, ...source }: Surroundings,
+  { store, cores, impureEnv = {}, ...source }: Surroundings,
 ): BuilderInvocation {
   const directory = directoryOf(derivation, store)
   // Guix has no placeholders, structured attributes or `passAsFile`, and sets fewer variables.
@@ -76,8 +77,7 @@ export function builderInvocationOf(
     env[name] = directory
   if (fixedOutput(derivation) !== undefined) {
     if (isNix) env['NIX_OUTPUT_CHECKED'] = '1'
-    // `impureEnvVars` may name any variable, but only proxy settings are passed through; the rest are empty.
-    for (const name of impureVariables(attributes, json)) env[name] = proxies[name] ?? ''
+    for (const name of impureVariables(attributes, json)) env[name] = impureEnv[name] ?? ''
   }
   return {
     directory,

@@ -3,10 +3,15 @@ import { isAttributeTrue } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
+import { nameOf, storeBaseNameOf } from './store-path.ts'
 
 /** Whether the builder is built into the daemon instead of being a program. */
 export const hasBuiltinBuilder = ({ builder }: StoreDerivation): boolean =>
   builder.startsWith('builtin:')
+
+/** Whether the builder is one of those that download a URL. */
+export const isBuiltinDownload = ({ builder }: StoreDerivation): boolean =>
+  builder === 'builtin:fetchurl' || builder === 'builtin:download'
 
 export interface BuiltinDownload {
   readonly urls: readonly string[]
@@ -17,28 +22,39 @@ export interface BuiltinDownload {
   readonly isUnpacked: boolean
 }
 
-/** Guix's source mirror. It serves `/file/NAME/sha256/HASH`, with HASH in Nix base 32. */
+/** The source mirror for clients that could not ask Guix. It serves `/file/NAME/sha256/HASH`, with HASH in Nix base 32. */
 const KEPT = 'https://ci.guix.gnu.org/file'
 
-/** Describes a built-in download; undefined for other builders. `mirrors` is the text of Guix's mirror list. */
+/**
+ * Describes a built-in download; undefined for other builders. `mirrors` is the text of Guix's mirror list. Nix tries
+ * `mirrorUrls` before the derivation's own, and Guix after them.
+ */
 export function builtinDownloadOf(
   derivation: StoreDerivation,
   mirrors: string,
+  mirrorUrls: readonly string[] | undefined,
 ): BuiltinDownload | undefined {
   const { builder, env } = derivation
   const fixed = fixedOutput(derivation)
-  if (fixed === undefined || !['builtin:fetchurl', 'builtin:download'].includes(builder))
-    return undefined
+  if (fixed === undefined || !isBuiltinDownload(derivation)) return undefined
   const variables = new Map(env)
   const url = Buffer.from(variables.get('url') ?? '', 'latin1').toString()
   const sha256 = fixed.algorithm === 'sha256' ? fixed.hash : undefined
   // Guix writes the URL as a Scheme string or list of strings.
   const written = [...url.matchAll(/"([^"\\]+)"/g)].map(([, each = '']) => each)
-  const urls = written.length === 0 ? [url] : written.flatMap((each) => fromMirrors(each, mirrors))
-  if (builder === 'builtin:download' && sha256 !== undefined) {
-    const name = fixed.path.slice(fixed.path.lastIndexOf('/') + 34)
-    urls.push(`${KEPT}/${name}/sha256/${encodeNix32(Buffer.from(sha256, 'hex'))}`)
-  }
+  const own = written.length === 0 ? [url] : written.flatMap((each) => fromMirrors(each, mirrors))
+  const name = nameOf(storeBaseNameOf(fixed.path))
+  const kept =
+    sha256 === undefined
+      ? []
+      : [`${KEPT}/${name}/sha256/${encodeNix32(Buffer.from(sha256, 'hex'))}`]
+  const methods = variables.get('download-methods')?.split(/[()\s]+/)
+  const by = (method: string, some: readonly string[]): readonly string[] =>
+    methods?.includes(method) === false ? [] : some
+  const urls =
+    builder === 'builtin:fetchurl'
+      ? [...(mirrorUrls ?? []), ...own]
+      : [...by('upstream', own), ...by('content-addressed-mirrors', mirrorUrls ?? kept)]
   return {
     urls,
     sha256,

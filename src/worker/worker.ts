@@ -395,10 +395,13 @@ export class Worker {
     const { clock, store, hold, credentials: give } = this.#deps
     using _ = hold(inputEntriesOfAction(action))
     const askCredentials = credentialsFor(lease, { give, node: this.#options.name })
+    const fetchCredentials: JobContext['fetchCredentials'] = async () =>
+      (attempt.credentials = await askCredentials(signal))
     const context: JobContext = {
       ...{ clock, store, closures: this.#closures, node: this.#options },
       fetchInputs: () => this.#fetchInputs(attempt, action),
-      runBuilder: (builder) => this.#build(attempt, builder, askCredentials),
+      fetchCredentials,
+      runBuilder: (builder) => this.#build(attempt, builder, fetchCredentials),
     }
     return await produceOutputs(context, attempt, action)
   }
@@ -423,7 +426,7 @@ export class Worker {
   async #build(
     attempt: Attempt,
     builder: JobKindBuilder,
-    askCredentials: ReturnType<typeof credentialsFor>,
+    fetchCredentials: JobContext['fetchCredentials'],
   ): Promise<AttemptEnd> {
     const { lease, signal } = attempt
     using traced = await withTracer(this.#deps, builder.action)
@@ -432,8 +435,7 @@ export class Worker {
     // The copies in input trees fill the disk too.
     using _ = await this.#deps.admitBuild?.(0)
     using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
-    const credentials = await askCredentials(signal)
-    attempt.credentials = credentials
+    const credentials = await fetchCredentials()
     using watches = new DisposableStack()
     watches.use(await this.#deps.admitBuild?.(lease.diskBytes))
     signal.throwIfAborted()

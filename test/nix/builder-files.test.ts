@@ -21,7 +21,7 @@ function variablesOf(hash: string, attributes: Readonly<Record<string, string>>)
     inputs: new Map(),
     store: '/nix/store',
     cores: 1,
-    proxies: PROXIES,
+    impureEnv: PROXIES,
   } as const
   return builderInvocationOf(derivation, surroundings).env
 }

@@ -53,7 +53,7 @@ test('download: the fallback URL of a Guix source contains its nix32 hash', () =
   const derivation = derivationOf(GUIX, { url: `"${url}"` }, 'builtin:download')
   // As the package definition of Guix has it.
   const hash = '0ssi1wpaf7plaswqqjwigppsg5fyh99vdlb9kzl7c9lng89ndq1i'
-  assert.deepEqual(builtinDownloadOf(derivation, '')?.urls, [
+  assert.deepEqual(builtinDownloadOf(derivation, '', undefined)?.urls, [
     url,
     `https://ci.guix.gnu.org/file/hello-2.10.tar.gz/sha256/${hash}`,
   ])

@@ -5,6 +5,8 @@
  * earlier tests are preferred. So a specific row comes before that of its folder.
  */
 export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
+  'src/worker/sandbox/{log-terminal.c,store-shell.ts}': ['e2e/nix/daemons'],
+  'src/{worker/attempt/download-secrets,cli/store-graph/download-mirrors}.ts': ['e2e/nix/private'],
   'src/worker/attempt/store-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
   'src/worker/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
     'e2e/cc-validity',

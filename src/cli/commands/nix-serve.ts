@@ -10,6 +10,8 @@ import type { Context } from '../../client/invocation/context.ts'
 import { findSocket } from '../../client/remote/find-socket.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
+/** Options that the node applies, as in warm/mesh-serve.c. */
+const PASSED_OPTIONS = ['netrc', 'impure-env', 'hashed-mirror']
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2
 const PROBLEM_BYTES_MAX = 64 * 1024
@@ -21,7 +23,10 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
     socketPath: await findSocket(context, args),
     method: 'POST',
     path: pathOf('POST /api/nix/serve'),
-    headers: { 'content-type': 'application/octet-stream' },
+    headers: {
+      'content-type': 'application/octet-stream',
+      ...Object.fromEntries(PASSED_OPTIONS.map((name) => [`mesh-${name}`, [...args.all(name)]])),
+    },
   })
   const answering = new Promise<IncomingMessage>((resolve, reject) => {
     asked.once('response', resolve).once('error', reject)

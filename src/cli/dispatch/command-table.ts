@@ -23,6 +23,25 @@ const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const BUILD_LIMITS = 'limits of each build; 0 for none'
+const FOLLOW_OR_DETACH =
+  'show progress to the end (default; ^C cancels), or (-d) print the id after the upload'
+const DOWNLOAD_SECRETS = 'secrets for downloads of Nix and Guix'
+const DOWNLOAD_OPTIONS: readonly OptionSpec[] = [
+  {
+    name: 'netrc',
+    value: 'SECRET',
+    completes: 'SECRET',
+    text: 'a secret with the passwords of built-in downloads, as in .netrc',
+    sharedText: DOWNLOAD_SECRETS,
+  },
+  {
+    name: 'impure-env',
+    value: 'VAR=SECRET',
+    repeatable: true,
+    text: 'a secret for fixed-output derivations with VAR in their impureEnvVars',
+    sharedText: DOWNLOAD_SECRETS,
+  },
+]
 const ON_CACHE_FAILURE = 'if a cache of Nix or Guix fails: build from source (default), or exit 75'
 
 export const COMMANDS: readonly CommandSpec[] = [
@@ -52,11 +71,13 @@ export const COMMANDS: readonly CommandSpec[] = [
       {
         name: 'follow',
         text: 'show progress until the end (the default); ^C cancels, a closed terminal does not',
+        sharedText: FOLLOW_OR_DETACH,
       },
       {
         name: 'detach',
         short: 'd',
         text: 'print the request id and exit once the inputs are uploaded',
+        sharedText: FOLLOW_OR_DETACH,
       },
       {
         name: 'keep-going',
@@ -80,6 +101,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         sharedText: ON_CACHE_FAILURE,
       },
       { name: 'no-fallback', text: 'fail if a binary cache fails', sharedText: ON_CACHE_FAILURE },
+      ...DOWNLOAD_OPTIONS,
       {
         name: 'dry-run',
         text: 'show cache hits, downloads, jobs to build, matching nodes and expected time',
@@ -179,6 +201,13 @@ export const COMMANDS: readonly CommandSpec[] = [
       ],
     ],
     options: [
+      ...DOWNLOAD_OPTIONS,
+      {
+        name: 'hashed-mirror',
+        value: 'URL',
+        repeatable: true,
+        text: "a mirror for builtin:fetchurl, as in Nix's hashed-mirrors",
+      },
       { name: 'serve', text: 'ignored: Nix passes it' },
       { name: 'write', text: 'ignored: Nix passes it' },
       { name: 'stdio', text: 'ignored: Nix passes it' },

@@ -4,12 +4,18 @@ import { MeshError } from '../../base/errors.ts'
 import type { BuildLimits } from '../../nix/build-limits.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
+import {
+  downloadsOf,
+  parseDownloadSecrets,
+  withDownloadOptions,
+} from '../../nix/download-options.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
 import { bootstrapWarningOf } from './bootstrap-warning.ts'
+import { findMirrorUrls } from './download-mirrors.ts'
 import { StoreObjectFinder } from './find-objects.ts'
 import { openLocalGuix } from './local-guix.ts'
 import { openLocalNix } from './local-nix.ts'
@@ -25,16 +31,23 @@ interface DrvSourceOptions {
   readonly rebuilds: boolean
   /** Limits of single derivations, by their file names. */
   readonly limits?: ReadonlyMap<string, BuildLimits>
+  /** The values of `--netrc` and `--impure-env`. */
+  readonly netrc?: string | undefined
+  readonly impureEnv?: readonly string[]
 }
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds, limits }: DrvSourceOptions = { fallback: true, rebuilds: false },
+  { fallback, rebuilds, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
+    fallback: true,
+    rebuilds: false,
+  },
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
+  const secrets = parseDownloadSecrets(netrc, impureEnv)
   const { size } = new Set(paths)
   if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
@@ -48,6 +61,7 @@ export function openDrvGraphSource(
         outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
         basename(output.path),
       )
+  const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const warned = new Set<string>()
   return {
     places: [...objects.keys()],
@@ -68,11 +82,20 @@ export function openDrvGraphSource(
         warn(failure && `${failure} (--no-fallback refuses that)`)
         warn(bootstrapWarningOf(toBuild))
       }
-      const graph = await graphFromDrvFiles(
+      const planned = await graphFromDrvFiles(
         { upload, store, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )
+      const downloads = await downloadsOf(planned, ({ where = '' }) => {
+        const file = copies.get(where) ?? root + where
+        return parseDerivation(readDrvFile(file), file)
+      })
+      const mirrors = await findMirrorUrls({ context, root, warn }, downloads)
+      const graph = withDownloadOptions(planned, downloads, (one) => ({
+        ...secrets,
+        mirrorUrls: mirrors.get(one),
+      }))
       const derivations = graph.derivations.map((derivation) => ({
         ...derivation,
         run: { ...derivation.run, ...limits?.get(basename(derivation.where ?? '')) },

@@ -31,6 +31,8 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   const options = {
     fallback: args.flag('fallback') || !args.flag('no-fallback'),
     rebuilds: Number(args.text('verify')) > 1,
+    netrc: args.text('netrc'),
+    impureEnv: args.all('impure-env'),
   }
   if (flakes.length > 0) {
     const { evaluateFlakes } = await import('../store-graph/flakes.ts')
@@ -56,6 +58,10 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
       )
     }
   }
+  if (options.netrc !== undefined || options.impureEnv.length > 0)
+    throw new MeshError('MESH0002', 'mesh submit: --netrc and --impure-env are for Nix and Guix', {
+      hints: ['a derivation file names its secrets in run.credentials'],
+    })
   const file =
     text === undefined
       ? await readGraphFile(context, args.operand(0))

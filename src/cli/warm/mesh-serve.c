@@ -187,6 +187,19 @@ static int pass_output(int daemon)
 	return 1;
 }
 
+/* Sends each occurrence of the options that the node applies as a header, such as `mesh-netrc: VALUE`. */
+static void pass_options(int daemon, char **arguments)
+{
+	static const char *const names[] = {"--netrc", "--impure-env", "--hashed-mirror"};
+	for (; *arguments != NULL; arguments++)
+		for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+			size_t length = strlen(names[i]);
+			if (strcspn(*arguments, "=") != length || strncmp(*arguments, names[i], length)) continue;
+			const char *value = option(arguments, names[i]);
+			dprintf(daemon, "mesh-%s: %.*s\r\n", names[i] + 2, (int)strcspn(value, "\r\n"), value);
+		}
+}
+
 int main(int count, char **arguments)
 {
 	signal(SIGPIPE, SIG_IGN);
@@ -199,8 +212,10 @@ int main(int count, char **arguments)
 	}
 	static const char request[] =
 		"POST /api/nix/serve HTTP/1.1\r\nhost: mesh\r\ncontent-type: application/octet-stream\r\n"
-		"transfer-encoding: chunked\r\nconnection: close\r\n\r\n";
+		"transfer-encoding: chunked\r\nconnection: close\r\n";
 	write_all(daemon, request, sizeof request - 1);
+	pass_options(daemon, arguments + (count > 0));
+	write_all(daemon, "\r\n", 2);
 	read_answer(daemon);
 	/* Poll stdout and stderr for errors to detect that Nix was killed, since a build may be silent for hours. */
 	struct pollfd ends[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = daemon, .events = POLLIN},

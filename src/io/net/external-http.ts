@@ -5,7 +5,7 @@
  */
 import type { LookupFunction } from 'node:net'
 import { createSecureContext, getCACertificates, type SecureContext } from 'node:tls'
-import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
+import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors, util } from 'undici'
 import { noProxyNetworks } from './no-proxy-networks.ts'
 
 /** Maximum number of redirects, as in the global `fetch`. */
@@ -64,9 +64,17 @@ export function openAgent(url: string, options: OutwardOptions): Dispatcher {
 const variable = (name: string): string | undefined =>
   process.env[name] ?? process.env[name.toUpperCase()]
 
-/** Like `openAgent`, but follows redirects and sends the URL's credentials. */
-export function openRedirectingAgent(url: string, options: OutwardOptions): Dispatcher {
+/** Logins by host name. */
+export type Logins = ReadonlyMap<string, { readonly user: string; readonly password: string }>
+
+/** Like `openAgent`, but follows redirects and sends the URL's credentials. With `logins`, it serves one request. */
+export function openRedirectingAgent(
+  url: string,
+  options: OutwardOptions,
+  logins?: Logins,
+): Dispatcher {
   const agent = openAgent(url, options).compose(
+    ...(logins === undefined ? [] : [loginInterceptor(url, logins)]),
     interceptors.redirect({ maxRedirections: REDIRECTIONS_MAX }),
   )
   const authorization = authorizationIn(url)
@@ -78,12 +86,31 @@ export function openRedirectingAgent(url: string, options: OutwardOptions): Disp
   })
 }
 
+/** Runs for each step of a redirect, so that a host gets only its own login, and none in clear after a step with TLS. */
+function loginInterceptor(url: string, logins: Logins): Dispatcher.DispatcherComposeInterceptor {
+  let wasEncrypted = false
+  return (dispatch) => (request, handler) => {
+    const { protocol, hostname } = new URL(request.origin ?? url)
+    const login = logins.get(hostname.replaceAll(/^\[|\]$/g, ''))
+    wasEncrypted ||= protocol === 'https:'
+    if (login === undefined || (wasEncrypted && protocol !== 'https:'))
+      return dispatch(request, handler)
+    const given = Array.isArray(request.headers)
+      ? util.parseHeaders(request.headers)
+      : request.headers
+    const headers = Object.assign({ authorization: basic(login.user, login.password) }, given)
+    return dispatch({ ...request, headers }, handler)
+  }
+}
+
+const basic = (user: string, password: string): string =>
+  `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`
+
 /** Returns the Basic authorization header for a URL such as `https://user:password@mirror.lan/`. */
 function authorizationIn(url: string): string | undefined {
   const { username, password } = new URL(url)
   if (username === '' && password === '') return undefined
-  const text = `${decodeURIComponent(username)}:${decodeURIComponent(password)}`
-  return `Basic ${Buffer.from(text).toString('base64')}`
+  return basic(decodeURIComponent(username), decodeURIComponent(password))
 }
 
 /** Hides the password, or else the user name, which some servers take as a token. */

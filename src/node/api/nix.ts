@@ -7,6 +7,7 @@ import { writeAndFlush } from '../../io/async/drained.ts'
 import { followBuild } from '../../gateway/nix/follow-build.ts'
 import type { ServeDeps } from '../../gateway/nix/session.ts'
 import type { PromisedBlobs } from '../../gateway/promised-blobs.ts'
+import { withSessionDownloads } from '../../gateway/nix/session-downloads.ts'
 import { pathKeeperOf } from '../../gateway/nix/session-objects.ts'
 import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
@@ -118,8 +119,14 @@ export function addNixRoutes(
     const blobs = promised.open()
     const keep = pathKeeperOf(objects, blobs)
     const requests = requestsOf(request)
-    const build: ServeDeps['build'] = (submission, observer) =>
-      followBuild({ clock, random, objects, keep, requests }, submission, observer)
+    const build: ServeDeps['build'] = async (submission, observer) => {
+      const graph = await withSessionDownloads(store, submission.graph, request.headers)
+      return followBuild(
+        { clock, random, objects, keep, requests },
+        { ...submission, graph },
+        observer,
+      )
+    }
     const dryRun: ServeDeps['dryRun'] = (graph) =>
       callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, {
         body: { graph: GraphJson.parse(graph) },

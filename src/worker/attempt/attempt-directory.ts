@@ -55,7 +55,7 @@ export function makeWritableDirectory(
     chownSync(path, owner.uid, owner.gid)
 }
 
-/** Writes the initial files of a Nix or Guix builder, and makes its /tmp world-writable. */
+/** Writes the initial files of a Nix or Guix builder, and gives its /tmp and store their modes. */
 function writeFiles(
   { directory }: BuildSpec,
   { files }: NixStoreSpec,
@@ -64,6 +64,7 @@ function writeFiles(
   // The builder can make setuid files, and open its own directories to everybody. It cannot reach this one.
   chmodSync(directory, 0o700)
   chmodSync(join(directory, 'tmp'), 0o1777)
+  chmodSync(join(directory, 'out'), 0o1775)
   for (const [name, content] of Object.entries(files)) {
     const path = join(directory, 'work', name)
     writeFileSync(path, content, { mode: 0o644, flag: 'wx' })

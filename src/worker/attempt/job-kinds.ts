@@ -1,16 +1,22 @@
 /** Decides how a worker produces the outputs of each kind of job: sources, commands, and objects of Nix and Guix. */
 import type { Clock } from '../../base/clock.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from './attempt.ts'
-import { invalidActionFailure } from './outcomes.ts'
+import { failedOutcome, invalidActionFailure } from './outcomes.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { storeOutputs, type Outputs } from './results.ts'
 import { obtainSource, type SourceDownloadResult } from './source.ts'
-import { parseNixAction, actionWithStorePaths, nixBuilderCommand } from './store-build.ts'
+import {
+  parseNixAction,
+  actionWithStorePaths,
+  nixBuilderCommand,
+  type NixBuild,
+} from './store-build.ts'
 import { hasBuiltinBuilder } from '../../nix/download.ts'
 import { runBuiltinDownload } from './store-download.ts'
 import { fetchNixObjects } from './store-fetch.ts'
@@ -30,6 +36,8 @@ export interface JobContext {
     readonly proxies?: Readonly<Record<string, string>>
   }
   fetchInputs(): Promise<void>
+  /** For a job without a builder. `runBuilder` fetches them itself. */
+  readonly fetchCredentials: () => Promise<BuildSpec['credentials']>
   runBuilder(builder: JobKindBuilder): Promise<AttemptEnd>
 }
 
@@ -72,12 +80,28 @@ export async function produceOutputs(
   if (build === undefined) return context.runBuilder(commandBuilder(context, attempt, action))
   if (build.kind === 'fetch')
     return endOfDownload(await fetchNixObjects(context, attempt, action, build))
+  try {
+    return await buildStoreObjects(context, attempt, action, build)
+  } catch (error) {
+    // No other worker could start this builder either.
+    if (!hasCode(error, 'MESH0203')) throw error
+    return attemptEndWithoutOutputs(failedOutcome('MESH0406', messageOf(error), 127))
+  }
+}
+
+async function buildStoreObjects(
+  context: JobContext,
+  attempt: Attempt,
+  action: Action,
+  build: NixBuild,
+): Promise<AttemptEnd> {
   if (hasBuiltinBuilder(build.derivation))
     return endOfDownload(await runBuiltinDownload(context, attempt, build))
   return context.runBuilder({
     action: actionWithStorePaths(action, build),
-    command: ({ jobs }) => nixBuilderCommand(build, jobs, context.node),
-    storeOutputs: () => storeNixOutputs(context.store, build, attempt.directory),
+    command: ({ jobs, credentials }) =>
+      nixBuilderCommand(build, jobs, { ...context.node, credentials }),
+    storeOutputs: () => storeNixOutputs(context.store, build, attempt),
   })
 }
 

@@ -13,6 +13,8 @@ import {
   METADATA_FILE_BYTES_MAX,
   type Closure,
 } from '../../nix/closure.ts'
+import { fixedOutput } from '../../nix/derivation-hash.ts'
+import { downloadOptionsIn, type DownloadOptions } from '../../nix/download-options.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { isDerivation, parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
@@ -25,6 +27,7 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
+import { secretVariablesOf } from './download-secrets.ts'
 import { parseNarInfoList } from './store-fetch.ts'
 import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -40,6 +43,8 @@ export interface NixBuild extends ReferenceGraphInputs {
   readonly existing: Closure
   /** The files that another job has checked out for `builtin:git-download`. */
   readonly checkout: Entry | undefined
+  /** Empty unless the output is fixed. */
+  readonly download: DownloadOptions
 }
 
 /** A job that fetches existing store objects instead of building them. */
@@ -55,7 +60,7 @@ export interface NixFetchJob {
  */
 export async function parseNixAction(
   closures: ClosureCache,
-  { argv, inputs }: Action,
+  { argv, inputs, env }: Action,
 ): Promise<NixBuild | NixFetchJob | undefined> {
   if (argv[0] !== NIX_STORE_BUILDER) return undefined
   let derivation: StoreDerivation | undefined
@@ -93,6 +98,7 @@ export async function parseNixAction(
       derivation.outputs.map(({ path }) => path).filter((path) => known.has(path)),
     ),
     checkout,
+    download: downloadOptionsIn(fixedOutput(derivation) === undefined ? {} : env),
     inputs: objects,
     outputsOf: await outputsIn(closures, objects),
   }
@@ -132,19 +138,23 @@ export const actionWithStorePaths = (
 
 /** Returns the builder's command for `cores` CPUs. Throws MESH0203 for values that cannot be passed to it. */
 export function nixBuilderCommand(
-  { derivation, inputs, outputsOf, store }: NixBuild,
+  { derivation, inputs, outputsOf, store, download }: NixBuild,
   cores: number,
   {
     proxies,
     features = [],
-  }: { readonly proxies?: Readonly<Record<string, string>>; readonly features?: readonly string[] },
+    credentials,
+  }: Pick<BuildSpec, 'credentials'> & {
+    readonly proxies?: Readonly<Record<string, string>>
+    readonly features?: readonly string[]
+  },
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
   const { argv, env, directory, files } = builderInvocationOf(derivation, {
     inputs,
     outputsOf,
     store,
     cores,
-    proxies,
+    impureEnv: { ...proxies, ...Object.fromEntries(secretVariablesOf(download, credentials)) },
   })
   return {
     argv,

@@ -12,6 +12,8 @@ import { decompressArchive } from '../../store/decompress-archive.ts'
 import { isDigest } from '../../wire/core/digest.ts'
 import { fetchSource } from '../inputs/builtin-fetch.ts'
 import type { Attempt } from './attempt.ts'
+import type { BuildSpec } from '../executor/executor.ts'
+import { loginsOf } from './download-secrets.ts'
 import { failedOutcome } from './outcomes.ts'
 import { sourceDownloadOutcome, type SourceDownloadResult } from './source.ts'
 import type { NixBuild } from './store-build.ts'
@@ -22,23 +24,25 @@ const MIRRORS_BYTES_MAX = 1024 * 1024
 interface Deps {
   readonly clock: Clock
   readonly store: BlobStore
+  readonly fetchCredentials: () => Promise<BuildSpec['credentials']>
 }
 
 export async function runBuiltinDownload(
-  { clock, store }: Deps,
+  deps: Deps,
   attempt: Attempt,
   build: NixBuild,
 ): Promise<SourceDownloadResult> {
+  const { clock, store } = deps
   const { directory } = attempt
   const { derivation, checkout } = build
   const startedMs = clock.nowMs()
   const place = join(directory, 'out', basename(derivation.outputs[0]?.path ?? ''))
   await mkdir(join(directory, 'out'))
   if (checkout === undefined) {
-    const failure = await downloadTo({ clock, store }, attempt, build, place)
+    const failure = await downloadTo(deps, attempt, build, place)
     if (failure !== undefined) return failure
   } else await materialize(blobReadFunctionOf(store), checkout, place)
-  const stored = await storeNixOutputs(store, build, directory)
+  const stored = await storeNixOutputs(store, build, attempt)
   if (stored.kind !== 'stored') return stored
   const usage = { wallMs: Math.round(clock.nowMs() - startedMs), cpuMs: 0, maxRssBytes: 0 }
   return { ...stored, usage }
@@ -46,14 +50,18 @@ export async function runBuiltinDownload(
 
 /** Downloads the derivation's output to `place`. Returns the failure, if any. */
 async function downloadTo(
-  { clock, store }: Deps,
+  { clock, store, fetchCredentials }: Deps,
   attempt: Attempt,
   build: NixBuild,
   place: string,
 ): Promise<SourceDownloadResult | undefined> {
   const { directory, signal } = attempt
   const { derivation } = build
-  const download = builtinDownloadOf(derivation, await mirrorsOf(store, build))
+  const download = builtinDownloadOf(
+    derivation,
+    await mirrorsOf(store, build),
+    build.download.mirrorUrls,
+  )
   if (download === undefined)
     return failedOutcome('MESH0406', `the builder ${derivation.builder} is not known here`, 127)
   const source = join(directory, 'source')
@@ -61,6 +69,7 @@ async function downloadTo(
   const options = {
     urls,
     mirrors: [],
+    logins: loginsOf(build.download, await fetchCredentials()),
     sha256: isDigest(sha256) && !isUnpacked ? sha256 : undefined,
     path: isUnpacked ? source : place,
     signal,
@@ -70,7 +79,7 @@ async function downloadTo(
   if (isUnpacked) {
     const archive = decompressArchive(
       createReadStream(source),
-      urls[0]?.endsWith('.xz') === true ? 'xz' : 'none',
+      urls.at(-1)?.endsWith('.xz') === true ? 'xz' : 'none',
     )
     await materialize(
       blobReadFunctionOf(store),

@@ -15,6 +15,9 @@ import { hashOf } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { pipeBlob } from '../../store/read-blob.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import { findSecretIn } from '../credentials/find-secret.ts'
+import type { Attempt } from './attempt.ts'
+import { secretVariablesOf } from './download-secrets.ts'
 import { failedOutcome, type FailedOutcome } from './outcomes.ts'
 import { storeOutput, type Outputs } from './results.ts'
 import type { NixBuild } from './store-build.ts'
@@ -22,8 +25,8 @@ import type { NixBuild } from './store-build.ts'
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeNixOutputs(
   blobs: BlobStore,
-  { derivation, inputs, existing, store }: NixBuild,
-  directory: string,
+  { derivation, inputs, existing, store, download }: NixBuild,
+  { directory, credentials }: Attempt,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
   const missing = derivation.outputs.filter(({ path }) => !made.has(basename(path)))
@@ -31,6 +34,16 @@ export async function storeNixOutputs(
     const names = missing.map(({ name, path }) => `$${name} (${path})`).join(', ')
     return failedOutcome('MESH0403', `the builder ended with 0 but did not create ${names}`, 1)
   }
+  const leaked = await findSecretIn(
+    join(directory, 'out'),
+    secretVariablesOf(download, credentials),
+  )
+  if (leaked !== undefined)
+    return failedOutcome(
+      'MESH0408',
+      `its output contains the secret of $${leaked}, and is not stored`,
+      1,
+    )
   const paths = new Map(
     [...inputs.keys(), ...derivation.outputs.map(({ path }) => path)].map((path) => [
       hashOf(basename(path)),

@@ -6,7 +6,7 @@ import { request } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { decodeContentEncoding } from '../../store/http-body.ts'
-import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
+import { openRedirectingAgent, withoutPassword, type Logins } from '../../io/net/external-http.ts'
 import { awaitWithTimeout, withStallLimit } from '../../store/stall-limit.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
 
@@ -35,6 +35,7 @@ export async function fetchSource(
   options: {
     readonly urls: readonly string[]
     readonly mirrors: readonly string[]
+    readonly logins?: Logins
     /** The expected digest. Undefined if the caller verifies the download. */
     readonly sha256: Digest | undefined
     readonly path: string
@@ -101,12 +102,13 @@ async function fetchOne(
     signal,
     clock,
     silenceMs,
-  }: Wanted & { readonly clock: Clock; readonly silenceMs: number },
+    logins,
+  }: Wanted & { readonly logins?: Logins; readonly clock: Clock; readonly silenceMs: number },
 ): Promise<{ readonly got: Digest } | { readonly error: string }> {
   const { protocol } = new URL(url)
   if (protocol !== 'http:' && protocol !== 'https:')
     return { error: `${protocol} is not fetched, only http: and https:` }
-  const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS })
+  const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS }, logins)
   const silence = (): Error => new Silence(`sent nothing for ${silenceMs / 1000} s`)
   try {
     const asking = request(url, {

@@ -45,7 +45,8 @@ export function encodeSandboxSpec(
       ...['upper', join(spec.directory, 'out')],
       ...['scratch', join(spec.directory, OVERLAY_SCRATCH)],
     )
-  for (const { name, value } of spec.credentials ?? [])
+  // A builder of Nix or Guix has its secrets in variables, and no directory for them.
+  for (const { name, value } of spec.store === undefined ? (spec.credentials ?? []) : [])
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {
     if (spec.store.allowsNamespaces === true) words.push('namespaces')

@@ -28,7 +28,10 @@ const isInStore = (path: string): boolean =>
   STORE_DIRECTORIES.some((directory) => path.startsWith(`${directory}/`))
 
 /** Returns the mounts that provide `/bin/sh` and its dependencies. It is a file: a link would reveal a store path. */
-export function binShMountsFor({ argv: [builder = ''], inputs }: BuildSpec): readonly Place[] {
+export function binShMountsFor({
+  argv: [builder = ''],
+  inputs,
+}: Pick<BuildSpec, 'argv' | 'inputs'>): readonly Place[] {
   const from = SHELLS.test(builder) ? findInputFile(inputs, builder) : undefined
   return from === undefined ? ownShell() : [{ kind: 'file', from, at: PLACE }]
 }

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
-import { createServer as createProxy } from 'node:http'
+import { createServer as createProxy, type RequestListener } from 'node:http'
 import { constants, createSecureServer } from 'node:http2'
 import { createServer } from 'node:https'
 import { connect, type Server } from 'node:net'
@@ -100,6 +100,35 @@ test(
       assert.doesNotMatch(messageOf(error), /Node\.js/)
       return true
     })
+
+    await context.test(
+      'each step of a redirect gets the login of its host, but none in clear after TLS',
+      async (t) => {
+        const seen: (string | undefined)[] = []
+        const steps: string[] = []
+        const redirect: RequestListener = ({ headers }, response) => {
+          seen.push(headers.authorization && atob(headers.authorization.replace('Basic ', '')))
+          const location = steps.shift()
+          response.writeHead(location ? 302 : 200, location ? { location } : {}).end()
+        }
+        const plain = `http://127.0.0.1:${await portOf(t, createProxy(redirect))}/`
+        const encrypted = await portOf(t, createServer(tls, redirect))
+        steps.push(
+          `${plain}a`,
+          `https://localhost:${encrypted}/`,
+          `https://127.0.0.1:${encrypted}/`,
+          `${plain}b`,
+        )
+        const logins = new Map([
+          ['127.0.0.1', { user: 'ann', password: 'one' }],
+          ['localhost', { user: 'bob', password: 'two' }],
+        ])
+        const dispatcher = openRedirectingAgent(plain, { connectMs: 10_000 }, logins)
+        t.after(() => dispatcher.destroy())
+        await (await request(plain, { dispatcher, headers: { accept: '*/*' } })).body.dump()
+        assert.deepEqual(seen, ['ann:one', 'ann:one', 'bob:two', 'ann:one', undefined])
+      },
+    )
 
     await context.test(
       'networks in no_proxy and an empty https_proxy bypass the proxy',

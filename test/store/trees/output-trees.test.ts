@@ -35,3 +35,21 @@ test('an output leaves intact files of the store in place, and replaces changed 
   )
   for (const text of texts) assert.equal(readFileSync(await pathOf(text), 'utf8'), text)
 })
+
+test('an output that may not move shares no inode with the store, and no mode', async () => {
+  using directory = temporaryDirectory()
+  await using store = await openFsBlobStore(
+    { clock: systemClock(), log },
+    { directory: join(directory.path, 'store') },
+  )
+  const path = mkdtempSync(join(directory.path, 'out'))
+  writeFileSync(join(path, 'su'), 'su')
+  chmodSync(join(path, 'su'), 0o6755)
+  await store.putTree(path, { move: false })
+  const stored = statSync((await store.pathOf(sha256('su'), true)) ?? assert.fail())
+  assert.equal(stored.mode & 0o7777, 0o555)
+  assert.deepEqual(
+    [statSync(join(path, 'su')).nlink, readFileSync(join(path, 'su'), 'utf8')],
+    [1, 'su'],
+  )
+})

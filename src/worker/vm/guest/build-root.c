@@ -83,7 +83,8 @@ static void make_root(const struct spec *spec)
 		make_owned(spec->scratch, 0700);
 		mount_overlay("build/out", spec->overlay, spec->upper, spec->scratch);
 	}
-	if (access(SHARE "/credentials", F_OK) == 0) bind_at(root, SHARE "/credentials", "/build/credentials", S_IFDIR);
+	if (spec->daemon == NO_DAEMON && access(SHARE "/credentials", F_OK) == 0)
+		bind_at(root, SHARE "/credentials", "/build/credentials", S_IFDIR);
 	bind_at(root, "/dev/pts", "/dev/pts", S_IFDIR);
 	mount_new("tmpfs", "dev/shm", MS_NOSUID | MS_NODEV, "mode=1777");
 	mount_new("proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL);
