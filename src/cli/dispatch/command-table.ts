@@ -24,7 +24,7 @@ const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const BUILD_LIMITS = 'limits of each build; 0 for none'
 const FOLLOW_OR_DETACH =
-  'show progress to the end (default; ^C cancels), or (-d) print the id after the upload'
+  'show progress to the end (default; ^C cancels), or (-d) exit after the upload'
 const DOWNLOAD_SECRETS = 'secrets for downloads of Nix and Guix'
 const DOWNLOAD_OPTIONS: readonly OptionSpec[] = [
   {

@@ -146,6 +146,7 @@ test(
     })
     const env = {
       PATH: `${dirname(process.execPath)}:/usr/bin`,
+      MESH_WARM: '0',
       MESH_SOCKET: node.file.socket,
       NIX_CONFIG: 'substitute = false',
       GUIX_BUILD_OPTIONS: '--no-substitutes',
@@ -200,7 +201,7 @@ test(
           assert.equal(failure === undefined, own.code === 0, JSON.stringify(failure))
           if (own.code !== 0) return
           const paths = [machine.root + own.stdout.trim(), join(results, daemon, name)]
-          execFileSync('diff', ['-r', ...paths], { stdio: 'inherit' })
+          execFileSync('/bin/busybox', ['diff', '-r', ...paths], { stdio: 'inherit' })
         })
     }
   },

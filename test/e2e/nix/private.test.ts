@@ -71,6 +71,7 @@ test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) =
       MESH,
       ['submit', '-k', '--json', ...names.map((name) => nix.root + drv(name)), ...args],
       {
+        MESH_WARM: '0',
         MESH_SOCKET: node.file.socket,
       },
     )
@@ -134,6 +135,7 @@ test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) =
 
   await t.test("the user's hashed mirrors get the requests that Nix sends", async () => {
     const env = {
+      MESH_WARM: '0',
       MESH_SOCKET: node.file.socket,
       NIX_CONFIG: `substitute = false\nhashed-mirrors = ${servers.url}/gone/ ${servers.url}/hashed`,
     }
@@ -214,6 +216,7 @@ test(
       `${MESH} submit --json --netrc netrc -o /tmp/result ${drvs.join(' ')}`,
       {
         PATH: `${dirname(process.execPath)}:/usr/bin`,
+        MESH_WARM: '0',
         MESH_SOCKET: node.file.socket,
         GUIX_BUILD_OPTIONS: '--no-substitutes',
       },
