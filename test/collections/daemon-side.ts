@@ -24,6 +24,8 @@ export const startBuilder = (root: string, within: readonly string[]): Promise<G
     shared: [COLLECTION],
     daemonArgs: [
       ...['--no-substitutes', '--cache-failures', '--log-compression=none'],
+      // Otherwise equal files of an input are hard links, and relocate.sh patches perl twice.
+      '--disable-deduplication',
       `--max-jobs=${availableParallelism()}`,
     ],
   })
