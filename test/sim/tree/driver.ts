@@ -164,6 +164,7 @@ export class Driver {
           this.#onEffect(effect)
           break
         case 'fact':
+        case 'agree':
         case 'commit':
         case 'found':
         case 'unrecorded':

@@ -16,7 +16,7 @@ import {
   type Offer,
   type OfferedClosure,
 } from '../../../nix/path-agreement.ts'
-import { hashPartOfPath } from '../../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.ts'
 import type { BlobStore } from '../../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
@@ -222,7 +222,10 @@ export class StorePathAuthority {
     const { clock, signal } = this.#deps
     const named = await this.table.load(paths.map(hashPartOfPath))
     const unknown = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
-    if (unknown !== undefined) throw new MeshError('MESH0601', `the mesh has no ${unknown}`)
+    if (unknown !== undefined)
+      throw new MeshError('MESH0601', `the mesh has no ${unknown}`, {
+        hints: isDerivation(unknown) ? ['name an output of the derivation'] : [],
+      })
     const siblings = paths.flatMap((path) => named(hashPartOfPath(path))?.siblings ?? [])
     const hashes = [...new Set([...paths, ...siblings].map(hashPartOfPath))]
     const lookup = await this.table.load(hashes)
