@@ -20,8 +20,10 @@ export interface OfferedClosure {
 export interface Offer {
   readonly closures: readonly OfferedClosure[]
   readonly built?: PathDecision['built']
-  /** Whether the outputs are a cache hit, which must not bring a dropped content back. */
+  /** Whether the outputs may be older than a drop, as those of a cache hit are. They must not undo it. */
   readonly isCached?: boolean
+  /** The paths that the job of these inputs imports. No other input may have a dropped path. */
+  readonly imports?: readonly string[]
   /** Whether a client waits for all outputs, so that each must be served. */
   readonly isWanted?: boolean
   /** Whether the output is an upload, which is discarded, and not replaced, if the mesh has other contents. */
@@ -52,9 +54,6 @@ export type Agreement =
 /** Returns the closures with the mesh's content at each path, and the decisions for paths that had none. */
 export function agreeOn(offer: Offer, known: KnownContents): Agreement {
   const outputs = offer.closures.flatMap(({ objects, output = '' }) => objects.get(output) ?? [])
-  const dropped = outputs.find((object) => isDroppedBy(known.decisionOf(object.path), object))
-  if (dropped !== undefined && offer.isCached === true)
-    return { kind: 'dropped', path: dropped.path }
   const choices = new Choices(known)
   // The outputs come first, since one closure may contain another output.
   for (const object of outputs) choices.choose(object)
@@ -62,16 +61,26 @@ export function agreeOn(offer: Offer, known: KnownContents): Agreement {
   if (offer.isUpload === true && refused.length > 0)
     return { kind: 'agreed', closures: [], decisions: [], refused, mixed: [] }
   const closures = offer.closures.map((offered) => choices.applyTo(offered))
+  const dropped = droppedPathIn({ ...offer, closures }, known, choices)
+  if (dropped !== undefined && choices.unknown.size === 0) return { kind: 'dropped', path: dropped }
   const fresh = outputs.filter(({ path }) => choices.isOpen(path)).map(({ path }) => path)
   // The outputs of one build stay together: if one is refused, another is valid only once something needs it.
-  const withheld = new Set(refused.length === 0 || offer.isWanted === true ? [] : fresh)
+  const withheld = new Set(
+    refused.length === 0 || offer.isWanted === true
+      ? []
+      : fresh.filter((path) => known.decisionOf(path) === undefined),
+  )
   const decisions = new Map<string, PathDecision>()
   for (const { ref, objects, output } of closures) {
     if (withheld.has(output ?? '')) continue
     for (const object of objects.values()) {
       const { path } = object
       const before = known.decisionOf(path)
-      const decision = { path, content: contentIdOf(object), closure: ref }
+      const { droppedAtWall } = before ?? {}
+      const decision = {
+        ...{ path, content: contentIdOf(object), closure: ref },
+        ...(droppedAtWall !== undefined && { droppedAtWall }),
+      }
       if (path === output && choices.isOpen(path)) {
         const siblings = fresh.filter((other) => other !== path && !withheld.has(other))
         const { built } = offer
@@ -88,7 +97,7 @@ export function agreeOn(offer: Offer, known: KnownContents): Agreement {
       } else if (choices.isOpen(path) && !decisions.has(path)) {
         // A source has only one possible content, and is served only if an output refers to it.
         const isSource = contentAddressOf(object) !== undefined
-        if (isSource ? output !== undefined : !isDroppedBy(before, object))
+        if (isSource ? output !== undefined : before?.isDropped !== true)
           decisions.set(path, decision)
       }
     }
@@ -99,8 +108,23 @@ export function agreeOn(offer: Offer, known: KnownContents): Agreement {
   return { kind: 'agreed', closures, decisions: [...decisions.values()], refused, mixed }
 }
 
-const isDroppedBy = (decision: PathDecision | undefined, object: StoreObject): boolean =>
-  decision?.isDropped === true && decision.content === contentIdOf(object)
+/** Returns a path whose drop the offer would undo or ignore. */
+function droppedPathIn(offer: Offer, known: KnownContents, choices: Choices): string | undefined {
+  const { isCached = false, built, imports = [] } = offer
+  for (const { objects, output } of offer.closures)
+    for (const object of objects.values()) {
+      const { path } = object
+      const decision = known.decisionOf(path)
+      if (decision === undefined || !choices.isOpen(path)) continue
+      const { isDropped = false, droppedAtWall = -1, content } = decision
+      const isOld =
+        (isDropped && content === contentIdOf(object)) || (built?.atWall ?? 0) <= droppedAtWall
+      if (path === output && isCached && isOld) return path
+      const isUsed = output === undefined && !imports.includes(path)
+      if (isUsed && isDropped && contentAddressOf(object) === undefined) return path
+    }
+  return undefined
+}
 
 /** The object that each path has within one offer. */
 class Choices {

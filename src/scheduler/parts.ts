@@ -157,7 +157,6 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     builders,
     queues,
   })
-  const pathAnswers = new PathAnswers(context, { pathQuestions, steps })
   const divergences = new DivergenceRecorder(context)
   const resultAssigner = new StepResultAssigner(context, {
     stores,
@@ -166,6 +165,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     steps,
   })
   const requests = new RequestFinisher(context, stores)
+  const pathAnswers = new PathAnswers(context, { pathQuestions, steps, requests })
   const knownFailures = new KnownFailures(context, steps)
   const openRequests = new OpenRequests(context, requests)
   const poison = new PoisonJobs(context, requests)

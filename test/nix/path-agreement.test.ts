@@ -45,7 +45,7 @@ class Mesh {
   drop({ path }: StoreObject) {
     const decision = this.decisions.get(path)
     assert(decision !== undefined)
-    this.decisions.set(path, { ...decision, isDropped: true })
+    this.decisions.set(path, { ...decision, isDropped: true, droppedAtWall: 100 })
   }
 
   has(one: StoreObject) {
@@ -109,11 +109,33 @@ test('path agreement: only a new build or an upload brings a dropped content bac
     kind: 'dropped',
     path: bad.path,
   })
-  mesh.agree([input(bad)])
+  assert.equal(mesh.ask({ closures: [input(bad)] }).kind, 'dropped')
+  mesh.agree([input(bad)], { imports: [bad.path] })
   mesh.agree([offered(object('b', 'user', 'a'), bad)])
   assert(!mesh.has(bad))
   mesh.agree([offered(bad)])
   assert(mesh.has(bad))
+})
+
+test('path agreement: no result from before a drop returns, whatever the path has had since', () => {
+  const mesh = new Mesh()
+  const [first, second] = [object('a', 'first'), object('a', 'second')]
+  const hit = (atWall: number) => ({
+    closures: [offered(first)],
+    isCached: true,
+    built: { by: 'worker', atWall },
+  })
+  for (const one of [first, second]) {
+    mesh.agree([offered(one)])
+    mesh.drop(one)
+  }
+  assert.equal(mesh.ask(hit(99)).kind, 'dropped')
+  assert.equal(mesh.ask(hit(101)).kind, 'agreed')
+  mesh.agree([offered(object('b', 'user', 'a'), first)])
+  assert(!mesh.has(first))
+  mesh.agree([offered(second)])
+  mesh.closures.clear()
+  assert.equal(mesh.ask(hit(99)).kind, 'dropped')
 })
 
 test('path agreement: a source is served only if an output refers to it', () => {

@@ -44,7 +44,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const waitLimitMs = args.parsed('wait-limit', parseWaitLimit, 'a time up to 30d, such as 24h')
   const knownFailuresMs = args.parsed(
     'skip-failed',
-    parseWaitLimit,
+    (text) => parseWaitLimit(/^\d+$/.test(text) ? `${text}s` : text),
     'a time up to 30d, such as 24h',
   )
   const verify = args.parsed('verify', parseVerify, `a number from 1 to ${VERIFICATION_BUILDS_MAX}`)

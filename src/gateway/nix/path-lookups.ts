@@ -63,7 +63,8 @@ export class PathLookups {
   async find(hash: string, { isKnown }: { readonly isKnown: boolean }): Promise<PathEntries> {
     const { clock } = this.#deps
     const recent = this.recent(hash)
-    if (recent !== undefined && (isKnown || isValid(recent))) return recent
+    if (recent !== undefined && !recent.decided?.isDropped && (isKnown || isFound(recent)))
+      return recent
     const standIn = async (): Promise<PathEntries | undefined> => {
       const local = await this.#local(hash)
       return isKnown || local.decided || local.record ? local : undefined
@@ -117,8 +118,7 @@ export class PathLookups {
   }
 }
 
-const isValid = ({ decided, record }: PathEntries): boolean =>
-  decided === undefined ? record !== undefined : decided.isDropped !== true
+const isFound = ({ decided, record }: PathEntries): boolean => (decided ?? record) !== undefined
 
 /** The entry of a `.drv` path itself names its build log. */
 function entriesIn(found: ReadonlyMap<string, IndexedObject>, hash: string): PathEntries {

@@ -292,8 +292,7 @@ export class NixObjectStore {
     const dropped = new Set<string>()
     const unasked = paths.filter((path) => {
       const recent = lookups.recent(hashPartOfPath(path))
-      if (recent?.decided?.isDropped) dropped.add(path)
-      return recent === undefined
+      return recent === undefined || recent.decided?.isDropped === true
     })
     await mapLimited(unasked, REFERENCES_AT_ONCE, async (path) => {
       const { decided } = await lookups.find(hashPartOfPath(path), { isKnown: true })

@@ -6,7 +6,11 @@
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import { CHECKOUT_INPUT_NAME, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import {
+  CHECKOUT_INPUT_NAME,
+  isDownload,
+  type ResolvedDerivation,
+} from '../../wire/jobs/derivation.ts'
 import { isCurrentStoreJob } from '../../wire/jobs/store-revision.ts'
 import { isStepUnfinished, type ReplacedInputs, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -39,7 +43,7 @@ export class PathQuestions {
     for (const request of this.#context.state.active)
       for (const step of request.steps.loaded())
         if (step.phase === 'done' && (step.isWanted || step.dependents.some(isStepUnfinished)))
-          this.askAboutOutputs(step)
+          this.askAboutOutputs(step, { isOld: true })
   }
 
   /**
@@ -62,13 +66,14 @@ export class PathQuestions {
     if (answer !== undefined && sameLists(answer.digests, digests)) return answer.replaced
     const asked = this.#open.get(this.#asked.get(step) ?? '')
     if (asked?.kind === 'inputs' && sameLists(digestsOf(asked.closures), digests)) return undefined
+    const imports = isDownload(step.derivation) ? Object.values(step.derivation.env) : []
     const id = this.#add({ kind: 'inputs', step, closures })
-    this.#context.ask({ type: 'agree', question: { id, closures } })
+    this.#context.ask({ type: 'agree', question: { id, closures, imports } })
     return undefined
   }
 
   /** Call when a step has got a result. Its dependents and its request wait for the answer. */
-  askAboutOutputs(step: Step): void {
+  askAboutOutputs(step: Step, { isOld = false } = {}): void {
     const { derivation, outputs, builtBy, cached, isWanted, request } = step
     if (!isCurrentStoreJob(derivation) || isAudit(step) || outputs === undefined) return
     const closures = Object.entries(outputs).flatMap(([name, entry]) =>
@@ -78,7 +83,7 @@ export class PathQuestions {
     )
     request.unagreed.add(step)
     const id = this.#add({ kind: 'outputs', step, outputs })
-    const question = { id, closures, built: builtBy[0], isCached: cached, isWanted }
+    const question = { id, closures, built: builtBy[0], isCached: cached || isOld, isWanted }
     this.#context.ask({ type: 'agree', question })
   }
 

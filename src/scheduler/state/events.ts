@@ -51,7 +51,10 @@ export interface PathQuestion {
   /** `output` is the store path of a job's output. A job's inputs have none. */
   readonly closures: readonly (BlobRef & { readonly output?: string | undefined })[]
   readonly built?: BuildProvenance | undefined
+  /** Whether the outputs may be older than a drop. */
   readonly isCached?: boolean
+  /** The store paths that the job of these inputs imports. */
+  readonly imports?: readonly string[]
   readonly isWanted?: boolean
 }
 
@@ -59,7 +62,7 @@ export interface PathAnswer {
   readonly id: string
   /** The closure to use for each one of the question. */
   readonly closures: readonly BlobRef[]
-  /** An output of a cache hit that has the content which an operator has dropped. */
+  /** An input, or an output of a cache hit, that an operator has dropped. */
   readonly dropped?: string
   /** The outputs for which the mesh keeps other contents, and those that became valid beside them. */
   readonly refused?: readonly string[]

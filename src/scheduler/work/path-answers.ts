@@ -2,13 +2,15 @@
 import type { Entry } from '../../wire/core/tree.ts'
 import type { PathQuestions } from '../queue/path-questions.ts'
 import type { PathAnswer } from '../state/events.ts'
-import { sameOutputs, type Step } from '../state/model.ts'
+import { failureOf, REWINDS_MAX, sameOutputs, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
+import type { RequestFinisher } from './requests.ts'
 import type { StepJobLinker } from './steps.ts'
 
 interface Parts {
   readonly pathQuestions: PathQuestions
   readonly steps: StepJobLinker
+  readonly requests: RequestFinisher
 }
 
 export class PathAnswers {
@@ -29,21 +31,42 @@ export class PathAnswers {
     if (this.#context.state.requests.get(request.wire.id) !== request) return
     this.#context.marks.requests.add(request)
     if (question.kind === 'inputs') {
+      if (answer.dropped !== undefined) return this.#replaceInput(step, answer.dropped)
       pathQuestions.setInputs(step, question.closures, answer.closures)
       steps.open(step)
       return
     }
     if (step.phase !== 'done' || step.outputs !== question.outputs || request.state !== 'active')
       return
-    const { name } = step.derivation
-    if (answer.dropped !== undefined) {
-      this.#context.fact({ type: 'rewound', request: request.wire.id, derivation: name })
-      this.#context.notice(request, `${answer.dropped} was dropped, so ${name} runs again`)
-      steps.open(step)
-      return
-    }
+    if (answer.dropped !== undefined) return this.#runAgain(step, answer.dropped)
     this.#replaceOutputs(step, question.outputs, answer)
     steps.openAll(step.dependents)
+  }
+
+  #runAgain(step: Step, dropped: string): void {
+    const { request, derivation } = step
+    this.#context.fact({ type: 'rewound', request: request.wire.id, derivation: derivation.name })
+    this.#context.notice(request, `${dropped} was dropped, so ${derivation.name} runs again`)
+    this.#parts.steps.open(step)
+  }
+
+  /** Only a new plan can find another way to a path that no dependency of the step makes. */
+  #replaceInput(step: Step, dropped: string): void {
+    if (step.phase !== 'blocked' || step.request.state !== 'active') return
+    const producer = step.dependencies.find(({ derivation }) =>
+      Object.values(derivation.env).includes(dropped),
+    )
+    if (producer?.phase === 'done' && producer.rewinds < REWINDS_MAX)
+      this.#runAgain(producer, dropped)
+    else if (producer === undefined || producer.phase === 'done')
+      this.#parts.requests.fail(
+        step,
+        failureOf(
+          step,
+          'MESH0501',
+          `its input ${dropped} was dropped: submit the build again, or upload that path with nix copy`,
+        ),
+      )
   }
 
   #replaceOutputs(step: Step, before: Readonly<Record<string, Entry>>, answer: PathAnswer): void {

@@ -16,5 +16,7 @@ export const PathDecision = z.object({
   built: z.object({ by: PeerId, atWall: z.int().min(0) }).optional(),
   /** Set if the path has no content now. `content` is then the one that was dropped. */
   isDropped: z.literal(true).optional(),
+  /** When an operator last dropped the path. Later decisions keep it, since no earlier result may return. */
+  droppedAtWall: z.int().min(0).optional(),
 })
 export type PathDecision = z.infer<typeof PathDecision>

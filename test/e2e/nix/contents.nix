@@ -11,6 +11,8 @@ in rec {
   left = make "left" { } "(echo ${random}; ${bb} cat ${random}) > $out";
   right = make "right" { } "(echo ${random} right; ${bb} cat ${random}) > $out";
   both = make "both" { } "(${bb} cat ${random}; ${bb} tail -qn1 ${left} ${right}) > $out";
+  gate = make "gate" { requiredSystemFeatures = [ "gate" ]; } "echo > $out";
+  late = make "late" { inherit gate; } "${bb} cat ${random} > $out";
   # Two outputs that must come from one build.
   pair = make "pair" { outputs = [ "out" "debug" ]; } "${noise} | ${bb} tee $out > $debug";
   usesOut = make "usesOut" { } "echo ${pair} > $out";

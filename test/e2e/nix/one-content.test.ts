@@ -108,6 +108,7 @@ test('nix: one content for each store path', { timeout: 300_000 }, async (t) => 
     )
     assert.deepEqual(JSON.parse(stdout).dropped, [paths[0], await own.path('usesBoth'), paths[1]])
     const after = await own.lines(desk, 'usesBoth')
+    for (const path of paths) assert.notEqual(await servedBy(dev, path), undefined)
     assert.equal(distinct(after).length, 1)
     assert.notEqual(after[0], before)
   })
@@ -149,5 +150,37 @@ test(
     await other.build('random')
     const fresh = mesh.desk(await mesh.start({ name: 'dev', listen: 'none' }))
     assert.deepEqual(distinct(await other.lines(fresh, 'both')), [built])
+  },
+)
+
+test(
+  'nix: a drop holds for running requests, and after kill -9',
+  { timeout: 240_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const nix = openNix(t, mesh.directory)
+    if (nix === undefined) return
+    const options = { name: 'one', role: 'root,worker,store', isProcess: true }
+    let node = await mesh.start(options)
+    const desk = mesh.desk(node)
+    const dropDuring = async (tag: string) => {
+      const own = new Contents(nix, tag)
+      const path = await own.path('random')
+      await own.submit(desk, 'late', '--detach')
+      const bad = await until('the first build', () => servedBy(node, path))
+      await printed(desk, 'drop', path)
+      return { own, path, bad }
+    }
+    const restarted = await dropDuring('restarted')
+    await node.kill()
+    node = await mesh.start(options)
+    const running = await dropDuring('running')
+    await mesh.start({ name: 'w2', role: 'worker', parents: [node], args: ['--feature', 'gate'] })
+    for (const { own, path, bad } of [restarted, running]) {
+      const late = await own.path('late')
+      await until('the dependent', () => servedBy(node, late))
+      assert.notEqual((await servedBy(node, path)) ?? bad, bad)
+      assert.deepEqual(await own.lines(desk, 'late'), await own.lines(desk, 'random'))
+    }
   },
 )

@@ -166,9 +166,12 @@ export class StorePathAuthority {
     }
     void this.table.write(decisions)
     const decided = new Set(decisions.map(({ path }) => path))
-    const isOpen = (path: string): boolean => !decided.has(path) && decisionOf(path) === undefined
-    for (const { ref, output } of closures)
-      if (output === undefined || !isOpen(output)) this.#agreed.setNewest(ref.digest, this.#version)
+    const isValid = (path: string): boolean => decided.has(path) || decisionOf(path) !== undefined
+    const isDropped = (path: string): boolean =>
+      !decided.has(path) && decisionOf(path)?.isDropped === true
+    for (const { ref, objects, output } of closures)
+      if ((output === undefined || isValid(output)) && !objects.keys().some(isDropped))
+        this.#agreed.setNewest(ref.digest, this.#version)
   }
 
   /** Stores the changed closures whole on this node, since nodes fetch a tree from the holders of its listing. */
@@ -231,7 +234,8 @@ export class StorePathAuthority {
     const lookup = await this.table.load(hashes)
     const dropped = hashes.flatMap((hash) => lookup(hash) ?? [])
     this.#changeCount += 1
-    await this.table.write(dropped.map((one) => ({ ...one, isDropped: true })))
+    const droppedAtWall = clock.wallMs()
+    await this.table.write(dropped.map((one) => ({ ...one, isDropped: true, droppedAtWall })))
     // Afterwards no connected node uses an answer that it got before.
     await sleep(clock, DECISION_CACHE_MS, signal)
     return dropped.map(({ path }) => path)
