@@ -81,6 +81,8 @@ export function openDrvGraphSource(
         const failure = finder.unconfirmed.warningFor(toBuild)
         warn(failure && `${failure} (--no-fallback refuses that)`)
         warn(bootstrapWarningOf(toBuild))
+        if (wanted.keys().some((target) => !toBuild.has(target)))
+          warn('some targets exist already; their jobs only collect them, and build nothing')
       }
       const planned = await graphFromDrvFiles(
         { upload, store, find: finder.find, rebuilds, onPlanned },
