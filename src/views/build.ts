@@ -1,7 +1,7 @@
 /** Display helpers for builds, the open requests to which make, ninja or Bazel add jobs. */
 import { EXIT } from '../base/errors.ts'
 import { plural } from '../base/units.ts'
-import type { RequestView } from '../wire/api/api.ts'
+import type { JobView, RequestView } from '../wire/api/api.ts'
 import type { BuildReport } from '../wire/jobs/build-report.ts'
 import { shortName } from './short-name.ts'
 
@@ -56,7 +56,7 @@ export function reportedGroupsOf({
   const groups = [
     groupOf(unit, others),
     ...(checks ? [groupOf('check', checks)] : []),
-    ...(tests ? [groupOf('test', tests)] : []),
+    ...(tests ? [testGroupOf(tests)] : []),
   ]
   const used = groups.filter(({ total }) => total > 0)
   return used.length === 0
@@ -76,6 +76,40 @@ function groupOf(noun: keyof typeof VERBS, counts: BuildReport['counts']): Outco
     { kind: 'local', label: `${VERBS[noun]} locally`, count: local },
   ].filter(({ count }) => count > 0)
   return { noun, total: sumOutcomeCounts(outcomes), failed, outcomes }
+}
+
+/** Says where the failed tests ran, and that the other counts leave them out. Older reports lack the place. */
+function testGroupOf(counts: NonNullable<BuildReport['tests']>): OutcomeGroup {
+  const group = groupOf('test', counts)
+  const { failed, failedOnMesh } = counts
+  if (failed === 0 || failedOnMesh === undefined) return group
+  const outcomes = [
+    { kind: 'failed', label: 'failed on the mesh', count: failedOnMesh },
+    { kind: 'failed', label: 'failed locally', count: failed - failedOnMesh },
+    { kind: 'remote', label: 'more run on the mesh', count: counts.remote },
+    { kind: 'local', label: 'more run locally', count: counts.local },
+  ]
+  return { ...group, outcomes: outcomes.filter(({ count }) => count > 0) }
+}
+
+/** Marks the jobs whose tests the harness has judged as failed. For the mesh, they have succeeded. */
+export function withTestVerdicts(
+  jobs: readonly JobView[],
+  report: Pick<BuildReport, 'failedOnWorkers'> | undefined,
+): readonly JobView[] {
+  const names = new Set(report?.failedOnWorkers?.map(({ job }) => job))
+  if (names.size === 0) return jobs
+  return jobs.map((job) =>
+    names.has(job.name)
+      ? {
+          ...job,
+          state: 'failed',
+          attempts: job.attempts.map((one, at, all) =>
+            at === all.length - 1 ? { ...one, state: 'failed' } : one,
+          ),
+        }
+      : job,
+  )
 }
 
 /** Formats outcomes as a list, such as `1 failed, 2 local cache hits`. */

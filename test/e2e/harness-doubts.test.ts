@@ -139,7 +139,10 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
       )
       const { places, stderr } = await run(CTEST)
       assert.deepEqual(places, {})
-      assert.match(stderr, /: 2 tests.*: 1 failed, 1 run locally; failed: b; ctest exited with 8/)
+      assert.match(
+        stderr,
+        /: 2 tests.*: 1 failed locally, 1 more run locally \(it is too short for a worker\); failed: b; ctest exited with 8/,
+      )
     })
 
     await t.test('without the mesh or the means, the tests run here', async () => {

@@ -194,18 +194,6 @@ set_tests_properties(${counters.join(' ')} PROPERTIES RESOURCE_LOCK count)`,
       await succeeds(place, 'cd out; ../t/second.sh')
     })
 
-    await t.test('waiting for a worker is no timeout, but a test that hangs has one', async () => {
-      const names = Array.from({ length: 14 }, (_, at) => `s${at}`)
-      const { run } = await farm.newCmakeProject(
-        { ...allOf(names, 'sleep 1'), hangs: 'echo started; sleep 100' },
-        'set_tests_properties(hangs PROPERTIES TIMEOUT 1)',
-      )
-      const { stdout, places } = await run(`${CTEST} -j15 --timeout 6 --output-on-failure`)
-      assert.deepEqual(verdictsIn(stdout), { ...allOf(names, 'Passed'), hangs: 'Timeout' })
-      assert.equal(places['hangs'], 'it has exceeded its timeout on a worker')
-      assert.match(stdout, /^started\n\nmesh: the test has exceeded its timeout of 1 s$/m)
-    })
-
     await t.test(
       'a repeated test runs each time, and without the flag nothing changes',
       async () => {

@@ -2,6 +2,7 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { TestContext } from 'node:test'
+import { z } from 'zod'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { projectDirectory, shell, succeeds } from './compiles.ts'
 import { openMesh, startPair } from './meshes.ts'
@@ -78,6 +79,18 @@ export const verdictsIn = (stdout: string): Record<string, string> =>
     stdout
       .matchAll(/Test +#\d+: (\S+) \.* *\**(.*?) +[\d.]+ sec$/gm)
       .map(([, name, verdict]) => [name, verdict]),
+  )
+
+const MesonLine = z.object({ name: z.string(), result: z.string() })
+
+/** The verdict of each test in meson's `testlog.json`. Newer versions put the project before a name. */
+export const mesonVerdictsIn = (log: string): Record<string, string> =>
+  Object.fromEntries(
+    log
+      .split('\n')
+      .filter((line) => line !== '')
+      .map((line) => MesonLine.parse(JSON.parse(line)))
+      .map(({ name, result }) => [name.replace(/^p:/, ''), result]),
   )
 
 export const allOf = (names: Iterable<string>, value: string) =>

@@ -16,15 +16,12 @@ import {
   withJobCount,
 } from '../../compile/build/job-count.ts'
 import type { MeshContact } from '../../compile/build/mesh-contact.ts'
-import {
-  installLaunchers,
-  prefixLauncherOf,
-  writeTidyLauncher,
-} from '../../compile/cc/launchers.ts'
+import { installLaunchers, writeTidyLauncher } from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
 import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
 import type { CompileSettings } from '../../compile/local/settings.ts'
+import type { Execute } from '../../compile/testing/harness/harness.ts'
 import {
   openTestSession,
   type TestOptions,
@@ -85,15 +82,16 @@ export async function runBuild(
     ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs, env: context.env })
     : undefined
   if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
+  const testJobs = given ?? (jobs > jobCountFor(0) ? testJobsOf(jobs) : undefined)
   using session =
     tests &&
-    (await openTests(
-      context,
-      command,
-      { ...tests, settings, log, jobs: given ?? testJobsOf(jobs) },
-      launchers.env,
-    ))
-  const hooked = session ?? withCmakeHooks(command, launched, directory)
+    (await openTests(context, command, {
+      ...{ ...tests, settings, log, launched: launchers.env },
+      ...{ jobs: testJobs, isGiven: given !== undefined },
+    }))
+  const hooked = session
+    ? { words: command, env: {} }
+    : withCmakeHooks(command, launched, directory)
   const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
     skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
     skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
@@ -102,22 +100,26 @@ export async function runBuild(
   })
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
   using tidy = new TidyBypassWatch(context, command)
-  const { code, problem } = await runCommand(
-    {
-      words: counted.words,
-      cwd,
-      env: {
-        ...counted.env,
-        [JOBS_ENV]: String(nestedJobs),
-        [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(command[0] ?? '') ? '1' : undefined,
+  const execute: Execute = async ({ words, env: changes }) => {
+    const { code, problem } = await runCommand(
+      {
+        words,
+        cwd,
+        env: {
+          ...counted.env,
+          ...changes,
+          [JOBS_ENV]: String(nestedJobs),
+          [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(command[0] ?? '') ? '1' : undefined,
+        },
+        open: jobserver?.open,
+        hasTerminal: stdout.isTty || stderr.isTty,
       },
-      open: jobserver?.open,
-      hasTerminal: stdout.isTty || stderr.isTty,
-    },
-    context.spawn,
-  )
-  if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
-  session?.finish()
+      context.spawn,
+    )
+    if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
+    return code
+  }
+  const code = await (session?.run(execute) ?? execute({ words: counted.words, env: {} }))
   const offeredJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
   // A make that keeps its goals in order passes the count only to its sub-makes.
   const usedJobs = notice === undefined ? offeredJobs : undefined
@@ -161,14 +163,9 @@ export async function runBuild(
 async function openTests(
   context: Context,
   command: readonly string[],
-  options: Omit<TestOptions, 'prefix'>,
-  launched: Context['env'],
+  options: TestOptions,
 ): Promise<TestSession | undefined> {
-  const prefix = prefixLauncherOf(launched)
-  const session =
-    prefix === undefined
-      ? 'mesh has no launchers'
-      : await openTestSession(context, command, { ...options, prefix })
+  const session = await openTestSession(context, command, options)
   if (typeof session !== 'string') return session
   await context.stderr.write(`mesh: the tests run on this machine: ${session}\n`)
   return undefined

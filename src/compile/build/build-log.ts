@@ -67,11 +67,15 @@ const FailedTest = z.object({
   failedTest: z.string(),
   of: z.enum(['remote', 'local']),
   node: z.string().optional(),
+  job: z.string().optional(),
+  outputTail: z.string().optional(),
 })
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
   FailedTest,
+  /** The harness runs all tests again, so their earlier entries no longer count. */
+  z.object({ areTestsRepeated: z.literal(true) }),
   z.object({ capacity: BuildCapacity }),
   z.object({ mapping: PathMapping }),
   z.object({ commandMs: z.number(), atWallMs: z.number() }),
@@ -88,8 +92,6 @@ export interface BuildStats extends BuildReport {
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
   readonly assessment?: BuildAssessment
-  /** The tests among `failed` that ran on workers. */
-  readonly failedOnWorkers?: readonly { readonly test: string; readonly node: string }[]
   /** The directories that mesh made the compilers record under other names. */
   readonly mappings?: readonly PathMapping[]
 }
@@ -132,12 +134,12 @@ export class BuildLog {
   readonly #counts = { ...NO_COUNTS }
   readonly #kinds: Pick<BuildReport, 'checks' | 'tests'> = {}
   readonly #misses = new ReasonTally()
-  readonly #local = new ReasonTally()
+  #local = new ReasonTally()
   readonly #tied = new ReasonTally()
   readonly #mappings = new Map<string, PathMapping>()
   readonly #requests = new Set<string>()
   readonly #failed: string[] = []
-  readonly #failedOnWorkers: { readonly test: string; readonly node: string }[] = []
+  readonly #failedOnWorkers: NonNullable<BuildReport['failedOnWorkers']> = []
   readonly #timeline = new BuildTimeline()
   #capacity: BuildCapacity = {}
   #slowest: BuildReport['slowest'] = []
@@ -254,22 +256,31 @@ export class BuildLog {
     }
   }
 
-  #takeFailedTest({ failedTest, of, node }: z.infer<typeof FailedTest>): void {
+  #takeFailedTest({ failedTest, of, node, job, outputTail }: z.infer<typeof FailedTest>): void {
     const { tests } = this.#kinds
     if (tests === undefined || tests[of] === 0) return
     for (const counts of [tests, this.#counts]) {
       counts[of] -= 1
       counts.failed += 1
     }
+    tests.failedOnMesh = (tests.failedOnMesh ?? 0) + Number(of === 'remote')
     if (this.#failed.length >= REPORT_SLOWEST_MAX) return
     const test = bounded(failedTest)
     this.#failed.push(test)
-    if (node !== undefined) this.#failedOnWorkers.push({ test, node })
+    if (node !== undefined) this.#failedOnWorkers.push({ test, node, job, outputTail })
+  }
+
+  #forgetTests(): void {
+    for (const place of ['remote', 'local'] as const)
+      this.#counts[place] -= this.#kinds.tests?.[place] ?? 0
+    delete this.#kinds.tests
+    this.#local = new ReasonTally()
   }
 
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
     else if ('failedTest' in line) this.#takeFailedTest(line)
+    else if ('areTestsRepeated' in line) this.#forgetTests()
     else if ('capacity' in line) this.#capacity = { ...this.#capacity, ...line.capacity }
     else if ('mapping' in line) this.#takeMapping(line.mapping)
     else if ('commandMs' in line)

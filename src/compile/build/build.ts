@@ -314,8 +314,12 @@ export class Build {
     { job, name }: { readonly job: CompileJob; readonly name: string },
     {
       onIdleCpu,
+      onWorker,
       ...hooks
-    }: Pick<PlacementHooks, 'times' | 'note'> & { readonly onIdleCpu: () => never },
+    }: Pick<PlacementHooks, 'times' | 'note'> & {
+      readonly onIdleCpu: () => never
+      readonly onWorker: (isThere: boolean) => void
+    },
     signal: AbortSignal,
   ): Promise<RemoteCompileResult> {
     const task: CompileTask<RemoteCompileResult, never> = {
@@ -323,7 +327,10 @@ export class Build {
       lookUp: async () => undefined,
       runHere: async () => onIdleCpu(),
       send: (stop, { costMs, onRunning }) =>
-        this.#runOnce(job, name, { costMs, onRunning, signal: stop }),
+        this.#runOnce(job, name, {
+          ...{ costMs, signal: stop },
+          onRunning: (isRunning) => [onRunning, onWorker].forEach((tell) => tell(isRunning)),
+        }),
     }
     const placed = await this.#placement.place(task, signal)
     return placed.where === 'mesh' ? placed.result : onIdleCpu()

@@ -84,7 +84,10 @@ export function summaryLines(
   const parts = groups.map(
     ({ noun, outcomes }) => `${groups.length > 1 ? `${noun}s: ` : ''}${outcomesText(outcomes)}`,
   )
-  const unusual = stats.counts.local > 0 ? stats.local.find((one) => !isUsual(one)) : undefined
+  // The user has asked for tests on the mesh, so any reason against that is news.
+  const unusual = stats.tests
+    ? (stats.local.find((one) => !isUsual(one)) ?? stats.local[0])
+    : stats.local.find((one) => stats.counts.local > 0 && !isUsual(one))
   const reason =
     unusual &&
     (stats.local.length > 1 && stats.tests
@@ -104,7 +107,7 @@ const isUsual = ({ reason }: ReasonCounts[number]): boolean =>
 function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerdict): string[] {
   const chart = chartOf(stats, options.style)
   const unusual = (header: string, reasons: ReasonCounts): string[] =>
-    reasons.every(isUsual)
+    reasons.every(isUsual) && !stats.tests
       ? []
       : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
   const local = unusual(localTitleOf(stats).toUpperCase(), stats.local)

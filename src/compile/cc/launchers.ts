@@ -179,10 +179,17 @@ function writeToolLaunchers(writer: LauncherWriter, home: string, programs: Prog
   return directory
 }
 
-/** Returns the launcher that takes any command. `env` has the variables of `installLaunchers`. */
-export function prefixLauncherOf(env: Context['env']): string | undefined {
+/** Writes the launcher of tests, and returns it. Its path is short, since meson prints it with each failure. */
+export function writeTestLauncher(
+  context: Context,
+  env: Context['env'],
+  observer: string,
+): string | undefined {
   const home = launcherHomeOf(env)
-  return home && join(home, PREFIX)
+  return (
+    home &&
+    new LauncherWriter(context, home).forCompiler(join(home, 'mesh-test'), observer, 'start')
+  )
 }
 
 /** Writes a launcher for the clang-tidy at an absolute path, and returns it. `env` has the variables of `installLaunchers`. */

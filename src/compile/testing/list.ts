@@ -2,7 +2,7 @@
  * The files by which `mesh with --tests` and the resident client talk about one run of a harness: the list of its
  * tests, and a line for each run of a test.
  */
-import { appendFileSync } from 'node:fs'
+import { appendFileSync, existsSync } from 'node:fs'
 import * as z from 'zod'
 import type { CProgram } from '../../install/c-program.ts'
 import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
@@ -25,13 +25,17 @@ export const OBSERVER: CProgram = {
 export const ListedTest = z.object({
   name: z.string(),
   words: z.array(z.string()),
-  /** The test's own timeout; 0 for none. */
+  /** The timeout that the harness is expected to apply; 0 for none. It guides the placement, and no verdict. */
   limitMs: z.number(),
   /** The time of its last run. */
   ms: z.number().optional(),
   localReason: z.string().optional(),
   /** Whether the harness starts it only after certain others. */
   isOrdered: z.boolean().optional(),
+  /** The positions of the tests that must end first, although the project does not say so. */
+  follows: z.array(z.int()).optional(),
+  /** Set if it has lately had a timeout under mesh, and none without it. */
+  isUrgent: z.boolean().optional(),
 })
 export type ListedTest = z.infer<typeof ListedTest>
 
@@ -39,8 +43,8 @@ export const TestList = z.object({
   /** Real paths. */
   buildDirectory: z.string(),
   sourceDirectory: z.string(),
-  /** A test may spend this time on the mesh, beyond twice its timeout. */
-  graceMs: z.number(),
+  /** Whether the harness would run one test at a time without mesh's job count. */
+  isSerial: z.boolean(),
   tests: z.array(ListedTest),
 })
 export type TestList = z.infer<typeof TestList>
@@ -50,9 +54,16 @@ const TestRunLine = z.object({
   /** Set when the run begins or ends on the mesh, and absent when a local run ends. */
   outcome: z.enum(['remote', 'local']).optional(),
   node: z.string().optional(),
+  /** The name of the job whose result counts, and the end of its output. */
+  job: z.string().optional(),
+  outputTail: z.string().optional(),
   ms: z.number().optional(),
   /** Why later runs should not try the mesh either. */
   lastingReason: z.string().optional(),
+  /** The files that a run on the mesh has read, each with its identity, or with '' if it was absent. */
+  read: z.array(z.tuple([z.string(), z.string()])).optional(),
+  /** The files that it has left, changed or removed. */
+  written: z.array(z.string()).optional(),
 })
 export type TestRunLine = z.infer<typeof TestRunLine>
 
@@ -68,7 +79,13 @@ export function readTestRuns(listPath: string): TestRunLine[] {
   return lines
 }
 
-/** Finds tests by their commands, to which a harness may have added arguments. */
+/** mesh-test.c leaves this file if it cannot start a test. */
+export const hasUnstartedTest = (listPath: string): boolean => existsSync(`${listPath}.unstarted`)
+
+/** A harness may put this many words before a test's command, such as an emulator with its options. */
+const PREFIX_WORDS_MAX = 16
+
+/** Finds tests by their commands, to which a harness may have added words at either end. */
 export class TestsByCommand {
   readonly #tests: readonly ListedTest[]
   readonly #ids: ReadonlyMap<string, number[]>
@@ -84,13 +101,14 @@ export class TestsByCommand {
     return ids.flatMap((one) => this.#tests[one] ?? [])
   }
 
-  /** Of several tests with one command, returns the one with the longest timeout. */
+  /** Of several tests with one command, returns the one with the shortest timeout. */
   find(words: readonly string[]): number | undefined {
     const limitOf = (id: number): number => this.#tests[id]?.limitMs || Number.MAX_VALUE
-    for (let count = words.length; count > 0; count -= 1) {
-      const ids = this.#ids.get(words.slice(0, count).join('\0'))
-      if (ids !== undefined) return ids.toSorted((a, b) => limitOf(b) - limitOf(a))[0]
-    }
+    for (let start = 0; start <= PREFIX_WORDS_MAX; start += 1)
+      for (let end = words.length; end > start; end -= 1) {
+        const ids = this.#ids.get(words.slice(start, end).join('\0'))
+        if (ids !== undefined) return ids.toSorted((a, b) => limitOf(a) - limitOf(b))[0]
+      }
     return undefined
   }
 }

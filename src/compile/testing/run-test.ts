@@ -1,10 +1,11 @@
 /** One run of a test that a harness has started through mesh: on a worker if its result holds here, and otherwise here. */
 import { realpathSync } from 'node:fs'
 import { basename } from 'node:path'
-import { deadline } from '../../base/clock.ts'
+import { deadline, type Timer } from '../../base/clock.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { REPORT_OUTPUT_MAX } from '../../wire/jobs/build-report.ts'
 import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { RemoteCompileResult } from '../build/build.ts'
@@ -12,7 +13,7 @@ import { USUAL_REASONS } from '../build/stats.ts'
 import { withBuild, type BuildParts } from '../driver/compile.ts'
 import { allowFallback, fallbackReasonOf } from '../driver/fallback.ts'
 import { findValueIn } from '../inputs/secret-values.ts'
-import { sandboxClashOf, type CompileJob } from '../job/derivation.ts'
+import { derivationOf, sandboxClashOf, type CompileJob } from '../job/derivation.ts'
 import { decodeResult, type Result } from '../job/result.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { identityAt, statusOf, type View } from './inputs/layer.ts'
@@ -28,30 +29,34 @@ import {
   type Refusal,
 } from './observation.ts'
 import { findForbiddenWrite, writeOutputs, writeTimes } from './outputs.ts'
-import { Suite } from './suite.ts'
+import { fileUsesOf } from './order.ts'
+import { Suite, type Caller } from './suite.ts'
+import { waitMsOf } from './time-budget.ts'
 
 /** A test runs here after this many jobs that lacked a file, or after this many whose files have changed meanwhile. */
 const ATTEMPTS_MAX = { lacked: 8, changed: 3 }
+/** An idle CPU waits this long for the earlier tests that run here. A longer test is worth a worker. */
+const TURN_MS_MAX = 2_000
 const TEMPORARY = ['/tmp', '/var/tmp']
 
 /** Thrown if a test stays on this machine in later runs too. */
 class LastinglyLocal extends LocalOnly {}
 
-/** Whether a command is `mesh-test limit SECONDS ID PROGRAM [ARG]...`, which runs the test itself if mesh is gone. */
+/** Whether a command is `mesh-test start ID PROGRAM [ARG]...`, which runs the test itself if mesh is gone. */
 export const isWrappedTest = ([program = '', mode, ...rest]: readonly string[]): boolean =>
-  basename(program) === OBSERVER.name && mode === 'limit' && rest.length > 2
+  basename(program) === OBSERVER.name && mode === 'start' && rest.length > 1
 
 export function runTest(
   context: Context,
   args: Arguments,
   given: readonly string[],
 ): Promise<number> {
-  const [observer = '', , , wanted = '', ...words] = given
+  const [observer = '', , wanted = '', ...words] = given
   return withBuild(context, args, async (parts) => {
     const suite = Suite.at(context.env[LIST_ENV] ?? '', context, parts.settings)
     const found = suite?.find(wanted, words)
     if (suite === undefined || found === undefined) return await parts.originals.run(context, given)
-    return await new TestRun({ ...parts, ...found, context, suite, observer }).untilDone()
+    return await new TestRun({ ...parts, ...found, context, suite, observer, given }).untilDone()
   })
 }
 
@@ -60,6 +65,8 @@ interface Deps extends BuildParts {
   readonly suite: Suite
   /** The path of mesh-test. */
   readonly observer: string
+  /** The command that runs the test here. */
+  readonly given: readonly string[]
   readonly id: number
   readonly test: ListedTest
 }
@@ -78,11 +85,14 @@ class TestRun {
   #cpu: Disposable | undefined
   #fallback: FallbackReason | undefined
   #sentAtMs = 0
+  readonly #caller: Caller
 
   constructor(deps: Deps) {
     const { clock, env } = deps.context
     this.#deps = deps
     this.#startMs = clock.nowMs()
+    this.#caller = { id: deps.id, isOnMesh: false }
+    deps.suite.callers.setNewest(deps.context.pid, this.#caller)
     const named = [...TEMPORARY, env['TMPDIR'] || '/tmp']
     this.#scratch = [
       ...new Set(named.flatMap((path) => ifAccessible(() => realpathSync(path)) ?? [])),
@@ -90,7 +100,10 @@ class TestRun {
   }
 
   async untilDone(): Promise<number> {
-    const { context, settings, signal, observer, suite, id, test } = this.#deps
+    const { context, settings, signal, observer, suite, test } = this.#deps
+    const { follows = [] } = test
+    if (follows.length > 0)
+      await suite.waitForEarlier(context.pid, (one) => follows.includes(one.id), signal)
     let accepted: Accepted
     try {
       suite.activeCount += 1
@@ -107,7 +120,6 @@ class TestRun {
     const { ms, cpuMs, end } = observation
     const spanMs = Math.max(1, context.clock.nowMs() - this.#startMs)
     this.#record({ ...entry, outcome: 'remote', ms, cpuMs, spanMs })
-    addTestRun(suite.path, { id, outcome: 'remote', node: entry.node, ms })
     suite.shortTests.ended(test, ms, 'remote')
     for (const stream of ['stdout', 'stderr'] as const)
       if (result[stream].length > 0) await context[stream].write(result[stream])
@@ -117,11 +129,11 @@ class TestRun {
 
   /** Resolves when the files that the test has written are in place. Throws LocalOnly, or the mesh's error. */
   async #runOnMesh(): Promise<Accepted> {
-    const { context, settings, suite, test, observer, build, signal } = this.#deps
+    const { context, settings, suite, id, test, observer, build, signal } = this.#deps
     const { words, limitMs, localReason } = test
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : localReason
     if (reason !== undefined) throw new LocalOnly(reason)
-    const { inputs, secrets, list, shortTests } = suite
+    const { inputs, secrets, shortTests } = suite
     if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, signal)
     if (this.#cpu !== undefined) throw new LocalOnly(USUAL_REASONS.shortTest)
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
@@ -130,9 +142,6 @@ class TestRun {
     const secret =
       findValueIn(secrets, words) ?? withheld.find((name) => words.join().includes(name))
     if (secret !== undefined) throw new LocalOnly(`it reads ${secret}, which may be a secret`)
-    const late = (): Error => new LocalOnly('it has waited too long for the mesh')
-    using patience =
-      limitMs > 0 ? deadline(context.clock, 2 * limitMs + list.graceMs, late, signal) : undefined
     const counts = { lacked: 0, changed: 0 }
     for (;;) {
       const isOrdered = test.isOrdered === true || suite.activeCount === 1
@@ -150,7 +159,7 @@ class TestRun {
       if (clash !== undefined) throw new LocalOnly(clash)
       this.#sentAtMs = context.clock.wallMs()
       const endWait = build.measureWait()
-      const ended = await this.#place(job, patience?.signal ?? signal)
+      const ended = await this.#place(job)
       const result = ended.bytes && decodeResult(ended.bytes)
       if (result === undefined) {
         this.#fallback = 'failed'
@@ -166,12 +175,16 @@ class TestRun {
           (statusOf(path)?.birthtimeMs ?? 0) >= suite.startWallMs,
       )
       const fault = await this.#accept(view, { result, observation }, { env, withheld })
-      if (fault === undefined)
-        return {
-          result,
-          observation,
-          entry: { node: ended.node ?? undefined, wait: endWait(ended) },
-        }
+      if (fault === undefined) {
+        const node = ended.node ?? undefined
+        const uses = fileUsesOf(view, observation, (path) => this.#isShared(path))
+        addTestRun(suite.path, {
+          ...{ id, outcome: 'remote', node, ms: observation.ms, ...uses },
+          job: derivationOf(job, test.name).derivation.name,
+          outputTail: this.#tailOf(result),
+        })
+        return { result, observation, entry: { node, wait: endWait(ended) } }
+      }
       this.#note(`${fault.kind}: ${fault.paths.slice(0, 10).join(' ')}`)
       if ((counts[fault.kind] += 1) < ATTEMPTS_MAX[fault.kind]) continue
       throw new LocalOnly(
@@ -187,18 +200,47 @@ class TestRun {
     return this.#scratch.some((one) => path.startsWith(`${one}/`)) && !project.has(path)
   }
 
-  #place(job: CompileJob, signal: AbortSignal): Promise<RemoteCompileResult> {
-    const { build, test, localLimiter } = this.#deps
+  /** The cut follows the redaction, so that it leaves no part of a secret. */
+  #tailOf({ stdout, stderr }: Result): string {
+    const texts = [stdout, stderr].map((bytes) => bytes.subarray(-4 * REPORT_OUTPUT_MAX).toString())
+    const text = this.#deps.build.redactor.text(texts.join('').replaceAll('\0', ''))
+    return text.slice(-REPORT_OUTPUT_MAX).toWellFormed()
+  }
+
+  #isShared(path: string): boolean {
+    return this.#deps.suite.inputs.project.has(path) || this.#isTemporary(path)
+  }
+
+  /** The time for which the test may still wait, since the harness's clock runs meanwhile. */
+  #waitMs(): number {
+    return this.#startMs + waitMsOf(this.#deps.test) - this.#deps.context.clock.nowMs()
+  }
+
+  async #place(job: CompileJob): Promise<RemoteCompileResult> {
+    const { build, test, localLimiter, context, signal } = this.#deps
     const onIdleCpu = (): never => {
       this.#cpu = localLimiter.take()
       throw new LocalOnly(USUAL_REASONS.idleCpu)
     }
+    const late = new AbortController()
+    const leave = (): void => late.abort(new LocalOnly('it has waited too long for the mesh'))
+    let timer: Timer | undefined
+    const onWorker = (isThere: boolean): void => {
+      this.#caller.isOnMesh ||= isThere
+      timer?.cancel()
+      const ms = isThere ? Infinity : Math.max(0, this.#waitMs())
+      if (Number.isFinite(ms)) timer = context.clock.setTimer(ms, leave)
+    }
     const hooks = {
       times: { worker: test.ms },
       note: (event: string) => this.#note(event),
-      onIdleCpu,
+      ...{ onIdleCpu, onWorker },
     }
-    return build.placeUncached({ job, name: test.name }, hooks, signal)
+    onWorker(false)
+    const stop = AbortSignal.any([signal, late.signal])
+    return await build
+      .placeUncached({ job, name: test.name }, hooks, stop)
+      .finally(() => timer?.cancel())
   }
 
   /** Writes the outputs if the result holds here. Returns what another job may mend, and otherwise throws LocalOnly. */
@@ -255,23 +297,43 @@ class TestRun {
     return undefined
   }
 
+  /** Resolves to undefined if the wait would cost too much of the test's timeout. */
+  async #within<T>(
+    msMax: number,
+    wait: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T | undefined> {
+    const { context, signal } = this.#deps
+    const ms = Math.max(0, Math.min(msMax, this.#waitMs()))
+    const late = (): Error => new Error('the test must start')
+    using limit = Number.isFinite(ms) ? deadline(context.clock, ms, late, signal) : undefined
+    return await wait(limit?.signal ?? signal).catch(() => void signal.throwIfAborted())
+  }
+
   async #runHere({ reason, isLasting }: Refusal): Promise<number> {
-    const { context, observer, test, id, suite, localLimiter, originals, signal, build } =
-      this.#deps
-    const cpu = this.#cpu ?? (await localLimiter.acquire(signal))
+    const { context, given, test, id, suite, localLimiter, originals, build } = this.#deps
+    this.#caller.isOnMesh = false
+    using taken = new DisposableStack()
+    taken.use(
+      this.#cpu ??
+        (await this.#within(Infinity, (signal) => localLimiter.acquire(signal))) ??
+        localLimiter.take(),
+    )
+    // Nothing observes a local run, so a suite that only fills idle CPUs keeps its order.
+    if (suite.list.isSerial && reason === USUAL_REASONS.idleCpu)
+      await this.#within(TURN_MS_MAX, (signal) =>
+        suite.waitForEarlier(context.pid, ({ isOnMesh }) => !isOnMesh, signal),
+      )
     const local = build.redactor.text(reason)
     this.#record({ outcome: 'local', local, fallback: this.#fallback })
     addTestRun(suite.path, { id, outcome: 'local', lastingReason: isLasting ? local : undefined })
     const startMs = context.clock.nowMs()
-    const held = new DisposableStack()
-    held.use(cpu)
+    const held = taken.move()
     held.defer(() => {
       const ms = context.clock.nowMs() - startMs
       addTestRun(suite.path, { id, ms })
       suite.shortTests.ended(test, ms, 'local')
     })
-    const words = [observer, 'limit', String(test.limitMs / 1000), String(id), ...test.words]
-    return await originals.runOn(held, context, words)
+    return await originals.runOn(held, context, given)
   }
 
   #record(how: Omit<CompileLogEntry, 'file'>): void {

@@ -1,37 +1,51 @@
-/** The part of `mesh with --tests` around the harness: it decides which tests mesh starts, and remembers how they went. */
+/**
+ * The part of `mesh with --tests` around the harness. It decides which tests mesh starts, and has the harness alone
+ * repeat what mesh may have changed (ADR 63).
+ */
 import { mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename, join } from 'node:path'
-import * as z from 'zod'
 import { messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { printableLine } from '../../client/text/style.ts'
 import { findProgram } from '../../install/c-program.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
-import { sha256 } from '../../wire/core/digest.ts'
 import { quietly, type BuildLog } from '../build/build-log.ts'
 import { USUAL_REASONS } from '../build/stats.ts'
+import { writeTestLauncher } from '../cc/launchers.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { openCtest } from './harness/ctest.ts'
-import { UnsupportedHarness, type Harness, type HarnessTest } from './harness/harness.ts'
+import {
+  UnsupportedHarness,
+  type Execute,
+  type Harness,
+  type HarnessCommand,
+  type HarnessTest,
+  type Verdict,
+} from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
-import { LIST_ENV, OBSERVER, readTestRuns, type TestList } from './list.ts'
+import { TestHistory } from './history.ts'
+import { identityAt } from './inputs/layer.ts'
+import {
+  hasUnstartedTest,
+  LIST_ENV,
+  OBSERVER,
+  readTestRuns,
+  type TestList,
+  type TestRunLine,
+} from './list.ts'
+import { findRaces, type Race } from './order.ts'
 import { isTooShortForMesh, SHORT_MS } from './short-tests.ts'
+import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
 
-/** A test that had to stay here gets another try on the mesh after this time. */
-const REASON_MS = 7 * 24 * 3600_000
 /** The files of a run that was killed are removed after this time. */
 const STALE_MS = 24 * 3600_000
-
-/** A build directory remembers at least this many tests. */
-const HISTORY_MIN = 20_000
-
-const History = z.record(
-  z.string(),
-  z.object({ ms: z.number().optional(), reason: z.string().optional(), atWallMs: z.number() }),
-)
-type History = z.infer<typeof History>
+/** A higher exit code means that a signal has ended the harness. */
+const EXIT_CODE_MAX = 128
+const REPEATED = 'the harness has run all tests again without mesh'
 
 export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
   /^ctest3?$/.test(basename(program)) ||
@@ -42,16 +56,17 @@ export interface TestOptions {
   readonly localPattern: RegExp | undefined
   readonly settings: CompileSettings
   readonly log: BuildLog
-  /** The launcher of `mesh cc`. */
-  readonly prefix: string
-  readonly jobs: number
+  /** The variables of `installLaunchers`. */
+  readonly launched: Context['env']
+  /** The job count that fills the mesh. Undefined if it has no workers. */
+  readonly jobs: number | undefined
+  /** Whether `jobs` is the value of `--jobs`. */
+  readonly isGiven: boolean
 }
 
 export interface TestSession extends Disposable {
-  readonly words: readonly string[]
-  readonly env: Context['env']
-  /** Adds the harness's verdicts to the statistics. */
-  finish(): void
+  /** Runs the harness, adds its verdicts to the statistics, and resolves to the exit code. */
+  run(execute: Execute): Promise<number>
 }
 
 /** Returns a reason if the command must run unchanged. */
@@ -62,113 +77,242 @@ export async function openTestSession(
 ): Promise<TestSession | string> {
   // Only the resident process can hand its caller over to a test, which then ends by its own signal.
   if (context.gone === undefined) return 'mesh has no resident process'
+  const directory = join(options.settings.directory, 'tests')
+  const stem = join(directory, randomId(context.random, 'list'))
+  const dispose = (): void => removeFiles(directory, (path) => path.startsWith(stem))
   try {
-    const isMeson = basename(command[0] ?? '').startsWith('meson')
-    const harness = isMeson ? openMeson(context, command) : await openCtest(context, command)
-    return await begin(context, harness, options)
+    mkdirSync(directory, { recursive: true, mode: 0o700 })
+    removeFiles(directory, (path) => context.clock.wallMs() - statSync(path).mtimeMs > STALE_MS)
+    const name = basename(command[0] ?? '')
+    const harness = name.startsWith('meson')
+      ? openMeson(context, command)
+      : await openCtest(context, command, stem)
+    const session = new Session({ ...options, context, harness, name, stem })
+    const launch = await session.prepare()
+    return { run: (execute) => session.run(launch, execute), [Symbol.dispose]: dispose }
   } catch (error) {
+    dispose()
     if (error instanceof UnsupportedHarness) return error.message
     return `the tests cannot be prepared: ${messageOf(error)}`
   }
 }
 
-async function begin(
-  context: Context,
-  harness: Harness,
-  options: TestOptions,
-): Promise<TestSession> {
-  const { settings, localPattern, prefix, log } = options
-  const wallMs = context.clock.wallMs()
-  const cache = new LocalCache(context, settings)
-  const buildDirectory = realpathSync(harness.buildDirectory)
-  const key = sha256(`tests 1 ${buildDirectory}`)
-  const history =
-    History.safeParse(JSON.parse(cache.get('answer', key)?.toString() ?? '{}')).data ?? {}
-  const localCpus = availableParallelism()
-  const crowding = Math.ceil(options.jobs / localCpus)
-  const timed = harness.tests.map((test): HarnessTest => {
-    const last = history[historyKeyOf(test)]
-    const ms = last?.ms ?? test.ms
-    const reasons = [
-      localPattern?.test(test.name) === true ? '--local-tests names it' : undefined,
-      test.localReason,
-      last && wallMs - last.atWallMs < REASON_MS ? last.reason : undefined,
-      ms !== undefined && ms < SHORT_MS ? USUAL_REASONS.shortTest : undefined,
-    ]
-    return { ...test, ms, localReason: reasons.find((one) => one !== undefined) }
-  })
-  const isSmall = settings.idleCpusMax > 0 && isTooShortForMesh(timed)
-  const tests = isSmall
-    ? timed.map((test) => ({ ...test, localReason: test.localReason ?? USUAL_REASONS.shortTest }))
-    : timed
-  // A short test needs no turn at a CPU, unless the others could make it miss its timeout.
-  const isBare = ({ isUnwrappable, ms = Infinity, limitMs }: HarnessTest): boolean =>
-    isSmall ||
-    isUnwrappable === true ||
-    (ms < SHORT_MS && (limitMs === 0 || limitMs > 2 * crowding * SHORT_MS))
-  const wrapped = new Set(tests.keys().filter((id) => tests[id] && !isBare(tests[id])))
+interface Deps extends TestOptions {
+  readonly context: Context
+  readonly harness: Harness
+  /** The harness's program. */
+  readonly name: string
+  /** The path of the list, with which those of this run's other files begin. */
+  readonly stem: string
+}
 
-  const directory = join(settings.directory, 'tests')
-  mkdirSync(directory, { recursive: true, mode: 0o700 })
-  removeFiles(directory, (path) => wallMs - statSync(path).mtimeMs > STALE_MS)
-  const stem = join(directory, randomId(context.random, 'list'))
-  const sourceDirectory = realpathSync(harness.sourceDirectory)
-  const list: TestList = { buildDirectory, sourceDirectory, graceMs: harness.graceMs, tests }
-  if (wrapped.size > 0) writeFileSync(stem, JSON.stringify(list))
-  const observer = wrapped.size > 0 ? await findProgram(OBSERVER, settings.directory) : ''
-  const jobs = wrapped.size > 0 ? options.jobs : localCpus
-  const wrapper = [prefix, observer, 'limit']
-  const { words, env } = harness.launch({ wrapper, wrapped, jobs, localCpus, stem })
-  const startWallMs = context.clock.wallMs()
-  return {
-    words,
-    env: { ...env, [LIST_ENV]: stem },
-    finish() {
-      const runs = Map.groupBy(readTestRuns(stem), ({ id }) => id)
-      const next: History = { ...history }
-      // A test that was repeated counts by its last run.
-      const verdicts = new Map(
-        harness.verdictsSince(startWallMs).map((one) => [`${one.id} ${one.name}`, one]),
-      )
-      for (const verdict of verdicts.values()) {
-        const { id } = verdict
-        const [test, own = []] = [tests[id], runs.get(id)]
-        if (test === undefined) continue
-        const { localReason } = test
-        const file = verdict.name ?? test.name
-        const { outcome, node } = own.findLast((one) => one.outcome) ?? {}
-        if (!log.hasBegun) log.begin(`${basename(sourceDirectory)}: ${basename(words[0] ?? '')}`)
-        if (outcome === undefined)
-          log.add({
-            file,
-            kind: 'test',
-            outcome: 'local',
-            local: localReason,
-            atWallMs: startWallMs,
-          })
-        if (verdict.hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node })
-        // The harness's time includes waits: for a worker, or beside other tests.
-        const isStillShort = !wrapped.has(id) && verdict.ms < Math.ceil(jobs / localCpus) * SHORT_MS
-        const ms =
-          own.findLast((one) => one.ms !== undefined)?.ms ??
-          Math.min(verdict.ms, (isStillShort && test.ms) || Infinity)
-        const reason = own.findLast((one) => one.lastingReason)?.lastingReason
-        const last = history[historyKeyOf(test)]
-        next[historyKeyOf(test)] = {
-          ...(reason === undefined && last ? last : { reason, atWallMs: wallMs }),
-          // A test that fails early says nothing about its length.
-          ms: verdict.hasFailed ? Math.max(ms ?? 0, test.ms ?? SHORT_MS) : ms,
-        }
+class Session {
+  readonly #deps: Deps
+  readonly #history: TestHistory
+  readonly #tests: readonly HarnessTest[]
+  /** Empty if the whole suite stays local. The command then runs unchanged. */
+  readonly #wrapped: ReadonlySet<number>
+  /** The count that mesh gives to the harness. */
+  readonly #jobs: number | undefined
+  /** How many tests may share a local CPU. */
+  readonly #crowding: number
+
+  constructor(deps: Deps) {
+    const { context, harness, settings, jobs, isGiven } = deps
+    const localCpus = availableParallelism()
+    this.#deps = deps
+    this.#history = new TestHistory(
+      new LocalCache(context, settings),
+      realpathSync(harness.buildDirectory),
+      context.clock.wallMs(),
+    )
+    const tests = (this.#tests = this.#placedTests())
+    this.#crowding = Math.ceil((jobs ?? 1) / localCpus)
+    // A short test needs no turn at a CPU, unless the others could make it miss its timeout.
+    const isBare = ({ isUnwrappable, ms = Infinity, limitMs }: HarnessTest): boolean =>
+      isUnwrappable === true ||
+      (ms < SHORT_MS && (limitMs === 0 || limitMs > 2 * this.#crowding * SHORT_MS))
+    const staysLocal = tests.every(({ localReason }) => localReason !== undefined)
+    this.#wrapped = new Set(tests.flatMap((test, id) => (staysLocal || isBare(test) ? [] : [id])))
+    if (jobs === undefined || staysLocal || harness.hasJobs) return
+    const wrapped = tests.filter((_, id) => this.#wrapped.has(id))
+    this.#jobs = isGiven ? jobs : fittedJobsOf(wrapped, jobs, localCpus)
+  }
+
+  #placedTests(): HarnessTest[] {
+    const { harness, localPattern, settings } = this.#deps
+    const follows = this.#history.followsOf(harness.tests)
+    const timed = harness.tests.map((listed, id): HarnessTest => {
+      const { ms = listed.ms, reason, isUrgent } = this.#history.of(listed)
+      const isOrdered = listed.isOrdered === true || follows.has(id)
+      const test = { ...listed, ms, isUrgent, isOrdered, follows: follows.get(id) }
+      const reasons = [
+        localPattern?.test(test.name) === true ? '--local-tests names it' : undefined,
+        test.localReason,
+        reason,
+        ms !== undefined && ms < SHORT_MS ? USUAL_REASONS.shortTest : undefined,
+        hasTimeForMesh(test) ? undefined : 'its timeout leaves no time for a worker',
+        settings.isLocal ? 'MESH_CC_LOCAL is set' : undefined,
+      ]
+      return { ...test, localReason: reasons.find((one) => one !== undefined) }
+    })
+    return settings.idleCpusMax > 0 && isTooShortForMesh(timed)
+      ? timed.map((test) => ({ ...test, localReason: test.localReason ?? USUAL_REASONS.shortTest }))
+      : timed
+  }
+
+  /** Throws UnsupportedHarness. */
+  async prepare(): Promise<HarnessCommand> {
+    const { context, harness, settings, launched, stem } = this.#deps
+    const how = {
+      wrapped: this.#wrapped,
+      jobs: this.#jobs,
+      follows: this.#tests.map(({ follows }) => follows),
+    }
+    if (this.#wrapped.size === 0) return harness.launch({ ...how, wrapper: '' })
+    const observer = await findProgram(OBSERVER, settings.directory)
+    const wrapper = writeTestLauncher(context, launched, observer)
+    if (wrapper === undefined) throw new UnsupportedHarness('mesh has no launchers')
+    const list: TestList = {
+      buildDirectory: realpathSync(harness.buildDirectory),
+      sourceDirectory: realpathSync(harness.sourceDirectory),
+      isSerial: harness.isSerial && this.#jobs !== undefined,
+      tests: [...this.#tests],
+    }
+    writeFileSync(stem, JSON.stringify(list))
+    const { words, env } = harness.launch({ ...how, wrapper })
+    return { words, env: { ...env, [LIST_ENV]: stem } }
+  }
+
+  async run(launch: HarnessCommand, execute: Execute): Promise<number> {
+    const { context, harness, name, stem } = this.#deps
+    const runAll = async (command: HarnessCommand) => {
+      const startWallMs = context.clock.wallMs()
+      const code = await execute(command)
+      return { code, startWallMs, verdicts: harness.verdictsSince(startWallMs) }
+    }
+    const first = await runAll(launch)
+    const lines = readTestRuns(stem)
+    const races = this.#findRaces(lines, first.verdicts)
+    const lasting = races.find(({ harm }) => harm === 'lasting')
+    const early = races.find(({ harm }) => harm === 'early')
+    const timeouts = this.#doubtfulTimeouts(first.verdicts)
+    let isInterrupted =
+      first.code > EXIT_CODE_MAX || first.verdicts.some((one) => one.wasInterrupted === true)
+    let why = early && this.#textOf(early)
+    if (hasUnstartedTest(stem)) why ??= 'a test could not start'
+    if (why === undefined && timeouts.length > 0 && !isInterrupted) {
+      const names = formatTruncatedList(timeouts.map((one) => this.#nameOf(one)))
+      const canRunApart = timeouts.every(({ id }) => this.#isIndependent(id))
+      if (canRunApart)
+        await this.#say(`${name} repeats ${names} without mesh, to confirm the timeout`)
+      const watched: Execute = async (command) => {
+        const code = await execute(command)
+        isInterrupted ||= code > EXIT_CODE_MAX
+        return code
       }
-      const kept = Object.entries(next).slice(-Math.max(HISTORY_MIN, 2 * tests.length))
-      cache.set('answer', key, Buffer.from(JSON.stringify(Object.fromEntries(kept))))
-    },
-    [Symbol.dispose]: () => removeFiles(directory, (path) => path.startsWith(stem)),
+      if (!canRunApart || !(await harness.confirmTimeouts(timeouts, watched)))
+        why = `mesh may have caused the timeout of ${names}`
+    }
+    let last = first
+    if (why !== undefined && !isInterrupted) {
+      await this.#say(`${why}, so ${name} runs all tests again without mesh`)
+      last = await runAll(harness.relaunch({ isSerial: early !== undefined }))
+    }
+    this.#record(last, { lines, timeouts, isRepeated: last !== first })
+    if (lasting === undefined) return last.code
+    await this.#say(
+      `${this.#textOf(lasting)}, so this run does not count; later runs keep the two in order`,
+    )
+    return last.code || 1
+  }
+
+  #say(text: string): Promise<void> {
+    return this.#deps.context.stderr.write(`mesh: ${printableLine(text)}\n`)
+  }
+
+  #nameOf({ id, name }: Pick<Verdict, 'id' | 'name'>): string {
+    return name ?? this.#tests[id]?.name ?? ''
+  }
+
+  #textOf({ reader, writer, path, isGuess }: Race): string {
+    const other = isGuess ? 'a local test' : this.#nameOf({ id: writer })
+    return `${this.#nameOf({ id: reader })} reads ${path}, which ${other} writes, but they have no declared order and ran in the wrong one`
+  }
+
+  /** With the user's own job count, the order is the project's affair. */
+  #findRaces(lines: readonly TestRunLine[], verdicts: readonly Verdict[]): Race[] {
+    if (this.#jobs === undefined) return []
+    const judged = new Set(verdicts.map(({ id }) => id).filter((id) => id >= 0))
+    const races = findRaces({ tests: this.#tests, lines, judged, identityAt })
+    for (const { reader, writer } of races) {
+      const [a, b] = [this.#tests[reader], this.#tests[writer]]
+      if (a !== undefined && b !== undefined) this.#history.addPair(a, b)
+    }
+    return races
+  }
+
+  /** A test may have lost time to a wait, to a worker, or to the other tests of mesh's job count. */
+  #doubtfulTimeouts(verdicts: readonly Verdict[]): Verdict[] {
+    const { isSerial } = this.#deps.harness
+    const isUntouched = (id: number): boolean =>
+      this.#wrapped.size === 0 || (isSerial && this.#jobs === undefined && !this.#wrapped.has(id))
+    return lastOfEach(verdicts.filter(({ id, hasTimedOut }) => hasTimedOut && !isUntouched(id)))
+  }
+
+  /** Whether a test neither needs another one nor is needed. */
+  #isIndependent(id: number): boolean {
+    return !this.#tests.some(({ dependsOn = [], follows = [] }, at) =>
+      at === id ? dependsOn.length + follows.length > 0 : [...dependsOn, ...follows].includes(id),
+    )
+  }
+
+  #record(
+    { verdicts, startWallMs }: { readonly verdicts: Verdict[]; readonly startWallMs: number },
+    first: { lines: TestRunLine[]; timeouts: Verdict[]; isRepeated: boolean },
+  ): void {
+    const { log, harness, name } = this.#deps
+    const runs = Map.groupBy(first.lines, ({ id }) => id)
+    const timeouts = new Set(first.timeouts.map(({ id }) => id))
+    if (verdicts.length > 0 && !log.hasBegun)
+      log.begin(`${basename(realpathSync(harness.sourceDirectory))}: ${name}`)
+    if (first.isRepeated) log.add({ areTestsRepeated: true })
+    for (const verdict of lastOfEach(verdicts)) {
+      const { id, hasFailed } = verdict
+      const [test, own = []] = [this.#tests[id], runs.get(id)]
+      const file = this.#nameOf(verdict)
+      const { outcome, node, job, outputTail } =
+        (!first.isRepeated && own.findLast((one) => one.outcome)) || {}
+      const local = first.isRepeated
+        ? REPEATED
+        : (test?.localReason ??
+          (timeouts.has(id)
+            ? 'it has exceeded its timeout on a worker'
+            : 'the list of tests lacks it'))
+      if (outcome === undefined)
+        log.add({ file, kind: 'test', outcome: 'local', local, atWallMs: startWallMs })
+      if (hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node, job, outputTail })
+      if (test === undefined) continue
+      // The harness's time includes waits: for a worker, or beside other tests.
+      const isStillShort = !this.#wrapped.has(id) && verdict.ms < this.#crowding * SHORT_MS
+      const ms =
+        (first.isRepeated ? undefined : own.findLast((one) => one.ms !== undefined)?.ms) ??
+        Math.min(verdict.ms, (isStillShort && test.ms) || Infinity)
+      this.#history.add(test, {
+        // A test that fails early says nothing about its length.
+        ms: hasFailed ? Math.max(ms, test.ms ?? SHORT_MS) : ms,
+        reason: own.findLast((one) => one.lastingReason)?.lastingReason,
+        isUrgent: (timeouts.has(id) && !hasFailed) || undefined,
+      })
+    }
+    this.#history.save(this.#tests.length)
   }
 }
 
-const historyKeyOf = ({ name, words }: HarnessTest): string =>
-  `t${sha256(JSON.stringify([name, words])).slice(0, 16)}`
+/** A test that was repeated counts by its last run. */
+const lastOfEach = (verdicts: readonly Verdict[]): Verdict[] => [
+  ...new Map(verdicts.map((one) => [`${one.id} ${one.name}`, one])).values(),
+]
 
 function removeFiles(directory: string, isChosen: (path: string) => boolean): void {
   for (const path of readdirOrEmptySync(directory).map((name) => join(directory, name)))

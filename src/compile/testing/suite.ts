@@ -1,8 +1,11 @@
 /** The resident process's state for one run of a harness: its list, and the files that its tests share. */
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { BoundedMap } from '../../base/bounded-map.ts'
+import { sleep, type Clock } from '../../base/clock.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { liveStatOf } from '../../proc/process-stat.ts'
+import { childrenOf } from '../../proc/process-tree.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { secretValuesOf, type SecretValueSet } from '../inputs/secret-values.ts'
 import type { LayerEntry } from '../job/derivation.ts'
@@ -17,6 +20,16 @@ const SUITES_MAX = 4
 /** The files of a suite leave the memory this long after the start of its last test. */
 const IDLE_MS = 60_000
 
+const POLL_MS = 20
+/** More than any job count. */
+const CALLERS_MAX = 4_096
+
+/** A process that the harness has started for a test. */
+export interface Caller {
+  readonly id: number
+  isOnMesh: boolean
+}
+
 const suites = new BoundedMap<string, Suite>(SUITES_MAX)
 
 export class Suite {
@@ -28,6 +41,9 @@ export class Suite {
   readonly startWallMs: number
   /** The tests that are on the mesh, or on their way there. */
   activeCount = 0
+  /** By pid. */
+  readonly callers = new BoundedMap<number, Caller>(CALLERS_MAX)
+  readonly #clock: Clock
   readonly #byCommand: TestsByCommand
   #observer: LayerEntry | undefined
   #expiry: { cancel(): void } | undefined
@@ -44,6 +60,7 @@ export class Suite {
 
   private constructor(path: string, context: Context, settings: CompileSettings) {
     this.path = path
+    this.#clock = context.clock
     this.startWallMs = statSync(path).mtimeMs
     this.list = TestList.parse(JSON.parse(readFileSync(path, 'utf8')))
     this.secrets = secretValuesOf({ cwd: this.list.sourceDirectory, env: context.env })
@@ -65,6 +82,27 @@ export class Suite {
     const alike = wanted === 'any' ? this.#byCommand.alike(id) : [test]
     const localReason = alike.find((one) => one.localReason !== undefined)?.localReason
     return { id, test: { ...test, words: [...words], localReason } }
+  }
+
+  /**
+   * Waits for the chosen ones among the tests that the harness has started before a process, and for those that have
+   * not reached mesh. A test that has not been started cannot hold another one up.
+   */
+  async waitForEarlier(
+    pid: number,
+    isChosen: (caller: Caller) => boolean,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const harness = liveStatOf(pid)?.parent
+    const isInTheWay = (one: number): boolean => {
+      const caller = this.callers.get(one)
+      return caller === undefined || isChosen(caller)
+    }
+    while (harness !== undefined) {
+      const all = childrenOf(harness)
+      if (!all.slice(0, Math.max(0, all.indexOf(pid))).some(isInTheWay)) return
+      await sleep(this.#clock, POLL_MS, signal)
+    }
   }
 
   observerAt(path: string): LayerEntry {

@@ -106,23 +106,34 @@ function parseCargoConfig(text: string): z.infer<typeof CargoConfig> | undefined
 }
 
 /** Whether a command uses a preset of cmake, and any build preset of the project has a job count. */
-export function hasPresetJobs(cwd: string, words: readonly string[]): boolean {
-  if (!words.some((word) => /^--(?:preset|workflow)\b/.test(word))) return false
+export const hasPresetJobs = (cwd: string, words: readonly string[]): boolean =>
+  presetFilesOf(cwd, words).some(({ buildPresets }) =>
+    buildPresets?.some(({ jobs }) => jobs !== undefined),
+  )
+
+/** Returns the project's files of presets, if a command of cmake or ctest uses one. */
+export function presetFilesOf(cwd: string, words: readonly string[]): z.infer<typeof Presets>[] {
+  if (!words.some((word) => /^--(?:preset|workflow)\b/.test(word))) return []
   // The list grows in the loop.
   const paths = [join(cwd, 'CMakePresets.json'), join(cwd, 'CMakeUserPresets.json')]
+  const files = []
   for (const path of paths) {
-    const { buildPresets = [], include = [] } = parsePresets(readOrEmptySync(path)) ?? {}
-    if (buildPresets.some(({ jobs }) => jobs !== undefined)) return true
-    const included = include.map((one) => resolve(dirname(path), one.replace('${sourceDir}', cwd)))
-    if (paths.length < FILES_MAX) paths.push(...included)
+    const file = parsePresets(readOrEmptySync(path)) ?? {}
+    files.push(file)
+    const included = file.include?.map((one) =>
+      resolve(dirname(path), one.replace('${sourceDir}', cwd).replace('${fileDir}', '.')),
+    )
+    if (paths.length < FILES_MAX) paths.push(...(included ?? []))
   }
-  return false
+  return files
 }
 
 const Presets = z
   .object({
     include: z.array(z.string()),
+    configurePresets: z.array(z.unknown()),
     buildPresets: z.array(z.object({ jobs: z.number().optional() })),
+    testPresets: z.array(z.unknown()),
   })
   .partial()
 

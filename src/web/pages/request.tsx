@@ -3,7 +3,13 @@ import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { fallbackNote } from '../../views/fallbacks.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { countsWithoutDownloads, downloadsText, isBuild, titleOf } from '../../views/build.ts'
+import {
+  countsWithoutDownloads,
+  downloadsText,
+  isBuild,
+  titleOf,
+  withTestVerdicts,
+} from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
@@ -346,7 +352,8 @@ interface RequestParts {
   readonly children?: ComponentChildren
 }
 
-export function RequestPage({ request, jobs, notices, needs, report, children }: RequestParts) {
+export function RequestPage({ request, notices, needs, report, children, ...told }: RequestParts) {
+  const jobs = useMemo(() => withTestVerdicts(told.jobs, report), [told.jobs, report])
   const hasEdges = useMemo(() => needs.values().some((names) => names.length > 0), [needs])
   return (
     <>

@@ -48,8 +48,8 @@ export function BuildReportCounts({
         .map(({ noun, outcomes }) => (
           <div class="counts" key={noun}>
             <span class="progress" aria-hidden="true">
-              {outcomes.map(({ kind, count }) => (
-                <i key={kind} class={`part-${kind}`} style={{ flexGrow: count }} />
+              {outcomes.map(({ kind, label, count }) => (
+                <i key={label} class={`part-${kind}`} style={{ flexGrow: count }} />
               ))}
             </span>
             <span>

@@ -66,17 +66,26 @@ export function Failures({ request, report }: FailuresProps) {
 function ReportedFailures({ request, report }: FailuresProps & { readonly report: BuildReport }) {
   const count = report.counts.failed
   if (count === 0 || request.state === 'done') return null
+  const tests = report.failedOnWorkers ?? []
   return (
-    <Card class="failure" title={`${totalsText(reportedGroupsOf(report), 'failed')} failed`}>
-      <ReportedFileList files={report.failed} count={count} />
-      {report.unit !== 'action' && count > request.counts.failed && (
-        <p>
-          {report.checks?.failed || report.tests?.failed
-            ? "Checks, tests and local compiles have no log here. Their errors are in the build's output."
-            : "A compile that ran only locally has no log here. Its errors are in the build's output."}
-        </p>
-      )}
-    </Card>
+    <>
+      <Card class="failure" title={`${totalsText(reportedGroupsOf(report), 'failed')} failed`}>
+        <ReportedFileList files={report.failed} count={count} />
+        {report.unit !== 'action' && count > request.counts.failed + tests.length && (
+          <p>
+            {report.checks?.failed || report.tests?.failed
+              ? "Checks and what ran locally have no log here. Their errors are in the build's output."
+              : "A compile that ran only locally has no log here. Its errors are in the build's output."}
+          </p>
+        )}
+      </Card>
+      {tests.map(({ test, node, job, outputTail = '' }) => (
+        <Card key={job} class="failure" title={test}>
+          <p class="bad">The test failed on {node}</p>
+          <LogTail text={outputTail} />
+        </Card>
+      ))}
+    </>
   )
 }
 
@@ -95,6 +104,19 @@ function toError(element: HTMLElement | null): void {
     line === -1 ? scrollHeight : (scrollHeight * Math.max(0, line - LINES_BEFORE)) / count
 }
 
+function LogTail({ text: tail }: { readonly text: string }) {
+  if (tail === '') return null
+  return (
+    <pre tabIndex={0} ref={toError}>
+      {parseAnsiStyles(tail.trimEnd()).map(({ text, classes }, at) => (
+        <span key={at} class={classes}>
+          {text}
+        </span>
+      ))}
+    </pre>
+  )
+}
+
 function FailureCard({ failure }: { readonly failure: Failure }) {
   const { job, name, node, message, code, logTail, kept } = failure
   return (
@@ -110,15 +132,7 @@ function FailureCard({ failure }: { readonly failure: Failure }) {
         {message || code}
         {node !== null && ` on ${node}`}
       </p>
-      {logTail !== '' && (
-        <pre tabIndex={0} ref={toError}>
-          {parseAnsiStyles(logTail.trimEnd()).map(({ text, classes }, at) => (
-            <span key={at} class={classes}>
-              {text}
-            </span>
-          ))}
-        </pre>
-      )}
+      <LogTail text={logTail} />
       {kept !== undefined && (
         <p>
           Its build directory was kept: <code>mesh get {kept} -o DIR</code>

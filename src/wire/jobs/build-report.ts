@@ -13,6 +13,8 @@ export const REPORT_REASONS_MAX = 200
 /** Maximum total number of file names in a list of reasons. */
 export const REPORT_FILES_MAX = 2_000
 export const REPORT_SLOWEST_MAX = 20
+/** The characters that a report has of the end of a failed test's output. */
+export const REPORT_OUTPUT_MAX = 2_000
 
 const Text = text(REPORT_TEXT_MAX)
 const ReasonCounts = z
@@ -67,7 +69,10 @@ export const BuildReport = z.object({
   counts: Counts,
   /** The parts of `counts` that are runs of clang-tidy, and tests. Older roots drop them, and show those as compiles. */
   checks: Counts.optional(),
-  tests: Counts.optional(),
+  tests: Counts.extend({
+    /** The part of `failed` that ran on workers. */
+    failedOnMesh: count.optional(),
+  }).optional(),
   /** Reasons for cache misses, most frequent first. */
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
@@ -81,6 +86,18 @@ export const BuildReport = z.object({
     .array(z.object({ file: Text, ms: count, node: Text.nullable() }))
     .max(REPORT_SLOWEST_MAX),
   failed: z.array(Text).max(REPORT_SLOWEST_MAX),
+  /** The tests among `failed` that ran on workers. Only a harness judges a test, so its job has succeeded. */
+  failedOnWorkers: z
+    .array(
+      z.object({
+        test: Text,
+        node: Text,
+        job: Text.optional(),
+        outputTail: text(REPORT_OUTPUT_MAX).optional(),
+      }),
+    )
+    .max(REPORT_SLOWEST_MAX)
+    .optional(),
   /** Older clients and Remote Execution API clients omit it, and older roots drop it. */
   timing: BuildTiming.optional(),
 })

@@ -29,7 +29,7 @@ function openProject() {
   symlinkSync('../home', `${cwd}/link`)
   const clock = systemClock()
   const cache = new LocalCache({ clock, random: systemRandom() }, { directory: top, bytesMax: 0 })
-  const list = { buildDirectory: cwd, sourceDirectory: cwd, graceMs: 0, tests: [] }
+  const list = { buildDirectory: cwd, sourceDirectory: cwd, isSerial: false, tests: [] }
   const inputs = new TestInputs(clock, list, cache, new Map([['the value of a token', 'TOKEN']]))
   return {
     top,

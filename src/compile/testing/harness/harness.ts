@@ -8,36 +8,64 @@ export class UnsupportedHarness extends Error {}
 export interface HarnessTest extends ListedTest {
   /** Set if the harness must start the test itself. */
   readonly isUnwrappable?: boolean
+  /** The positions of the tests that the project puts before this one. */
+  readonly dependsOn?: readonly number[]
+  readonly locks?: readonly string[]
+  /** Without a job count, a test with a higher value starts earlier. */
+  readonly priority?: number
+  /** The tests of one stage end before those of the next one start. */
+  readonly stage?: number
 }
 
 /** A test in the harness's log. */
 export interface Verdict {
-  /** The position in `tests`. */
+  /** The position in `tests`, or -1 if the harness has not listed the test. */
   readonly id: number
-  /** Set if several tests share a command, and so one `id`. */
+  /** Set if `id` does not tell the name. */
   readonly name?: string | undefined
   readonly ms: number
   readonly hasFailed: boolean
+  readonly hasTimedOut: boolean
+  readonly wasInterrupted?: boolean
 }
 
+export interface HarnessCommand {
+  readonly words: readonly string[]
+  /** Changes to the environment. */
+  readonly env: Context['env']
+}
+
+/** Runs a command in the user's terminal, and resolves to its exit code. */
+export type Execute = (command: HarnessCommand) => Promise<number>
+
 export interface Launch {
-  /** The start of a wrapped command. The timeout in seconds, the position in `tests` or `any`, and the test follow. */
-  readonly wrapper: readonly string[]
+  /** The start of a wrapped command. The position in `tests` or `any`, and the test follow. */
+  readonly wrapper: string
   /** The positions of the tests that mesh should start. */
   readonly wrapped: ReadonlySet<number>
-  readonly jobs: number
-  readonly localCpus: number
-  /** The beginning of the paths that the harness may use for files of this run. */
-  readonly stem: string
+  /** mesh's job count, if it gives one. */
+  readonly jobs: number | undefined
+  /** For each test, the positions of those that must end first. */
+  readonly follows: readonly (readonly number[] | undefined)[]
 }
 
 export interface Harness {
   readonly buildDirectory: string
   readonly sourceDirectory: string
-  readonly graceMs: number
   /** Each has the time that the harness has recorded, if any. */
   readonly tests: readonly HarnessTest[]
-  launch(how: Launch): { readonly words: readonly string[]; readonly env: Context['env'] }
+  /** Whether the user has chosen a job count. */
+  readonly hasJobs: boolean
+  /** Whether the harness's own default is one test at a time. */
+  readonly isSerial: boolean
+  launch(how: Launch): HarnessCommand
+  /** Undoes the records of an earlier run, and returns the command without mesh. */
+  relaunch(how: { readonly isSerial: boolean }): HarnessCommand
+  /**
+   * Has the harness alone run these tests, and keeps the reports of the whole run. Resolves to whether all have a
+   * timeout again, or to false if they cannot run apart from the others.
+   */
+  confirmTimeouts(verdicts: readonly Verdict[], execute: Execute): Promise<boolean>
   /** Returns the verdicts that the harness has logged since that time. */
   verdictsSince(wallMs: number): Verdict[]
 }
@@ -48,14 +76,8 @@ export const LOCAL_BY_PROPERTY = {
   resources: 'it needs several CPUs or a resource',
 } as const
 
-/** Returns the value of the last of some options, in the form `--name value`, `--name=value` or `-xvalue`. */
-export function optionValueOf(words: readonly string[], ...names: string[]): string | undefined {
-  const values = words.flatMap((word, at) =>
-    names.flatMap((name) => {
-      const joined = name.startsWith('--') ? `${name}=` : name
-      if (word === name) return words[at + 1] ?? ''
-      return word.startsWith(joined) ? word.slice(joined.length) : []
-    }),
-  )
-  return values.at(-1)
+/** Splits a command before its `--`, after which no word is an option. */
+export function splitAtDashes(command: readonly string[]): [options: string[], rest: string[]] {
+  const end = command.includes('--') ? command.indexOf('--') : command.length
+  return [command.slice(0, end), command.slice(end)]
 }

@@ -1,5 +1,5 @@
 /** Comes between `meson test` and its tests, by its option `--wrapper`. */
-import { copyFileSync, statSync } from 'node:fs'
+import { copyFileSync, rmSync, statSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import * as z from 'zod'
 import { shellQuote } from '../../../base/quote.ts'
@@ -7,20 +7,33 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
 import { quietly } from '../../build/build-log.ts'
+import { ANY_WORD, getopt, NO_WORD, optionValuesOf } from '../../tools/getopt.ts'
 import { TestsByCommand } from '../list.ts'
 import {
   LOCAL_BY_PROPERTY,
-  optionValueOf,
+  splitAtDashes,
   UnsupportedHarness,
   type Harness,
   type HarnessTest,
   type Verdict,
 } from './harness.ts'
 
-const OTHER_MODE = /^(?:-[ih]$|--(?:wrap|setup|gdb|bench|interactive|list|help))/
+/** meson accepts abbreviations. With one of these options, the command runs unchanged. */
+const OTHER_MODES = [
+  ...[['i', 'interactive'] as const, ['h', 'help'] as const],
+  ...['wrapper', 'setup', 'gdb', 'benchmark', 'list'].map((name) => [name] as const),
+]
+/** These also apply when meson repeats a test. */
+const KEPT_FLAGS = [['no-stdsplit'], ['print-errorlogs'], ['v', 'verbose'], ['q', 'quiet']] as const
+const OPTIONS = [
+  ...OTHER_MODES.map((names) => ({ names, takesNext: NO_WORD })),
+  ...[
+    ...[['C'] as const, ['t', 'timeout-multiplier'] as const, ['j', 'num-processes'] as const],
+    ...['logbase', 'test-args', 'suite', 'no-suite', 'exclude'].map((name) => [name] as const),
+  ].map((names) => ({ names, takesNext: ANY_WORD })),
+  ...KEPT_FLAGS.map((names) => ({ names, takesNext: NO_WORD })),
+]
 const LOG_ENDINGS = ['.txt', '.json', '.junit.xml']
-/** A test may use twice its timeout on the mesh, and then its own on this machine. */
-const TIMEOUTS_PER_TEST = 3
 
 const Info = z.object({ directories: z.object({ source: z.string() }) })
 const Tests = z.array(
@@ -41,9 +54,12 @@ const LogLine = z.object({
 
 /** Throws UnsupportedHarness. */
 export function openMeson({ cwd, env }: Context, command: readonly string[]): Harness {
-  const other = command.find((word) => OTHER_MODE.test(word))
-  if (other !== undefined) throw new UnsupportedHarness(`meson test has the option ${other}`)
-  const buildDirectory = resolve(cwd, optionValueOf(command, '-C') ?? '.')
+  const parsed = getopt(command.slice(2), OPTIONS)
+  const other = OTHER_MODES.find(([name]) => optionValuesOf(parsed, name).length > 0)
+  if (other !== undefined)
+    throw new UnsupportedHarness(`meson test has the option --${other.at(-1)}`)
+  const valueOf = (name: string): string | undefined => optionValuesOf(parsed, name).at(-1)
+  const buildDirectory = resolve(cwd, valueOf('C') ?? '.')
   const read = <T>(schema: z.ZodType<T>, name: string): T => {
     try {
       return schema.parse(JSON.parse(readOrEmptySync(buildDirectory, 'meson-info', name)))
@@ -54,50 +70,67 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
     }
   }
   const files = read(z.array(z.string()), 'intro-buildsystem_files.json')
-  // meson does not list its setups, and mesh's options would replace those of the default one.
+  // meson does not list its setups, and refuses a second wrapper beside that of the default one.
   const setup = files.find((path) => {
     const text = readOrEmptySync(path)
-    return /\bis_default\b/.test(text) && /\b(?:exe_wrapper|timeout_multiplier|gdb) *:/.test(text)
+    return /\bis_default\b/.test(text) && /\b(?:exe_wrapper|gdb) *:/.test(text)
   })
   if (setup !== undefined)
-    throw new UnsupportedHarness(`${setup} may have a default setup with a wrapper or a timeout`)
-  const factor = Math.max(0, Number(optionValueOf(command, '-t', '--timeout-multiplier') ?? 1) || 0)
-  const listed = read(Tests, 'intro-tests.json').map(
+    throw new UnsupportedHarness(`${setup} may have a default setup with a wrapper`)
+  const factor = Math.max(0, Number(valueOf('t') ?? 1) || 0)
+  const introspected = read(Tests, 'intro-tests.json')
+  let stage = 0
+  const listed = introspected.map(
     ({ name, suite: [suite], cmd, timeout, is_parallel }): HarnessTest => ({
       name: suite?.includes(':') === true ? `${suite} / ${name}` : name,
       words: cmd,
       limitMs: 1000 * factor * Math.max(0, timeout ?? 0),
       localReason: is_parallel ? undefined : LOCAL_BY_PROPERTY.alone,
+      stage: is_parallel ? stage : (stage += 2) - 1,
     }),
   )
-  const logStem = join(
-    buildDirectory,
-    'meson-logs',
-    optionValueOf(command, '--logbase') ?? 'testlog',
-  )
+  const logStem = join(buildDirectory, 'meson-logs', valueOf('logbase') ?? 'testlog')
   const byCommand = new TestsByCommand(listed)
   let used: readonly string[] = []
-  const verdicts = (): Verdict[] => verdictsIn(readOrEmptySync(`${logStem}.json`), byCommand, used)
-  const times = new Map(verdicts().map(({ id, ms }) => [id, ms]))
+  const verdictsAt = (path: string): Verdict[] => verdictsIn(readOrEmptySync(path), byCommand)
+  const times = new Map(verdictsAt(`${logStem}.json`).map(({ id, ms }) => [id, ms]))
   return {
     buildDirectory,
     sourceDirectory: read(Info, 'meson-info.json').directories.source,
-    graceMs: 0,
     tests: listed.map((test, id) => ({ ...test, ms: times.get(id) })),
-    launch({ wrapper, wrapped, jobs, localCpus }) {
-      const given = optionValueOf(command, '-j', '--num-processes') ?? env['MESON_TESTTHREADS']
-      const count = Number(given ?? env['MESON_NUM_PROCESSES']) || jobs
-      const told = { MESON_TESTTHREADS: String(count) }
-      if (wrapped.size === 0) return { words: command, env: told }
-      used = [...wrapper, '0', 'any']
-      // A test may also wait for all others to have their turn at a local CPU.
-      const multiplier = factor * (TIMEOUTS_PER_TEST + Math.ceil(count / localCpus))
-      const options = [
-        `--wrapper=${used.map(shellQuote).join(' ')}`,
-        `--timeout-multiplier=${multiplier}`,
+    hasJobs: Boolean(valueOf('j') ?? (env['MESON_TESTTHREADS'] || env['MESON_NUM_PROCESSES'])),
+    isSerial: false,
+    launch({ wrapper, wrapped, jobs }) {
+      if (wrapped.size === 0) return { words: command, env: {} }
+      used = [wrapper, 'any']
+      const [options, rest] = splitAtDashes(command)
+      return {
+        words: [...options, `--wrapper=${used.map(shellQuote).join(' ')}`, ...rest],
+        env: jobs === undefined ? {} : { MESON_TESTTHREADS: String(jobs) },
+      }
+    },
+    relaunch({ isSerial }) {
+      used = []
+      return { words: command, env: isSerial ? { MESON_TESTTHREADS: '1' } : {} }
+    },
+    async confirmTimeouts(verdicts, execute) {
+      const names = verdicts.map(({ id, name }) => soleNameOf(introspected, id, name))
+      if (!names.every((name) => name !== undefined)) return false
+      const kept = [
+        ...['t', 'j'].flatMap((name) =>
+          optionValuesOf(parsed, name).map((one) => `-${name}${one}`),
+        ),
+        ...optionValuesOf(parsed, 'test-args').map((one) => `--test-args=${one}`),
+        ...KEPT_FLAGS.flatMap((flag) =>
+          optionValuesOf(parsed, flag[0]).map(() => `--${flag.at(-1)}`),
+        ),
       ]
-      const end = command.includes('--') ? command.indexOf('--') : command.length
-      return { words: command.toSpliced(end, 0, ...options), env: told }
+      const log = `${logStem}-timeouts`
+      rmSync(`${log}.json`, { force: true })
+      const own = ['-C', buildDirectory, '--no-rebuild', `--logbase=${log}`]
+      await execute({ words: [...command.slice(0, 2), ...own, ...kept, '--', ...names], env: {} })
+      const again = verdictsAt(`${log}.json`)
+      return again.length === names.length && again.every(({ hasTimedOut }) => hasTimedOut)
     },
     verdictsSince(wallMs) {
       const isNew = (path: string): boolean =>
@@ -107,24 +140,38 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
         const path = `${logStem}-${basename(used[0] ?? '')}${ending}`
         if (isNew(path)) quietly(() => copyFileSync(path, logStem + ending))
       }
-      return isNew(`${logStem}.json`) ? verdicts() : []
+      return isNew(`${logStem}.json`) ? verdictsAt(`${logStem}.json`) : []
     },
   }
 }
 
-function verdictsIn(log: string, tests: TestsByCommand, wrapper: readonly string[]): Verdict[] {
+/** Returns the name that selects just one test. A log has the project and the suites before it. */
+function soleNameOf(
+  tests: z.infer<typeof Tests>,
+  id: number,
+  logged: string | undefined,
+): string | undefined {
+  const [only, other] = tests.filter(({ name }) =>
+    logged === undefined
+      ? name === tests[id]?.name
+      : logged === name || logged.endsWith(` / ${name}`) || logged.endsWith(`:${name}`),
+  )
+  return other === undefined && !/[:*?[]/.test(only?.name ?? '') ? only?.name : undefined
+}
+
+function verdictsIn(log: string, tests: TestsByCommand): Verdict[] {
   const verdicts: Verdict[] = []
   for (const line of log.split('\n'))
     quietly(() => {
       const { name, command, duration, result } = LogLine.parse(JSON.parse(line))
-      const id = tests.find(command.slice(wrapper.length))
-      const hasFailed = !/^(?:OK|SKIP|EXPECTEDFAIL|IGNORED)$/.test(result)
-      if (id === undefined) return
+      const id = tests.find(command) ?? -1
       verdicts.push({
         id,
-        name: tests.alike(id).length > 1 ? name : undefined,
+        name: id < 0 || tests.alike(id).length > 1 ? name : undefined,
         ms: 1000 * duration,
-        hasFailed,
+        hasFailed: !/^(?:OK|SKIP|EXPECTEDFAIL|IGNORED)$/.test(result),
+        hasTimedOut: result === 'TIMEOUT',
+        wasInterrupted: result === 'INTERRUPT',
       })
     })
   return verdicts

@@ -1,8 +1,8 @@
 /*
  * Runs one test of a project (ADR 63).
  *
- *   mesh-test run OUT PROGRAM [ARG]...          in a job: observes the test's system calls, and writes its result to
- * OUT mesh-test limit SECONDS ID PROGRAM [ARG]... on the client's machine: only enforces the test's timeout
+ *   mesh-test run OUT PROGRAM [ARG]...   in a job: observes the test's system calls, and writes its result to OUT
+ *   mesh-test start ID PROGRAM [ARG]...  on the client's machine: becomes the test
  *
  * `raise` and `times` repeat there the signal and the file times of a test that has run in a job.
  *
@@ -49,8 +49,8 @@
 #define STDERR_FILE "/build/work/stderr"
 #define GROUPS_MAX 256
 #define PRINTED_BYTES_MAX (64L << 20)
-/* How long the other processes of a test may outlive its first one. */
-#define LINGER_MS 2000
+/* How long the other processes of a test may outlive its first one. Newer versions of ctest read on for one second. */
+#define LINGER_MS 900
 #define EXIT_OWN_FAULT 125
 #define COUNT_OF(array) (sizeof(array) / sizeof *(array))
 
@@ -264,41 +264,20 @@ __attribute__((noreturn)) static void exit_like(int status)
 	_exit(WIFEXITED(status) ? WEXITSTATUS(status) : EXIT_OWN_FAULT);
 }
 
-static void signal_tree(pid_t pid, int signal)
-{
-	char path[64];
-	snprintf(path, sizeof path, "/proc/%d/task/%d/children", pid, pid);
-	FILE *children = fopen(path, "re");
-	for (pid_t child; children != NULL && fscanf(children, "%d", &child) == 1;) signal_tree(child, signal);
-	if (children != NULL) fclose(children);
-	kill(pid, signal);
-}
-
 /*
- * The harness has a longer timeout than the test's own, since the test may wait for a CPU. A test that exceeds its own
- * is stopped here. This process then stays until the harness kills it, so the verdict is the harness's timeout.
+ * Replaces this process, so the test is the harness's own child. No exit code can say that it has not started, so a
+ * file beside the list of tests does (list.ts).
  */
-__attribute__((noreturn)) static void limit(double seconds, char **words)
+__attribute__((noreturn)) static void start(const char *id, char **words)
 {
-	long start_ms = now_ms();
-	pid_t test = seconds > 0 ? fork() : 0;
-	if (test <= 0) {
-		if (seconds > 0) prctl(PR_SET_PDEATHSIG, SIGKILL);
-		execvp(words[0], words);
-		perror(words[0]);
-		_exit(127);
-	}
-	start_ticks(100);
-	for (int status; (double)(now_ms() - start_ms) < seconds * 1000;)
-		if (waitpid(test, &status, 0) == test) exit_like(status);
-	signal_tree(test, SIGSTOP);
-	signal_tree(test, SIGKILL);
-	/* ctest.ts looks for this text. */
-	fprintf(stderr, "\nmesh: the test has exceeded its timeout of %g s\n", seconds);
-	/* This frees the CPU that the resident client has given. */
-	for (int fd = 3; fd < 1024; fd++) close(fd);
-	for (pid_t harness = getppid(); getppid() == harness;) pause();
-	_exit(EXIT_OWN_FAULT);
+	/* meson does not give a file of an unknown format to the shell, whereas ctest does. */
+	if (!strcmp(id, "any") && strchr(words[0], '/') != NULL) execv(words[0], words);
+	else execvp(words[0], words);
+	perror(words[0]);
+	const char *list = getenv("MESH_TESTS");
+	char *path;
+	if (list != NULL && asprintf(&path, "%s.unstarted", list) > 0) close(creat(path, 0600));
+	exit_like(SIGABRT);
 }
 
 /* Reads lines of `TIME PATH`. Node cannot set a time to the nanosecond. */
@@ -315,7 +294,7 @@ static int set_times(void)
 int main(int count, char **words)
 {
 	if (count > 3 && !strcmp(words[1], "run")) run(words[2], words + 3);
-	if (count > 4 && !strcmp(words[1], "limit")) limit(strtod(words[2], NULL), words + 4);
+	if (count > 3 && !strcmp(words[1], "start")) start(words[2], words + 3);
 	if (count == 2 && !strcmp(words[1], "times")) return set_times();
 	/* Repeats the signal that has ended a test on a worker. */
 	if (count == 3 && !strcmp(words[1], "raise")) exit_like(atoi(words[2]) & 0x7f);
