@@ -79,19 +79,19 @@ add_subdirectory(sub)`,
           tool: 'name=x; command -v ${name}z || exit 77; echo a | ${name}z | ${name}z -d',
           listing: 'test "$(ls ../data | wc -l)" = 3 || exit 77',
           attributes:
-            'test "$(stat -c "%a %Y %u %s" ../data/old) $(id -u)" = "640 1000000000 $ME 0 $ME"',
+            'test "$(stat -c "%a %Y %u %s" ../data/old) $(id -u)" = "604 1000000000 $ME 0 $ME"',
         },
         `add_test(static \${CMAKE_SOURCE_DIR}/reader)
 add_test(asan \${CMAKE_SOURCE_DIR}/checked)
 add_test(python /usr/bin/python3 -B -c "import json, decimal")
 set_tests_properties(tool listing static asan PROPERTIES SKIP_RETURN_CODE 77 ENVIRONMENT ASAN_OPTIONS=detect_leaks=0)`,
         { 'reader.c': STATIC_READER, 'data/a.o': 'a', 'data/old': '' },
-        { ME: String(process.getuid?.()) },
+        { ME: String(process.getuid?.()), UNUSED_TOKEN: 'made-up' },
       )
       await succeeds(
         place,
         `gcc -static reader.c -o reader; gcc -fsanitize=address reader.c -o checked
-        head -c 300000 /dev/zero >data/large.bin; chmod 640 data/old; touch -d @1000000000 data/old`,
+        head -c 300000 /dev/zero >data/large.bin; chmod 604 data/old; touch -d @1000000000 data/old`,
       )
       const names = ['tool', 'listing', 'attributes', 'static', 'asan', 'python']
       const first = await run(CTEST)
@@ -161,15 +161,21 @@ set_tests_properties(${counters.join(' ')} PROPERTIES RESOURCE_LOCK count)`,
 
     await t.test("the observer's timer does not interrupt its work on files", async () => {
       const names = Array.from({ length: 300 }, (_, at) => `out/files/${at}`)
-      const script = `(while [ ! -e done ]; do for _ in $(seq 500); do kill -ALRM $PPID; done; done) &
-        for name in files/*; do echo b >$name; done; : >done; wait`
-      const { run } = await farm.newCmakeProject(
-        { a: script },
+      const { run, place } = await farm.newCmakeProject(
+        { a: 'sleep 1; for name in files/*; do echo b >$name; done' },
         '',
         allOf(names, 'a'.repeat(100_000)),
       )
-      const { places, decisions } = await run(CTEST)
+      // A test may not signal the observer. The tracer of this project's script is that of this farm's worker.
+      const ticks = `until [ -e ended ]; do
+          for file in $(grep -lsF "$PWD/t/a.sh" /proc/[0-9]*/cmdline); do
+            tracer=$(sed -n 's/^TracerPid:.//p' "\${file%/*}/status")
+            [ "\${tracer:-0}" = 0 ] || { touch ticked; while kill -ALRM $tracer; do :; done; }
+          done
+        done 2>/dev/null`
+      const { places, decisions } = await run(`(${ticks}) & ${CTEST}; touch ended; wait`)
       assert.deepEqual(places, { a: 'remote' }, decisions)
+      await succeeds(place, 'test -e ticked')
     })
 
     await t.test('times, modes and usual commands are as they are here', async () => {

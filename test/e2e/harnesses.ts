@@ -10,10 +10,10 @@ import { openMesh, startPair } from './meshes.ts'
 type Texts = Readonly<Record<string, string>>
 
 /** The worker has two CPUs, and a job sees none of its files. */
-export async function openTestFarm(t: TestContext) {
+export async function openTestFarm(t: TestContext, rootArgs: readonly string[] = []) {
   await using stack = new AsyncDisposableStack()
   const mesh = stack.use(await openMesh(t))
-  const root = await mesh.start({ name: 'root', role: 'root' })
+  const root = await mesh.start({ name: 'root', role: 'root', args: [...rootArgs] })
   const { desk } = await startPair(mesh, root, { isSealed: true })
   const top = stack.use(projectDirectory())
   stack.use(withWarmProcess(desk))

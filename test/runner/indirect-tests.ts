@@ -50,7 +50,12 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
 
   'src/{compile/lto/*,cli/commands/thinlto.ts}': ['e2e/thinlto'],
   'src/compile/tidy/*': ['e2e/clang-tidy'],
-  'src/compile/testing/**': ['e2e/harness-results', 'e2e/harness-doubts', 'e2e/harness-timeouts'],
+  'src/compile/testing/**': [
+    'e2e/harness-results',
+    'e2e/harness-doubts',
+    'e2e/harness-timeouts',
+    'e2e/harness-kernel',
+  ],
   'src/compile/tools/*': ['compile/make-goals', 'compile/own-choices'],
   'src/compile/**/{path-map,prefix-map}.ts': ['compile/path-mapping', 'e2e/cc-sharing'],
   'src/compile/rust/**': ['e2e/rust-inputs', 'e2e/rust'],

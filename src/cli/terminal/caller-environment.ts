@@ -8,7 +8,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 /** Matches the variables that bin/mesh and mesh-client.c add for this process. */
-const OWN = /^MESH_(?:ENVIRON\w*|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE)$/
+const OWN = /^MESH_(?:ENVIRON(?:_\d+)?|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE)$/
 
 function savedCopy(): Buffer | undefined {
   const [pid, length = 0] = (process.env['MESH_ENVIRON'] ?? '').split(' ').map(Number)

@@ -1,5 +1,5 @@
 /** Recognises secrets by the names of their variables, and finds copies of their values in commands and files. */
-import { readFileSync, statSync } from 'node:fs'
+import { existsSync, readFileSync, statSync } from 'node:fs'
 import { parseEnv } from 'node:util'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -14,8 +14,10 @@ const URL_WITH_PASSWORD = /:\/\/[^/\s]*:[^/\s]*@/
 const REGISTRY_TOKEN = /^CARGO_REGISTR(?:Y|IES_\w+)_(?:TOKEN|SECRET_KEY)$/
 /** A shorter value, such as `postgres`, may occur in files by chance. */
 const VALUE_CHARS_MIN = { registry: 8, other: 16 }
-/** A value such as that of `SSH_AUTH_SOCK` says where a secret is. */
-const LOCATION = /^\/|^[\w+]+:\/\/[^@?]*$/
+/** A path or a query may be the secret itself, as that of a webhook is. */
+const SERVER_URL = /^[\w+]+:\/\/[^@?#/]*\/?$/
+/** Lock files and manifests have these URLs. */
+const REGISTRY_INDEX = /^CARGO_REGISTR(?:Y|IES_\w+)_INDEX=[\w+]+:\/\/[^@?]*$/
 const DOTENV_BYTES_MAX = 64 * 1024
 
 /** The name of each secret, by its value. */
@@ -36,10 +38,13 @@ export const isSecretVariable = (
   URL_WITH_PASSWORD.test(value) ||
   findValueIn(secrets, [value]) !== undefined
 
+/** A value such as that of `SSH_AUTH_SOCK` says where a secret is. A random key may begin with a slash too. */
+const isPath = (value: string): boolean => value.startsWith('/') && existsSync(value)
+
 /** Like `isSecretVariable`, but a value that only says where a secret is does not count. */
 export const isPrivateVariable = (name: string, value: string, secrets: SecretValueSet): boolean =>
   isSecretVariable(name, value, secrets) &&
-  (!LOCATION.test(value) || findValueIn(secrets, [value]) !== undefined)
+  (!isPath(value) || findValueIn(secrets, [value]) !== undefined)
 
 /** Returns the secrets in the environment and in the working directory's `.env`. */
 export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): SecretValueSet {
@@ -53,8 +58,8 @@ export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): Secr
   for (const [name, value = ''] of [...Object.entries(env), ...Object.entries(dotenv ?? {})])
     if (
       value.length >= VALUE_CHARS_MIN[REGISTRY_TOKEN.test(name) ? 'registry' : 'other'] &&
-      !LOCATION.test(value) &&
-      isSecretVariable(name, value)
+      isSecretVariable(name, value) &&
+      !(SERVER_URL.test(value) || REGISTRY_INDEX.test(`${name}=${value}`) || isPath(value))
     )
       secrets.set(value, name)
   return secrets

@@ -2,18 +2,24 @@
 import { readFileSync, readlinkSync } from 'node:fs'
 import type { Context } from '../../client/invocation/context.ts'
 import { randomId } from '../../base/random.ts'
+import { liveStatOf, readUnlessExited, statOf } from '../../proc/process-stat.ts'
+import { launcherHomeOf } from '../cc/tool-hooks.ts'
 import { isPrivateVariable, type SecretValueSet } from '../inputs/secret-values.ts'
 import { generatedFile, layerOf, type CompileJob, type LayerEntry } from '../job/derivation.ts'
 import { TMP_IN_IMAGE } from '../job/layer-tree.ts'
-import { LAUNCHERS, withoutLaunchers } from '../local/launcher-path.ts'
+import { withoutLaunchers } from '../local/launcher-path.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { JOB_DIRECTORY, type View } from './inputs/layer.ts'
+import { LIST_ENV } from './list.ts'
 
 export const OBSERVER_IN_IMAGE = `${JOB_DIRECTORY}/mesh-test`
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 exec ${OBSERVER_IN_IMAGE} run "$out" "$@"`
-/** `mesh with` has set these for compiles, which a worker runs itself. */
-const OF_MESH = /^(?:MESH_.*|CCACHE_DISABLE)$/
+/** `mesh with` has set these for its launchers, which a job does not have. Projects use the prefix too. */
+const OF_MESH =
+  /^(?:MESH_(?:BUILD|JOBS|TESTS|CTEST_HOOK|LAUNCHERS|ADJUSTED|CMAKE_CACHE|GOAL_ORDER|ORDERED_GOALS|MAKE_LEVEL)|CCACHE_DISABLE)$/
+/** The launcher ignores this signal while it waits. */
+const SIGPIPE_BIT = 1n << 12n
 
 export interface TestEnvironment {
   readonly env: Readonly<Record<string, string>>
@@ -21,21 +27,47 @@ export interface TestEnvironment {
   readonly withheld: readonly string[]
 }
 
+/**
+ * Returns a test's context with the variables of its harness, from which mesh takes its settings. Those that the project
+ * sets for the test are meant for the test, but it may still keep itself local.
+ */
+export function harnessContextOf(context: Context): Context {
+  const path = `/proc/${liveStatOf(context.pid)?.parent}/environ`
+  const words = readUnlessExited(() => readFileSync(path, 'utf8'))?.split('\0') ?? []
+  const env: Context['env'] = Object.fromEntries(
+    words.filter(Boolean).map((word) => word.split(/=(.*)/s, 2)),
+  )
+  if (env[LIST_ENV] === undefined) return context
+  const { MESH_CC_LOCAL } = context.env
+  return Object.create(context, {
+    env: { value: { ...env, ...(MESH_CC_LOCAL && { MESH_CC_LOCAL }) } },
+  })
+}
+
 /** Throws LocalOnly. */
-export function environmentOf({ env }: Context, secrets: SecretValueSet): TestEnvironment {
+export function environmentOf(
+  { env }: Context,
+  harness: Context,
+  secrets: SecretValueSet,
+): TestEnvironment {
+  const isInherited = (name: string): boolean => env[name] === harness.env[name]
+  const home = launcherHomeOf(harness.env)
+  const isOfMesh = (name: string, value: string): boolean =>
+    isInherited(name) && (OF_MESH.test(name) || (home !== undefined && value.includes(home)))
   const all = Object.entries({
     ...env,
     PATH: env['PATH'] && withoutLaunchers(env['PATH']),
   }).flatMap(([name, value]): [string, string][] =>
-    value === undefined || OF_MESH.test(name) || value.includes(`/${LAUNCHERS}/`)
-      ? []
-      : [[name, value]],
+    value === undefined || isOfMesh(name, value) ? [] : [[name, value]],
   )
   const [garbled] = all.find(([name, value]) => (name + value).includes('\uFFFD')) ?? []
   if (garbled !== undefined) throw new LocalOnly(`${garbled} is not UTF-8`)
   const { sent = [], withheld = [] } = Object.groupBy(all, ([name, value]) =>
     isPrivateVariable(name, value, secrets) ? 'withheld' : 'sent',
   )
+  // The project has set it for this test, which therefore reads it.
+  const [own] = withheld.find(([name]) => !isInherited(name)) ?? []
+  if (own !== undefined) throw new LocalOnly(`it reads ${own}, which may be a secret`)
   return { env: Object.fromEntries(sent), withheld: withheld.map(([name]) => name).toSorted() }
 }
 
@@ -60,16 +92,14 @@ export function jobOf(context: Context, test: TestJob): CompileJob {
     // A test that is repeated must really run again.
     env: { mesh_run: randomId(context.random, 'run') },
     isUncached: true,
-    layers: [layerOf([...(own?.entries ?? []), spec, observer]), ...shared],
+    layers: [layerOf([...(own?.entries ?? []), spec, inheritedBy(context), observer]), ...shared],
   }
 }
 
 /** Returns the first two words of the observer's `spec`. Throws LocalOnly. */
 function conditionsOf({ pid, stdout, stderr }: Context, { limitMs }: TestJob): string[] {
   if (stdout.isTty || stderr.isTty) throw new LocalOnly('it has a terminal')
-  const text = ['status', 'limits']
-    .map((name) => readFileSync(`/proc/${pid}/${name}`, 'latin1'))
-    .join('')
+  const text = readFileSync(`/proc/${pid}/status`, 'latin1')
   const fieldOf = (name: string): string =>
     new RegExp(`^${name}[ \t]*(.*)`, 'm').exec(text)?.[1]?.trim() ?? ''
   const numberOf = (name: string): string => /^\d+/.exec(fieldOf(name))?.[0] ?? '-1'
@@ -81,8 +111,18 @@ function conditionsOf({ pid, stdout, stderr }: Context, { limitMs }: TestJob): s
       numberOf('Gid:'),
       Number.parseInt(fieldOf('Umask:'), 8),
     ],
-    ...[numberOf('Max stack size'), numberOf('Max open files')],
     ...[Number(out === err), Number(input !== '/dev/null')],
   ]
   return [numbers.join(' '), fieldOf('Groups:')]
+}
+
+/** Returns the file that process.c reads. */
+function inheritedBy({ pid }: Context): LayerEntry {
+  const read = (name: string): string => readFileSync(`/proc/${pid}/${name}`, 'latin1')
+  const { session, group } = statOf(pid) ?? {}
+  const rank = Number(group === pid) + Number(session === pid)
+  const ignored = BigInt(`0x${/^SigIgn:\s*(\w+)/m.exec(read('status'))?.[1] ?? 0}`) & ~SIGPIPE_BIT
+  const limits = read('limits').match(/\b(?:\d+|unlimited)\b/g) ?? []
+  const words = [rank, ignored.toString(16), ...limits.map((one) => one.replace('unlimited', '-1'))]
+  return generatedFile(`${JOB_DIRECTORY}/process`, words.join(' '))
 }

@@ -15,7 +15,7 @@ export const OBSERVER: CProgram = {
   name: 'mesh-test',
   sources: [
     '../compile/testing/observer/mesh-test.c',
-    ...['paths', 'attributes', 'file-calls', 'filter', 'result'].map(
+    ...['process', 'paths', 'attributes', 'programs', 'file-calls', 'filter', 'result'].map(
       (part) => `../compile/testing/observer/${part}.c`,
     ),
   ],

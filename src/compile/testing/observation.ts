@@ -4,7 +4,16 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
-import { findItem, identityAt, listingAt, statusOf, type Item, type View } from './inputs/layer.ts'
+import { isInside } from '../cc/job/relocation.ts'
+import {
+  findItem,
+  findListing,
+  identityAt,
+  listingAt,
+  statusOf,
+  type Item,
+  type View,
+} from './inputs/layer.ts'
 
 /** A file, directory or link that a test has left. */
 interface Output {
@@ -23,6 +32,15 @@ export interface Observation {
   readonly started: ReadonlySet<string>
   /** The files whose contents the test has asked for in vain. */
   readonly wanted: ReadonlySet<string>
+  /** The directories that it has opened or found readable. */
+  readonly readable: ReadonlySet<string>
+  /** The entries that it has found writable without changing them. */
+  readonly writable: ReadonlySet<string>
+  /** The entries of which it was told that they have no extended attributes. */
+  readonly plain: ReadonlySet<string>
+  /** The entries of the system at which a lookup has failed, and which this machine seems to have. */
+  readonly unsent: ReadonlySet<string>
+  readonly hasListedVariables: boolean
   readonly outputs: ReadonlyMap<string, Output>
   /** Why the observer has ended the test, or has no verdict. */
   readonly doubt: { readonly what: string; readonly detail: string } | undefined
@@ -41,6 +59,11 @@ const DOUBTS: Readonly<Record<string, (detail: string) => string>> = {
   call: (name) => `it uses ${name}, which a sandbox denies or alters`,
   denied: (path) => `a sandbox has denied its use of ${path}`,
   device: (path) => `it uses the device ${path}`,
+  devices: (path) => `it lists ${path}`,
+  other: () => 'it looks for or signals a process that is not its own',
+  lock: (path) => `it locks ${path}`,
+  format: (path) => `it starts ${path}, which has no #! and is no native program`,
+  limit: () => 'it may have reached a resource limit on a worker',
   network: () => 'it uses the network',
   write: (path) => `it writes ${path}, outside the project`,
   update: (path) =>
@@ -55,7 +78,7 @@ const DOUBTS: Readonly<Record<string, (detail: string) => string>> = {
   killed: () => 'it has lacked memory or disk space on a worker',
   debugger: () => 'it has failed after it saw a tracer',
 }
-const PASSING = /^(?:time|space|killed|debugger)$/
+const PASSING = /^(?:time|space|killed|debugger|limit)$/
 
 export function parseObservation(trace: Buffer): Observation {
   const text = trace.toString()
@@ -76,7 +99,8 @@ export function parseObservation(trace: Buffer): Observation {
   return {
     ...{ found: pathsOf('+'), missed: pathsOf('-'), written: pathsOf('w'), listed: pathsOf('d') },
     ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
-    overwritten: pathsOf('o'),
+    ...{ overwritten: pathsOf('o'), readable: pathsOf('r'), writable: pathsOf('p') },
+    ...{ plain: pathsOf('a'), unsent: pathsOf('u'), hasListedVariables: lines.has('E') },
     ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
     doubt: doubt === undefined ? undefined : { what: doubt, detail },
     end:
@@ -107,6 +131,8 @@ export interface Differences {
   readonly lacked: readonly string[]
   /** The directories of which it had not all entries. */
   readonly unlisted: readonly string[]
+  /** The entries for which the observer has ended the test, although it lacked nothing in them. */
+  readonly needless: readonly string[]
   /** The paths that have changed since the job was planned. */
   readonly changed: readonly string[]
   /** The paths that only the sandbox has. */
@@ -123,17 +149,17 @@ export function findReplaceable(view: View, { overwritten, outputs }: Observatio
     if (!status?.isFile() || status.nlink > 1 || status.uid !== process.getuid?.()) return false
     // Truncation keeps the mode.
     const isAlike = output === undefined || (status.mode & 0o7777) === output.mode
-    const isListed = findItem(view, dirname(path))?.listing !== undefined
+    const isListed = findListing(view, dirname(path)) !== undefined
     return isAlike && isListed && (status.mode & 0o600) === 0o600
   }
   return new Set(overwritten.values().filter(isReplaceable))
 }
 
 export function differencesOf(view: View, observation: Observation): Differences {
-  const { found, missed, written, listed, wanted, doubt } = observation
+  const { found, missed, written, listed, wanted, unsent, doubt } = observation
   const replaceable = findReplaceable(view, observation)
-  const lacked = [...wanted, ...(doubt?.what === 'interpreter' ? [doubt.detail] : [])]
-  const [changed, foreign, unlisted]: [string[], string[], string[]] = [[], [], []]
+  const lacked = [...wanted]
+  const [changed, foreign]: [string[], string[]] = [[], []]
   for (const path of found.union(missed).union(written)) {
     if (path === '/' || path === '/tmp' || replaceable.has(path)) continue
     const [then, now] = [findItem(view, path)?.identity, identityAt(path)]
@@ -141,21 +167,25 @@ export function differencesOf(view: View, observation: Observation): Differences
     else if (then !== now) changed.push(path)
     else if (then === undefined && !missed.has(path) && !written.has(path)) foreign.push(path)
   }
-  for (const path of listed) {
-    const listings = view.flatMap(({ items }) => items.get(path)?.listing ?? [])
-    if (listings[0] !== listingAt(path)) unlisted.push(path)
-  }
-  return { lacked, unlisted, changed, foreign }
+  const unlisted = [...listed].filter((path) => findListing(view, path) !== listingAt(path))
+  const needless = [...(doubt?.what === 'unsent' ? unsent : [])].filter(
+    (path) => !lacked.some((one) => isInside(one, path)),
+  )
+  return { lacked, unlisted, needless, changed, foreign }
 }
 
 const mentions = new WeakMap<Item, { readonly names: string; readonly found: string | undefined }>()
 
-/** No system call shows that a variable is read. So a withheld one counts as read if a file of the test has its name. */
+/**
+ * No system call shows that a variable is read. So a withheld one counts as read if a file of the test has its name, or
+ * if the test has listed all variables.
+ */
 export function findMention(
   view: View,
-  { found }: Observation,
+  { found, hasListedVariables }: Observation,
   names: readonly string[],
 ): string | undefined {
+  if (hasListedVariables) return names[0]
   for (const path of names.length === 0 ? [] : found) {
     const item = findItem(view, path)
     if (item?.entry.kind !== 'file' || item.presence !== 'present') continue

@@ -14,7 +14,14 @@ import { dirname, resolve } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { replaceFile } from '../local/replace-file.ts'
-import { findItem, identityAt, NS_PER_SECOND, statusOf, type View } from './inputs/layer.ts'
+import {
+  findItem,
+  findListing,
+  identityAt,
+  NS_PER_SECOND,
+  statusOf,
+  type View,
+} from './inputs/layer.ts'
 import { findReplaceable, type Observation } from './observation.ts'
 
 interface Places {
@@ -45,7 +52,7 @@ export function findForbiddenWrite(
     if (outputs.has(parent) && outputs.has(path)) return outputs.get(parent)?.kind === 'dir'
     if (!isReal()) return false
     if (!isInProject(path)) return item === undefined && scratch.includes(parent)
-    return item !== undefined || findItem(view, parent)?.listing !== undefined
+    return item !== undefined || findListing(view, parent) !== undefined
   }
   return written
     .union(outputs)

@@ -17,7 +17,7 @@ import { derivationOf, sandboxClashOf, type CompileJob } from '../job/derivation
 import { decodeResult, type Result } from '../job/result.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { identityAt, statusOf, type View } from './inputs/layer.ts'
-import { environmentOf, jobOf, type TestEnvironment } from './job.ts'
+import { environmentOf, harnessContextOf, jobOf, type TestEnvironment } from './job.ts'
 import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
 import {
   differencesOf,
@@ -30,6 +30,7 @@ import {
 } from './observation.ts'
 import { findForbiddenWrite, writeOutputs, writeTimes } from './outputs.ts'
 import { fileUsesOf } from './order.ts'
+import { findPermissionFault } from './permissions.ts'
 import { Suite, type Caller } from './suite.ts'
 import { waitMsOf } from './time-budget.ts'
 
@@ -52,16 +53,26 @@ export function runTest(
   given: readonly string[],
 ): Promise<number> {
   const [observer = '', , wanted = '', ...words] = given
-  return withBuild(context, args, async (parts) => {
-    const suite = Suite.at(context.env[LIST_ENV] ?? '', context, parts.settings)
+  const harness = harnessContextOf(context)
+  return withBuild(harness, args, async (parts) => {
+    const suite = Suite.at(harness.env[LIST_ENV] ?? '', harness, parts.settings)
     const found = suite?.find(wanted, words)
     if (suite === undefined || found === undefined) return await parts.originals.run(context, given)
-    return await new TestRun({ ...parts, ...found, context, suite, observer, given }).untilDone()
+    return await new TestRun({
+      ...parts,
+      ...found,
+      context,
+      harness,
+      suite,
+      observer,
+      given,
+    }).untilDone()
   })
 }
 
 interface Deps extends BuildParts {
   readonly context: Context
+  readonly harness: Context
   readonly suite: Suite
   /** The path of mesh-test. */
   readonly observer: string
@@ -138,7 +149,7 @@ class TestRun {
     if (this.#cpu !== undefined) throw new LocalOnly(USUAL_REASONS.shortTest)
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
       throw new LocalOnly('its working directory is outside the project')
-    const { env, withheld } = environmentOf(context, secrets)
+    const { env, withheld } = environmentOf(context, this.#deps.harness, secrets)
     const secret =
       findValueIn(secrets, words) ?? withheld.find((name) => words.join().includes(name))
     if (secret !== undefined) throw new LocalOnly(`it reads ${secret}, which may be a secret`)
@@ -253,8 +264,9 @@ class TestRun {
   > {
     const { context, suite } = this.#deps
     const { inputs } = suite
-    const { lacked, unlisted, changed, foreign } = differencesOf(view, observation)
-    const paths = [...lacked, ...unlisted]
+    const { lacked, unlisted, needless, changed, foreign } = differencesOf(view, observation)
+    const paths = [...lacked, ...unlisted, ...needless]
+    inputs.dismiss(needless)
     if (paths.length + changed.length > 0) {
       const present = changed.filter((path) => !inputs.project.has(path))
       const programs = [
@@ -287,6 +299,8 @@ class TestRun {
     const isInProject = (path: string): boolean => inputs.project.has(path)
     const path = findForbiddenWrite(observation, { view, isInProject, scratch: this.#scratch })
     if (path !== undefined) throw new LastinglyLocal(`it leaves ${path}, which cannot come back`)
+    const fault = findPermissionFault(view, observation, this.#deps.observer)
+    if (fault !== undefined) throw new LastinglyLocal(fault)
     try {
       writeOutputs(context, observation, result.files)
       const { observer } = this.#deps

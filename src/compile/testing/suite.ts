@@ -64,12 +64,10 @@ export class Suite {
     this.startWallMs = statSync(path).mtimeMs
     this.list = TestList.parse(JSON.parse(readFileSync(path, 'utf8')))
     this.secrets = secretValuesOf({ cwd: this.list.sourceDirectory, env: context.env })
-    this.inputs = new TestInputs(
-      context.clock,
-      this.list,
-      new LocalCache(context, settings),
-      this.secrets,
-    )
+    this.inputs = new TestInputs(context.clock, this.list, new LocalCache(context, settings), {
+      secrets: this.secrets,
+      env: context.env,
+    })
     this.shortTests = new ShortTests(context.clock, this.list.tests)
     this.#byCommand = new TestsByCommand(this.list.tests)
   }

@@ -174,6 +174,7 @@ export const ENVIRONMENTS: readonly (readonly [given: string, callers: Env])[] =
     'MESH_ENVIRON="$$ 0" MESH_NOHUP=1 MESH_DESCRIPTORS=$$ MESH_OPEN_FILES=9 MESH_DATA=d',
     { MESH_DATA: 'd' },
   ],
+  ['MESH_ENVIRON="$$ 0" MESH_ENVIRON_0= MESH_ENVIRONMENT=a', { MESH_ENVIRONMENT: 'a' }],
   // This copy has `MESH_NOHUP=1`.
   ['MESH_ENVIRON="$$ 1" MESH_ENVIRON_0=TUVTSF9OT0hVUD0xAA==', { MESH_NOHUP: '1' }],
   ['x=1 MESH_OWN_CACHE=1 NODE_COMPILE_CACHE=', { x: '1' }],

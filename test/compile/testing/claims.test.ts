@@ -1,6 +1,8 @@
 /** A worker can neither get a private file by claiming that a test has lacked it, nor write where no test may. */
 import assert from 'node:assert/strict'
-import { chmodSync, realpathSync, symlinkSync } from 'node:fs'
+import { execFileSync } from 'node:child_process'
+import { chmodSync, realpathSync, rmSync, symlinkSync } from 'node:fs'
+import { relative } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -10,8 +12,9 @@ import { TestInputs } from '../../../src/compile/testing/inputs/test-inputs.ts'
 import { parseObservation } from '../../../src/compile/testing/observation.ts'
 import { findForbiddenWrite } from '../../../src/compile/testing/outputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
+import { lacks } from '../../support/needs.ts'
 
-function openProject() {
+function openProject(more: Readonly<Record<string, string>> = {}, build = '') {
   const top = realpathSync(
     directoryWith({
       'home/.ssh/id': 'key',
@@ -21,6 +24,7 @@ function openProject() {
       'p/mine': 'mine',
       'p/copy': 'the value of a token',
       'p/a.o': 'object',
+      ...more,
     }),
   )
   const cwd = `${top}/p`
@@ -29,22 +33,38 @@ function openProject() {
   symlinkSync('../home', `${cwd}/link`)
   const clock = systemClock()
   const cache = new LocalCache({ clock, random: systemRandom() }, { directory: top, bytesMax: 0 })
-  const list = { buildDirectory: cwd, sourceDirectory: cwd, isSerial: false, tests: [] }
-  const inputs = new TestInputs(clock, list, cache, new Map([['the value of a token', 'TOKEN']]))
+  const list = { buildDirectory: cwd + build, sourceDirectory: cwd, isSerial: false, tests: [] }
+  const inputs = new TestInputs(clock, list, cache, {
+    secrets: new Map([['the value of a token', 'TOKEN']]),
+    env: { PATH: process.env['PATH'] },
+  })
+  const viewOf = () => inputs.viewOf({ words: ['/bin/true'], cwd, env: {} }, [])
   return {
     top,
     cwd,
     inputs,
-    viewOf: () => inputs.viewOf({ words: ['/bin/true'], cwd, env: {} }, []),
+    viewOf,
+    claim: (path: string) => inputs.learn({ lacked: [path], unlisted: [], programs: [path] }, {}),
+    /** The files whose contents the next job has, below the top, by their paths in the project. */
+    sent: async () => {
+      const entries = (await viewOf()).flatMap(({ items }) =>
+        [...items.values()].map(({ entry }) => entry),
+      )
+      const paths = entries.flatMap((entry) =>
+        entry.kind === 'file' && entry.size > 0 ? entry.path : [],
+      )
+      return paths
+        .filter((path) => path.startsWith(top))
+        .map((path) => relative(cwd, path))
+        .toSorted()
+    },
   }
 }
 
 test("tests: a claim gives only the project's and the system's public files", async () => {
-  const { top, cwd, inputs, viewOf } = openProject()
+  const { top, cwd, inputs, viewOf, claim, sent } = openProject()
   await viewOf()
   const inProject = ['.git/config', 'secrets.json', 'mine', 'copy', 'link/notes', '../home/.ssh/id']
-  const claim = (path: string) =>
-    inputs.learn({ lacked: [path], unlisted: [], programs: [path] }, {})
   for (const path of [
     ...inProject.map((one) => `${cwd}/${one}`),
     '/etc/hostname',
@@ -54,15 +74,69 @@ test("tests: a claim gives only the project's and the system's public files", as
   const listing = { lacked: [], unlisted: [`${top}/home`], programs: [] }
   assert.equal(await inputs.learn(listing, {}), `${top}/home`)
   assert.equal(await claim(`${cwd}/a.o`), undefined)
-  const view = await viewOf()
-  const sent = view
-    .flatMap(({ items }) => [...items.values()])
-    .flatMap(({ entry }) => (entry.kind === 'file' && entry.size > 0 ? entry.path : []))
-  assert.deepEqual(
-    sent.filter((path) => path.startsWith(top)),
-    [`${cwd}/a.o`],
-  )
-  assert.equal(findItem(view, `${cwd}/.git/config`), undefined)
+  assert.deepEqual(await sent(), ['a.o'])
+  assert.equal(findItem(await viewOf(), `${cwd}/.git/config`), undefined)
+})
+
+test('tests: a file that others cannot reach stays, whatever the mode of the checkout', async () => {
+  for (const [mode, expected] of [
+    [0o755, ['open']],
+    [0o700, ['open']],
+    [0o750, ['of-group', 'open']],
+  ] as const) {
+    const { cwd, claim, sent, viewOf } = openProject(
+      Object.fromEntries(['open', 'of-group', 'closed/deep/a'].map((name) => [`p/${name}`, 'a'])),
+      '/out',
+    )
+    rmSync(`${cwd}/.git`, { recursive: true })
+    chmodSync(cwd, mode)
+    chmodSync(`${cwd}/of-group`, 0o640)
+    chmodSync(`${cwd}/closed`, 0o700)
+    assert.deepEqual(await sent(), expected)
+    for (const name of ['mine', 'closed/deep/a'])
+      assert.equal(await claim(`${cwd}/${name}`), `${cwd}/${name}`)
+    assert.deepEqual(await sent(), expected)
+    assert.equal(findItem(await viewOf(), `${cwd}/closed/deep`), undefined)
+  }
+})
+
+test(
+  'tests: a file that git ignores is sent only on demand @tools',
+  { skip: lacks('git') },
+  async () => {
+    const names = [
+      'tracked.pem',
+      'new',
+      'deploy.pem',
+      'data/a',
+      'data/b',
+      'sub/a',
+      'sub/local',
+      'out/made',
+      'out/CMakeCache.txt',
+    ]
+    const { cwd, claim, sent } = openProject(
+      {
+        ...Object.fromEntries(names.map((name) => [`p/${name}`, 'a'])),
+        'p/.gitignore': '*.pem\n/data\n/out\n',
+        'p/sub/.gitignore': 'local\n',
+      },
+      '/out',
+    )
+    execFileSync('sh', ['-c', 'rm -r .git; git init -q sub; git init -q; git add -f tracked.pem'], {
+      cwd,
+    })
+    const unasked = ['new', 'out/made', 'sub/a', 'tracked.pem']
+    assert.deepEqual(await sent(), unasked)
+    for (const name of ['data/a', 'new']) assert.equal(await claim(`${cwd}/${name}`), undefined)
+    assert.deepEqual(await sent(), ['data/a', ...unasked])
+  },
+)
+
+test('tests: if git cannot answer, no source file is sent unasked', async () => {
+  assert.deepEqual(await openProject({ 'p/data': 'a', 'p/out/made': 'a' }, '/out').sent(), [
+    'out/made',
+  ])
 })
 
 test("tests: a result changes only the project's public files", async () => {

@@ -47,15 +47,16 @@ static int restore_environment(void)
 static char **variables_of_caller(void)
 {
 	static const char *const own[] = {
-		"MESH_ENVIRON", "MESH_DESCRIPTORS=", "MESH_NOHUP=", "MESH_OPEN_FILES=", "MESH_OWN_CACHE="};
+		"MESH_ENVIRON=", "MESH_DESCRIPTORS=", "MESH_NOHUP=", "MESH_OPEN_FILES=", "MESH_OWN_CACHE="};
 	char **variables = calloc(count_of(environ) + 1, sizeof *variables), **kept = variables;
 	if (variables == NULL) abort();
 	for (char **variable = environ; *variable != NULL; variable++) {
 		int is_own = 0;
 		/* The first letter saves most comparisons. */
-		if (**variable == 'M' && !strncmp(*variable, "MESH_", 5))
+		if (**variable == 'M' && !strncmp(*variable, "MESH_", 5)) {
+			sscanf(*variable, "MESH_ENVIRON_%*[0-9]=%n", &is_own);
 			for (size_t i = 0; i < sizeof own / sizeof *own; i++) is_own |= !strncmp(*variable, own[i], strlen(own[i]));
-		else if (**variable == 'N' && !strncmp(*variable, "NODE_COMPILE_CACHE=", 19))
+		} else if (**variable == 'N' && !strncmp(*variable, "NODE_COMPILE_CACHE=", 19))
 			is_own = getenv("MESH_OWN_CACHE") != NULL;
 		if (!is_own) *kept++ = *variable;
 	}

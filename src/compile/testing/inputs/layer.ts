@@ -90,10 +90,16 @@ export function itemOf(
 export class Layer {
   readonly items: ReadonlyMap<string, Item>
   readonly #position: number
+  readonly #generated: readonly LayerEntry[]
   #encoded: CompileLayer | undefined
 
   /** `position` counts from the topmost layer of a job. */
-  constructor(position: number, items: ReadonlyMap<string, Item> = new Map()) {
+  constructor(
+    position: number,
+    items: ReadonlyMap<string, Item> = new Map(),
+    generated: readonly LayerEntry[] = [],
+  ) {
+    this.#generated = generated
     this.#position = position
     this.items = items
   }
@@ -109,7 +115,7 @@ export class Layer {
       'latin1',
     )
     const own = generatedFile(`${JOB_DIRECTORY}/table${this.#position}`, table)
-    return (this.#encoded = layerOf([...items.map(({ entry }) => entry), own]))
+    return (this.#encoded = layerOf([...items.map(({ entry }) => entry), own, ...this.#generated]))
   }
 
   /** Returns this layer if it has just these items. */
@@ -128,4 +134,11 @@ export const findItem = (view: View, path: string): Item | undefined =>
   view
     .values()
     .map(({ items }) => items.get(path))
+    .find(Boolean)
+
+/** A layer may have a directory only as the way to its own files, above one that has all entries. */
+export const findListing = (view: View, path: string): string | undefined =>
+  view
+    .values()
+    .map(({ items }) => items.get(path)?.listing)
     .find(Boolean)

@@ -3,11 +3,13 @@
  * that a test is likely to read, or has asked for.
  */
 import { basename, dirname } from 'node:path'
+import type { Context } from '../../../client/invocation/context.ts'
 import { isInside } from '../../cc/job/relocation.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { findFileWith, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { IgnoredFiles } from './ignored-files.ts'
 import {
   childrenOf,
   identityOfNode,
@@ -24,23 +26,28 @@ const ENTRIES_MAX = 200_000
 const EAGER_BYTES = { each: 256 * 1024, all: 32 * 1024 * 1024 }
 /** A wanted file brings the others of its directory, if all have no more than this. */
 const SIBLINGS_BYTES_MAX = 16 * 1024 * 1024
-/** Tests rarely read these. */
-const OF_BUILD = /\.(?:[oad]|lo|obj|dwo|[gp]ch|gcno|ninja|rlib|rmeta)$/
+/** Tests rarely read these, and the last ones have the options that the user gave to cmake. */
+const OF_BUILD =
+  /\.(?:[oad]|lo|obj|dwo|[gp]ch|gcno|ninja|rlib|rmeta)$|^(?:CMakeCache\.txt|CTestTestfile\.cmake|compile_commands\.json)$/
 const SOURCE = /\.(?:[ch](?:pp|xx|c|h)?|rs)$/
 const CLOSED_DIRECTORY = /^(?:CMakeFiles|Testing|meson-(?:private|logs|info)|node_modules|.*\.p)$/
-const READ_BY_OTHERS = 0o044
+const READ = { group: 0o040, others: 0o004 }
 
 export interface FileDeps {
   readonly index: FileIndex
   readonly facts: FactStore
   readonly secrets: SecretValueSet
+  /** The user's variables, for git. */
+  readonly env: Context['env']
 }
 
 export class ProjectFiles {
   /** The project at the first scan, which a worker assembles once, and what has changed or been asked for since. */
   base: Layer
   changes: Layer
+  /** The source directory, and the build directory if it is another. */
   readonly roots: readonly string[]
+  readonly #ignored: IgnoredFiles
   readonly #deps: FileDeps
   readonly #wanted = new Set<string>()
   #items = new Map<string, Item>()
@@ -52,6 +59,7 @@ export class ProjectFiles {
   ) {
     this.#deps = deps
     this.roots = roots
+    this.#ignored = new IgnoredFiles(roots[0] ?? '', deps.env)
     this.changes = new Layer(positions.changes)
     this.base = new Layer(positions.base)
   }
@@ -62,19 +70,25 @@ export class ProjectFiles {
 
   /** Whether an entry of the project must not leave this machine. Throws LocalOnly. */
   isPrivate(node: FileNode): boolean {
-    const root =
-      this.roots
-        .filter((one) => isInside(node.path, one))
-        .toSorted()
-        .at(-1) ?? ''
+    const root = this.#rootOf(node)
     const below = node.path.slice(root.length)
     if (below.includes('/.') || below.split('/').some((name) => PRIVATE_NAME.test(name)))
       return true
-    if (node.kind !== 'file') return node.kind === 'other'
-    const modeOf = (path: string): number => statusOf(path)?.mode ?? 0
-    if (!(modeOf(node.path) & READ_BY_OTHERS) && modeOf(root) & READ_BY_OTHERS) return true
+    if (node.kind === 'other' || !isOpenToOthers(node, root)) return true
+    if (node.kind !== 'file') return false
     this.#deps.index.digestOf(node, this.#deps.facts)
     return findFileWith(this.#deps.secrets, [node]) !== undefined
+  }
+
+  #rootOf({ path }: FileNode): string {
+    const roots = this.roots.filter((one) => isInside(path, one))
+    return roots.toSorted().at(-1) ?? ''
+  }
+
+  /** Whether a file may be sent before a test has asked for it, unless it is private. */
+  #isOffered(node: FileNode): boolean {
+    if (OF_BUILD.test(node.name)) return false
+    return this.#rootOf(node) !== this.roots[0] || !this.#ignored.has(node)
   }
 
   /** Makes the next scan include the contents of a file, or the entries of a directory. */
@@ -82,7 +96,7 @@ export class ProjectFiles {
     for (let at = node; this.has(at.path); at = at.parent) this.#wanted.add(at.path)
     if (node.kind !== 'file') return
     const siblings = childrenOf(this.#deps.index, node.parent).filter(
-      ({ kind, name }) => kind === 'file' && !OF_BUILD.test(name),
+      (one) => one.kind === 'file' && this.#isOffered(one),
     )
     if (siblings.reduce((sum, { size }) => sum + size, 0) > SIBLINGS_BYTES_MAX) return
     for (const { path } of siblings) this.#wanted.add(path)
@@ -101,10 +115,11 @@ export class ProjectFiles {
         throw new LocalOnly(`its project has more than ${ENTRIES_MAX} files`)
       const isWanted = this.#wanted.has(path)
       const isEager =
+        kind === 'file' &&
         size <= EAGER_BYTES.each &&
-        !OF_BUILD.test(name) &&
         !SOURCE.test(name) &&
-        (kind !== 'file' || (eagerBytes += size) <= EAGER_BYTES.all)
+        this.#isOffered(node) &&
+        (eagerBytes += size) <= EAGER_BYTES.all
       let item = this.#itemOf(node, kind !== 'file' || size === 0 || isWanted || isEager)
       const isClosed = CLOSED_DIRECTORY.test(name) && !isWanted && !this.roots.includes(path)
       if (kind === 'dir' && item.presence === 'present' && !isClosed) {
@@ -144,6 +159,21 @@ export class ProjectFiles {
       ? last
       : item
   }
+}
+
+/**
+ * Whether other users could read an entry if they got into the root, which the user has chosen to test on the mesh. The
+ * group counts as others only in a root that is open to no one else, as under the umask 027.
+ */
+function isOpenToOthers(node: FileNode, root: string): boolean {
+  const modeOf = (path: string): number => statusOf(path)?.mode ?? 0
+  const isOfGroup = (modeOf(root) & (READ.group | READ.others)) === READ.group
+  const read = isOfGroup ? READ.group : READ.others
+  for (let at = node; at.path.length > root.length; at = at.parent) {
+    const needed = at.kind === 'dir' ? read | (read >> 2) : read
+    if ((modeOf(at.path) & needed) !== needed) return false
+  }
+  return true
 }
 
 const isEqual = (a: Item, b: Item): boolean => JSON.stringify(a.entry) === JSON.stringify(b.entry)

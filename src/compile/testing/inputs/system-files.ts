@@ -1,11 +1,14 @@
 /** The files outside the project that tests get. Only public files of the system may leave this machine. */
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import { findFileWith } from '../../inputs/secret-values.ts'
+import { generatedFile, type LayerEntry } from '../../job/derivation.ts'
 import {
   childrenOf,
   identityOfNode,
   itemOf,
+  JOB_DIRECTORY,
   Layer,
   listingOf,
   statusOf,
@@ -25,6 +28,8 @@ const PACKAGE =
   /^\/usr(?:\/local)?\/(?:lib\w*(?:\/\w+-linux-\w+)?|share|include)\/(?!\w+-linux-\w+(?:\/|$))[^/]+/
 /** A wanted file brings the largest directory of its package that is within these limits. */
 const PACKAGE_MAX = { files: 4_000, bytes: 96 * 1024 * 1024 }
+/** Programs look for translations in vain in many directories there. */
+const TRANSLATIONS = /^\/usr\/share\/locale(?:\/|$)/
 const LISTED_MAX = 20_000
 const ENTRIES_MAX = 100_000
 
@@ -34,18 +39,50 @@ export class SystemFiles {
   readonly #expanded = new Set<string>()
   /** The first file that was wanted of each package. */
   readonly #firsts = new Map<string, string>()
+  /** The hashes of the paths in each directory that jobs have only in part. */
+  readonly #hashes = new Map<string, readonly number[]>()
+  readonly #needless = new Set<number>()
+  readonly #position: number
   #layer: Layer
   #hasChanged = false
 
   constructor(deps: FileDeps, position: number) {
     this.#deps = deps
+    this.#position = position
     this.#layer = new Layer(position)
   }
 
   get layer(): Layer {
-    if (this.#hasChanged) this.#layer = this.#layer.withItems(new Map(this.#items))
+    if (this.#hasChanged)
+      this.#layer = new Layer(this.#position, new Map(this.#items), [this.#unsent()])
     this.#hasChanged = false
     return this.#layer
+  }
+
+  /** Lets the observer see that a job lacks a file, without the names in directories that no test has listed. */
+  #unsent(): LayerEntry {
+    const partial = this.#items
+      .values()
+      .filter(
+        ({ entry, presence, listing }) =>
+          entry.kind === 'dir' && presence === 'present' && listing === undefined,
+      )
+      .map(({ entry }) => entry.path)
+      .filter(
+        (path) => (SOFTWARE.test(path) || PUBLIC_SETTINGS.test(path)) && !TRANSLATIONS.test(path),
+      )
+    const hashes = ['', ...partial].flatMap((path) => {
+      if (!this.#hashes.has(path)) this.#hashes.set(path, hashesIn(path))
+      return this.#hashes.get(path) ?? []
+    })
+    const sorted = Uint32Array.from(new Set(hashes).difference(this.#needless)).toSorted()
+    return generatedFile(`${JOB_DIRECTORY}/unsent`, Buffer.from(sorted.buffer))
+  }
+
+  /** Keeps later jobs from ending when a lookup fails at this entry. */
+  dismiss(path: string): void {
+    this.#needless.add(hashOf(path))
+    this.#hasChanged = true
   }
 
   has(path: string): boolean {
@@ -137,4 +174,14 @@ export class SystemFiles {
     }
     return true
   }
+}
+
+/** FNV-1a, as in paths.c. */
+const hashOf = (path: string): number =>
+  Buffer.from(path).reduce((hash, byte) => Math.imul(hash ^ byte, 16_777_619), 2_166_136_261) >>> 0
+
+function hashesIn(directory: string): number[] {
+  const paths = readdirOrEmptySync(`${directory}/`).map((name) => `${directory}/${name}`)
+  if (paths.length > LISTED_MAX) return []
+  return paths.filter((path) => directory !== '' || SOFTWARE.test(path)).map(hashOf)
 }

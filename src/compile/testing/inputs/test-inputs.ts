@@ -10,9 +10,9 @@ import type { Clock } from '../../../base/clock.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { findOnPath, interpreterOf } from '../../../io/fs/find-program.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import { isInside } from '../../cc/job/relocation.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { findRuntimeDependencies, SCRIPT_PATH } from '../../inputs/program-files.ts'
-import type { SecretValueSet } from '../../inputs/secret-values.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import type { TestList } from '../list.ts'
@@ -37,6 +37,7 @@ const LEARNT_MAX = 20_000
 const PROGRAMS_MAX = 4_096
 
 const Learnt = z.array(z.tuple([z.string(), z.boolean()]))
+const Needless = z.array(z.string())
 
 export interface TestCommand extends Pick<Context, 'cwd' | 'env'> {
   readonly words: readonly string[]
@@ -53,22 +54,33 @@ export class TestInputs {
   readonly #key: Digest
   /** The paths that jobs have lacked, and whether they have listed them. */
   readonly #learnt: Map<string, boolean>
+  readonly #needlessKey: Digest
+  /** The entries of the system for which a job was ended in vain. */
+  readonly #needless: Set<string>
   /** The files that a program needs to start, by its path and identity. */
   readonly #needs = new BoundedMap<string, readonly string[]>(PROGRAMS_MAX)
   readonly #ownItems = new WeakMap<FileNode, Item>()
   #scanDueAtMs = 0
   #isPrepared = false
 
-  constructor(clock: Clock, list: TestList, cache: LocalCache, secrets: SecretValueSet) {
+  constructor(
+    clock: Clock,
+    list: TestList,
+    cache: LocalCache,
+    user: Pick<FileDeps, 'secrets' | 'env'>,
+  ) {
     this.#clock = clock
     this.#cache = cache
-    this.#deps = { index: new FileIndex(clock), facts: cache.facts, secrets }
+    this.#deps = { index: new FileIndex(clock), facts: cache.facts, ...user }
     const roots = [...new Set([list.sourceDirectory, list.buildDirectory])]
     this.project = new ProjectFiles(this.#deps, roots, POSITIONS)
     this.#system = new SystemFiles(this.#deps, POSITIONS.system)
     this.#key = sha256(`test inputs 1 ${list.buildDirectory}`)
-    const stored = JSON.parse(cache.get('answer', this.#key)?.toString() ?? '[]')
-    this.#learnt = new Map(Learnt.safeParse(stored).data)
+    this.#needlessKey = sha256(`needless test inputs 1 ${list.buildDirectory}`)
+    const read = (key: Digest): unknown => JSON.parse(cache.get('answer', key)?.toString() ?? '[]')
+    this.#learnt = new Map(Learnt.safeParse(read(this.#key)).data)
+    this.#needless = new Set(Needless.safeParse(read(this.#needlessKey)).data)
+    for (const path of this.#needless) this.#system.dismiss(path)
   }
 
   /** Returns the layers of a test. Throws LocalOnly. */
@@ -100,7 +112,7 @@ export class TestInputs {
     }
     for (const node of this.#predict(test))
       if (this.project.has(node.path)) takeOwn(node)
-      else if (this.#system.isPublic(node)) this.#system.put(node)
+      else if (this.#isPublic(node)) this.#system.put(node)
     return [
       new Layer(POSITIONS.own, own),
       this.project.changes,
@@ -115,10 +127,24 @@ export class TestInputs {
       this.#system.put(index.entryAt(root)?.parent ?? index.root)
     const programs = USUAL_PROGRAMS.flatMap((name) => findOnPath(name, SCRIPT_PATH) ?? [])
     for (const path of [...USUAL_FILES, '/bin/sh', ...programs]) this.#take(path, env, false)
+    // The observer then knows which programs these directories lack here too.
+    for (const path of (env['PATH'] ?? '').split(':'))
+      for (const node of path.startsWith('/') ? this.#wayTo(path) : [])
+        if (!this.project.has(node.path) && this.#system.isPublic(node)) this.#system.put(node)
     if (Object.keys(env).some((name) => /^(?:LANG|LC_\w+)$/.test(name)))
       for (const path of localePathsOf(env)) this.#take(path, env, false)
     for (const [path, isListed] of this.#learnt) this.#take(path, env, isListed)
     this.#isPrepared = true
+  }
+
+  /** Takes an entry outside the project. The user may reach the project through a link. Throws LocalOnly. */
+  #isPublic(node: FileNode): boolean {
+    if (this.#system.isPublic(node)) return true
+    const target = node.kind === 'link' ? this.#deps.index.nodesAt([node.path])[0] : undefined
+    return (
+      target?.kind === 'dir' &&
+      this.project.roots.some((root) => isInside(root, target.path) || isInside(target.path, root))
+    )
   }
 
   /** The program, the files that its arguments name, and the programs that a shell script seems to call. */
@@ -169,7 +195,7 @@ export class TestInputs {
     for (const node of nodes) {
       const isInProject = this.project.has(node.path)
       const isKnown = node.kind === 'dir' && !isListed && this.#system.has(node.path)
-      if (isInProject ? this.project.isPrivate(node) : !this.#system.isPublic(node))
+      if (isInProject ? this.project.isPrivate(node) : !this.#isPublic(node))
         isAllowed &&= isKnown || !own.has(node)
       else if (isInProject) this.project.want(node)
       else {
@@ -180,6 +206,16 @@ export class TestInputs {
       }
     }
     return isAllowed
+  }
+
+  /** Takes entries for which a job was ended, although it lacked nothing in them. */
+  dismiss(paths: readonly string[]): void {
+    if (paths.length === 0 || this.#needless.size >= LEARNT_MAX) return
+    for (const path of paths) {
+      this.#needless.add(path)
+      this.#system.dismiss(path)
+    }
+    this.#cache.set('answer', this.#needlessKey, Buffer.from(JSON.stringify([...this.#needless])))
   }
 
   /**

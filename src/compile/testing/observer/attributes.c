@@ -6,6 +6,7 @@
  */
 
 #define TABLES 4
+#define UNUSUAL_MAX 10
 
 struct attributes {
 	/* A withheld file may be sent if the test needs its contents. A private one may not even be looked at. */
@@ -47,10 +48,10 @@ static const char *find_line(const char *text, size_t size, const char *path)
 	return NULL;
 }
 
-/* Returns whether the place is an entry of the image that the test has not changed. */
-static int find_attributes(const struct place *place, struct attributes *found)
+/* Returns whether the place exists, and the client's machine has an entry there too. */
+static int find_original(const struct place *place, struct attributes *found)
 {
-	if (place->kind != EXISTS || place->status.st_mtime != image_time || (uses_of(place->path) & WRITTEN)) return 0;
+	if (place->kind != EXISTS) return 0;
 	for (int at = 0; at < TABLES; at++) {
 		char *field = (char *)find_line(tables[at].text, tables[at].size, place->path);
 		if (field == NULL) continue;
@@ -64,6 +65,23 @@ static int find_attributes(const struct place *place, struct attributes *found)
 	return 0;
 }
 
+/* Returns whether the place is an entry of the image that the test has not changed. */
+static int find_attributes(const struct place *place, struct attributes *found)
+{
+	return place->status.st_mtime == image_time && !(uses_of(place->path) & WRITTEN) && find_original(place, found);
+}
+
+struct owner {
+	uint32_t uid, gid;
+};
+
+/* A directory keeps its owner while its entries change. The client refuses a change of what is not the user's. */
+static struct owner owner_of(const struct place *place)
+{
+	struct attributes found;
+	return find_original(place, &found) ? (struct owner){found.uid, found.gid} : (struct owner){spec.uid, spec.gid};
+}
+
 /* Ends the test if it is about to use a file that the job lacks. */
 static void require(const struct place *place, int needs_contents)
 {
@@ -71,6 +89,12 @@ static void require(const struct place *place, int needs_contents)
 	if (!find_attributes(place, &found) || found.presence < (needs_contents ? WITHHELD : PRIVATE)) return;
 	note(place->path, WANTED);
 	doubt("withheld", place->path);
+}
+
+static void note_lookup(const struct place *place)
+{
+	if (place->kind != NO_FILE) note(place->path, place->kind == EXISTS ? FOUND : MISSED);
+	require(place, 0);
 }
 
 /* Makes the mode and the time real, before the test changes the entry. */
@@ -91,25 +115,36 @@ static void copy_memory(pid_t pid, uint64_t address, void *bytes, size_t size, i
 	if (copied < 0 && errno != ESRCH && errno != EFAULT) doubt("unobservable", "");
 }
 
+/* Reads no page beyond the text's end. A bad address gives an empty text, and the call then fails by itself. */
+static void read_text(pid_t pid, uint64_t address, char text[static PATH_MAX + 1])
+{
+	memset(text, 0, PATH_MAX + 1);
+	for (size_t at = 0, size; address != 0 && at < PATH_MAX && strlen(text) == at; at += size) {
+		size = 4096 - (address + at) % 4096;
+		if (size > PATH_MAX - at) size = PATH_MAX - at;
+		copy_memory(pid, address + at, text + at, size, 0);
+	}
+}
+
 /* Corrects the result of `stat` in the test's memory. `found` is NULL for a file that is not from the image. */
-static void correct_stat(pid_t pid, uint64_t address, const struct attributes *found)
+static void correct_stat(pid_t pid, uint64_t address, struct owner owner, const struct attributes *found)
 {
 	struct stat status = {0};
 	copy_memory(pid, address, &status, sizeof status, 0);
-	if (status.st_uid == geteuid()) status.st_uid = found == NULL ? spec.uid : found->uid;
-	if (status.st_gid == getegid()) status.st_gid = found == NULL ? spec.gid : found->gid;
+	if (status.st_uid == geteuid()) status.st_uid = owner.uid;
+	if (status.st_gid == getegid()) status.st_gid = owner.gid;
 	if (found != NULL) status.st_mode = found->mode, status.st_mtim = found->modified;
 	if (found != NULL && S_ISREG(status.st_mode))
 		status.st_nlink = found->links, status.st_ino = found->inode, status.st_size = (off_t)found->size;
 	copy_memory(pid, address, &status, sizeof status, 1);
 }
 
-static void correct_statx(pid_t pid, uint64_t address, const struct attributes *found)
+static void correct_statx(pid_t pid, uint64_t address, struct owner owner, const struct attributes *found)
 {
 	struct statx status = {0};
 	copy_memory(pid, address, &status, sizeof status, 0);
-	if (status.stx_uid == geteuid()) status.stx_uid = found == NULL ? spec.uid : found->uid;
-	if (status.stx_gid == getegid()) status.stx_gid = found == NULL ? spec.gid : found->gid;
+	if (status.stx_uid == geteuid()) status.stx_uid = owner.uid;
+	if (status.stx_gid == getegid()) status.stx_gid = owner.gid;
 	if (found != NULL) {
 		status.stx_mode = (uint16_t)found->mode;
 		status.stx_mtime.tv_sec = found->modified.tv_sec;
@@ -118,4 +153,23 @@ static void correct_statx(pid_t pid, uint64_t address, const struct attributes *
 	if (found != NULL && S_ISREG(status.stx_mode))
 		status.stx_nlink = (uint32_t)found->links, status.stx_ino = found->inode, status.stx_size = found->size;
 	copy_memory(pid, address, &status, sizeof status, 1);
+}
+
+/*
+ * Runs on the client's machine, since Node cannot ask this. Reads lines of paths, and prints those with what no
+ * file of a job has: an access control list, another extended attribute, or a mount without the right to execute.
+ */
+static int print_unusual(void)
+{
+	static const char *const kinds[] = {"user.", "trusted.", "system.posix_acl_", "security.capability"};
+	static char path[PATH_MAX], names[XATTR_LIST_MAX];
+	for (int count = 0; scanf(" %4095[^\n]", path) == 1;) {
+		struct statvfs mount;
+		int is_unusual = statvfs(path, &mount) == 0 && (mount.f_flag & ST_NOEXEC);
+		ssize_t size = llistxattr(path, names, sizeof names);
+		for (const char *name = names; size > 0 && name < names + size; name += strlen(name) + 1)
+			for (size_t at = 0; at < COUNT_OF(kinds); at++) is_unusual |= !strncmp(name, kinds[at], strlen(kinds[at]));
+		if (is_unusual && count++ < UNUSUAL_MAX) puts(path);
+	}
+	return fflush(stdout) != 0;
 }

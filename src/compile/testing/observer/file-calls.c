@@ -1,4 +1,4 @@
-/* Follows the system calls that name a file; part of mesh-test.c. */
+/* Follows the system calls that name a file or a process; part of mesh-test.c. */
 
 #define FREE_BYTES_MIN (1L << 20)
 #define NONE (-1)
@@ -17,7 +17,10 @@ enum action {
 	REMOVE,
 	RENAME,
 	LINK,
-	SOCKET
+	SOCKET,
+	LOCK,
+	PROCESS,
+	LIMIT
 };
 
 /* The numbers are positions of arguments. `flags` has AT_SYMLINK_NOFOLLOW, and `more` depends on the action. */
@@ -51,6 +54,14 @@ static const struct call {
 	{SYS_unlinkat, REMOVE, 0, 1, 0, NONE, NONE}, {SYS_linkat, LINK, 0, 1, 0, NONE, 3},
 	{SYS_renameat, RENAME, 0, 1, 0, NONE, 3}, {SYS_renameat2, RENAME, 0, 1, 0, NONE, 3},
 	{SYS_connect, SOCKET, NONE, NONE, 1, NONE, NONE}, {SYS_bind, SOCKET, NONE, NONE, 0, NONE, NONE},
+	{SYS_sendmsg, SOCKET, NONE, NONE, 1, NONE, NONE},
+	{SYS_flock, LOCK, 0, NONE, 0, NONE, NONE}, {SYS_fcntl, LOCK, 0, NONE, 0, NONE, NONE},
+	{SYS_prlimit64, LIMIT, NONE, NONE, 0, NONE, 0}, {SYS_setrlimit, LIMIT, NONE, NONE, 0, NONE, NONE},
+#define OF_PROCESS(number, position) {number, PROCESS, NONE, NONE, 0, NONE, position}
+	OF_PROCESS(SYS_kill, 0), OF_PROCESS(SYS_tkill, 0), OF_PROCESS(SYS_tgkill, 0), OF_PROCESS(SYS_rt_sigqueueinfo, 0),
+	OF_PROCESS(SYS_rt_tgsigqueueinfo, 0), OF_PROCESS(SYS_pidfd_open, 0), OF_PROCESS(SYS_getpgid, 0),
+	OF_PROCESS(SYS_getsid, 0), OF_PROCESS(SYS_getpriority, 1), OF_PROCESS(SYS_sched_getaffinity, 0),
+	OF_PROCESS(SYS_sched_getparam, 0), OF_PROCESS(SYS_sched_getscheduler, 0),
 	/* clang-format on */
 };
 
@@ -61,6 +72,9 @@ struct pending {
 	enum action action;
 	uint64_t buffer;
 	int is_of_image, makes_fresh, overwrites, replaces_withheld;
+	/* Whether the client's user would get an EACCES of the call too. */
+	int may_be_denied;
+	struct owner owner;
 	struct attributes attributes;
 	char path[];
 };
@@ -91,17 +105,6 @@ static int read_call(pid_t pid, struct call_info *info)
 	return 0;
 }
 
-/* Reads no page beyond the text's end. A bad address gives an empty text, and the call then fails by itself. */
-static void read_text(pid_t pid, uint64_t address, char text[static PATH_MAX + 1])
-{
-	memset(text, 0, PATH_MAX + 1);
-	for (size_t at = 0, size; address != 0 && at < PATH_MAX && strlen(text) == at; at += size) {
-		size = 4096 - (address + at) % 4096;
-		if (size > PATH_MAX - at) size = PATH_MAX - at;
-		copy_memory(pid, address + at, text + at, size, 0);
-	}
-}
-
 /* A test may have taken a full disk for a failure of its own. */
 static void check_space(void)
 {
@@ -109,12 +112,6 @@ static void check_space(void)
 	struct statvfs space;
 	for (size_t at = 0; at < COUNT_OF(places); at++)
 		if (statvfs(places[at], &space) == 0 && space.f_bavail * space.f_frsize < FREE_BYTES_MIN) doubt("space", "");
-}
-
-static void note_lookup(const struct place *place)
-{
-	if (place->kind != NO_FILE) note(place->path, place->kind == EXISTS ? FOUND : MISSED);
-	require(place, 0);
 }
 
 static int is_own(const struct place *place)
@@ -149,12 +146,41 @@ static void note_write(pid_t pid, struct place *place)
 	note(place->path, WRITTEN);
 }
 
+/* The job's user owns all files of the image, so the client checks whether its own may write too. */
+static void note_writable(const struct place *place)
+{
+	if (place->kind != EXISTS || is_of_kernel(place->path)) return;
+	if (spec.uid != 0 && !is_below_any(place->path, (const char *const *)spec.roots)) doubt("write", place->path);
+	require(place, 1);
+	make_real(place);
+	note(place->path, WRITABLE);
+}
+
+static void note_readable(const struct place *place)
+{
+	if (place->kind == EXISTS && S_ISDIR(place->status.st_mode)) note(place->path, READABLE);
+}
+
+static void enter_list(const struct place *place)
+{
+	if (place->kind != EXISTS || (uses_of(place->path) & FRESH)) return;
+	if (!strcmp(place->path, "/proc")) doubt("other", "");
+	if (!strcmp(place->path, "/dev") || !strcmp(place->path, "/dev/shm")) doubt("devices", place->path);
+	note(place->path, LISTED);
+}
+
 static void enter_open(pid_t pid, struct place *place, int flags)
 {
 	int exists = place->kind == EXISTS, writes = (flags & O_ACCMODE) != O_RDONLY || (flags & O_TRUNC);
 	int is_fresh = (flags & O_TRUNC) || (flags & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL);
-	if ((flags & O_PATH) || (flags & O_TMPFILE) == O_TMPFILE || (exists && (flags & O_CREAT) && (flags & O_EXCL)))
+	if ((flags & O_PATH) || (exists && (flags & O_CREAT) && (flags & O_EXCL))) return;
+	if ((flags & O_TMPFILE) == O_TMPFILE) {
+		note_writable(place);
 		return;
+	}
+	if ((flags & O_NOATIME) && spec.uid != 0 && owner_of(place).uid != spec.uid) doubt("call", "O_NOATIME");
+	note_readable(place);
+	check_for_environ(pid, place->path);
 	if (!is_fresh) require(place, 1);
 	if (exists ? !writes || !S_ISREG(place->status.st_mode) : !(flags & O_CREAT)) return;
 	/* Other tests may update such a file at the same time, as they do with counts for coverage. */
@@ -167,6 +193,8 @@ static void enter_open(pid_t pid, struct place *place, int flags)
 static int enter_move(pid_t pid, enum action action, struct place *from, struct place *to)
 {
 	note_lookup(to);
+	/* A file from O_TMPFILE gets its first name. */
+	if (from->kind == NO_FILE && action == LINK && to->kind != EXISTS) note_write(pid, to);
 	if (from->kind != EXISTS) return 0;
 	int is_directory = S_ISDIR(from->status.st_mode);
 	/* An overlay moves no directory of its image, and the client returns no hard link. */
@@ -180,12 +208,39 @@ static int enter_move(pid_t pid, enum action action, struct place *from, struct 
 	return is_directory;
 }
 
-static void read_socket_path(pid_t pid, const uint64_t *words, char *text)
+/* Returns 0 for a message without an address. */
+static int read_socket_path(pid_t pid, long number, const uint64_t *words, char *text)
 {
 	struct sockaddr_un address = {0};
-	copy_memory(pid, words[1], &address, words[2] < sizeof address ? words[2] : sizeof address, 0);
+	struct msghdr message = {.msg_name = (void *)words[1], .msg_namelen = (socklen_t)words[2]};
+	if (number == SYS_sendmsg) copy_memory(pid, words[1], &message, sizeof message, 0);
+	if (number == SYS_sendmsg && (message.msg_name == NULL || message.msg_namelen == 0)) return 0;
+	size_t size = message.msg_namelen < sizeof address ? message.msg_namelen : sizeof address;
+	copy_memory(pid, (uint64_t)message.msg_name, &address, size, 0);
 	if (address.sun_family != AF_UNIX || *address.sun_path == 0) doubt("network", "");
 	sprintf(text, "%.*s", (int)sizeof address.sun_path, address.sun_path);
+	return 1;
+}
+
+static struct pending *add_pending(pid_t pid, enum action action, const char *path)
+{
+	struct pending *pending = allocate(sizeof *pending + strlen(path) + 1);
+	pending->next = pendings;
+	pending->pid = pid;
+	pending->action = action;
+	strcpy(pending->path, path);
+	return pendings = pending;
+}
+
+/* Returns whether `leave_call` must see the call's end. */
+static int enter_process_call(pid_t pid, const struct call *call, const uint64_t *words)
+{
+	pid_t id = call->more == NONE ? 0 : (pid_t)words[call->more];
+	if (id == 0 && call->number == SYS_kill) id = -getpgid(pid);
+	if (id != 0) require_own_process(id);
+	/* The client's user may be allowed to raise it further. */
+	if (call->action == LIMIT) add_pending(pid, LIMIT, "a resource limit");
+	return call->action == LIMIT;
 }
 
 static struct pending *take_pending(pid_t pid)
@@ -210,35 +265,37 @@ static int enter_call(pid_t pid)
 	while (call < CALLS + COUNT_OF(CALLS) && call->number != (long)info.number) call++;
 	/* A filter of the test's own asks for a tracer. */
 	if (call == CALLS + COUNT_OF(CALLS)) doubt("call", "seccomp");
+	if (first_pid == 0) first_pid = pid;
+	if (call->action == PROCESS || call->action == LIMIT) return enter_process_call(pid, call, info.words);
 	const uint64_t *words = info.words, more = call->more == NONE ? O_WRONLY | O_CREAT | O_TRUNC : words[call->more];
 	int directory = call->directory == NONE ? AT_FDCWD : (int)words[call->directory], makes_fresh = 0;
 	int follows = call->follows && (call->flags == NONE || !(words[call->flags] & AT_SYMLINK_NOFOLLOW));
 	if (call->action == OPEN && ((more & O_NOFOLLOW) || (more & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL))) follows = 0;
 	if (call->number == SYS_linkat) follows = (words[4] & AT_SYMLINK_FOLLOW) != 0;
-	if (call->action == SOCKET) read_socket_path(pid, words, text);
-	else if (call->path != NONE) read_text(pid, words[call->path], text);
+	if (call->action == SOCKET && !read_socket_path(pid, (long)info.number, words, text)) return 0;
+	if (call->path != NONE) read_text(pid, words[call->path], text);
 	resolve(pid, directory, text, follows, &place);
 	int overwrites = call->action == OPEN && uses_of(place.path) == 0 &&
 		(more & (O_CREAT | O_TRUNC | O_EXCL | O_PATH)) == (O_CREAT | O_TRUNC);
 	/* A descriptor's file was noted when it was opened. */
 	if (*text != 0) note_lookup(&place);
 	int exists = place.kind == EXISTS;
+	struct attributes original;
 
 	switch (call->action) {
 	case ACCESS:
-		if (!exists || !(more & W_OK) || is_of_kernel(place.path)) break;
-		/* The job's user owns all files of the image. */
-		if (spec.uid != 0 && !is_below_any(place.path, (const char *const *)spec.roots)) doubt("write", place.path);
-		require(&place, 1);
-		make_real(&place);
+		if (more & R_OK) note_readable(&place);
+		if (more & W_OK) note_writable(&place);
 		break;
 	case OPEN: enter_open(pid, &place, (int)more); break;
 	case START:
-		require(&place, 1);
-		if (exists) note(place.path, STARTED);
+		if (place.kind == NO_FILE || (*text == 0 && !exists)) doubt("call", "a program without a name");
+		enter_start(pid, &place);
+		check_for_listing(pid, text, words[call->path + 1]);
 		break;
-	case LIST:
-		if (exists && !(uses_of(place.path) & FRESH)) note(place.path, LISTED);
+	case LIST: enter_list(&place); break;
+	case LOCK:
+		if (find_original(&place, &original)) doubt("lock", place.path);
 		break;
 	case SOCKET:
 		if (call->number == SYS_bind && !exists) note_write(pid, &place);
@@ -262,6 +319,8 @@ static int enter_call(pid_t pid)
 	case RENAME:
 	case LINK:
 		if (call->number == SYS_renameat2 && (words[4] & ~(uint64_t)RENAME_NOREPLACE)) doubt("call", "renameat2");
+		/* Whether a user may link a descriptor depends on its capabilities and on the kernel's version. */
+		if (*text == 0) doubt("call", "linkat with a descriptor");
 		read_text(pid, more, text);
 		resolve(pid, call->directory == NONE ? AT_FDCWD : (int)words[2], text, 0, &target);
 		makes_fresh = enter_move(pid, call->action, &place, &target);
@@ -272,11 +331,16 @@ static int enter_call(pid_t pid)
 	const char *path = call->action == RENAME || call->action == LINK ? target.path
 		: place.kind == NO_FILE                                       ? ""
 																	  : place.path;
-	struct pending *pending = allocate(sizeof *pending + strlen(path) + 1);
-	*pending = (struct pending){pendings, pid, call->action, more, 0, makes_fresh, overwrites, replaces_withheld, {0}};
+	struct pending *pending = add_pending(pid, call->action, path);
+	pending->buffer = more;
+	pending->makes_fresh = makes_fresh;
+	pending->overwrites = overwrites;
+	pending->replaces_withheld = replaces_withheld;
 	pending->is_of_image = find_attributes(&place, &pending->attributes);
-	strcpy(pending->path, path);
-	pendings = pending;
+	pending->owner = owner_of(&place);
+	int executes = call->action == START || (call->action == ACCESS && (more & X_OK));
+	pending->may_be_denied = (spec.uid != 0 && pending->owner.uid == spec.uid) ||
+		(executes && exists && S_ISREG(place.status.st_mode) && !(place.status.st_mode & 0111));
 	return 1;
 }
 
@@ -287,8 +351,8 @@ static void leave_call(pid_t pid)
 	if (pending != NULL && read_call(pid, &info)) {
 		const struct attributes *found = pending->is_of_image ? &pending->attributes : NULL;
 		int error = info.result < 0 ? (int)-info.result : 0;
-		if (error == 0 && pending->action == STAT) correct_stat(pid, pending->buffer, found);
-		if (error == 0 && pending->action == STATX) correct_statx(pid, pending->buffer, found);
+		if (error == 0 && pending->action == STAT) correct_stat(pid, pending->buffer, pending->owner, found);
+		if (error == 0 && pending->action == STATX) correct_statx(pid, pending->buffer, pending->owner, found);
 		if (error == 0 && pending->makes_fresh) note(pending->path, FRESH);
 		if (error == 0 && pending->overwrites && (uses_of(pending->path) & WRITTEN)) note(pending->path, OVERWRITTEN);
 		if (error != 0 && pending->replaces_withheld) {
@@ -296,11 +360,9 @@ static void leave_call(pid_t pid)
 			doubt("withheld", pending->path);
 		}
 		if (error == ENOSPC || error == EDQUOT || error == ENOMEM) doubt("space", "");
-		/* The kernel has looked for the program's interpreter, which no call shows. */
-		if (error == ENOENT && pending->action == START && (uses_of(pending->path) & STARTED))
-			doubt("interpreter", pending->path);
+		if (error == ENOEXEC) doubt("format", pending->path);
 		if (error == EPERM || error == EXDEV || error == EROFS || error == EOPNOTSUPP ||
-			(error == EACCES && spec.uid == 0))
+			(error == EACCES && !pending->may_be_denied))
 			doubt("denied", pending->path);
 	}
 	free(pending);

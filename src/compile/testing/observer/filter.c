@@ -39,28 +39,30 @@ static const short ALLOWED[] = {
 #endif
 	SYS_read, SYS_write, SYS_close, SYS_lseek, SYS_mmap, SYS_mprotect, SYS_munmap, SYS_brk, SYS_futex, SYS_pread64,
 	SYS_pwrite64, SYS_readv, SYS_writev, SYS_preadv, SYS_pwritev, SYS_preadv2, SYS_pwritev2, SYS_rt_sigaction,
-	SYS_rt_sigprocmask, SYS_rt_sigreturn, SYS_rt_sigpending, SYS_rt_sigtimedwait, SYS_rt_sigqueueinfo, SYS_rt_sigsuspend,
-	SYS_rt_tgsigqueueinfo, SYS_sigaltstack, SYS_sched_yield, SYS_mremap, SYS_msync, SYS_mincore, SYS_madvise, SYS_dup,
-	SYS_dup3, SYS_pipe2, SYS_nanosleep, SYS_clock_nanosleep, SYS_clock_gettime, SYS_clock_getres, SYS_gettimeofday,
-	SYS_getitimer, SYS_setitimer, SYS_timer_create, SYS_timer_settime, SYS_timer_gettime, SYS_timer_getoverrun,
-	SYS_timer_delete, SYS_timerfd_create, SYS_timerfd_settime, SYS_timerfd_gettime, SYS_getpid, SYS_getppid, SYS_gettid,
-	SYS_getpgid, SYS_setpgid, SYS_getsid, SYS_setsid, SYS_exit, SYS_exit_group, SYS_wait4, SYS_waitid, SYS_kill, SYS_tkill,
-	SYS_tgkill, SYS_pidfd_open, SYS_pidfd_send_signal, SYS_uname, SYS_sysinfo, SYS_times, SYS_getrusage, SYS_getrlimit,
-	SYS_setrlimit, SYS_prlimit64, SYS_fcntl, SYS_flock, SYS_fsync, SYS_fdatasync, SYS_ftruncate, SYS_fallocate,
-	SYS_fadvise64, SYS_readahead, SYS_fstatfs, SYS_sendfile, SYS_splice, SYS_tee, SYS_vmsplice, SYS_copy_file_range,
-	SYS_getcwd, SYS_fchdir, SYS_umask, SYS_close_range, SYS_ppoll, SYS_pselect6, SYS_epoll_create1, SYS_epoll_ctl,
-	SYS_epoll_pwait, SYS_eventfd2, SYS_signalfd4, SYS_inotify_init1, SYS_inotify_rm_watch, SYS_memfd_create,
-	SYS_socketpair, SYS_listen, SYS_accept, SYS_accept4, SYS_shutdown, SYS_sendmsg, SYS_recvmsg, SYS_recvfrom,
-	SYS_getsockname, SYS_getpeername, SYS_getsockopt, SYS_setsockopt, SYS_set_tid_address, SYS_set_robust_list, SYS_rseq,
-	SYS_restart_syscall, SYS_getrandom, SYS_membarrier, SYS_prctl, SYS_personality, SYS_getcpu, SYS_getpriority,
-	SYS_sched_getaffinity, SYS_sched_getparam, SYS_sched_getscheduler, SYS_sched_get_priority_max,
-	SYS_sched_get_priority_min, SYS_get_mempolicy,
+	SYS_rt_sigprocmask, SYS_rt_sigreturn, SYS_rt_sigpending, SYS_rt_sigtimedwait, SYS_rt_sigsuspend, SYS_sigaltstack,
+	SYS_sched_yield, SYS_mremap, SYS_msync, SYS_mincore, SYS_madvise, SYS_dup, SYS_dup3, SYS_pipe2, SYS_nanosleep,
+	SYS_clock_nanosleep, SYS_clock_gettime, SYS_clock_getres, SYS_gettimeofday, SYS_getitimer, SYS_setitimer,
+	SYS_timer_create, SYS_timer_settime, SYS_timer_gettime, SYS_timer_getoverrun, SYS_timer_delete, SYS_timerfd_create,
+	SYS_timerfd_settime, SYS_timerfd_gettime, SYS_getpid, SYS_getppid, SYS_gettid, SYS_setpgid, SYS_setsid, SYS_exit,
+	SYS_exit_group, SYS_wait4, SYS_waitid, SYS_pidfd_send_signal, SYS_uname, SYS_sysinfo, SYS_times, SYS_getrusage,
+	SYS_getrlimit, SYS_fsync, SYS_fdatasync, SYS_ftruncate, SYS_fallocate, SYS_fadvise64, SYS_readahead, SYS_fstatfs,
+	SYS_sendfile, SYS_splice, SYS_tee, SYS_vmsplice, SYS_copy_file_range, SYS_getcwd, SYS_fchdir, SYS_umask,
+	SYS_close_range, SYS_ppoll, SYS_pselect6, SYS_epoll_create1, SYS_epoll_ctl, SYS_epoll_pwait, SYS_eventfd2,
+	SYS_signalfd4, SYS_inotify_init1, SYS_inotify_rm_watch, SYS_memfd_create, SYS_socketpair, SYS_listen, SYS_accept,
+	SYS_accept4, SYS_shutdown, SYS_recvmsg, SYS_recvfrom, SYS_getsockname, SYS_getpeername, SYS_getsockopt,
+	SYS_setsockopt, SYS_set_tid_address, SYS_set_robust_list, SYS_rseq, SYS_restart_syscall, SYS_getrandom,
+	SYS_membarrier, SYS_prctl, SYS_personality, SYS_getcpu, SYS_sched_get_priority_max, SYS_sched_get_priority_min,
+	SYS_get_mempolicy,
 	/* clang-format on */
 };
 
 /* The requests that mean the same for any file system. `cp` copies a file that it cannot clone. */
 static const uint32_t ALLOWED_IOCTLS[] = {TCGETS, 0x802c542a /* TCGETS2 */, TIOCGWINSZ, TIOCGPGRP, FIONREAD, FIONBIO,
 	FIOCLEX, FIONCLEX, 0x40049409 /* FICLONE */};
+
+/* The other commands of `fcntl` concern only a descriptor, except those that name a process to be signalled. */
+static const uint32_t LOCK_COMMANDS[] = {
+	F_GETLK, F_SETLK, F_SETLKW, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW, F_SETLEASE};
 
 /* The calls with a mode, and its position. The sandbox drops the setuid and setgid bits. */
 static const short MODES[][2] = {
@@ -127,7 +129,18 @@ static int install_filter(void)
 	trap_set_id_open(SYS_open, 1);
 #endif
 	trap_set_id_open(SYS_openat, 2);
-	for (size_t at = 0; at < COUNT_OF(CALLS); at++) answer(CALLS[at].number, SECCOMP_RET_TRACE);
+	for (size_t at = 0; at < COUNT_OF(LOCK_COMMANDS); at++)
+		answer_if(SYS_fcntl, 1, BPF_JEQ, LOCK_COMMANDS[at], SECCOMP_RET_TRACE);
+	answer_if(SYS_fcntl, 1, BPF_JEQ, F_SETOWN, TRAP);
+	answer_if(SYS_fcntl, 1, BPF_JEQ, F_SETOWN_EX, TRAP);
+	answer(SYS_fcntl, SECCOMP_RET_ALLOW);
+	answer_if(SYS_prlimit64, 2, BPF_JSET, UINT32_MAX, SECCOMP_RET_TRACE);
+	for (const struct call *call = CALLS; call < CALLS + COUNT_OF(CALLS); call++) {
+		/* The id 0 means the caller, except for `kill`. */
+		if ((call->action == PROCESS || call->action == LIMIT) && call->more != NONE && call->number != SYS_kill)
+			answer_if(call->number, call->more, BPF_JEQ, 0, SECCOMP_RET_ALLOW);
+		answer(call->number, SECCOMP_RET_TRACE);
+	}
 	for (size_t at = 0; at < COUNT_OF(ALLOWED_IOCTLS); at++)
 		answer_if(SYS_ioctl, 1, BPF_JEQ, ALLOWED_IOCTLS[at], SECCOMP_RET_ALLOW);
 	answer_if(SYS_socket, 0, BPF_JEQ, AF_UNIX, SECCOMP_RET_ALLOW);
@@ -142,16 +155,23 @@ static int install_filter(void)
 	return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 && prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0;
 }
 
-/* Returns 0 if the file exists, and otherwise the call's error. Without an address, `directory` is the file. */
-static long error_of_lookup(pid_t pid, int directory, uint64_t address, int follows)
+/* Returns NULL if there is no such file. Without an address, `directory` is the file. */
+static const struct place *look_up(pid_t pid, int directory, uint64_t address, int follows)
 {
 	static struct place place;
 	char text[PATH_MAX + 1];
 	read_text(pid, address, text);
 	resolve(pid, directory, text, follows, &place);
-	if (*text == 0) return 0;
+	if (*text == 0) return &place;
 	note_lookup(&place);
-	return place.kind == ABSENT || place.kind == NO_PARENT ? -ENOENT : 0;
+	return place.kind == ABSENT || place.kind == NO_PARENT ? NULL : &place;
+}
+
+/* No file of a job has extended attributes. The client checks that its own has none either. */
+static long tell_no_attributes(const struct place *place, long result)
+{
+	if (place != NULL && place->kind == EXISTS) note(place->path, PLAIN);
+	return place == NULL ? -ENOENT : result;
 }
 
 static int keeps(uint64_t id, uint32_t own)
@@ -160,10 +180,12 @@ static int keeps(uint64_t id, uint32_t own)
 }
 
 /* A change to the present owner changes nothing. */
-static long change_owner(const uint64_t *ids, long error)
+static long change_owner(const uint64_t *ids, const struct place *place)
 {
-	if (!keeps(ids[0], spec.uid) || !keeps(ids[1], spec.gid)) doubt("call", "chown");
-	return error;
+	if (place == NULL) return -ENOENT;
+	struct owner owner = owner_of(place);
+	if (owner.uid != spec.uid || !keeps(ids[0], owner.uid) || !keeps(ids[1], owner.gid)) doubt("call", "chown");
+	return 0;
 }
 
 static long tell_ids(pid_t pid, const uint64_t *addresses, uint32_t id)
@@ -197,7 +219,6 @@ static long set_mode_by_list(pid_t pid, const uint64_t *words)
 static long result_of(pid_t pid, int number, const uint64_t *words)
 {
 	char text[32];
-	long error;
 	switch (number) {
 	case SYS_getuid:
 	case SYS_geteuid: return spec.uid;
@@ -217,19 +238,17 @@ static long result_of(pid_t pid, int number, const uint64_t *words)
 		return 0;
 #ifdef SYS_open
 	case SYS_chown:
-	case SYS_lchown: return change_owner(words + 1, error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_chown));
+	case SYS_lchown: return change_owner(words + 1, look_up(pid, AT_FDCWD, words[0], number == SYS_chown));
 #endif
-	case SYS_fchown: return change_owner(words + 1, 0);
-	case SYS_fchownat: return change_owner(words + 2, error_of_lookup(pid, (int)words[0], words[1], 0));
-	/* No file of a job has extended attributes. */
-	case SYS_flistxattr: return 0;
-	case SYS_fgetxattr: return -ENODATA;
+	case SYS_fchown: return change_owner(words + 1, look_up(pid, (int)words[0], 0, 0));
+	case SYS_fchownat: return change_owner(words + 2, look_up(pid, (int)words[0], words[1], 0));
+	case SYS_flistxattr: return tell_no_attributes(look_up(pid, (int)words[0], 0, 0), 0);
+	case SYS_fgetxattr: return tell_no_attributes(look_up(pid, (int)words[0], 0, 0), -ENODATA);
 	case SYS_listxattr:
-	case SYS_llistxattr: return error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_listxattr);
+	case SYS_llistxattr: return tell_no_attributes(look_up(pid, AT_FDCWD, words[0], number == SYS_listxattr), 0);
 	case SYS_getxattr:
-	case SYS_lgetxattr:
-		error = error_of_lookup(pid, AT_FDCWD, words[0], number == SYS_getxattr);
-		return error == 0 ? -ENODATA : error;
+	case SYS_lgetxattr: return tell_no_attributes(look_up(pid, AT_FDCWD, words[0], number == SYS_getxattr), -ENODATA);
+	case SYS_fcntl: doubt("call", "F_SETOWN");
 	case SYS_setxattr:
 	case SYS_lsetxattr: doubt("call", "setxattr");
 	case SYS_fsetxattr: return set_mode_by_list(pid, words);

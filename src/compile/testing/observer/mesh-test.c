@@ -40,6 +40,7 @@
 #include <sys/un.h>
 #include <sys/user.h>
 #include <sys/wait.h>
+#include <sys/xattr.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -61,7 +62,6 @@ static struct {
 	uint32_t uid, gid, groups[GROUPS_MAX];
 	size_t group_count;
 	mode_t umask;
-	rlim_t stack, files;
 	int merges_streams, has_input;
 	/* Both end with NULL. The test may write below the roots. */
 	char **roots, **env;
@@ -96,8 +96,10 @@ static char *map_file(const char *path, struct stat *status)
 }
 
 /* clang-format off */
+#include "process.c"
 #include "paths.c"
 #include "attributes.c"
+#include "programs.c"
 #include "file-calls.c"
 #include "filter.c"
 #include "result.c"
@@ -112,14 +114,16 @@ static void read_spec(void)
 	if (at == NULL) _exit(EXIT_OWN_FAULT);
 	char *end = at + status.st_size, **words = allocate(((size_t)status.st_size + 1) * sizeof *words);
 	for (size_t count = 0; at < end; at += strlen(at) + 1) words[count++] = at;
-	sscanf(words[0], "%ld %u %u %u %ld %ld %d %d", &spec.limit_ms, &spec.uid, &spec.gid, &spec.umask,
-		(long *)&spec.stack, (long *)&spec.files, &spec.merges_streams, &spec.has_input);
+	sscanf(words[0], "%ld %u %u %u %d %d", &spec.limit_ms, &spec.uid, &spec.gid, &spec.umask, &spec.merges_streams,
+		&spec.has_input);
 	for (at = words[1]; *at != 0 && spec.group_count < GROUPS_MAX;)
 		spec.groups[spec.group_count++] = (uint32_t)strtoul(at, &at, 10);
 	spec.cwd = words[2];
 	for (spec.env = spec.roots = words + 3; **spec.env != 0;) spec.env++;
 	*spec.env++ = NULL;
 	load_attributes(status.st_mtime);
+	load_unsent();
+	read_inherited();
 }
 
 /* Copies the test's pipes to files. A harness gives pipes, and `>/dev/stdout` would truncate a file. */
@@ -141,23 +145,13 @@ __attribute__((noreturn)) static void collect(int out, int err)
 	_exit(0);
 }
 
-static int set_limit(int resource, rlim_t value)
-{
-	struct rlimit limit;
-	getrlimit(resource, &limit);
-	limit.rlim_cur = resource == RLIMIT_NOFILE && value > limit.rlim_max ? limit.rlim_max : value;
-	return setrlimit(resource, &limit) == 0;
-}
-
 /* Waits for the tracer, and becomes the test. Only a failure returns. */
 static void start_test(char **words, const int streams[3])
 {
 	for (int fd = 0; fd < 3; fd++) dup2(streams[fd], fd);
 	umask(spec.umask);
 	environ = spec.env;
-	if (!set_limit(RLIMIT_STACK, spec.stack) || !set_limit(RLIMIT_NOFILE, spec.files) || !set_limit(RLIMIT_CORE, 0))
-		return;
-	if (chdir(spec.cwd) == 0 && raise(SIGSTOP) == 0 && install_filter()) execvp(words[0], words);
+	if (inherit() && chdir(spec.cwd) == 0 && raise(SIGSTOP) == 0 && install_filter()) execvp(words[0], words);
 }
 
 static void ignore(int signal)
@@ -210,6 +204,7 @@ static int trace(pid_t test, pid_t collector)
 		if (pid < 0 && errno == ECHILD) break;
 		if (end_ms > 0 && now_ms() - end_ms > LINGER_MS) doubt("process", "");
 		if (end_ms == 0 && spec.limit_ms > 0 && now_ms() - start_ms > spec.limit_ms) doubt("time", "");
+		check_unsent();
 		if (pid < 0) continue;
 		has_started |= status >> 16 == PTRACE_EVENT_EXEC;
 		if (WIFSTOPPED(status)) resume(pid, status);
@@ -247,6 +242,7 @@ __attribute__((noreturn)) static void run(const char *out_path, char **words)
 	int status = trace(test, collector), unread = 0;
 	if (ioctl(input[0], FIONREAD, &unread) < 0 || unread == 0) doubt("input", "");
 	check_space();
+	check_limits(status);
 	if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL) doubt("killed", "");
 	/* Some frameworks find the tracer there, and then raise SIGTRAP at a failed assertion. */
 	if (status != 0 && has_read_own_status) doubt("debugger", "");
@@ -257,7 +253,7 @@ __attribute__((noreturn)) static void run(const char *out_path, char **words)
 __attribute__((noreturn)) static void exit_like(int status)
 {
 	if (WIFSIGNALED(status)) {
-		set_limit(RLIMIT_CORE, 0);
+		setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
 		signal(WTERMSIG(status), SIG_DFL);
 		raise(WTERMSIG(status));
 	}
@@ -296,6 +292,7 @@ int main(int count, char **words)
 	if (count > 3 && !strcmp(words[1], "run")) run(words[2], words + 3);
 	if (count > 3 && !strcmp(words[1], "start")) start(words[2], words + 3);
 	if (count == 2 && !strcmp(words[1], "times")) return set_times();
+	if (count == 2 && !strcmp(words[1], "unusual")) return print_unusual();
 	/* Repeats the signal that has ended a test on a worker. */
 	if (count == 3 && !strcmp(words[1], "raise")) exit_like(atoi(words[2]) & 0x7f);
 	return 2;

@@ -5,11 +5,32 @@
 #define LINKS_MAX 40
 
 /*
- * These flags say what a test has done with a path. USE_LETTERS has the trace's letter for each of the first seven.
- * OVERWRITTEN means that the test's first use of the path has created or truncated the file.
+ * These flags say what a test has done with a path. USE_LETTERS has the trace's letter for all but the last.
  */
-enum use { FOUND = 1, MISSED = 2, WRITTEN = 4, LISTED = 8, STARTED = 16, WANTED = 32, OVERWRITTEN = 64, FRESH = 128 };
-#define USE_LETTERS "+-wdxso"
+enum use {
+	FOUND = 1,
+	MISSED = 2,
+	WRITTEN = 4,
+	LISTED = 8,
+	STARTED = 16,
+	WANTED = 32,
+	/* The test's first use of the path has created or truncated the file. */
+	OVERWRITTEN = 64,
+	/* The test relies on a permission that the other flags do not imply. */
+	READABLE = 128,
+	WRITABLE = 256,
+	/* It was told that the file has no extended attributes. */
+	PLAIN = 512,
+	/* The client's machine seems to have this entry, at which a lookup has failed. */
+	UNSENT = 1024,
+	FRESH = 2048
+};
+#define USE_LETTERS "+-wdxsorpau"
+
+/* A job that has missed a file of the client goes on for this time, and may find more that it lacks. */
+#define UNSENT_GRACE_MS 1000
+/* Later, the loss of the test's work outweighs the mere suspicion that it has missed a file in an unsent directory. */
+#define SUSPICION_MS 5000
 
 /* FRESH marks a directory that the test has made. What happens inside depends on no input, and is not recorded. */
 struct record {
@@ -21,11 +42,24 @@ struct record {
 static struct record *buckets[BUCKETS], *records;
 static int has_read_own_status;
 
-static struct record **slot_of(const char *path, size_t size)
+/* The sorted hashes of the paths in the system directories that the job has only in part. */
+static struct {
+	const uint32_t *hashes;
+	size_t count;
+	long start_ms, end_ms;
+} unsent;
+
+/* FNV-1a, as in system-files.ts. */
+static uint32_t hash_of(const char *path, size_t size)
 {
 	uint32_t hash = 2166136261u;
 	for (size_t at = 0; at < size; at++) hash = (hash ^ (unsigned char)path[at]) * 16777619u;
-	struct record **slot = &buckets[hash % BUCKETS];
+	return hash;
+}
+
+static struct record **slot_of(const char *path, size_t size)
+{
+	struct record **slot = &buckets[hash_of(path, size) % BUCKETS];
 	while (*slot != NULL && (strncmp((*slot)->path, path, size) || (*slot)->path[size] != 0))
 		slot = &(*slot)->in_bucket;
 	return slot;
@@ -68,6 +102,7 @@ static int is_of_kernel(const char *path)
 	if (is_below(path, "/proc")) {
 		const char *name = strrchr(path, '/');
 		if (strstr(path, "/net/") != NULL) doubt("network", "");
+		if (is_below(path, "/proc/sysvipc") || !strcmp(path, "/proc/locks")) doubt("other", "");
 		has_read_own_status |= !strcmp(name, "/status");
 		return 1;
 	}
@@ -93,6 +128,34 @@ static void note(const char *path, int uses)
 		records = *slot;
 	}
 	(*slot)->uses |= uses;
+}
+
+static void load_unsent(void)
+{
+	struct stat status;
+	unsent.hashes = (const void *)map_file(OWN "/unsent", &status);
+	if (unsent.hashes != NULL) unsent.count = (size_t)status.st_size / sizeof *unsent.hashes;
+	unsent.start_ms = now_ms();
+}
+
+static int compare_hashes(const void *a, const void *b)
+{
+	return (*(const uint32_t *)a > *(const uint32_t *)b) - (*(const uint32_t *)a < *(const uint32_t *)b);
+}
+
+/* A test that waits for a helper which could not start would otherwise wait until its timeout. */
+static void note_if_unsent(const char *path, int is_last_name)
+{
+	uint32_t hash = hash_of(path, strlen(path));
+	if (unsent.count == 0 || bsearch(&hash, unsent.hashes, unsent.count, sizeof hash, compare_hashes) == NULL) return;
+	if (!is_last_name && now_ms() - unsent.start_ms > SUSPICION_MS) return;
+	note(path, UNSENT);
+	if (unsent.end_ms == 0) unsent.end_ms = now_ms() + UNSENT_GRACE_MS;
+}
+
+static void check_unsent(void)
+{
+	if (unsent.end_ms > 0 && now_ms() > unsent.end_ms) doubt("unsent", "");
 }
 
 /* What a path leads to. `path` is real and absolute, and empty for the root. */
@@ -131,10 +194,15 @@ static void walk(pid_t pid, struct place *place, const char *given, int follows)
 			drop_last_name(path);
 		} else if (size > 1 || *name != '.') sprintf(path + length, "/%.*s", (int)size, name);
 		if (!strcmp(path, "/proc/self") || !strcmp(path, "/proc/thread-self")) sprintf(path, "/proc/%d", pid);
+		/* The rest of the path may lead out of /proc again. */
+		if (is_below(path, "/proc") && path[5] == '/' && strspn(path + 6, "0123456789") == strlen(path + 6))
+			require_own_process(atoi(path + 6));
 		if (lstat(or_root(path), &place->status) < 0) {
 			if (errno == ENAMETOOLONG) doubt("name", "");
+			if (errno == EACCES && spec.uid == 0) doubt("denied", path);
 			if (errno != ENOENT && errno != ENOTDIR) return;
 			place->kind = after[strspn(after, "/")] == 0 ? ABSENT : NO_PARENT;
+			note_if_unsent(path, place->kind == ABSENT);
 			if (place->kind == NO_PARENT) strcat(path, after);
 			return;
 		}

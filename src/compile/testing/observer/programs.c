@@ -1,0 +1,87 @@
+/* Follows the files that the kernel opens to start a program, which no system call names; part of mesh-test.c. */
+
+#if defined(__x86_64__)
+#define OWN_MACHINE EM_X86_64
+#elif defined(__aarch64__)
+#define OWN_MACHINE EM_AARCH64
+#endif
+
+/* As in the kernel. */
+#define HEAD_BYTES 256
+#define INTERPRETERS_MAX 6
+
+/* Whether the test may have seen that variables are missing, without naming one. */
+static int has_listed_variables;
+
+/* Returns 0 unless the file is a script or a program of this machine. `name` stays empty for a static program. */
+static int read_interpreter(int fd, char name[static PATH_MAX + 1])
+{
+	union {
+		char text[HEAD_BYTES + 1];
+		Elf64_Ehdr elf;
+	} head = {0};
+	memset(name, 0, PATH_MAX + 1);
+	if (pread(fd, head.text, HEAD_BYTES, 0) < 0) return 0;
+	if (!strncmp(head.text, "#!", 2)) {
+		const char *start = head.text + 2 + strspn(head.text + 2, " \t");
+		return *(char *)memcpy(name, start, strcspn(start, " \t\n")) != 0;
+	}
+	if (memcmp(head.text, ELFMAG, SELFMAG) || head.text[EI_CLASS] != ELFCLASS64 || head.elf.e_machine != OWN_MACHINE)
+		return 0;
+	for (size_t at = 0; at < head.elf.e_phnum; at++) {
+		Elf64_Phdr part;
+		if (pread(fd, &part, sizeof part, (off_t)(head.elf.e_phoff + at * sizeof part)) != sizeof part) return 0;
+		if (part.p_type == PT_INTERP)
+			return part.p_filesz <= PATH_MAX && pread(fd, name, part.p_filesz, (off_t)part.p_offset) > 0;
+	}
+	return 1;
+}
+
+static void enter_start(pid_t pid, const struct place *place)
+{
+	static struct place interpreter;
+	char name[PATH_MAX + 1];
+	for (int depth = 0; depth <= INTERPRETERS_MAX && place->kind == EXISTS; depth++) {
+		struct attributes found;
+		require(place, 1);
+		note(place->path, STARTED);
+		if (!S_ISREG(place->status.st_mode) || !(place->status.st_mode & 0111)) return;
+		if (find_original(place, &found) && (found.mode & (S_ISUID | S_ISGID)))
+			doubt("call", "a setuid or setgid program");
+		int fd = open(place->path, O_RDONLY | O_CLOEXEC);
+		/* Either machine may have a handler for another format in binfmt_misc. */
+		if (fd < 0 || !read_interpreter(fd, name)) doubt("format", place->path);
+		close(fd);
+		if (*name == 0) return;
+		resolve(pid, AT_FDCWD, name, 1, &interpreter);
+		note_lookup(&interpreter);
+		place = &interpreter;
+	}
+}
+
+/* `address` is that of the arguments. `env` lists the variables unless it gets a command. */
+static void check_for_listing(pid_t pid, const char *program, uint64_t address)
+{
+	const char *slash = strrchr(program, '/'), *name = slash == NULL ? program : slash + 1;
+	char word[PATH_MAX + 1];
+	has_listed_variables |= !strcmp(name, "printenv");
+	if (strcmp(name, "env")) return;
+	for (uint64_t pointer;;) {
+		pointer = 0;
+		copy_memory(pid, address += sizeof pointer, &pointer, sizeof pointer, 0);
+		if (pointer == 0) break;
+		read_text(pid, pointer, word);
+		if (*word != '-' && strchr(word, '=') == NULL) return;
+	}
+	has_listed_variables = 1;
+}
+
+/* A program of the project that reads this file has a sanitizer, whose `getenv` works that way. */
+static void check_for_environ(pid_t pid, const char *path)
+{
+	char link[32], program[PATH_MAX] = "";
+	if (!is_below(path, "/proc") || strcmp(strrchr(path, '/'), "/environ")) return;
+	snprintf(link, sizeof link, "/proc/%d/exe", pid);
+	has_listed_variables |=
+		readlink(link, program, sizeof program - 1) < 0 || !is_below_any(program, (const char *const *)spec.roots);
+}
