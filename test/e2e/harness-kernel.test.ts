@@ -50,7 +50,7 @@ async function compare({ place, run }: Project, prefix = '') {
 }
 
 const NEEDS = {
-  skip: lacks('bash', 'cmake', 'make', 'gcc', 'python3', 'setpriv'),
+  skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'python3', 'setpriv'),
   timeout: 600_000,
 }
 
@@ -150,6 +150,22 @@ set_tests_properties(own PROPERTIES ENVIRONMENT HOTKEY=F1)`,
       own: 'it reads HOTKEY, which may be a secret',
     })
   })
+
+  await t.test(
+    'under meson, a test leads its session and ignores what the command ignores',
+    async () => {
+      const { place, run, read } = farm.newProject({
+        'meson.build': "project('p')\ntest('a', find_program('a.sh'), env: ['MESH_SIZE=512'])\n",
+        'a.sh': `#!/bin/sh
+        read pid _ _ _ group session _ </proc/$$/stat; kill -0 0 && kill -HUP $$
+        echo $MESH_SIZE $((group - pid)) $((session - pid)) >seen`,
+      })
+      await succeeds(place, "meson setup out; trap '' HUP; meson test -C out; mv out/seen own")
+      await succeeds(place, 'rm out/meson-logs/testlog*')
+      const { places, code } = await run("trap '' HUP; mesh with --tests -- meson test -C out")
+      assert.deepEqual([places, code, read('out/seen')], [{ a: 'remote' }, 0, read('own')])
+    },
+  )
 
   await t.test('a checkout behind a link, with its build directory inside', async () => {
     const { place, run, read } = await farm.newCmakeProject(
