@@ -4,7 +4,8 @@
  *   mesh-test run OUT PROGRAM [ARG]...   in a job: observes the test's system calls, and writes its result to OUT
  *   mesh-test start ID PROGRAM [ARG]...  on the client's machine: becomes the test
  *
- * `raise` and `times` repeat there the signal and the file times of a test that has run in a job.
+ * `raise` and `times` repeat there the signal and the file times of a test that has run in a job. `unusual` finds
+ * the files there whose attributes a job cannot have.
  *
  * `run` is a tracer. A seccomp filter stops the test at the calls that name a file, and at each call that is not known
  * to act in a sandbox as it does outside. Static programs and scripts are therefore observed like any other.
