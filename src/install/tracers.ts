@@ -5,7 +5,7 @@ import type { CProgram } from './c-program.ts'
  * The version of what a trace promises. It is in every cache key, in place of the libraries' bytes. Raise it when a
  * compile may give another trace than before, which empties all caches of compiles.
  */
-const TRACE_VERSION = 2
+const TRACE_VERSION = 3
 
 export const TRACER: CProgram = {
   name: `mesh-trace-${TRACE_VERSION}.so`,

@@ -17,7 +17,6 @@ import { LocalOnly } from '../local/local-only.ts'
 import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { ObjectRecord } from '../job/object-record.ts'
-import { findInOlderManifest } from '../job/older-manifests.ts'
 import { allowFallback, fallbackReasonOf, reasonOf } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
@@ -136,9 +135,7 @@ export class Run<P extends KeyedCompile> {
     this.#isPlanned = true
     this.#note(`planned with ${plan.placed.size} inputs, as ${plan.key}`)
     const plannedAtMs = context.clock.nowMs()
-    let hit = await this.#find(plan.key)
-    if (this.#recordOf(plan).results.length === 0)
-      hit ??= await findInOlderManifest(this.#cache, plan, this.#splitOf(plan), this.#find)
+    const hit = await this.#find(plan.key)
     if (hit !== undefined) {
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()

@@ -17,6 +17,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { FileSystemTypes, timeScopeOf } from './file-times.ts'
 import { keepContents } from './recent-contents.ts'
 import { splitPath, type SplitPath } from './split-path.ts'
 
@@ -61,8 +62,10 @@ export class FileNode {
   epoch = 0
   /** When the entry was last checked against the disk. */
   checkedAtMs = 0
-  /** Whether the entry was read so soon after a change that its timestamps cannot be trusted. */
+  /** Whether the entry can change with the same timestamps: it has just changed, or it has no `timeScope`. */
   isRacy = true
+  /** See `timeScopeOf`. */
+  timeScope: string | undefined
   children: Map<string, FileNode> | undefined
   absent: Set<string> | undefined
   /** Version of the directory's negative lookup cache; changes whenever a name is removed from it. */
@@ -100,6 +103,9 @@ export interface Witnesses {
   readonly absent: Map<FileNode, string[]>
 }
 
+/** The error that the kernel gives for a path that leads nowhere. Compilers ignore only some. */
+type WalkFailure = 'ENOENT' | 'ENOTDIR' | 'ELOOP'
+
 const versionOf = (node: FileNode): number => node.absentVersion + node.kindVersion
 
 /** Keeps what was computed from a file between processes, for as long as the file is unchanged. */
@@ -113,12 +119,14 @@ export class FileIndex {
   readonly #stat: typeof statSync
   #root = new FileNode(undefined, '')
   readonly #byPath = new Map<string, FileNode>()
+  readonly #types = new FileSystemTypes()
   #epoch = 1
   #refreshedAtMs = Number.NEGATIVE_INFINITY
   #presumedSinceMs = Infinity
   #entryCount = 0
   /** Links that the current walk has followed. */
   #linkCount = 0
+  #failure: WalkFailure | undefined
   #refreshing: Promise<void> | undefined
   #visited: Set<FileNode> | undefined
   #witnesses: Witnesses | undefined
@@ -170,6 +178,7 @@ export class FileIndex {
 
   #invalidate(): void {
     this.#epoch += 1
+    this.#types.clear()
     this.#refreshedAtMs = this.#clock.nowMs()
     if (this.#entryCount <= ENTRIES_MAX) return
     this.#root = new FileNode(undefined, '')
@@ -200,7 +209,17 @@ export class FileIndex {
    */
   walk(from: FileNode, path: string | SplitPath, passed?: FileNode[]): ResolvedPath | undefined {
     this.#linkCount = 0
+    this.#failure = undefined
     return this.#walk(from, typeof path === 'string' ? splitPath(path) : path, passed)
+  }
+
+  /** Why the last walk has led nowhere, if it has. */
+  get failure(): WalkFailure | undefined {
+    return this.#failure
+  }
+
+  #fail(failure: WalkFailure): undefined {
+    this.#failure = failure
   }
 
   #walk(from: FileNode, path: SplitPath, passed: FileNode[] | undefined): ResolvedPath | undefined {
@@ -208,7 +227,7 @@ export class FileIndex {
     let directory = node
     for (const name of path.names) {
       if (node.kind !== 'dir' || name === '..') this.#witnesses?.nodes.add(node)
-      if (node.kind !== 'dir') return undefined
+      if (node.kind !== 'dir') return this.#fail('ENOTDIR')
       directory = node
       if (name === '..') passed?.push(node)
       const next = name === '..' ? node.parent : this.#child(node, name)
@@ -217,11 +236,11 @@ export class FileIndex {
         const absent = this.#witnesses?.absent
         if (absent !== undefined && absent.get(node)?.push(name) === undefined)
           absent.set(node, [name])
-        return undefined
+        return this.#fail('ENOENT')
       }
       if (next.kind === 'link') {
         this.#witnesses?.nodes.add(next)
-        if ((this.#linkCount += 1) > LINKS_MAX) return undefined
+        if ((this.#linkCount += 1) > LINKS_MAX) return this.#fail('ELOOP')
         passed?.push(next)
         const target = this.#walk(node, splitPath(this.targetOf(next)), passed)
         if (target === undefined) return undefined
@@ -311,8 +330,11 @@ export class FileIndex {
 
   /** Returns a text that changes when one of the paths is changed, created or removed. */
   stampOf(paths: readonly string[]): string {
-    return this.nodesAt(paths)
-      .map((node) => (node === undefined ? '' : `${node.inode}:${node.changedAtMs}`))
+    return paths
+      .map((path) => {
+        const [node] = this.nodesAt([path])
+        return node === undefined ? this.#failure : `${node.inode}:${node.changedAtMs}`
+      })
       .join()
   }
 
@@ -362,7 +384,9 @@ export class FileIndex {
     node.isExecutable = (stat.mode & 0o111) !== 0
     node.changedAtMs = stat.ctimeMs
     node.modifiedAtMs = stat.mtimeMs
-    node.isRacy = this.#clock.wallMs() - stat.ctimeMs < TICK_MS
+    const type = this.#types.of(stat.dev, (node.kind === 'link' ? node.parent : node).path || '/')
+    node.timeScope = timeScopeOf(stat, type, this.#root.device)
+    node.isRacy = node.timeScope === undefined || this.#clock.wallMs() - stat.ctimeMs < TICK_MS
     const absentCount = node.absent?.size ?? 0
     pruneAbsent(node, this.#stat)
     const droppedCount = absentCount - (node.absent?.size ?? 0)

@@ -1,6 +1,6 @@
 /**
  * Keeps what was computed from files, such as their digests, for later processes. A fact holds for one identity of its
- * file: device, inode, size and both times. The facts of one kind and one directory are one entry of the local cache.
+ * file: device, inode, size and both times, where those can be trusted. The facts of one kind and one directory are one entry of the local cache.
  */
 import * as z from 'zod'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
@@ -20,8 +20,11 @@ type Fact = readonly [identity: string, value: unknown]
 /** The entry's checksum vouches for its form. */
 const Entry = z.custom<[name: string, fact: Fact][]>(Array.isArray)
 
-const identityOf = ({ device, inode, size, changedAtMs, modifiedAtMs }: FileNode): string =>
-  `${device} ${inode} ${size} ${changedAtMs} ${modifiedAtMs}`
+const identityOf = (file: FileNode): string =>
+  `${file.device} ${file.inode} ${file.size} ${file.changedAtMs} ${file.modifiedAtMs} ${file.timeScope}`
+
+const isIdentified = ({ isRacy, timeScope }: FileNode): boolean =>
+  !isRacy && timeScope !== undefined
 
 export class FileFacts implements FactStore {
   readonly #cache: Entries
@@ -36,14 +39,14 @@ export class FileFacts implements FactStore {
   }
 
   get(kind: string, file: FileNode): unknown {
-    if (file.isRacy) return undefined
+    if (!isIdentified(file)) return undefined
     const [identity, value] = this.#factsIn(`${kind} ${file.parent.path}`).get(file.name) ?? []
     return identity === identityOf(file) ? value : undefined
   }
 
   /** A file that has just changed could change again within the same timestamp, so its facts are not kept. */
   set(kind: string, file: FileNode, value: unknown): void {
-    if (file.isRacy) return
+    if (!isIdentified(file)) return
     const place = `${kind} ${file.parent.path}`
     const facts = this.#factsIn(place)
     facts.delete(file.name)
@@ -75,4 +78,4 @@ export class FileFacts implements FactStore {
   }
 }
 
-const keyOf = (place: string): Digest => sha256(`facts 1 ${place}`)
+const keyOf = (place: string): Digest => sha256(`facts 2 ${place}`)

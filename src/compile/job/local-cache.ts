@@ -21,8 +21,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { openFile } from '../../io/fs/file-io.ts'
 import { FileFacts } from './file-facts.ts'
 
-/** The last two are only read: see older-manifests.ts. */
-type Kind = 'result' | 'record' | 'answer' | 'facts' | 'stamp' | 'time' | 'manifest' | 'last'
+type Kind = 'result' | 'record' | 'answer' | 'facts' | 'stamp' | 'time'
 
 const CHECKSUM_BYTES = 4
 /** Disk block size, to which file sizes are rounded up. */

@@ -57,7 +57,7 @@ export class ObjectRecord {
 
   constructor(cache: LocalCache, object: string) {
     this.#cache = cache
-    this.#key = sha256(`record 1 ${object}`)
+    this.#key = sha256(`record 2 ${object}`)
     const bytes = cache.get('record', this.#key) ?? Buffer.from('0\n')
     const end = bytes.indexOf('\n')
     const head = Head.safeParse(JSON.parse(bytes.toString('utf8', 0, end))).data

@@ -56,6 +56,7 @@ static int is_plugin(void);
 static int is_noise(const char *path);
 static void log_status(int is_found);
 static void *find_next(const char *name);
+static void log_plugin_resolved(const char *path, int is_found);
 #include "mesh-trace.c"
 
 #include <execinfo.h>
@@ -164,7 +165,7 @@ static void log_start(const char *program)
 	if (hosts_plugins) log_line('s', program);
 }
 
-static void log_resolved(const char *path, int is_found)
+static void log_plugin_resolved(const char *path, int is_found)
 {
 	if (!is_plugin()) return;
 	log_lookup('+', AT_FDCWD, path, is_found);
@@ -226,17 +227,8 @@ REFUSE(pidfd_spawnp)
 REFUSE(setenv)
 REFUSE(unsetenv)
 
-/* `dlsym` may find an old version of this function, which cannot allocate its result. */
-DEFINE(char *, realpath, (const char *path, char *full))
-{
-	if (full == NULL) {
-		LOGGED(canonicalize_file_name(path), log_resolved(path, result != NULL))
-	}
-	FORWARD(realpath, (path, full), log_resolved(path, result != NULL))
-}
-
 REPLACE(ssize_t, readlink, (const char *path, char *target, size_t size),
-	syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_resolved(path, result >= 0 || error == EINVAL))
+	syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_plugin_resolved(path, result >= 0 || error == EINVAL))
 REPLACE(
 	int, clock_gettime, (clockid_t clock, void *now), syscall(SYS_clock_gettime, clock, now), log_of_plugin('t', ""))
 REPLACE(pid_t, getpid, (void), syscall(SYS_getpid), log_of_plugin('!', "getpid"))

@@ -2,7 +2,7 @@
  * A library that is preloaded into a compiler and its passes, and logs what they ask of the machine. trace.ts reads the
  * log. Each line is a letter and a text:
  *
- *   r PATH  was opened for reading       w DIRECTORY  got a file
+ *   r PATH  was read or resolved         w DIRECTORY  got a file
  *   + PATH  exists                       x PATH       was to be removed, and did not exist
  *   - PATH  does not exist               v NAME       was looked up in the environment
  *   d PATH  was listed                   t            a time was turned into a date
@@ -72,6 +72,7 @@ static void log_status(int is_found)
 	(void)is_found;
 }
 #define find_next(name) dlsym(RTLD_NEXT, name)
+#define log_plugin_resolved(path, is_found) (void)0
 #endif
 
 /* mesh-trace-tidy.c includes this file, and defines these. */
@@ -227,11 +228,13 @@ static void log_output(const char *path)
 	if (logs_outputs && path != NULL) log_line('o', path);
 }
 
-static void log_write(const char *path)
+/* A job's inputs are read-only, and the assembler only warns if it cannot write its listing. */
+static void log_write(const char *path, int is_open)
 {
 	const char *slash = strrchr(path, '/');
 	if (!strcmp(path, "/dev/null")) return;
-	if (slash == NULL) log_line('w', ".");
+	if (!is_open) log_line('!', "an unwritable output");
+	else if (slash == NULL) log_line('w', ".");
 	else log_part('w', path, (size_t)(slash - path) + 1);
 }
 
@@ -244,9 +247,18 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	if (!is_logged(path)) return;
 	if ((flags & (O_ACCMODE | O_CREAT)) != 0 && (flags & (O_TRUNC | O_EXCL)) != O_TRUNC)
 		log_of_plugin('!', "a file to update");
-	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
+	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path, is_open);
 	else if (is_open) log_line('r', path);
 	else if (is_rust) log_line('-', path);
+	else log_first_missing(path);
+}
+
+/* gcc opens a system header by its real path, so only this call shows the links on the way. rustc has no records. */
+static void log_real_path(const char *path, int is_found)
+{
+	if (is_plugin()) log_plugin_resolved(path, is_found);
+	else if (is_rust || !is_logged(path)) return;
+	else if (is_found) log_line('r', path);
 	else log_first_missing(path);
 }
 
@@ -382,7 +394,21 @@ WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_plugin('!', "rename");
-	 if (result == 0) log_output(to))
+	 if (result == 0) log_output(to); else if (is_logged(to)) log_write(to, 0))
+WRAP(char *, canonicalize_file_name, (const char *path), (path), log_real_path(path, result != NULL))
+WRAP(char *, __realpath_chk, (const char *path, char *full, size_t size), (path, full, size),
+	log_real_path(path, result != NULL))
+
+/* `dlsym` may find an old version of this function, which cannot allocate its result. */
+DEFINE(char *, realpath, (const char *path, char *full))
+{
+	static char *(*allocating)(const char *);
+	if (full == NULL) {
+		if (allocating == NULL) allocating = (__typeof__(allocating))find_next("canonicalize_file_name");
+		LOGGED(allocating(path), log_real_path(path, result != NULL))
+	}
+	FORWARD(realpath, (path, full), log_real_path(path, result != NULL))
+}
 
 __attribute__((noinline)) static void *load_and_log(void *(*load)(const char *, int), const char *path, int flags)
 {

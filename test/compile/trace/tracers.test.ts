@@ -18,7 +18,7 @@ test('tracers: the version belongs to these sources', () => {
   )
   assert.equal(
     `${TRACER.name} ${sha256(Buffer.concat(texts)).slice(0, 12)}`,
-    'mesh-trace-2.so 3a533ddd924a',
+    'mesh-trace-3.so a5a4979e6416',
     'raise TRACE_VERSION if any compile can give another trace now, and then update this test',
   )
 })

@@ -84,13 +84,14 @@ export const OUTPUT_OPTION = anyOf(`
 
 /**
  * Options that keep a compile local although they match the lists above: they measure this machine, read files that
- * the command line does not name, append to files, or transliterate by the locale.
+ * the command line does not name, append to files, transliterate by the locale, or name a file for the assembler to
+ * write among other words.
  */
 export const LOCAL_ONLY_OPTION = anyOf(String.raw`
   -module.* -f(?:implicit-|cxx-|builtin-|prebuilt-)?module(?!s-ts$|s$|-mapper=|-name=).* -emit-(?:\w+-)?module.*
   -f(?:time|mem|lto|profile|p(?:re|ost)-ipa-mem)-report.* -fproc-stat-report.* -fopt-info.*=(?!std(?:out|err)$).* -fdump-.*=.*
   -fcompare-debug.* -fthinlto-index=.* -fopenmp-targets=.* -foffload.* -gen-.* -gmodules -framework
-  -f[a-z-]+-charset=.*//.*
+  -f[a-z-]+-charset=.*//.* -Wa,(?:.*,)?--?MD[,=].* -Wa,.*,-a[a-z]*=.* -Wa,-a[a-z]*=.*,.*
 `)
 
 /** Options under which clang records the command line in the object. gcc leaves out the options that mesh adds. */

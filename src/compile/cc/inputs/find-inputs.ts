@@ -170,8 +170,8 @@ class Finder {
 
   #addDirectory(path: string): FileNode | undefined {
     const node = this.#take(this.#cwd, path)?.node
-    if (node === undefined) return undefined
-    if (node.kind !== 'dir') throw new LocalOnly(`${path} is not a directory`)
+    if (node === undefined && this.#index.failure === 'ENOENT') return undefined
+    if (node?.kind !== 'dir') throw new LocalOnly(`${path} is not a directory`)
     this.#directories.add(node)
     return node
   }

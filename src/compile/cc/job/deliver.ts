@@ -190,7 +190,7 @@ function moved(plan: Delivery, result: Result, place: 'here' | 'shared'): Result
   return { stdout: result.stdout, stderr: replaced(result.stderr, from, to), trace, files }
 }
 
-/** Returns whether the compiler could plausibly write `path`. File names from a worker are not trusted. */
+/** Returns whether `path` is a declared output of the command. File names from a worker are not trusted. */
 function mayWrite(plan: Delivery, path: string): boolean {
   const { command, job, placed, relocation, cwd, dependencyFile } = plan
   if (path === dependencyFile) return true
@@ -198,7 +198,10 @@ function mayWrite(plan: Delivery, path: string): boolean {
   if (command.isPlain || path !== resolve(path) || !job.outputDirectories.includes(dirname(there)))
     return false
   if (lstatSync(path, { throwIfNoEntry: false })?.isFile() === false) return false
-  if (command.values.some((value) => resolve(cwd, value) === path)) return true
+  const isNamedBy = (value: string): boolean => resolve(cwd, value) === path
+  // The next job would get such a file as an input, and could not replace it.
+  if (command.inputValues.some(isNamedBy)) return false
+  if (command.values.some(isNamedBy)) return true
   const isInput = placed.values().some((one) => one.path === there)
   const stems = [command.object, command.source].map((one) => basename(one).replace(/\.[^.]*$/, ''))
   return !isInput && stems.some((stem) => basename(path).startsWith(`${stem}.`))

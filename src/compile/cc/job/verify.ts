@@ -108,7 +108,10 @@ function fileMismatchOf(
   const unexpected = (path: string): string => `it uses ${here(path)}, which mesh did not foresee`
 
   for (const path of trace.missing) {
-    const node = NO_INPUTS.has(path) ? undefined : nodeAt(path)
+    if (NO_INPUTS.has(path)) continue
+    const node = nodeAt(path)
+    // A compiler stops at a loop of links, which no job gets.
+    if (index.failure === 'ELOOP') return unexpected(path)
     // A trailing slash means that no path below exists, which also holds if the name is a regular file.
     const exists = path.endsWith('/') ? node?.kind === 'dir' : node !== undefined
     if (exists && isInput(path)) return unexpected(path)
