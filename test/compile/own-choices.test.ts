@@ -279,3 +279,28 @@ test("with: a Debian build's own job count wins", needs('dpkg-buildpackage'), ()
     ],
   ),
 )
+
+test("with: cmake's hook reads none of the project's variables", needs('cmake'), () => {
+  const project = (before: string, after: string) =>
+    `cmake_minimum_required(VERSION 3.19)\n${before}\nproject(p C)\n${after}\nadd_executable(app ../main.c)\n`
+  const files = {
+    'after/CMakeLists.txt': project('', 'set(CMAKE_SOURCE_DIR ${PROJECT_SOURCE_DIR}/src)'),
+    'before/CMakeLists.txt': project('set(CMAKE_SOURCE_DIR src)', ''),
+    'cache/CMakeLists.txt': project(
+      'foreach(name tidy own outer rule sources)\nset(${name} /none/clang-tidy CACHE FILEPATH "")\nendforeach()',
+      '',
+    ),
+    'bracket/CMakeLists.txt': project('', 'add_subdirectory("a[" a)\nadd_subdirectory(b)'),
+    'bracket/a[/CMakeLists.txt': '',
+    'bracket/b/CMakeLists.txt': 'add_executable(other ../../main.c)\n',
+  }
+  const built = (name: string, target = 'app') =>
+    `rm -rf out; $WITH cmake -S ${name} -B out >&2 && $WITH make -C out >&2 && out/${target} &&
+    { [ -z "$WITH" ] || grep -q launchers/mesh-cc out/$(dirname ${target})/CMakeFiles/*.dir/build.make; }`
+  return assertUnchanged(files, [
+    [built('after'), '1\n'],
+    [built('before'), '1\n'],
+    [built('cache'), '1\n'],
+    [built('bracket', 'b/other'), '1\n'],
+  ])
+})
