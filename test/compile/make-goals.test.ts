@@ -16,7 +16,8 @@ debug: F = -g
 debug install: all; @echo $@
 use.o:; @echo $@
 rebuild:; @$(MAKE) -s clean all
-by-path:; @cd obj && $(REAL_MAKE) -s distclean-sub all
+cleared:; @MAKEFLAGS= $(MAKE) -s ordered
+ordered: first all
 left:; @until rm right.done 2>/dev/null; do sleep 0.05; done
 right:; @touch right.done
 both: left right
@@ -28,6 +29,12 @@ const FILES = {
   'obj/Makefile': Makefile,
   'demo/Makefile': Makefile,
   'forward.mk': '$(MAKECMDGOALS): forward; @:\nforward:; @$(MAKE) -s $(MAKECMDGOALS)\n',
+  'serial.mk': '.NOTPARALLEL: install\ninclude Makefile\n',
+  'colons.mk': '.NOTPARALLEL::\ninclude Makefile\n',
+  'variants.sh':
+    'MAKEFILES="one.mk two.mk"\nfor one in $MAKEFILES; do make -f $one; done\nmake first all\n',
+  'one.mk': 'F += -g\none:; @echo $(F)\n',
+  'two.mk': 'F += -O2\ntwo:; @echo $(F)\n',
   'any.mk': 'any.mk:;\n%::; @echo $@\n',
 }
 const NOTICE = /runs one job at a time to keep its goals in order/g
@@ -51,11 +58,14 @@ for (const [bin, title, skip] of [
         ['make -sCdemo clean all'],
         ['make -Cobj clean all'],
         ['make rebuild'],
-        ['make by-path'],
+        ['$REAL_MAKE rebuild'],
+        ['make first cleared'],
+        ['make -f serial.mk clean all'],
+        ['make -f colons.mk clean all'],
+        ['sh variants.sh'],
         ['make -f forward.mk first all'],
         ['make -f any.mk one two'],
         ["sh -c 'make first all CC=/opt/gcc'"],
-        ["sh -c '$REAL_MAKE first all'"],
       ] as const) {
         const [plain, byMesh] = await Promise.all([
           run(command),
@@ -64,6 +74,8 @@ for (const [bin, title, skip] of [
         assert.deepEqual([byMesh.code, byMesh.stdout], [code, plain.stdout], command)
         assert.equal(byMesh.stderr.match(NOTICE)?.length, 1, `${command}\n${byMesh.stderr}`)
       }
+      const unseen = await run("mesh with -j4 -- sh -c '$REAL_MAKE -s ordered'")
+      assert.deepEqual([unseen.stdout, unseen.stderr], ['first\nall plain Makefile []\n', ''])
       for (const [command, noticeCount] of [
         ['make both'],
         ['make below'],
@@ -71,6 +83,8 @@ for (const [bin, title, skip] of [
         ['make -j 2 left right'],
         ["sh -c 'MAKEFLAGS=-j97 make left right'"],
         ["sh -c '$REAL_MAKE -j2 left right'"],
+        ["sh -c 'make both'"],
+        ['$REAL_MAKE below'],
         ['make all below', 1],
       ] as const) {
         const { code, stderr } = await run(`mesh with -j4 -- ${command}`)

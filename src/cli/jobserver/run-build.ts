@@ -16,7 +16,7 @@ import {
   withJobCount,
 } from '../../compile/build/job-count.ts'
 import type { MeshContact } from '../../compile/build/mesh-contact.ts'
-import { installLaunchers, writeTidyLauncher } from '../../compile/cc/launchers.ts'
+import { installLaunchers, makeLauncherOf, writeTidyLauncher } from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
 import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
@@ -28,7 +28,7 @@ import {
   type TestSession,
 } from '../../compile/testing/session.ts'
 import { bypassAdviceOf, TidyBypassWatch } from '../../compile/tidy/bypass.ts'
-import { findOrderNotice } from '../../compile/tools/goal-order.ts'
+import { findOrderNotice } from '../../compile/tools/make-offer.ts'
 import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
@@ -92,11 +92,13 @@ export async function runBuild(
   const hooked = session
     ? { words: command, env: {} }
     : withCmakeHooks(command, launched, directory)
+  const make = isPlainMake ? makeLauncherOf(context, launchers.env, command[0] ?? '') : undefined
   const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
     skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
     skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
     isGiven: given !== undefined,
     jobserver: jobserver?.option ?? '',
+    isBareMake: isPlainMake && make === undefined,
   })
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
   using tidy = new TidyBypassWatch(context, command)
@@ -119,7 +121,8 @@ export async function runBuild(
     if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
     return code
   }
-  const code = await (session?.run(execute) ?? execute({ words: counted.words, env: {} }))
+  const launchedWords = make === undefined ? counted.words : counted.words.with(0, make)
+  const code = await (session?.run(execute) ?? execute({ words: launchedWords, env: {} }))
   const offeredJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
   // A make that keeps its goals in order passes the count only to its sub-makes.
   const usedJobs = notice === undefined ? offeredJobs : undefined

@@ -61,6 +61,7 @@ static const char *lost;
 #include "client/metadata-notice.c"
 #include "client/fallback.c"
 #include "client/arguments.c"
+#include "client/make-jobs.c"
 #include "client/launcher.c"
 #include "client/socket-path.c"
 #include "client/find-server.c"

@@ -2,8 +2,8 @@
 import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { goalOrderEnvOf } from '../tools/goal-order.ts'
-import { makeJobsOf, parseMakeArguments, withMakeFlags } from '../tools/make-command.ts'
+import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
+import { hasSeveralGoals, MAKE_OFFER_ENV, makeOfferOf } from '../tools/make-offer.ts'
 import { hasPresetJobs } from '../tools/own-settings.ts'
 import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
 import { isWaf, MAKE, NINJA, type BuildDirectory } from './build-directory.ts'
@@ -27,11 +27,7 @@ export const testJobsOf = (jobs: number, localCpus = availableParallelism()): nu
 export const isMakeWithoutJobs = (
   [program = '', ...rest]: readonly string[],
   env: Context['env'],
-): boolean => MAKE.test(basename(program)) && takesMakeJobs(rest, env)
-
-/** A make that gets MAKEFILES as an argument could not keep its goals in order. */
-const takesMakeJobs = (words: readonly string[], env: Context['env']): boolean =>
-  makeJobsOf(words, env) === undefined && !parseMakeArguments(words).variables.includes('MAKEFILES')
+): boolean => MAKE.test(basename(program)) && makeJobsOf(rest, env) === undefined
 
 /** An option would override the count in samurai's variable. */
 export const takesNinjaJobs = (name: string, { SAMUFLAGS = '' }: Context['env']): boolean =>
@@ -43,7 +39,10 @@ export function effectiveJobCount(
   env: Context['env'],
 ): number | undefined {
   const name = basename(program)
-  if (MAKE.test(name)) return [makeJobsOf(rest, env)].find(Number.isFinite)
+  if (MAKE.test(name)) {
+    const offered = makeJobsOf([], { MAKEFLAGS: env[MAKE_OFFER_ENV] })
+    return [makeJobsOf(rest, env) ?? offered].find(Number.isFinite)
+  }
   const inherited = new Map([
     ['cargo', `-j${env['CARGO_BUILD_JOBS'] ?? ''}`],
     ['cmake', `-j${env['CMAKE_BUILD_PARALLEL_LEVEL'] ?? ''}`],
@@ -63,6 +62,8 @@ interface JobCountOptions {
   readonly isGiven?: boolean
   /** The option that names make's jobserver. */
   readonly jobserver?: string
+  /** Whether the command is a make that has no launcher. */
+  readonly isBareMake?: boolean
 }
 
 /** Adds the job count to a command and its environment, unless the user has set one. */
@@ -70,13 +71,15 @@ export function withJobCount(
   words: readonly string[],
   env: Context['env'],
   jobs: number,
-  { skipsCargo = false, skipsCmake = false, isGiven = false, jobserver = '' }: JobCountOptions = {},
+  { skipsCargo, skipsCmake, isGiven, jobserver = '', isBareMake }: JobCountOptions = {},
 ): { readonly words: readonly string[]; readonly env: Context['env'] } {
   const [program = '', ...rest] = words
   const name = basename(program)
   const { DEB_BUILD_OPTIONS = '', MAKEFLAGS = '' } = env
   // debian/rules passes the count on to the steps that can take it. MAKEFLAGS would run its own targets in parallel.
   const isDebian = words.slice(0, 2).some((word) => DEBIAN_BUILD.test(word))
+  const takesMakeJobs = !isDebian && makeJobsOf(MAKE.test(name) ? rest : [], env) === undefined
+  const forMake = `-j${jobs} ${jobserver}`.trim()
   const told = {
     ...(isWaf(words) && { JOBS: String(jobs) }),
     ...(!skipsCmake && { CMAKE_BUILD_PARALLEL_LEVEL: String(jobs) }),
@@ -86,11 +89,10 @@ export function withJobCount(
       !DEB_BUILD_OPTIONS.includes('parallel=') && {
         DEB_BUILD_OPTIONS: `${DEB_BUILD_OPTIONS} parallel=${jobs}`.trim(),
       }),
-    ...(!isDebian &&
-      takesMakeJobs(MAKE.test(name) ? rest : [], env) && {
-        MAKEFLAGS: withMakeFlags(MAKEFLAGS, `-j${jobs} ${jobserver}`.trim()),
-        ...goalOrderEnvOf(env),
-      }),
+    ...(takesMakeJobs && !isBareMake && makeOfferOf(forMake, env)),
+    ...(takesMakeJobs &&
+      isBareMake &&
+      !hasSeveralGoals(rest) && { MAKEFLAGS: withMakeFlags(MAKEFLAGS, forMake) }),
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
   if (takesNinjaJobs(name, env) || takesTidyJobs(words) || (name === 'scons' && isGiven))

@@ -2,7 +2,7 @@
  * The launchers of `mesh with`: one in PATH for each compiler, and prefixes for cargo and cmake. Build directories record
  * their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
  */
-import { accessSync, constants, realpathSync, statSync, symlinkSync } from 'node:fs'
+import { accessSync, constants, existsSync, realpathSync, statSync, symlinkSync } from 'node:fs'
 import { basename, dirname, join, resolve } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -14,7 +14,7 @@ import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { configuresWithCmake, type BuildDirectory } from '../build/build-directory.ts'
 import { spareDirectory } from '../local/cache-directory.ts'
-import { LAUNCHER_MARKER, LAUNCHERS } from '../local/launcher-path.ts'
+import { LAUNCHER_MARKER, LAUNCHERS, TOOLS_MARKER } from '../local/launcher-path.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { CMAKE_LAUNCHER_VARIABLES } from '../tools/cmake-hook.ts'
 import {
@@ -203,6 +203,35 @@ export function writeTidyLauncher(
   const launcher = join(home, derivedId('path-tidy', path), basename(path))
   return ifAccessible(() => new LauncherWriter(context, home).forCompiler(launcher, path), 'ENOSPC')
 }
+
+/**
+ * Returns the launcher for the make that a command names, which may have a path. `env` has the variables of
+ * `installLaunchers`. Returns undefined if build tools have no launchers.
+ */
+export function makeLauncherOf(
+  context: Context,
+  env: Context['env'],
+  program: string,
+): string | undefined {
+  const { PATH = '' } = env
+  const home = launcherHomeOf(env)
+  if (home === undefined || !PATH.includes(TOOLS_MARKER)) return undefined
+  const found = program.includes('/') ? program : findInPathFrom(context.cwd, program, PATH)
+  const path = found?.startsWith('/') === false ? `${context.cwd}/${found}` : found
+  // A missing make is reported under the name that the user has given.
+  if (path === undefined || path.includes(TOOLS_MARKER) || !existsSync(path)) return program
+  const launcher = join(home, derivedId('path-tools', path), basename(path))
+  return ifAccessible(() => {
+    new LauncherWriter(context, home).forBuildTool(launcher, path)
+    return launcher
+  }, 'ENOSPC')
+}
+
+const findInPathFrom = (cwd: string, name: string, PATH: string): string | undefined =>
+  PATH.split(':')
+    .values()
+    .map((entry) => findOnPath(name, resolve(cwd, entry)))
+    .find((path) => path !== undefined)
 
 /** Writes a launcher for each compiler in PATH, and returns their directories. */
 function writeForPath(writer: LauncherWriter, home: string, programs: Programs): string[] {

@@ -15,8 +15,7 @@ import {
   JOBS_ENV,
   takesNinjaJobs,
 } from '../build/job-count.ts'
-import { NO_GOAL_ORDER } from '../tools/goal-order.ts'
-import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
+import { MAKE_OFFER_ENV } from '../tools/make-offer.ts'
 import { cargoChoicesOf, isRustLauncher } from '../tools/own-settings.ts'
 import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
 import { withCmakeHooks } from './tool-hooks.ts'
@@ -74,14 +73,10 @@ function variablesFor(context: Context, words: readonly string[], directory: Bui
     }
   }
   if (MAKE.test(name)) {
-    const count = makeJobsOf(words.slice(1), env)
-    if (makeJobsOf(words.slice(1), {}) !== undefined || !isOurs(count)) return NO_GOAL_ORDER
-    const withJobs = (fewer: number): Env => ({
-      MAKEFLAGS: withMakeFlags(env['MAKEFLAGS'] ?? '', `-j${fewer}`),
-    })
-    if (!isMakeWithoutJobs(words, {})) return withJobs(1)
     const hasCompilerPath = words.some((word) => /^(?:CC|CXX)=\/(?!.*mesh)/.test(word))
-    return directory.obstacle !== undefined || hasCompilerPath ? withJobs(localJobs) : {}
+    const isOffered = env[MAKE_OFFER_ENV] !== undefined && isMakeWithoutJobs(words, env)
+    const isLocal = directory.obstacle !== undefined || hasCompilerPath
+    return isOffered && isLocal ? { [MAKE_OFFER_ENV]: `-j${localJobs}` } : {}
   }
   if (!CMAKE.test(name) || !isOurs(env['CMAKE_BUILD_PARALLEL_LEVEL'])) return {}
   if (hasOwnCmakeJobs(context, words, directory, Number(env['CMAKE_BUILD_PARALLEL_LEVEL'])))

@@ -9,7 +9,7 @@ import {
   type ValueOption,
 } from './getopt.ts'
 
-/** cli/warm/client/launcher.c has the same options. */
+/** cli/warm/client/make-jobs.c has the same options. */
 const WITH_VALUE: readonly ValueOption[] = [
   { names: ['C', 'directory'], takesNext: ANY_WORD },
   { names: ['E', 'eval'], takesNext: ANY_WORD },
@@ -24,14 +24,12 @@ const WITH_VALUE: readonly ValueOption[] = [
   { names: ['jobserver-style'], takesNext: ANY_WORD },
 ]
 /** A name has no blank, colon or `#`, except within a reference to a variable. */
-const ASSIGNMENT = /^\s*((?:\$\([^)]*\)|\$\{[^}]*\}|\$[^({]|[^\s#:=$])*?)\s*(?::{1,3}|[+?!])?=/
+const ASSIGNMENT = /^\s*(?:\$\([^)]*\)|\$\{[^}]*\}|\$[^({]|[^\s#:=$])*?\s*(?::{1,3}|[+?!])?=/
 /** In MAKEFLAGS, a backslash protects a blank. */
 const FLAG_WORD = /(?:\\.|[^ \t])+/gs
 
 export interface MakeCommand {
   readonly goals: ParsedWords['operands']
-  /** The names of the variables that the arguments set. */
-  readonly variables: readonly string[]
   /** make enters each of these in turn. */
   readonly directories: readonly string[]
   /** The last `-j`, which is Infinity if it has no number. */
@@ -45,7 +43,6 @@ export function parseMakeArguments(words: readonly string[]): MakeCommand {
   const jobs = optionValuesOf(parsed, 'j').at(-1)
   return {
     goals: parsed.operands.filter(({ word }) => word !== '-' && !ASSIGNMENT.test(word)),
-    variables: parsed.operands.flatMap(({ word }) => ASSIGNMENT.exec(word)?.[1] ?? []),
     directories: optionValuesOf(parsed, 'C'),
     jobs: jobs === undefined ? undefined : Number(jobs) || Infinity,
     hasJobserver: optionValuesOf(parsed, 'jobserver-auth').length > 0,

@@ -102,7 +102,7 @@ test(
         .split('\n')
         .filter(
           (line) =>
-            !/^(?:MESH_(?:BUILD|CMAKE_CACHE|GOAL_ORDER|JOBS|LAUNCHERS|MAKE_LEVEL|WARM|PROGRAMS)|PATH|MAKEFLAGS|MAKEFILES|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+            !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|MAKE_JOBS|MAKE_LEVEL|WARM|PROGRAMS)|PATH|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
               line,
             ),
         )

@@ -2,13 +2,15 @@
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync, realpathSync } from 'node:fs'
-import { join, resolve } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { withJobCount } from '../../../src/compile/build/job-count.ts'
 import { makeJobsOf, parseMakeArguments } from '../../../src/compile/tools/make-command.ts'
+import { succeeds } from '../../e2e/compiles.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks, NEWER_TOOLS } from '../../support/needs.ts'
+import { openPlace } from '../local-place.ts'
 
 const SEED = Number(process.env['SEED'] ?? 1)
 const ROUNDS = Number(process.env['ROUNDS'] ?? 300)
@@ -66,8 +68,13 @@ for (const [make, title, skip] of [
   test(
     `make: goals, directory, job count and order (seed ${SEED}) are those of ${title}`,
     { skip },
-    () => {
+    async () => {
       const cwd = realpathSync(directoryWith({ 'probe.mk': PROBE }))
+      using opened = openPlace()
+      const line = `PATH=${resolve('/', dirname(make))}:$PATH mesh with -- sh -c 'command -v make'`
+      const found = await succeeds(opened.place, line)
+      const launcher = found.stdout.trim()
+      assert.match(launcher, /launchers/)
       const flags = fc.constantFrom(
         '',
         '',
@@ -92,9 +99,10 @@ for (const [make, title, skip] of [
         const own = makeJobsOf(words, { MAKEFLAGS })
         const env = {
           PATH: process.env['PATH'],
+          MESH_ORDERED_GOALS: '',
           ...withJobCount(['make', ...words], { MAKEFLAGS, MAKEFILES: `${cwd}/probe.mk` }, 9).env,
         }
-        const { stdout, stderr } = spawnSync(make, ['-Bp', ...words], {
+        const { stdout, stderr } = spawnSync(launcher, ['-B', ...words], {
           cwd,
           env,
           encoding: 'utf8',
@@ -108,13 +116,13 @@ for (const [make, title, skip] of [
         acceptedCount += 1
         const printed = (name: string) => new RegExp(`^${name}=(.*)`, 'm').exec(stdout)?.[1]
         const names = goals.map(({ word }) => word)
+        const isOrdered = new Set(names).size > 1 && own === undefined
         assert.deepEqual(
-          [...['goals', 'directory', 'jobs'].map(printed), stdout.includes('\n.NOTPARALLEL:')],
+          ['goals', 'directory', 'jobs'].map(printed),
           [
             names.join(' '),
             resolve(cwd, ...directories),
-            `-j${own === Infinity ? '' : (own ?? 9)}`,
-            new Set(names).size > 1 && own === undefined,
+            isOrdered ? '' : `-j${own === Infinity ? '' : (own ?? 9)}`,
           ],
           `${JSON.stringify([MAKEFLAGS, words])}\n${stderr}`,
         )

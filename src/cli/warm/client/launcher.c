@@ -20,30 +20,32 @@ static void set_launchers_in_path(const char *compilers)
 	setenv("PATH", kept + 1, 1);
 }
 
-/* Returns whether the directory in which make or ninja will work has this file. Only make enters each one in turn. */
-static int builds_beside(const char *name, char **argv, int is_make)
+/* Returns the directory in which ninja or cargo will work. */
+static int directory_of(char **argv)
 {
-	/* The options that take a value, as in make-command.ts. The leading dash keeps getopt from reordering `argv`. */
-	static const struct option names[] = {{"directory", 1, NULL, 'C'}, {"eval", 1, NULL, 'E'}, {"file", 1, NULL, 'f'},
-		{"makefile", 1, NULL, 'f'}, {"include-dir", 1, NULL, 'I'}, {"old-file", 1, NULL, 'o'},
-		{"assume-old", 1, NULL, 'o'}, {"what-if", 1, NULL, 'W'}, {"new-file", 1, NULL, 'W'},
-		{"assume-new", 1, NULL, 'W'}, {0}};
-	const char *letters = is_make ? "-:C:E:f:I:o:W:j::l::O::" : "-:C:d:f:j:k:l:t:w:";
-	int directory = AT_FDCWD, count = (int)count_of(argv);
-	for (int option; (option = getopt_long(count, argv, letters, names, NULL)) != -1;)
-		if (option == 'C') directory = openat(is_make ? directory : AT_FDCWD, optarg, O_PATH | O_CLOEXEC);
-	return faccessat(directory, name, F_OK, 0) == 0;
+	int directory = AT_FDCWD;
+	/* The leading dash keeps getopt from reordering `argv`. */
+	for (int option;
+		 (option = getopt_long((int)count_of(argv), argv, "-:C:d:f:j:k:l:t:w:", (struct option[]){{0}}, NULL)) != -1;)
+		if (option == 'C') directory = open(optarg, O_PATH | O_CLOEXEC);
+	return directory;
 }
 
-/* A script or a makefile may have replaced the MAKEFILES of goal-order.ts. */
-static void restore_goal_order(void)
+static int is_script(const char *path)
 {
-	static const char reference[] = "$(MESH_GOAL_ORDER)";
-	const char *files = getenv("MAKEFILES");
-	char *both;
-	if (getenv("MESH_GOAL_ORDER") == NULL || (files != NULL && strstr(files, reference) != NULL)) return;
-	if (asprintf(&both, "MAKEFILES=%s%s", files == NULL ? "" : files, reference) < 0) abort();
-	putenv(both);
+	char start[2];
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	return read(fd, start, 2) == 2 && !memcmp(start, "#!", 2);
+}
+
+/* Returns the directory in which make will work. */
+static int prepare_make(const char *program, char **argv)
+{
+	struct make_arguments make = parse_make(argv);
+	set_make_jobs(&make);
+	/* $(MAKE) must lead to the launcher, but a script does not get its own name to pass on. */
+	if (getenv("MESH_MAKE_JOBS") != NULL && is_script(program)) setenv("MAKE", argv[0], 0);
+	return make.directory;
 }
 
 /*
@@ -69,12 +71,12 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 		execv(asked[0], asked);
 	}
 	unsetenv("MESH_ADJUSTED");
-	if (is_make) restore_goal_order();
+	int directory = is_make ? prepare_make(words[4], argv) : directory_of(argv);
 	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
-	else if (builds_beside("CMakeCache.txt", argv, is_make)) set_launchers_in_path("");
+	else if (faccessat(directory, "CMakeCache.txt", F_OK, 0) == 0) set_launchers_in_path("");
 	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
 	/* make has its own name in $(MAKE), and cmake finds its modules by it. */
-	if (strchr(argv[0], '/') == NULL) execv(words[4], argv);
+	if (strchr(argv[0], '/') == NULL || (is_make && getenv("MESH_MAKE_JOBS") != NULL)) execv(words[4], argv);
 	argv[0] = words[4];
 	run_program(argv, environ);
 }

@@ -1,8 +1,8 @@
 /**
- * Keeps the goals of make in order under a job count that the user has not asked for: `clean all` would race. Pure.
+ * Offers mesh's job count to make, and tells the user if several goals keep it from using that. Pure.
  *
- * Each make decides for itself, because a recipe may start one by any path. make expands MAKEFILES before it reads a
- * makefile, and passes the variable on unexpanded. The expression in it names no file, so a makefile sees nothing of it.
+ * The count is not in MAKEFLAGS, under which `clean all` would race. The launcher of make puts it there, for each make
+ * whose goals allow that: see cli/warm/client/make-jobs.c.
  */
 import { Redactor } from '../../base/credentials.ts'
 import { quoteIfNeeded } from '../../base/quote.ts'
@@ -12,57 +12,27 @@ import { parseMakeArguments, type MakeCommand } from './make-command.ts'
 type Env = Context['env']
 type Goal = MakeCommand['goals'][number]
 
-/** Holds the expression. The launcher of make restores the reference to it if a build replaces MAKEFILES. */
-const EXPRESSION_ENV = 'MESH_GOAL_ORDER'
-const REFERENCE = `$(${EXPRESSION_ENV})`
+/** The options for MAKEFLAGS, of which the first is `-jN`. Below a make with another count, the variable is not set. */
+export const MAKE_OFFER_ENV = 'MESH_MAKE_JOBS'
 /** The goals of the nearest make that keeps them in order. The user has been told about that make. */
 const ORDERED_ENV = 'MESH_ORDERED_GOALS'
 /** Keeps that variable far below the 128 KiB with which no program would start. */
 const ORDERED_GOALS_MAX = 100
 /** The value of MAKELEVEL in a make that no other make of this build has started. */
 const LEVEL_ENV = 'MESH_MAKE_LEVEL'
-/** A goal with one of these in its name probably deletes files. */
+/** A goal with one of these in its name probably deletes files. make-jobs.c has the same list. */
 const CLEAN_WORDS = ['clean', 'Clean', 'CLEAN', 'clear', 'clobber', 'mrproper', 'purge', 'spotless']
 const SERIAL = 'runs one job at a time to keep its goals in order'
 /** A longer command is not repeated in the advice. */
 const ADVICE_WORDS_MAX = 10
 
-// `value` gives no warning for an undefined variable.
-const GOALS = '$(value MAKECMDGOALS)'
-const ORDERED = `$(value ${ORDERED_ENV})`
-const hasSeveral = (goals: string): string => `$(word 2,$(sort ${goals}))`
-const not = (condition: string): string => `$(if ${condition},,1)`
-
-const IS_STARTING = not('$(MAKEFILE_LIST)')
-const IS_OUTERMOST = `$(filter $(${LEVEL_ENV}),$(MAKELEVEL))`
-const HAS_FORWARDED_GOALS = hasSeveral(`$(filter ${ORDERED},${GOALS})`)
-const HAS_CLEAN_GOAL = `$(strip $(foreach w,${CLEAN_WORDS.join(' ')},$(findstring $w,${GOALS})))`
-/** No variable tells a `-j` on the command line from an inherited one. */
-const HAS_OWN_JOBS =
-  '$(shell grep -osz -e ^-[BLRSbdeikmnpqrstw]*j -e ^--jobs= -e ^--jobs$$ /proc/$$PPID/cmdline)'
-const NEEDS_ORDER = [
-  IS_STARTING,
-  hasSeveral(GOALS),
-  `$(or ${IS_OUTERMOST},${HAS_FORWARDED_GOALS},${HAS_CLEAN_GOAL})`,
-  // After `--`, a goal may look like `-j`.
-  `$(or $(filter -%,${GOALS}),${not(HAS_OWN_JOBS)})`,
-]
-const KEEP_ORDER = [
-  `$(if ${ORDERED}$(value MAKE_RESTARTS),,$(warning mesh: make ${GOALS} ${SERIAL}; one make for each goal would be parallel))`,
-  `$(eval export ${ORDERED_ENV} := $$(wordlist 1,${ORDERED_GOALS_MAX},$${GOALS}))`,
-  // Unlike `-j1`, this leaves the sub-makes parallel.
-  '$(eval .NOTPARALLEL:)',
-]
-const EXPRESSION = `$(if $(and ${NEEDS_ORDER.join()}),${KEEP_ORDER.join('')})`
-
-/** Returns the variables with which each make below a command keeps its goals in order where that may matter. */
-export const goalOrderEnvOf = ({ MAKEFILES = '', MAKELEVEL = '0' }: Env): Env => ({
-  MAKEFILES: MAKEFILES.includes(REFERENCE) ? MAKEFILES : MAKEFILES + REFERENCE,
-  [EXPRESSION_ENV]: EXPRESSION,
+export const makeOfferOf = (options: string, { MAKELEVEL = '0' }: Env): Env => ({
+  [MAKE_OFFER_ENV]: options,
   [LEVEL_ENV]: MAKELEVEL,
 })
 
-export const NO_GOAL_ORDER: Env = { [EXPRESSION_ENV]: '' }
+export const hasSeveralGoals = (words: readonly string[]): boolean =>
+  new Set(parseMakeArguments(words).goals.map(({ word }) => word)).size > 1
 
 interface NoticeOptions {
   /** `mesh` with the options that the user has given it. */
@@ -71,14 +41,14 @@ interface NoticeOptions {
   readonly env: Env
 }
 
-/** Returns the line for a user who has given make several goals, and the variable that keeps make from repeating it. */
+/** Returns the line for a user who has given make several goals, and the variable that keeps the launcher from repeating it. */
 export function findOrderNotice(
   command: readonly string[],
   options: NoticeOptions,
 ): { readonly line: string; readonly env: Env } | undefined {
+  if (!hasSeveralGoals(command.slice(1))) return undefined
   const { goals } = parseMakeArguments(command.slice(1))
   const names = goals.map(({ word }) => word)
-  if (new Set(names).size < 2) return undefined
   return {
     line: `make ${SERIAL}; ${adviceOf(command, goals, options)}`,
     env: { [ORDERED_ENV]: names.slice(0, ORDERED_GOALS_MAX).join(' ') },
