@@ -14,6 +14,8 @@ import {
 import type { Document } from '../state/documents.ts'
 import { belongsToPrincipal } from './denied.ts'
 
+/** A longer name that no secret has may be a token. */
+const SHOWN_CHARS_MAX = 19
 const Stored = z.array(StoredSecret).max(SECRETS_MAX)
 
 export class SecretStore {
@@ -118,8 +120,10 @@ export class SecretStore {
   #find(name: string): StoredSecret {
     const secret = this.#secrets.get(name)
     if (secret !== undefined) return secret
-    throw new MeshError('MESH0601', `this mesh has no secret ${JSON.stringify(name)}`, {
-      hints: ['list them: mesh secret ls', `make it: mesh secret set ${name} --tag TAG`],
+    // Nix's `impure-env` takes the token itself where mesh takes a name, and the error may end up in a public log.
+    const shown = name.length > SHOWN_CHARS_MAX ? `${name.slice(0, 4)}…` : name
+    throw new MeshError('MESH0601', `this mesh has no secret ${JSON.stringify(shown)}`, {
+      hints: ['list them: mesh secret ls', `make it: mesh secret set ${shown} --tag TAG`],
     })
   }
 

@@ -69,6 +69,9 @@ test('secrets: only the creator and the allowed users may use a secret', async (
     code: 'MESH0601',
     message: 'this mesh has no secret "npm"',
   })
+  await assert.rejects(store.remove('abcd0123456789abcd0123456789'), {
+    message: 'this mesh has no secret "abcd…"',
+  })
 })
 
 test('secrets: a new member does not inherit the rights of a former member with the same name', async () => {
