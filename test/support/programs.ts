@@ -6,7 +6,7 @@
  */
 import { createHash } from 'node:crypto'
 import { existsSync, globSync, mkdtempSync, readdirSync, readFileSync, renameSync } from 'node:fs'
-import { cpSync, mkdirSync, rmSync, statSync, symlinkSync, utimesSync } from 'node:fs'
+import { cpSync, mkdirSync, realpathSync, rmSync, statSync, symlinkSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileSmallParts } from '../../scripts/compile-small.ts'
 import { hasCode } from '../../src/base/errors.ts'
@@ -89,7 +89,7 @@ async function bundleInto(directory: string): Promise<void> {
       })
     compileSmallParts(join(directory, 'dist'), process.arch, compiler)
   }
-  symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
+  symlinkSync(realpathSync(join(ROOT, 'node_modules')), join(directory, 'node_modules'))
 }
 
 /** Names a changed copy of the installation, for tests to run instead. */
