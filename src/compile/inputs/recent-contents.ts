@@ -20,3 +20,8 @@ export function keepContents(digest: Digest, bytes: Uint8Array): void {
     totalBytes -= byteLength
   }
 }
+
+export function forgetContents(): void {
+  contents.clear()
+  totalBytes = 0
+}

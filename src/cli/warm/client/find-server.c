@@ -33,8 +33,8 @@ static int was_touched(const char *path)
 }
 
 /*
- * Returns whether the user has fewer than SERVERS_MAX servers; killed servers count until the next server starts. Also
- * removes stale marker files, which pile up under build tracers that create namespaces per command.
+ * Returns whether the user has fewer than SERVERS_MAX servers that have not paused; killed servers count until the next
+ * server starts. Also removes stale marker files, which pile up under build tracers that create namespaces per command.
  */
 static int has_room(void)
 {
@@ -48,6 +48,7 @@ static int has_room(void)
 		struct stat file;
 		char *ending = strchr(entry->d_name, '.');
 		if (strlen(entry->d_name) == 16) count++;
+		if (ending != NULL && !strcmp(ending, ".paused")) count--;
 		if (ending == NULL || (strcmp(ending, ".used") && strcmp(ending, ".failed") && strcmp(ending, ".told")))
 			continue;
 		if (fstatat(dirfd(names), entry->d_name, &file, 0) < 0 || time(NULL) - file.st_mtime < SOON_S) continue;
@@ -94,6 +95,8 @@ static void start_server(const char *program, int lock)
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0)
 		for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
+	/* malloc otherwise raises this threshold, and then keeps the memory of freed buffers. */
+	setenv("MALLOC_MMAP_THRESHOLD_", "131072", 0);
 	/*
 	 * By default, V8 lets the heap grow to four times its live data, and optimizes code that a short build hardly runs.
 	 */
