@@ -8,7 +8,7 @@ import { Workplace } from '../cli/mesh-process.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks, NEWER_COMPILERS } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
-import { lastBuild, outcomesOf, succeeds } from './compiles.ts'
+import { lastBuild, outcomesOf, projectDirectory, succeeds } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 
 const skip = lacks('bash', 'gcc', 'make')
@@ -123,5 +123,45 @@ test(
     await succeeds(desk, 'mesh nodes revoke w1 --since 1h')
     assert.deepEqual(await compile(), { remote: 1 })
     assert.deepEqual(await compile(), { localHit: 1 })
+  },
+)
+
+test(
+  "cc: a worker's result follows a repointed system link, and a side file is never left stale",
+  { skip: skip || lacksSandbox(), timeout: 180_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,store,worker' }))
+    await desk.untilReady('one')
+    using _ = withWarmProcess(desk)
+    using project = projectDirectory()
+    const place = { directory: project.path, env: desk.env }
+    const compare = async (options: string, outcome: string) => {
+      const made = `gcc ${options} -c m.c -o m.o; cksum m.*`
+      const byMesh = await succeeds(place, `setsid -w mesh cc ${made}`)
+      assert.deepEqual(outcomesOf(await lastBuild(place)), { [outcome]: 1 }, options)
+      assert.equal(byMesh.stdout, (await succeeds(place, made)).stdout, options)
+      assert.doesNotMatch(byMesh.stderr, /Warning/)
+    }
+    await succeeds(place, "mkdir a b include; echo 'int a;' >a/c.h; echo 'int b;' >b/c.h")
+    await succeeds(place, "echo '#include <board/c.h>' >m.c")
+    for (const [target, outcome] of [
+      ['a', 'remote'],
+      ['b', 'remote'],
+      ['a', 'localHit'],
+    ] as const) {
+      await succeeds(place, `ln -sfn ../${target} include/board`)
+      await compare('-isystem $PWD/include -MD', outcome)
+    }
+    for (const [options, outcome] of [
+      ['-Wa,-a,-ad,-alms=m.lst', 'local'],
+      ['-Wa,--MD,m.dep', 'local'],
+      ['-Xassembler -alms=m.txt', 'local'],
+      ['-Wa,-alms=m.list', 'remote'],
+    ] as const)
+      for (const name of ['first', 'second']) {
+        await succeeds(place, `echo 'int ${name}(void) { return 1; }' >m.c`)
+        await compare(`-pipe ${options}`, outcome)
+      }
   },
 )
