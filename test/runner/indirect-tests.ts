@@ -137,6 +137,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/nix/one-content',
     'compat/store-paths',
   ],
+  'src/{gateway/nix/path-lookups,cli/store-graph/find-objects}.ts': ['compat/store-paths-mixed'],
   'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],

@@ -159,13 +159,15 @@ async function askNode(
 ): Promise<StoreObjectLocation[]> {
   const found: StoreObjectLocation[] = []
   for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
-    const { objects } = await ask(client, {
+    const { objects, isDecided } = await ask(client, {
       paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX),
       fallback,
     })
     for (const object of objects)
-      if ('closure' in object) found.push({ kind: 'mesh', ...object })
-      else {
+      if ('closure' in object) {
+        // The root would take a wrong output of 0.5 in this request for the content of its path.
+        if (isDecided) found.push({ kind: 'mesh', ...object })
+      } else {
         const info = parseNarInfo(object.info)
         if (info !== undefined) found.push({ kind: 'cache', path: object.path, info })
       }

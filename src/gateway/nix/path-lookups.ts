@@ -26,7 +26,12 @@ export interface PathLookupsDeps {
   /** Whether `index` has the root's decisions, so that no answer may be written to it. */
   readonly isRoot: boolean
   /** Queries the coordinator's index for these store path hashes. */
-  readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
+  readonly ask: (
+    hashes: readonly string[],
+  ) => Promise<{
+    readonly isDecided?: true | undefined
+    readonly objects: readonly IndexedObject[]
+  }>
 }
 
 interface Question {
@@ -41,9 +46,17 @@ export class PathLookups {
   )
   #question: Question | undefined
   #pausedUntilMs = Number.NEGATIVE_INFINITY
+  readonly #onRootUpgraded: () => void
+  #hasOldRoot = false
 
-  constructor(deps: PathLookupsDeps) {
+  constructor(deps: PathLookupsDeps, onRootUpgraded: () => void) {
     this.#deps = deps
+    this.#onRootUpgraded = onRootUpgraded
+  }
+
+  /** Whether the last answer came from a root of 0.5 or earlier, whose outputs may be wrong. */
+  get hasOldRoot(): boolean {
+    return this.#hasOldRoot
   }
 
   /** Returns the root's answer if it is at most `DECISION_CACHE_MS` old. */
@@ -109,7 +122,13 @@ export class PathLookups {
       const hashes = new Set<string>()
       const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
         if (this.#question?.hashes === hashes) this.#question = undefined
-        return byHashPart(await this.#deps.ask([...hashes]))
+        const { isDecided = false, objects } = await this.#deps.ask([...hashes])
+        if (this.#hasOldRoot && isDecided) {
+          this.#answers.clear()
+          this.#onRootUpgraded()
+        }
+        this.#hasOldRoot = !isDecided
+        return byHashPart(objects)
       })
       this.#question = { hashes, answer }
     }

@@ -86,18 +86,25 @@ export class NixObjectStore {
 
   constructor(deps: NixObjectStoreDeps) {
     this.#deps = deps
-    this.#lookups = new PathLookups(deps)
+    this.#lookups = new PathLookups(deps, () => this.#known.clear())
+  }
+
+  /** Whether lookups may find what a mesh of 0.5 or earlier has built. */
+  get hasOldRoot(): boolean {
+    return this.#lookups.hasOldRoot
   }
 
   /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
   async find(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const cached = this.#known.get(hash)
     // If the closure was evicted here, that may have been its last copy, so look it up again.
-    const known =
-      cached && (await this.sizeOf(cached.place.entry.digest)) !== undefined ? cached : undefined
-    if (known === undefined) this.#known.delete(hash)
-    const { decided, record } = await this.#lookups.find(hash, { isKnown: known !== undefined })
+    const isCached = cached && (await this.sizeOf(cached.place.entry.digest)) !== undefined
+    if (!isCached) this.#known.delete(hash)
+    // An old root that does not answer may be restarting as a new one, which empties the cache.
+    const isKnown = isCached === true && !this.hasOldRoot
+    const { decided, record } = await this.#lookups.find(hash, { isKnown })
     if (decided?.isDropped) return undefined
+    const known = isCached && this.#known.has(hash) ? cached : undefined
     const content = decided?.content
     if (known !== undefined && (content === undefined || content === contentIdOf(known)))
       return known

@@ -46,8 +46,11 @@ export function addNixRoutes(
 ): void {
   serveRoute(app, 'POST /api/nix/objects', async ({ reply, body }) => {
     const { paths, fallback } = body()
-    const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw), { fallback })
+    const { objects } = endpoint()
+    const hadOldRoot = objects.hasOldRoot
+    const found = await objects.locate(paths, abortOnDisconnect(reply.raw), { fallback })
     return {
+      ...(hadOldRoot || objects.hasOldRoot ? {} : { isDecided: true as const }),
       objects: [...found.values()].map((object) =>
         object.kind === 'cache'
           ? { path: object.path, info: printNarInfo(object.info) }

@@ -48,7 +48,11 @@ export const NixPathIndexEntry = PathDecision.partial({ content: true }).extend(
   users: z.array(z.string()).readonly().optional(),
 })
 
+/** Absent if the answer may lead to the wrong outputs of 0.5 or earlier, whose roots decide on no contents. */
+const IsDecided = z.literal(true).optional()
+
 export const ObjectLocations = z.object({
+  isDecided: IsDecided,
   objects: z
     .array(
       z.object({
@@ -87,6 +91,7 @@ export type RegisterNixObjectsResponse = z.infer<typeof RegisterNixObjectsRespon
 
 /** Response to `NixPathQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
 export const NixPathQueryResponse = z.object({
+  isDecided: IsDecided,
   objects: z
     .array(
       z.union([

@@ -196,7 +196,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     upstreams: stack.use(new UpstreamCacheClient({ clock, log }, { urls: [], keys: [] })),
     isStrict: false,
     isRoot: true,
-    ask: async () => [],
+    ask: async () => ({ isDecided: true, objects: [] }),
     clock,
     sizeAtEndpoints: async () => undefined,
     mayFetchLater: async () => false,

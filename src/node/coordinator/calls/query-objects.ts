@@ -5,14 +5,13 @@ import { callRoute, type AskJson } from '../../../wire/routes/route-call.ts'
 
 export function storeObjectLocator(
   ask: AskJson,
-): (hashes: readonly string[]) => Promise<ObjectLocations['objects']> {
+): (hashes: readonly string[]) => Promise<ObjectLocations> {
   return async (hashes) => {
     try {
-      return (await callRoute(ask, 'POST /api/objects', ObjectLocations, { body: { hashes } }))
-        .objects
+      return await callRoute(ask, 'POST /api/objects', ObjectLocations, { body: { hashes } })
     } catch (error) {
       // An older coordinator lacks this route, and builds no store objects.
-      if (error instanceof MeshError && error.code === 'MESH0601') return []
+      if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }
       throw error
     }
   }

@@ -70,6 +70,7 @@ export class StorePathIndex {
       isOpen(one) ? 'open' : 'withheld',
     )
     return {
+      isDecided: true,
       objects: open.map(({ path, closure, upload, content, isDropped }) => ({
         path,
         closure,
