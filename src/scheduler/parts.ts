@@ -166,7 +166,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   })
   const requests = new RequestFinisher(context, stores)
   const pathAnswers = new PathAnswers(context, { pathQuestions, steps, requests })
-  const knownFailures = new KnownFailures(context, steps)
+  const knownFailures = new KnownFailures(context, steps, freshness)
   const openRequests = new OpenRequests(context, requests)
   const poison = new PoisonJobs(context, requests)
   const runMeasurements = new RunMeasurements(context, criticalPaths)

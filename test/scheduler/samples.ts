@@ -130,6 +130,7 @@ export interface RequestOptions {
   readonly user?: string
   readonly submittedAtWall?: number
   readonly waitLimitMs?: number
+  readonly knownFailuresMs?: number
   /** Name of the open request that this part belongs to. */
   readonly partOf?: string
 }
@@ -154,6 +155,7 @@ export function requestWire(
     noWait: options.noWait ?? false,
     takesCopy: options.takesCopy ?? false,
     ...(options.waitLimitMs === undefined ? {} : { waitLimitMs: options.waitLimitMs }),
+    ...(options.knownFailuresMs === undefined ? {} : { knownFailuresMs: options.knownFailuresMs }),
     ...(options.partOf === undefined ? {} : { partOf: requestId(options.partOf) }),
     submittedAtWall: options.submittedAtWall ?? 1_000_000,
   }

@@ -29,6 +29,11 @@ import { ANY_MACHINE } from '../match/job-places.ts'
 /** Whether a cached result is valid. `scanning`, `returning`: unknown until a worker scans its files or reconnects. */
 export type FreshnessVerdict = 'fresh' | 'stale' | 'scanning' | 'returning'
 
+interface JudgedBuild extends Pick<ActionResult, 'userland' | 'hostFiles' | 'endedAtWallMs'> {
+  readonly builder: { readonly peerId: string }
+  readonly usage: { readonly wallMs: number }
+}
+
 interface Workers {
   readonly digests: ReadonlySet<Digest>
   /** VM kernels of all workers, including offline ones. */
@@ -136,7 +141,7 @@ export class CacheFreshnessChecker {
     return verdict === 'fresh' || (verdict === 'returning' && this.#workers().isUnknown)
   }
 
-  judge({ userland, hostFiles, builder, endedAtWallMs, usage }: ActionResult): FreshnessVerdict {
+  judge({ userland, hostFiles, builder, endedAtWallMs, usage }: JudgedBuild): FreshnessVerdict {
     if (userland === null) return 'fresh'
     const workers = this.#workers()
     if (hostFiles !== undefined && workers.digests.has(hostFiles)) return 'fresh'

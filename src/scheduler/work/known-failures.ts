@@ -12,21 +12,30 @@ import {
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { OWN_FAILURES } from '../state/votes.ts'
 import { userlandSuitsStep } from '../match/userlands.ts'
+import type { CacheFreshnessChecker } from './freshness.ts'
 import type { StepJobLinker } from './steps.ts'
 
 const KNOWN_FAILURES_MAX = 50_000
-/** The exit codes of SIGKILL and SIGTERM, which usually come from the machine or its operator. */
-const KILLED = new Set([137, 143])
-const MACHINE_TROUBLE =
-  /No space left on device|Disk quota exceeded|Cannot allocate memory|Input\/output error|Killed signal terminated/
+/** The exit codes of SIGHUP, SIGINT, SIGKILL and SIGTERM, which usually come from the machine or its operator. */
+const KILLED = new Set([129, 130, 137, 143])
+/** A builder reports the trouble of its processes only in its log. A false match costs one more build. */
+const MACHINE_TROUBLE = [
+  /no space left|quota exceeded|input\/output error|\bI\/O error/i,
+  /cannot allocate|out ?of ?memory|memory exhausted|memory allocation|bad_alloc|MemoryError/i,
+  /resource temporarily unavailable|too many open files/i,
+  /\b(?:Killed|Terminated|SIGKILL|SIGTERM)\b/,
+  /\bsignal:? (?:9|15|killed|terminated)\b|\b(?:error|code|status)[ :=]+(?:137|143)\b/i,
+]
 
 export class KnownFailures {
   readonly #context: SchedulerContext
   readonly #steps: StepJobLinker
+  readonly #freshness: CacheFreshnessChecker
   /** The id of the step that failed last, by job key. A failure is known for as long as its request is kept. */
   readonly #byKey = new BoundedMap<Digest, string>(KNOWN_FAILURES_MAX)
 
-  constructor(context: SchedulerContext, steps: StepJobLinker) {
+  constructor(context: SchedulerContext, steps: StepJobLinker, freshness: CacheFreshnessChecker) {
+    this.#freshness = freshness
     this.#context = context
     this.#steps = steps
   }
@@ -50,7 +59,7 @@ export class KnownFailures {
     const id = this.#byKey.get(job.key)
     const failed = id === undefined ? undefined : this.#context.state.steps.get(id)
     const attempt = failed && failedAttemptOf(failed)
-    if (failed?.failure === undefined || attempt === undefined) return
+    if (failed?.failure === undefined || attempt === undefined || !this.#stillHolds(attempt)) return
     const { endedAtWall = 0, system, userland, log } = attempt
     const ageMs = this.#context.eventTime.wallMs - endedAtWall
     for (const step of [...job.waiters]) {
@@ -79,14 +88,27 @@ export class KnownFailures {
       })
     }
   }
+
+  /** A failure is trusted like a result of the same attempt: its node is not revoked, and has the files that it saw. */
+  #stillHolds(attempt: Attempt): boolean {
+    const { userland, startedAtWall, endedAtWall = startedAtWall } = attempt
+    const builder = executingNodeOf(attempt)
+    if (this.#context.state.nodeFacts.revoked.has(builder.peerId)) return false
+    const usage = { wallMs: endedAtWall - startedAtWall }
+    return (
+      this.#freshness.judge({ userland, builder, endedAtWallMs: endedAtWall, usage }) === 'fresh'
+    )
+  }
 }
 
 /** Returns the step's last attempt if the builder itself failed, and would fail on any machine. */
 function failedAttemptOf({ phase, failure, job, derivation }: Step): Attempt | undefined {
   if (phase !== 'failed' || failure === undefined || job === undefined) return undefined
-  if (derivation.network || isDownload(derivation) || job.isPrivate) return undefined
+  if (derivation.network || !derivation.sealed || isDownload(derivation) || job.isPrivate)
+    return undefined
   if (job.credentials.length > 0 || job.votes.length > 0) return undefined
   const attempt = job.attempts.findLast(({ state }) => state === 'failed')
-  const isOwn = OWN_FAILURES.includes(failure.code) && !MACHINE_TROUBLE.test(failure.logTail)
+  const isOwn =
+    OWN_FAILURES.includes(failure.code) && !MACHINE_TROUBLE.some((one) => one.test(failure.logTail))
   return isOwn && !KILLED.has(attempt?.exitCode ?? 0) ? attempt : undefined
 }
