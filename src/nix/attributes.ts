@@ -1,9 +1,10 @@
 /** Reads a Nix derivation's attributes, from environment variables or from structured attributes (`__json`). */
 import { MeshError, messageOf } from '../base/errors.ts'
 import type { StoreDerivation } from './derivation-text.ts'
+import { parseStorePath } from './store-path.ts'
 import { isObject } from './structured-json.ts'
 
-type Described = Pick<StoreDerivation, 'env'>
+type Described = Pick<StoreDerivation, 'env' | 'outputs'>
 
 /** Reads a Nix derivation's attributes, parsing its `__json` only once. */
 export class Attributes {
@@ -12,9 +13,11 @@ export class Attributes {
   readonly #structured: unknown
 
   /** Throws MESH0201 if `__json` is not a JSON object. */
-  constructor({ env }: Described) {
+  constructor({ env, outputs }: Described) {
     this.#variables = new Map(env)
-    const json = this.#variables.get('__json')
+    // To Guix, `__json` is an ordinary variable.
+    const isGuix = parseStorePath(outputs[0]?.path ?? '')?.store === '/gnu/store'
+    const json = isGuix ? undefined : this.#variables.get('__json')
     this.isStructured = json !== undefined
     if (json !== undefined)
       this.#structured = parseObject(Buffer.from(json, 'latin1').toString('utf8'))

@@ -77,7 +77,8 @@ export function builderInvocationOf(
     env[name] = directory
   if (fixedOutput(derivation) !== undefined) {
     if (isNix) env['NIX_OUTPUT_CHECKED'] = '1'
-    for (const name of impureVariables(attributes, json)) env[name] = impureEnv[name] ?? ''
+    const values = new Map(Object.entries(impureEnv))
+    for (const name of impureVariables(attributes, json)) env[name] = values.get(name) ?? ''
   }
   return {
     directory,
@@ -92,8 +93,10 @@ export function builderInvocationOf(
 
 function directoryOf({ outputs }: StoreDerivation, store: StoreDirectory): string {
   if (store === '/nix/store') return '/build'
-  const path = (outputs.find(({ name }) => name === 'out') ?? outputs[0])?.path ?? ''
-  return `/tmp/guix-build-${nameOf(parseStorePath(path)?.base ?? '')}.drv-0`
+  // The path of each output but `out` ends with the output's name.
+  const { name = 'out', path = '' } = outputs[0] ?? {}
+  const whole = nameOf(parseStorePath(path)?.base ?? '')
+  return `/tmp/guix-build-${name === 'out' ? whole : whole.slice(0, -name.length - 1)}.drv-0`
 }
 
 function impureVariables(attributes: ReadonlyMap<string, string>, json: unknown): string[] {

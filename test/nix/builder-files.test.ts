@@ -37,6 +37,7 @@ test('builder files: a fixed-output build gets the proxy variables it requests, 
       { http_proxy: PROXIES.http_proxy, no_proxy: undefined, ftp_proxy: '', NIX_TOKEN: '' },
     )
   }
+  assert.equal(variablesOf('ab'.repeat(32), { impureEnvVars: 'toString' })['toString'], '')
   delete process.env['NIX_TOKEN']
   assert.equal(variablesOf('', { impureEnvVars: asked })['http_proxy'], undefined)
 })

@@ -2,6 +2,7 @@
  * The commands that Guix's build hook (cli/commands/guix-offload.scm) needs beside those of a remote builder of Nix.
  * Users keep copies of the hook, so a command never changes; a new meaning gets a new number.
  */
+import { isUtf8 } from 'node:buffer'
 import type { Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -43,11 +44,14 @@ export class GuixCommands {
     const derivation = parseDerivation(text, path)
     if (hasBuiltinBuilder(derivation))
       return `the builder ${derivation.builder} is part of guix-daemon`
+    const bytes = Buffer.from(text, 'latin1')
+    // Guix writes a variable such as "é" in Latin-1, and would cache the worker's refusal as a failure of the builder.
+    if (!isUtf8(bytes)) return 'a variable or argument of the derivation is not UTF-8'
     const name = nameOfDerivation(path)
     // The inputs have no say in which nodes match.
     const job = toMeshDerivation(derivation, {
       name,
-      recipe: { kind: 'file', ...refOfBytes(Buffer.from(text, 'latin1')), executable: false },
+      recipe: { kind: 'file', ...refOfBytes(bytes), executable: false },
       inputs: {},
       run: NIX_BUILD_TIME_LIMITS,
       where: path,

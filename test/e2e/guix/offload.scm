@@ -4,11 +4,11 @@
 (with-store store
   (define tools (add-to-store store "tools" #t "sha256" (getenv "TOOLS")))
   (define out derivation->output-path)
-  (define* (make name script #:key (inputs '()) (outputs '("out")) (features "") local?)
+  (define* (make name script #:key (inputs '()) (outputs '("out")) (features "") local? (env '()))
     (let ((drv (derivation store name (string-append tools "/busybox") (list "sh" "-euc" script)
                            #:sources (list tools) #:inputs (map derivation-input inputs)
                            #:outputs outputs #:local-build? local?
-                           #:env-vars `(("PATH" . ,tools) ("requiredSystemFeatures" . ,features)))))
+                           #:env-vars `(("PATH" . ,tools) ("requiredSystemFeatures" . ,features) ,@env))))
       (format #t "~a ~a~%" name (derivation-file-name drv))
       drv))
   (define (above inputs name . options)
@@ -27,6 +27,9 @@
                         #:inputs (list extra))))
     (above (list local library) "program")
     (make "copy" (string-append "cat " (out varying) " > $out") #:inputs (list varying))
+    (make "outless" "pwd > $lib" #:outputs '("lib"))
+    (make "json" "echo $PATH > $out" #:env '(("__json" . "{\"unsafeDiscardReferences\":{\"out\":true}}")))
+    (make "latin" "echo $word > $out" #:env '(("word" . "caf\xe9")))
     (make "broken" "seq 30000; echo no such header; exit 3")
     (above '() "odd" #:features "odd")
     (above (list (above '() "damaged" #:local? #t)) "user")

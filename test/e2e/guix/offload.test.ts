@@ -124,6 +124,14 @@ test(
       },
     )
 
+    await t.test('unusual derivations give what a local build gives', async () => {
+      const describe = (args: string): Promise<string> =>
+        output(`outputs=$(guix build ${args} $outless $json)
+          cat $outputs; guix gc --references $outputs; guix gc -D $outputs >/dev/null`)
+      assert.equal(await describe('--max-jobs=0'), await describe('--no-offload'))
+      assert.match(await build('$latin'), /not offloading: .* is not UTF-8/)
+    })
+
     await t.test('two commands at once share a build', async () => {
       const logs = await Promise.all([build('$shared'), build('$shared')])
       assert.deepEqual(moved(logs.join(''), 'receiving'), ['shared'])
