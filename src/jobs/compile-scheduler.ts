@@ -96,7 +96,7 @@ export class CompileScheduler<T extends ScheduledCompile> {
 
   add(compile: T): void {
     this.#at.held.add(compile)
-    if (this.#missCount < MISSES_MIN) this.#toLookUp.add(compile)
+    if (compile.lookup === 'none' && this.#missCount < MISSES_MIN) this.#toLookUp.add(compile)
   }
 
   remove(compile: T): void {

@@ -137,6 +137,13 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       assert.doesNotMatch(second.stderr, /again/)
     })
 
+    await t.test('idle local CPUs do not swap new tests', async () => {
+      const files = { source: 'bad\n', 'out/coded': 'good\n' }
+      const { run } = await farm.newCmakeProject(CODEC, '', files, { MESH_CC_LOCAL_CPUS: '2' })
+      const { stdout, decisions } = await run(CTEST)
+      assert.deepEqual(verdictsIn(stdout), { encode: 'Passed', decode: 'Failed' }, decisions)
+    })
+
     await t.test('meson keeps such tests in order too', async () => {
       const lines = Object.entries(CODEC).map(
         ([name, script]) => `test('${name}', sh, args: ['-c', '${script}'])`,

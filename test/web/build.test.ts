@@ -237,6 +237,35 @@ for (const isHarmless of [false, true])
   )
 
 test(
+  'build: a test that has failed on a worker has its output, and its job is marked',
+  OPTIONS,
+  async () => {
+    await using mesh = await openBigMesh()
+    using _ = startNode(mesh, 'ci-0', 'built')
+    await add(mesh, 0, 5)
+    await untilFinished(mesh)
+    const counts = { localHit: 0, remoteHit: 0, remote: 4, local: 0, failed: 1 }
+    const job = derivedId('f3.o', '3', 10)
+    await report(mesh, {
+      report: {
+        ...{ counts, tests: { ...counts, failedOnMesh: 1 }, failed: ['parser'] },
+        ...{ misses: [], local: [], slowest: [] },
+        failedOnWorkers: [{ test: 'parser', node: 'ci-0', job, outputTail: `got ${MARKUP}\n` }],
+      },
+      isLast: true,
+    })
+    await using tab = await openTab(await mesh.link())
+    const { page } = tab
+    await visit(page)
+    await page.getByText('5 tests: 1 failed on the mesh, 4 more run on the mesh').waitFor()
+    await cardOf(page, 'parser').getByText(`got ${MARKUP}`).waitFor()
+    await page.getByRole('button', { name: 'failed 1' }).click()
+    await cardOf(page, 'Jobs').getByText('f0.o').waitFor({ state: 'hidden' })
+    await cardOf(page, 'Jobs').getByText('f3.o').waitFor()
+  },
+)
+
+test(
   'build: a build of maximum size has a small page, and all its jobs can be listed',
   OPTIONS,
   async () => {

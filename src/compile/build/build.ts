@@ -319,6 +319,7 @@ export class Build {
     }: Pick<PlacementHooks, 'times' | 'note'> & {
       readonly onIdleCpu: () => never
       readonly onWorker: (isThere: boolean) => void
+      readonly isForMesh: boolean
     },
     signal: AbortSignal,
   ): Promise<RemoteCompileResult> {

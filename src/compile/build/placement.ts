@@ -52,6 +52,8 @@ export interface CompileTask<R, L> extends TimedObject {
   /** Runs the compile locally. Settles only after all compiler processes have exited. */
   readonly runHere: (signal: AbortSignal, terms: LocalRunTerms) => Promise<L>
   readonly note: (event: string) => void
+  /** Set if it must not take an idle local CPU. */
+  readonly isForMesh?: boolean
 }
 
 export type PlacedResult<R, L> =
@@ -95,7 +97,7 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
     const ticket: Ticket<R, L> = {
       ...Promise.withResolvers<PlacedResult<R, L>>(),
       ...{ task, ended: new AbortController(), estimate: () => times.of(task) },
-      ...{ place: 'held', sinceMs: clock.nowMs(), lookup: 'none' },
+      ...{ place: 'held', sinceMs: clock.nowMs(), lookup: task.isForMesh ? 'likely' : 'none' },
       ...{ isAtWorker: false, isBackground: false, isPinned: false },
     }
     const leave = (): void => {

@@ -31,12 +31,12 @@ import {
 import { findForbiddenWrite, writeOutputs, writeTimes } from './outputs.ts'
 import { fileUsesOf } from './order.ts'
 import { findPermissionFault } from './permissions.ts'
-import { Suite, type Caller } from './suite.ts'
+import { Suite } from './suite.ts'
 import { waitMsOf } from './time-budget.ts'
 
 /** A test runs here after this many jobs that lacked a file, or after this many whose files have changed meanwhile. */
 const ATTEMPTS_MAX = { lacked: 8, changed: 3 }
-/** An idle CPU waits this long for the earlier tests that run here. A longer test is worth a worker. */
+/** An idle CPU waits this long for the earlier tests. A suite with longer ones is worth a worker. */
 const TURN_MS_MAX = 2_000
 const TEMPORARY = ['/tmp', '/var/tmp']
 
@@ -96,14 +96,12 @@ class TestRun {
   #cpu: Disposable | undefined
   #fallback: FallbackReason | undefined
   #sentAtMs = 0
-  readonly #caller: Caller
 
   constructor(deps: Deps) {
     const { clock, env } = deps.context
     this.#deps = deps
     this.#startMs = clock.nowMs()
-    this.#caller = { id: deps.id, isOnMesh: false }
-    deps.suite.callers.setNewest(deps.context.pid, this.#caller)
+    deps.suite.callers.setNewest(deps.context.pid, deps.id)
     const named = [...TEMPORARY, env['TMPDIR'] || '/tmp']
     this.#scratch = [
       ...new Set(named.flatMap((path) => ifAccessible(() => realpathSync(path)) ?? [])),
@@ -114,7 +112,7 @@ class TestRun {
     const { context, settings, signal, observer, suite, test } = this.#deps
     const { follows = [] } = test
     if (follows.length > 0)
-      await suite.waitForEarlier(context.pid, (one) => follows.includes(one.id), signal)
+      await suite.waitForEarlier(context.pid, (one) => follows.includes(one), signal)
     let accepted: Accepted
     try {
       suite.activeCount += 1
@@ -170,7 +168,7 @@ class TestRun {
       if (clash !== undefined) throw new LocalOnly(clash)
       this.#sentAtMs = context.clock.wallMs()
       const endWait = build.measureWait()
-      const ended = await this.#place(job)
+      const ended = await this.#placeInOrder(job)
       const result = ended.bytes && decodeResult(ended.bytes)
       if (result === undefined) {
         this.#fallback = 'failed'
@@ -227,7 +225,27 @@ class TestRun {
     return this.#startMs + waitMsOf(this.#deps.test) - this.#deps.context.clock.nowMs()
   }
 
-  async #place(job: CompileJob): Promise<RemoteCompileResult> {
+  /**
+   * Nothing observes a local run. So under mesh's job count, a new test takes an idle CPU only after all earlier tests
+   * have ended, and a small suite keeps its order. Throws LocalOnly.
+   */
+  async #placeInOrder(job: CompileJob): Promise<RemoteCompileResult> {
+    const { context, suite, test } = this.#deps
+    try {
+      return await this.#place(job, false)
+    } catch (error) {
+      if (this.#cpu === undefined || !suite.list.isSerial || test.ms !== undefined) throw error
+      const hasTurn = await this.#within(TURN_MS_MAX, (signal) =>
+        suite.waitForEarlier(context.pid, () => true, signal).then(() => true),
+      )
+      if (hasTurn) throw error
+      this.#cpu[Symbol.dispose]()
+      this.#cpu = undefined
+      return await this.#place(job, true)
+    }
+  }
+
+  async #place(job: CompileJob, isForMesh: boolean): Promise<RemoteCompileResult> {
     const { build, test, localLimiter, context, signal } = this.#deps
     const onIdleCpu = (): never => {
       this.#cpu = localLimiter.take()
@@ -237,7 +255,6 @@ class TestRun {
     const leave = (): void => late.abort(new LocalOnly('it has waited too long for the mesh'))
     let timer: Timer | undefined
     const onWorker = (isThere: boolean): void => {
-      this.#caller.isOnMesh ||= isThere
       timer?.cancel()
       const ms = isThere ? Infinity : Math.max(0, this.#waitMs())
       if (Number.isFinite(ms)) timer = context.clock.setTimer(ms, leave)
@@ -245,7 +262,7 @@ class TestRun {
     const hooks = {
       times: { worker: test.ms },
       note: (event: string) => this.#note(event),
-      ...{ onIdleCpu, onWorker },
+      ...{ onIdleCpu, onWorker, isForMesh },
     }
     onWorker(false)
     const stop = AbortSignal.any([signal, late.signal])
@@ -320,23 +337,22 @@ class TestRun {
     const ms = Math.max(0, Math.min(msMax, this.#waitMs()))
     const late = (): Error => new Error('the test must start')
     using limit = Number.isFinite(ms) ? deadline(context.clock, ms, late, signal) : undefined
-    return await wait(limit?.signal ?? signal).catch(() => void signal.throwIfAborted())
+    try {
+      return await wait(limit?.signal ?? signal)
+    } catch {
+      signal.throwIfAborted()
+      return undefined
+    }
   }
 
   async #runHere({ reason, isLasting }: Refusal): Promise<number> {
     const { context, given, test, id, suite, localLimiter, originals, build } = this.#deps
-    this.#caller.isOnMesh = false
     using taken = new DisposableStack()
     taken.use(
       this.#cpu ??
         (await this.#within(Infinity, (signal) => localLimiter.acquire(signal))) ??
         localLimiter.take(),
     )
-    // Nothing observes a local run, so a suite that only fills idle CPUs keeps its order.
-    if (suite.list.isSerial && reason === USUAL_REASONS.idleCpu)
-      await this.#within(TURN_MS_MAX, (signal) =>
-        suite.waitForEarlier(context.pid, ({ isOnMesh }) => !isOnMesh, signal),
-      )
     const local = build.redactor.text(reason)
     this.#record({ outcome: 'local', local, fallback: this.#fallback })
     addTestRun(suite.path, { id, outcome: 'local', lastingReason: isLasting ? local : undefined })

@@ -43,8 +43,6 @@ import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
 
 /** The files of a run that was killed are removed after this time. */
 const STALE_MS = 24 * 3600_000
-/** A higher exit code means that a signal has ended the harness. */
-const EXIT_CODE_MAX = 128
 const REPEATED = 'the harness has run all tests again without mesh'
 
 export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
@@ -197,8 +195,7 @@ class Session {
     const lasting = races.find(({ harm }) => harm === 'lasting')
     const early = races.find(({ harm }) => harm === 'early')
     const timeouts = this.#doubtfulTimeouts(first.verdicts)
-    let isInterrupted =
-      first.code > EXIT_CODE_MAX || first.verdicts.some((one) => one.wasInterrupted === true)
+    let isInterrupted = wasInterrupted(first.code, first.verdicts)
     let why = early && this.#textOf(early)
     if (hasUnstartedTest(stem)) why ??= 'a test could not start'
     if (why === undefined && timeouts.length > 0 && !isInterrupted) {
@@ -208,7 +205,7 @@ class Session {
         await this.#say(`${name} repeats ${names} without mesh, to confirm the timeout`)
       const watched: Execute = async (command) => {
         const code = await execute(command)
-        isInterrupted ||= code > EXIT_CODE_MAX
+        isInterrupted ||= wasInterrupted(code, timeouts)
         return code
       }
       if (!canRunApart || !(await harness.confirmTimeouts(timeouts, watched)))
@@ -308,6 +305,11 @@ class Session {
     this.#history.save(this.#tests.length)
   }
 }
+
+/** A code above 128 tells of a signal, except that older versions of meson exit with their count of failures. */
+const wasInterrupted = (code: number, verdicts: readonly Verdict[]): boolean =>
+  verdicts.some((one) => one.wasInterrupted === true) ||
+  (code > 128 && code !== verdicts.filter(({ hasFailed }) => hasFailed).length % 256)
 
 /** A test that was repeated counts by its last run. */
 const lastOfEach = (verdicts: readonly Verdict[]): Verdict[] => [

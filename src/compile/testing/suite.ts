@@ -7,6 +7,7 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
 import { sha256 } from '../../wire/core/digest.ts'
+import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { secretValuesOf, type SecretValueSet } from '../inputs/secret-values.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
@@ -24,12 +25,6 @@ const POLL_MS = 20
 /** More than any job count. */
 const CALLERS_MAX = 4_096
 
-/** A process that the harness has started for a test. */
-export interface Caller {
-  readonly id: number
-  isOnMesh: boolean
-}
-
 const suites = new BoundedMap<string, Suite>(SUITES_MAX)
 
 export class Suite {
@@ -41,8 +36,8 @@ export class Suite {
   readonly startWallMs: number
   /** The tests that are on the mesh, or on their way there. */
   activeCount = 0
-  /** By pid. */
-  readonly callers = new BoundedMap<number, Caller>(CALLERS_MAX)
+  /** The test of each process that the harness has started, by pid. */
+  readonly callers = new BoundedMap<number, number>(CALLERS_MAX)
   readonly #clock: Clock
   readonly #byCommand: TestsByCommand
   #observer: LayerEntry | undefined
@@ -68,7 +63,9 @@ export class Suite {
       secrets: this.secrets,
       env: context.env,
     })
-    this.shortTests = new ShortTests(context.clock, this.list.tests)
+    // Nothing observes these tests, so they run one at a time if they would without mesh.
+    const limiter = new LocalCompileLimiter(this.list.isSerial ? { total: 1 } : {})
+    this.shortTests = new ShortTests(context.clock, this.list.tests, limiter)
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 
@@ -88,15 +85,16 @@ export class Suite {
    */
   async waitForEarlier(
     pid: number,
-    isChosen: (caller: Caller) => boolean,
+    isChosen: (id: number) => boolean,
     signal: AbortSignal,
   ): Promise<void> {
     const harness = liveStatOf(pid)?.parent
     const isInTheWay = (one: number): boolean => {
-      const caller = this.callers.get(one)
-      return caller === undefined || isChosen(caller)
+      const id = this.callers.get(one)
+      return id === undefined || isChosen(id)
     }
-    while (harness !== undefined) {
+    if (harness === undefined) return
+    for (;;) {
       const all = childrenOf(harness)
       if (!all.slice(0, Math.max(0, all.indexOf(pid))).some(isInTheWay)) return
       await sleep(this.#clock, POLL_MS, signal)

@@ -27,8 +27,9 @@ export function fittedJobsOf(tests: readonly Test[], jobs: number, localCpus: nu
     localReason === undefined ? 'remote' : 'here',
   )
   const timeOf = ({ ms, limitMs }: Test): number => ms ?? Math.min(UNKNOWN_MS, limitMs || Infinity)
+  // A test that never waits does not mind a queue.
   const leastWaitOf = (some: readonly Test[]): number =>
-    some.reduce((least, one) => Math.min(least, waitMsOf({ ...one, isUrgent: false })), Infinity)
+    some.reduce((least, one) => Math.min(least, waitMsOf(one) || Infinity), Infinity)
   const workerWaitMs = leastWaitOf(remote)
   const mayQueue = remote.every((one) => timeOf(one) <= workerWaitMs)
   const forWorkers = mayQueue ? jobs : Math.ceil((jobs + localCpus) / 2)

@@ -62,8 +62,8 @@ export interface Harness {
   /** Undoes the records of an earlier run, and returns the command without mesh. */
   relaunch(how: { readonly isSerial: boolean }): HarnessCommand
   /**
-   * Has the harness alone run these tests, and keeps the reports of the whole run. Resolves to whether all have a
-   * timeout again, or to false if they cannot run apart from the others.
+   * Has the harness alone run these tests, and keeps the reports of the whole run. Resolves to false if they cannot run
+   * apart from the others, or if one has ended without a timeout.
    */
   confirmTimeouts(verdicts: readonly Verdict[], execute: Execute): Promise<boolean>
   /** Returns the verdicts that the harness has logged since that time. */

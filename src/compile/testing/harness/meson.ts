@@ -130,6 +130,7 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
       const own = ['-C', buildDirectory, '--no-rebuild', `--logbase=${log}`]
       await execute({ words: [...command.slice(0, 2), ...own, ...kept, '--', ...names], env: {} })
       const again = verdictsAt(`${log}.json`)
+      if (again.some(({ wasInterrupted }) => wasInterrupted)) return true
       return again.length === names.length && again.every(({ hasTimedOut }) => hasTimedOut)
     },
     verdictsSince(wallMs) {
