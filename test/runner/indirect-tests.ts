@@ -54,6 +54,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/harness-results',
     'e2e/harness-doubts',
     'e2e/harness-timeouts',
+    'e2e/harness-seeds',
     'e2e/harness-kernel',
   ],
   'src/compile/tools/*': ['compile/make-goals', 'compile/own-choices'],

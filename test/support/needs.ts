@@ -105,6 +105,7 @@ export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
 export const NEWER_COMPILERS = placeOf('MESH_NEWER_COMPILERS', 'compilers')
+export const NEWER_HARNESSES = placeOf('MESH_NEWER_HARNESSES', 'harnesses')
 export const NEWER_TIDY = placeOf('MESH_NEWER_TIDY', 'tidy')
 export const NEWER_RUST = placeOf('MESH_NEWER_RUST', 'rust')
 export const RUST_PROJECTS = placeOf('MESH_RUST_PROJECTS', 'rust-projects')
@@ -203,6 +204,11 @@ const MADE = {
   'newer compilers': {
     isThere: () => has(join(NEWER_COMPILERS, 'bin/clang++')),
     command: `scripts/newer-compilers.sh ${NEWER_COMPILERS}`,
+    after: [],
+  },
+  'newer harnesses': {
+    isThere: () => has(join(NEWER_HARNESSES, 'bin/meson')),
+    command: `scripts/newer-harnesses.sh ${NEWER_HARNESSES}`,
     after: [],
   },
   'a newer clang-tidy': {
