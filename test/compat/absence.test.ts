@@ -2,6 +2,7 @@
 import { symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../scripts/cluster.ts'
 import { Site, type Machine } from '../e2e/absence/site.ts'
 import { openMesh } from '../e2e/meshes.ts'
 import { RELEASE_0_4, releasedPrograms } from './released.ts'
@@ -42,12 +43,20 @@ test('compat: an upgraded root renews only the certificates that expire after it
   await oldRoot.stop()
   const lasting = await startReleased(root, '--role', 'root,store', '--certificate-life', '60d')
   const late = await site.join(root, 'late', '--role', 'client')
+  const forgotten = await site.join(root, 'forgotten', '--role', 'client')
+  await forgotten.start()
+  await forgotten.untilConnected()
+  await forgotten.stop()
+  await until('the node to be forgotten', async () =>
+    (await root.tryMesh('nodes', 'forget', 'forgotten')).code === 0 ? true : undefined,
+  )
   await lasting.stop()
 
   site.calendar.pass(45)
   await root.start()
   site.calendar.pass(45)
-  for (const machine of [early, late]) await machine.start()
+  for (const machine of [early, late, forgotten]) await machine.start()
   await late.untilConnected()
+  await forgotten.untilRefused(/ran mesh nodes forget/)
   await early.untilRefused(/it expired before the root was upgraded/)
 })

@@ -109,10 +109,18 @@ export function memberLines(members: readonly MemberView[], options: ViewOptions
       { header: 'AGE', align: 'right', cell: ({ joinedAt }) => formatAge(joinedAt, options) },
       { header: 'CERTIFICATE', cell: (member) => certificateText(member, options) },
       { header: 'PEER ID', spare: 1, cell: ({ peerId }) => peerId },
+      { header: 'CAN RETURN', cell: (member) => returnText(member, options) },
     ],
     members,
     options,
   )
+}
+
+function returnText({ canReturnUntil, notRenewed }: MemberView, options: ViewOptions): string {
+  if (canReturnUntil === undefined) return ''
+  const why = notRenewed === undefined ? '' : `: ${notRenewed}`
+  if (canReturnUntil === null) return `no${why}`
+  return `for ${formatDuration(Date.parse(canReturnUntil) - options.nowWallMs)}${why}`
 }
 
 function certificateText({ revoked, expiresAt }: MemberView, options: ViewOptions): string {

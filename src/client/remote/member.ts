@@ -2,7 +2,6 @@
  * The client's identity for remote nodes: either stored by `mesh login`, or derived deterministically from MESH_TOKEN
  * on stateless machines.
  */
-import { hash } from 'node:crypto'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { signerOfSeed } from '../../wire/core/signature.ts'
@@ -10,6 +9,7 @@ import {
   decodeJoinToken,
   httpsUrlOf,
   statelessMemberName,
+  statelessSeedOf,
   type JoinToken,
 } from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
@@ -24,9 +24,7 @@ export async function loadClientIdentity(context: Context): Promise<StoredLogin>
   const text = env['MESH_TOKEN']
   if (text) {
     const token = tokenOf(text)
-    const seed = new Uint8Array(
-      hash('sha256', Buffer.concat([KEY_CONTEXT, token.secret]), 'buffer'),
-    )
+    const seed = statelessSeedOf(token.secret)
     return joinByToken(context, token, { seed, name: statelessMemberName(sha256(token.secret)) })
   }
   const login = await readLogin(env)
@@ -48,8 +46,6 @@ function tokenOf(text: string): JoinToken {
     throw new MeshError(code, message, { where: 'MESH_TOKEN', hints, cause: error })
   }
 }
-
-const KEY_CONTEXT = Buffer.from('mesh key of a token v1\0')
 
 /** Error codes for an address that does not reach the root. On another network it may be a different machine. */
 const NOT_THE_ROOT = ['MESH0120', 'MESH0112'] as const

@@ -183,7 +183,15 @@ class LocalCoordinator implements Coordinator {
         verb === 'POST' ? 'order' : 'question',
       )
       if (by.proof !== undefined) this.#parts.rateLimits.begin(principal)
-      return await this.#parts.api.answer({ verb, path, body, principal, hops, via: by.via })
+      return await this.#parts.api.answer({
+        verb,
+        path,
+        body,
+        principal,
+        hops,
+        via: by.via,
+        proof: by.proof,
+      })
     } catch (error) {
       return problemResponse(error)
     }

@@ -55,8 +55,8 @@ export class AuditLog implements AsyncDisposable {
     await this.#written
   }
 
-  /** Returns the matching entries, newest first. */
-  async read({ user, sinceWallMs, limit }: AuditQuery): Promise<AuditEntry[]> {
+  /** Returns the matching entries, newest first; with `did`, only those of this operation. */
+  async read({ user, sinceWallMs, limit }: AuditQuery, did?: string): Promise<AuditEntry[]> {
     const found: AuditEntry[] = []
     for (const number of (await this.#numbers()).toReversed()) {
       const text = await readFile(this.#path(number), 'utf8')
@@ -64,6 +64,7 @@ export class AuditLog implements AsyncDisposable {
         const deed = parse(line)
         if (deed === undefined) continue
         if (Date.parse(deed.at) < sinceWallMs) return found
+        if (did !== undefined && deed.did !== did) continue
         if (user === undefined || deed.by === user || deed.by.startsWith(`${user}/`))
           found.push(deed)
         if (found.length >= limit) return found

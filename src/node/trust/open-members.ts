@@ -86,16 +86,19 @@ export async function openMembershipServices(
 ): Promise<MembershipServices> {
   const { clock, random, log, signer, state, roots } = deps
   const { name, data, parents } = config
-  const trust = await openTrust(deps, {
-    identity: identityDirectory(data),
-    name,
-    hasParents: parents.length > 0,
-    certificateMs: config.trust.certificateMs,
-  })
+  const audit = new AuditLog({ clock, log }, { directory: options.audit })
+  const trust = await openTrust(
+    { ...deps, audit },
+    {
+      identity: identityDirectory(data),
+      name,
+      hasParents: parents.length > 0,
+      certificateMs: config.trust.certificateMs,
+    },
+  )
   const { trustStore, registrar } = trust
   const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
   const machines = registrar && new MachineRegistry({ clock, random }, state.documents('machines'))
-  const audit = new AuditLog({ clock, log }, { directory: options.audit })
   const settings =
     trustStore &&
     registrar &&
@@ -128,6 +131,7 @@ export async function openMembershipServices(
       trustStore,
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
+      onPresent: (permissions) => trust.notePresence(permissions),
       renewals: {
         proof: () => trust.renewalProof(),
         adopt: (issued) => trust.adopt(issued),

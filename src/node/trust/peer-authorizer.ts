@@ -78,6 +78,8 @@ export interface PeerAuthorizerDeps {
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   /** Absent if the node takes no part in renewing expired certificates. */
   readonly renewals?: Renewals
+  /** Called for each peer that is admitted, and so has proved its key. */
+  readonly onPresent?: (permissions: PeerPermissions) => void
   /** Applies statements signed by the CA. */
   readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
   /** Whether this peer is admitted without a certificate. */
@@ -248,6 +250,7 @@ export class PeerAuthorizer implements HandshakeHandler {
   #keep(peerId: string, permissions: PeerPermissions): void {
     this.#standings.setNewest(peerId, permissions)
     this.#refused.delete(peerId)
+    this.#deps.onPresent?.(permissions)
   }
 
   async #judge(who: HandshakeIdentity, from: RemoteEnd): Promise<PeerPermissions> {

@@ -28,6 +28,7 @@ import {
   type StoredToken,
   type CreateTokenRequest,
 } from '../../wire/api/members.ts'
+import { statelessSignerOf } from '../../wire/trust/join-token.ts'
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
   REVOCATIONS_MAX,
@@ -43,8 +44,15 @@ import type { RestoreTracker } from '../state/restoration.ts'
 import { belongsToPrincipal } from './denied.ts'
 import { outdatedCaKeyError, type AuthorityKey } from './authority-key.ts'
 import type { MemberRegistry } from './member-registry.ts'
-import { joinTokenStateOf, unusableTokenError } from './token-state.ts'
-import { lateRenewalObstacle, upgradedMembers } from './late-renewal.ts'
+import { isRepeatedJoin, joinTokenStateOf, unusableTokenError } from './token-state.ts'
+import {
+  lateRenewalObstacle,
+  memberReturnOf,
+  NOT_SEEN,
+  upgradedMembers,
+  type MemberReturn,
+} from './late-renewal.ts'
+import type { AuditLog } from './audit-log.ts'
 
 const SECRET_BYTES = 16
 /** How far certificates are backdated, for members whose clocks are behind. */
@@ -123,30 +131,44 @@ export class Registrar {
   }
 
   /**
-   * Records that a valid certificate is in use, so that its holder may renew it after its expiry. Registers an unknown
-   * holder, as after restoring a root from its CA key alone; it keeps its name even if another member has taken it since.
+   * Lists the unknown holder of a valid certificate, as after restoring a root from its CA key alone. It keeps its name
+   * even if another member has taken it since. Anybody may show a certificate, so this permits no late renewal.
    */
   async meet(certificate: Certificate, bytes: Uint8Array): Promise<void> {
-    const { register, trustStore } = this.#deps
+    const { clock, register, trustStore } = this.#deps
     const { holder, name, roles, tags, notBeforeWallMs, notAfterWallMs } = certificate
-    const { nowWallMs, restoredAtWallMs: lateRenewal } = this.#now
-    const known = register.members.get(holder)
-    if (known ? known.lateRenewal === lateRenewal : register.members.size >= MEMBERS_MAX) return
+    if (register.members.has(holder) || register.members.size >= MEMBERS_MAX) return
     // A handshake validates the certificate by the time that the peer claims.
-    if (nowWallMs > trustStore.endOf(certificate)) return
-    const member = known ?? {
-      ...{ holder, name, roles, tags, notAfterWallMs },
+    if (clock.wallMs() > trustStore.endOf(certificate)) return
+    const member = {
+      ...{ holder, name, roles, tags, notAfterWallMs, lateRenewal: NOT_SEEN },
       joinedAtWallMs: notBeforeWallMs + BACKDATED_MS,
       certificate: new Uint8Array(bytes),
     }
-    await register.put({ members: [{ ...member, lateRenewal }] })
+    await register.put({ members: [member] })
+  }
+
+  /** Records that the holder of a valid certificate has proved its key, so that it may renew after the expiry. */
+  async notePresence(certificate: Certificate): Promise<void> {
+    const { register, trustStore } = this.#deps
+    const { nowWallMs, restoredAtWallMs: lateRenewal } = this.#now
+    const known = register.members.get(certificate.holder)
+    if (known === undefined || known.lateRenewal === lateRenewal) return
+    if (nowWallMs <= trustStore.endOf(certificate))
+      await register.put({ members: [{ ...known, lateRenewal }] })
   }
 
   /** Decides once, for the members that an older version recorded, whether they may renew after their expiry. */
-  async upgradeMembers(): Promise<void> {
+  async upgradeMembers(audit: Pick<AuditLog, 'read'>): Promise<void> {
     const { register } = this.#deps
-    const members = upgradedMembers(register.members.values(), this.#now)
+    const members = await upgradedMembers(register.members.values(), this.#now, audit)
     if (members.length > 0) await register.put({ members })
+  }
+
+  /** Returns until when a member that is not revoked can come back with its key alone. */
+  returnOf(member: StoredMember): MemberReturn {
+    const now = { ...this.#now, graceMs: this.renewalGraceMs }
+    return memberReturnOf(member, now, this.#deps.trustStore)
   }
 
   get #now(): { readonly nowWallMs: number; readonly restoredAtWallMs: number } {
@@ -222,7 +244,7 @@ export class Registrar {
     return token
   }
 
-  /** Issues a certificate for a token's secret. The same key may retry after a lost response. Throws MESH0111, MESH0113. */
+  /** Issues a certificate for a token's secret. `isNew` is false if it was issued before. Throws MESH0111, MESH0113. */
   async join(
     { secret, name }: JoinRequest,
     holder: string,
@@ -243,11 +265,13 @@ export class Registrar {
     if (token === undefined) throw new MeshError('MESH0111', 'this mesh knows no such join token')
     const before = register.members.get(holder)
     const isByThis = before?.token === token.id
-    const hadIt = isByThis || token.uses.some((use) => use.holder === holder)
+    const isStateless = statelessSignerOf(secret).peerId === holder
+    const returnWallMs = before && this.returnOf(before).untilWallMs
+    const isRepeat = isRepeatedJoin({ token, holder, isStateless, before, returnWallMs }, nowWallMs)
     const state = joinTokenStateOf(token, nowWallMs)
-    if (state !== 'usable' && !(state === 'used' && hadIt))
+    if (state !== 'usable' && !(state === 'used' && isRepeat))
       throw unusableTokenError(token, nowWallMs)
-    const isRetry = hadIt && nowWallMs <= (before?.notAfterWallMs ?? Infinity)
+    const isRetry = isRepeat && nowWallMs <= (before?.notAfterWallMs ?? Infinity)
     if (!isRetry && this.#deps.restoration?.suspends(token) === true)
       throw new MeshError(
         'MESH0111',
@@ -263,7 +287,7 @@ export class Registrar {
     const earlier = this.#earlierOf(token, holder)
     const unique = before?.name ?? this.#freeName(token.machine ?? name, [holder, ...earlier])
     // Return the existing certificate if it was issued recently, since stateless machines rejoin for every task.
-    if (isByThis && this.#isFresh(before, nowWallMs))
+    if (isRepeat && isByThis && this.#isFresh(before, nowWallMs))
       return { joined: this.#joined(before), isNew: false, token }
     const certified = this.#certified({ holder, name: unique, roles, tags }, nowWallMs)
     const member = {
@@ -277,12 +301,12 @@ export class Registrar {
     )
     // `put` updates memory synchronously, so a concurrent join sees the token as used.
     await register.put({
-      ...(hadIt ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
+      ...(isRepeat ? {} : { tokens: [{ ...token, uses, useCount: token.useCount + 1 }] }),
       // Register no member for a standby root: it discards the key with which it joined.
       ...(token.isStandby ? {} : { members: [member] }),
       removedMembers: [...earlier, ...this.#forgotten(nowWallMs, holder)],
     })
-    return { joined: this.#joined(member), isNew: !hadIt, token }
+    return { joined: this.#joined(member), isNew: true, token }
   }
 
   #joined({ certificate }: StoredMember): JoinResponse {

@@ -36,6 +36,7 @@ import {
   readAuthority,
   type AuthorityKey,
 } from './authority-key.ts'
+import type { AuditLog } from './audit-log.ts'
 import { readMembership, writeMembership, type Membership } from './membership-file.ts'
 import { loadMemberRegistry } from './member-registry.ts'
 import { Registrar } from './registrar.ts'
@@ -55,6 +56,7 @@ export interface TrustDeps {
   readonly random: Random
   readonly log: Logger
   readonly signer: Signer
+  readonly audit: Pick<AuditLog, 'read'>
   readonly state: Pick<DurableState, 'documents' | 'openMembers'>
 }
 
@@ -161,6 +163,14 @@ export class NodeTrustState implements AsyncDisposable {
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'a member was not written'))
   }
 
+  /** Records that a member has proved its key in a handshake, with this node or with a relay below it. */
+  notePresence({ certificate }: { readonly certificate?: Certificate | undefined }): void {
+    if (certificate === undefined) return
+    this.#registrar
+      ?.notePresence(certificate)
+      .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'a member was not written'))
+  }
+
   async start(): Promise<void> {
     const trustStore = this.#trustStore
     if (trustStore === undefined) return
@@ -192,7 +202,7 @@ export class NodeTrustState implements AsyncDisposable {
     )
     if (trustStore.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
     await this.#registrar.endTokens(trustStore.revocations, { isNew: this.#restoration.isPending })
-    await this.#registrar.upgradeMembers()
+    await this.#registrar.upgradeMembers(this.#deps.audit)
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
 

@@ -69,7 +69,7 @@ export const StoredMember = z.object({
   notAfterWallMs: WallMs,
   /**
    * Whether the certificate may be renewed after its expiry. A string says why not. A number allows it until the next
-   * restore: it is the time of the last restore before the member had a valid certificate, or 0. Absent up to 0.4.
+   * restore: it is the time of the last restore before the member proved its key with a valid certificate, or 0. Absent up to 0.4.
    */
   lateRenewal: z.union([WallMs, z.enum(['forgotten', 'expired-before-upgrade'])]).optional(),
 })
@@ -124,6 +124,10 @@ export const MemberView = z.object({
   ...rights,
   joinedAt: iso,
   expiresAt: iso,
+  /** Until when the member can connect without a new token; null if it cannot. Absent up to 0.5. */
+  canReturnUntil: iso.nullable().optional(),
+  /** Why the certificate is not renewed after its expiry. */
+  notRenewed: z.string().optional(),
   revoked: z.object({ by: z.string(), reason: z.string(), at: iso, since: iso }).optional(),
 })
 export type MemberView = z.infer<typeof MemberView>

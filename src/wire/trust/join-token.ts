@@ -4,13 +4,20 @@
  *
  * Format: `meshjoin1_` (for secret scanners), a two-digit length, and the base58 of the canonical bytes and a checksum.
  */
+import { hash } from 'node:crypto'
 import { base58btc } from 'multiformats/bases/base58'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
 import { sha256, type Digest } from '../core/digest.ts'
 import { text } from '../core/names.ts'
-import { peerIdOf, PUBLIC_KEY_BYTES, publicKeyBytes } from '../core/signature.ts'
+import {
+  peerIdOf,
+  PUBLIC_KEY_BYTES,
+  publicKeyBytes,
+  signerOfSeed,
+  type Signer,
+} from '../core/signature.ts'
 import { ROLES, type Role } from './roles.ts'
 import { derivedId } from '../../base/random.ts'
 
@@ -155,3 +162,12 @@ function damaged(message: string): MeshError {
 
 /** Returns the name of the member that uses a token as MESH_TOKEN, given the digest of the token's secret. */
 export const statelessMemberName = (secret: Digest): string => derivedId('ci', secret, 8)
+
+const KEY_CONTEXT = Buffer.from('mesh key of a token v1\0')
+
+/** Returns the seed of that member's key, which follows from the secret, so that the member stores nothing. */
+export const statelessSeedOf = (secret: Uint8Array): Uint8Array<ArrayBuffer> =>
+  new Uint8Array(hash('sha256', Buffer.concat([KEY_CONTEXT, secret]), 'buffer'))
+
+export const statelessSignerOf = (secret: Uint8Array): Signer =>
+  signerOfSeed(statelessSeedOf(secret))

@@ -4,7 +4,9 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { until } from '../../../scripts/cluster.ts'
+import { verifyProofSignature, BEARER_TOKEN_PREFIX } from '../../../src/wire/trust/proof.ts'
 import { startEtcd } from '../../support/etcd.ts'
+import { ask } from '../../node/nodes-here.ts'
 import { lacks } from '../../support/needs.ts'
 import { Site, type Machine } from './site.ts'
 
@@ -45,8 +47,8 @@ test('refusals: revoked, forgotten and ephemeral members stay out, also after a 
   rmSync(root.data, { recursive: true })
   await root.node('restore', backup)
   await root.start()
-  await assertRefused(ci, /this join token is suspended/)
   await root.mesh('root', 'confirm-restore')
+  await assertRefused(ci, /this join token was used/)
   for (const person of [revoked, forgotten])
     await assertRefused(person, /has not connected since the root was restored/)
   await ann.mesh('whoami')
@@ -59,6 +61,54 @@ test('refusals: revoked, forgotten and ephemeral members stay out, also after a 
   await root.node('authority', 'replace')
   await root.start()
   await assertRefused(ann, /from a CA key that does not sign for this mesh any more/)
+})
+
+test('refusals: neither a bearer token nor a used join token brings a forgotten member back', async () => {
+  await using site = new Site()
+  const root = await site.startRoot()
+  const ann = await site.logIn(root, 'ann')
+  const token = await ann.mesh('token', 'pass', '--ttl', '20d')
+  const node = await site.add('node')
+  const file = join(node.home, 'token')
+  writeFileSync(file, await root.token('--role', 'client', '--ttl', '365d'))
+  await node.start('--join-token-file', file)
+  await node.untilConnected()
+  await node.stop()
+  const ci = await site.add('ci')
+  ci.env['MESH_TOKEN'] = await root.token('--role', 'client', '--ttl', '365d')
+  await ci.mesh('whoami')
+  await ci.mesh('whoami')
+  await root.mesh('nodes', 'forget', 'ann')
+  await until('the node to be forgotten', async () =>
+    (await root.tryMesh('nodes', 'forget', 'node')).code === 0 ? true : undefined,
+  )
+
+  site.calendar.pass(1)
+  const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json' }
+  assert.equal((await ask(`https://${root.http}/api/nodes`, { headers })).status, 200)
+  const proof = Buffer.from(token.slice(BEARER_TOKEN_PREFIX.length), 'base64url')
+  const certificate = Buffer.from(verifyProofSignature(proof).certificate ?? []).toString('base64')
+  const body = JSON.stringify({ certificate })
+  const renewal = await ask(`https://${root.http}/api/renewals`, { method: 'POST', headers, body })
+  assert.match(renewal.text, /only the key of ann renews/)
+  assert.match(await root.mesh('members'), /^ann .* for 2\dd.*: an operator ran/m)
+
+  site.calendar.pass(44)
+  await root.untilRenewed(root)
+  const listed = await root.mesh('members')
+  assert.match(listed, /^node .* ended 15d.* no: an operator ran/m)
+  assert.match(listed, /^ci-.* ended 15d.* for 38\dd/m)
+  await assertRefused(ann, /MESH0114.*ran mesh nodes forget/)
+  await node.start()
+  await node.untilStatus('the refusal of its token', (status) =>
+    JSON.stringify(status).includes('this join token was used'),
+  )
+  await ci.mesh('whoami')
+  const joins = (await root.mesh('audit')).split('\n').filter((line) => / join /.test(line))
+  assert.deepEqual(
+    [/ ci-/, / node /].map((who) => joins.filter((line) => who.test(line)).length),
+    [2, 1],
+  )
 })
 
 test('refusals: with renewal turned off, a node joins again once its token file has a valid token', async () => {

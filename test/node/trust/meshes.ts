@@ -37,7 +37,7 @@ export async function rootOf(
   const random = systemRandom()
   const { signer } = await openIdentity({ random }, { directory })
   const trust = await openTrust(
-    { clock, random, log, signer, state: localState(directory) },
+    { clock, random, log, signer, audit: { read: async () => [] }, state: localState(directory) },
     {
       identity: identityDirectory(directory),
       name,

@@ -119,7 +119,7 @@ test('registrar: joining again with the same key returns the same certificate', 
   desk.clock.step(CERTIFICATE_MS / 2)
   desk.register.tokens.set(token.id, { ...only(desk), notAfterWallMs: desk.clock.wallMs() + 1 })
   const third = await desk.join(token)
-  assert(!third.isNew)
+  assert(third.isNew)
   assert.equal(third.says.notAfterWallMs, desk.clock.wallMs() + CERTIFICATE_MS)
   assert.deepEqual([only(desk).useCount, desk.registrar.members.length], [1, 1])
 })

@@ -8,6 +8,8 @@ export interface UserCall {
   readonly path: string
   readonly body: string
   readonly principal: Principal
+  /** The caller's signature or bearer token, if it has shown one. */
+  readonly proof?: Uint8Array | undefined
   /** Number of nodes that have forwarded the call. */
   readonly hops: number
   /** Peer id of the child that forwarded the call. */

@@ -25,6 +25,7 @@ import {
   type WhoAmI,
 } from '../../../wire/api/members.ts'
 import { permittedOperationsOf, servesOthers, type Role } from '../../../wire/trust/roles.ts'
+import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import {
@@ -85,7 +86,7 @@ export class MembersApi {
     return { user, root: self.name, mesh, ...rights }
   }
 
-  /** Renews the caller's certificate. Throws MESH0603 for another member's, and the errors of `TrustStore.admit`. */
+  /** Renews the caller's certificate. Throws MESH0603 unless its key has signed the call, and the errors of `TrustStore.admit`. */
   async renew(body: RenewCertificateRequest, call: UserCall): Promise<{ joined: string }> {
     const { trust, self } = this.#deps
     const held = Buffer.from(body.certificate, 'base64')
@@ -94,6 +95,16 @@ export class MembersApi {
       throw new MeshError(
         'MESH0603',
         `${call.principal.user} may not renew the certificate of ${name}`,
+      )
+    // A bearer token contains its member's certificate, but does not show that the member has its key now.
+    const said = call.proof && verifyProofSignature(call.proof)
+    if (said?.holder !== holder || said.subject === null)
+      throw new MeshError(
+        'MESH0603',
+        `only the key of ${name} renews its certificate, not a token`,
+        {
+          hints: ['run any mesh command on the machine that has the login'],
+        },
       )
     const certificate = await this.#desk.renew(held, holder)
     const joined = {
@@ -306,7 +317,8 @@ export class MembersApi {
     }
   }
 
-  #memberView({ holder, name, roles, tags, joinedAtWallMs, notAfterWallMs }: StoredMember) {
+  #memberView(member: StoredMember): MemberView {
+    const { holder, name, roles, tags, joinedAtWallMs, notAfterWallMs } = member
     const revocation = this.#deps.trust.trustStore?.revocationOf(holder)
     const view: MemberView = {
       name,
@@ -316,9 +328,18 @@ export class MembersApi {
       joinedAt: isoOf(joinedAtWallMs),
       expiresAt: isoOf(notAfterWallMs),
     }
-    if (revocation === undefined) return view
+    if (revocation === undefined) {
+      const { untilWallMs, obstacle } = this.#desk.returnOf(member)
+      const canReturn = this.#deps.wallMs() <= untilWallMs
+      return {
+        ...view,
+        canReturnUntil: canReturn ? isoOf(untilWallMs) : null,
+        ...(obstacle === undefined ? {} : { notRenewed: obstacle }),
+      }
+    }
     const { by, reason, atWallMs, sinceWallMs } = revocation
-    return { ...view, revoked: { by, reason, at: isoOf(atWallMs), since: isoOf(sinceWallMs) } }
+    const revoked = { by, reason, at: isoOf(atWallMs), since: isoOf(sinceWallMs) }
+    return { ...view, canReturnUntil: null, revoked }
   }
 }
 

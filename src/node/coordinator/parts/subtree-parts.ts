@@ -89,12 +89,17 @@ export function createSubtreeParts(
     onWork: deps.onWork,
     standingOf: (peerId) => standingOf(deps.members, peerId),
     policy: () => trustChecker.policy,
-    judge: (record, by) =>
-      authorizePeerRecord(record, {
-        trustStore: deps.members.trust.trustStore,
+    judge(record, by) {
+      const { trust } = deps.members
+      const nowWallMs = clock.wallMs()
+      const permissions = authorizePeerRecord(record, {
+        trustStore: trust.trustStore,
         by,
-        nowWallMs: clock.wallMs(),
-      }),
+        nowWallMs,
+      })
+      trust.notePresence(permissions)
+      return permissions
+    },
   })
   deps.members.peerAuthorizer.onArrival((arrival) => children.checkArrival(arrival))
   const subtreeQueries = new SubtreeQueries({
