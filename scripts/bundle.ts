@@ -56,9 +56,7 @@ export async function bundle(
   const modules = await build({
     ...FOR_NODE,
     entryPoints: {
-      ...Object.fromEntries(
-        [...MODULES, ...startedFiles(src)].map((path) => [path.slice(0, -3), join(src, path)]),
-      ),
+      ...Object.fromEntries(startedFiles(src).map((path) => [path.slice(0, -3), join(src, path)])),
       ...more,
     },
     outdir: join(out, 'dist'),
@@ -69,7 +67,18 @@ export async function bundle(
     banner: { js: MODULE_BANNER },
     plugins: [levelBinding, placesOfModules(src)],
   })
-  const metafiles = [modules.metafile]
+  // Users load the API with their own Node, so it shares no chunks with the modules for the pinned one.
+  const api = await build({
+    ...FOR_NODE,
+    target: 'node20',
+    supported: {},
+    entryPoints: [join(src, 'cli/api.ts')],
+    outfile: join(out, 'dist/cli/api.js'),
+    format: 'esm',
+    banner: { js: MODULE_BANNER },
+    plugins: [placesOfModules(src)],
+  })
+  const metafiles = [modules.metafile, api.metafile]
   for (const { main, script, start } of SCRIPTS) {
     const metafile = await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
       levelBinding,
@@ -146,7 +155,6 @@ const SCRIPTS = [
   { main: 'cli/main', script: 'cli/main.cjs', start: 'start-client.ts' },
   { main: 'cli/warm/warm-main', script: 'cli/resident.cjs', start: 'start-resident.ts' },
 ]
-const MODULES = ['cli/api.ts']
 
 function startedFiles(src: string): string[] {
   return globSync('**/*.ts', { cwd: src }).flatMap((path) =>
