@@ -91,7 +91,9 @@ test(
     const done = await desk.untilRequest('done', ({ state }) => state === 'done')
     assert.equal(done.replicas, 1)
     const listed = await desk.mesh('jobs', '--requests')
-    assert.match(listed.stdout, /COPIES/)
+    assert.deepEqual(listed.stdout.match(/too few copies.*/g), [
+      `too few copies (mesh why ${done.id})`,
+    ])
 
     const s1 = await mesh.start({ name: 's1', role: 'store', parents: [root] })
     await desk.untilRequest('copied', ({ replicas }) => replicas === 2)

@@ -145,12 +145,6 @@ export function requestLines(requests: readonly RequestView[], options: ViewOpti
       { header: 'RUN', ...countCell('running') },
       { header: 'WAIT', ...countCell('waiting') },
       { header: 'FAIL', ...countCell('failed') },
-      {
-        header: 'COPIES',
-        align: 'right',
-        spare: 4,
-        cell: ({ replicas }) => (replicas === null ? '' : String(replicas)),
-      },
       { header: 'NAME', cell: titleOf },
       { header: 'NOTE', cell: requestNote },
     ],
@@ -167,11 +161,14 @@ const isActive = (state: RequestView['state']): boolean =>
 
 /** Summarizes why a request failed or is waiting. */
 function requestNote(request: RequestView): string {
-  const { id, state, held, why, isOpen } = request
+  const { id, state, held, why, isOpen, replicas } = request
   if (held !== undefined && isActive(state)) return heldText(held)
   const notes = [fallbackNote(request.fallbacks), failureNote(request)].filter(Boolean)
   if (notes.length > 0) return (state === 'failed' ? notes.toReversed() : notes).join('; ')
   if (isActive(state) && why !== undefined) return `waiting: ${why.text} (mesh why ${id})`
+  // The number counts the client's download and evicted blobs, so only a lack says something about the present.
+  if (state === 'done' && replicas !== null && replicas < 2)
+    return `too few copies (mesh why ${id})`
   return isOpen === true ? 'open for more jobs' : ''
 }
 

@@ -567,7 +567,7 @@ function Moved({
       {serialMs > 1.2 * wallMs &&
         `One after the other its jobs would have taken ${formatDuration(serialMs)}, ${(serialMs / wallMs).toFixed(1)} times as long. `}
       {replicas !== null &&
-        `Of what was asked for there are ${plural(replicas, 'copy').replace('copys', 'copies')}.`}
+        `Its outputs were sent to ${plural(replicas, 'place')}, counting store nodes and the client.`}
     </p>
   )
 }

@@ -278,7 +278,7 @@ export const RequestView = z.object({
   isAbridged: z.boolean().optional(),
   /** The exit code that `mesh submit` ends with once the request has ended. */
   exit: z.int().min(0).max(255),
-  /** Number of copies of the requested outputs on store nodes or the client; null until the outputs are known. */
+  /** Number of copies, up to 2, that went to store nodes or the client, which may have removed them since; null until the outputs are known. */
   replicas: count.nullable(),
   notices: z.array(z.string()),
   /** Why no node has the sandbox that jobs of the request need, and what to do about it. */
