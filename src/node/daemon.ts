@@ -474,7 +474,7 @@ async function publish(
 
 function daemonOf(
   { clock, tasks, config, stack, roots }: StartupContext,
-  { directory, members, worker, localWorker, power }: NodeComponents,
+  { directory, members, worker, localWorker, power, store }: NodeComponents,
   { local, finder, broadcaster }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: DaemonInfoFile; readonly handOver: HandOver },
 ): Daemon {
@@ -505,6 +505,7 @@ function daemonOf(
           .map(({ wire }) => wire.id),
       cancel: (request) => local.driver.applyDurably({ type: 'cancel', request }),
     },
+    trimStore: () => store.trim(),
     async reload(next) {
       await members.trust.reload()
       if (members.settings === undefined) local.pulls.reload(next.registries)

@@ -298,6 +298,7 @@ async function openStores({ clock, log, tasks, config, stack }: StartupContext):
       {
         directory: join(config.data, 'store'),
         quotaBytes: config.quotaBytes,
+        isQuotaDeferred: config.privateNode?.hasDefaultQuota,
         floorBytes: config.floorBytes,
         floorShare: config.floorShare,
         recentMs: config.roles.includes('mirror') ? MIRROR_RECENT_MS : undefined,

@@ -84,6 +84,10 @@ export interface FsBlobStore extends BlobStore {
   onShortage(listener: () => void | Promise<void>): Disposable
   /** Evicts for a build's declared disk space now, and for what it writes until the result is disposed. */
   admitBuild(diskBytes: number): Promise<Disposable>
+  /** Resolves once the eviction that an upload has caused is over. */
+  settleUpload(): Promise<void>
+  /** Evicts down to a deferred quota. */
+  trim(): Promise<void>
   /** Returns when the blob that will be evicted next was last used; undefined if the store is empty. */
   oldestUseWallMs(): Promise<number | undefined>
   /** Marks entries as used, recursively and in the background. */
@@ -486,6 +490,12 @@ class FileStore implements FsBlobStore {
   }
   admitBuild(diskBytes: number): Promise<Disposable> {
     return this.#parts.spaceManager.admitBuild(diskBytes)
+  }
+  settleUpload(): Promise<void> {
+    return this.#parts.spaceManager.settleUpload()
+  }
+  trim(): Promise<void> {
+    return this.#parts.spaceManager.trim()
   }
   async oldestUseWallMs(): Promise<number | undefined> {
     const { clock, index, useClock } = this.#parts

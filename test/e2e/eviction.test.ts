@@ -304,3 +304,56 @@ test(
     )
   },
 )
+
+test(
+  'eviction: what mesh put has accepted can be read and pinned, even if it nearly fills the quota',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
+    const desk = mesh.desk(root)
+    const put = async (path: string): Promise<string> => {
+      const { code, stdout, stderr } = await desk.mesh('put', path)
+      assert.equal(code, 0, stderr)
+      return stdout.trim()
+    }
+    for (let at = 0; at < 5; at++) desk.write(`tree/${at}`, randomBytes(1.9 * MB))
+    assert.equal((await desk.mesh('get', await put('tree'), '-o', 'copy')).code, 0)
+    assert.equal(
+      (await desk.mesh('pin', await put(desk.write('file', randomBytes(9.5 * MB))))).code,
+      0,
+    )
+  },
+)
+
+const manyOutputs = (count: number): string =>
+  `mesh = 1\n${Array.from({ length: count }, (_, at) => job(`j${at}`, `head -c ${MB} /dev/urandom > $out # ${at}`)).join('')}`
+
+test(
+  'eviction: outputs that fit only into two stores together are all delivered',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
+    await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
+    const desk = mesh.desk(root)
+    const { code, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', manyOutputs(12)))
+    assert.equal(code, 0, stderr)
+    for (let at = 0; at < 12; at++) assert(desk.read(`result/j${at}`).length > 0)
+  },
+)
+
+test(
+  'eviction: a graph whose own outputs fill the only worker fails, and delivers them',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const args = [...QUOTA, '--cpus', '1']
+    const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,store,worker', args }))
+    const graph = manyOutputs(12).replaceAll(`-c ${MB} `, `-c ${0.91 * MB} `)
+    const { code, stdout, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', graph))
+    assert.equal(code, 73, stderr)
+    assert.match(stderr, /every worker is full; on root, .* of the quota of 9.5 MiB/)
+    assert.equal(stdout.match(/^result\//gm)?.length, 10)
+  },
+)

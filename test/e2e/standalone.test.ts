@@ -1,7 +1,15 @@
 /** `--standalone`: commands that bring their own node, and what is left when they end in each possible way. */
 import assert from 'node:assert/strict'
 import { randomInt } from 'node:crypto'
-import { cpSync, readdirSync, readFileSync, readlinkSync, symlinkSync } from 'node:fs'
+import {
+  cpSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -231,4 +239,34 @@ test('standalone: the store has a quota, which MESH_QUOTA changes', async () => 
     (await succeeds(laptop, `MESH_QUOTA=${quota} ${PROGRAMS}/mesh du --standalone --json`)).stdout
   assert.match(await usage(''), /"quotaBytes":10737418240/)
   assert.doesNotMatch(await usage('none'), /"quotaBytes":\d/)
+})
+
+/** Submits jobs that each make one file of `mib` MiB, and returns the error and the outputs that were written. */
+async function submitTooMuch(count: number, mib: number) {
+  using laptop = new Laptop({ MESH_QUOTA: '20MiB' })
+  const jobs = Array.from(
+    { length: count },
+    (_, at) =>
+      `[derivation.j${at}]\nbuilder = "/bin/sh"\nargs = ["-c", "head -c ${mib}M /dev/urandom > $out # ${at}"]\nsealed = false\n`,
+  )
+  writeFileSync(join(laptop.directory, 'g.mesh.toml'), `mesh = 1\n${jobs.join('')}`)
+  const { code, stdout, stderr } = await shell(laptop, 'mesh submit --standalone g.mesh.toml')
+  assert.equal(code, 73, stderr)
+  assert.match(stderr, /MESH0503[^]*MESH_QUOTA/)
+  const written = stdout.split('\n').filter((path) => path.startsWith('result/'))
+  for (const path of written)
+    assert.equal(statSync(join(laptop.directory, path)).size, mib * 2 ** 20)
+  return { stderr, written }
+}
+
+test('standalone: a graph that does not fit into MESH_QUOTA fails, and writes the outputs that it has', async () => {
+  assert((await submitTooMuch(12, 2)).written.length >= 9)
+  for (const [count, mib] of [
+    [3, 8],
+    [1, 22],
+  ] as const) {
+    const { stderr, written } = await submitTooMuch(count, mib)
+    assert.equal(written.length, count - 1)
+    assert.doesNotMatch(stderr, /3 attempts/)
+  }
 })

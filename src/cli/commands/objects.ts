@@ -34,9 +34,10 @@ export async function put(context: Context, args: Arguments): Promise<number> {
     const found = await ingest(sink, path, { leaveOut })
     for (const text of upload.leftOut) note(text)
     await upload.send(client)
+    await announceEntry(client, found)
+    await upload.checkComplete(client)
     return found
   }, note)
-  await announceEntry(client, entry)
   if (args.flag('json')) await printJson(context.stdout, describe(entry))
   else await context.stdout.write(`${entryCid(entry)}\n`)
   return 0

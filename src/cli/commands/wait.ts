@@ -27,13 +27,15 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
     context.leave(EXIT_INTERRUPTED)
   })
   using notice = new OutputDownloadNotifier(context.clock, progress)
-  const ended =
-    first === undefined || out === undefined ? first : await fetchOrRebuildOutputs(following, first)
-  if (ended === undefined) {
+  const fetched =
+    first &&
+    (out === undefined ? { request: first } : await fetchOrRebuildOutputs(following, first))
+  if (fetched === undefined) {
     progress.finish(undefined)
     return EXIT.ok
   }
-  const exit = await writeRequestResult(following, args, ended, {
+  const ended = fetched.request
+  const exit = await writeRequestResult(following, args, fetched, {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
   })

@@ -1,12 +1,14 @@
 /** Follows a request to its end: shows its progress, downloads its outputs and determines the exit code. */
 import { resolve } from 'node:path'
 import {
+  Digests,
   FetchBlobsResponse,
   FETCHED_ENTRIES_MAX,
   RequestView as RequestViewSchema,
   type RequestView,
 } from '../../wire/api/api.ts'
-import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, isDiskFull, MeshError } from '../../base/errors.ts'
+import { blobOf } from '../../wire/core/tree.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { entryCid } from '../../client/api/entry-cid.ts'
@@ -38,26 +40,38 @@ export interface FollowContext {
   readonly progress: Progress
 }
 
-/**
- * Makes the daemon fetch the outputs, and requests a rebuild of lost ones. Returns undefined if the user detaches.
- * Throws MESH0501 if outputs stay lost.
- */
+export interface FetchedRequest {
+  readonly request: RequestView
+  /** Why the daemon has not fetched all outputs. They are then downloaded one by one, as far as they exist. */
+  readonly problem?: MeshError
+}
+
+/** Makes the daemon fetch the outputs, and requests a rebuild of lost ones. Returns undefined if the user detaches. */
 export async function fetchOrRebuildOutputs(
   following: FollowContext,
   ended: RequestView,
-): Promise<RequestView | undefined> {
+): Promise<FetchedRequest | undefined> {
   const { client, progress } = following
   let request = ended
   for (let tries = 0; request.state !== 'cancelled'; tries++) {
-    const lost = await lostOutputs(client, request.outputs)
+    let lost: readonly string[]
+    try {
+      lost = await lostOutputs(client, request.outputs)
+    } catch (error) {
+      if (!(error instanceof MeshError) || error.code !== 'MESH0503') throw error
+      const text = `the outputs do not fit into the store at once: ${error.message}`
+      const hints = ['raise the quota, free disk space, or ask for fewer outputs with -A']
+      return { request, problem: new MeshError('MESH0503', text, { hints, cause: error }) }
+    }
     if (lost.length === 0) break
-    if (tries === LOST_MAX)
-      throw new MeshError('MESH0501', `no node has the outputs of ${lost.join(', ')}`, {
-        hints: [
-          `see what became of them: mesh jobs ${request.id}`,
-          'all outputs of a request must fit into the stores at once; see mesh du, or ask for fewer with -A',
-        ],
-      })
+    if (tries === LOST_MAX) {
+      const hints = [
+        `see what became of them: mesh jobs ${request.id}`,
+        'all outputs of a request must fit into the stores at once; see mesh du, or ask for fewer with -A',
+      ]
+      const text = `no node has the outputs of ${lost.join(', ')}`
+      return { request, problem: new MeshError('MESH0501', text, { hints }) }
+    }
     for (const name of lost) {
       progress.notice(`no node has the outputs of ${name} any more; it is built again`)
       try {
@@ -75,7 +89,7 @@ export async function fetchOrRebuildOutputs(
     if (again === undefined) return undefined
     request = again
   }
-  return request
+  return { request }
 }
 
 /** Returns the names of the derivations whose outputs no node has. */
@@ -147,11 +161,14 @@ export async function followWithProgress(
   }
 }
 
-/** Writes the outputs where `out` is given, prints the result, and returns the exit code. */
+/**
+ * Writes the outputs where `out` is given, prints the result, and returns the exit code. Throws MESH0501 or MESH0503 if
+ * some outputs cannot be downloaded, after it has written the others.
+ */
 export async function writeRequestResult(
   { client, context, progress }: FollowContext,
   args: Arguments,
-  ended: RequestView,
+  { request: ended, problem }: FetchedRequest,
   {
     out,
     read = client.blob,
@@ -167,8 +184,19 @@ export async function writeRequestResult(
   const places = await Promise.all(
     (isWritten ? namedOutputsOf(ended.outputs) : []).map((place) => placed(place, read)),
   )
-  const { removed = [], stale = [] } =
-    out === undefined ? {} : await updateOutputs({ client, context, read }, ended, out, places)
+  const {
+    removed = [],
+    stale = [],
+    skipped = [],
+  } = out === undefined
+    ? {}
+    : await updateOutputs({ client, context, read, problem }, ended, out, places)
+  if (problem !== undefined && skipped.length > 0) {
+    progress.finish(undefined)
+    const { code, message, hints } = problem
+    const written = `${out} has ${places.length - skipped.length} of ${places.length} outputs, and lacks ${formatTruncatedList(skipped)}`
+    throw new MeshError(code, `${message}; ${written}`, { hints: [...hints], cause: problem })
+  }
   const differences = await diffUnreproducibleOutputs(client, ended.failures)
   progress.finish(ended)
   const { style } = context.stderr
@@ -215,21 +243,57 @@ export async function writeRequestResult(
  * output removes nothing, so that the last result stays whole.
  */
 async function updateOutputs(
-  { client, context, read }: Omit<FollowContext, 'progress'> & { readonly read: ReadBlob },
+  {
+    client,
+    context,
+    read,
+    problem,
+  }: Omit<FollowContext, 'progress'> & {
+    readonly read: ReadBlob
+    readonly problem: MeshError | undefined
+  },
   ended: RequestView,
   out: string,
   places: readonly NamedOutput[],
-): Promise<{ readonly removed: string[]; readonly stale: string[] }> {
+): Promise<{ readonly removed: string[]; readonly stale: string[]; readonly skipped: string[] }> {
   const directory = resolve(context.cwd, out)
   const earlier = await findStaleOutputs(directory, places)
-  if (places.length === 0) return { removed: [], stale: earlier }
+  if (places.length === 0) return { removed: [], stale: earlier, skipped: [] }
   const { unbuilt = {} } = earlier.length === 0 ? ended : await withUnbuilt(client, ended)
   const names = Object.entries(unbuilt).flatMap(([derivation, outputs]) =>
     outputs.map((output) => outputFileName(derivation, output)),
   )
   const { clock, random } = context
-  const removed = await writeOutputDirectory({ clock, read, random }, directory, places, names)
-  return { removed, stale: [...new Set(earlier).difference(new Set(removed))] }
+  const skipped: string[] = []
+  const skips = (name: string, error: unknown): boolean => {
+    // A full disk on this machine has the same code as a full store.
+    const isLocal = error instanceof Error && isDiskFull(error.cause)
+    if (problem === undefined || isLocal || !hasCode(error, 'MESH0501', 'MESH0503')) return false
+    skipped.push(name)
+    return true
+  }
+  const ordered = problem === undefined ? places : await storedFirst(client, places)
+  const removed = await writeOutputDirectory(
+    { clock, read, random, skips },
+    directory,
+    ordered,
+    names,
+  )
+  return { removed, stale: [...new Set(earlier).difference(new Set(removed))], skipped }
+}
+
+/** Puts the outputs that the daemon has before those that it must fetch, which may evict them. */
+async function storedFirst(client: Client, places: readonly NamedOutput[]): Promise<NamedOutput[]> {
+  const missing = new Set<string | undefined>()
+  for (let at = 0; at < places.length; at += FETCHED_ENTRIES_MAX) {
+    const body = places
+      .slice(at, at + FETCHED_ENTRIES_MAX)
+      .flatMap(({ entry }) => blobOf(entry) ?? [])
+    for (const digest of await client.call('POST /api/blobs/missing', Digests, { body }))
+      missing.add(digest)
+  }
+  const rankOf = ({ entry }: NamedOutput): number => Number(missing.has(blobOf(entry)?.digest))
+  return places.toSorted((a, b) => rankOf(a) - rankOf(b))
 }
 
 /** Returns the output of `mesh submit --json`, which is a public interface. */

@@ -94,6 +94,14 @@ export async function checkOutputDirectory(
     throw refused(join(directory, foreign), 'was not written by mesh submit')
 }
 
+interface OutputWriterDeps {
+  readonly clock: Clock
+  readonly read: ReadBlob
+  readonly random: Random
+  /** Decides whether to go on without an output whose download has failed. It then counts as unbuilt. */
+  readonly skips?: (name: string, error: unknown) => boolean
+}
+
 /**
  * Materializes the outputs under temporary names and renames them into place, skipping unchanged outputs. After a crash
  * at any point, the next submit can still replace the files. A lock serializes concurrent submits.
@@ -101,11 +109,7 @@ export async function checkOutputDirectory(
  * Removes the earlier versions of the outputs `unbuilt`, unless the user has changed them, and returns their names.
  */
 export async function writeOutputDirectory(
-  {
-    clock,
-    read,
-    random,
-  }: { readonly clock: Clock; readonly read: ReadBlob; readonly random: Random },
+  { clock, read, random, skips }: OutputWriterDeps,
   directory: string,
   places: readonly NamedOutput[],
   unbuilt: readonly string[] = [],
@@ -129,18 +133,25 @@ export async function writeOutputDirectory(
     readonly name: string
     readonly entry: Entry
   }[] = []
+  const absent = [...unbuilt]
   try {
     for (const { name, entry } of places) {
       const path = join(directory, name)
       const before = await readPlace(path, written.get(name))
       if (before !== undefined && sameEntry(before, entry)) continue
       const beside = temporary()
-      await materialize(read, entry, beside)
+      try {
+        await materialize(read, entry, beside)
+      } catch (error) {
+        if (skips?.(name, error) !== true) throw error
+        absent.push(name)
+        continue
+      }
       swaps.push({ path, beside, name, entry })
       written.set(name, before === undefined ? [entry] : [before, entry])
     }
     const removed: string[] = []
-    for (const name of unbuilt) {
+    for (const name of absent) {
       const path = join(directory, name)
       if (!(await isAsWritten(path, written.get(name)))) continue
       const aside = temporary()

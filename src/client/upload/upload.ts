@@ -112,7 +112,7 @@ export class Upload {
       await uploadBatches(client, small)
       sentBytes += bytes
     }
-    if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.#checkComplete(client)
+    if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.checkComplete(client)
   }
 
   async *#missingAt(client: Client): AsyncGenerator<readonly Digest[]> {
@@ -123,8 +123,8 @@ export class Upload {
     }
   }
 
-  /** Throws MESH0503 if the store has evicted the first blobs to make room for the last. */
-  async #checkComplete(client: Client): Promise<void> {
+  /** Throws MESH0503 if the store has evicted some of the blobs. */
+  async checkComplete(client: Client): Promise<void> {
     const { length } = (await Array.fromAsync(this.#missingAt(client))).flat()
     if (length === 0) return
     const totalBytes = this.blobs.reduce((sum, { ref }) => sum + ref.size, 0)
@@ -138,7 +138,7 @@ export class Upload {
 
 /**
  * Announces an entry so that other nodes can find it by CID; by default only large files are announced. Does nothing on
- * an older daemon that lacks this endpoint.
+ * an older daemon that lacks this endpoint. The daemon first finishes the eviction that the upload has caused.
  */
 export async function announceEntry(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)

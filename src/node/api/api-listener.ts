@@ -300,8 +300,15 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     obtain,
     peekCache: async (name, keys) => (await parts.caches.get()).peek(name, keys),
     follow: (digest, download) => blobs.follow(digest, download),
-    obtainAll: (entries, signal) => blobs.obtainAll(entries, signal),
+    async obtainAll(entries, signal) {
+      const blobEntries = entries.filter((entry) => entry.kind !== 'symlink')
+      // The last entries must not evict the first, of which this node may have the only copy.
+      using _ = store.leases.use(blobEntries)
+      store.touch(blobEntries)
+      await blobs.obtainAll(entries, signal)
+    },
     async announceBlobs(refs) {
+      await store.settleUpload()
       const missing = new Set((await store.missing(refs)).map(({ digest }) => digest))
       const here = refs.filter(({ digest }) => !missing.has(digest))
       await blobs.index.announcer.publish(here)

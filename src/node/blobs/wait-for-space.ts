@@ -7,14 +7,33 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 const WAIT_MS = 60_000
 const LOOK_MS = 1_000
 
+interface SpaceWaitDeps {
+  readonly clock: Clock
+  readonly store: Pick<FsBlobStore, 'reserveMoved' | 'space'>
+}
+
+/** Returns `waitForStoreSpace` for a worker. A wait ends early once `waitersMax` builds wait, and so none can free space. */
+export function storeSpaceWait(
+  deps: SpaceWaitDeps,
+  waitersMax: () => number,
+): (sizeBytes: number, signal: AbortSignal) => Promise<void> {
+  let count = 0
+  return async (sizeBytes, signal) => {
+    count++
+    try {
+      await waitForStoreSpace(deps, sizeBytes, signal, () => count < waitersMax())
+    } finally {
+      count--
+    }
+  }
+}
+
 /** Resolves when `sizeBytes` fit into the store; also when they never will, or after 60 s: storing the outputs then reports the reason. */
 export async function waitForStoreSpace(
-  {
-    clock,
-    store,
-  }: { readonly clock: Clock; readonly store: Pick<FsBlobStore, 'reserveMoved' | 'space'> },
+  { clock, store }: SpaceWaitDeps,
   sizeBytes: number,
   signal: AbortSignal,
+  mayEnd = (): boolean => true,
 ): Promise<void> {
   const giveUpAtMs = clock.nowMs() + WAIT_MS
   for (;;) {
@@ -25,7 +44,7 @@ export async function waitForStoreSpace(
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0503') throw error
       const { quotaBytes = Infinity } = store.space()
-      if (sizeBytes > quotaBytes || clock.nowMs() >= giveUpAtMs) return
+      if (sizeBytes > quotaBytes || !mayEnd() || clock.nowMs() >= giveUpAtMs) return
     }
     await sleep(clock, LOOK_MS, signal)
   }

@@ -44,6 +44,8 @@ export interface Config
   readonly roles: readonly Role[]
   /** Set if joining, and not a setting, opened the HTTP port. It then shows metrics only to members. */
   readonly isHttpForMembers?: boolean
+  /** Set for the node of `--standalone`. Its default quota applies only when it stops. */
+  readonly privateNode?: { readonly hasDefaultQuota: boolean }
   /** This machine's proxy environment variables. */
   readonly proxies: Readonly<Record<string, string>>
   /** How much of the CPUs and memory builds may use, and when. */

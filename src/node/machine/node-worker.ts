@@ -37,7 +37,7 @@ import type {
   SyncMessage,
 } from '../../wire/work/work-messages.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
-import { waitForStoreSpace } from '../blobs/wait-for-space.ts'
+import { storeSpaceWait } from '../blobs/wait-for-space.ts'
 import type { Config } from '../config/config.ts'
 import { DeclaredImages } from './declared-images.ts'
 import { HostToolDigests } from './hashed-tools.ts'
@@ -196,6 +196,10 @@ export class NodeWorker implements AsyncDisposable {
       },
       config.images,
     )
+    // On a private node, only the end of another build frees space.
+    const spaceWait = storeSpaceWait({ clock, store }, (): number =>
+      config.privateNode === undefined ? Infinity : this.builds.running.length,
+    )
     this.builds = new Worker(
       {
         records,
@@ -215,7 +219,7 @@ export class NodeWorker implements AsyncDisposable {
         credentials,
         space: () => store.space(),
         admitBuild: (diskBytes) => store.admitBuild(diskBytes),
-        untilRoom: (sizeBytes, signal) => waitForStoreSpace({ clock, store }, sizeBytes, signal),
+        untilRoom: spaceWait,
         speed: () => this.#speed ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
         hasUserland: (userland) => this.environments.some((own) => includes(own, userland)),

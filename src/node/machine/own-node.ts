@@ -71,6 +71,7 @@ export class LocalWorkerLink {
       ackSeq: this.#ackSeq,
       state: isFull ? 'full' : worker?.isDraining === true ? 'draining' : 'ready',
       ...(room.isStuck ? { isStuck: true } : {}),
+      ...(room.isOverQuota && { isOverQuota: true }),
       note: isFull ? room.note : (worker?.note ?? ''),
       ...(worker?.report ?? NO_WORKER),
       ...(facts === undefined ? {} : { facts }),

@@ -14,6 +14,8 @@ export interface StoreSpaceProblem {
 export interface StoreSpaceStatus {
   readonly state: 'ok' | 'full'
   readonly isStuck: boolean
+  /** Set if the limit is the quota, and not the disk. */
+  readonly isOverQuota?: true
   /** Why the store is full; empty otherwise. */
   readonly note: string
 }
@@ -84,6 +86,7 @@ function roomOf(
   return {
     state,
     isStuck,
+    ...(space.shortage === 'quota' && { isOverQuota: true }),
     note: `${facts}${why}`.slice(0, 1024).toWellFormed(),
   }
 }

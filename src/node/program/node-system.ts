@@ -26,6 +26,8 @@ export interface Daemon {
   readonly failed?: Promise<unknown>
   /** The unfinished requests that this node coordinates. Absent for a root that is elected. */
   readonly requests?: ActiveRequests
+  /** Evicts down to the default quota of a private node. Absent for a root that is elected. */
+  readonly trimStore?: () => Promise<void>
   /** Applies the settings that can change at run time, and probes the machine again. */
   reload(config: Config): Promise<void>
   /** Stops accepting work and waits for running builds, or until `signal` aborts. */

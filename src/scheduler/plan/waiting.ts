@@ -4,6 +4,7 @@ import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
+import { FullWorkers } from '../work/lack-of-space.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import { waitLimitOf, type JobClassQueues } from '../queue/queue.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
@@ -61,10 +62,12 @@ export class WaitingJobs {
   readonly #abandoned = new DeadlineQueue<Job>()
   /** Jobs that no known node can ever run, with the time when they fail. */
   readonly #hopeless = new DeadlineQueue<Job>()
+  readonly #fullWorkers: FullWorkers
 
   constructor(context: SchedulerContext, parts: Parts) {
     this.#context = context
     this.#parts = parts
+    this.#fullWorkers = new FullWorkers(context, parts.requests)
   }
 
   get nextDeadlineMs(): number {
@@ -87,6 +90,7 @@ export class WaitingJobs {
     const { queues } = this.#parts
     queues.sweep()
     for (const job of queues.takeOverdue(eventTime.nowMs)) this.#giveUp(job)
+    this.#fullWorkers.sweep()
   }
 
   /** Fails those of the job's waiters whose wait limit has expired. */

@@ -41,6 +41,7 @@ export interface NodeEntry {
     readonly state: 'ready' | 'draining' | 'full'
     readonly note: string
     readonly isLeaving?: boolean | undefined
+    readonly isOverQuota?: boolean | undefined
   }
   /** Whether the node's disk is full of blobs that are still needed, so that an operator must free space. */
   isStuck: boolean

@@ -5,6 +5,7 @@ import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
+import { hasNoOtherPlace, isImpatient } from './lack-of-space.ts'
 import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { NodeResourceTracker } from '../nodes/occupancy.ts'
@@ -82,7 +83,7 @@ export class AttemptFinisher {
       this.#parts.resourceTracker.release(node, attempt)
       this.#context.tell(node)
     }
-    if (state === 'lost') this.#retry(job, error ?? '', cause)
+    if (state === 'lost') this.#retry(job, error ?? '', cause, finished?.outcome)
   }
 
   /** Ends an attempt that no node runs any more, without counting a failure: the job is granted again. */
@@ -100,13 +101,23 @@ export class AttemptFinisher {
   }
 
   /** Queues the job again after a failure of the infrastructure, or fails it after too many. */
-  #retry(job: Job, error: string, cause: AttemptLossCause | undefined): void {
+  #retry(
+    job: Job,
+    error: string,
+    cause: AttemptLossCause | undefined,
+    outcome: FinishedAttempt['outcome'] | undefined,
+  ): void {
     if (job.phase === 'closed' || job.attempts.some(isAttemptLive)) return
     if (this.#parts.poison.stop(job)) return
     const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
+    const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
+    const lacksSpace = code === 'MESH0503' && hasNoOtherPlace(this.#context, job)
     for (const step of [...job.waiters]) {
-      if (job.infraFailures <= step.derivation.run.retries) continue
-      const tried = `${job.infraFailures} attempts failed, the last one: ${error}`
+      const isHopeless = lacksSpace && (isTooLarge || isImpatient(step.request))
+      if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue
+      const tried = isHopeless
+        ? error
+        : `${job.infraFailures} attempts failed, the last one: ${error}`
       this.#parts.requests.fail(
         step,
         failureOf(step, code, `${step.derivation.name} could not be run: ${tried}`),

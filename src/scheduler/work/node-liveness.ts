@@ -231,7 +231,8 @@ export class NodeLiveness {
     node.heardSeq = message.ackSeq
     node.lastSyncMs = nowMs
     node.lastSeenWall = this.#context.eventTime.wallMs
-    node.told = { state: message.state, note: message.note, isLeaving: message.isLeaving }
+    const { note, isLeaving, isOverQuota } = message
+    node.told = { state: message.state, note, isLeaving, isOverQuota }
     node.isStuck = message.isStuck === true
     if (!sameEnvironments(node.environments, message.environments)) {
       node.environments = message.environments

@@ -200,7 +200,7 @@ type Core = Pick<
 
 async function openRetention(
   { clock, log, tasks, measureDisk }: PartDeps,
-  { quotaBytes, floorBytes, floorShare, recentMs }: StoreOptions,
+  { quotaBytes, isQuotaDeferred, floorBytes, floorShare, recentMs }: StoreOptions,
   { layout, index, files, executables, trash, useClock }: Core,
 ): Promise<
   Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'collector' | 'spaceManager'>
@@ -227,7 +227,7 @@ async function openRetention(
     bytes: index.stats().bytes + executables.stats().bytes + partials.unreservedBytes,
   })
   await partials.measure()
-  const limits = { quotaBytes, floorBytes, floorShare }
+  const limits = { quotaBytes, isQuotaDeferred, floorBytes, floorShare }
   const meter = new SpaceMeter(
     { clock, measure, measureUnfinished, stored, needed: () => needs.totals },
     limits,

@@ -16,7 +16,7 @@ import type { BlobLeases } from './leases.ts'
 import { Listeners } from './listeners.ts'
 import type { NeededBlobs } from './needed-blobs.ts'
 import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
-import { planSpace, type SpaceLimit, type SpacePlan } from './space-plan.ts'
+import { planSpace, quotaOf, type SpaceLimit, type SpacePlan } from './space-plan.ts'
 
 /** Intervals between measurements of the disk: while idle, while space is short, and while builds write to it. */
 const CHECK_MS = { idle: 10_000, short: 5_000, building: 1_000 }
@@ -87,6 +87,7 @@ export class SpaceManager implements AsyncDisposable {
   #progress = Promise.withResolvers<void>()
   #removing: Promise<unknown> = Promise.resolve()
   #buildCount = 0
+  #hasAcceptedUpload = false
   #checkMs = CHECK_MS.idle
 
   constructor(deps: SpaceManagerDeps, options: { readonly where: string }) {
@@ -168,6 +169,33 @@ export class SpaceManager implements AsyncDisposable {
   wrote(bytes: number): void {
     this.#deps.meter.wrote(bytes)
     if (this.#isUrgent(this.#plan())) this.#task.wake()
+  }
+
+  /** Resolves once the eviction that an upload has caused is over, so that its client can see what has stayed. */
+  async settleUpload(): Promise<void> {
+    this.#hasAcceptedUpload = true
+    if (isAny(this.#plan().evictAnyAge)) await this.#ownPass({})
+  }
+
+  /** Applies a deferred quota. The blobs that were just used stay only if they may be an upload for the next command. */
+  async trim(): Promise<void> {
+    const { meter, needs, collector, emptyTrash } = this.#deps
+    const { signal } = this.#lifetime
+    const plan = (): SpacePlan =>
+      planSpace({ ...meter.facts(), limits: { ...meter.limits, isQuotaDeferred: false } })
+    if (meter.limits.isQuotaDeferred !== true) return
+    if (!isAny(plan().evict) && !isAny(needs.totals)) return
+    await this.#tell(this.preparation, undefined)
+    await this.#serialize(async () => {
+      using marks = await needs.mark(signal)
+      const { evict, optionalBytes } = plan()
+      if (!isAny(evict)) return
+      await marks.addOptional(optionalBytes)
+      const evictAnyAge = this.#hasAcceptedUpload ? { count: 0, bytes: 0 } : evict
+      const options = { onBatch: emptyTrash, signal }
+      const unusedMs = await collector.evictOldest({ evict, evictAnyAge }, marks, options)
+      if (unusedMs !== undefined) await this.#tell(this.eviction, unusedMs)
+    })
   }
 
   /** Frees space after a write hit a full disk, regardless of the estimates. */
@@ -317,9 +345,10 @@ export class SpaceManager implements AsyncDisposable {
 
   #fullError(sizeBytes: number): MeshError {
     const where = this.#where
-    const { usedBytes, reservedBytes, quotaBytes, freeBytes, freeableBytes } = this.space()
-    const quota = quotaBytes === undefined ? '' : ` of its quota of ${formatSize(quotaBytes)}`
-    const setting = quotaBytes === undefined ? '' : `; the quota is ${QUOTA_SETTING}`
+    const { usedBytes, reservedBytes, freeBytes, freeableBytes } = this.space()
+    const quotaBytes = quotaOf(this.#deps.meter.limits)
+    const quota = quotaBytes === Infinity ? '' : ` of its quota of ${formatSize(quotaBytes)}`
+    const setting = quotaBytes === Infinity ? '' : `; the quota is ${QUOTA_SETTING}`
     return new MeshError(
       'MESH0503',
       `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed${setting}`,

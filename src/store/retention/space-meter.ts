@@ -2,7 +2,7 @@
 import type { Clock } from '../../base/clock.ts'
 import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import type { StoreStats } from '../blob-store.ts'
-import { floorOf, type SpaceFacts, type SpaceLimits } from './space-plan.ts'
+import { floorOf, quotaOf, type SpaceFacts, type SpaceLimits } from './space-plan.ts'
 
 /** Btrfs and ZFS report deleted files as free space only after their next commit, which takes up to half this time. */
 const RELEASE_MS = 60_000
@@ -56,8 +56,7 @@ export class SpaceMeter {
 
   /** The size that the store could reach if it kept no disk space free. */
   get capacityBytes(): number {
-    const { quotaBytes = Infinity } = this.limits
-    return Math.min(quotaBytes, this.disk.freeBytes + this.#deps.stored().bytes)
+    return Math.min(quotaOf(this.limits), this.disk.freeBytes + this.#deps.stored().bytes)
   }
 
   facts(buildBytes = 0): SpaceFacts {

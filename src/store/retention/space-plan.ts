@@ -25,6 +25,8 @@ const FLOOR_INODES_MAX = 250_000
 export interface SpaceLimits {
   /** Maximum total size of blobs, executable copies and partial blobs. */
   readonly quotaBytes?: number | undefined
+  /** Whether the quota applies only in `SpaceManager.trim`, so that until then only the disk limits the store. */
+  readonly isQuotaDeferred?: boolean | undefined
   /** Disk space to keep free; by default the larger of 5% and 10 GiB, at most a quarter. */
   readonly floorBytes?: number | undefined
   /** Disk space to keep free, as a fraction of the disk. Overrides `floorBytes`. */
@@ -55,8 +57,8 @@ export interface SpacePlan {
   /** What to evict, least recently used first, until both amounts are reached. Input trees of the same age go too. */
   readonly evict: StoreStats
   /**
-   * The part of `evict` that may include blobs which were just used. It is smaller only on a nearly full disk, where
-   * the node's clients must still be able to upload and download.
+   * The part of `evict` that may include blobs which were just used, since clients must be able to use what they have
+   * uploaded. Such blobs may fill a quota until a write needs their space, and part of the disk's floor.
    */
   readonly evictAnyAge: StoreStats
   readonly cachedBytes: number
@@ -72,7 +74,7 @@ export interface SpacePlan {
 
 export function planSpace(facts: SpaceFacts): SpacePlan {
   const { limits, disk, stored, needed, reservedBytes, waitingBytes, buildBytes } = facts
-  const { quotaBytes = Infinity } = limits
+  const quotaBytes = quotaOf(limits)
   const floor = floorOf(limits, disk)
   const cachedBytes = Math.max(0, stored.bytes - needed.bytes)
   const cachedCount = Math.max(0, stored.count - needed.count)
@@ -90,9 +92,13 @@ export function planSpace(facts: SpaceFacts): SpacePlan {
   )
   const quotaRoom = available.quota - incomingBytes
   const diskLeft = available.disk - incomingBytes - buildBytes
-  const evictionFor = (roomOf: typeof roomAbove): StoreStats => ({
+  const quotaExcess = excessOver(quotaRoom, cachedBytes, {
+    startMax: Infinity,
+    stepMax: HEADROOM_BYTES_MAX,
+  })
+  const evictionFor = (forQuota: number, roomOf: typeof roomAbove): StoreStats => ({
     bytes: Math.max(
-      excessOver(quotaRoom, cachedBytes, { startMax: Infinity, stepMax: HEADROOM_BYTES_MAX }),
+      forQuota,
       excessOver(roomOf(floor.bytes, diskLeft), cachedBytes, { stepMax: HEADROOM_BYTES_MAX }),
       cachedBytes - Math.max(0, diskLeft),
     ),
@@ -107,8 +113,8 @@ export function planSpace(facts: SpaceFacts): SpacePlan {
   return {
     shortage,
     mustGiveWay: shortage !== undefined || waitingBytes.some((bytes) => bytes > writeBytesMax),
-    evict: evictionFor(roomAbove),
-    evictAnyAge: evictionFor(roomForFreshBlobs),
+    evict: evictionFor(quotaExcess, roomAbove),
+    evictAnyAge: evictionFor(cachedBytes > quotaRoom ? quotaExcess : 0, roomForFreshBlobs),
     cachedBytes,
     optionalBytes: shareOf(OPTIONAL_SHARE),
     writeBytesMax,
@@ -116,6 +122,9 @@ export function planSpace(facts: SpaceFacts): SpacePlan {
     spareBytes: Math.max(0, shareOf(1 - 3 * HEADROOM_SHARE) - cachedBytes),
   }
 }
+
+export const quotaOf = ({ quotaBytes = Infinity, isQuotaDeferred }: SpaceLimits): number =>
+  isQuotaDeferred === true ? Infinity : quotaBytes
 
 /** Returns the bytes and inodes to keep free. An operator who keeps no space free keeps no inodes free either. */
 export function floorOf(limits: SpaceLimits, { totalBytes, inodes }: DiskSpace): StoreStats {

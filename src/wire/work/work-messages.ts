@@ -398,6 +398,8 @@ const Sync = z.object({
   isLeaving: z.boolean().optional(),
   /** The disk is full of needed blobs that no store node accepts, so an operator must free space. */
   isStuck: z.boolean().optional(),
+  /** The node is full because of its quota, which no other program can have used up. Absent up to 0.5. */
+  isOverQuota: z.boolean().optional(),
   note: text(1024),
   environments: z.array(EnvironmentWire).max(64),
   capacity: Resources,

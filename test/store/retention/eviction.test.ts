@@ -15,9 +15,48 @@ test('eviction: ten times the quota passes within a second, and a working set of
   for (let round = 0; round < 50; round++) {
     assert.equal(lab.countOf(await lab.putMany(8)), 8)
     assert.deepEqual(await lab.store.missing(workingSet), [])
-    assert(lab.store.stats().count <= 36)
+    assert(lab.store.stats().count <= 40)
   }
   assert.deepEqual(states, [])
+})
+
+test('eviction: a new blob may fill the quota, until a write needs its space or it is old', async () => {
+  await using lab = await openStore({ quotaBytes: 20 * SIZE })
+  const first = await lab.put(19 * SIZE)
+  await lab.checked()
+  assert.deepEqual(await lab.has(first), [true])
+  const second = await lab.put(19 * SIZE)
+  await lab.checked()
+  assert.deepEqual(await lab.has(first, second), [false, true])
+  await lab.checked(HOUR_MS)
+  assert.deepEqual(await lab.has(second), [false])
+})
+
+test('eviction: an upload that cannot stay on the disk is gone before its client checks', async () => {
+  await using lab = await openStore({ floorBytes: 100 * SIZE })
+  lab.disk.availableBytes = 100 * SIZE
+  await lab.checked()
+  const upload = await lab.put(90 * SIZE)
+  await lab.store.settleUpload()
+  assert.equal(lab.countOf([upload]), 0)
+})
+
+test('eviction: a deferred quota limits no work, and bounds what stays afterwards', async () => {
+  await using lab = await openStore({ quotaBytes: 10 * SIZE, isQuotaDeferred: true })
+  const outputs = [await lab.put(11 * SIZE), ...(await lab.putMany(20))]
+  lab.store.leases.hold('root', outputs.map(fileOf), 2 * HOUR_MS)
+  await lab.checked(HOUR_MS)
+  assert.equal(lab.store.space().state, 'ok')
+  lab.store.leases.drop('root')
+  await lab.checked(HOUR_MS)
+  assert.equal(lab.countOf(outputs), 21)
+  const newest = await lab.putMany(12)
+  await lab.store.trim()
+  assert.deepEqual([lab.store.stats().count, lab.countOf(newest.slice(-8))], [8, 8])
+  const upload = await lab.put(11 * SIZE)
+  await lab.store.settleUpload()
+  await lab.store.trim()
+  assert.equal(lab.countOf([upload]), 1)
 })
 
 test('eviction: the newest blobs stay although pins take most of the quota', async () => {
@@ -53,7 +92,7 @@ test('eviction: outputs stay that are acknowledged after the coordinator has sen
   const output = await lab.put()
   const held = lab.store.leases.use([fileOf(output)])
   lab.store.beforeEviction(async () => held[Symbol.dispose]())
-  assert.equal(lab.countOf(await lab.putMany(9)), 7)
+  assert.equal(lab.countOf(await lab.putMany(10)), 8)
   assert.equal(lab.countOf([output]), 1)
 })
 
@@ -66,7 +105,7 @@ test('eviction: optional leases keep their newest blobs within a tenth of the ro
     HOUR_MS,
   )
   await lab.putMany(80)
-  assert.deepEqual([lab.countOf(results), lab.countOf(results.slice(-4))], [4, 4])
+  assert.deepEqual([lab.countOf(results), lab.countOf(results.slice(-4))], [3, 3])
   assert.equal(lab.store.space().state, 'ok')
 })
 

@@ -14,7 +14,7 @@ import { runDaemon } from './run-daemon.ts'
 /** The user's variables apply to these sections. The others could open a port, or connect the node to a mesh. */
 const OPEN_SECTIONS: ReadonlySet<string> = new Set(['worker', 'store', 'nix', 'registries', 'log'])
 const FIXED_FLAGS = ['--listen=none', '--http=none', '--config=/dev/null', '--drain-deadline=2s']
-/** The store is in the user's cache directory, where nobody expects it to fill the disk. */
+/** Bounds what stays in the user's cache directory. Running commands may use more, as far as the disk has room. */
 const DEFAULT_QUOTA = '10GiB'
 
 const HELP = [
@@ -66,12 +66,17 @@ function stoppingWhenUnused(system: ProcessServices): ProcessServices {
   const unused = Promise.withResolvers<void>()
   const started = system.readInput(0).catch(() => undefined)
   const startDaemon: StartDaemon = async (deps, config) => {
-    const daemon = await (await system.loadDaemon()).startDaemon(deps, config)
-    const { requests, ready } = daemon
+    const privateNode = { hasDefaultQuota: !system.env['MESH_QUOTA'] }
+    const daemon = await (await system.loadDaemon()).startDaemon(deps, { ...config, privateNode })
+    const { requests, ready, trimStore } = daemon
+    const onUnused = (): void =>
+      void Promise.resolve(trimStore?.())
+        .catch((error: unknown) => deps.log.warn({ err: error }, 'the cache was not trimmed'))
+        .then(unused.resolve)
     if (requests === undefined) throw new Error('the private node is not its own coordinator')
     await acceptHolds(
       { ...deps, requests, pid: system.pid },
-      { path: join(dirname(ready.socket), HOLD_SOCKET_FILE), started, onUnused: unused.resolve },
+      { path: join(dirname(ready.socket), HOLD_SOCKET_FILE), started, onUnused },
     )
     return daemon
   }

@@ -1,0 +1,89 @@
+/** Recognizes requests that cannot fit into the workers' stores, so that they fail rather than wait or build again. */
+import { isStore } from '../nodes/stores.ts'
+import {
+  failureOf,
+  holdOf,
+  isAttemptLive,
+  type Job,
+  type Request,
+  type Step,
+} from '../state/model.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
+import type { RequestFinisher } from './requests.ts'
+
+/** A full node needs up to this time to notice that some of its blobs are no longer needed. */
+export const FULL_GRACE_MS = 10_000
+
+/** Returns the workers if all are connected and idle, so that no job's end can free space. Relays hide their workers. */
+function idleWorkersOf({ nodes, isRecovering }: SchedulerContext): NodeEntry[] | undefined {
+  const workers: NodeEntry[] = []
+  for (const node of nodes.values()) {
+    if (node.bundle !== undefined || node.away !== undefined) return undefined
+    if (node.environments.length === 0) continue
+    if (!node.connected || node.attempts.values().some(isAttemptLive)) return undefined
+    workers.push(node)
+  }
+  return isRecovering || workers.length === 0 ? undefined : workers
+}
+
+/** Whether a job that has lacked space would lack it again: it has failed on every worker, and nothing else runs. */
+export const hasNoOtherPlace = (context: SchedulerContext, { avoid }: Job): boolean =>
+  idleWorkersOf(context)?.every(({ peerId }) => avoid.has(peerId)) === true
+
+/** Whether the request is a graph that does not wait for new nodes, as under `--standalone`. */
+export const isImpatient = ({ wire, inParts }: Request): boolean =>
+  wire.noWait && inParts === undefined
+
+const isWaiting = ({ phase, job }: Step): boolean =>
+  phase === 'open' && job?.phase === 'waiting' && holdOf(job) === undefined
+
+/** Whether a graph without a wait limit of its own has outputs that the nodes must keep until it ends. */
+const holdsSpace = ({ wire, inParts, steps }: Request): boolean =>
+  inParts === undefined &&
+  wire.waitLimitMs === undefined &&
+  steps.values().some(({ job }) => job?.attempts.some(({ state }) => state === 'done') === true)
+
+/** Ends the deadlock in which requests wait for workers that are full of those requests' own outputs. */
+export class FullWorkers {
+  readonly #context: SchedulerContext
+  readonly #requests: RequestFinisher
+  #full: { readonly request: Request; readonly sinceMs: number } | undefined
+
+  constructor(context: SchedulerContext, requests: RequestFinisher) {
+    this.#context = context
+    this.#requests = requests
+  }
+
+  /** Fails only the newest such request, since its space may suffice for the others. */
+  sweep(): void {
+    const { nowMs } = this.#context.eventTime
+    const workers = idleWorkersOf(this.#context) ?? []
+    const request = this.#blockedBy(workers)
+    if (request !== this.#full?.request) this.#full = request && { request, sinceMs: nowMs }
+    if (this.#full === undefined || nowMs - this.#full.sinceMs < FULL_GRACE_MS) return
+    const steps = [...this.#full.request.steps.values()].filter(isWaiting)
+    this.#full = undefined
+    const [first] = workers
+    const limit = first?.told.isOverQuota === true ? '; the quota is store.quota or MESH_QUOTA' : ''
+    const why = `every worker is full; on ${first?.record.name}, ${first?.told.note}${limit}`
+    for (const step of steps) {
+      const text = `${step.derivation.name} could not be run: ${why}`
+      this.#requests.fail(step, failureOf(step, 'MESH0503', text))
+    }
+  }
+
+  #blockedBy(workers: readonly NodeEntry[]): Request | undefined {
+    // A worker without the role `store` first tries to move its blobs to a store node.
+    const staysFull = ({ told, record, isStuck }: NodeEntry): boolean =>
+      told.state === 'full' && (isStore(record) || isStuck)
+    if (workers.length === 0 || !workers.every(staysFull)) return undefined
+    // Other programs may free a disk, but not a quota.
+    const isOverQuota = workers.every(({ told }) => told.isOverQuota === true)
+    return [...this.#context.state.active].findLast(
+      (request) =>
+        (isImpatient(request) || (isOverQuota && holdsSpace(request))) &&
+        request.steps.values().some(isWaiting),
+    )
+  }
+}
