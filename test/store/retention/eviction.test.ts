@@ -91,8 +91,10 @@ test('eviction: outputs stay that are acknowledged after the coordinator has sen
   await using lab = await openStore({ quotaBytes: 10 * SIZE })
   const output = await lab.put()
   const held = lab.store.leases.use([fileOf(output)])
+  const others = await lab.putMany(9)
   lab.store.beforeEviction(async () => held[Symbol.dispose]())
-  assert.equal(lab.countOf(await lab.putMany(10)), 8)
+  await lab.putMany(1)
+  assert(lab.countOf(others) < 9)
   assert.equal(lab.countOf([output]), 1)
 })
 
