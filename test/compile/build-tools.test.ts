@@ -155,7 +155,7 @@ test('with: waf and dpkg-buildpackage get the job count in their own way', () =>
     ['parallel=2', 'parallel=2'],
   ]) {
     const { env } = withJobCount(['dpkg-buildpackage'], { DEB_BUILD_OPTIONS: given }, 9)
-    assert.deepEqual([env['DEB_BUILD_OPTIONS'], env['MAKEFLAGS']], [options, undefined])
+    assert.deepEqual([env['DEB_BUILD_OPTIONS'], env['MESH_MAKE_JOBS']], [options, undefined])
   }
   for (const [compiler, isBypassed] of [
     ['/usr/bin/gcc', true],

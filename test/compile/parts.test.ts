@@ -138,7 +138,13 @@ test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', 
 
 test("mesh with: the user's -j takes precedence", () => {
   assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 84, 128])
-  assert.equal(withJobCount(['make'], { MAKEFLAGS: '-k' }, 9).env['MAKEFLAGS'], '-k -j9')
-  assert.equal(withJobCount(['make'], { MAKEFLAGS: '-kj3' }, 9).env['MAKEFLAGS'], '-kj3')
+  const flagsOf = (words: string[], MAKEFLAGS: string, isBareMake = false) => {
+    const { env } = withJobCount(words, { MAKEFLAGS }, 9, { isBareMake })
+    return [env['MAKEFLAGS'], env['MESH_MAKE_JOBS']]
+  }
+  assert.deepEqual(flagsOf(['make'], '-k'), ['-k', '-j9'])
+  assert.deepEqual(flagsOf(['make'], '-kj3'), ['-kj3', undefined])
+  assert.deepEqual(flagsOf(['make', 'all'], '-k', true), ['-k -j9', undefined])
+  assert.deepEqual(flagsOf(['make', 'clean', 'all'], '-k', true), ['-k', undefined])
   assert.deepEqual(withJobCount(['ninja', '-j3'], {}, 9).words, ['ninja', '-j9', '-j3'])
 })
