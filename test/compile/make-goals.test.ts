@@ -17,6 +17,11 @@ debug install: all; @echo $@
 use.o:; @echo $@
 rebuild:; @$(MAKE) -s clean all
 cleared:; @MAKEFLAGS= $(MAKE) -s ordered
+unset:; @unset MAKEFLAGS MAKELEVEL; $(MAKE) -s ordered
+repeats:; @$(MAKE) $(MFLAGS) -s clean all
+repeats-above:; @$(MAKE) $(MFLAGS) -s rebuild
+repeats-both:; @$(MAKE) $(MFLAGS) -s both
+letters:; @echo $(foreach one,B e i k n q s t,$(findstring $(one),$(filter-out --%,$(MAKEFLAGS))))
 ordered: first all
 left:; @until rm right.done 2>/dev/null; do sleep 0.05; done
 right:; @touch right.done
@@ -60,6 +65,10 @@ for (const [bin, title, skip] of [
         ['make rebuild'],
         ['$REAL_MAKE rebuild'],
         ['make first cleared'],
+        ['make first unset'],
+        ['make repeats'],
+        ['make repeats-above'],
+        ['make first letters'],
         ['make -f serial.mk clean all'],
         ['make -f colons.mk clean all'],
         ['sh variants.sh'],
@@ -80,6 +89,7 @@ for (const [bin, title, skip] of [
         ['make both'],
         ['make below'],
         ['make own-count'],
+        ['make repeats-both'],
         ['make -j 2 left right'],
         ["sh -c 'MAKEFLAGS=-j97 make left right'"],
         ["sh -c '$REAL_MAKE -j2 left right'"],

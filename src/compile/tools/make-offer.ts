@@ -18,7 +18,7 @@ export const MAKE_OFFER_ENV = 'MESH_MAKE_JOBS'
 const ORDERED_ENV = 'MESH_ORDERED_GOALS'
 /** Keeps that variable far below the 128 KiB with which no program would start. */
 const ORDERED_GOALS_MAX = 100
-/** The value of MAKELEVEL in a make that no other make of this build has started. */
+/** The value of MAKELEVEL in a make that no other make of this build has started. Below a make, a `+` follows it. */
 const LEVEL_ENV = 'MESH_MAKE_LEVEL'
 /** A goal with one of these in its name probably deletes files. make-jobs.c has the same list. */
 const CLEAN_WORDS = ['clean', 'Clean', 'CLEAN', 'clear', 'clobber', 'mrproper', 'purge', 'spotless']

@@ -42,7 +42,7 @@ static int is_script(const char *path)
 static int prepare_make(const char *program, char **argv)
 {
 	struct make_arguments make = parse_make(argv);
-	set_make_jobs(&make);
+	set_make_jobs(&make, argv);
 	/* $(MAKE) must lead to the launcher, but a script does not get its own name to pass on. */
 	if (getenv("MESH_MAKE_JOBS") != NULL && is_script(program)) setenv("MAKE", argv[0], 0);
 	return make.directory;

@@ -5,14 +5,17 @@
 
 /* Keeps MESH_ORDERED_GOALS far below the 128 KiB with which no program would start. */
 #define ORDERED_GOALS_MAX 100
-/* This default stays in MAKEFLAGS, and so tells a sub-make whether a recipe has replaced them. */
-#define WITHHELD_MARK "--output-sync=none"
+/*
+ * This limit on the load stays in MAKEFLAGS, and so tells a sub-make whether a recipe has replaced them. It has none of
+ * the letters for which makefiles search there, such as the `n` of a dry run.
+ */
+#define WITHHELD_MARK "-l99999"
 
 struct make_arguments {
 	char **goals; /* each once */
 	int goal_count;
 	const char *jobs; /* the value of the last -j, or NULL */
-	int has_jobserver, has_output_sync;
+	int has_jobserver, has_load_limit;
 	int directory;
 };
 
@@ -56,7 +59,7 @@ static struct make_arguments parse_make(char **argv)
 		if (option == 'j') make.jobs = optarg != NULL ? optarg : next[strspn(next, "0123456789")] ? "" : argv[optind++];
 		if (option == 'l' && strchr("0123456789.", *next) != NULL) optind++;
 		make.has_jobserver |= option == 'A';
-		make.has_output_sync |= option == 'O';
+		make.has_load_limit |= option == 'l';
 	}
 	while (optind < count) add_operand(&make, argv[optind++]);
 	return make;
@@ -87,14 +90,19 @@ static void append_word(char **text, const char *word)
 	*text = both;
 }
 
+static int is_job_option(const char *word)
+{
+	return !strncmp(word, "-j", 2) || !strncmp(word, "--jobserver-", 12);
+}
+
 /* Puts `options` into MAKEFLAGS. Returns what they replace: the job count with its jobserver, or NULL. */
 static char *replace_jobs(char **flags, const char *options)
 {
 	char *kept = NULL, *replaced = NULL, **word = flags + 1;
 	append_word(&kept, options);
 	for (; *word != NULL && strcmp(*word, "--"); word++)
-		if (!strncmp(*word, "-j", 2) || !strncmp(*word, "--jobserver-", 12)) append_word(&replaced, *word);
-		else if (strcmp(*word, "-Onone")) append_word(&kept, *word);
+		if (is_job_option(*word)) append_word(&replaced, *word);
+		else if (strcmp(*word, WITHHELD_MARK)) append_word(&kept, *word);
 	for (; *word != NULL; word++) append_word(&kept, *word);
 	setenv("MAKEFLAGS", kept, 1);
 	return replaced;
@@ -135,7 +143,19 @@ static void withhold_jobs(const struct make_arguments *make, char **flags)
 	setenv("MESH_ORDERED_GOALS", goals, 1);
 }
 
-static void set_make_jobs(const struct make_arguments *make)
+/* `$(MAKE) $(MFLAGS)` repeats the inherited count and its jobserver, which is no choice of the project. */
+static void drop_repeated_jobs(char **argv, char **flags)
+{
+	char *inherited = NULL, **kept = argv + 1;
+	for (char **word = flags + 1; *word != NULL && strcmp(*word, "--"); word++)
+		if (is_job_option(*word)) append_word(&inherited, *word);
+	for (char **word = kept; *word != NULL; word++)
+		if (!has_word(inherited, *word)) *kept++ = *word;
+	*kept = NULL;
+}
+
+/* `make` describes `argv`, which may lose options. */
+static void set_make_jobs(struct make_arguments *make, char **argv)
 {
 	const char *offer = getenv("MESH_MAKE_JOBS"), *top = getenv("MESH_MAKE_LEVEL"), *level = getenv("MAKELEVEL");
 	if (offer == NULL || top == NULL || strncmp(offer, "-j", 2)) return;
@@ -143,11 +163,19 @@ static void set_make_jobs(const struct make_arguments *make)
 	struct make_arguments inherited = parse_make(flags), gnu = parse_make(flag_words_of("GNUMAKEFLAGS"));
 	int has_jobs = inherited.jobs != NULL || inherited.has_jobserver;
 	int is_ours = inherited.jobs != NULL && atoi(inherited.jobs) == atoi(offer + 2);
-	int is_outermost = !strcmp(top, level == NULL ? "0" : level);
-	int is_withheld = inherited.has_output_sync && getenv("MESH_ORDERED_GOALS") != NULL;
+	int is_outermost = atoi(top) == (level == NULL ? 0 : atoi(level)), is_below_make = strchr(top, '+') != NULL;
+	int is_withheld = inherited.has_load_limit && getenv("MESH_ORDERED_GOALS") != NULL;
+	if (is_ours && make->has_jobserver) {
+		drop_repeated_jobs(argv, flags);
+		make->jobs = parse_make(argv).jobs;
+	}
+	/* A recipe that clears MAKEFLAGS often clears MAKELEVEL too. */
+	char marked[16];
+	snprintf(marked, sizeof marked, "%d+", atoi(top));
+	setenv("MESH_MAKE_LEVEL", marked, 1);
+	int is_offered = has_jobs ? is_ours : is_withheld || (is_outermost && !is_below_make);
 	/* The user or the project has chosen a count, or has removed mesh's. That holds for all makes below. */
-	if (make->jobs != NULL || gnu.jobs != NULL || (has_jobs ? !is_ours : !is_outermost && !is_withheld))
-		unsetenv("MESH_MAKE_JOBS");
+	if (make->jobs != NULL || gnu.jobs != NULL || !is_offered) unsetenv("MESH_MAKE_JOBS");
 	else if (make->goal_count > 1 && (is_outermost || may_need_order(make))) withhold_jobs(make, flags);
 	else if (!has_jobs) replace_jobs(flags, offer);
 }
