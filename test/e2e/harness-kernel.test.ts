@@ -50,7 +50,7 @@ async function compare({ place, run }: Project, prefix = '') {
 }
 
 const NEEDS = {
-  skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'python3', 'setpriv'),
+  skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'python3', 'setpriv', 'unshare'),
   timeout: 600_000,
 }
 
@@ -225,6 +225,43 @@ set_tests_properties(own PROPERTIES ENVIRONMENT HOTKEY=F1)`,
       attribute: unusual('marked'),
       takes: 'it uses chown, which a sandbox denies or alters',
     })
+  })
+
+  await t.test('setuid programs, and mounts with their options', { skip }, async () => {
+    const project = await farm.newCmakeProject(
+      {
+        setuid: 'test "$(../id -u)" = 0',
+        starts: '../noexec/script',
+        copies: 'cp /bin/true ../noexec/copy; ../noexec/copy',
+        loads: 'LD_PRELOAD=../noexec/exits.so /bin/false',
+        creates: 'echo >../ro/scratch; rm ../ro/scratch',
+        overwrites: 'echo new >../ro/old',
+        probes: 'test -w ../ro',
+        crosses: 'mkdir c; echo >c/a; ln c/a ../other/b; rm -r c',
+        moves: 'mkdir m; echo >m/a; mv m/a ../moved; cat ../ro/old ../noexec/old >../other/new',
+      },
+      '',
+      {
+        ...allOf(['ro/old', 'noexec/old', 'other/old'], 'old\n'),
+        'noexec/script': '#!/bin/sh\n',
+        'exits.c': 'void _exit(int); __attribute__((constructor)) void f(void) { _exit(0); }',
+        'mounts.sh': `for one in ro noexec; do mount --bind -o $one $one $one; done
+          mount --bind other other; exec "$@"`,
+      },
+    )
+    await succeeds(
+      project.place,
+      `cp /usr/bin/id id; chown ${NOBODY} id; chmod u+s id
+      gcc -shared -fPIC exits.c -o noexec/exits.so; chmod 644 noexec/exits.so`,
+    )
+    const { places, failed, decisions } = await compare(project, 'unshare -m sh -e mounts.sh')
+    const { moves, ...others } = places
+    assert.equal(moves, 'remote', decisions)
+    assert.deepEqual(failed, Object.keys(others).toSorted())
+    assert.equal(
+      others['setuid'],
+      'it uses a setuid or setgid program, which a sandbox denies or alters',
+    )
   })
 
   await t.test('an ordinary user gets no more permissions on a worker', { skip }, async () => {

@@ -40,6 +40,8 @@ export interface Observation {
   readonly plain: ReadonlySet<string>
   /** The entries of the system at which a lookup has failed, and which this machine seems to have. */
   readonly unsent: ReadonlySet<string>
+  /** The directories between which it has moved or linked a file. */
+  readonly moved: ReadonlySet<string>
   readonly hasListedVariables: boolean
   readonly outputs: ReadonlyMap<string, Output>
   /** Why the observer has ended the test, or has no verdict. */
@@ -101,6 +103,7 @@ export function parseObservation(trace: Buffer): Observation {
     ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
     ...{ overwritten: pathsOf('o'), readable: pathsOf('r'), writable: pathsOf('p') },
     ...{ plain: pathsOf('a'), unsent: pathsOf('u'), hasListedVariables: lines.has('E') },
+    moved: pathsOf('m'),
     ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
     doubt: doubt === undefined ? undefined : { what: doubt, detail },
     end:

@@ -7,6 +7,7 @@ import { accessSync, constants, lstatSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { findItem, statusOf, type View } from './inputs/layer.ts'
+import { findOtherMount, librariesBelowNoexec } from './mounts.ts'
 import type { Observation } from './observation.ts'
 
 const { R_OK, W_OK, X_OK, S_IWUSR } = constants
@@ -25,10 +26,13 @@ export function findPermissionFault(
   const denied =
     findDeniedUse(view, observation) ?? parents.find((path) => !isPermitted(path, W_OK | X_OK))
   if (denied !== undefined) return `it uses ${denied}, for which you lack a permission`
+  const mount = findOtherMount(observation)
+  if (mount !== undefined) return `it moves or links a file between ${mount} and another mount`
+  const libraries = librariesBelowNoexec(view, observation)
   const unusual =
     changed.find((path) => !isUsual(path)) ??
     parents.find((path) => (statusOf(path)?.mode ?? 0) & SET_GROUP_ID) ??
-    findWithAttributes([...changed, ...parents, ...observation.plain], observer)
+    findWithAttributes([...changed, ...parents, ...observation.plain, ...libraries], observer)
   return unusual && `it uses ${unusual}, whose owner or attributes a sandbox cannot repeat`
 }
 

@@ -189,6 +189,22 @@ static void enter_open(pid_t pid, struct place *place, int flags)
 	note_write(pid, place);
 }
 
+/* Finds the nearest directory above an entry that the test has not made. */
+static void find_old_parent(const struct place *place, char *parent)
+{
+	strcpy(parent, place->path);
+	do drop_last_name(parent);
+	while ((uses_of(parent) & FRESH) || is_in_fresh_directory(parent));
+}
+
+static void note_move(const struct place *from, const struct place *to)
+{
+	static char parents[2][sizeof from->path];
+	find_old_parent(from, parents[0]);
+	find_old_parent(to, parents[1]);
+	if (strcmp(parents[0], parents[1])) note(parents[0], MOVED), note(parents[1], MOVED);
+}
+
 /* Returns whether the target becomes a directory with only the test's own files. */
 static int enter_move(pid_t pid, enum action action, struct place *from, struct place *to)
 {
@@ -202,6 +218,7 @@ static int enter_move(pid_t pid, enum action action, struct place *from, struct 
 					 : action == LINK && !is_own(from))
 		doubt("call", action == LINK ? "a new link to a file of the project" : "a move of a directory of the project");
 	require(from, 1);
+	if (to->kind <= ABSENT) note_move(from, to);
 	note_write(pid, from);
 	if (to->kind == EXISTS && S_ISDIR(to->status.st_mode)) note(to->path, LISTED);
 	note_write(pid, to);

@@ -23,9 +23,11 @@ enum use {
 	PLAIN = 512,
 	/* The client's machine seems to have this entry, at which a lookup has failed. */
 	UNSENT = 1024,
-	FRESH = 2048
+	/* A file was moved or linked between this directory and another, which fails across mounts. */
+	MOVED = 2048,
+	FRESH = 4096
 };
-#define USE_LETTERS "+-wdxsorpau"
+#define USE_LETTERS "+-wdxsorpaum"
 
 /* A job that has missed a file of the client goes on for this time, and may find more that it lacks. */
 #define UNSENT_GRACE_MS 1000
