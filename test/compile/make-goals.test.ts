@@ -21,6 +21,7 @@ unset:; @unset MAKEFLAGS MAKELEVEL; $(MAKE) -s ordered
 repeats:; @$(MAKE) $(MFLAGS) -s clean all
 repeats-above:; @$(MAKE) $(MFLAGS) -s rebuild
 repeats-both:; @$(MAKE) $(MFLAGS) -s both
+assigns:; @$(MAKE) MAKEFLAGS="$(MAKEFLAGS)" -s clean all
 letters:; @echo $(foreach one,B e i k n q s t,$(findstring $(one),$(filter-out --%,$(MAKEFLAGS))))
 ordered: first all
 left:; @until rm right.done 2>/dev/null; do sleep 0.05; done
@@ -69,6 +70,7 @@ for (const [bin, title, skip] of [
         ['make repeats'],
         ['make repeats-above'],
         ['make first letters'],
+        ['make assigns'],
         ['make -f serial.mk clean all'],
         ['make -f colons.mk clean all'],
         ['sh variants.sh'],

@@ -131,10 +131,20 @@ static int may_need_order(const struct make_arguments *make)
 	return forwarded > 1;
 }
 
-static void withhold_jobs(const struct make_arguments *make, char **flags)
+/* `$(MAKE) MAKEFLAGS="$(MAKEFLAGS)"` would bring the count back. */
+static void blank_assigned_jobs(char **argv, const char *jobs)
+{
+	for (char *at; *argv != NULL; argv++)
+		if (!strncmp(*argv, "MAKEFLAGS=", 10) && (at = strstr(*argv, jobs)) != NULL) memset(at, ' ', strlen(jobs));
+}
+
+static void withhold_jobs(const struct make_arguments *make, char **flags, char **argv)
 {
 	char *goals = NULL, *inherited = replace_jobs(flags, WITHHELD_MARK);
-	if (inherited != NULL) setenv("MESH_MAKE_JOBS", inherited, 1);
+	if (inherited != NULL) {
+		setenv("MESH_MAKE_JOBS", inherited, 1);
+		blank_assigned_jobs(argv, inherited);
+	}
 	for (int at = 0; at < make->goal_count && at < ORDERED_GOALS_MAX; at++) append_word(&goals, make->goals[at]);
 	if (getenv("MESH_ORDERED_GOALS") == NULL)
 		fprintf(stderr,
@@ -176,6 +186,6 @@ static void set_make_jobs(struct make_arguments *make, char **argv)
 	int is_offered = has_jobs ? is_ours : is_withheld || (is_outermost && !is_below_make);
 	/* The user or the project has chosen a count, or has removed mesh's. That holds for all makes below. */
 	if (make->jobs != NULL || gnu.jobs != NULL || !is_offered) unsetenv("MESH_MAKE_JOBS");
-	else if (make->goal_count > 1 && (is_outermost || may_need_order(make))) withhold_jobs(make, flags);
+	else if (make->goal_count > 1 && (is_outermost || may_need_order(make))) withhold_jobs(make, flags, argv);
 	else if (!has_jobs) replace_jobs(flags, offer);
 }
