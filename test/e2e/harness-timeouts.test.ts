@@ -1,7 +1,7 @@
 /** The harness judges timeouts, and mesh's job count hides no failure. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { lacks } from '../support/needs.ts'
+import { lacks, NEWER_HARNESSES } from '../support/needs.ts'
 import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, mesonVerdictsIn, openTestFarm, verdictsIn } from './harnesses.ts'
 
@@ -208,6 +208,23 @@ endmacro()`,
         [allOf(names, 'Passed'), allOf(names, 'remote')],
       )
     })
+
+    await t.test(
+      'a newer ctest passes its words after -- to each test once, and confirms timeouts',
+      { skip: lacks('newer harnesses') },
+      async () => {
+        const { run, read } = await farm.newCmakeProject(
+          { words: 'echo "$@" >>../words', hangs: 'sleep 100' },
+          'set_tests_properties(hangs PROPERTIES TIMEOUT 1 LABELS slow)',
+        )
+        const { stdout, stderr, code } = await run(
+          `CLICOLOR_FORCE=1 mesh with --tests -- ${NEWER_HARNESSES}/bin/ctest --test-dir out -- -j1`,
+        )
+        assert.deepEqual([read('words'), code], ['-j1\n', 8], stdout)
+        assert.match(stderr, /repeats hangs without mesh/)
+        assert.doesNotMatch(stderr, /all tests again/)
+      },
+    )
 
     await t.test("the report has a failed test's job and output", async () => {
       const { run, place } = await farm.newCmakeProject({ a: 'true', b: 'echo the reason; false' })
