@@ -167,6 +167,16 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       assert.deepEqual(verdictsIn(second.stdout), { reads: 'Failed', makes: 'Passed' })
     })
 
+    await t.test('tests may write one file in any order if its contents are equal', async () => {
+      const { run } = await farm.newCmakeProject(
+        { shared: 'echo a >image', check: 'sleep 2; grep -q a image', static: 'echo a >image' },
+        'set_tests_properties(check PROPERTIES DEPENDS shared)',
+      )
+      const { code, stderr } = await run(CTEST)
+      assert.equal(code, 0, stderr)
+      assert.doesNotMatch(stderr, /wrong one/)
+    })
+
     await t.test("a preset's job count wins, and a suite that stays local gets none", async () => {
       const presets = {
         version: 3,

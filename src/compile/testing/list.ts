@@ -49,6 +49,15 @@ export const TestList = z.object({
 })
 export type TestList = z.infer<typeof TestList>
 
+/** The identity and the digest are '' if there is no file. */
+const FileVersion = z.object({
+  path: z.string(),
+  identity: z.string(),
+  /** Undefined if the contents are unknown. */
+  digest: z.string().optional(),
+})
+export type FileVersion = z.infer<typeof FileVersion>
+
 const TestRunLine = z.object({
   id: z.int(),
   /** Set when the run begins or ends on the mesh, and absent when a local run ends. */
@@ -60,10 +69,10 @@ const TestRunLine = z.object({
   ms: z.number().optional(),
   /** Why later runs should not try the mesh either. */
   lastingReason: z.string().optional(),
-  /** The files that a run on the mesh has read, each with its identity, or with '' if it was absent. */
-  read: z.array(z.tuple([z.string(), z.string()])).optional(),
-  /** The files that it has left, changed or removed. */
-  written: z.array(z.string()).optional(),
+  /** The files that a run on the mesh has read or looked for. */
+  read: z.array(FileVersion).optional(),
+  /** The files that it has left or removed. `sameAs` is the identity of a replaced one with equal contents. */
+  written: z.array(FileVersion.extend({ sameAs: z.string().optional() })).optional(),
 })
 export type TestRunLine = z.infer<typeof TestRunLine>
 

@@ -3,39 +3,12 @@
  * is the one in which the harness runs one test at a time. Pure.
  */
 import type { HarnessTest } from './harness/harness.ts'
-import { findItem, type View } from './inputs/layer.ts'
-import type { TestRunLine } from './list.ts'
-import type { Observation } from './observation.ts'
+import type { FileVersion, TestRunLine } from './list.ts'
 
 /** Further pairs are found by a later run. */
 export const PAIRS_MAX = 20_000
-/** Python checks its compiled modules against their sources, and the harnesses write their logs all the time. */
-const NO_INPUT = /\/(?:__pycache__|Testing\/Temporary|meson-logs)(?:\/|$)/
 
 type Test = Pick<HarnessTest, 'dependsOn' | 'follows' | 'locks' | 'priority' | 'stage'>
-
-/** Returns what a test has taken from, and done to, the files that `isShared` accepts. */
-export function fileUsesOf(
-  view: View,
-  { found, missed, written, overwritten, outputs }: Observation,
-  isShared: (path: string) => boolean,
-): Required<Pick<TestRunLine, 'read' | 'written'>> {
-  const identityOf = (path: string): string => findItem(view, path)?.identity ?? ''
-  const isFile = (path: string): boolean =>
-    isShared(path) &&
-    !NO_INPUT.test(path) &&
-    (outputs.get(path)?.kind ?? identityOf(path)) !== 'dir'
-  // A file that the test removes or makes anew is its scratch file, whoever else uses that name.
-  const isRead = (path: string): boolean =>
-    !written.has(path) || (outputs.has(path) && !overwritten.has(path) && !missed.has(path))
-  const isChanged = (path: string): boolean => outputs.has(path) || identityOf(path) !== ''
-  return {
-    read: [...found.union(missed)]
-      .filter((path) => isRead(path) && isFile(path))
-      .map((path) => [path, identityOf(path)]),
-    written: [...written.union(outputs)].filter((path) => isChanged(path) && isFile(path)),
-  }
-}
 
 /** Returns the place of each test in a run with one job. */
 export function ranksOf(tests: readonly Test[]): number[] {
@@ -61,7 +34,7 @@ export interface Race {
   /** Whether the writer has run locally, and so is only one of those that may have written the file. */
   readonly isGuess: boolean
   /**
-   * `none`: they ran in the right order. `early`: the reader ran too early, which another run repairs. `lasting`: the
+   * `none`: the order was right, or made no difference. `early`: the reader ran too early, which another run repairs. `lasting`: the
    * file that it should have read is lost.
    */
   readonly harm: 'none' | 'early' | 'lasting'
@@ -73,12 +46,33 @@ interface Run {
   readonly lines: readonly TestRunLine[]
   /** The tests that have a verdict. */
   readonly judged: ReadonlySet<number>
-  /** Returns the identity of the file that is at a path now. */
-  readonly identityAt: (path: string) => string | undefined
+  /** Returns the version that a file has now. */
+  readonly versionNow: (seen: FileVersion) => FileVersion
+}
+
+type Write = NonNullable<TestRunLine['written']>[number] & Record<'id' | 'at', number>
+
+const areEqual = (a: FileVersion, b: FileVersion): boolean =>
+  a.identity === b.identity || (a.digest !== undefined && a.digest === b.digest)
+
+/** Returns the write that has given a file the contents which it had at `at`, unless a local test has. */
+function originOf(
+  writes: readonly Write[],
+  { identity }: FileVersion,
+  at: number,
+  mayPass: (write: Write) => boolean,
+): Write | undefined {
+  let sought = identity
+  for (const write of writes.toReversed()) {
+    if (write.at >= at || write.identity !== sought) continue
+    if (write.sameAs === undefined || !mayPass(write)) return write
+    sought = write.sameAs
+  }
+  return undefined
 }
 
 /** Returns at most PAIRS_MAX harmless races, and as many others. A repeated test counts by its first run. */
-export function findRaces({ tests, lines, judged, identityAt }: Run): Race[] {
+export function findRaces({ tests, lines, judged, versionNow }: Run): Race[] {
   const ranks = ranksOf(tests)
   const isFirst = (a: number, b: number): boolean => (ranks[a] ?? 0) < (ranks[b] ?? 0)
   const areOrdered = declaredOrderOf(tests, isFirst)
@@ -86,7 +80,7 @@ export function findRaces({ tests, lines, judged, identityAt }: Run): Race[] {
   for (const [at, line] of lines.entries())
     if (line.ms !== undefined && !ends.has(line.id)) ends.set(line.id, { ...line, at })
   const writers = Map.groupBy(
-    ends.values().flatMap(({ id, at, written = [] }) => written.map((path) => ({ path, id, at }))),
+    ends.values().flatMap(({ id, at, written = [] }) => written.map((one) => ({ ...one, id, at }))),
     ({ path }) => path,
   )
   const unobserved = [...judged].filter((id) => ends.get(id)?.read === undefined)
@@ -97,18 +91,21 @@ export function findRaces({ tests, lines, judged, identityAt }: Run): Race[] {
       races.set(`${race.reader} ${race.writer} ${race.harm}`, race)
   }
   for (const { id: reader, at, read = [], written } of ends.values()) {
-    const own = new Set(written)
-    for (const [path, identity] of read) {
+    const own = new Set(written?.map(({ path }) => path))
+    for (const seen of read) {
+      const { path } = seen
       const known = writers.get(path) ?? []
-      const ifEarly = own.has(path) ? 'lasting' : 'early'
-      for (const { id: writer, at: writtenAt } of known) {
-        const isRight = isFirst(writer, reader) === writtenAt < at
-        const harm = isRight ? 'none' : writtenAt < at ? 'lasting' : ifEarly
-        add({ reader, writer, path, isGuess: false, harm })
+      const origin = originOf(known, seen, at, ({ id }) => isFirst(reader, id))
+      const harmOf = (write: Write): Race['harm'] => {
+        if (isFirst(reader, write.id)) return write === origin ? 'lasting' : 'none'
+        if (write.at < at || areEqual(write, seen)) return 'none'
+        return own.has(path) ? 'lasting' : 'early'
       }
+      for (const write of known)
+        add({ reader, writer: write.id, path, isGuess: false, harm: harmOf(write) })
       if (known.some((one) => one.at >= at) || unobserved.length === 0) continue
-      const now = identityAt(path)
-      if (now === undefined || now === identity || now === 'dir') continue
+      const now = versionNow(seen)
+      if (now.identity === '' || now.identity === 'dir' || areEqual(now, seen)) continue
       for (const writer of unobserved)
         if (isFirst(writer, reader) && (ends.get(writer)?.at ?? Infinity) > at)
           add({ reader, writer, path, isGuess: true, harm: 'early' })

@@ -16,6 +16,7 @@ import { findValueIn } from '../inputs/secret-values.ts'
 import { derivationOf, sandboxClashOf, type CompileJob } from '../job/derivation.ts'
 import { decodeResult, type Result } from '../job/result.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { recordFileUses, type FileUses } from './file-uses.ts'
 import { identityAt, statusOf, type View } from './inputs/layer.ts'
 import { environmentOf, harnessContextOf, jobOf, type TestEnvironment } from './job.ts'
 import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
@@ -29,7 +30,6 @@ import {
   type Refusal,
 } from './observation.ts'
 import { findForbiddenWrite, writeOutputs, writeTimes } from './outputs.ts'
-import { fileUsesOf } from './order.ts'
 import { findPermissionFault } from './permissions.ts'
 import { Suite } from './suite.ts'
 import { waitMsOf } from './time-budget.ts'
@@ -96,6 +96,8 @@ class TestRun {
   #cpu: Disposable | undefined
   #fallback: FallbackReason | undefined
   #sentAtMs = 0
+  /** Of the result that counts. */
+  #uses: FileUses | undefined
 
   constructor(deps: Deps) {
     const { clock, env } = deps.context
@@ -186,9 +188,8 @@ class TestRun {
       const fault = await this.#accept(view, { result, observation }, { env, withheld })
       if (fault === undefined) {
         const node = ended.node ?? undefined
-        const uses = fileUsesOf(view, observation, (path) => this.#isShared(path))
         addTestRun(suite.path, {
-          ...{ id, outcome: 'remote', node, ms: observation.ms, ...uses },
+          ...{ id, outcome: 'remote', node, ms: observation.ms, ...this.#uses },
           job: derivationOf(job, test.name).derivation.name,
           outputTail: this.#tailOf(result),
         })
@@ -214,10 +215,6 @@ class TestRun {
     const texts = [stdout, stderr].map((bytes) => bytes.subarray(-4 * REPORT_OUTPUT_MAX).toString())
     const text = this.#deps.build.redactor.text(texts.join('').replaceAll('\0', ''))
     return text.slice(-REPORT_OUTPUT_MAX).toWellFormed()
-  }
-
-  #isShared(path: string): boolean {
-    return this.#deps.suite.inputs.project.has(path) || this.#isTemporary(path)
   }
 
   /** The time for which the test may still wait, since the harness's clock runs meanwhile. */
@@ -318,10 +315,14 @@ class TestRun {
     if (path !== undefined) throw new LastinglyLocal(`it leaves ${path}, which cannot come back`)
     const fault = findPermissionFault(view, observation, this.#deps.observer)
     if (fault !== undefined) throw new LastinglyLocal(fault)
-    try {
+    const write = (): void => {
       writeOutputs(context, observation, result.files)
       const { observer } = this.#deps
       writeTimes(observation, { observer, sentAtMs: this.#sentAtMs, nowMs: context.clock.wallMs() })
+    }
+    try {
+      const isShared = (one: string): boolean => isInProject(one) || this.#isTemporary(one)
+      this.#uses = recordFileUses({ view, observation, files: result.files }, isShared, write)
     } catch (error) {
       throw new LocalOnly('its files cannot be written', { cause: error })
     }

@@ -17,6 +17,7 @@ import { USUAL_REASONS } from '../build/stats.ts'
 import { writeTestLauncher } from '../cc/launchers.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
+import { versionAt } from './file-uses.ts'
 import { openCtest } from './harness/ctest.ts'
 import {
   UnsupportedHarness,
@@ -28,7 +29,6 @@ import {
 } from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
 import { TestHistory } from './history.ts'
-import { identityAt } from './inputs/layer.ts'
 import {
   hasUnstartedTest,
   LIST_ENV,
@@ -241,7 +241,10 @@ class Session {
   #findRaces(lines: readonly TestRunLine[], verdicts: readonly Verdict[]): Race[] {
     if (this.#jobs === undefined) return []
     const judged = new Set(verdicts.map(({ id }) => id).filter((id) => id >= 0))
-    const races = findRaces({ tests: this.#tests, lines, judged, identityAt })
+    const races = findRaces({
+      ...{ tests: this.#tests, lines, judged },
+      versionNow: ({ path, identity }) => versionAt(path, (now) => now !== identity),
+    })
     for (const { reader, writer } of races) {
       const [a, b] = [this.#tests[reader], this.#tests[writer]]
       if (a !== undefined && b !== undefined) this.#history.addPair(a, b)

@@ -7,14 +7,19 @@ import { fittedJobsOf, waitMsOf } from '../../../src/compile/testing/time-budget
 
 type Run = Parameters<typeof findRaces>[0]
 
-const reads = (id: number): TestRunLine => ({ id, ms: 1, read: [['/p/f', 'old']], written: [] })
-const writes = (id: number): TestRunLine => ({ id, ms: 1, read: [], written: ['/p/f'] })
-const updates = (id: number): TestRunLine => ({ ...reads(id), written: ['/p/f'] })
+/** Each version has its own identity, and the contents that its first letter names. */
+const version = (identity: string) => ({ path: '/p/f', identity, digest: identity.charAt(0) })
+const reads = (id: number, seen = 'old'): TestRunLine => ({ id, ms: 1, read: [version(seen)] })
+const writes = (id: number, left = 'new', sameAs?: string): TestRunLine => ({
+  ...{ id, ms: 1, read: [] },
+  written: [{ ...version(left), sameAs }],
+})
+const updates = (id: number): TestRunLine => ({ ...reads(id), written: [version('more')] })
 
-const racesOf = (tests: Run['tests'], lines: TestRunLine[], now = 'new'): string[] =>
-  findRaces({ tests, lines, judged: new Set(tests.keys()), identityAt: () => now }).map(
-    ({ reader, writer, harm }) => `${reader} ${writer} ${harm}`,
-  )
+function racesOf(tests: Run['tests'], lines: TestRunLine[], now = 'new'): string[] {
+  const run = { tests, lines, judged: new Set(tests.keys()), versionNow: () => version(now) }
+  return findRaces(run).map(({ reader, writer, harm }) => `${reader} ${writer} ${harm}`)
+}
 
 test('order: one job starts tests by priority, each after its dependencies', () => {
   assert.deepEqual(ranksOf([{ dependsOn: [2, 1] }, {}, {}, { priority: 5 }]), [3, 2, 1, 0])
@@ -26,12 +31,26 @@ test('order: one job starts tests by priority, each after its dependencies', () 
 
 test('order: the harm of a race depends on who should have come first', () => {
   const two = [{}, {}]
-  assert.deepEqual(racesOf(two, [writes(0), reads(1)]), ['1 0 none'])
+  assert.deepEqual(racesOf(two, [writes(0), reads(1, 'new')]), ['1 0 none'])
   assert.deepEqual(racesOf(two, [reads(0), writes(1)]), ['0 1 none'])
   assert.deepEqual(racesOf(two, [reads(1), writes(0)]), ['1 0 early'])
-  assert.deepEqual(racesOf(two, [writes(1), reads(0)]), ['0 1 lasting'])
+  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new')]), ['0 1 lasting'])
   assert.deepEqual(racesOf(two, [updates(1), writes(0)]), ['1 0 lasting'])
   assert.deepEqual(racesOf(two, [writes(1), writes(0)]), [])
+})
+
+test('order: a swap does no harm if the reader has seen the right contents', () => {
+  const [two, three] = [
+    [{}, {}],
+    [{}, {}, {}],
+  ]
+  assert.deepEqual(racesOf(two, [reads(1), writes(0, 'old 2', 'old')]), ['1 0 none'])
+  assert.deepEqual(racesOf(two, [writes(1, 'old 2', 'old'), reads(0, 'old 2')]), ['0 1 none'])
+  // A local test has written the file again.
+  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new 2')], 'new 2'), ['0 1 none'])
+  assert.deepEqual(racesOf(two, [reads(1)], 'old 2'), [])
+  const lines = [writes(1), writes(2, 'new 2', 'new'), reads(0, 'new 2')]
+  assert.deepEqual(racesOf(three, lines), ['0 1 lasting', '0 2 none'])
 })
 
 test('order: a dependency, a lock or a stage is no race', () => {
