@@ -5,7 +5,7 @@ import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
-import { hasNoOtherPlace, isImpatient } from './lack-of-space.ts'
+import { hasNoOtherPlace, isImpatient, isQuotaError } from './lack-of-space.ts'
 import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { NodeResourceTracker } from '../nodes/occupancy.ts'
@@ -111,7 +111,7 @@ export class AttemptFinisher {
     if (this.#parts.poison.stop(job)) return
     const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
     const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
-    const lacksSpace = code === 'MESH0503' && hasNoOtherPlace(this.#context, job)
+    const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
     for (const step of [...job.waiters]) {
       const isHopeless = lacksSpace && (isTooLarge || isImpatient(step.request))
       if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue

@@ -27,6 +27,10 @@ function idleWorkersOf({ nodes, isRecovering }: SchedulerContext): NodeEntry[] |
   return isRecovering || workers.length === 0 ? undefined : workers
 }
 
+/** A full disk may have room again at the next attempt. The stores of all versions name the setting of their quota. */
+export const isQuotaError = (error: string): boolean =>
+  error.startsWith('MESH0503') && error.includes('store.quota')
+
 /** Whether a job that has lacked space would lack it again: it has failed on every worker, and nothing else runs. */
 export const hasNoOtherPlace = (context: SchedulerContext, { avoid }: Job): boolean =>
   idleWorkersOf(context)?.every(({ peerId }) => avoid.has(peerId)) === true
