@@ -10,6 +10,7 @@ import { test } from 'node:test'
 import { lastBuild, outcomesOf, shell, succeeds } from '../../../e2e/compiles.ts'
 import { lacks, NEWER_COMPILERS } from '../../../support/needs.ts'
 import { PROGRAMS } from '../../../support/programs.ts'
+import { until } from '../../../worker/builds.ts'
 import { openPlace } from '../../local-place.ts'
 import { writeLayout } from './header-layouts.ts'
 
@@ -107,7 +108,13 @@ for (const [at, [compiler, skip]] of (
           assert.deepEqual(byMesh(), before)
           assert.deepEqual(outcomesOf(await lastBuild(opened.place)), { localHit: 1 })
         }
-        await succeeds(opened.place, 'mesh version; mesh version')
+        const restart = async () => {
+          const pid = opened.warm.pid()
+          if (pid !== undefined) process.kill(pid)
+          await until('it has ended', () => pid === undefined || opened.warm.pid() !== pid)
+          await succeeds(opened.place, 'mesh with -- true')
+        }
+        await restart()
         let [count, effectiveCount] = [0, 0]
         for (const path of entriesNamedBy(words, top, env)) {
           if (effectiveCount >= 10 || count === 0) await assertHit()
@@ -117,6 +124,8 @@ for (const [at, [compiler, skip]] of (
             count += 1
             if (JSON.stringify(plain) !== JSON.stringify(before)) effectiveCount += 1
             assert.deepEqual(byMesh(), plain, `${path} ${change}: ${words.join(' ')}`)
+            // After a failed probe of the compiler, a resident process would skip the cache for a minute.
+            if (typeof plain === 'number' && path.includes('/programs')) await restart()
           }
         }
         await assertHit()
