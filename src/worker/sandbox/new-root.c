@@ -262,6 +262,8 @@ static void begin_root(const struct spec *spec, int as_root)
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
 		mount_layers(spec, as_root);
 	}
+	/* The daemons give the root to the builder's group, for which the tests of coreutils skip one. */
+	if (as_root && spec->daemon) check(chown(".", (uid_t)-1, spec->gid), "chown the root");
 	int root = open_root();
 	place_mounts(spec, 0, root);
 	make_directory("proc", 0555);

@@ -110,6 +110,8 @@ static void probe_root(void)
 	for (size_t i = 0; i < COUNT(listed); i++) list(listed[i]);
 	static const char *const paths[] = {"/", "/tmp", ".", "/etc", "/etc/passwd", "/bin/sh", "/dev/shm", "/dev/ptmx"};
 	for (size_t i = 0; i < COUNT(paths); i++) mode(text("mode of %s", paths[i]), paths[i]);
+	struct stat top;
+	fact("group of /", stat("/", &top) == 0 && top.st_gid == getegid() ? "the builder's" : "another");
 	mode("mode of the store", getenv("NIX_STORE"));
 	content("/etc/passwd");
 	content("/etc/group");
