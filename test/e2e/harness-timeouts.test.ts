@@ -144,6 +144,14 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       assert.deepEqual(verdictsIn(stdout), { encode: 'Passed', decode: 'Failed' }, decisions)
     })
 
+    await t.test('an outage of the mesh does not swap tests', async () => {
+      const { run } = await farm.newCmakeProject(CODEC, '', { source: 'good\n' })
+      const { stdout, stderr } = await run(
+        'MESH_SOCKET=/nowhere mesh with --tests --jobs 4 -- ctest --test-dir out',
+      )
+      assert.deepEqual(verdictsIn(stdout), allOf(['encode', 'decode'], 'Passed'), stderr)
+    })
+
     await t.test('meson keeps such tests in order too', async () => {
       const lines = Object.entries(CODEC).map(
         ([name, script]) => `test('${name}', sh, args: ['-c', '${script}'])`,

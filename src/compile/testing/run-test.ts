@@ -348,6 +348,11 @@ class TestRun {
 
   async #runHere({ reason, isLasting }: Refusal): Promise<number> {
     const { context, given, test, id, suite, localLimiter, originals, build } = this.#deps
+    // If the mesh fails, all its tests come here at once. They take turns, as they would without its job count.
+    if (suite.list.isSerial && this.#fallback !== undefined)
+      await this.#within(Infinity, (signal) =>
+        suite.waitForEarlier(context.pid, () => true, signal),
+      )
     using taken = new DisposableStack()
     taken.use(
       this.#cpu ??
