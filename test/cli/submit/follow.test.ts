@@ -22,7 +22,9 @@ test('follow: outputs that went away with the root are fetched when it is back',
   }
   const context = { stdin: {}, onInterrupt: () => new DisposableStack() }
   const following = { client, context, progress: NO_PROGRESS }
-  assert.equal(await Reflect.apply(fetchOrRebuildOutputs, null, [following, request]), request)
+  assert.deepEqual(await Reflect.apply(fetchOrRebuildOutputs, null, [following, request]), {
+    request,
+  })
   assert.deepEqual(calls.slice(-3), [
     'POST /api/requests/{id}/lost',
     'events',
