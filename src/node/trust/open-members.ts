@@ -194,6 +194,7 @@ export async function openMembershipServices(
       random,
       name,
       own,
+      onPresent: (member) => trust.notePresence(member),
       onTokenUse: tokenUseReporter(clock, deps.reportTokenUse),
     }),
     tickets: new LogTickets(known),

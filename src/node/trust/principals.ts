@@ -67,6 +67,8 @@ export interface CallerAuthenticatorDeps {
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly own: () => PeerPermissions
   readonly onTokenUse?: (use: TokenUse) => void
+  /** Called for a member whose key has just signed a command or a submission. */
+  readonly onPresent?: (member: { readonly certificate: Certificate }) => void
 }
 
 export class CallerAuthenticator {
@@ -158,7 +160,7 @@ export class CallerAuthenticator {
   judge(caller: Caller, subject: Digest, purpose: SignedCallKind): Principal {
     if (caller.principal !== undefined) return caller.principal
     if (caller.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
-    const { said, principal } = this.identify(caller.proof, caller.via)
+    const { said, principal, certificate } = this.identify(caller.proof, caller.via)
     const isForThis =
       said.subject === null ||
       said.subject === subject ||
@@ -166,6 +168,11 @@ export class CallerAuthenticator {
     if (!isForThis)
       throw new MeshError('MESH0603', `the signature of ${said.user} is for a different call`)
     if (purpose === 'order' && said.subject !== null) this.#takeOnce(caller.proof, said)
+    // Tokens, and signatures that last longer, can be shown by others long after the key has made them.
+    const isFresh =
+      said.notAfterWallMs - this.#deps.clock.wallMs() <= CALL_PROOF_TTL_MS + CLOCK_SKEW_MS_MAX
+    if (certificate && purpose !== 'question' && said.subject === subject && isFresh)
+      this.#deps.onPresent?.({ certificate })
     return principal
   }
 
@@ -173,7 +180,11 @@ export class CallerAuthenticator {
   identify(
     proof: Uint8Array,
     via: string | undefined,
-  ): { readonly said: CallerProof; readonly principal: Principal } {
+  ): {
+    readonly said: CallerProof
+    readonly principal: Principal
+    readonly certificate: Certificate | undefined
+  } {
     const { clock, trustStore } = this.#deps
     const said = verifyProofSignature(proof)
     const nowWallMs = clock.wallMs()
@@ -195,7 +206,7 @@ export class CallerAuthenticator {
       )
       this.noteTokenUse({ kind: 'bearer', user: said.user, notAfterWallMs })
     }
-    return { said, principal: attenuated(principal, said) }
+    return { said, principal: attenuated(principal, said), certificate: certificate ?? undefined }
   }
 
   /** Records that a token was accepted, for the warning before its expiry. */

@@ -163,7 +163,7 @@ export class NodeTrustState implements AsyncDisposable {
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'a member was not written'))
   }
 
-  /** Records that a member has proved its key in a handshake, with this node or with a relay below it. */
+  /** Records that a member has proved its key: in a handshake with this node or a relay below it, or by a signed call. */
   notePresence({ certificate }: { readonly certificate?: Certificate | undefined }): void {
     if (certificate === undefined) return
     this.#registrar

@@ -111,6 +111,30 @@ test('refusals: neither a bearer token nor a used join token brings a forgotten 
   )
 })
 
+test('refusals: a login that submits through another node has connected, and one that only has a token has not', async () => {
+  await using site = new Site()
+  const root = await site.startRoot()
+  const store = await site.join(root, 'store', '--role', 'store')
+  await store.start()
+  await store.untilConnected()
+  const ann = await site.logIn(root, 'ann')
+  const bob = await site.logIn(root, 'bob')
+  const headers = { authorization: `Bearer ${await bob.mesh('token', 'pass')}` }
+  for (const name of ['ann', 'bob']) await root.mesh('nodes', 'forget', name)
+  ann.env['MESH_NODE'] = store.http
+  writeFileSync(join(ann.home, 'g.mesh.toml'), 'mesh = 1\n[derivation.a]\nbuilder = "/bin/true"\n')
+  const id = await ann.mesh('submit', '--detach', 'g.mesh.toml')
+  const cancel = `https://${store.http}/api/requests/${id}/cancel`
+  assert.match((await ask(cancel, { method: 'POST', headers })).text, /MESH0603.*bob may not/)
+  await store.stop()
+
+  site.calendar.pass(45)
+  await root.untilRenewed(root)
+  ann.env['MESH_NODE'] = root.http
+  await ann.mesh('whoami')
+  await assertRefused(bob, /MESH0114.*ran mesh nodes forget/)
+})
+
 test('refusals: with renewal turned off, a node joins again once its token file has a valid token', async () => {
   await using site = new Site()
   const root = await site.startRoot('--renewal-grace', 'none')
