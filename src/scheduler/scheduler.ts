@@ -114,6 +114,9 @@ export class Scheduler {
     }
   }
   /** End of the grace period in which nodes may reconnect after a restart. */
+  get isRecovering(): boolean {
+    return this.#parts.context.isRecovering
+  }
   get recoveringUntilMs(): number {
     return this.#parts.context.recoveringUntilMs
   }

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { randomBytes, randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cleanEnv } from '../../scripts/cluster.ts'
@@ -330,7 +330,7 @@ const manyOutputs = (count: number): string =>
   `mesh = 1\n${Array.from({ length: count }, (_, at) => job(`j${at}`, `head -c ${MB} /dev/urandom > $out # ${at}`)).join('')}`
 
 test(
-  'eviction: outputs that fit only into two stores together are delivered, or the error names the space',
+  'eviction: outputs that fit only into two stores together are all delivered, and built once',
   options,
   async (t) => {
     await using mesh = await openMesh(t)
@@ -338,13 +338,10 @@ test(
     await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
     const desk = mesh.desk(root)
     const { code, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', manyOutputs(12)))
-    const result = join(desk.directory, 'result')
-    const written = readdirSync(result).filter((name) => name.startsWith('j'))
-    for (const name of written) assert.equal(readFileSync(join(result, name)).length, MB)
-    assert(written.length >= 8, stderr)
-    assert.equal(code, written.length === 12 ? 0 : 73, stderr)
-    if (code !== 0)
-      assert.match(stderr, new RegExp(`MESH_QUOTA; result has ${written.length} of 12`))
+    assert.equal(code, 0, stderr)
+    assert.doesNotMatch(stderr, /built again/)
+    for (let at = 0; at < 12; at++)
+      assert.equal(readFileSync(join(desk.directory, `result/j${at}`)).length, MB)
   },
 )
 
@@ -358,7 +355,22 @@ test(
     const graph = manyOutputs(12).replaceAll(`-c ${MB} `, `-c ${0.91 * MB} `)
     const { code, stdout, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', graph))
     assert.equal(code, 73, stderr)
-    assert.match(stderr, /every worker is full; on root, .* of the quota of 9.5 MiB/)
+    assert.match(stderr, /MESH0503.* quota of 9.5 MiB/)
     assert.equal(stdout.match(/^result\//gm)?.length, 10)
+  },
+)
+
+test(
+  'eviction: a job that lacks space because of its own request fails without a wait or a second build',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const args = [...QUOTA, '--cpus', '2']
+    const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,store,worker', args }))
+    const graph = manyOutputs(4).replaceAll(`-c ${MB} `, `-c ${4 * MB} `)
+    const { code, stdout, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', graph))
+    assert.equal(code, 73, stderr)
+    assert.match(stderr, /could not be run: MESH0503.*MESH_QUOTA/)
+    assert.equal(stdout.match(/^result\//gm)?.length, 2)
   },
 )

@@ -146,14 +146,26 @@ export class BlobIndexClient implements Disposable {
 
   /** Has the coordinator update leases. Never rejects, since the caller has to go on without a coordinator too. */
   async updateLeases(update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>): Promise<void> {
+    await this.#askForLeases(update)
+  }
+
+  /** Whether the coordinator says that no lease ends while the finished builds wait for space. */
+  async areLeasesFinal(): Promise<boolean> {
+    return (await this.#askForLeases({ syncLeases: { isShort: false } }))?.areLeasesFinal === true
+  }
+
+  async #askForLeases(
+    update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>,
+  ): Promise<BlobLocations | undefined> {
     const late = (): Error =>
       new MeshError('MESH0120', `no answer within ${LEASES_ANSWER_MS / 1000} s`)
     using limit = deadline(this.#clock, LEASES_ANSWER_MS, late)
     try {
       const question = { refs: [], entries: [], failed: [], ...update }
-      await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)
+      return await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)
     } catch (error) {
       this.#log.debug({ err: error }, 'leases were not updated')
+      return undefined
     }
   }
 

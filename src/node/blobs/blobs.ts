@@ -559,7 +559,8 @@ export class BlobTransfers implements AsyncDisposable {
               sourcesOf: (peers) => this.sourcesOf(peers),
               sizeAt: async (sources, digest, signal) =>
                 (await this.#sizeAt(sources, digest, signal))?.[0],
-              announce: (root) => this.#announceRoot(root),
+              leases: this.#deps.leases,
+              announce: (root) => this.index.announcer.publish([root]),
               onForwarded: (byteCount) => {
                 this.forwardedBytes += byteCount
               },

@@ -2,6 +2,7 @@
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { CasLinkOptions } from '../../store/cas-link.ts'
 import type { Fetcher } from '../../store/fetcher.ts'
+import type { BlobLeases } from '../../store/retention/leases.ts'
 import type { Swarms } from '../../store/swarm/swarms.ts'
 import { encodeChunkList, isChunked, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -16,7 +17,9 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
     digest: Digest,
     signal: AbortSignal,
   ) => Promise<number | undefined>
-  readonly announce: (root: BlobRef) => void
+  readonly leases: Pick<BlobLeases, 'use'>
+  /** Resolves when the index knows the blob, or after a short time. */
+  readonly announce: (root: BlobRef) => Promise<void>
   /** Counts the bytes that this node downloads for a peer's forward request. */
   readonly onForwarded: (byteCount: number) => void
 }
@@ -30,9 +33,14 @@ export function createUploadHandlers(
   const lists = new Map<Digest, ChunkList>()
   return {
     async onOffer(refs, source, signal) {
+      // The sender may now delete its copy, but the coordinator can lease this one only once the index lists it.
+      using held = new DisposableStack()
+      held.use(deps.leases.use(refs.map((ref) => ({ ...ref, kind: 'file' }))))
       await fetcher.fetchAll(refs, { hints: [source], signal })
       // The first blob is the offered entry, the others are its contents.
-      if (refs[0] !== undefined) deps.announce(refs[0])
+      if (refs[0] === undefined) return
+      const lease = held.move()
+      void deps.announce(refs[0]).finally(() => lease.dispose())
     },
     async onForward(refs, from, signal) {
       const only = refs.length === 1 ? refs[0] : undefined

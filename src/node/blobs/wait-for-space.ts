@@ -10,6 +10,8 @@ const LOOK_MS = 1_000
 interface SpaceWaitDeps {
   readonly clock: Clock
   readonly store: Pick<FsBlobStore, 'reserveMoved' | 'space'>
+  /** Whether nothing that the quota holds is released while this build waits. */
+  readonly areLeasesFinal?: () => Promise<boolean>
 }
 
 /** Returns `waitForStoreSpace` for a worker. A wait ends early once `waitersMax` builds wait, and so none can free space. */
@@ -30,7 +32,7 @@ export function storeSpaceWait(
 
 /** Resolves when `sizeBytes` fit into the store; also when they never will, or after 60 s: storing the outputs then reports the reason. */
 export async function waitForStoreSpace(
-  { clock, store }: SpaceWaitDeps,
+  { clock, store, areLeasesFinal }: SpaceWaitDeps,
   sizeBytes: number,
   signal: AbortSignal,
   mayEnd = (): boolean => true,
@@ -43,8 +45,10 @@ export async function waitForStoreSpace(
       return
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0503') throw error
-      const { quotaBytes = Infinity } = store.space()
+      const { quotaBytes = Infinity, usedBytes, freeableBytes } = store.space()
       if (sizeBytes > quotaBytes || !mayEnd() || clock.nowMs() >= giveUpAtMs) return
+      const isOverQuota = usedBytes - freeableBytes + sizeBytes > quotaBytes
+      if (isOverQuota && (await areLeasesFinal?.()) === true) return
     }
     await sleep(clock, LOOK_MS, signal)
   }

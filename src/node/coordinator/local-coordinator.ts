@@ -3,6 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
 import type { Step } from '../../scheduler/state/model.ts'
+import { selfBlockedRequestOf } from '../../scheduler/work/lack-of-space.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -233,11 +234,17 @@ class LocalCoordinator implements Coordinator {
     asker: string,
     signal: AbortSignal,
   ): Promise<BlobLocations> {
-    const { leaseSets, promised, dropPulledImage } = this.#parts
+    const { leaseSets, promised, dropPulledImage, locator } = this.#parts
     if (question.promised !== undefined) promised.take(asker, question.promised)
     if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
-    if (question.syncLeases !== undefined) await leaseSets.sync(asker, this.#lifetime.signal)
-    return this.#parts.locator.locate(question, asker, signal)
+    if (question.syncLeases === undefined) return locator.locate(question, asker, signal)
+    // Decide first, so that the leases which the node gets are at least as new as this verdict.
+    const areLeasesFinal =
+      selfBlockedRequestOf(this.driver.scheduler) !== undefined &&
+      promised.entries()[Symbol.iterator]().next().done === true
+    await leaseSets.sync(asker, this.#lifetime.signal)
+    const located = await locator.locate(question, asker, signal)
+    return areLeasesFinal ? { ...located, areLeasesFinal } : located
   }
 
   announce(

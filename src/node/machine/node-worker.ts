@@ -196,8 +196,9 @@ export class NodeWorker implements AsyncDisposable {
       },
       config.images,
     )
+    const areLeasesFinal = (): Promise<boolean> => deps.blobs.index.areLeasesFinal()
     // On a private node, only the end of another build frees space.
-    const spaceWait = storeSpaceWait({ clock, store }, (): number =>
+    const spaceWait = storeSpaceWait({ clock, store, areLeasesFinal }, (): number =>
       config.privateNode === undefined ? Infinity : this.builds.running.length,
     )
     this.builds = new Worker(

@@ -21,6 +21,8 @@ const TAKERS_MAX = 256
 export const REPLICATION_WAIT_MS_MAX = 60_000
 /** Maximum number of finished requests queued for background repair; the oldest is dropped. */
 export const REPLICA_REPAIRS_MAX = 1_000
+/** Time for a client to download the outputs of a request, before their repair may evict some of them. */
+const DOWNLOAD_MS = 600_000
 const COPIES_MAX = 32
 const REPAIR_COPIES_MAX = 4
 const COPIES_PER_REQUEST_MAX = 2
@@ -37,6 +39,8 @@ const COPY_ENTRIES_MAX = 1_000
 interface Failed {
   readonly count: number
   readonly againAtMs: number
+  /** Set if the store is full of the request's other outputs, which a new node does not change. */
+  readonly isCrowded?: true
 }
 
 /** The replication state of one request. */
@@ -168,6 +172,22 @@ export class OutputReplication {
       )
     this.#parts.requests.close(request, 'done')
     this.repair(request, care)
+    this.#spareFullStores(request)
+  }
+
+  /** The outputs have just lost their leases, so a full store would take the missing ones in place of those that it has. */
+  #spareFullStores(request: Request): void {
+    const care = this.#repairs.get(request)
+    if (care === undefined) return
+    const againAtMs = this.#context.eventTime.nowMs + DOWNLOAD_MS
+    for (const { stores } of request.steps.values())
+      for (const peerId of stores.keys())
+        if (this.#isFull(peerId)) care.failed.set(peerId, { count: 0, againAtMs, isCrowded: true })
+  }
+
+  #isFull(peerId: string): boolean {
+    const node = this.#context.nodes.get(peerId)
+    return node?.connected === true && node.told.state === 'full'
   }
 
   /** Queues a completed, under-replicated request for repair. `before` carries over its earlier failures. */
@@ -187,7 +207,8 @@ export class OutputReplication {
     if (this.#losses !== stores.losses) this.#repairAll()
     if (this.#arrivals !== stores.arrivals)
       // Retry failed copies: the new node may be a usable source or target.
-      for (const care of [...this.#storing.values(), ...this.#repairs.values()]) care.failed.clear()
+      for (const { failed } of [...this.#storing.values(), ...this.#repairs.values()])
+        for (const [peerId, { isCrowded }] of failed) if (!isCrowded) failed.delete(peerId)
     if (this.#arrivals !== stores.arrivals || this.#fleetVersion !== marks.fleetVersion)
       this.#isDirty = true
     this.#losses = stores.losses
@@ -302,10 +323,12 @@ export class OutputReplication {
     }
     const lacking = this.#lacking(request)
     const isLate = this.#context.eventTime.nowMs >= care.untilMs
+    // A copy to a full store must end while the request's leases still protect the other outputs there.
+    const mayEvict = (copy: Running): boolean => copy.request === request && this.#isFull(copy.to)
     if (
       lacking.length > 0 &&
       !isLate &&
-      (this.#context.hasJustRestarted || this.#isHopeful(lacking))
+      (this.#context.hasJustRestarted || this.#isHopeful(lacking) || this.#copiesOf(mayEvict) > 0)
     ) {
       this.#copy(request, care, lacking)
       return

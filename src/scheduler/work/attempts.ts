@@ -5,7 +5,7 @@ import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
-import { hasNoOtherPlace, isImpatient, isQuotaError } from './lack-of-space.ts'
+import { hasNoOtherPlace, isImpatient, isQuotaError, isSelfBlocked } from './lack-of-space.ts'
 import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { NodeResourceTracker } from '../nodes/occupancy.ts'
@@ -112,8 +112,9 @@ export class AttemptFinisher {
     const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
     const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
     const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
+    const isBlocked = isQuotaError(error) && isSelfBlocked(this.#context, job)
     for (const step of [...job.waiters]) {
-      const isHopeless = lacksSpace && (isTooLarge || isImpatient(step.request))
+      const isHopeless = isBlocked || (lacksSpace && (isTooLarge || isImpatient(step.request)))
       if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue
       const tried = isHopeless
         ? error

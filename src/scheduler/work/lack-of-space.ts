@@ -4,6 +4,8 @@ import {
   failureOf,
   holdOf,
   isAttemptLive,
+  isStepUnfinished,
+  type Attempt,
   type Job,
   type Request,
   type Step,
@@ -15,13 +17,23 @@ import type { RequestFinisher } from './requests.ts'
 /** A full node needs up to this time to notice that some of its blobs are no longer needed. */
 export const FULL_GRACE_MS = 10_000
 
+type Fleet = Pick<SchedulerContext, 'state' | 'isRecovering'> & {
+  readonly nodes: ReadonlyMap<string, NodeEntry>
+}
+
+const isWorking = (attempt: Attempt): boolean =>
+  isAttemptLive(attempt) && (attempt.state !== 'uploading' || attempt.waitsFor === undefined)
+
 /** Returns the workers if all are connected and idle, so that no job's end can free space. Relays hide their workers. */
-function idleWorkersOf({ nodes, isRecovering }: SchedulerContext): NodeEntry[] | undefined {
+function idleWorkersOf(
+  { nodes, isRecovering }: Fleet,
+  isBusy: (attempt: Attempt) => boolean = isAttemptLive,
+): NodeEntry[] | undefined {
   const workers: NodeEntry[] = []
   for (const node of nodes.values()) {
     if (node.bundle !== undefined || node.away !== undefined) return undefined
     if (node.environments.length === 0) continue
-    if (!node.connected || node.attempts.values().some(isAttemptLive)) return undefined
+    if (!node.connected || node.attempts.values().some(isBusy)) return undefined
     workers.push(node)
   }
   return isRecovering || workers.length === 0 ? undefined : workers
@@ -47,6 +59,31 @@ const holdsSpace = ({ wire, inParts, steps }: Request): boolean =>
   inParts === undefined &&
   wire.waitLimitMs === undefined &&
   steps.values().some(({ job }) => job?.attempts.some(({ state }) => state === 'done') === true)
+
+/**
+ * Returns the only unfinished request, if none of its blobs can be released or moved before its jobs that lack space
+ * have stored their outputs.
+ */
+export function selfBlockedRequestOf(fleet: Fleet): Request | undefined {
+  const [request, other] = fleet.state.active
+  if (request === undefined || other !== undefined) return undefined
+  if (idleWorkersOf(fleet, isWorking)?.every(({ record }) => isStore(record)) !== true)
+    return undefined
+  const steps = [...request.steps.values()]
+  // Another job may be the last reader of an intermediate output.
+  const mayRelease =
+    steps.filter(({ phase }) => phase === 'open').length > 1 &&
+    steps.some(
+      ({ phase, isWanted, dependents }) =>
+        phase === 'done' && !isWanted && dependents.some(isStepUnfinished),
+    )
+  return holdsSpace(request) && !mayRelease ? request : undefined
+}
+
+/** Whether a job has lacked space on every worker because of the other outputs of its own request. */
+export const isSelfBlocked = (context: SchedulerContext, { avoid }: Job): boolean =>
+  selfBlockedRequestOf(context) !== undefined &&
+  idleWorkersOf(context, isWorking)?.every(({ peerId }) => avoid.has(peerId)) === true
 
 /** Ends the deadlock in which requests wait for workers that are full of those requests' own outputs. */
 export class FullWorkers {

@@ -348,7 +348,9 @@ export class SpaceManager implements AsyncDisposable {
     const { usedBytes, reservedBytes, freeBytes, freeableBytes } = this.space()
     const quotaBytes = quotaOf(this.#deps.meter.limits)
     const quota = quotaBytes === Infinity ? '' : ` of its quota of ${formatSize(quotaBytes)}`
-    const setting = quotaBytes === Infinity ? '' : `; the quota is ${QUOTA_SETTING}`
+    // The scheduler takes the setting's name to mean that the disk is not the limit.
+    const isOverQuota = usedBytes - freeableBytes + reservedBytes + sizeBytes > quotaBytes
+    const setting = isOverQuota ? `; the quota is ${QUOTA_SETTING}` : ''
     return new MeshError(
       'MESH0503',
       `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed${setting}`,

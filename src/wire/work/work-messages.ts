@@ -746,6 +746,8 @@ export const BlobLocations = z.object({
     .optional(),
   /** Whether the peer named in `contact` answered the ping or dialled the caller; absent if it could not be asked. */
   isContacted: z.boolean().optional(),
+  /** In response to `syncLeases`: no lease ends before the jobs that wait for space do, so waiting cannot help them. */
+  areLeasesFinal: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>
 export const ApiResponse = z.object({

@@ -1,7 +1,10 @@
-/** How a store node answers a reader that cannot reach the holder of a blob. */
+/** How a store node takes uploads, and answers a reader that cannot reach the holder of a blob. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { systemClock } from '../../../src/base/clock.ts'
+import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { createUploadHandlers } from '../../../src/node/blobs/offer-handlers.ts'
+import { BlobLeases } from '../../../src/store/retention/leases.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 
 test('forwarding: an upload that has begun gives the size, while the holder does not answer', async (t) => {
@@ -14,10 +17,32 @@ test('forwarding: an upload that has begun gives the size, while the holder does
         return new DisposableStack()
       },
     },
+    leases: { use: () => assert.fail() },
     sourcesOf: () => [],
     sizeAt: () => new Promise(() => undefined),
     announce: () => assert.fail(),
     onForwarded: () => assert.fail(),
   })
   assert.equal(await onForward?.([{ digest, size: 0 }], [], t.signal), 40_000_000)
+})
+
+test('uploads: a blob that a peer has handed over stays leased until the index knows it', async (t) => {
+  const leases = new BlobLeases({ clock: systemClock(), onAdded: () => undefined })
+  const known = Promise.withResolvers<void>()
+  const { onOffer } = createUploadHandlers({
+    fetcher: { fetchAll: t.mock.fn() },
+    swarms: undefined,
+    leases,
+    sourcesOf: () => [],
+    sizeAt: () => assert.fail(),
+    announce: () => known.promise,
+    onForwarded: () => assert.fail(),
+  })
+  const digest = sha256('output')
+  const source = { name: 'w1', kind: 'peer', fetch: () => assert.fail() } as const
+  await onOffer?.([{ digest, size: 6 }], source, t.signal)
+  assert.deepEqual([...leases.entries()], [{ digest, kind: 'file' }])
+  known.resolve()
+  await nextTurn()
+  assert.deepEqual([...leases.entries()], [])
 })

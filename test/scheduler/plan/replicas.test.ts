@@ -137,6 +137,33 @@ test('scheduler: a full store gets no copies until it has disk space again', () 
   assert.equal(world.copies.length, 1)
 })
 
+test('scheduler: no copy displaces the outputs of its own request before the client can download them', () => {
+  const world = new World()
+  const store = world.node('s1', STORE)
+  const node = world.node('w1')
+  const request = world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })], {
+    wanted: ['a', 'b'],
+  })
+  node.take()
+  node.build()
+  node.take()
+  node.build()
+  const { peerId } = store
+  world.step('r', 'a').stores.set(peerId, 's1')
+  store.state = 'full'
+  store.sync()
+  assert.deepEqual([request.state, world.copies.length], ['active', 1])
+  world.copied('no room for it')
+  assert.equal(request.state, 'done')
+  store.state = 'ready'
+  store.sync()
+  world.node('w2')
+  world.pass(60_000)
+  assert.equal(world.copies.length, 0)
+  world.pass(540_000)
+  assert.equal(world.copies.length, 1)
+})
+
 test('scheduler: a new store receives under-replicated outputs, newest first', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
