@@ -1,4 +1,5 @@
 /** Generates projects whose headers are reached through links, system directories and sysroots. */
+import assert from 'node:assert/strict'
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import fc from 'fast-check'
@@ -25,7 +26,7 @@ const Layout = fc.record({
 /** Writes the project of a seed into `top`, and returns the compiler's arguments and variables. */
 export function writeLayout(top: string, seed: number) {
   const [layout] = fc.sample(Layout, { seed, numRuns: 1, unbiased: true })
-  const { directories, headers, hasPrefix } = layout!
+  const { directories, headers, hasPrefix } = layout ?? assert.fail()
   const parentOf = (path: string) => mkdirSync(dirname(join(top, path)), { recursive: true })
   const write = (path: string, text: string) => {
     parentOf(path)
@@ -57,7 +58,7 @@ export function writeLayout(top: string, seed: number) {
     return home
   })
   const lines = headers.map(({ at, place, use }, n) => {
-    const home = homes[at % homes.length]!
+    const home = homes[at % homes.length] ?? ''
     const name = {
       file: `h${n}.h`,
       'linked file': `h${n}.h`,

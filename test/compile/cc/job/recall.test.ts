@@ -45,7 +45,8 @@ function entriesNamedBy(words: readonly string[], top: string, env: NodeJS.Proce
 }
 
 function copyChanged(from: string, to: string): void {
-  if (fs.statSync(from).isFile()) return fs.writeFileSync(to, `${fs.readFileSync(from)}${CHANGED}`)
+  if (fs.statSync(from).isFile())
+    return fs.writeFileSync(to, `${fs.readFileSync(from, 'utf8')}${CHANGED}`)
   fs.mkdirSync(to)
   for (const name of fs.readdirSync(from)) copyChanged(join(from, name), join(to, name))
 }
