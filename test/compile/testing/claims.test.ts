@@ -105,9 +105,11 @@ test(
   { skip: lacks('git') },
   async () => {
     const names = [
-      'tracked.pem',
+      'tracked.cfg',
       'new',
-      'deploy.pem',
+      'deploy.cfg',
+      'id_rsa',
+      'server.key',
       'data/a',
       'data/b',
       'sub/a',
@@ -118,15 +120,15 @@ test(
     const { cwd, claim, sent } = openProject(
       {
         ...Object.fromEntries(names.map((name) => [`p/${name}`, 'a'])),
-        'p/.gitignore': '*.pem\n/data\n/out\n',
+        'p/.gitignore': '*.cfg\n/data\n/out\n',
         'p/sub/.gitignore': 'local\n',
       },
       '/out',
     )
-    execFileSync('sh', ['-c', 'rm -r .git; git init -q sub; git init -q; git add -f tracked.pem'], {
+    execFileSync('sh', ['-c', 'rm -r .git; git init -q sub; git init -q; git add -f tracked.cfg'], {
       cwd,
     })
-    const unasked = ['new', 'out/made', 'sub/a', 'tracked.pem']
+    const unasked = ['new', 'out/made', 'sub/a', 'tracked.cfg']
     assert.deepEqual(await sent(), unasked)
     for (const name of ['data/a', 'new']) assert.equal(await claim(`${cwd}/${name}`), undefined)
     assert.deepEqual(await sent(), ['data/a', ...unasked])

@@ -29,6 +29,9 @@ const SIBLINGS_BYTES_MAX = 16 * 1024 * 1024
 /** Tests rarely read these, and the last ones have the options that the user gave to cmake. */
 const OF_BUILD =
   /\.(?:[oad]|lo|obj|dwo|[gp]ch|gcno|ninja|rlib|rmeta)$|^(?:CMakeCache\.txt|CTestTestfile\.cmake|compile_commands\.json)$/
+/** Tests have keys of their own, so these are not private. But a user's may lie in the checkout too. */
+const LIKE_KEY =
+  /\.(?:pem|key|p12|pfx|jks|keystore|env|tfvars)$|^id_(?:rsa|dsa|ecdsa|ed25519)|^credentials$/
 const SOURCE = /\.(?:[ch](?:pp|xx|c|h)?|rs)$/
 const CLOSED_DIRECTORY = /^(?:CMakeFiles|Testing|meson-(?:private|logs|info)|node_modules|.*\.p)$/
 const READ = { group: 0o040, others: 0o004 }
@@ -87,7 +90,7 @@ export class ProjectFiles {
 
   /** Whether a file may be sent before a test has asked for it, unless it is private. */
   #isOffered(node: FileNode): boolean {
-    if (OF_BUILD.test(node.name)) return false
+    if (OF_BUILD.test(node.name) || LIKE_KEY.test(node.name)) return false
     return this.#rootOf(node) !== this.roots[0] || !this.#ignored.has(node)
   }
 
