@@ -137,6 +137,20 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       assert.doesNotMatch(second.stderr, /again/)
     })
 
+    await t.test('a test that finds its files by a pattern reads them too', async () => {
+      for (const [writes, reads, verdict] of [
+        ['sleep 2; echo bad >f.out', 'sleep 0.2; ! grep -s bad *.out', 'Failed'],
+        ['sleep 2; mkdir -p o; echo x >o/f.txt', 'sleep 0.2; ls o/*.txt', 'Passed'],
+      ] as const) {
+        const { run } = await farm.newCmakeProject({ writes, reads })
+        for (const isKnown of [false, true]) {
+          const { stdout, stderr } = await run(`rm -rf out/f.out out/o; ${CTEST}`)
+          assert.deepEqual(verdictsIn(stdout), { writes: 'Passed', reads: verdict }, stderr)
+          if (isKnown) assert.doesNotMatch(stderr, /again/)
+        }
+      }
+    })
+
     await t.test('idle local CPUs do not swap new tests', async () => {
       const files = { source: 'bad\n', 'out/coded': 'good\n' }
       const { run } = await farm.newCmakeProject(CODEC, '', files, { MESH_CC_LOCAL_CPUS: '2' })

@@ -77,7 +77,7 @@ export async function openTestFarm(t: TestContext, rootArgs: readonly string[] =
 export const verdictsIn = (stdout: string): Record<string, string> =>
   Object.fromEntries(
     stdout
-      .matchAll(/Test +#\d+: (\S+) \.* *\**(.*?) +[\d.]+ sec$/gm)
+      .matchAll(/Test +#\d+: (\S+) \.* *\**(.*?(?:Regex=\[[^\]]*\])?) +[\d.]+ sec$/gm)
       .map(([, name, verdict]) => [name, verdict]),
   )
 

@@ -52,6 +52,9 @@ interface Run {
 
 type Write = NonNullable<TestRunLine['written']>[number] & Record<'id' | 'at', number>
 
+/** The names in a directory count as one file, whose path ends with a slash. */
+export const isListing = (path: string): boolean => path.endsWith('/')
+
 const areEqual = (a: FileVersion, b: FileVersion): boolean =>
   a.identity === b.identity || (a.digest !== undefined && a.digest === b.digest)
 
@@ -97,9 +100,11 @@ export function findRaces({ tests, lines, judged, versionNow }: Run): Race[] {
       const known = writers.get(path) ?? []
       const origin = originOf(known, seen, at, ({ id }) => isFirst(reader, id))
       const harmOf = (write: Write): Race['harm'] => {
-        if (isFirst(reader, write.id)) return write === origin ? 'lasting' : 'none'
+        // Interpreters list directories all the time, so a name that a test has not opened fails no run.
+        const worst = isListing(path) ? undefined : 'lasting'
+        if (isFirst(reader, write.id)) return (write === origin && worst) || 'none'
         if (write.at < at || areEqual(write, seen)) return 'none'
-        return own.has(path) ? 'lasting' : 'early'
+        return (own.has(path) && worst) || 'early'
       }
       for (const write of known)
         add({ reader, writer: write.id, path, isGuess: false, harm: harmOf(write) })

@@ -219,7 +219,7 @@ class Session {
     this.#record(last, { lines, timeouts, isRepeated: last !== first })
     if (lasting === undefined) return last.code
     await this.#say(
-      `${this.#textOf(lasting)}, so this run does not count; later runs keep the two in order`,
+      `${this.#textOf(lasting)}, so this run does not count; later runs keep the two in order, but find that file as it is now`,
     )
     return last.code || 1
   }
