@@ -26,9 +26,7 @@ export interface PathLookupsDeps {
   /** Whether `index` has the root's decisions, so that no answer may be written to it. */
   readonly isRoot: boolean
   /** Queries the coordinator's index for these store path hashes. */
-  readonly ask: (
-    hashes: readonly string[],
-  ) => Promise<{
+  readonly ask: (hashes: readonly string[]) => Promise<{
     readonly isDecided?: true | undefined
     readonly objects: readonly IndexedObject[]
   }>

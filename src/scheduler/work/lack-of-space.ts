@@ -15,7 +15,7 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RequestFinisher } from './requests.ts'
 
 /** A full node needs up to this time to notice that some of its blobs are no longer needed. */
-export const FULL_GRACE_MS = 10_000
+const FULL_GRACE_MS = 10_000
 
 type Fleet = Pick<SchedulerContext, 'state' | 'isRecovering'> & {
   readonly nodes: ReadonlyMap<string, NodeEntry>
