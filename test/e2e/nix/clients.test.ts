@@ -11,6 +11,7 @@ import { run } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
 import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
 import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
+import { uploadSource } from './upload-source.ts'
 
 const builders = (program: string): string =>
   `ssh://localhost?remote-program=${program} x86_64-linux,aarch64-linux - 100 1 big-parallel`
@@ -108,7 +109,9 @@ test('nix: objects the mesh has lost are uploaded again, and a closure can be co
     '-E',
     `with import ./prelude.nix; let it = builtins.toFile "it" "soon lost"; in mk "${name}" { } "\${bb} cat \${it}; echo \${it} > $out"`,
   ]
-  assert.equal((await buildBy(nix, socket, ...reading('first'))).code, 0)
+  const store = `ssh://localhost?remote-program=${MESH_SERVE}`
+  const env = { MESH_SOCKET: socket }
+  await uploadSource(nix, 'soon lost', store, env)
   const digest = sha256('soon lost')
   rmSync(join(node.directory, 'store/blob', digest.slice(0, 2), digest))
   const failed = await buildBy(nix, socket, ...reading('second'))
@@ -116,8 +119,6 @@ test('nix: objects the mesh has lost are uploaded again, and a closure can be co
   const built = await buildBy(nix, socket, ...reading('second'))
   assert.equal(built.code, 0, built.stderr)
 
-  const store = `ssh://localhost?remote-program=${MESH_SERVE}`
-  const env = { MESH_SOCKET: socket }
   const closure = await nix.run('nix-store', ['--store', store, '-qR', built.stdout.trim()], env)
   assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
 })

@@ -11,6 +11,7 @@ import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, until } from '../meshes.ts'
 import { interrupt, Nix, openNix } from './nix.ts'
+import { uploadSource } from './upload-source.ts'
 
 const STORE = `ssh-ng://localhost?remote-program=${MESH_SERVE}`
 const FLAKE = `{ outputs = _: with import ./prelude.nix; let
@@ -215,7 +216,7 @@ test('nix: a store asks again for a source that it has lost', async (t) => {
       MESH_SOCKET: node.file.socket,
     })
   }
-  assert.equal((await build('first')).code, 0)
+  await uploadSource(nix, 'soon lost', STORE, { MESH_SOCKET: node.file.socket })
   rmSync(join(node.directory, 'store/blob', digest.slice(0, 2), digest))
   assert.match(
     (await build('second')).stderr,
