@@ -349,6 +349,15 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
     'b.c',
     'c.c',
   ])
+
+  await shell(
+    desk,
+    `mesh with -- sh -c 'trap "exit 2" INT; kill -INT $MESH_BUILD; while :; do sleep 0.05; done'`,
+  )
+  await until('the third build to end', async () => {
+    const all = await requests()
+    return (all.length === 3 && all[0]?.state === 'cancelled') || undefined
+  })
 })
 
 test(

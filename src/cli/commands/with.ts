@@ -69,7 +69,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
     [BUILD_PID_ENV]: String(pid),
   }
-  const { code, jobs } =
+  const { code, jobs, gotInterrupt } =
     earlierExit === undefined
       ? await runBuild(context, args.operands, {
           settings,
@@ -80,10 +80,11 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
           env,
           spelling: spellingOf(args),
         })
-      : { code: earlierExit, jobs: undefined }
+      : { code: earlierExit, jobs: undefined, gotInterrupt: false }
   const stats = log.stats()
-  const isInterrupted = INTERRUPTED.has(code)
-  const verdict = verdictOf(args.operands, code, log)
+  // make 4.3 now and then exits with 2 after Ctrl-C, saying "wait: No child processes".
+  const isInterrupted = INTERRUPTED.has(code) || (gotInterrupt && code !== 0)
+  const verdict = verdictOf(args.operands, { exit: code, isInterrupted }, log)
   // A script may go on to ask the root, and the end of a CI job also ends the resident process.
   const mayLeave =
     isResident && stats.requests.length === 0 && !args.flag('json') && !context.env['CI']
@@ -160,12 +161,12 @@ function spellingOf(args: Arguments): string {
 
 function verdictOf(
   [program = '']: readonly string[],
-  exit: number,
+  { exit, isInterrupted }: { readonly exit: number; readonly isInterrupted: boolean },
   { wasCancelled }: BuildLog,
 ): BuildVerdict {
   const name = basename(program).slice(0, PROGRAM_CHARS_MAX).toWellFormed()
   if (exit === 0) return { state: 'done', exit, text: `${name} succeeded` }
-  if (INTERRUPTED.has(exit)) return { state: 'cancelled', exit, text: `${name} was interrupted` }
+  if (isInterrupted) return { state: 'cancelled', exit, text: `${name} was interrupted` }
   if (wasCancelled) return { state: 'cancelled', exit, text: 'the build was cancelled on the mesh' }
   return { state: 'failed', exit, text: `${name} exited with ${exit}` }
 }

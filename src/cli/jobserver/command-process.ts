@@ -27,6 +27,8 @@ export interface CommandOptions {
   readonly open?: { readonly path: string; readonly at: readonly [number, number] } | undefined
   /** Whether the terminal delivers Ctrl-C to the child directly. */
   readonly hasTerminal: boolean
+  /** Called if the command's parent gets SIGINT. */
+  readonly onInterrupt?: () => void
 }
 
 export interface SpawningContext extends Context {
@@ -62,6 +64,7 @@ export async function runCommand(
   for (const signal of [...FORWARDED, ...FROM_TERMINAL]) {
     const isTheirs = options.hasTerminal && FROM_TERMINAL.some((name) => name === signal)
     const listener = (): void => {
+      if (signal === 'SIGINT') options.onInterrupt?.()
       if (!isTheirs) child.kill(signal)
     }
     process.on(signal, listener)

@@ -56,7 +56,7 @@ export async function runBuild(
   context: SpawningContext,
   command: readonly string[],
   { settings, mesh, log, given, tests, env, spelling }: BuildOptions,
-): Promise<{ readonly code: number; readonly jobs: number }> {
+): Promise<{ readonly code: number; readonly jobs: number; readonly gotInterrupt: boolean }> {
   const { stdout, stderr, cwd } = context
   const isPlainMake = isMakeWithoutJobs(command, context.env)
   const measure = startMeasuring(context)
@@ -102,6 +102,7 @@ export async function runBuild(
   })
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
   using tidy = new TidyBypassWatch(context, command)
+  let gotInterrupt = false
   const execute: Execute = async ({ words, env: changes }) => {
     const { code, problem } = await runCommand(
       {
@@ -115,6 +116,7 @@ export async function runBuild(
         },
         open: jobserver?.open,
         hasTerminal: stdout.isTty || stderr.isTty,
+        onInterrupt: () => (gotInterrupt = true),
       },
       context.spawn,
     )
@@ -159,7 +161,7 @@ export async function runBuild(
     await stderr.write(
       'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
     )
-  return { code, jobs }
+  return { code, jobs, gotInterrupt }
 }
 
 /** Returns undefined, after a line that says why, if the harness must run unchanged. */

@@ -47,7 +47,7 @@ export class ResidentCommandRunner {
   readonly #resizes: (() => void)[] = []
   #size: { columns: number; rows: number } = { ...SIZE_DEFAULT }
   /** Set while the client runs a child. It then reads no frames. */
-  #onChildExit: ((code: number) => void) | undefined
+  #onChildExit: ((body: Buffer) => void) | undefined
   #pieces: Buffer = Buffer.alloc(0)
 
   constructor(socket: Socket, { isFull }: { readonly isFull: boolean }) {
@@ -82,7 +82,7 @@ export class ResidentCommandRunner {
       this.#pieces = this.#pieces.subarray(end)
       if (type === 'R') void currentCommand.run(this, () => this.#run(readCall(body, this.#size)))
       else if (type === 'I') this.#interrupt(body.readUInt8(0))
-      else if (type === 'E') this.#onChildExit?.(body.readUInt8(0))
+      else if (type === 'E') this.#onChildExit?.(body)
       else if (type === 'W') {
         readSize(body.toString().replace('\0', ''), this.#size)
         for (const listener of this.#resizes) listener()
@@ -125,7 +125,10 @@ export class ResidentCommandRunner {
     }
   }
 
-  async #spawn({ words, env, open }: CommandOptions, own: Call['env']): Promise<number> {
+  async #spawn(
+    { words, env, open, onInterrupt }: CommandOptions,
+    own: Call['env'],
+  ): Promise<number> {
     const changes = Object.keys({ ...own, ...env })
       .filter((name) => env[name] !== own[name])
       .map((name) => (env[name] === undefined ? name : `${name}=${env[name]}`))
@@ -133,10 +136,12 @@ export class ResidentCommandRunner {
       'S',
       fieldsOf([open?.path ?? '', ...(open?.at ?? ['', '']), ...changes, '', ...words]),
     )
-    const exit = new Promise<number>((resolve) => (this.#onChildExit = resolve))
-    return await raceWithAbort(exit, this.#gone.signal).finally(
+    const exit = new Promise<Buffer>((resolve) => (this.#onChildExit = resolve))
+    const [code = 0, gotInterrupt] = await raceWithAbort(exit, this.#gone.signal).finally(
       () => (this.#onChildExit = undefined),
     )
+    if (gotInterrupt === 1) onInterrupt?.()
+    return code
   }
 
   #contextOf({ argv, env, cwd, pid, isTty: [, out, err] }: Call): SpawningContext {

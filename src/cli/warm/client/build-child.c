@@ -30,6 +30,7 @@ static int run_child(char **fields)
 	while (pid > 0) {
 		int number = sigwaitinfo(&ours, NULL);
 		if (number == SIGCHLD && waitpid(pid, &status, WNOHANG) != 0) break;
+		got_interrupt |= number == SIGINT;
 		/* A terminal signals the whole process group. */
 		if (number > 0 && number != SIGCHLD && !(has_terminal && (number == SIGINT || number == SIGQUIT)))
 			kill(pid, number);

@@ -3,7 +3,7 @@
  *
  * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
  * (NUL-terminated fields: tty flags, pid and repeat flag; terminal size; directory; argument count; arguments;
- * environment); `I` signal; `W` terminal size; `E` exit status of the child.
+ * environment); `I` signal; `W` terminal size; `E` exit status of the child, and 1 after SIGINT.
  * Server to client: `A` acknowledgement or heartbeat; `N` the command needs its own process; `L` exec this program
  * (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X` exit
  * status; `K` die by this signal; `S` run a child (see `run_child`).
@@ -128,8 +128,8 @@ static void write_output(int fd, const char *bytes, size_t size, const sigset_t 
 }
 
 static int has_begun, is_hung;
-/* The exit status of the build, once it has run. */
-static int child_status = -1;
+/* The exit status of the build, once it has run, and whether SIGINT came meanwhile. */
+static int child_status = -1, got_interrupt;
 
 /* Returns whether the server has used more than 10 ms of CPU time since the last call. */
 static int is_server_busy(void)
@@ -223,7 +223,7 @@ static char **run_in_server(void)
 	}
 	signal(SIGPIPE, SIG_IGN);
 	if (child_status < 0) send_command();
-	else send_frame('E', &(char){(char)child_status}, 1);
+	else send_frame('E', (char[]){(char)child_status, (char)got_interrupt}, 2);
 	char **program = relay(&before);
 	if (unanswered != 0) die_by(unanswered);
 	signal(SIGPIPE, SIG_DFL);
