@@ -17,8 +17,14 @@ const TRIES_SAVED = 15
 export const compressWithZstd = (bytes: Uint8Array): Promise<Uint8Array> =>
   compress(bytes, { ...FASTEST, chunkSize: Math.max(bytes.byteLength >> 1, PACKED_BYTES_MIN) })
 
-const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
-  result.byteLength < bytes.byteLength * SHARE_MAX
+export const compressSync = (bytes: Uint8Array): Uint8Array =>
+  zstdCompressSync(bytes, {
+    ...FASTEST,
+    chunkSize: Math.max(bytes.byteLength >> 1, PACKED_BYTES_MIN),
+  })
+
+const isWorthCompressing = (compressedBytes: number, sizeBytes: number): boolean =>
+  sizeBytes >= PACKED_BYTES_MIN && compressedBytes < sizeBytes * SHARE_MAX
 
 /** Compresses whole blobs in memory, within a memory budget. */
 export class BlobCompressor {
@@ -35,7 +41,7 @@ export class BlobCompressor {
       const bytes = await read()
       if (bytes === undefined || bytes.byteLength < PACKED_BYTES_MIN) return undefined
       const result = await compressWithZstd(bytes)
-      return isWorthIt(result, bytes) ? result : undefined
+      return isWorthCompressing(result.byteLength, bytes.byteLength) ? result : undefined
     } finally {
       this.#heldBytes -= sizeBytes
     }
@@ -53,8 +59,8 @@ export class PieceCompressor {
       this.#savedTries -= 1
       return undefined
     }
-    const result = zstdCompressSync(bytes, FASTEST)
-    if (isWorthIt(result, bytes)) return result
+    const result = compressSync(bytes)
+    if (isWorthCompressing(result.byteLength, bytes.byteLength)) return result
     this.#savedTries = TRIES_SAVED
     return undefined
   }

@@ -1,15 +1,10 @@
 /** Reads the primitives of Nix's wire format: 64-bit integers and length-prefixed strings. */
-import { MeshError } from '../base/errors.ts'
-import { truncateText } from '../base/shortened.ts'
-import { SYMLINK_TARGET_BYTES_MAX } from '../wire/core/tree.ts'
-import { paddingOf } from './nar.ts'
-
-/** Maximum length of a NAR token, such as a file name or symlink target. */
-const WORD_BYTES_MAX = SYMLINK_TARGET_BYTES_MAX + 1
-const SHOWN_CHARS_MAX = 400
-
-export const malformedNarError = (why: string): MeshError =>
-  new MeshError('MESH0210', `this is no archive of Nix: ${truncateText(why, SHOWN_CHARS_MAX)}`)
+import {
+  checkNarPadding,
+  decodeNarNumber,
+  malformedNarError,
+  paddingOf,
+} from '../formats/nar-parser.ts'
 
 /** Reads integers, strings and file contents from a stream. Never waits for more bytes than requested. */
 export class ByteReader {
@@ -64,41 +59,14 @@ export class ByteReader {
   }
 
   async number(max = Number.MAX_SAFE_INTEGER): Promise<number> {
-    const value = (await this.bytes(8)).readBigUInt64LE()
-    if (value > max) throw malformedNarError(`it has the number ${value}, the most is ${max}`)
-    return Number(value)
-  }
-
-  async padding(sizeBytes: number): Promise<void> {
-    const bytes = await this.bytes(paddingOf(sizeBytes))
-    if (bytes.some((byte) => byte !== 0))
-      throw malformedNarError('what fills up a word is not zero')
+    return decodeNarNumber(await this.bytes(8), max)
   }
 
   /** Reads a length-prefixed byte string and its padding. */
   async string(bytesMax: number): Promise<Buffer> {
     const size = await this.number(bytesMax)
     const bytes = await this.bytes(size)
-    await this.padding(size)
+    checkNarPadding(await this.bytes(paddingOf(size)))
     return bytes
-  }
-
-  async word(): Promise<string> {
-    const bytes = await this.string(WORD_BYTES_MAX)
-    const text = bytes.toString('utf8')
-    if (!Buffer.from(text).equals(bytes))
-      throw new MeshError(
-        'MESH0207',
-        `the name ${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))} is not UTF-8`,
-      )
-    return text
-  }
-
-  async expect(word: string): Promise<void> {
-    const found = await this.word()
-    if (found !== word)
-      throw malformedNarError(
-        `it has ${JSON.stringify(found)} where ${JSON.stringify(word)} belongs`,
-      )
   }
 }

@@ -1,6 +1,7 @@
 /** Builds a binary cache's `HASH.ls` file: a store object's files with their offsets in the NAR. */
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
-import { encodeNarString, paddingOf, type BlobStreamer } from './nar.ts'
+import { paddingOf } from '../formats/nar-parser.ts'
+import { encodeNarString, type BlobStreamer } from './nar.ts'
 
 type Listed =
   | {

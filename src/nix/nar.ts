@@ -1,15 +1,12 @@
 /** Writes NARs (Nix archives), the canonical serialization of a file, symlink or directory. */
 import { Hasher, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
+import { NAR_MAGIC, paddingOf } from '../formats/nar-parser.ts'
 import type { ReadBlob } from '../files/materialize.ts'
 
-export const NAR_MAGIC = 'nix-archive-1'
 /** Small writes are buffered up to this size. */
 const PIECE_BYTES = 64 * 1024
 const EMPTY = Buffer.alloc(8)
-
-/** Returns the padding needed to reach a multiple of 8 bytes. */
-export const paddingOf = (sizeBytes: number): number => (8 - (sizeBytes % 8)) % 8
 
 export function encodeNarNumber(value: number): Buffer {
   const bytes = Buffer.alloc(8)

@@ -138,9 +138,9 @@ export class BlobIndex {
     if (this.#pending.size >= PENDING_MAX) await this.flush()
   }
 
-  /** Resolves once the blob's latest change is in the database and would survive a process crash. */
-  async written(digest: Digest): Promise<void> {
-    while (this.#pending.has(digest)) await this.#writeNext()
+  /** Resolves once the blobs' latest changes are in the database and would survive a process crash. */
+  async written(...digests: readonly Digest[]): Promise<void> {
+    for (const digest of digests) while (this.#pending.has(digest)) await this.#writeNext()
   }
 
   /** Writes all pending changes. Does not wait for changes made after the call. */

@@ -38,6 +38,8 @@ export interface BlobSource {
   /** Name that is unique among the node's sources; used for display, bans and scores. */
   readonly name: string
   readonly kind: 'peer' | 'mirror'
+  /** A cheaper route to the same holder, and whether its port has accepted a connection. */
+  readonly direct?: { readonly source: BlobSource; readonly isListening: () => boolean } | undefined
   /**
    * Streams a range of a blob. Returns undefined if the source lacks the blob or cannot serve the range now. The bytes
    * are unverified, but never exceed the range. Throws SourceError.
@@ -49,13 +51,10 @@ export interface BlobSource {
     options: { readonly size?: number; readonly signal: AbortSignal },
   ): Promise<ChunkList | undefined>
   /**
-   * Fetches blobs of at most SMALL_BLOB_BYTES_MAX each, in any order, skipping missing ones. Only lengths are verified.
-   * Each buffer is valid until the next iteration.
+   * Streams blobs of at most SMALL_BLOB_BYTES_MAX each as a batch (wire/blobs/blob-batch.ts), in any order, skipping
+   * missing ones. Nothing is verified. Each buffer is valid until the next iteration.
    */
-  fetchMany?(
-    refs: readonly BlobRef[],
-    options: BatchFetchOptions,
-  ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
+  fetchMany?(refs: readonly BlobRef[], options: BatchFetchOptions): AsyncIterable<Uint8Array>
   /** Whether a local index shows that the source has none of the blobs, so that it need not be queried. */
   lacksAll?(refs: readonly BlobRef[]): boolean
   /** Returns the blob's size as the source reports it; undefined if the blob is missing or its size unknown. */

@@ -4,6 +4,8 @@
  * A blob becomes visible only after its size and sha256 are verified, and never changes. It may be evicted at any time,
  * even between `has` and `open`, so "not found" is a return value, not an error. Open readers survive eviction.
  */
+import type { Pack, PackFormat } from '../files/threads/pack-job.ts'
+import type { UnpackedNar } from '../files/threads/unpack-job.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 
@@ -50,6 +52,34 @@ export interface PutOptions {
   readonly isHashed?: boolean
 }
 
+/** A stream may reuse its buffer for the next piece. */
+export type BlobStream = AsyncIterable<Uint8Array> | Iterable<Uint8Array>
+
+export interface PutManyOptions {
+  /** The stream is a batch of blobs (wire/blobs/blob-batch.ts), or a NAR. */
+  readonly format: 'batch' | 'nar'
+  /** The expected length of the stream and its number of blobs. A short stream is not worth a thread. */
+  readonly sizeBytes?: number
+  readonly blobCount?: number
+  /** Returns whether to store a blob of a batch, or throws to end the stream. */
+  readonly accepts?: (ref: BlobRef) => boolean
+  /** Reports blobs once they would survive a process crash, including those that were stored before. */
+  readonly onStored?: (refs: readonly BlobRef[]) => void
+}
+
+export interface PackOptions {
+  readonly format: PackFormat
+  /** Larger blobs are left out. */
+  readonly bytesMax: number
+}
+
+export interface PackedBlobs {
+  /** The blobs that are not on this store's disk. `read` may still find them. */
+  readonly lacking: readonly Digest[]
+  /** Consecutive pieces of the transfer. They are shared between readers, and must not be changed. */
+  readonly packs: AsyncIterable<Pack>
+}
+
 export interface BlobStore extends AsyncDisposable {
   /** Whether the blob is stored. Checks only the index, so it does not notice files deleted externally. */
   has(digest: Digest): Promise<boolean>
@@ -59,6 +89,8 @@ export interface BlobStore extends AsyncDisposable {
   open(digest: Digest, options?: ReadOptions): Promise<BlobReader | undefined>
   /** Reads and verifies a whole blob. Throws MESH0211 if it exceeds `bytesMax`. */
   read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
+  /** Reads many small blobs for a receiver that verifies them. Only a store on a disk offers this. */
+  readonly pack?: ((digests: readonly Digest[], options: PackOptions) => PackedBlobs) | undefined
   /**
    * Returns the path of the blob's read-only file (0444, or a separate 0555 inode if executable); undefined if the blob
    * is missing or the store is not file-backed. Never write to the file: it is hard-linked into trees.
@@ -73,6 +105,11 @@ export interface BlobStore extends AsyncDisposable {
     expected?: BlobRef,
     options?: PutOptions,
   ): Promise<BlobRef>
+  /**
+   * Verifies and stores the blobs in a stream, and returns the root and hash of a NAR. Throws the stream's own error,
+   * MESH0210 if it is malformed, MESH0502 for a blob with other bytes, and MESH0503. Blobs before the fault are kept.
+   */
+  putMany(source: BlobStream, options: PutManyOptions): Promise<UnpackedNar | undefined>
   /**
    * Stores a regular file, which must not be open for writing. `move` consumes the file, by renaming it if possible
    * (same file system, no other hard link). Throws MESH0207 if the file is not regular or changes meanwhile.

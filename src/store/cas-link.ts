@@ -13,6 +13,7 @@ import {
   decodeCasFrame,
   decodeData,
   encodeCasMessage,
+  FEATURE_BATCH,
   FEATURE_BULK,
   FEATURE_CHUNKS,
   FEATURE_LISTINGS,
@@ -47,7 +48,7 @@ const LIFE_MS = 15_000
 
 /** Maximum number of concurrent chunk list requests; more get an empty response. */
 const LISTS_MAX = 8
-/** A request for this many bytes is worth opening a bulk connection. Once there is one, all requests use it. */
+/** Requests for this many bytes in all are worth opening a bulk connection. Once there is one, all requests use it. */
 const BULK_BYTES_MIN = 1024 * 1024
 
 interface OfferOptions {
@@ -124,6 +125,8 @@ class Link implements CasLink {
     { resolve: (size: number | undefined) => void; reject: (error: Error) => void }
   >()
   readonly #ending = new AbortController()
+  /** The bytes that were requested since a request last found a bulk connection. */
+  #askedBytes = 0
   #offersTaken = 0
   #listsAnswered = 0
   #lastOffer = 0
@@ -174,6 +177,7 @@ class Link implements CasLink {
     const features = [
       ...(options.bulk === undefined ? [] : [FEATURE_BULK]),
       FEATURE_ZSTD,
+      ...(options.store?.pack === undefined ? [] : [FEATURE_BATCH]),
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
       ...(options.onForward === undefined ? [] : [FEATURE_PROXY_FETCH]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
@@ -208,7 +212,10 @@ class Link implements CasLink {
   }
 
   async #sourceFor(byteCount: number): Promise<BlobSource> {
-    const connection = byteCount >= BULK_BYTES_MIN ? await this.bulk() : this.#bulk?.current
+    this.#askedBytes += byteCount
+    const isWorthBulk = byteCount > 0 && this.#askedBytes >= BULK_BYTES_MIN
+    const connection = isWorthBulk ? await this.bulk() : this.#bulk?.current
+    if (connection !== undefined) this.#askedBytes = 0
     return (connection && this.#overBulk.get(connection)?.source) ?? this.#requester
   }
 
@@ -336,6 +343,9 @@ class Link implements CasLink {
         return this.#requester.onHaveReply(message)
       case 'listingsReply':
         return this.#requester.onListingsReply(message)
+      case 'batchReply':
+        return this.#requester.onBatchReply(message)
+      case 'batch':
       case 'listings':
       case 'get':
       case 'have':
@@ -369,10 +379,12 @@ class Link implements CasLink {
   }
 
   /** Responds that nothing is available; used when this end has no store. */
-  #refuse(message: Extract<CasMessage, { type: 'get' | 'have' | 'listings' }>): void {
+  #refuse(message: Extract<CasMessage, { type: 'get' | 'have' | 'listings' | 'batch' }>): void {
     const { id } = message
     if (message.type === 'get')
       this.#send({ type: 'no', id, items: [...message.items.keys()], why: 'absent' })
+    else if (message.type === 'batch')
+      this.#send({ type: 'batchReply', id, bytes: new Uint8Array(), isLast: true })
     else if (message.type === 'listings')
       this.#send({
         type: 'listingsReply',

@@ -5,8 +5,18 @@
  * tmp/ or a file that recovery finds. Blobs are synced by a checkpoint every minute, not individually. Eviction policy
  * is in retention/.
  */
-import { closeSync, constants, fstatSync, openSync, rmSync, statSync, type Stats } from 'node:fs'
+import {
+  closeSync,
+  constants,
+  existsSync,
+  fstatSync,
+  openSync,
+  rmSync,
+  statSync,
+  type Stats,
+} from 'node:fs'
 import { isDiskFull, MeshError } from '../base/errors.ts'
+import type { StagedBlob, UnpackedNar } from '../files/threads/unpack-job.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
@@ -14,6 +24,10 @@ import type { BlobRecord } from './blob-record.ts'
 import type {
   BlobReader,
   BlobStore,
+  BlobStream,
+  PackedBlobs,
+  PackOptions,
+  PutManyOptions,
   ReadOptions,
   StoredBlob,
   StoreStats,
@@ -21,6 +35,7 @@ import type {
 } from './blob-store.ts'
 import { wrapDiskFullError } from './disk.ts'
 import { closeUnreadStream } from './check-digest.ts'
+import { takeBlobStream, type BlobIntakeDeps } from './fs/blob-intake.ts'
 import type { BlobFiles, BlobRemoval } from './fs/blob-files.ts'
 import { HARD_LINKS_MAX } from './fs/copy-file.ts'
 import { FileReader } from './fs/file-reader.ts'
@@ -39,11 +54,11 @@ import {
   type StoreOptions,
   type BlobStoreComponents,
 } from './fs/store-parts.ts'
+import { BlobPacker } from './fs/packer.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
 import type { CollectionResult, CollectionOptions, RetentionClass } from './retention/collector.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobLeases } from './retention/leases.ts'
-import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
 import type { SpaceReservation } from './retention/space-meter.ts'
@@ -97,7 +112,7 @@ export interface FsBlobStore extends BlobStore {
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
-  onStored(listener: (ref: BlobRef) => void): Disposable
+  onStored(listener: (refs: readonly BlobRef[]) => void): Disposable
   /** Moves a verified, finished file on the store's file system into the store. Throws MESH0502 on a size mismatch. */
   adopt(path: string, ref: BlobRef): Promise<void>
   /** Returns up to `countMax` entries that are kept only for other nodes, least recently used first. */
@@ -146,23 +161,28 @@ class FileStore implements FsBlobStore {
   readonly #files: BlobFiles
   readonly #importer: FileImporter
   readonly #verified: VerifiedReads
-  readonly #stored = new Listeners<BlobRef>()
+  readonly #packer: BlobPacker
+  readonly #intake: BlobIntakeDeps
 
   constructor(parts: BlobStoreComponents) {
     this.#parts = parts
     this.#files = parts.files
     this.#verified = new VerifiedReads(parts)
+    this.#packer = new BlobPacker(parts)
     const { workers, layout, spaceManager } = parts
-    this.#importer = new FileImporter({
+    this.#intake = {
       workers,
       newTemporary: () => layout.newTemporary(),
-      has: async (ref) => (await this.missing([ref])).length === 0,
       reuse: (ref) => this.#reuse(ref),
-      reserve: (sizeBytes) => spaceManager.reserve(sizeBytes),
-      reserveMoved: (sizeBytes) => spaceManager.reserveMoved(sizeBytes),
+      reserve: (sizeBytes) => this.#settle().then(() => spaceManager.reserve(sizeBytes)),
       makeRoom: (sizeBytes) => spaceManager.makeRoom(sizeBytes),
       lease: () => parts.leases.use(),
-      commit: (path, ref) => this.#commit(path, ref),
+      commit: (files) => this.#commit(files),
+    }
+    this.#importer = new FileImporter({
+      ...this.#intake,
+      has: async (ref) => (await this.missing([ref])).length === 0,
+      reserveMoved: (sizeBytes) => spaceManager.reserveMoved(sizeBytes),
     })
   }
 
@@ -267,6 +287,10 @@ class FileStore implements FsBlobStore {
         `blob ${digest} has ${sizeBytes} bytes, at most ${bytesMax} are read at once`,
       )
     return this.#verified.read({ digest, size: sizeBytes })
+  }
+
+  pack(digests: readonly Digest[], options: PackOptions): PackedBlobs {
+    return this.#packer.pack(digests, options)
   }
 
   async pathOf(digest: Digest, executable: boolean): Promise<string | undefined> {
@@ -379,13 +403,21 @@ class FileStore implements FsBlobStore {
         source instanceof Uint8Array && source.byteLength <= MAIN_THREAD_BYTES_MAX
           ? writeSmallBlob(temporary, source, expected, isHashed)
           : await writeStream(temporary, source, expected, this.#parts.workers)
-      const committing = this.#commit(temporary, ref)
+      const committing = this.#commit([{ path: temporary, ref }])
       reservation[Symbol.dispose]()
       await committing
       return ref
     } catch (error) {
       rmSync(temporary, { force: true })
       throw error
+    }
+  }
+
+  async putMany(source: BlobStream, options: PutManyOptions): Promise<UnpackedNar | undefined> {
+    try {
+      return await takeBlobStream(this.#intake, source, options)
+    } catch (error) {
+      throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
   }
 
@@ -416,12 +448,18 @@ class FileStore implements FsBlobStore {
     return index.written(digest)
   }
 
-  async #commit(temporary: string, ref: BlobRef): Promise<void> {
-    const isWritten = this.#files.commit(temporary, ref)
-    this.#parts.unverified.forget(ref.digest)
-    this.#parts.useClock.wrote(ref.size, this.#parts.meter.capacityBytes)
-    this.#parts.spaceManager.wrote(ref.size)
-    if (await isWritten) await this.#stored.tell(ref)
+  #commit(files: readonly StagedBlob[]): Promise<void> {
+    const { unverified, useClock, meter, spaceManager } = this.#parts
+    const committing = this.#files.commit(files)
+    let sizeBytes = 0
+    for (const { path, ref } of files) {
+      // After a failed rename, the blob's old file is still there.
+      if (unverified.has(ref.digest) && !existsSync(path)) unverified.forget(ref.digest)
+      sizeBytes += ref.size
+    }
+    useClock.wrote(sizeBytes, meter.capacityBytes)
+    spaceManager.wrote(sizeBytes)
+    return committing
   }
 
   async adopt(path: string, ref: BlobRef): Promise<void> {
@@ -434,7 +472,7 @@ class FileStore implements FsBlobStore {
     } finally {
       closeSync(file)
     }
-    await this.#commit(path, ref)
+    await this.#commit([{ path, ref }])
   }
 
   async delete(digest: Digest): Promise<boolean> {
@@ -509,8 +547,8 @@ class FileStore implements FsBlobStore {
   peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
     return this.#files.readQuietly(digest, bytesMax)
   }
-  onStored(listener: (ref: BlobRef) => void): Disposable {
-    return this.#stored.add(listener)
+  onStored(listener: (refs: readonly BlobRef[]) => void): Disposable {
+    return this.#files.stored.add(listener)
   }
   async keptForOthers(countMax: number): Promise<RetainedEntry[]> {
     const found: (RetainedEntry & { readonly usedAtMs: number })[] = []
@@ -550,8 +588,9 @@ class FileStore implements FsBlobStore {
 
   async recheck(digest: Digest): Promise<void> {
     const record = this.#files.find(digest)
-    if (record !== undefined && !this.#parts.verifier.isFresh(record))
-      await this.#parts.verifier.check(digest)
+    if (record === undefined || this.#parts.verifier.isFresh(record)) return
+    this.#packer.forget()
+    await this.#parts.verifier.check(digest)
   }
 
   async usage(): Promise<StoreUsage> {
@@ -577,6 +616,7 @@ class FileStore implements FsBlobStore {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    this.#packer[Symbol.dispose]()
     await this.#parts[Symbol.asyncDispose]()
   }
 }

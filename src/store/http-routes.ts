@@ -11,7 +11,6 @@ import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { abortOnDisconnect } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { writeAndFlush } from '../io/async/drained.ts'
-import { encodeBatchInPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import {
   ACCEPTS_PRESIGNED_HEADER,
   PresignedRanges,
@@ -28,6 +27,7 @@ import {
 import { isDigest, CLIENT_VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { encodeSignedResult } from '../wire/jobs/result.ts'
 import type { ActionCache } from './results/action-cache.ts'
+import { encodeBlobs, streamBatch } from './batch-sender.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
 import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
@@ -37,9 +37,6 @@ import { BlobCompressor, compressWithZstd } from '../formats/transfer-compressio
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
-const BATCH_WRITE_BYTES = 256 * 1024
-/** Number of concurrent blob reads per batch; on a pull-through mirror each may be slow. */
-const BATCH_READS = 16
 /** Blobs up to this size are sent in one write, together with the headers. */
 const WHOLE_BYTES_MAX = 64 * 1024
 const RETRY_AFTER_S = 5
@@ -195,9 +192,13 @@ async function sendBlob(
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
   const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
-  const body = isPacked
-    ? await compressor.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
-    : undefined
+  const shared =
+    isPacked && !isSmall && verifies(request) ? await sharedPackOf(store, digest) : undefined
+  const body =
+    shared ??
+    (isPacked
+      ? await compressor.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
+      : undefined)
   if (body !== undefined) {
     const encoding = { 'content-encoding': 'zstd', 'content-length': body.byteLength }
     response.writeHead(200, { ...headers, ...encoding, etag: `W/${etag}` }).end(body)
@@ -221,6 +222,14 @@ async function sendBlob(
   if (reader.pour === undefined) for await (const bytes of reader) await write(response, bytes)
   else await reader.pour((bytes) => writeAndFlush(response, bytes))
   response.end()
+}
+
+/** Returns a local blob as a zstd frame that other readers get too. A frame is hardly larger than data that does not shrink. */
+async function sharedPackOf(store: ReadableStore, digest: Digest): Promise<Uint8Array | undefined> {
+  const packed = store.pack?.([digest], { format: 'zstd', bytesMax: CHUNKED_BYTES_MIN })
+  for await (const { bytes, doubtful } of packed?.packs ?? [])
+    if (doubtful.length === 0) return bytes
+  return undefined
 }
 
 function openFor(
@@ -309,46 +318,28 @@ async function sendBatch(
   const places = presigner && (await presigner.ofBatch(digests))
   if (places !== undefined) return sendPlaces(response, places)
   const isPacked = unpacks(request)
-  const encode = async (bytes: Uint8Array): Promise<Uint8Array> =>
-    isPacked ? await compressWithZstd(bytes) : bytes
   response.writeHead(200, {
     'cache-control': 'no-store',
     'content-type': 'application/octet-stream',
     ...(isPacked ? { 'content-encoding': 'zstd' } : {}),
   })
   // Send the requested blobs first, so that the client does not switch sources during a long tree walk.
-  for (const blobs of [readAhead(deps.store, digests), ...(below === undefined ? [] : [below])])
-    for await (const piece of encodeBatchInPieces(blobs, BATCH_WRITE_BYTES)) {
-      const isLast = piece.byteLength < BATCH_WRITE_BYTES && blobs === (below ?? blobs)
-      if (isLast) response.end(await encode(piece))
-      else await write(response, await encode(piece))
-    }
-}
-
-/** Yields the available small blobs, in order. */
-async function* readAhead(
-  store: ReadableStore,
-  digests: readonly Digest[],
-): AsyncGenerator<BatchBlob> {
-  const read = async (digest: Digest): Promise<Uint8Array | undefined> => {
-    try {
-      const sizeBytes = await store.sizeOf(digest)
-      if (sizeBytes === undefined || sizeBytes > SMALL_BLOB_BYTES_MAX) return undefined
-      return await store.read(digest, SMALL_BLOB_BYTES_MAX)
-    } catch (error) {
-      // Treat a temporarily unavailable blob as missing.
-      if (error instanceof MeshError && REFUSALS[error.code] !== undefined) return undefined
-      throw error
-    }
+  const options = {
+    bytesMax: SMALL_BLOB_BYTES_MAX,
+    isCompressed: isPacked,
+    isVerifiedByReceiver: verifies(request),
   }
-  for (let at = 0; at < digests.length; at += BATCH_READS) {
-    const part = digests.slice(at, at + BATCH_READS)
-    const found = await Promise.all(part.map(read))
-    for (const [index, digest] of part.entries()) {
-      const bytes = found[index]
-      if (bytes !== undefined) yield { ref: { digest, size: bytes.byteLength }, bytes }
+  let isEmpty = true
+  for (const pieces of [
+    streamBatch(deps.store, digests, options),
+    below && encodeBlobs(below, isPacked),
+  ])
+    for await (const piece of pieces ?? []) {
+      isEmpty = false
+      await write(response, piece)
     }
-  }
+  // A zstd stream has at least one frame.
+  response.end(isPacked && isEmpty ? await compressWithZstd(new Uint8Array()) : undefined)
 }
 
 /** Writes with backpressure. Rejects if the client has disconnected. */

@@ -7,6 +7,7 @@ import { Pool, type Dispatcher } from 'undici'
 import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
+import { encodeBatch } from '../wire/blobs/blob-batch.ts'
 import {
   ACCEPTS_PRESIGNED_HEADER,
   PresignedRanges,
@@ -16,7 +17,6 @@ import {
   BASE_TREES_HEADER,
   encodeBaseTrees,
   encodeBatchRequest,
-  LISTINGS_BYTES_MAX,
 } from '../wire/blobs/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
@@ -34,7 +34,7 @@ import {
 } from './blob-source.ts'
 import { PresignedUrlReader } from './bucket/direct-reads.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
-import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
+import { decodeContentEncoding, withExactLength } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
 import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
 import { STALL_TIMEOUT_MS } from './fetch/progress.ts'
@@ -249,7 +249,7 @@ class Http implements HttpSource {
   async *#fetchMany(
     refs: readonly BlobRef[],
     { signal, bases }: BatchFetchOptions,
-  ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
+  ): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < refs.length; at += BATCH_ITEMS_MAX) {
       const wanted = new Map(refs.slice(at, at + BATCH_ITEMS_MAX).map((ref) => [ref.digest, ref]))
       const ask = (more: Readonly<Record<string, string>>): Promise<Dispatcher.ResponseData> =>
@@ -269,7 +269,9 @@ class Http implements HttpSource {
         )
       let response = await ask(this.#invitation)
       if (response.statusCode === PRESIGNED_RANGES_STATUS && this.#direct !== undefined) {
-        yield* this.#direct.batch(await this.#placesIn(response, signal), wanted, signal)
+        yield* encodeBatch(
+          this.#direct.batch(await this.#placesIn(response, signal), wanted, signal),
+        )
         if (wanted.size === 0) continue
         response = await ask({})
       }
@@ -278,7 +280,7 @@ class Http implements HttpSource {
         throw new SourceError('failed', `answered ${response.statusCode} for a batch`)
       }
       const body = decodeContentEncoding(response.body, encodingOf(response))
-      yield* parseBatch(this.#guard(body, signal), wanted, bases && LISTINGS_BYTES_MAX)
+      yield* this.#guard(body, signal)
     }
   }
 

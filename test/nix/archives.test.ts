@@ -28,26 +28,23 @@ import { ReferenceScanner, CandidateHashSet } from '../../src/nix/references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
+import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 
 const VECTORS = join(import.meta.dirname, 'vectors')
 const nar = readFileSync(join(VECTORS, 'nar/narfix.nar'))
 
 /** Returns an in-memory blob store for reading and writing archives. */
 function memory() {
-  const blobs = new Map<string, Uint8Array>()
-  const put = (bytes: Uint8Array): BlobRef => {
-    const ref = { digest: sha256(bytes), size: bytes.byteLength }
-    blobs.set(ref.digest, bytes)
-    return ref
-  }
+  const store = openMemoryBlobStore()
+  const put = (bytes: Uint8Array) => store.put(bytes)
   return {
-    blobs,
-    read: ({ digest }: BlobRef) => inPieces(blobs.get(digest) ?? Buffer.alloc(0), 1000),
+    store,
+    async *read({ digest }: BlobRef) {
+      yield* inPieces((await store.read(digest, Infinity)) ?? Buffer.alloc(0), 1000)
+    },
     sink: {
       file: async (content: AsyncIterable<Uint8Array>) => put(await whole(content)),
-      async tree(_ref: BlobRef, bytes: Uint8Array) {
-        put(bytes)
-      },
+      tree: async (_ref: BlobRef, bytes: Uint8Array) => void (await put(bytes)),
     },
   }
 }
@@ -69,13 +66,13 @@ async function whole(pieces: AsyncIterable<Uint8Array>): Promise<Buffer> {
 }
 
 test('a NAR survives a round trip when read in chunks of any size', async () => {
-  const { blobs, read, sink } = memory()
+  const { store, read } = memory()
   const digest = sha256(nar)
-  blobs.set(digest, nar)
+  await store.put(nar)
   const big: Entry = { kind: 'file', digest, size: nar.byteLength, executable: true }
   const archive = await archiveOf(big, read)
   for (const size of [1, 7, 64, 100_000])
-    assert.deepEqual(await readNar(inPieces(archive, size), sink), big)
+    assert.deepEqual(await readNar(inPieces(archive, size), store), big)
 })
 
 test('the NAR of a directory matches that of nix-store --dump', async () => {
@@ -156,7 +153,7 @@ test('malformed NARs are rejected', async () => {
   const entry = (name: string): string[] => ['entry', '(', 'name', name, 'node', ...file, ')']
   const directory = (...names: readonly string[]): Buffer =>
     strings('nix-archive-1', '(', 'type', 'directory', ...names.flatMap(entry), ')')
-  assert.equal((await readNar(inPieces(directory('a', 'b'), 9), memory().sink)).kind, 'dir')
+  assert.equal((await readNar(inPieces(directory('a', 'b'), 9), memory().store)).kind, 'dir')
   const padded = Buffer.concat([
     Buffer.from([13]),
     Buffer.alloc(7),
@@ -177,7 +174,7 @@ test('malformed NARs are rejected', async () => {
     [nar, /is not UTF-8/],
   ]
   for (const [bytes, message] of refused)
-    await assert.rejects(readNar(inPieces(bytes, 1000), memory().sink), message)
+    await assert.rejects(readNar(inPieces(bytes, 1000), memory().store), message)
 })
 
 test('references are found across chunk boundaries, and partial hashes are not', () => {

@@ -4,7 +4,7 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { parseDerivation } from '../../src/nix/derivation-text.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../src/nix/mesh-derivation.ts'
-import { readVerifiedNar, blobStoreSink } from '../../src/nix/nar-reader.ts'
+import { readVerifiedNar } from '../../src/nix/nar-reader.ts'
 import { encodeNarString } from '../../src/nix/nar.ts'
 import { parseNarInfo } from '../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
@@ -19,7 +19,7 @@ test('nar: an archive with the wrong size or a file without contents is rejected
       ['nix-archive-1', '(', 'type', 'regular', ...words, ')'].map(encodeNarString),
     )
     const nar = { sha256: sha256(bytes), sizeBytes: bytes.byteLength + moreBytes }
-    return readVerifiedNar(Readable.from([bytes]), blobStoreSink(store), { nar, where: 'a' })
+    return readVerifiedNar(Readable.from([bytes]), store, { nar, where: 'a' })
   }
   await read(['contents', ''], 0)
   await assert.rejects(read(['contents', ''], 8), { message: 'a has 112 bytes, expected 120' })

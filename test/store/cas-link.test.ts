@@ -8,6 +8,7 @@ import { decodeCasFrame, encodeCasMessage, encodeData } from '../../src/wire/blo
 import type { BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, readAll, refOf, text, toArray } from '../contract/blob-store.ts'
 import { log, memoryChannels, never, StepClock, turnOver, type MemoryChannel } from './support.ts'
+import { blobsIn } from '../support/batches.ts'
 
 interface Pair extends Disposable {
   readonly asker: CasLink
@@ -97,7 +98,7 @@ test('cas-link: reports which blobs are present and readable', async () => {
     await source.has([secret.digest, ...refs.map(({ digest }) => digest)], { signal: never }),
     [false, ...refs.map((_, at) => at % 3 !== 0)],
   )
-  const got = await toArray(source.fetchMany([secret, ...refs], { signal: never }))
+  const got = await toArray(blobsIn(source.fetchMany([secret, ...refs], { signal: never })))
   assert.equal(got.length, refs.length - Math.ceil(5000 / 3))
   for (const { ref, bytes } of got) assert.deepEqual(refOf(bytes), ref)
   assert.equal(await fetchAll(link.asker, secret), undefined)
@@ -112,7 +113,7 @@ test('cas-link: three thousand small blobs take few messages', async () => {
   for (let at = 0; at < 3_000; at++) refs.push(await store.put(bytesOf(4096, at)))
   using link = pair({ store })
   assert.equal(
-    (await toArray(link.asker.source.fetchMany?.(refs, { signal: never }) ?? assert.fail())).length,
+    (await toArray(blobsIn(link.asker.source.fetchMany?.(refs, { signal: never })))).length,
     3_000,
   )
   assert(link.askerChannel.sent.frames <= 8, `${link.askerChannel.sent.frames} frames asked`)

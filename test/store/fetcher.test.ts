@@ -16,6 +16,7 @@ import { bytesOf, refOf, text } from '../contract/blob-store.ts'
 import { log, memoryChannels, never, random, StepClock, temporaryDirectory } from './support.ts'
 import { join } from 'node:path'
 import { mkdirSync, writeFileSync } from 'node:fs'
+import { encodeBatch, type BatchBlob } from '../../src/wire/blobs/blob-batch.ts'
 
 /** A source backed by a function, which records its requests. */
 class FakeSource implements BlobSource {
@@ -39,7 +40,9 @@ class FakeSource implements BlobSource {
     ) => AsyncIterable<Uint8Array> | undefined,
     options: {
       readonly kind?: 'peer' | 'mirror'
-      readonly many?: NonNullable<BlobSource['fetchMany']>
+      readonly many?: (
+        ...args: Parameters<NonNullable<BlobSource['fetchMany']>>
+      ) => AsyncIterable<BatchBlob>
     } = {},
   ) {
     this.name = name
@@ -49,7 +52,7 @@ class FakeSource implements BlobSource {
     if (many !== undefined)
       this.fetchMany = (refs, signal) => {
         this.batches++
-        return many(refs, signal)
+        return encodeBatch(many(refs, signal))
       }
   }
 

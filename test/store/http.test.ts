@@ -13,6 +13,7 @@ import { encodeBatchRequest } from '../../src/wire/blobs/cas-messages.ts'
 import { digestBytes, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, readAll, refOf, text, toArray } from '../contract/blob-store.ts'
 import { log, never, serve, StepClock } from './support.ts'
+import { blobsIn } from '../support/batches.ts'
 
 function serveStore(context: TestContext, store: BlobStore): Promise<string> {
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
@@ -235,7 +236,7 @@ test('http-source: fetches from peers, whole, from an offset and in batches', as
   const refs = []
   for (let at = 0; at < 2500; at++) refs.push(await store.put(text(`blob ${at}`)))
   const got = await toArray(
-    from.fetchMany?.([...refs, refOf(text('absent'))], { signal: never }) ?? assert.fail(),
+    blobsIn(from.fetchMany?.([...refs, refOf(text('absent'))], { signal: never })),
   )
   assert.equal(got.length, 2500)
   for (const { ref: one, bytes: content } of got) assert.deepEqual(refOf(content), one)

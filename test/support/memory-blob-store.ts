@@ -2,7 +2,11 @@
 import { MeshError } from '../../src/base/errors.ts'
 import { concatBytes } from '../../src/io/async/collect-bytes.ts'
 import { hashFile, ingest } from '../../src/files/ingest.ts'
-import { readFile, rm } from 'node:fs/promises'
+import { mkdtemp, readFile, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { inlineFileWorkers } from '../../src/files/threads/file-workers.ts'
+import { takeBlobStream } from '../../src/store/fs/blob-intake.ts'
 import { refOfBytes, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { checkDigest, SizeGuard } from '../../src/store/check-digest.ts'
@@ -77,6 +81,28 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
     },
     pathOf: async () => undefined,
     put,
+    async putMany(source, putOptions) {
+      const directory = await mkdtemp(join(tmpdir(), 'mesh-staging-'))
+      try {
+        return await takeBlobStream(
+          {
+            workers: inlineFileWorkers(),
+            newTemporary: () => join(directory, 'files'),
+            reuse: () => undefined,
+            reserve: async () => new DisposableStack(),
+            makeRoom: async () => {},
+            lease: () => ({ add() {}, [Symbol.dispose]() {} }),
+            async commit(files) {
+              for (const { path, ref } of files) await put(await readFile(path), ref)
+            },
+          },
+          source,
+          putOptions,
+        )
+      } finally {
+        await rm(directory, { recursive: true })
+      }
+    },
     putFile,
     putTree: (path) =>
       ingest(

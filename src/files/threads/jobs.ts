@@ -8,8 +8,10 @@
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import type { BlobFileAttributes } from './blob-file-creator.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
 import { materializeJob, type MaterializeResult, type MaterializeInput } from './materialize-job.ts'
+import { packJob, type Pack, type PackInput } from './pack-job.ts'
 import {
   chunkFileJob,
   hashFileJob,
@@ -19,10 +21,16 @@ import {
 } from './read-jobs.ts'
 import { removeTreeJob } from './remove-job.ts'
 import {
+  unpackJob,
+  type UnpackAnswer,
+  type UnpackedNar,
+  type UnpackInput,
+  type UnpackQuestion,
+} from './unpack-job.ts'
+import {
   importFileJob,
   importTreeJob,
   writeFileJob,
-  type BlobFileAttributes,
   type ImportedFile,
   type FileImportOptions,
   type BufferToWrite,
@@ -56,6 +64,8 @@ interface JobTypes {
     Entry,
     readonly ImportedFile[]
   >
+  pack: JobType<PackInput, Pack>
+  unpack: JobType<UnpackInput, UnpackedNar | undefined, UnpackQuestion, UnpackAnswer>
   materialize: JobType<MaterializeInput, MaterializeResult>
   'remove-tree': JobType<string, void>
 }
@@ -81,6 +91,8 @@ export const FILE_JOBS: {
   'write-file': writeFileJob,
   'take-file': importFileJob,
   'take-tree': importTreeJob,
+  pack: packJob,
+  unpack: unpackJob,
   materialize: materializeJob,
   'remove-tree': removeTreeJob,
 }

@@ -12,7 +12,6 @@ import {
   openSync,
   rmSync,
   statSync,
-  writeSync,
   type BigIntStats,
 } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -29,19 +28,13 @@ import {
 } from '../ingest.ts'
 import { unreadableFileError } from '../file-errors.ts'
 import { walk } from '../walk.ts'
+import { writeAll, type BlobFileAttributes } from './blob-file-creator.ts'
 import { hashPieces } from './read-jobs.ts'
 
 /** Number of files or listings reported per message. */
 const TAKEN_PER_PART = 256
 /** Number of small files between yields to other jobs. */
 const FILES_PER_TURN = 32
-
-/** Attributes applied to every store file. */
-export interface BlobFileAttributes {
-  readonly mode: number
-  /** Fixed mtime, so that a build cannot see when its inputs were fetched. */
-  readonly timeSeconds: number
-}
 
 /** A piece of a stream: the first `length` bytes of a transferred buffer. */
 export interface BufferToWrite {
@@ -225,8 +218,4 @@ function becomeOurs(file: number, stat: BigIntStats): boolean {
 function finish(file: number, { mode, timeSeconds }: BlobFileAttributes): void {
   fchmodSync(file, mode) // override the umask
   futimesSync(file, timeSeconds, timeSeconds)
-}
-
-function writeAll(file: number, bytes: Uint8Array): void {
-  for (let at = 0; at < bytes.byteLength;) at += writeSync(file, bytes, at)
 }

@@ -5,7 +5,7 @@ import { ByteReader } from '../../nix/byte-reader.ts'
 import type { StoreDerivation } from '../../nix/derivation-text.ts'
 import { parseHash } from '../../nix/hash-text.ts'
 import { encodeNarNumber, encodeNarString } from '../../nix/nar.ts'
-import { blobStoreSink, readVerifiedNar } from '../../nix/nar-reader.ts'
+import { readVerifiedNar } from '../../nix/nar-reader.ts'
 import { isDerivation, parseStorePath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { isDigest } from '../../wire/core/digest.ts'
@@ -97,7 +97,7 @@ export class CommandReader extends ByteReader {
   async object(info: PathInfo, store: BlobStore): Promise<UploadedObject> {
     const { nar, path: where } = info
     const content = this.content(nar.sizeBytes)
-    return { ...info, entry: await readVerifiedNar(content, blobStoreSink(store), { nar, where }) }
+    return { ...info, entry: await readVerifiedNar(content, store, { nar, where }) }
   }
 
   /** Streams the contents of length-prefixed frames, up to an empty frame. */

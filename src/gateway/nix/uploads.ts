@@ -1,7 +1,7 @@
 /** Handles uploads to the binary cache (`nix copy --to http://…/nix`): first an archive named by its hash, then its narinfo. */
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
-import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
+import { readVerifiedNar } from '../../nix/nar-reader.ts'
 import { readNarInfoText, parseNarInfo } from '../../nix/narinfo.ts'
 import { decodeNix32 } from '../../nix/nix32.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
@@ -53,13 +53,9 @@ export async function receiveNixUpload(
   const packed = Readable.from(blobReadFunctionOf(store)({ digest: file, size }), {
     objectMode: false,
   })
-  const entry = await readVerifiedNar(
-    decompressArchive(packed, compression),
-    blobStoreSink(store),
-    {
-      nar,
-      where: url,
-    },
-  )
+  const entry = await readVerifiedNar(decompressArchive(packed, compression), store, {
+    nar,
+    where: url,
+  })
   return { ...described, entry }
 }

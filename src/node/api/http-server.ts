@@ -336,7 +336,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
     if (!isBatch || !(request.body instanceof Readable))
       throw new MeshError('MESH0210', `a blob batch has the content type ${BATCH_CONTENT_TYPE}`)
-    return { stored: await storeBatch(backend.store, request.body) }
+    const sizeBytes = Number(request.headers['content-length']) || undefined
+    return { stored: await storeBatch(backend.store, request.body, sizeBytes) }
   })
   serveRoute(app, 'PUT /cas/{hex}', async ({ request, id: hex }) => {
     const length = Number(request.headers['content-length'])

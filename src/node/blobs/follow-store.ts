@@ -28,9 +28,11 @@ export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
   const { tasks, store, chunks, announcer, takeBack } = deps
   const stack = new DisposableStack()
   stack.use(
-    store.onStored(({ digest, size }) => {
-      chunks.add({ digest, size })
-      announcer.add(digest, size, 'part')
+    store.onStored((refs) => {
+      for (const { digest, size } of refs) {
+        chunks.add({ digest, size })
+        announcer.add(digest, size, 'part')
+      }
     }),
   )
   stack.use(

@@ -110,6 +110,8 @@ export class OfferedBlobs {
       has: (digest) => store.has(digest),
       pathOf: (digest, executable) => store.pathOf(digest, executable),
       put: (source, expected) => store.put(source, expected),
+      putMany: (source, options) => store.putMany(source, options),
+      pack: store.pack?.bind(store),
       putFile: (path, options) => store.putFile(path, options),
       putTree: (path, options) => store.putTree(path, options),
       delete: (digest) => store.delete(digest),

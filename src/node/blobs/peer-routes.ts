@@ -73,6 +73,12 @@ export class PeerRoutes {
     return route?.seq === proof?.seq && route?.http?.isBlocked === true
   }
 
+  /** Whether the HTTP port has accepted the last probe's connection. */
+  isHttpListening({ peerId, proof }: PeerRecord): boolean {
+    const route = this.#routes.get(peerId)
+    return route?.seq === proof?.seq && route?.http?.address !== undefined
+  }
+
   async isHttpBlocked(peer: PeerRecord): Promise<boolean> {
     if (peer.http === null) return true
     const wasBlocked = this.wasHttpBlocked(peer)

@@ -131,7 +131,15 @@ export class PeerSources implements AsyncDisposable {
         record.http === null
           ? []
           : [Object.assign(this.#httpSource(record, record.http), { isBlocked })]
-      const linked = { ...this.#peerSource(record), isBlocked: () => routes.isLinkBlocked(record) }
+      const isListening = (): boolean => routes.isHttpListening(record)
+      const linked = {
+        ...this.#peerSource(record),
+        isBlocked: () => routes.isLinkBlocked(record),
+        direct:
+          http[0] === undefined || routes.wasHttpBlocked(record)
+            ? undefined
+            : { source: http[0], isListening },
+      }
       const peer: Peer = {
         peerId: record.peerId,
         signed,

@@ -3,6 +3,7 @@ import type {
   ReadOptions,
   BlobReader,
   BlobStore,
+  PackedBlobs,
   StoredBlob,
   StoreStats,
 } from '../../store/blob-store.ts'
@@ -11,10 +12,25 @@ import type { Entry } from '../../wire/core/tree.ts'
 
 export class ByteCountingStore implements BlobStore {
   readonly #store: BlobStore
+  readonly pack: BlobStore['pack']
   bytes = 0
 
   constructor(store: BlobStore) {
     this.#store = store
+    const pack = store.pack?.bind(store)
+    this.pack =
+      pack &&
+      ((digests, options) => {
+        const { lacking, packs } = pack(digests, options)
+        return { lacking, packs: this.#counted(packs) }
+      })
+  }
+
+  async *#counted(packs: PackedBlobs['packs']): PackedBlobs['packs'] {
+    for await (const pack of packs) {
+      this.bytes += pack.contentBytes
+      yield pack
+    }
   }
 
   async open(digest: Digest, range?: ReadOptions): Promise<BlobReader | undefined> {
@@ -44,6 +60,9 @@ export class ByteCountingStore implements BlobStore {
   }
   put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef> {
     return this.#store.put(source, expected)
+  }
+  putMany(...args: Parameters<BlobStore['putMany']>): ReturnType<BlobStore['putMany']> {
+    return this.#store.putMany(...args)
   }
   putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef> {
     return this.#store.putFile(path, options)

@@ -14,8 +14,9 @@ export function followNewBlobs(
   store: Pick<FsBlobStore, 'onStored'>,
 ): () => BlobRef[] {
   const blobs = new BoundedMap<Digest, BlobRef & { readonly atMs: number }>(NEW_BLOBS_MAX)
-  store.onStored(({ digest, size }) =>
-    blobs.setNewest(digest, { digest, size, atMs: clock.nowMs() }),
-  )
+  store.onStored((refs) => {
+    const atMs = clock.nowMs()
+    for (const { digest, size } of refs) blobs.setNewest(digest, { digest, size, atMs })
+  })
   return () => [...blobs.values()].filter(({ atMs }) => clock.nowMs() - atMs < NEW_MS).toReversed()
 }

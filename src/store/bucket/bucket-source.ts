@@ -1,5 +1,6 @@
 /** Adapts a bucket to `BlobSource`, for nodes that have its credentials. */
 import { hasCode, messageOf } from '../../base/errors.ts'
+import { encodeBatch } from '../../wire/blobs/blob-batch.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
@@ -16,7 +17,7 @@ export function bucketSource(reader: BucketReader, name: string): BlobSource {
       const bytes = await readFromBucket(reader, ref, range, signal)
       return bytes && asSource(bytes)
     },
-    fetchMany: (refs, { signal }) => asSource(readMany(reader, refs, signal)),
+    fetchMany: (refs, { signal }) => asSource(encodeBatch(readMany(reader, refs, signal))),
   }
 }
 

@@ -36,6 +36,8 @@ export class BulkConnection implements FrameChannel {
   #lastRequest = 0
   /** Why the connection ended; undefined while it is open. */
   reason: string | undefined
+  /** Whether the peer's port has not answered this node's dial so far, as behind a firewall. */
+  isUnanswered = false
 
   constructor(
     deps: { readonly thread: BulkThread; readonly server: RangeServer },
@@ -99,6 +101,10 @@ export class BulkConnection implements FrameChannel {
 
   #onEvent(event: BulkThreadEvent): void {
     switch (event.type) {
+      case 'dialing':
+      case 'connected':
+        this.isUnanswered = event.type === 'dialing'
+        return
       case 'ready':
         return this.#ready.resolve(true)
       case 'asked':

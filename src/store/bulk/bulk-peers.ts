@@ -19,6 +19,8 @@ import type { ConnectionSetup } from './messages.ts'
 const PROTOCOL = 'mesh-bulk/1/'
 /** How long a transfer waits for a bulk connection before falling back to the libp2p link. */
 const WAIT_MS = 1_000
+/** The wait is repeated while the connection is only late, as when a busy machine starts its thread. */
+const WAITS_MAX = 4
 /** Delay before retrying a failed connection. Transfers do not wait for retries. */
 const RETRY_MS = 30_000
 /** Maximum number of connections per link: one per direction, doubled if both ends start at once. */
@@ -108,10 +110,19 @@ export class BulkPeer {
   #begin({ isAnswer }: { readonly isAnswer: boolean }): void {
     const { clock, thread, self } = this.#deps
     const wait = this.#attempt?.wait ?? Promise.withResolvers<void>()
-    const timer = this.#attempt?.timer ?? clock.setTimer(WAIT_MS, wait.resolve)
+    const timer = this.#attempt?.timer ?? this.#wait(WAITS_MAX)
     this.#attempt = { atMs: clock.nowMs(), wait, timer }
     this.#link.send({ type: 'bulk', record: self(), ticket: this.#own.ticket, isAnswer })
     thread.prepare()
+  }
+
+  #wait(count: number): Timer {
+    return this.#deps.clock.setTimer(WAIT_MS, () => {
+      const attempt = this.#attempt
+      const isLate = this.#all.values().some(({ isUnanswered }) => !isUnanswered)
+      if (attempt === undefined || !isLate || count === 1) attempt?.wait.resolve()
+      else this.#attempt = { ...attempt, timer: this.#wait(count - 1) }
+    })
   }
 
   receive({ record, ticket, isAnswer }: BulkMessage): void {

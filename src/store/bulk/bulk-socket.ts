@@ -86,13 +86,14 @@ export class BulkSocket {
         return true
       }
       const { host, port } = opening
+      this.#deps.emit({ type: 'dialing' })
       return connectPinned({
         host,
         port,
         secureContext,
         ALPNProtocols,
         onread: { buffer: readBuffer, callback },
-      })
+      }).once('connect', () => this.#deps.emit({ type: 'connected' }))
     }
     // Node's type definitions lack the `handle` option.
     const adopted: object = { handle: opening.handle }

@@ -50,6 +50,8 @@ export interface ChunkDownloadProgress {
 }
 
 export type ConnectionEvent =
+  /** The thread has begun to dial, or the peer's port has accepted the connection. */
+  | { readonly type: 'dialing' | 'connected' }
   | { readonly type: 'ready' }
   | { readonly type: 'asked'; readonly request: number; readonly range: BulkRange }
   | { readonly type: 'served'; readonly range: BulkRange }

@@ -7,6 +7,7 @@
 import type { Clock } from '../../base/clock.ts'
 import {
   DATA_BYTES_MAX,
+  FEATURE_BATCH,
   FEATURE_CHUNKS,
   FEATURE_LISTINGS,
   GET_ITEMS_MAX,
@@ -15,11 +16,12 @@ import {
   type CasMessage,
   type DataPiece,
 } from '../../wire/blobs/cas-messages.ts'
-import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
-import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
+import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
+import { CHUNKED_BYTES_MIN, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   CHUNK_LIST_TIMEOUT_MS,
+  SMALL_BLOB_BYTES_MAX,
   SourceError,
   type BatchFetchOptions,
   type BlobSource,
@@ -28,7 +30,9 @@ import {
 import { WeightedSemaphore } from '../byte-window.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { splitIntoBatches } from '../fetch/batches.ts'
-import { parseBatch } from '../http-body.ts'
+import { withExactLength } from '../http-body.ts'
+import { unzstd } from '../../formats/unzstd.ts'
+import { PendingBatch } from './pending-batch.ts'
 import { decompressPiece } from '../../formats/transfer-compression.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
 import { PendingGet, type GetResponseEvent, type RequestedRange } from './get.ts'
@@ -61,6 +65,7 @@ export class CasRequester implements BlobSource {
   readonly #window = new WeightedSemaphore({ bytesMax: ASKED_BYTES_MAX })
   readonly #semaphore = new WeightedSemaphore({ bytesMax: REQUESTS_MAX })
   readonly #gets = new Map<number, PendingGet>()
+  readonly #batches = new Map<number, PendingBatch>()
   readonly #haves = new PendingReplies<HaveReply>()
   readonly #lists = new PendingReplies<ChunksReply>()
   readonly #listings = new PendingReplies<readonly Uint8Array[]>()
@@ -86,20 +91,27 @@ export class CasRequester implements BlobSource {
   }
 
   async fetch(ref: BlobRef, range: FetchRange): Promise<AsyncIterable<Uint8Array> | undefined> {
-    const bytes = this.#slices(ref, range)
-    const first = await bytes.next()
-    if (first.done === true) {
-      // An empty range yields one empty piece, so no piece at all means the blob is missing.
-      return undefined
-    }
-    return (async function* () {
-      try {
-        yield first.value
-        yield* bytes
-      } finally {
-        await bytes.return(undefined)
-      }
-    })()
+    const { offsetBytes, lengthBytes = ref.size, signal } = range
+    const isWhole = offsetBytes === 0 && lengthBytes === ref.size
+    const isPacked = isWhole && ref.size > SMALL_BLOB_BYTES_MAX && ref.size <= CHUNKED_BYTES_MIN
+    const bytes =
+      isPacked && (await this.#sendsBatches(signal))
+        ? this.#packed(ref, signal)
+        : this.#slices(ref, range)
+    // An empty range yields one empty piece, so no piece at all means the blob is missing.
+    return unlessEmpty(bytes)
+  }
+
+  /** Whether the peer answers `batch`. A peer that stays silent stalls the request. */
+  async #sendsBatches(signal: AbortSignal): Promise<boolean> {
+    return await this.#wait(raceWithAbort(this.#supports(FEATURE_BATCH), signal), signal)
+  }
+
+  /** Yields a blob from a batch of one, which the peer compresses once for all readers; nothing if it lacks the blob. */
+  async *#packed(ref: BlobRef, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    const pieces = await unlessEmpty(this.#batch([ref], signal))
+    if (pieces !== undefined)
+      yield* withExactLength(pieces, { skipBytes: BATCH_HEAD_BYTES, lengthBytes: ref.size })
   }
 
   /** Yields the range's bytes in order; yields nothing if the peer lacks the blob. */
@@ -120,7 +132,7 @@ export class CasRequester implements BlobSource {
   async *fetchMany(
     refs: readonly BlobRef[],
     { signal, bases }: BatchFetchOptions,
-  ): AsyncGenerator<BatchBlob> {
+  ): AsyncGenerator<Uint8Array> {
     if (bases === undefined || refs.length === 0) return yield* this.#wholeBlobs(refs, signal)
     const left = new AbortController()
     const roots = refs.slice(0, GET_ITEMS_MAX).map(({ digest }) => digest)
@@ -132,7 +144,7 @@ export class CasRequester implements BlobSource {
     below.catch(() => undefined) // the caller may stop before `below` is awaited
     try {
       yield* this.#wholeBlobs(refs, signal)
-      yield* parseBatch(await below, new Map(), LISTINGS_BYTES_MAX)
+      yield* await below
     } finally {
       left.abort()
     }
@@ -154,7 +166,50 @@ export class CasRequester implements BlobSource {
     return await this.#ask(this.#listings, question, signal, (answer) => this.#wait(answer, signal))
   }
 
-  async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
+  async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    if (!(await this.#sendsBatches(signal))) return yield* this.#wholeRanges(refs, signal)
+    for (const batch of splitIntoBatches(refs)) yield* this.#batch(batch, signal)
+  }
+
+  /** Yields one batch, decompressed. */
+  async *#batch(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    const frames = await unlessEmpty(this.#batchFrames(refs, signal))
+    if (frames !== undefined) yield* unzstd(frames, { windowBytesMax: 2 * CHUNKED_BYTES_MIN })
+  }
+
+  async *#batchFrames(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    const byteCount = refs.reduce((sum, { size }) => sum + size, 0)
+    await this.#acquire(byteCount, signal)
+    const id = this.#newId()
+    const batch = new PendingBatch(refs)
+    // The loser of a hedged request is aborted and never read again, so the signal must free its capacity.
+    const close = (): void => {
+      if (!this.#batches.delete(id)) return
+      this.#semaphore.release(1)
+      this.#window.release(byteCount)
+      if (!batch.isComplete) this.#sender.send({ type: 'cancel', id })
+      batch.fail(signal.reason)
+    }
+    this.#batches.set(id, batch)
+    signal.addEventListener('abort', close, { once: true })
+    using waiter = this.#waiters.add(signal)
+    try {
+      signal.throwIfAborted()
+      if (this.#ended !== undefined) throw this.#ended
+      this.#sender.send({ type: 'batch', id, digests: refs.map(({ digest }) => digest) })
+      for (let piece; (piece = await waiter.wait(batch.next())) !== undefined;) {
+        if (piece.byteLength === 0) continue
+        yield piece
+        waiter.note('data')
+      }
+    } finally {
+      signal.removeEventListener('abort', close)
+      close()
+    }
+  }
+
+  /** Fetches small blobs from a peer without FEATURE_BATCH. */
+  async *#wholeRanges(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<Uint8Array> {
     const begun: Uint8Array[] = []
     // Send each batch as one request. If split, its tail would queue behind all other batches and finish late.
     for await (const { batch, event } of this.#inOrder(splitIntoBatches(refs), wholes, {
@@ -164,8 +219,7 @@ export class CasRequester implements BlobSource {
       begun.push(event.bytes)
       if (!event.isLast) continue
       const ref = batch[event.item]
-      const bytes = new Uint8Array(Buffer.concat(begun.splice(0)))
-      if (ref !== undefined) yield { ref, bytes }
+      if (ref !== undefined) yield Buffer.concat([encodeBlobHeader(ref), ...begun.splice(0)])
     }
   }
 
@@ -215,15 +269,8 @@ export class CasRequester implements BlobSource {
   ): Promise<PendingGet | undefined> {
     const byteCount = ranges.reduce((sum, { length }) => sum + length, 0)
     signal.throwIfAborted()
-    if (mayWait) {
-      await this.#semaphore.acquire(1, signal)
-      try {
-        await this.#window.acquire(byteCount, signal)
-      } catch (error) {
-        this.#semaphore.release(1)
-        throw error
-      }
-    } else {
+    if (mayWait) await this.#acquire(byteCount, signal)
+    else {
       if (!this.#semaphore.tryAcquire(1)) return undefined
       if (!this.#window.tryAcquire(byteCount)) {
         this.#semaphore.release(1)
@@ -247,6 +294,17 @@ export class CasRequester implements BlobSource {
       this.#sender.send({ type: 'get', id, items: [...ranges] })
     }
     return get
+  }
+
+  /** Waits until flow control allows a request for this many bytes. */
+  async #acquire(byteCount: number, signal: AbortSignal): Promise<void> {
+    await this.#semaphore.acquire(1, signal)
+    try {
+      await this.#window.acquire(byteCount, signal)
+    } catch (error) {
+      this.#semaphore.release(1)
+      throw error
+    }
   }
 
   async has(
@@ -352,6 +410,11 @@ export class CasRequester implements BlobSource {
     for (const item of message.items) this.#gets.get(message.id)?.onNo(item, message.why)
   }
 
+  onBatchReply(message: Extract<CasMessage, { type: 'batchReply' }>): void {
+    this.#waiters.noteFrame('data')
+    this.#batches.get(message.id)?.onReply(message)
+  }
+
   onHaveReply(message: HaveReply): void {
     this.#haves.settle(message.id, message)
   }
@@ -382,10 +445,27 @@ export class CasRequester implements BlobSource {
   end(reason: SourceError): void {
     this.#ended ??= reason
     for (const get of this.#gets.values()) get.fail(reason)
+    for (const batch of this.#batches.values()) if (!batch.isComplete) batch.fail(reason)
     this.#haves.fail(reason)
     this.#lists.fail(reason)
     this.#listings.fail(reason)
   }
+}
+
+/** Waits for the first piece of a stream. Returns undefined if there is none. */
+async function unlessEmpty(
+  pieces: AsyncGenerator<Uint8Array>,
+): Promise<AsyncIterable<Uint8Array> | undefined> {
+  const first = await pieces.next()
+  if (first.done === true) return undefined
+  return (async function* () {
+    try {
+      yield first.value
+      yield* pieces
+    } finally {
+      await pieces.return(undefined)
+    }
+  })()
 }
 
 /** A piece that completes its range is data, however short it is. */

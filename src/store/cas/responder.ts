@@ -12,7 +12,9 @@ import {
   type CasMessage,
   type DataPiece,
 } from '../../wire/blobs/cas-messages.ts'
+import { CHUNKED_BYTES_MIN } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
+import { streamBatch } from '../batch-sender.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { PieceCompressor } from '../../formats/transfer-compression.ts'
@@ -28,6 +30,8 @@ const FRAME_FILL_BYTES = 128 * 1024
 type GetMessage = Extract<CasMessage, { type: 'get' }>
 type HaveMessage = Extract<CasMessage, { type: 'have' }>
 type ListingsMessage = Extract<CasMessage, { type: 'listings' }>
+type BatchMessage = Extract<CasMessage, { type: 'batch' }>
+type Request = GetMessage | HaveMessage | ListingsMessage | BatchMessage
 type Why = Extract<CasMessage, { type: 'no' }>['why']
 interface OpenGet {
   readonly kind: 'get'
@@ -48,7 +52,16 @@ interface OpenListings {
   readonly message: ListingsMessage
   readonly pieces: AsyncIterator<Uint8Array, undefined>
 }
-type Open = OpenGet | OpenListings | { readonly kind: 'have'; readonly message: HaveMessage }
+interface OpenBatch {
+  readonly kind: 'batch'
+  readonly message: BatchMessage
+  readonly pieces: AsyncIterator<Uint8Array, undefined>
+}
+type Open =
+  | OpenGet
+  | OpenListings
+  | OpenBatch
+  | { readonly kind: 'have'; readonly message: HaveMessage }
 
 export class CasResponder {
   readonly #store: BlobStore
@@ -91,7 +104,7 @@ export class CasResponder {
   }
 
   /** Queues a request. Returns false if the peer exceeds the limit or reuses an id. */
-  add(message: GetMessage | HaveMessage | ListingsMessage): boolean {
+  add(message: Request): boolean {
     if (this.#open.size >= REQUESTS_OPEN_MAX || this.#open.has(message.id)) return false
     const request = this.#begin(message)
     this.#open.set(message.id, request)
@@ -104,10 +117,11 @@ export class CasResponder {
     return true
   }
 
-  #begin(message: GetMessage | HaveMessage | ListingsMessage): Open {
+  #begin(message: Request): Open {
     if (message.type === 'have') return { kind: 'have', message }
     if (message.type === 'get')
       return { kind: 'get', message, nextItem: 0, sentBytes: 0, reading: undefined }
+    if (message.type === 'batch') return { kind: 'batch', message, pieces: this.#batch(message) }
     return {
       kind: 'listings',
       message,
@@ -158,11 +172,34 @@ export class CasResponder {
       return [await this.#answerHave(request.message)]
     }
     if (request.kind === 'listings') return this.#nextListings(request)
+    if (request.kind === 'batch') return this.#nextOfBatch(request)
     const frames = await this.#serve(request)
     const isCancelled = this.#open.get(request.message.id) !== request
     if (isCancelled) this.#stopReading(request)
     else if (request.nextItem === request.message.items.length) this.#remove(request)
     return isCancelled ? [] : frames
+  }
+
+  async *#batch({ digests }: BatchMessage): AsyncGenerator<Uint8Array, undefined> {
+    const options = { bytesMax: CHUNKED_BYTES_MIN, isCompressed: true, isVerifiedByReceiver: true }
+    try {
+      for await (const frame of streamBatch(this.#store, digests.filter(this.#mayRead), options))
+        for (let at = 0; at < frame.byteLength; at += DATA_BYTES_MAX)
+          yield frame.subarray(at, at + DATA_BYTES_MAX)
+    } catch (error) {
+      this.#log.warn({ err: error }, 'blobs could not be read for a peer')
+    }
+  }
+
+  async #nextOfBatch(request: OpenBatch): Promise<Uint8Array[]> {
+    const { id } = request.message
+    const { value: piece } = await request.pieces.next()
+    if (this.#open.get(id) !== request) return []
+    const isLast = piece === undefined
+    if (isLast) this.#remove(request)
+    return [
+      encodeCasMessage({ type: 'batchReply', id, bytes: new Uint8Array(piece ?? []), isLast }),
+    ]
   }
 
   async *#below({ roots, bases }: ListingsMessage): AsyncGenerator<BatchBlob> {

@@ -1,12 +1,13 @@
 /** Downloads small blobs many at a time. Each source is asked for those that the earlier ones did not deliver. */
-import { hasCode, messageOf } from '../../base/errors.ts'
-import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
-import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import { SourceError } from '../blob-source.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
+import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
+import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { SMALL_BLOB_BYTES_MAX, SourceError, type BlobSource } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
+import { parseBatch } from '../http-body.ts'
 import type { ReceivedListings } from '../trees/received-listings.ts'
 import type { RecentTrees } from '../trees/recent-trees.ts'
-import { ConcurrentBlobWriter } from './batch-puts.ts'
 import { allFrom, type Download, type FetchedBytes } from './download.ts'
 import { hedgedFetch, type WinningResponse } from './hedge.ts'
 import { asSourceError, SOURCE_LACKS_BLOB, type SourceQueue } from './source-queue.ts'
@@ -45,53 +46,98 @@ export async function downloadBatch(
       { signal: download.signal },
     )
     if (winning === undefined) break
-    await storeResponse(download, sourceQueue, winning, state).finally(() => winning.close())
+    const { source } = winning
+    try {
+      await storeResponse(download, winning, state)
+      if (rest.size === 0) download.credit([source])
+      else sourceQueue.note(source, SOURCE_LACKS_BLOB)
+    } catch (error) {
+      download.signal.throwIfAborted()
+      noteFault(download, sourceQueue, source, error)
+    } finally {
+      winning.close()
+    }
   }
   return state.done
 }
 
-async function storeResponse(
+/** Records what a source has done wrong. Rethrows the errors of the store. */
+function noteFault(
   download: Download,
   sourceQueue: SourceQueue,
-  { source, items }: WinningResponse<BatchBlob>,
+  source: BlobSource,
+  error: unknown,
+): void {
+  const wrong = error instanceof MeshError && error.code === 'MESH0502' ? error : undefined
+  const digest = parseCid(wrong?.where ?? '')?.digest
+  if (wrong !== undefined && digest !== undefined) {
+    download.blame([source], digest)
+    return sourceQueue.note(source, `sent wrong bytes: ${wrong.message}`)
+  }
+  if (!(error instanceof SourceError) && !hasCode(error, 'MESH0210')) throw error
+  const failure = asSourceError(error)
+  sourceQueue.note(source, failure.message)
+  download.noteFailure(source, failure)
+}
+
+async function storeResponse(
+  download: Download,
+  { source, items }: WinningResponse<Uint8Array>,
   { store, listings, rest, done }: BatchState,
 ): Promise<void> {
-  const iterator = items[Symbol.asyncIterator]()
-  const puts = new ConcurrentBlobWriter(store, (ref) => {
-    rest.delete(ref.digest)
-    done.set(ref.digest, allFrom(source.kind, ref))
-  })
-  let end: SourceError | 'all' | 'some' = 'all'
-  const expectsMore = (): boolean => listings !== undefined || rest.size > puts.count
-  try {
-    while (expectsMore() && puts.failure === undefined) {
-      const next = await iterator.next().catch((error: unknown) => asSourceError(error))
-      download.signal.throwIfAborted()
-      if (next instanceof SourceError || next.done === true) {
-        end = next instanceof SourceError ? next : 'some'
-        break
-      }
-      const { ref, bytes } = next.value
-      download.noteBytes(source, bytes.byteLength)
-      const isAsked = rest.get(ref.digest)?.size === ref.size
-      if (!isAsked && listings?.isExpected(ref) !== true) continue
-      listings?.add(source.name, next.value)
-      if (isAsked || !(await store.has(ref.digest))) await puts.add(ref, bytes)
-    }
-  } finally {
-    await puts.settle()
-    await iterator.return?.()
+  const asked = new Map(rest)
+  const headBytes = asked.size * BATCH_HEAD_BYTES
+  const sizeBytes = asked.values().reduce((sum, { size }) => sum + size, headBytes)
+  // The heads are no payload, but only the store sees them. So the count runs behind until the blobs are accepted.
+  const bytes = { received: -headBytes, accepted: 0, noted: 0 }
+  const note = (total: number): void => {
+    if (total > bytes.noted) download.noteBytes(source, total - bytes.noted)
+    bytes.noted = Math.max(bytes.noted, total)
   }
-  if (end === 'some' && rest.size === 0) end = 'all'
-  const { failure } = puts
-  if (failure !== undefined) {
-    if (!hasCode(failure.error, 'MESH0502')) throw failure.error
-    download.blame([source], failure.digest)
-    sourceQueue.note(source, `sent wrong bytes: ${messageOf(failure.error)}`)
-  } else if (end === 'all') download.credit([source])
-  else if (end === 'some') sourceQueue.note(source, SOURCE_LACKS_BLOB)
-  else {
-    sourceQueue.note(source, end.message)
-    download.noteFailure(source, end)
+  const pieces = watched(items, (byteCount) => {
+    download.signal.throwIfAborted()
+    if (listings === undefined) note((bytes.received += byteCount))
+  })
+  const accepts = ({ digest, size }: BlobRef): boolean => {
+    const ref = asked.get(digest)
+    if (!asked.delete(digest) || size > SMALL_BLOB_BYTES_MAX)
+      throw new SourceError('wrong', `sent ${digest} of ${size} bytes in a batch`)
+    note((bytes.accepted += size))
+    // Treat a blob with an unexpected size as missing.
+    return ref?.size === size
+  }
+  const onStored = (refs: readonly BlobRef[]): void => {
+    for (const ref of refs) {
+      rest.delete(ref.digest)
+      done.set(ref.digest, allFrom(source.kind, ref))
+    }
+  }
+  const options = { format: 'batch', sizeBytes, blobCount: asked.size, onStored } as const
+  if (listings === undefined) return void (await store.putMany(pieces, { ...options, accepts }))
+  async function* expected(received: ReceivedListings): AsyncGenerator<Uint8Array> {
+    for await (const blob of parseBatch(pieces, asked, LISTINGS_BYTES_MAX)) {
+      download.noteBytes(source, blob.ref.size)
+      if (asked.get(blob.ref.digest)?.size !== blob.ref.size && !received.isExpected(blob.ref))
+        continue
+      received.add(source.name, blob)
+      yield encodeBlobHeader(blob.ref)
+      yield blob.bytes
+    }
+  }
+  await store.putMany(expected(listings), options)
+}
+
+/** Passes on a response. All its errors become a `SourceError`, so that none is taken for an error of the store. */
+async function* watched(
+  items: AsyncIterable<Uint8Array>,
+  onPiece: (byteCount: number) => void,
+): AsyncGenerator<Uint8Array> {
+  try {
+    for await (const piece of items) {
+      onPiece(piece.byteLength)
+      yield piece
+    }
+  } catch (error) {
+    throw asSourceError(error)
   }
 }

@@ -220,7 +220,11 @@ async function* measured<T>(
   let waitedMs: number | undefined
   try {
     for (let next = first; next.done !== true;) {
-      health.noteBytes(source, byteCountOf(next.value), waitedMs)
+      health.noteBytes(
+        source,
+        next.value instanceof Uint8Array ? next.value.byteLength : 0,
+        waitedMs,
+      )
       yield next.value
       const askedAtMs = clock.nowMs()
       next = await rest.next()
@@ -229,9 +233,4 @@ async function* measured<T>(
   } finally {
     await rest.return?.()
   }
-}
-
-function byteCountOf(item: unknown): number {
-  if (item instanceof Uint8Array) return item.byteLength
-  return typeof item === 'object' && item !== null && 'bytes' in item ? byteCountOf(item.bytes) : 0
 }

@@ -46,6 +46,8 @@ interface Health {
   lies: number
   bannedUntilMs: number
   failuresInRow: number
+  /** Whether `failuresInRow` counts more than slow responses. */
+  hasJustFailed: boolean
   outrunInRow: number
   suspendedUntilMs: number
   reason: string
@@ -148,6 +150,7 @@ export class SourceHealth {
     if (reason !== 'slow') {
       health.delivered = averaged(health.delivered, 0)
       health.failedAtMs = nowMs
+      health.hasJustFailed = true
     }
     if (reason === 'wrong') {
       health.wrong++
@@ -164,6 +167,7 @@ export class SourceHealth {
     const health = this.#health.get(source.name)
     if (health === undefined) return
     health.failuresInRow = 0
+    health.hasJustFailed = false
     health.suspendedUntilMs = 0
   }
 
@@ -174,6 +178,11 @@ export class SourceHealth {
   /** Returns whether the source's last request failed. */
   isDoubtful(source: BlobSource): boolean {
     return (this.#health.get(source.name)?.failuresInRow ?? 0) > 0
+  }
+
+  /** Returns whether the source has failed, not just been slow, since its last valid response. */
+  hasJustFailed(source: BlobSource): boolean {
+    return this.#health.get(source.name)?.hasJustFailed === true
   }
 
   /** Returns whether the source has failed, not just been slow, and has never delivered bytes. */
@@ -271,6 +280,7 @@ export class SourceHealth {
       lies: 0,
       bannedUntilMs: 0,
       failuresInRow: 0,
+      hasJustFailed: false,
       outrunInRow: 0,
       suspendedUntilMs: 0,
       reason: '',

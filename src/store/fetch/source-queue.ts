@@ -10,6 +10,7 @@ const RESUMES_MAX = 3
 const NAMED_MAX = 20
 
 export const SOURCE_LACKS_BLOB = 'does not have it'
+const SOURCE_WAS_SLOWER = 'was slower than another'
 
 type Stage = () => Promise<readonly BlobSource[]>
 
@@ -26,6 +27,8 @@ export class SourceQueue {
   readonly #again: BlobSource[] = []
   /** Banned sources, tried as a last resort since they may have been repaired. */
   readonly #banned: BlobSource[] = []
+  /** Sources that wait for the result of a cheaper route to their holder. */
+  readonly #detours = new Set<BlobSource>()
   readonly #resumes = new Map<string, number>()
   /** Names of the sources that `next` has returned, including those with no result yet. */
   readonly #named = new Set<string>()
@@ -99,6 +102,9 @@ export class SourceQueue {
   async #take(nowMs: () => number, isWanted: () => boolean): Promise<BlobSource | undefined> {
     const isOpen = (source: BlobSource): boolean => this.#isOpen(source, nowMs())
     while (isWanted()) {
+      for (const detour of this.#detours)
+        if (!this.#mustWait(detour, nowMs()) && this.#detours.delete(detour))
+          this.#ready.push(detour)
       const source = takeFirst(this.#ready, isOpen)
       if (source !== undefined) return source
       const stage = this.#stages.shift() ?? this.#takeLastly()
@@ -121,9 +127,24 @@ export class SourceQueue {
   }
 
   #isOpen(source: BlobSource, nowMs: number): boolean {
-    if (!this.#health.isBanned(source, nowMs)) return this.#isNew(source)
-    this.#banned.push(source)
+    if (this.#health.isBanned(source, nowMs)) this.#banned.push(source)
+    else if (this.#mustWait(source, nowMs)) this.#detours.add(source)
+    else return this.#isNew(source)
     return false
+  }
+
+  /** A holder that is slow on a working route is no faster on a dearer one, and would send everything twice. */
+  #mustWait({ direct }: BlobSource, nowMs: number): boolean {
+    if (direct === undefined) return false
+    const { source } = direct
+    const health = this.#health
+    return (
+      (direct.isListening() || health.hasGiven(source)) &&
+      !health.hasJustFailed(source) &&
+      !health.isBanned(source, nowMs) &&
+      (this.#results.get(source.name) ?? SOURCE_WAS_SLOWER) === SOURCE_WAS_SLOWER &&
+      (this.#named.has(source.name) || this.#next.some(({ name }) => name === source.name))
+    )
   }
 
   #isNew(source: BlobSource): boolean {
@@ -144,7 +165,7 @@ export class SourceQueue {
 
   /** Records that a hedged request beat the source. It is retried last; RESUMES_MAX does not apply. */
   outrun(source: BlobSource): void {
-    this.#results.set(source.name, 'was slower than another')
+    this.#results.set(source.name, SOURCE_WAS_SLOWER)
     this.#again.push(source)
   }
 

@@ -7,6 +7,7 @@
 import { rmSync, statSync } from 'node:fs'
 import type { Logger } from 'pino'
 import { hasCode } from '../../base/errors.ts'
+import type { StagedBlob } from '../../files/threads/unpack-job.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -45,6 +46,7 @@ export interface BlobFilesDeps {
 
 export class BlobFiles {
   readonly gone = new Listeners<BlobRemoval>()
+  readonly stored = new Listeners<readonly BlobRef[]>()
   readonly #deps: BlobFilesDeps
 
   constructor(deps: BlobFilesDeps) {
@@ -84,18 +86,27 @@ export class BlobFiles {
   }
 
   /**
-   * Renames `temporary` into place and indexes it synchronously, so no other write or removal interleaves. Resolves, to
-   * whether the blob is new, once it would survive a process crash.
+   * Renames the files into place and indexes them synchronously, so no other write or removal interleaves. Resolves once
+   * they would survive a process crash, after `stored` has heard of the new ones.
    */
-  async commit(temporary: string, ref: BlobRef): Promise<boolean> {
+  async commit(files: readonly StagedBlob[]): Promise<void> {
     const { layout, index, executables } = this.#deps
-    const isNew = index.find(ref.digest) === undefined
-    // Overwrite any existing file: it may be corrupt, whereas the new bytes were just hashed.
-    layout.moveIn(temporary, layout.blob(ref.digest))
-    if (!isNew) executables.drop(ref)
-    this.know(ref)
-    await index.written(ref.digest)
-    return isNew
+    const added: BlobRef[] = []
+    const committed: Digest[] = []
+    try {
+      for (const { path, ref } of files) {
+        const isNew = index.find(ref.digest) === undefined
+        // Overwrite any existing file: it may be corrupt, whereas the new bytes were just hashed.
+        layout.moveIn(path, layout.blob(ref.digest))
+        if (isNew) added.push(ref)
+        else executables.drop(ref)
+        this.know(ref)
+        committed.push(ref.digest)
+      }
+    } finally {
+      await index.written(...committed)
+      if (added.length > 0) await this.stored.tell(added)
+    }
   }
 
   /** Replaces a blob's file with a fresh copy; used when it nears the hard link limit. */

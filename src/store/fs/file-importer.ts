@@ -12,39 +12,25 @@ import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { fileIdentityOf } from '../../files/ingest.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { fileChangedError } from '../../files/file-errors.ts'
 import { fileEntry } from '../../files/walk.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
-import type { LocalLease } from '../retention/leases.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import type { BlobIntakeDeps } from './blob-intake.ts'
 import { BLOB_MODE, BLOB_MTIME_SECONDS, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
 
 /** Directories with more entries are treated as large without being measured. */
 const FEW_FILES = 16
-/** Number of renames (about 2 ms) between yields to the event loop. */
-const COMMITS_PER_TURN = 64
 const EMPTY: BlobRef = { digest: EMPTY_DIGEST, size: 0 }
 
-export interface FileImporterDeps {
-  readonly workers: FileWorkers
-  readonly newTemporary: () => string
+export interface FileImporterDeps extends BlobIntakeDeps {
   /** Returns whether the blob is stored and intact, and marks it as used. */
   readonly has: (ref: BlobRef) => Promise<boolean>
-  /** Marks a blob as used, and resolves as `commit` does. Returns undefined unless the blob is known to be intact. */
-  readonly reuse: (ref: BlobRef) => Promise<void> | undefined
-  /** Reserves disk space. Throws MESH0503 if the bytes do not fit. */
-  readonly reserve: (sizeBytes: number) => Promise<Disposable>
   /** Like `reserve`, for files that are on the disk already. */
   readonly reserveMoved: (sizeBytes: number) => Promise<Disposable>
-  /** Frees disk space after a write hit a full disk despite its reservation. */
-  readonly makeRoom: (sizeBytes: number) => Promise<void>
-  readonly lease: () => LocalLease
-  /** Commits a finished file; the rename is synchronous. */
-  readonly commit: (path: string, ref: BlobRef) => Promise<void>
 }
 
 /** Returns the total size under `path`; Infinity for many files, or on an error, which the import will report. */
@@ -107,7 +93,7 @@ export class FileImporter {
         path,
         ...options,
       })
-      const committing = this.#commit(taken)
+      const committing = this.#commit([taken])
       reservation[Symbol.dispose]()
       await committing
       if (move) removeIfThere(path)
@@ -153,19 +139,17 @@ export class FileImporter {
     await Promise.all(reused.filter((written) => written !== undefined))
     const sizeBytes = newFiles.reduce((sum, { ref }) => sum + ref.size, 0)
     using reservation = await this.#deps.reserveMoved(sizeBytes)
-    const committing: Promise<void>[] = []
-    for (const file of newFiles) {
-      committing.push(this.#commit(file))
-      if (committing.length % COMMITS_PER_TURN === 0) await nextTurn()
-    }
+    const committing = this.#commit(newFiles)
     reservation[Symbol.dispose]()
-    await Promise.all(committing)
+    await committing
   }
 
-  /** Throws MESH0207 if the file has changed since it was hashed. */
-  async #commit({ path, ref, identity }: ImportedFile): Promise<void> {
-    if (fileIdentityOf(lstatSync(path, { bigint: true })) !== identity) throw fileChangedError(path)
-    await this.#deps.commit(path, ref)
+  /** Throws MESH0207 if a file has changed since it was hashed. */
+  async #commit(files: readonly ImportedFile[]): Promise<void> {
+    for (const { path, identity } of files)
+      if (fileIdentityOf(lstatSync(path, { bigint: true })) !== identity)
+        throw fileChangedError(path)
+    await this.#deps.commit(files)
   }
 
   #options(move: boolean): FileImportOptions {

@@ -19,6 +19,8 @@ export const BLOB_MODE = 0o444
  * are that small, and a thread that has to be started for one costs a hundred times as much.
  */
 export const MAIN_THREAD_BYTES_MAX = PIECE_BYTES
+/** Opening or creating a file takes about as long as hashing and copying this many bytes. */
+export const FILE_COST_BYTES = 16 * 1024
 /** Maximum number of buffers queued for a file worker thread. */
 const PIECES_AHEAD = 3
 

@@ -58,7 +58,7 @@ export interface PullStats {
   readonly upstreamErrors: number
 }
 
-export type ReadableStore = Pick<BlobStore, 'sizeOf' | 'open' | 'read'>
+export type ReadableStore = Pick<BlobStore, 'sizeOf' | 'open' | 'read' | 'pack'>
 
 /** Reads throw MESH0501 if a blob exists upstream but cannot be fetched now. */
 export interface PullThrough extends ReadableStore, AsyncDisposable {

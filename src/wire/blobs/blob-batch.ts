@@ -10,10 +10,23 @@ export function encodeBlobHeader({ digest, size }: BlobRef): Buffer {
   return head
 }
 
+export const decodeBlobHeader = (head: Buffer): BlobRef => ({
+  digest: digestFromBytes(head.subarray(0, 32)),
+  size: Number(head.readBigUInt64BE(32)),
+})
+
 /** A blob from a batch. Its bytes are unverified. */
 export interface BatchBlob {
   readonly ref: BlobRef
   readonly bytes: Uint8Array
+}
+
+/** Encodes a batch without copying or delaying its blobs. */
+export async function* encodeBatch(blobs: AsyncIterable<BatchBlob>): AsyncGenerator<Uint8Array> {
+  for await (const { ref, bytes } of blobs) {
+    yield encodeBlobHeader(ref)
+    yield bytes
+  }
 }
 
 /** Encodes a batch in pieces of `pieceBytes`. The last piece, and only that, is shorter; it may be empty. */
@@ -64,8 +77,7 @@ export class BatchParser {
     let rest = others.length === 0 ? first : Buffer.concat(this.#pieces)
     while (rest.byteLength >= BATCH_HEAD_BYTES) {
       if (this.#begun === undefined) {
-        const digest = digestFromBytes(rest.subarray(0, 32))
-        this.#begun = { digest, size: Number(rest.readBigUInt64BE(32)) }
+        this.#begun = decodeBlobHeader(rest)
         this.#onHead(this.#begun)
       }
       const ref = this.#begun

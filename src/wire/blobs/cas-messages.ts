@@ -36,6 +36,8 @@ export const FEATURE_ZSTD = 'zstd'
 export const FEATURE_BULK = 'bulk'
 /** Feature flag: the peer sends all directory listings of a tree on request. */
 export const FEATURE_LISTINGS = 'listings'
+/** Feature flag: the peer answers `batch`. */
+export const FEATURE_BATCH = 'batch'
 
 /** Request id, unique among the requester's requests on the channel. */
 const RequestNumber = z.int().min(0).max(0xffffffff)
@@ -152,6 +154,14 @@ const MESSAGES = {
     isPacked: z.boolean(),
     isLast: z.boolean(),
   }),
+  /** Asks for whole blobs that are too small to have chunks. Those that the peer lacks are left out. */
+  batch: z.object({ id: RequestNumber, digests: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX) }),
+  /** The next bytes of the requested blobs: a blob batch, as a sequence of zstd frames. */
+  batchReply: z.object({
+    id: RequestNumber,
+    bytes: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= DATA_BYTES_MAX),
+    isLast: z.boolean(),
+  }),
 } as const
 
 type Messages = { [Type in keyof typeof MESSAGES]: z.infer<(typeof MESSAGES)[Type]> }
@@ -180,6 +190,8 @@ const CODES = {
   neighbours: 19,
   listings: 20,
   listingsReply: 21,
+  batch: 22,
+  batchReply: 23,
 } as const
 const DATA_CODE = 5
 /** A DATA frame with a zstd-compressed body. Requires FEATURE_ZSTD. */
@@ -283,6 +295,10 @@ export function decodeCasFrame(
         type: 'listingsReply',
         ...decodeObject(MESSAGES.listingsReply, body, 'cas listings reply'),
       }
+    case CODES.batch:
+      return { type: 'batch', ...decodeObject(MESSAGES.batch, body, 'cas batch') }
+    case CODES.batchReply:
+      return { type: 'batchReply', ...decodeObject(MESSAGES.batchReply, body, 'cas batch reply') }
     case undefined:
       throw new MeshError('MESH0210', 'cas frame is empty')
     default:

@@ -5,7 +5,7 @@ import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { materialize } from '../../files/materialize.ts'
 import { builtinDownloadOf } from '../../nix/download.ts'
-import { readNar, blobStoreSink } from '../../nix/nar-reader.ts'
+import { readNar } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
@@ -81,11 +81,7 @@ async function downloadTo(
       createReadStream(source),
       urls.at(-1)?.endsWith('.xz') === true ? 'xz' : 'none',
     )
-    await materialize(
-      blobReadFunctionOf(store),
-      await readNar(archive, blobStoreSink(store)),
-      place,
-    )
+    await materialize(blobReadFunctionOf(store), await readNar(archive, store), place)
   }
   if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
   return undefined

@@ -4,7 +4,7 @@ import { request, type Dispatcher } from 'undici'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
-import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
+import { readVerifiedNar } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
@@ -80,7 +80,7 @@ async function fetchFrom(
   try {
     const body = Readable.from(resumed(url, { dispatcher, signal }), { objectMode: false })
     const archive = decompressArchive(body, compression)
-    return await readVerifiedNar(archive, blobStoreSink(store), {
+    return await readVerifiedNar(archive, store, {
       nar,
       where: `${withoutPassword(url)} (${path})`,
     })

@@ -28,6 +28,7 @@ import { hostileBytes, mustEnd } from '../hostile.ts'
 import { mutated } from '../mutate.ts'
 import { CAS_MESSAGES } from '../samples.ts'
 import { BYTES, cbor, machine, type Machine, type Started } from '../target.ts'
+import { blobsIn } from '../../support/batches.ts'
 
 const BIG = bytesOf(CHUNKED_BYTES_MIN + 1_000_000, 3)
 const REF = refOf(BIG)
@@ -63,7 +64,7 @@ async function askAll(link: CasLink, signal: AbortSignal): Promise<void> {
     assert(given <= ref.size, 'more was given than was asked for')
   }
   const many = async (): Promise<void> => {
-    for await (const { ref, bytes } of source.fetchMany?.([refOf(SMALL)], { signal }) ?? [])
+    for await (const { ref, bytes } of blobsIn(source.fetchMany?.([refOf(SMALL)], { signal })))
       assert.equal(bytes.byteLength, ref.size)
   }
   const asked = [

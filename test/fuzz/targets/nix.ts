@@ -15,7 +15,7 @@ import { derivationPath } from '../../../src/nix/derivation-hash.ts'
 import { fixedOutputPath } from '../../../src/nix/store-path.ts'
 import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/mesh-derivation.ts'
-import { readNar, blobStoreSink } from '../../../src/nix/nar-reader.ts'
+import { readNar } from '../../../src/nix/nar-reader.ts'
 import { encodeNarNumber, encodeNarString, blobStreamerOf, hashNar } from '../../../src/nix/nar.ts'
 import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
@@ -101,7 +101,7 @@ const ARCHIVE = [
 /** A node signs the hash of the archive that it read, and serves the one that it writes. */
 async function checkArchive(bytes: Uint8Array): Promise<void> {
   await using store = openMemoryBlobStore()
-  const entry = await readNar(piecesOf(bytes), blobStoreSink(store))
+  const entry = await readNar(piecesOf(bytes), store)
   const written = await hashNar(entry, blobStreamerOf(blobReadFunctionOf(store))).catch(
     (error: unknown) => assert.fail(String(error)),
   )

@@ -39,6 +39,7 @@ import {
   type Delegation,
 } from '../../../src/wire/trust/delegation.ts'
 import { tlsIdentityOf } from '../../support/tls-identity.ts'
+import { blobsIn } from '../../support/batches.ts'
 
 const log = pino({ level: 'silent' })
 const ROOT = signerOf('root')
@@ -185,7 +186,7 @@ test('public-server: a peer reads blobs, ranges and batches over TLS, also on re
   assert.equal(await fetchAll(source, refOf(Buffer.from('absent'))), undefined)
   const batch: string[] = []
   assert(source.fetchMany !== undefined)
-  for await (const { bytes } of source.fetchMany([small], { signal: never }))
+  for await (const { bytes } of blobsIn(source.fetchMany([small], { signal: never })))
     batch.push(Buffer.from(bytes).toString())
   assert.deepEqual(batch, ['small'])
   // Concurrent reads open more connections, whose resumed sessions must still identify the client.
@@ -335,7 +336,9 @@ test('http-source: a refused token is replaced once, also for a batch', async (t
   assert.deepEqual(asked, [undefined, old])
   const batching = peer(t, port, { token })
   assert(batching.fetchMany !== undefined)
-  for await (const { bytes } of batching.fetchMany([refOf(Buffer.from('x'))], { signal: never }))
+  for await (const { bytes } of blobsIn(
+    batching.fetchMany([refOf(Buffer.from('x'))], { signal: never }),
+  ))
     assert.fail(`there is no such blob: ${bytes.length}`)
   const failing = peer(t, port, {
     token(refused) {

@@ -1,0 +1,75 @@
+/** The file job that reads a few blobs into one piece of a transfer. */
+import { closeSync, constants, fstatSync, openSync, readSync } from 'node:fs'
+import { compressSync } from '../../formats/transfer-compression.ts'
+import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+
+/** Beyond this size, other jobs get a turn before the compression. */
+const TURN_BYTES = 256 * 1024
+
+/** A batch of blobs, such a batch as one zstd frame, or a single blob as one zstd frame. */
+export type PackFormat = 'batch' | 'zstd batch' | 'zstd'
+
+export interface FileToPack extends BlobRef {
+  readonly path: string
+  /** Whether the blob was hashed lately, so that it needs hashing only if its file has been written to. */
+  readonly isVerified: boolean
+}
+
+export interface PackInput {
+  readonly files: readonly FileToPack[]
+  readonly format: PackFormat
+  /** The mtime of a file that nobody has written to. */
+  readonly timeSeconds: number
+}
+
+export interface Pack {
+  readonly bytes: Uint8Array
+  /** The total size of the blobs in `bytes`. */
+  readonly contentBytes: number
+  /** Blobs that are left out, because their files are missing, unreadable or damaged. */
+  readonly doubtful: readonly Digest[]
+}
+
+export function* packJob({ files, format, timeSeconds }: PackInput): Generator<undefined, Pack> {
+  const headBytes = format === 'zstd' ? 0 : BATCH_HEAD_BYTES
+  const space = Buffer.allocUnsafeSlow(files.reduce((sum, { size }) => sum + headBytes + size, 0))
+  const doubtful: Digest[] = []
+  let at = 0
+  for (const file of files) {
+    const end = at + headBytes + file.size
+    if (readIntact(file, space.subarray(at + headBytes, end), timeSeconds)) {
+      if (headBytes > 0) space.set(encodeBlobHeader(file), at)
+      at = end
+    } else doubtful.push(file.digest)
+  }
+  const contentBytes = at - headBytes * (files.length - doubtful.length)
+  const content = space.subarray(0, at)
+  if (format === 'batch') return { bytes: content, contentBytes, doubtful }
+  if (at > TURN_BYTES) yield undefined
+  // The copy has no spare capacity, which would be cloned between threads and cached.
+  return { bytes: new Uint8Array(compressSync(content)), contentBytes, doubtful }
+}
+
+function readIntact(
+  { path, digest, size, isVerified }: FileToPack,
+  target: Buffer,
+  timeSeconds: number,
+): boolean {
+  let file: number | undefined
+  try {
+    file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
+    for (let at = 0; at < size;) {
+      const count = readSync(file, target, at, size - at, at)
+      if (count === 0) return false
+      at += count
+    }
+    const stat = fstatSync(file)
+    if (stat.size !== size) return false
+    return (isVerified && stat.mtimeMs === timeSeconds * 1000) || sha256(target) === digest
+  } catch {
+    return false
+  } finally {
+    if (file !== undefined) closeSync(file)
+  }
+}
