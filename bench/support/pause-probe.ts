@@ -6,8 +6,9 @@ import { appendFileSync } from 'node:fs'
 import { isMainThread } from 'node:worker_threads'
 import { threadCpuMs } from '../../src/base/clock.ts'
 
-const TICK_MS = 2
-const PAUSE_MS_MIN = 5
+/** Short ticks cost a few percent of a core, so a benchmark that also counts CPU time sets longer ones. */
+const TICK_MS = Number(process.env['BENCH_PAUSE_TICK_MS'] ?? 2)
+const PAUSE_MS_MIN = TICK_MS + 3
 
 const file = process.env['BENCH_PAUSES']
 delete process.env['BENCH_PAUSES']
