@@ -480,6 +480,11 @@ async function openPorts(
 ): Promise<HttpListeners> {
   const cas = casRoutes({
     store: mirror ?? blobs.served,
+    hot: store.hot,
+    onHotHit(sizeBytes) {
+      if (mirror === undefined) blobs.served.bytes += sizeBytes
+      else mirror.countHit(sizeBytes)
+    },
     chunks: { encodedListOf: offers.awaiting(chunks.encodedListOf.bind(chunks)) },
     actions,
     listings: blobs.listings,

@@ -50,7 +50,7 @@ async function* readEach(
 ): AsyncGenerator<BatchBlob> {
   const read = async (digest: Digest): Promise<Uint8Array | undefined> => {
     try {
-      const sizeBytes = await store.sizeOf(digest)
+      const sizeBytes = await store.sizeOf(digest, { willRead: true })
       if (sizeBytes === undefined || sizeBytes > bytesMax) return undefined
       return await store.read(digest, bytesMax)
     } catch (error) {

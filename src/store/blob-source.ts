@@ -34,6 +34,11 @@ export interface BatchFetchOptions {
   readonly bases?: readonly Digest[] | undefined
 }
 
+export interface WholeBlobResponse {
+  readonly sizeBytes: number
+  readonly body?: AsyncIterable<Uint8Array>
+}
+
 export interface BlobSource {
   /** Name that is unique among the node's sources; used for display, bans and scores. */
   readonly name: string
@@ -45,6 +50,14 @@ export interface BlobSource {
    * are unverified, but never exceed the range. Throws SourceError.
    */
   fetch(ref: BlobRef, options: FetchRange): Promise<AsyncIterable<Uint8Array> | undefined>
+  /**
+   * Requests a blob whose size is unknown; undefined if the source lacks it. Without a `body`, the caller has only learned
+   * the size. Aborting the signal ends the body. Throws SourceError.
+   */
+  fetchWhole?(
+    digest: Digest,
+    options: { readonly signal: AbortSignal },
+  ): Promise<WholeBlobResponse | undefined>
   /** Returns a blob's chunk list, if the source has one. Throws SourceError. */
   chunkList?(
     digest: Digest,

@@ -47,6 +47,7 @@ import {
   writeSmallBlob,
   writeStream,
 } from './fs/file-writer.ts'
+import { HotBlobs, type BlobMemory } from './fs/hot-blobs.ts'
 import { FileImporter } from './fs/file-importer.ts'
 import {
   openBlobStoreComponents,
@@ -82,6 +83,7 @@ export interface StoreUsage {
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly leases: BlobLeases
+  readonly hot: BlobMemory
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<SpaceReservation>
   /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
@@ -113,8 +115,11 @@ export interface FsBlobStore extends BlobStore {
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
   onStored(listener: (refs: readonly BlobRef[]) => void): Disposable
-  /** Moves a verified, finished file on the store's file system into the store. Throws MESH0502 on a size mismatch. */
-  adopt(path: string, ref: BlobRef): Promise<void>
+  /**
+   * Moves a verified, finished file on the store's file system into the store. With its `PieceChecksums`, a verified read
+   * need not hash it again. Throws MESH0502 on a size mismatch.
+   */
+  adopt(path: string, ref: BlobRef, checksums?: readonly number[]): Promise<void>
   /** Returns up to `countMax` entries that are kept only for other nodes, least recently used first. */
   keptForOthers(countMax: number): Promise<RetainedEntry[]>
   /** Recursively removes entries that other nodes now keep, except blobs still needed locally. */
@@ -157,6 +162,7 @@ export async function openFsBlobStore(
 }
 
 class FileStore implements FsBlobStore {
+  readonly hot: BlobMemory
   readonly #parts: BlobStoreComponents
   readonly #files: BlobFiles
   readonly #importer: FileImporter
@@ -167,6 +173,7 @@ class FileStore implements FsBlobStore {
   constructor(parts: BlobStoreComponents) {
     this.#parts = parts
     this.#files = parts.files
+    this.hot = new HotBlobs(parts)
     this.#verified = new VerifiedReads(parts)
     this.#packer = new BlobPacker(parts)
     const { workers, layout, spaceManager } = parts
@@ -462,7 +469,8 @@ class FileStore implements FsBlobStore {
     return committing
   }
 
-  async adopt(path: string, ref: BlobRef): Promise<void> {
+  async adopt(path: string, ref: BlobRef, checksums?: readonly number[]): Promise<void> {
+    if (checksums !== undefined) this.#verified.learn(ref.digest, checksums)
     const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
     try {
       const sizeBytes = fstatSync(file).size

@@ -4,7 +4,7 @@
  * Uses plain `node:http`, since bodies may be terabytes. The caller handles authorization.
  */
 import { once } from 'node:events'
-import type { IncomingMessage, ServerResponse } from 'node:http'
+import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
 import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
@@ -32,13 +32,14 @@ import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
 import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
+import type { BlobMemory } from './fs/hot-blobs.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 import { BlobCompressor, compressWithZstd } from '../formats/transfer-compression.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
-/** Blobs up to this size are sent in one write, together with the headers. */
-const WHOLE_BYTES_MAX = 64 * 1024
+/** A larger blob goes to other nodes as a shared pack or a stream, which they verify themselves. */
+const WHOLE_FOR_NODES_BYTES_MAX = 64 * 1024
 const RETRY_AFTER_S = 5
 const FOR_EVER = 'public, max-age=31536000, immutable'
 const LIST_ENDING = '.chunks'
@@ -48,6 +49,9 @@ export const READ_ONLY_MESSAGE =
 
 interface Deps {
   readonly store: ReadableStore
+  readonly hot?: BlobMemory | undefined
+  /** Counts a blob that was sent from `hot`, and so was not read from `store`. */
+  readonly onHotHit?: ((sizeBytes: number) => void) | undefined
   readonly actions: Pick<ActionCache, 'find'>
   readonly chunks?: Pick<ChunkIndex, 'encodedListOf'> | undefined
   readonly listings?: ListingSender | undefined
@@ -67,12 +71,12 @@ interface Deps {
 export function casRoutes(
   deps: Deps,
 ): (request: IncomingMessage, response: ServerResponse) => Promise<boolean> {
-  const compressor = new BlobCompressor()
+  const withCompressor = { ...deps, compressor: new BlobCompressor() }
   return async (request, response) => {
     const path = (request.url ?? '').split('?', 1)[0] ?? ''
     if (!path.startsWith('/cas/') && !path.startsWith('/ac/')) return false
     try {
-      await answer({ ...deps, compressor }, request, response, path)
+      await answer(withCompressor, request, response, path)
     } catch (error) {
       const refusal = error instanceof MeshError ? REFUSALS[error.code] : undefined
       if (error instanceof MeshError && refusal !== undefined && !response.headersSent)
@@ -145,22 +149,17 @@ async function sendBlob(
   response: ServerResponse,
   digest: Digest,
 ): Promise<void> {
-  const { store, compressor } = deps
-  const sizeBytes = await store.sizeOf(digest)
+  const etag = `"${digest}"`
+  const isUnchanged = matchesEtag(request.headers['if-none-match'], etag)
+  const willRead = request.method === 'GET' && !isUnchanged
+  const hot = willRead ? deps.hot?.get(digest) : undefined
+  const sizeBytes = hot?.byteLength ?? (await deps.store.sizeOf(digest, { willRead }))
   if (sizeBytes === undefined) {
     refuse(response, 404, 'not here')
     return
   }
-  const etag = `"${digest}"`
-  const headers = {
-    'accept-ranges': 'bytes',
-    'cache-control': FOR_EVER,
-    'content-type': 'application/octet-stream',
-    vary: 'accept-encoding',
-    etag,
-  }
-  if (matchesEtag(request.headers['if-none-match'], etag)) {
-    response.writeHead(304, headers).end()
+  if (isUnchanged) {
+    response.writeHead(304, blobHeaders(etag)).end()
     return
   }
   const ifRange = request.headers['if-range']
@@ -176,28 +175,34 @@ async function sendBlob(
   }
   const { start, end } = range ?? { start: 0, end: sizeBytes }
   const status = range === undefined ? 200 : 206
-  const lengths = {
-    'content-length': end - start,
-    ...(range === undefined ? {} : { 'content-range': `bytes ${start}-${end - 1}/${sizeBytes}` }),
-  }
+  const headers = blobHeaders(etag)
+  headers['content-length'] = end - start
+  if (range !== undefined) headers['content-range'] = `bytes ${start}-${end - 1}/${sizeBytes}`
   if (request.method === 'HEAD') {
-    response.writeHead(status, { ...headers, ...lengths }).end()
+    response.writeHead(status, headers).end()
     return
   }
   const presigner = presignerOf(deps, request)
   const places =
     presigner && (await presigner.ofBlob(digest, { offsetBytes: start, lengthBytes: end - start }))
   if (places !== undefined) return sendPlaces(response, places)
+  const isSmall = range === undefined && isSentWhole(request, sizeBytes)
+  const whole = hot ?? (isSmall ? await deps.store.read(digest, sizeBytes) : undefined)
+  if (hot !== undefined) deps.onHotHit?.(end - start)
+  else if (whole !== undefined) deps.hot?.offer(digest, whole)
   // Compress only blobs below the chunking threshold; larger blobs are transferred in chunks.
   const isPacked = range === undefined && unpacks(request) && sizeBytes <= CHUNKED_BYTES_MIN
-  const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
-  const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
   const shared =
-    isPacked && !isSmall && verifies(request) ? await sharedPackOf(store, digest) : undefined
+    isPacked && whole === undefined && verifies(request)
+      ? await sharedPackOf(deps.store, digest)
+      : undefined
   const body =
     shared ??
     (isPacked
-      ? await compressor.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
+      ? await deps.compressor.pack(
+          sizeBytes,
+          async () => whole ?? deps.store.read(digest, sizeBytes),
+        )
       : undefined)
   if (body !== undefined) {
     const encoding = { 'content-encoding': 'zstd', 'content-length': body.byteLength }
@@ -205,7 +210,7 @@ async function sendBlob(
     return
   }
   if (whole?.byteLength === sizeBytes) {
-    response.writeHead(status, { ...headers, ...lengths }).end(whole)
+    response.writeHead(status, headers).end(isSmall ? whole : whole.subarray(start, end))
     return
   }
   await using reader = await openFor(
@@ -218,7 +223,7 @@ async function sendBlob(
     refuse(response, 404, 'not here')
     return
   }
-  response.writeHead(status, { ...headers, ...lengths })
+  response.writeHead(status, headers)
   if (reader.pour === undefined) for await (const bytes of reader) await write(response, bytes)
   else await reader.pour((bytes) => writeAndFlush(response, bytes))
   response.end()
@@ -231,6 +236,18 @@ async function sharedPackOf(store: ReadableStore, digest: Digest): Promise<Uint8
     if (doubtful.length === 0) return bytes
   return undefined
 }
+
+const isSentWhole = (request: IncomingMessage, sizeBytes: number): boolean =>
+  sizeBytes <= WHOLE_FOR_NODES_BYTES_MAX ||
+  (sizeBytes <= SMALL_BLOB_BYTES_MAX && !verifies(request))
+
+const blobHeaders = (etag: string): OutgoingHttpHeaders => ({
+  'accept-ranges': 'bytes',
+  'cache-control': FOR_EVER,
+  'content-type': 'application/octet-stream',
+  vary: 'accept-encoding',
+  etag,
+})
 
 function openFor(
   { store, repair }: Deps,

@@ -31,6 +31,7 @@ import {
   type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
+  type WholeBlobResponse,
 } from './blob-source.ts'
 import { PresignedUrlReader } from './bucket/direct-reads.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
@@ -133,6 +134,28 @@ class Http implements HttpSource {
     return undefined
   }
 
+  async fetchWhole(
+    digest: Digest,
+    { signal }: { readonly signal: AbortSignal },
+  ): Promise<WholeBlobResponse | undefined> {
+    for (const layout of this.#layouts) {
+      const path = `${this.#base}${layout(digest)}`
+      const response = await this.#getInTime({ method: 'GET', path }, signal)
+      const sizeBytes = sizeIn(response)
+      if (sizeBytes !== undefined) {
+        this.#layouts = [layout]
+        // HTTP's framing already ensures that the body has this length.
+        return { sizeBytes, body: this.#guard(response.body, signal, sizeBytes) }
+      }
+      discard(response)
+      if (response.statusCode !== 200) continue
+      // A server that compresses or streams its response may still tell the size for HEAD.
+      const toldBytes = await this.sizeOf(digest, { signal })
+      return toldBytes === undefined ? undefined : { sizeBytes: toldBytes }
+    }
+    return undefined
+  }
+
   async chunkList(
     digest: Digest,
     { signal }: { readonly signal: AbortSignal },
@@ -174,9 +197,8 @@ class Http implements HttpSource {
       const path = `${this.#base}${layout(digest)}`
       const response = await this.#request({ method: 'HEAD', path }, signal)
       discard(response)
-      const length = headerOf(response, 'content-length')
-      if (response.statusCode === 200 && encodingOf(response) === undefined && length !== undefined)
-        return Number(length)
+      const sizeBytes = sizeIn(response)
+      if (sizeBytes !== undefined) return sizeBytes
     }
     return undefined
   }
@@ -438,6 +460,13 @@ function headerOf(response: Dispatcher.ResponseData, name: string): string | und
 function encodingOf(response: Dispatcher.ResponseData): string | undefined {
   const encoding = headerOf(response, 'content-encoding')?.toLowerCase()
   return encoding === 'identity' ? undefined : encoding
+}
+
+/** Returns the blob's size, if the response is the whole blob as it is and has a length. */
+function sizeIn(response: Dispatcher.ResponseData): number | undefined {
+  const length = headerOf(response, 'content-length')
+  const isPlain = response.statusCode === 200 && encodingOf(response) === undefined
+  return isPlain && length !== undefined ? Number(length) : undefined
 }
 
 /** Drains a body in the background so the connection can be reused, or closes the connection if the body is large. */

@@ -36,3 +36,25 @@ export async function pipeBlobReader(
   if (reader.pour === undefined) for await (const bytes of reader) await take(bytes)
   else await reader.pour(take)
 }
+
+/** Wraps a reader to count the bytes that it yields or pours. */
+export function meteredReader(reader: BlobReader, onBytes: (count: number) => void): BlobReader {
+  const pour = reader.pour?.bind(reader)
+  return {
+    sizeBytes: reader.sizeBytes,
+    async *[Symbol.asyncIterator]() {
+      for await (const bytes of reader) {
+        onBytes(bytes.byteLength)
+        yield bytes
+      }
+    },
+    ...(pour && {
+      pour: (take) =>
+        pour((bytes) => {
+          onBytes(bytes.byteLength)
+          return take(bytes)
+        }),
+    }),
+    [Symbol.asyncDispose]: () => reader[Symbol.asyncDispose](),
+  }
+}

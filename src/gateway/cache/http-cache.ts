@@ -5,10 +5,11 @@
  */
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
+import type { BlobMemory } from '../../store/fs/hot-blobs.ts'
 import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { CacheValue } from '../../wire/caches/cache-messages.ts'
@@ -25,15 +26,12 @@ import {
   headersToSend,
   detectCacheClient,
 } from './dialects.ts'
-import { SmallBlobMemoryCache } from './hot-values.ts'
 import { assertWriteAllowed, receiveValue, type NamedCacheHandle } from './open-cache.ts'
 import { executionResultKey, type ExecutionResultCache } from './executed-results.ts'
 
 const KEY_CHARS_MAX = 1_024
 /** Maximum concurrent uploads; further ones are refused. */
 const UPLOADS_MAX = 512
-/** A value up to this size is read at once, and sent in one write with its headers. */
-const WHOLE_BYTES_MAX = 64 * 1024
 const REASON_CHARS_MAX = 300
 /** Headers that stop browsers from rendering a value, which is untrusted and shares the dashboard's origin. */
 const NEVER_A_PAGE = {
@@ -69,23 +67,18 @@ export class HttpCache {
   readonly #store: BlobStore
   readonly #log: Logger
   readonly #executed: ExecutionResultCache
-  readonly #memoryCache: SmallBlobMemoryCache
+  readonly #hot: BlobMemory
   #uploadCount = 0
 
   constructor(
     {
-      clock,
       store,
       log,
-    }: {
-      readonly clock: Clock
-      readonly store: BlobStore
-      readonly log: Logger
-    },
+    }: { readonly store: BlobStore & { readonly hot: BlobMemory }; readonly log: Logger },
     executed: ExecutionResultCache,
   ) {
     this.#executed = executed
-    this.#memoryCache = new SmallBlobMemoryCache(clock)
+    this.#hot = store.hot
     this.#store = store
     this.#log = log
   }
@@ -182,12 +175,10 @@ export class HttpCache {
       return true
     }
     const store = this.#store
-    const whole =
-      size <= WHOLE_BYTES_MAX
-        ? (this.#memoryCache.get(digest) ?? (await store.read(digest, size)))
-        : undefined
-    if (whole !== undefined) {
-      this.#memoryCache.offer(digest, whole)
+    const hot = this.#hot.get(digest)
+    const whole = hot ?? (size <= SMALL_BLOB_BYTES_MAX ? await store.read(digest, size) : undefined)
+    if (whole?.byteLength === size) {
+      if (hot === undefined) this.#hot.offer(digest, whole)
       response.writeHead(200, headers).end(whole)
       return true
     }

@@ -12,7 +12,7 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 import { HttpCache } from '../../gateway/cache/http-cache.ts'
 import type { NamedCacheHandle } from '../../gateway/cache/open-cache.ts'
 import { archiveDigestOf } from '../../gateway/nix/uploads.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { OIDC_TOKEN_CHARS_MAX } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { NIX_CACHE_NAME, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches/caches.ts'
@@ -40,7 +40,7 @@ export type RequestTransport = 'own' | 'shared' | { readonly mayBeLocal: boolean
 interface EndpointDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly store: BlobStore
+  readonly store: FsBlobStore
   readonly caches: LazyCaches
   readonly askStamp: () => Promise<unknown>
   readonly web: Pick<WebAuthenticator, 'callerOf' | 'admit'>

@@ -9,7 +9,7 @@ import type { Clock } from '../../base/clock.ts'
 import { memoizeLast } from '../../base/memoize-last.ts'
 import { lazyResource } from '../../base/on-demand.ts'
 import type { Random } from '../../base/random.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
 import type { Signer } from '../../wire/core/signature.ts'
@@ -52,7 +52,7 @@ export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly ownHosts: () => readonly string[]
   /** The mesh program files, served to machines that install it. */
   readonly programs: MeshExecutables
-  readonly store: BlobStore
+  readonly store: FsBlobStore
   readonly endpointLinks: EndpointLinks
 }
 

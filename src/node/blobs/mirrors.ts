@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { openPullThrough, type PullThrough } from '../../store/mirror/pull-through.ts'
 import { awaitWithTimeout } from '../../store/stall-limit.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -39,7 +39,7 @@ export function openPullThroughCache(
   deps: {
     readonly clock: Clock
     readonly log: Logger
-    readonly store: BlobStore
+    readonly store: FsBlobStore
     readonly reserve: (sizeBytes: number) => Promise<Disposable>
     readonly blobs: Pick<BlobTransfers, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
     readonly locate: (refs: BlobRef[], signal: AbortSignal) => Promise<Pick<BlobLocations, 'peers'>>

@@ -7,6 +7,7 @@ import type {
   StoredBlob,
   StoreStats,
 } from '../../store/blob-store.ts'
+import { meteredReader } from '../../store/read-blob.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
@@ -35,9 +36,7 @@ export class ByteCountingStore implements BlobStore {
 
   async open(digest: Digest, range?: ReadOptions): Promise<BlobReader | undefined> {
     const reader = await this.#store.open(digest, range)
-    return reader === undefined
-      ? undefined
-      : new MeteredReader(reader, (bytes) => (this.bytes += bytes))
+    return reader && meteredReader(reader, (bytes) => (this.bytes += bytes))
   }
 
   async read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
@@ -81,35 +80,5 @@ export class ByteCountingStore implements BlobStore {
   }
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#store[Symbol.asyncDispose]()
-  }
-}
-
-class MeteredReader implements BlobReader {
-  readonly #reader: BlobReader
-  readonly #onBytes: (count: number) => void
-  readonly pour?: NonNullable<BlobReader['pour']>
-
-  constructor(reader: BlobReader, onBytes: (count: number) => void) {
-    this.#reader = reader
-    this.#onBytes = onBytes
-    const pour = reader.pour?.bind(reader)
-    if (pour !== undefined)
-      this.pour = (take) =>
-        pour((bytes) => {
-          onBytes(bytes.byteLength)
-          return take(bytes)
-        })
-  }
-  get sizeBytes(): number {
-    return this.#reader.sizeBytes
-  }
-  async *[Symbol.asyncIterator](): AsyncIterator<Uint8Array> {
-    for await (const piece of this.#reader) {
-      this.#onBytes(piece.byteLength)
-      yield piece
-    }
-  }
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#reader[Symbol.asyncDispose]()
   }
 }

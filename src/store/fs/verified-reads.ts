@@ -1,12 +1,13 @@
 /**
  * Reads that verify the bytes that they return, however recently the blob was checked.
  *
- * A small blob is hashed in memory. A large one is hashed once by a file worker, which also takes a CRC-32 of each piece;
- * every read then compares each piece before it leaves. So a range costs only its own pieces, and a client that resumes
- * a broken download has no wrong byte in its first part.
+ * A blob is hashed once, and that pass also takes a CRC-32 of each piece; every later read compares each piece before it
+ * leaves. So a range costs only its own pieces, and a client that resumes a broken download has no wrong byte in its
+ * first part.
  */
 import { subtle } from 'node:crypto'
 import { closeSync, fstatSync } from 'node:fs'
+import { crc32 } from 'node:zlib'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { runJob } from '../../files/threads/file-workers.ts'
 import type { CheckedFile } from '../../files/threads/check-job.ts'
@@ -26,6 +27,8 @@ const IN_MEMORY_BYTES = 2 * PIECE_BYTES
 const HASHED_FIRST_BYTES = 1024 ** 3
 /** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
+/** Number of blobs that are read in one piece whose checksum is kept, at about 150 bytes each. */
+const CHECKSUMMED_WHOLE_MAX = 32_768
 
 type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
 
@@ -33,10 +36,16 @@ export class VerifiedReads {
   readonly #parts: Parts
   /** CRC-32s of each blob's pieces. They depend only on the content, so they survive a replacement of the file. */
   readonly #checksums = new BoundedMap<Digest, Uint32Array>(CHECKSUMMED_BLOBS_MAX)
+  readonly #wholeChecksums = new BoundedMap<Digest, number>(CHECKSUMMED_WHOLE_MAX)
   readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
 
   constructor(parts: Parts) {
     this.#parts = parts
+  }
+
+  /** Takes the piece checksums from the pass that has verified a blob's digest. */
+  learn(digest: Digest, checksums: readonly number[]): void {
+    this.#checksums.setNewest(digest, Uint32Array.from(checksums))
   }
 
   /** Reads and verifies a blob. Drops a corrupt blob and returns undefined. */
@@ -47,16 +56,28 @@ export class VerifiedReads {
     for (let tries = 0; tries < 2; tries++) {
       const isSmall = size <= SMALL_BYTES
       const bytes = isSmall ? readSmallBlob(path, size) : await readLarge(path, size)
-      const observed = bytes && (isSmall ? sha256(bytes) : await sha256InPool(bytes))
+      const checksum = bytes && size <= IN_MEMORY_BYTES ? crc32(bytes) : undefined
+      const isKnown = checksum !== undefined && this.#isKnown(digest, checksum)
+      const observed = isKnown
+        ? digest
+        : bytes && (isSmall ? sha256(bytes) : await sha256InPool(bytes))
       const record = files.find(digest)
       if (record === undefined) break
       if (observed === digest) {
-        files.use(digest, record, { isHashed: isSmall && !verifier.isBelieved(record) })
+        if (checksum !== undefined && !isKnown) this.#wholeChecksums.set(digest, checksum)
+        files.use(digest, record, { isHashed: isSmall && !isKnown && !verifier.isBelieved(record) })
         return bytes
       }
       await verifier.check(digest)
     }
     return undefined
+  }
+
+  /** Whether bytes with this checksum were hashed before, and recently enough. */
+  #isKnown(digest: Digest, checksum: number): boolean {
+    const { files, verifier } = this.#parts
+    const record = this.#wholeChecksums.get(digest) === checksum ? files.find(digest) : undefined
+    return record !== undefined && verifier.isBelieved(record)
   }
 
   async open(ref: BlobRef, range: BlobRange): Promise<BlobReader | undefined> {

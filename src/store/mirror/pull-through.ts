@@ -11,16 +11,19 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { SIZE_QUERY_TIMEOUT_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
+import { Hasher, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import { WeightedSemaphore } from '../byte-window.ts'
 import { wrapDiskFullError } from '../disk.ts'
 import { Download } from '../fetch/download.ts'
-import { hedgedQuery } from '../fetch/hedge.ts'
 import { streamFromSources } from '../fetch/source-race.ts'
-import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
+import type { SourceHealth } from '../fetch/source-health.ts'
 import { SourceQueue } from '../fetch/source-queue.ts'
+import type { FsBlobStore } from '../fs-blob-store.ts'
+import { PieceChecksums } from '../fs/piece-checksums.ts'
+import { findUpstream, type Upstream } from './find-upstream.ts'
+import { meteredReader } from '../read-blob.ts'
 import { NegativeCache } from './negative-cache.ts'
 import { Spool } from './spool.ts'
 
@@ -28,14 +31,14 @@ import { Spool } from './spool.ts'
 const PULLS_AT_ONCE = 64
 /** Maximum number of pending pulls and size queries; more fail with MESH0501. */
 const PULLS_MAX = 4_096
-/** Size of the cache of blob sizes and sources, which serves the GET that follows a HEAD. */
+/** Size of the cache that answers repeated HEAD requests for blobs that are not stored. */
 const SIZES_MAX = 10_000
 const SIZE_KNOWN_MS = 60_000
 
 type Stages = readonly (() => Promise<readonly BlobSource[]>)[]
 
 interface Deps {
-  readonly store: BlobStore
+  readonly store: Pick<FsBlobStore, 'sizeOf' | 'open' | 'read' | 'put' | 'adopt'>
   /** Reserves disk space for a download. Throws MESH0503. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
   readonly clock: Clock
@@ -58,11 +61,16 @@ export interface PullStats {
   readonly upstreamErrors: number
 }
 
-export type ReadableStore = Pick<BlobStore, 'sizeOf' | 'open' | 'read' | 'pack'>
+export interface ReadableStore extends Pick<BlobStore, 'open' | 'read' | 'pack'> {
+  /** With `willRead`, a mirror learns the size of a missing blob by starting its download. */
+  sizeOf(digest: Digest, how?: { readonly willRead: boolean }): Promise<number | undefined>
+}
 
 /** Reads throw MESH0501 if a blob exists upstream but cannot be fetched now. */
 export interface PullThrough extends ReadableStore, AsyncDisposable {
   stats(): PullStats
+  /** Counts a read that the store's memory cache has served. */
+  countHit(sizeBytes: number): void
 }
 
 /** Empties `directory`, which must be on the store's file system. */
@@ -73,18 +81,19 @@ export function openPullThrough(deps: Deps, options: { readonly directory: strin
 }
 
 interface Pull {
-  /** Resolves once the blob is stored. */
-  readonly done: Promise<void>
+  /** The size that upstream claims; undefined if no source has the blob. */
+  readonly sizeBytes: Promise<number | undefined>
+  /** Resolves once the blob is stored or known to be absent, to its verified bytes if they are in memory. */
+  readonly done: Promise<Uint8Array | undefined>
   /** Resolves once the first bytes are readable, or the pull has ended. */
   readonly begun: Promise<void>
-  /** Set if the blob can be read during the download. */
+  /** Set while the blob can be read from its download. */
   spool: Spool | undefined
 }
 
-interface KnownSize {
-  readonly sizeBytes: number
-  readonly from: BlobSource
-  readonly untilMs: number
+interface PullEvents {
+  readonly onSize: (sizeBytes: number | undefined) => void
+  readonly onSpool: (spool: Spool | undefined) => void
 }
 
 class StorePullThrough implements PullThrough {
@@ -93,8 +102,11 @@ class StorePullThrough implements PullThrough {
   readonly #lifetime = new AbortController()
   readonly #semaphore = new WeightedSemaphore({ bytesMax: PULLS_AT_ONCE })
   readonly #pulls = new Map<Digest, Pull>()
-  readonly #questions = new Map<Digest, Promise<KnownSize | undefined>>()
-  readonly #sizes = new BoundedMap<Digest, KnownSize>(SIZES_MAX)
+  readonly #questions = new Map<Digest, Promise<number | undefined>>()
+  readonly #sizes = new BoundedMap<
+    Digest,
+    { readonly sizeBytes: number; readonly untilMs: number }
+  >(SIZES_MAX)
   readonly #absences = new NegativeCache()
   readonly #stats = { hits: 0, misses: 0, absent: 0, bytesIn: 0, bytesOut: 0 }
   #spoolCount = 0
@@ -112,8 +124,15 @@ class StorePullThrough implements PullThrough {
     }
   }
 
-  async sizeOf(digest: Digest): Promise<number | undefined> {
-    return (await this.#deps.store.sizeOf(digest)) ?? (await this.#find(digest))?.sizeBytes
+  countHit(sizeBytes: number): void {
+    this.#stats.hits++
+    this.#stats.bytesOut += sizeBytes
+  }
+
+  async sizeOf(digest: Digest, { willRead } = { willRead: false }): Promise<number | undefined> {
+    const sizeBytes = await this.#deps.store.sizeOf(digest)
+    if (sizeBytes !== undefined) return sizeBytes
+    return willRead ? this.#pull(digest)?.sizeBytes : this.#askSize(digest)
   }
 
   async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {
@@ -122,97 +141,82 @@ class StorePullThrough implements PullThrough {
       this.#stats.hits++
       return this.#metered(own)
     }
-    const known = await this.#find(digest)
-    if (known === undefined) {
+    const pull = this.#pull(digest)
+    const sizeBytes = await pull?.sizeBytes
+    if (pull === undefined || sizeBytes === undefined) {
       this.#stats.absent++
       return undefined
     }
     this.#stats.misses++
-    const pull = this.#pull({ digest, size: known.sizeBytes }, known.from)
     await pull.begun
-    if (pull.spool?.isSound !== true) {
+    if (pull.spool === undefined) {
       await pull.done
       const stored = await this.#deps.store.open(digest, range)
       return stored === undefined ? undefined : this.#metered(stored)
     }
-    const start = Math.min(range.offsetBytes ?? 0, known.sizeBytes)
-    const end = Math.min(start + (range.lengthBytes ?? Infinity), known.sizeBytes)
-    return this.#metered(Object.assign(pull.spool.read(start, end), { sizeBytes: known.sizeBytes }))
+    const start = Math.min(range.offsetBytes ?? 0, sizeBytes)
+    const end = Math.min(start + (range.lengthBytes ?? Infinity), sizeBytes)
+    return this.#metered(Object.assign(pull.spool.read(start, end), { sizeBytes }))
   }
 
   async read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
-    let bytes = await this.#deps.store.read(digest, bytesMax)
-    if (bytes !== undefined) this.#stats.hits++
-    else {
-      const known = await this.#find(digest)
-      if (known === undefined) {
-        this.#stats.absent++
-        return undefined
-      }
-      this.#stats.misses++
-      if (known.sizeBytes > bytesMax)
-        throw new MeshError('MESH0211', `blob ${digest} is said to have ${known.sizeBytes} bytes`)
-      await this.#pull({ digest, size: known.sizeBytes }, known.from).done
-      bytes = await this.#deps.store.read(digest, bytesMax)
+    const { store } = this.#deps
+    const running = this.#pulls.get(digest)
+    const own = running === undefined ? await store.read(digest, bytesMax) : undefined
+    if (own !== undefined) {
+      this.countHit(own.byteLength)
+      return own
     }
+    const pull = running ?? this.#pull(digest)
+    const sizeBytes = await pull?.sizeBytes
+    if (pull === undefined || sizeBytes === undefined) {
+      this.#stats.absent++
+      return undefined
+    }
+    this.#stats.misses++
+    if (sizeBytes > bytesMax)
+      throw new MeshError('MESH0211', `blob ${digest} is said to have ${sizeBytes} bytes`)
+    const bytes = (await pull.done) ?? (await store.read(digest, bytesMax))
     this.#stats.bytesOut += bytes?.byteLength ?? 0
     return bytes
   }
 
   #metered(reader: BlobReader): BlobReader {
-    const stats = this.#stats
-    return {
-      sizeBytes: reader.sizeBytes,
-      async *[Symbol.asyncIterator]() {
-        for await (const bytes of reader) {
-          stats.bytesOut += bytes.byteLength
-          yield bytes
-        }
-      },
-      [Symbol.asyncDispose]: () => reader[Symbol.asyncDispose](),
-    }
+    return meteredReader(reader, (byteCount) => (this.#stats.bytesOut += byteCount))
   }
 
-  /** Finds a blob's size and source; undefined if no source has it, or the miss is cached. */
-  async #find(digest: Digest): Promise<KnownSize | undefined> {
+  async #askSize(digest: Digest): Promise<number | undefined> {
+    const running = this.#pulls.get(digest)?.sizeBytes ?? this.#questions.get(digest)
+    if (running !== undefined) return running
     const nowMs = this.#deps.clock.nowMs()
     const known = this.#sizes.get(digest)
-    if (known !== undefined && known.untilMs > nowMs) return known
+    if (known !== undefined && known.untilMs > nowMs) return known.sizeBytes
     if (this.#absences.has(digest, nowMs)) return undefined
-    let question = this.#questions.get(digest)
-    if (question === undefined) {
-      this.#checkRoom()
-      question = this.#ask(digest).finally(() => this.#questions.delete(digest))
-      this.#questions.set(digest, question)
-    }
+    this.#checkRoom()
+    const question = this.#find(digest, { wantsBytes: false })
+      .then((upstream) => {
+        if (upstream === undefined) return undefined
+        const { sizeBytes } = upstream
+        this.#sizes.setNewest(digest, { sizeBytes, untilMs: nowMs + SIZE_KNOWN_MS })
+        return sizeBytes
+      })
+      .finally(() => this.#questions.delete(digest))
+    this.#questions.set(digest, question)
     return question
   }
 
-  async #ask(digest: Digest): Promise<KnownSize | undefined> {
-    const { clock, health } = this.#deps
+  async #find(
+    digest: Digest,
+    how: { readonly wantsBytes: boolean },
+  ): Promise<Upstream | undefined> {
     const { signal } = this.#lifetime
     const stages = this.#deps.stages(digest, signal)
     // Include banned sources: one corrupt file must not hide the rest of an origin.
     const sourceQueue = this.#queue(stages, (source) => source.sizeOf !== undefined)
-    const told = await hedgedQuery(
-      { clock, health },
-      sourceQueue,
-      (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
-      {
-        signal,
-        // Use a short timeout for failing sources, or every miss would wait for the dead ones.
-        limitMs: (source) => (health.isDoubtful(source) ? HEDGE_MS_MAX : SIZE_QUERY_TIMEOUT_MS),
-      },
-    )
-    if (told === undefined) {
-      this.#absences.add(digest, clock.nowMs())
-      return undefined
-    }
-    this.#absences.delete(digest)
-    const [sizeBytes, from] = told
-    const known = { sizeBytes, from, untilMs: clock.nowMs() + SIZE_KNOWN_MS }
-    this.#sizes.setNewest(digest, known)
-    return known
+    const upstream = await findUpstream(this.#deps, sourceQueue, { digest, signal, ...how })
+    if (upstream === undefined) this.#absences.add(digest, this.#deps.clock.nowMs())
+    else this.#absences.delete(digest)
+    return upstream
   }
 
   #queue(stages: Stages, isFit: (source: BlobSource) => boolean): SourceQueue {
@@ -235,71 +239,82 @@ class StorePullThrough implements PullThrough {
       )
   }
 
-  #pull(ref: BlobRef, from: BlobSource): Pull {
-    const running = this.#pulls.get(ref.digest)
+  /** Joins or starts the download of a blob; undefined if it is known to be absent. */
+  #pull(digest: Digest): Pull | undefined {
+    const running = this.#pulls.get(digest)
     if (running !== undefined) return running
+    if (this.#absences.has(digest, this.#deps.clock.nowMs())) return undefined
     this.#checkRoom()
+    const size = Promise.withResolvers<number | undefined>()
     const begun = Promise.withResolvers<void>()
-    const pull: Pull = {
-      spool: undefined,
-      begun: begun.promise,
-      done: this.#bring(ref, from, (spool) => {
-        pull.spool = spool
-        begun.resolve()
-      }).finally(() => {
-        this.#pulls.delete(ref.digest)
-        this.#sizes.delete(ref.digest)
-        begun.resolve()
-      }),
+    const onSpool = (spool: Spool | undefined): void => {
+      pull.spool = spool
+      begun.resolve()
     }
-    pull.done.catch(() => undefined) // Avoid an unhandled rejection; waiting readers get the error.
-    this.#pulls.set(ref.digest, pull)
+    const done = this.#bring(digest, { onSize: size.resolve, onSpool }).finally(() => {
+      this.#pulls.delete(digest)
+      this.#sizes.delete(digest)
+      begun.resolve()
+    })
+    const pull: Pull = { spool: undefined, sizeBytes: size.promise, begun: begun.promise, done }
+    done.catch(size.reject) // Once the size is known, readers get the error from `done`.
+    this.#pulls.set(digest, pull)
     return pull
   }
 
   /** Downloads a blob into the store, falling back to `obtain` if streaming fails. */
-  async #bring(ref: BlobRef, from: BlobSource, onSpool: (spool: Spool) => void): Promise<void> {
+  async #bring(digest: Digest, { onSize, onSpool }: PullEvents): Promise<Uint8Array | undefined> {
     const { log, obtain } = this.#deps
     const { signal } = this.#lifetime
     await this.#semaphore.acquire(1, signal)
     try {
-      if (this.#isTrusted(from))
-        try {
-          if (ref.size <= SMALL_BLOB_BYTES_MAX) return await this.#take(ref, from)
-          return await this.#follow(ref, from, onSpool)
-        } catch (error) {
-          signal.throwIfAborted()
-          log.warn({ err: error, digest: ref.digest }, 'pull broke off')
+      const upstream = await this.#find(digest, { wantsBytes: true })
+      onSize(upstream?.sizeBytes)
+      if (upstream === undefined) return undefined
+      const ref = { digest, size: upstream.sizeBytes }
+      try {
+        if (this.#isTrusted(upstream.from)) {
+          if (ref.size <= SMALL_BLOB_BYTES_MAX) return await this.#take(ref, upstream)
+          await this.#follow(ref, upstream.from, onSpool)
+          return undefined
         }
+      } catch (error) {
+        signal.throwIfAborted()
+        log.warn({ err: error, digest }, 'pull broke off')
+      } finally {
+        upstream.close?.()
+      }
       await obtain(ref, signal)
+      return undefined
     } finally {
       this.#semaphore.release(1)
     }
   }
 
-  async #take(ref: BlobRef, from: BlobSource): Promise<void> {
+  async #take(ref: BlobRef, { from, bytes: arrived }: Upstream): Promise<Uint8Array> {
     const download = this.#newDownload()
-    const senders = new Set<BlobSource>()
-    const bytes = await collectBytes(this.#bytes(download, ref, from, senders), ref.size)
-    try {
-      await this.#deps.store.put(bytes, ref)
-    } catch (error) {
-      if (error instanceof MeshError && error.code === 'MESH0502')
-        download.blame(senders, ref.digest)
-      throw error
-    }
+    const senders = new Set(arrived === undefined ? [] : [from])
+    if (arrived !== undefined) download.noteBytes(from, arrived.byteLength)
+    const bytes =
+      arrived ?? (await collectBytes(this.#bytes(download, ref, from, senders), ref.size))
+    // `put` does not look at the bytes if the blob has been stored meanwhile, and they are served from here.
+    if (sha256(bytes) !== ref.digest) throw blamed(download, senders, ref)
     download.credit(senders)
+    await this.#deps.store.put(bytes, ref, { isHashed: true })
+    return bytes
   }
 
-  async #follow(ref: BlobRef, from: BlobSource, onSpool: (spool: Spool) => void): Promise<void> {
+  async #follow(ref: BlobRef, from: BlobSource, onSpool: PullEvents['onSpool']): Promise<void> {
     const download = this.#newDownload()
     const senders = new Set<BlobSource>()
+    const checksums = new PieceChecksums()
     const hasher = new Hasher()
     let spool: Spool | undefined
     using room = await this.#deps.reserve(ref.size)
     try {
       for await (const bytes of this.#bytes(download, ref, from, senders)) {
         hasher.update(bytes)
+        checksums.add(bytes)
         if (spool === undefined) {
           spool = new Spool(join(this.#directory, String(++this.#spoolCount)))
           await spool.append(bytes)
@@ -307,19 +322,21 @@ class StorePullThrough implements PullThrough {
         } else await spool.append(bytes)
       }
       await spool?.flush()
-      if (spool === undefined || hasher.digest() !== ref.digest) {
-        download.blame(senders, ref.digest)
-        throw new MeshError('MESH0502', `what was sent as ${ref.digest} is something else`)
-      }
+      if (spool === undefined || hasher.digest() !== ref.digest)
+        throw blamed(download, senders, ref)
       download.credit(senders)
-      room[Symbol.dispose]() // Release the disk reservation: the store now accounts for the blob.
-      await this.#deps.store.putFile(spool.path, { move: true })
+      const adopting = this.#deps.store.adopt(spool.path, ref, checksums.values)
+      room[Symbol.dispose]() // The store now accounts for the blob.
+      await adopting
       spool.accept()
     } catch (error) {
       spool?.break(error)
       throw wrapDiskFullError(error, this.#directory)
     } finally {
-      if (spool !== undefined) rmSync(spool.path, { force: true })
+      if (spool !== undefined) {
+        onSpool(undefined)
+        rmSync(spool.path, { force: true })
+      }
     }
   }
 
@@ -348,4 +365,9 @@ class StorePullThrough implements PullThrough {
     await Promise.allSettled([...this.#pulls.values()].map(({ done }) => done))
     rmSync(this.#directory, { recursive: true, force: true })
   }
+}
+
+function blamed(download: Download, senders: Iterable<BlobSource>, { digest }: BlobRef): MeshError {
+  download.blame(senders, digest)
+  return new MeshError('MESH0502', `what was sent as ${digest} is something else`)
 }

@@ -4,9 +4,9 @@
  * The last byte of each read is held back until `accept`, so a read of corrupt data always ends in an error.
  */
 import { closeSync, openSync } from 'node:fs'
-import { readAt, writeAllAt } from '../../io/fs/file-io.ts'
+import { PIECE_BYTES, readAt, writeAllAt } from '../../io/fs/file-io.ts'
+import type { BlobReader } from '../blob-store.ts'
 
-const READ_BYTES = 256 * 1024
 /** Maximum number of buffered bytes; beyond it `append` waits. */
 const UNWRITTEN_BYTES_MAX = 1024 * 1024
 
@@ -27,11 +27,6 @@ export class Spool {
   constructor(path: string) {
     this.path = path
     this.#file = openSync(path, 'wx+', 0o600)
-  }
-
-  /** False once the download has failed. */
-  get isSound(): boolean {
-    return this.#state !== 'broken'
   }
 
   /** Queues bytes for a batched write. Errors such as ENOSPC may surface in a later call. */
@@ -84,27 +79,31 @@ export class Spool {
   }
 
   /** Streams bytes [start, end) as they arrive. The result must be iterated once or disposed. */
-  read(start: number, end: number): AsyncIterable<Uint8Array> & AsyncDisposable {
+  read(start: number, end: number): Omit<BlobReader, 'sizeBytes'> {
     this.#users++
     let isReading = true
     const leave = async (): Promise<void> => {
       if (isReading) this.#leave()
       isReading = false
     }
-    const bytes = this.#bytes(start, end)
+    const pieces = async function* (spool: Spool, buffer?: Buffer): AsyncGenerator<Uint8Array> {
+      try {
+        yield* spool.#bytes(start, end, buffer)
+      } finally {
+        await leave()
+      }
+    }
     return {
-      async *[Symbol.asyncIterator]() {
-        try {
-          yield* bytes
-        } finally {
-          await leave()
-        }
+      [Symbol.asyncIterator]: () => pieces(this),
+      pour: async (take) => {
+        const buffer = Buffer.allocUnsafeSlow(Math.min(PIECE_BYTES, end - start))
+        for await (const bytes of pieces(this, buffer)) await take(bytes)
       },
       [Symbol.asyncDispose]: leave,
     }
   }
 
-  async *#bytes(start: number, end: number): AsyncGenerator<Uint8Array> {
+  async *#bytes(start: number, end: number, reused?: Buffer): AsyncGenerator<Uint8Array> {
     for (let at = start; at < end;) {
       if (this.#state === 'broken') throw this.#error
       const changed = this.#changed.promise
@@ -113,7 +112,8 @@ export class Spool {
         await changed
         continue
       }
-      const buffer = Buffer.allocUnsafe(Math.min(READ_BYTES, limit - at))
+      const lengthBytes = Math.min(PIECE_BYTES, limit - at)
+      const buffer = reused?.subarray(0, lengthBytes) ?? Buffer.allocUnsafe(lengthBytes)
       const count = await readAt(this.#file, buffer, at)
       if (count === 0) throw new Error(`${this.path} ends at ${at}, not at ${end}`)
       at += count

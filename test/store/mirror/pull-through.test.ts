@@ -28,7 +28,9 @@ async function openMirror(
   clock: Clock = systemClock(),
 ) {
   const directory = temporaryDirectory()
-  const store = openMemoryBlobStore()
+  const store = Object.assign(openMemoryBlobStore(), {
+    adopt: async (path: string): Promise<void> => void (await store.putFile(path, { move: true })),
+  })
   const health = new SourceHealth({ random })
   const sources = upstreams.map((upstream) => {
     if (typeof upstream !== 'string') return upstream
@@ -141,7 +143,7 @@ test('pull-through: eight concurrent readers stream from a single upstream pull'
       BIG,
     )
   }
-  assert.deepEqual(upstream.state, { gets: 1, heads: 1, sentBytes: BIG.byteLength })
+  assert.deepEqual(upstream.state, { gets: 1, heads: 0, sentBytes: BIG.byteLength })
   assert.equal(await store.sizeOf(BIG_REF.digest), BIG.byteLength)
   assert.deepEqual(
     (await get(`${url}/cas/${BIG_REF.digest}`, { range: 'bytes=-5' })).bytes,

@@ -58,7 +58,6 @@ test('spool: the last byte is withheld until the file is verified, and a failed 
   spool.break(new Error('wrong bytes'))
   await reading
   assert.match(String(got.error), /wrong bytes/)
-  assert.equal(spool.isSound, false)
   await unread[Symbol.asyncDispose]()
   assert.equal(openFiles(directory.path), 0)
 })

@@ -1,0 +1,117 @@
+/** Finds the source of a blob whose size is unknown. A healthy source is asked for the blob itself, in one request. */
+import { deadline, type Clock } from '../../base/clock.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { SIZE_QUERY_TIMEOUT_MS, SourceError, type BlobSource } from '../blob-source.ts'
+import { hedgedFetch } from '../fetch/hedge.ts'
+import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
+import type { SourceQueue } from '../fetch/source-queue.ts'
+
+/** A blob up to this size arrives with its headers, so no second source could finish it sooner. */
+const AT_ONCE_BYTES_MAX = 64 * 1024
+
+interface Deps {
+  readonly clock: Clock
+  readonly health: SourceHealth
+}
+
+interface Question {
+  readonly digest: Digest
+  readonly wantsBytes: boolean
+  readonly signal: AbortSignal
+}
+
+interface Answer {
+  readonly sizeBytes: number
+  /** The whole blob, unverified. */
+  readonly bytes?: Uint8Array
+  readonly body?: AsyncIterable<Uint8Array>
+}
+
+export interface Upstream extends Omit<Answer, 'body'> {
+  /** If a response is open, the first `fetch` continues it. */
+  readonly from: BlobSource
+  /** Ends the response, if one is open. */
+  readonly close?: () => void
+}
+
+/** Returns undefined if no source has the blob. Throws only the reason of the signal. */
+export async function findUpstream(
+  deps: Deps,
+  sourceQueue: SourceQueue,
+  question: Question,
+): Promise<Upstream | undefined> {
+  const winning = await hedgedFetch(
+    deps,
+    sourceQueue,
+    async (source, signal) => {
+      const answer = await ask(deps, source, { ...question, signal })
+      return answer && onlyItem(answer)
+    },
+    { signal: question.signal, isBlob: false },
+  )
+  if (winning === undefined) return undefined
+  const { source } = winning
+  deps.health.noteGood(source)
+  for await (const { body, ...answer } of winning.items) {
+    if (answer.bytes !== undefined) {
+      deps.health.noteAsked(source)
+      deps.health.noteBytes(source, answer.sizeBytes, undefined)
+    }
+    if (body === undefined) return { ...answer, from: source }
+    const close = (): void => winning.close()
+    return { ...answer, from: continuing(source, body, close), close }
+  }
+  return undefined
+}
+
+async function* onlyItem(answer: Answer): AsyncGenerator<Answer> {
+  yield answer
+}
+
+async function ask(
+  { clock, health }: Deps,
+  source: BlobSource,
+  { digest, wantsBytes, signal }: Question,
+): Promise<Answer | undefined> {
+  const isDoubtful = health.isDoubtful(source)
+  const isHealthy = !isDoubtful && !health.isBanned(source, clock.nowMs())
+  if (wantsBytes && isHealthy && source.fetchWhole !== undefined) {
+    const answer = await source.fetchWhole(digest, { signal })
+    if (answer?.body === undefined || answer.sizeBytes > AT_ONCE_BYTES_MAX) return answer
+    const { sizeBytes, body } = answer
+    // If the body breaks off, the download asks again, and resumes or reports that.
+    return collectBytes(body, sizeBytes).then(
+      (bytes) => ({ sizeBytes, bytes }),
+      () => ({ sizeBytes }),
+    )
+  }
+  // Failing sources get a short timeout, or every miss would wait for the dead ones.
+  const limitMs = isDoubtful ? HEDGE_MS_MAX : SIZE_QUERY_TIMEOUT_MS
+  const stalled = (): SourceError => new SourceError('stalled', `did not answer for ${limitMs} ms`)
+  using limit = deadline(clock, limitMs, stalled, signal)
+  const asking = source.sizeOf?.(digest, { signal: limit.signal })
+  const sizeBytes = await (asking && raceWithAbort(asking, limit.signal))
+  return sizeBytes === undefined ? undefined : { sizeBytes }
+}
+
+function continuing(
+  source: BlobSource,
+  body: AsyncIterable<Uint8Array>,
+  close: () => void,
+): BlobSource {
+  let isFirst = true
+  return {
+    name: source.name,
+    kind: source.kind,
+    complain: async (digest) => source.complain?.(digest),
+    async fetch(ref, range) {
+      const isContinued = isFirst && range.offsetBytes === 0
+      isFirst = false
+      if (!isContinued) return source.fetch(ref, range)
+      range.signal.addEventListener('abort', close, { once: true })
+      return body
+    },
+  }
+}
