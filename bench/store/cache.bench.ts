@@ -49,8 +49,10 @@ async function beside(
   measure: (server: Server) => Promise<number>,
 ): Promise<Figure> {
   const rounds: Figure[] = []
-  while (rounds.length < ROUNDS)
-    rounds.push(compared(await measure(mesh), unit, await measure(nginx)))
+  while (rounds.length < ROUNDS) {
+    const early = rounds.length % 2 === 1 ? await measure(nginx) : undefined
+    rounds.push(compared(await measure(mesh), unit, early ?? (await measure(nginx))))
+  }
   return pairedMedianOf(rounds)
 }
 

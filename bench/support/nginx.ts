@@ -12,6 +12,10 @@ const TEMPORARY = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi']
 const SELF_SIGNED =
   'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench'
 const WEBDAV = 'dav_methods PUT; create_full_put_path on; client_max_body_size 0;'
+const PROXY_CACHE = `location / {
+  proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection "";
+  proxy_cache blobs; proxy_cache_valid 200 1d; proxy_cache_lock on;
+}`
 
 /** Returns the path of nginx, or undefined if it is not installed. */
 export async function findNginx(): Promise<string | undefined> {
@@ -32,6 +36,8 @@ export async function startNginx(options: {
   readonly address?: string
   /** Takes uploads by WebDAV. */
   readonly isWritable?: boolean
+  /** Serves as a `proxy_cache` of this `HOST:PORT`, with `directory` as its cache. */
+  readonly upstream?: string
   /** Serves HTTPS, with a self-signed certificate. */
   readonly hasTls?: boolean
   /** Command prefix, for example to enter a network namespace. */
@@ -52,6 +58,14 @@ export async function startNginx(options: {
   const tls = hasTls
     ? ` ssl; ssl_protocols TLSv1.3; ssl_certificate ${pem}; ssl_certificate_key ${pem}`
     : ''
+  const [zone, location] =
+    options.upstream === undefined
+      ? ['', options.isWritable === true ? WEBDAV : '']
+      : [
+          `upstream origin { server ${options.upstream}; keepalive 64; }
+          proxy_cache_path ${directory} levels=2 keys_zone=blobs:64m use_temp_path=off inactive=1d;`,
+          PROXY_CACHE,
+        ]
   await writeFile(
     join(scratch, 'nginx.conf'),
     `daemon off; pid ${scratch}/nginx.pid; user root;
@@ -59,7 +73,8 @@ export async function startNginx(options: {
     http {
       access_log off; sendfile on; keepalive_requests 100000;
       ${TEMPORARY.map((what) => `${what}_temp_path ${scratch}/temporary;`).join(' ')}
-      server { listen ${address}:${port}${tls}; root ${directory}; ${options.isWritable === true ? WEBDAV : ''} }
+      ${zone}
+      server { listen ${address}:${port}${tls}; root ${directory}; ${location} }
     }\n`,
   )
   const [command = program, ...args] = [

@@ -1,4 +1,7 @@
-/** Measures the latency that a dead mirror adds, and the origin's traffic when 16 readers pull through a mirror node. */
+/**
+ * Measures a mirror node beside nginx (`BENCH_CASES=nginx`), the latency that a dead mirror adds (`dead`), and the
+ * origin's traffic when 16 readers pull through a mirror node (`readers`).
+ */
 import { randomBytes } from 'node:crypto'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { createServer, type Server } from 'node:net'
@@ -7,9 +10,12 @@ import { join } from 'node:path'
 import { openCluster, run, type Cluster } from '../../scripts/cluster.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { fetchInto, metric } from '../support/daemon-api.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
-import { figure, median, timed, type Context, type Figures, type Subject } from '../subject.ts'
+import { figure, isChosen, median, timed } from '../subject.ts'
+import type { Context, Figures, Subject } from '../subject.ts'
+import { besideNginx } from './mirror-beside-nginx.ts'
 
 const BLOBS = 24
 const BLOB_BYTES = 20_000
@@ -119,10 +125,13 @@ async function pullThrough(cluster: Cluster): Promise<Figures> {
 export const subject: Subject = {
   name: 'mirror',
   async run({ signal, log }: Context) {
-    await using cluster = await openCluster('mesh-bench', { signal })
     const program = await findNginx()
-    if (program === undefined) log('nginx is not installed: no figures of a good mirror')
-    const dead = program === undefined ? {} : await deadMirror(cluster, program)
-    return { ...dead, ...(await pullThrough(cluster)) }
+    if (program === undefined) throw new Error('the peer is missing: install nginx and wrk')
+    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+    return {
+      ...(isChosen('nginx') && (await besideNginx(cluster, program, log))),
+      ...(isChosen('dead') && (await deadMirror(cluster, program))),
+      ...(isChosen('readers') && (await pullThrough(cluster))),
+    }
   },
 }
