@@ -384,13 +384,17 @@ class Http implements HttpSource {
       ...options.headers,
     }
     if (this.#isClosed) throw new SourceError('failed', 'it is not used any more')
+    // Not AbortSignal.any, whose weak references outlive the young generation and so cause full collections.
+    const abort = (): void => controller.abort(signal.reason)
+    const release = (): void => signal.removeEventListener('abort', abort)
+    signal.addEventListener('abort', abort)
     try {
       this.#dispatcher ??= this.#open()
       const answer = this.#dispatcher.request({
         ...request,
         origin: this.#origin,
         headers,
-        signal: AbortSignal.any([signal, controller.signal]),
+        signal: controller.signal,
       })
       const response = await awaitWithTimeout(
         this.#clock,
@@ -399,9 +403,10 @@ class Http implements HttpSource {
         () => new SourceError('stalled', `did not answer for ${limitMs / 1000} s`),
       )
       // Avoid an unhandled error if the body is dropped unread. A reader still gets the error.
-      response.body.on('error', () => undefined)
+      response.body.on('error', () => undefined).on('close', release)
       return response
     } catch (error) {
+      release()
       controller.abort()
       signal.throwIfAborted()
       if (error instanceof SourceError) throw error

@@ -33,14 +33,6 @@ const KEY_CHARS_MAX = 1_024
 /** Maximum concurrent uploads; further ones are refused. */
 const UPLOADS_MAX = 512
 const REASON_CHARS_MAX = 300
-/** Headers that stop browsers from rendering a value, which is untrusted and shares the dashboard's origin. */
-const NEVER_A_PAGE = {
-  'content-type': 'application/octet-stream',
-  'content-disposition': 'attachment',
-  'content-security-policy': 'sandbox',
-  'x-content-type-options': 'nosniff',
-  'cache-control': 'no-store',
-} as const
 const STATUS: Partial<Record<ErrorCode, number>> = {
   MESH0210: 400,
   MESH0211: 413,
@@ -122,6 +114,7 @@ export class HttpCache {
     const isCounted =
       request.method === 'GET' && bazel?.kind !== 'cas' && !isSccacheWriteProbe(path)
     let isHit = false
+    let readBytes = 0
     try {
       checkKey(key)
       const isResult = bazel?.kind === 'ac' && tool !== 'ccache'
@@ -141,9 +134,10 @@ export class HttpCache {
           blob && bazel ? { ...exchange, key: executionResultKey(bazel.digest) } : exchange,
         ))
       if (!isHit) send(response, 404, 'text/plain', 'not in the cache\n')
-      else if (request.method === 'GET') cache.count(tool, { readBytes: value?.blob.size ?? 0 })
+      else if (request.method === 'GET') readBytes = value?.blob.size ?? 0
     } finally {
-      if (isCounted) cache.count(tool, isHit ? { hits: 1 } : { misses: 1 })
+      if (isCounted) cache.count(tool, isHit ? { hits: 1, readBytes } : { misses: 1 })
+      else if (readBytes > 0) cache.count(tool, { readBytes })
     }
   }
 
@@ -164,12 +158,7 @@ export class HttpCache {
     { request, response, key }: Exchange,
   ): Promise<boolean> {
     const { digest, size } = value.blob
-    const headers = {
-      ...headersToSend(value),
-      ...NEVER_A_PAGE,
-      'content-length': size,
-      etag: `"${digest}"`,
-    }
+    const headers = headersOf(value)
     if (request.method === 'HEAD') {
       response.writeHead(200, headers).end()
       return true
@@ -222,6 +211,20 @@ export class HttpCache {
     }
     send(response, 200, 'application/json', '{}')
   }
+}
+
+/** The first headers stop browsers from rendering a value, which is untrusted and shares the dashboard's origin. */
+function headersOf(value: CacheValue): OutgoingHttpHeaders {
+  const headers = {
+    'content-type': 'application/octet-stream',
+    'content-disposition': 'attachment',
+    'content-security-policy': 'sandbox',
+    'x-content-type-options': 'nosniff',
+    'cache-control': 'no-store',
+    'content-length': value.blob.size,
+    etag: `"${value.blob.digest}"`,
+  }
+  return value.headers === undefined ? headers : { ...headersToSend(value), ...headers }
 }
 
 function checkKey(key: string): void {

@@ -1,6 +1,6 @@
 /**
- * A node's replica of the index of all caches, in Level. Nothing of it is in memory, so its size costs neither
- * start-up time nor heap. Every change keeps these rows consistent in one write:
+ * A node's replica of the index of all caches, in Level. Only recently found entries are in memory, so its size costs
+ * neither start-up time nor heap. Every change keeps these rows consistent in one write:
  *
  * | row | value |
  * |---|---|
@@ -14,6 +14,7 @@
  * | `m` name | a number that the caller keeps, such as its position in another node's log |
  */
 import type { Logger } from 'pino'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { CatalogCache, CacheUsage } from '../../wire/caches/cache-catalog.ts'
 import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
@@ -30,6 +31,8 @@ const WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 /** Level maps each open table of 2 MiB into memory. A million results take about this many; others are opened on demand. */
 const OPEN_FILES_MAX = 500
 const BATCH = 1_000
+/** Number of decoded entries of named caches that are kept in memory. */
+const RECENT_MAX = 16_384
 /** A cache over its quota is trimmed towards this share of it, so that not every write evicts. */
 const TRIMMED_SHARE = 0.99
 /** Number of entries evicted per write. The write that gets below the quota is the last, however large the cache is. */
@@ -90,6 +93,7 @@ class EntryTable implements AsyncDisposable {
   readonly session: number
   /** Id of the change log. Assigned when the log is first written, and kept when the table is reopened. */
   readonly id: number
+  readonly #recent = new BoundedMap<string, CacheEntry>(RECENT_MAX)
   readonly #voidUpTo = new Map<string, number>()
   /** Ids of the caches in the table when they were last listed, plus those written to since. */
   #ids = new Set<string>()
@@ -98,6 +102,9 @@ class EntryTable implements AsyncDisposable {
   constructor(clock: Clock, rows: RowStore) {
     this.#clock = clock
     this.#rows = rows
+    rows.onWritten = (keys) => {
+      for (const key of keys) this.#recent.delete(key)
+    }
     // Peers store log positions. Starting from the clock prevents their reuse after a power cut or database loss.
     this.#seq = Math.max(this.head, clock.wallMs() * 1000)
     this.session = this.#seq
@@ -127,7 +134,13 @@ class EntryTable implements AsyncDisposable {
 
   /** Returns the stored entry, even if expired or cleared. */
   find(cache: string, key: Digest): CacheEntry | undefined {
-    return this.#unlessVoid(this.#rows.get(entryRow(cache, key)))
+    const row = entryRow(cache, key)
+    const known = this.#recent.get(row)
+    if (known !== undefined) return known
+    const entry = this.#unlessVoid(this.#rows.get(row))
+    // Entries of the built-in caches are larger, and can become void without a write of their row.
+    if (entry !== undefined && entry.inline === undefined) this.#recent.set(row, entry)
+    return entry
   }
 
   keysOf(cache: string, group: Digest): Digest[] {

@@ -42,6 +42,9 @@ export class RowStore implements AsyncDisposable {
   #next: Promise<void> | undefined
   readonly #queue = new SerialQueue()
 
+  /** Called with the keys of each write, before its transactions resolve or reject. */
+  onWritten: (keys: Iterable<string>) => void = () => undefined
+
   constructor(db: Database) {
     this.#db = db
     this.#reopener = new LevelReopener(db)
@@ -98,6 +101,7 @@ export class RowStore implements AsyncDisposable {
       .catch((error: unknown) => {
         throw this.#noted(error)
       })
+      .finally(() => this.onWritten(changed.keys()))
   }
 
   sync(): Promise<void> {

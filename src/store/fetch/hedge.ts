@@ -86,7 +86,10 @@ export async function hedgedFetch<T>(
           if (outcome.source === undefined) isAtEnd = true
           else {
             if (isBlob) health.noteAsked(outcome.source)
-            running.set(outcome.source, begin(deps, outcome.source, open, signal))
+            running.set(
+              outcome.source,
+              begin(deps, outcome.source, open, isBlob ? signal : undefined),
+            )
             hedgeAtMs = clock.nowMs() + (deps.hedgeMs ?? health.hedgeMs(outcome.source))
             blocked = hedgeIfBlocked(outcome.source)
           }
@@ -177,19 +180,20 @@ async function raceWithHedge<T>(
   }
 }
 
-/** Opens the source and waits for its first item. */
+/** Opens the source and waits for its first item. A query needs no `signal`, which is costly to follow: it ends with the race. */
 function begin<T>(
   deps: Deps,
   source: BlobSource,
   open: (source: BlobSource, signal: AbortSignal) => Promise<AsyncIterable<T> | undefined>,
-  signal: AbortSignal,
+  signal: AbortSignal | undefined,
 ): Running<T> {
   const { clock, health } = deps
   const controller = new AbortController()
   const askedAtMs = clock.nowMs()
   const start = async (): Promise<Outcome<T>> => {
     try {
-      const items = await open(source, AbortSignal.any([signal, controller.signal]))
+      const ending = signal ? AbortSignal.any([signal, controller.signal]) : controller.signal
+      const items = await open(source, ending)
       const iterator = items?.[Symbol.asyncIterator]()
       const first = await iterator?.next()
       health.noteAnswer(source, clock.nowMs() - askedAtMs, first !== undefined)

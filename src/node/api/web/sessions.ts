@@ -182,6 +182,7 @@ export class BrowserSessions {
   }
 
   #secretIn(cookies = '', name = this.#cookie): string | undefined {
+    if (cookies === '') return undefined
     const [, secret] = new RegExp(`(?:^|;\\s*)${name}=([\\w-]{16,64})(?:;|$)`).exec(cookies) ?? []
     return secret
   }
