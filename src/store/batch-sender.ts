@@ -3,13 +3,13 @@ import { hasCode } from '../base/errors.ts'
 import { compressWithZstd } from '../formats/transfer-compression.ts'
 import { encodeBatchInPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import type { Digest } from '../wire/core/digest.ts'
-import type { BlobStore } from './blob-store.ts'
+import type { ReadableStore } from './mirror/pull-through.ts'
 
 const PIECE_BYTES = 256 * 1024
 /** Number of concurrent reads of blobs that come from elsewhere: a client, a bucket or the origin of a mirror. */
 const READS_AT_ONCE = 16
 
-type BatchStore = Pick<BlobStore, 'sizeOf' | 'read' | 'pack'>
+type BatchStore = Pick<ReadableStore, 'sizeOf' | 'read' | 'pack'>
 
 interface BatchOptions {
   /** Larger blobs are left out. */

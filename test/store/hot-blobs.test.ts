@@ -1,6 +1,5 @@
 /** Tests the short path of HTTP reads on a real store: the memory cache, and what a mirror's miss reads and hashes. */
 import assert from 'node:assert/strict'
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { gzipSync } from 'node:zlib'
@@ -11,7 +10,7 @@ import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { openPullThrough } from '../../src/store/mirror/pull-through.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { bytesOf, refOf } from '../contract/blob-store.ts'
+import { bytesOf } from '../contract/blob-store.ts'
 import { rot } from '../support/rot.ts'
 import { log, random, serve, StepClock, temporaryDirectory } from './support.ts'
 
@@ -94,20 +93,20 @@ test('mirror: an origin that compresses its responses is asked for the size', as
   assert.deepEqual(asked, ['GET', 'HEAD', 'GET'])
 })
 
-test('hot blobs: a hit needs no file, counts as a use, and ends with the removal of the blob', async (context) => {
+test('hot blobs: a hit reads no file, counts as a use, and ends with the removal of the blob', async (context) => {
   const bytes = bytesOf(20_000)
-  const { clock, store, get, pathOf } = await openLab(context, [])
+  const { clock, store, get } = await openLab(context, [])
   const { digest } = await store.put(bytes)
   assert.deepEqual(await get(bytes), bytes)
-  await store.sync([refOf(bytes)])
   const [before] = await Array.fromAsync(store.list())
-  rmSync(pathOf(bytes))
+  const reads = [context.mock.method(store, 'read'), context.mock.method(store, 'open')]
   for (let second = 0; second < 70; second += 5) {
     assert.deepEqual(await get(bytes, { range: 'bytes=5-9' }), bytes.subarray(5, 10))
     clock.step(5_000)
   }
   const [after] = await Array.fromAsync(store.list())
   assert.equal((after?.usedAtWallMs ?? 0) - (before?.usedAtWallMs ?? 0), 60_000)
+  assert(reads.every(({ mock }) => mock.callCount() === 0))
   await store.delete(digest)
   assert.equal(String(await get(bytes)), 'not here\n')
 })
