@@ -7,7 +7,7 @@ import { lastJson, openCluster, run, type Daemon } from '../../scripts/cluster.t
 import { startSmallMesh, Submitted } from '../../scripts/small-mesh.ts'
 import { findDerivation, readDerivations } from '../../src/cli/store-graph/read-derivations.ts'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
-import { ReferenceScanner, CandidateHashSet } from '../../src/nix/references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../src/formats/store-references.ts'
 import { Nix } from '../../test/e2e/nix/nix.ts'
 import { MESH_SERVE, PROGRAMS } from '../../test/support/programs.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'

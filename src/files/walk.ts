@@ -6,9 +6,11 @@
  */
 import { lstatSync, opendirSync, readdirSync, readlinkSync, type BigIntStats } from 'node:fs'
 import { join } from 'node:path'
+import type { NarScanner } from '../formats/nar-scanner.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../wire/core/digest.ts'
 import {
+  compareNames,
   encodeTree,
   SYMLINK_TARGET_BYTES_MAX,
   TREE_DEPTH_MAX,
@@ -19,6 +21,7 @@ import {
 import { matchesAny } from './path-globs.ts'
 import {
   describeFileType,
+  fileChangedError,
   unsupportedFileError,
   treeTooLargeError,
   unreadableFileError,
@@ -53,16 +56,37 @@ export interface WalkOptions {
   readonly exclude?: readonly string[] | undefined
   /** Returns true to skip an entry. Called before the entry is read. */
   readonly leaveOut?: ((found: WalkedFile) => boolean) | undefined
+  /** Makes the walk follow the order of a NAR, one file at a time. The caller adds the contents of each file. */
+  readonly scanner?: NarScanner | undefined
 }
 
-export function* walk(path: string, options: WalkOptions = {}): TreeWalkGenerator {
-  const stat = lstat(path)
-  if (stat.isDirectory())
-    return yield* walkDirectory({ path, relative: '', depth: 0, sizeBytes: stat.size }, options)
-  if (stat.isSymbolicLink()) return { kind: 'symlink', target: readTarget(path) }
-  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${describeFileType(stat)}`)
-  const [ref] = (yield { kind: 'files', paths: [path] }) ?? []
-  return fileEntry(ref, stat)
+export function walk(path: string, options: WalkOptions = {}): TreeWalkGenerator {
+  return walkNode({ path, relative: '', depth: 0 }, options)
+}
+
+function* walkNode(
+  place: Omit<Directory, 'sizeBytes'>,
+  options: WalkOptions,
+  known?: BigIntStats,
+): TreeWalkGenerator {
+  const { path } = place
+  const { scanner } = options
+  const stat = known ?? lstat(path)
+  let entry: Entry
+  if (stat.isDirectory()) {
+    scanner?.directory()
+    entry = yield* walkDirectory({ ...place, sizeBytes: stat.size }, options)
+  } else if (stat.isSymbolicLink()) {
+    entry = { kind: 'symlink', target: readTarget(path) }
+    scanner?.link(entry.target)
+  } else if (stat.isFile()) {
+    scanner?.file(Number(stat.size), isExecutable(stat))
+    const [ref] = (yield { kind: 'files', paths: [path] }) ?? []
+    entry = fileEntry(ref, stat)
+    if (scanner !== undefined && ref?.size !== Number(stat.size)) throw fileChangedError(path)
+  } else throw unsupportedFileError(path, `is a ${describeFileType(stat)}`)
+  scanner?.end()
+  return entry
 }
 
 interface Directory {
@@ -78,7 +102,7 @@ function* walkDirectory(
   { path, relative, depth, sizeBytes }: Directory,
   options: WalkOptions,
 ): TreeWalkGenerator {
-  const { exclude = [], leaveOut } = options
+  const { exclude = [], leaveOut, scanner } = options
   if (depth >= TREE_DEPTH_MAX)
     throw treeTooLargeError(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
   const isTaken = (name: string): boolean =>
@@ -89,14 +113,16 @@ function* walkDirectory(
     throw treeTooLargeError(path, `has more than ${TREE_ENTRIES_MAX} entries, which is the limit`)
   const entries: TreeEntry[] = []
   const files: { readonly name: string; readonly path: string; readonly stat: BigIntStats }[] = []
-  const directories: (readonly [name: string, sizeBytes: bigint])[] = []
+  /** The entries that are walked one at a time. */
+  const nodes: typeof files = []
   let listingBytes = 0
+  if (scanner !== undefined) names.sort(compareNames)
   for (const [at, name] of names.entries()) {
     if (at % ENTRIES_PER_TURN === ENTRIES_PER_TURN - 1) yield undefined
     const child = join(path, name)
     const stat = lstat(child)
     if (leaveOut?.({ path: child, relative: `${relative}${name}`, stat }) === true) continue
-    if (stat.isDirectory()) directories.push([name, stat.size])
+    if (stat.isDirectory() || scanner !== undefined) nodes.push({ name, path: child, stat })
     else if (stat.isSymbolicLink())
       entries.push({ name, entry: { kind: 'symlink', target: readTarget(child) } })
     else if (stat.isFile()) files.push({ name, path: child, stat })
@@ -113,14 +139,11 @@ function* walkDirectory(
     for (const [at, { name, stat }] of files.entries())
       entries.push({ name, entry: fileEntry(refs[at], stat) })
   }
-  for (const [name, size] of directories) {
-    const place = {
-      path: join(path, name),
-      relative: `${relative}${name}/`,
-      depth: depth + 1,
-      sizeBytes: size,
-    }
-    entries.push({ name, entry: yield* walkDirectory(place, options) })
+  for (const { name, path: child, stat } of nodes) {
+    const place = { path: child, relative: `${relative}${name}/`, depth: depth + 1 }
+    scanner?.entry(name)
+    entries.push({ name, entry: yield* walkNode(place, options, stat) })
+    scanner?.end()
   }
   return yield* listing(path, entries)
 }
@@ -141,8 +164,10 @@ function* listing(path: string, entries: readonly TreeEntry[]): TreeWalkGenerato
 export function fileEntry(ref: BlobRef | undefined, stat: BigIntStats): Entry {
   if (ref === undefined) throw new Error('a step of a walk was not answered')
   const { digest, size } = ref
-  return { kind: 'file', digest, size, executable: (stat.mode & 0o111n) !== 0n }
+  return { kind: 'file', digest, size, executable: isExecutable(stat) }
 }
+
+const isExecutable = ({ mode }: BigIntStats): boolean => (mode & 0o111n) !== 0n
 
 /** Checks the entry limit without loading all names. Slower than `list` for a small directory. */
 function hasTooMany(path: string, isTaken: (name: string) => boolean): boolean {

@@ -1,11 +1,5 @@
 /** The base 32 encoding of Nix and Guix, which starts from the last byte. */
-
-const ALPHABET = '0123456789abcdfghijklmnpqrsvwxyz'
-/** Maps a character code to its digit value, or to NO_DIGIT. */
-export const NIX32_DIGIT_VALUES = new Uint8Array(256).fill(0xff)
-export const NO_DIGIT = 0xff
-for (let value = 0; value < ALPHABET.length; value++)
-  NIX32_DIGIT_VALUES[ALPHABET.charCodeAt(value)] = value
+import { NIX32_ALPHABET, NIX32_DIGIT_VALUES, NO_DIGIT } from '../formats/store-references.ts'
 
 const lengthOf = (byteCount: number): number => Math.ceil((byteCount * 8) / 5)
 
@@ -15,7 +9,7 @@ export function encodeNix32(bytes: Uint8Array): string {
     const byte = (at * 5) >> 3
     const shift = (at * 5) & 7
     const value = ((bytes[byte] ?? 0) >> shift) | ((bytes[byte + 1] ?? 0) << (8 - shift))
-    text += ALPHABET[value & 31]
+    text += NIX32_ALPHABET[value & 31]
   }
   return text
 }

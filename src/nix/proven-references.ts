@@ -5,9 +5,9 @@
 import { createHash, getHashes } from 'node:crypto'
 import type { Entry } from '../wire/core/tree.ts'
 import { streamNar, type BlobStreamer, type ChunkConsumer, type NarHashAndSize } from './nar.ts'
+import { HASH_CHARS } from '../formats/store-references.ts'
 import {
   fixedOutputPath,
-  HASH_CHARS,
   hashOf,
   nameOf,
   parseStorePath,

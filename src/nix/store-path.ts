@@ -1,4 +1,5 @@
 /** Parses and computes store paths: `/nix/store/HASH-NAME`. */
+import { HASH_CHARS } from '../formats/store-references.ts'
 import { hash } from 'node:crypto'
 import { encodeNix32 } from './nix32.ts'
 
@@ -6,7 +7,6 @@ import { encodeNix32 } from './nix32.ts'
 export const STORE_DIRECTORIES = ['/nix/store', '/gnu/store'] as const
 export type StoreDirectory = (typeof STORE_DIRECTORIES)[number]
 
-export const HASH_CHARS = 32
 const HASH_BYTES = 20
 const NAME_CHARS_MAX = 211
 /** Matches a store path's base name: 32 base 32 digits, a dash and a name. */

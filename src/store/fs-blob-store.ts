@@ -18,6 +18,7 @@ import {
 import { isDiskFull, MeshError } from '../base/errors.ts'
 import type { StagedBlob, UnpackedNar } from '../files/threads/unpack-job.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
+import type { ChunkList } from '../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import type { BlobRecord } from './blob-record.ts'
@@ -115,6 +116,8 @@ export interface FsBlobStore extends BlobStore {
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
   onStored(listener: (refs: readonly BlobRef[]) => void): Disposable
+  /** Subscribes to the chunk lists that are found while a tree is stored. Each comes before its blob's `onStored`. */
+  onChunked(listener: (list: ChunkList) => Promise<void>): Disposable
   /**
    * Moves a verified, finished file on the store's file system into the store. With its `PieceChecksums`, a verified read
    * need not hash it again. Throws MESH0502 on a size mismatch.
@@ -428,19 +431,22 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  async putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef> {
-    try {
-      await this.#settle()
-      return await this.#importer.file(path, options)
-    } catch (error) {
-      throw wrapDiskFullError(error, this.#parts.layout.directory)
-    }
+  putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef> {
+    return this.#takeFiles(() => this.#importer.file(path, options))
+  }
+  putTree(path: string, { move } = { move: true }): Promise<Entry> {
+    return this.#takeFiles(() => this.#importer.tree(path, { move }))
+  }
+  putStoreObject(
+    ...args: Parameters<BlobStore['putStoreObject']>
+  ): ReturnType<BlobStore['putStoreObject']> {
+    return this.#takeFiles(() => this.#importer.storeObject(...args))
   }
 
-  async putTree(path: string, { move } = { move: true }): Promise<Entry> {
+  async #takeFiles<T>(run: () => Promise<T>): Promise<T> {
     try {
       await this.#settle()
-      return await this.#importer.tree(path, { move })
+      return await run()
     } catch (error) {
       throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
@@ -557,6 +563,9 @@ class FileStore implements FsBlobStore {
   }
   onStored(listener: (refs: readonly BlobRef[]) => void): Disposable {
     return this.#files.stored.add(listener)
+  }
+  onChunked(listener: (list: ChunkList) => Promise<void>): Disposable {
+    return this.#importer.chunked.add(listener)
   }
   async keptForOthers(countMax: number): Promise<RetainedEntry[]> {
     const found: (RetainedEntry & { readonly usedAtMs: number })[] = []

@@ -24,7 +24,7 @@ import {
 import { narListingOf } from '../../src/nix/listing.ts'
 import { encodeNarString, blobStreamerOf, streamNar, hashNar } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
-import { ReferenceScanner, CandidateHashSet } from '../../src/nix/references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../src/formats/store-references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'

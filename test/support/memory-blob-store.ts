@@ -104,6 +104,21 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
       }
     },
     putFile,
+    async putStoreObject(path, { scan }) {
+      const directory = await mkdtemp(join(tmpdir(), 'mesh-staging-'))
+      const options = { temporary: join(directory, 'files'), move: false, mode: 0o444 }
+      const input = { path, scan, timeSeconds: 1, ...options }
+      const job = inlineFileWorkers().start('take-store-object', input)
+      try {
+        for (;;) {
+          const step = await job.next()
+          if (step.kind === 'result') return step.result
+          for (const file of step.part) await put(await readFile(file.path), file.ref)
+        }
+      } finally {
+        await rm(directory, { recursive: true })
+      }
+    },
     putTree: (path) =>
       ingest(
         {

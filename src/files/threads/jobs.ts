@@ -5,6 +5,7 @@
  * promise to await it, or a part to report or ask something; it then waits for the next value. Values are copied
  * between threads, except for an ArrayBuffer in a field `buffer`, which is transferred.
  */
+import type { NarScanRequest } from '../../formats/nar-scanner.ts'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -29,9 +30,11 @@ import {
 } from './unpack-job.ts'
 import {
   importFileJob,
+  importStoreObjectJob,
   importTreeJob,
   writeFileJob,
   type ImportedFile,
+  type ImportedStoreObject,
   type FileImportOptions,
   type BufferToWrite,
   type RecycledBuffer,
@@ -66,6 +69,11 @@ interface JobTypes {
   >
   pack: JobType<PackInput, Pack>
   unpack: JobType<UnpackInput, UnpackedNar | undefined, UnpackQuestion, UnpackAnswer>
+  'take-store-object': JobType<
+    FileImportOptions & { readonly path: string; readonly scan: NarScanRequest },
+    ImportedStoreObject,
+    readonly ImportedFile[]
+  >
   materialize: JobType<MaterializeInput, MaterializeResult>
   'remove-tree': JobType<string, void>
 }
@@ -93,6 +101,7 @@ export const FILE_JOBS: {
   'take-tree': importTreeJob,
   pack: packJob,
   unpack: unpackJob,
+  'take-store-object': importStoreObjectJob,
   materialize: materializeJob,
   'remove-tree': removeTreeJob,
 }

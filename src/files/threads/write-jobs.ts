@@ -16,6 +16,9 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { hasCode, isDiskFull } from '../../base/errors.ts'
+import { Chunker } from '../../formats/fastcdc.ts'
+import { NarScanner, type NarScan, type NarScanRequest } from '../../formats/nar-scanner.ts'
+import { isChunked, type Chunk } from '../../wire/blobs/chunk-list.ts'
 import { Hasher, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { writeAllAt } from '../../io/fs/file-io.ts'
@@ -29,7 +32,7 @@ import {
 import { unreadableFileError } from '../file-errors.ts'
 import { walk } from '../walk.ts'
 import { writeAll, type BlobFileAttributes } from './blob-file-creator.ts'
-import { hashPieces } from './read-jobs.ts'
+import { hashPieces, readPieces } from './read-jobs.ts'
 
 /** Number of files or listings reported per message. */
 const TAKEN_PER_PART = 256
@@ -87,7 +90,14 @@ export interface ImportedFile {
   readonly ref: BlobRef
   readonly path: string
   readonly identity: FileIdentity
+  /** The chunks of a large file of a tree. */
+  readonly chunks?: readonly Chunk[]
 }
+
+/** A stored Nix or Guix output; or the name of a secret in it, because of which none of it was stored. */
+export type ImportedStoreObject =
+  | (NarScan & { readonly entry: Entry })
+  | { readonly leaked: string }
 
 /** Prepares a regular file for the store. Throws MESH0205, MESH0207. */
 export function* importFileJob(
@@ -99,6 +109,7 @@ export function* importFileJob(
 /** Prepares a file, symlink or directory tree for the store, yielding children before their parents. */
 export function* importTreeJob(
   input: FileImportOptions & { readonly path: string },
+  scanner?: NarScanner,
 ): Generator<readonly ImportedFile[] | undefined, Entry> {
   let madeCount = 0
   const taker = new Taker(input, () => {
@@ -106,7 +117,7 @@ export function* importTreeJob(
     return join(input.temporary, String(++madeCount))
   })
   let taken: ImportedFile[] = []
-  const walking = walk(input.path)
+  const walking = walk(input.path, { scanner })
   let step = walking.next()
   while (step.done !== true) {
     const refs: BlobRef[] = []
@@ -114,7 +125,7 @@ export function* importTreeJob(
     else if (step.value.kind === 'tree') taken.push(taker.write(step.value.ref, step.value.bytes))
     else
       for (const path of step.value.paths) {
-        const file = yield* taker.take(path)
+        const file = yield* taker.take(path, { wantsChunks: true, scanner })
         refs.push(file.ref)
         taken.push(file)
         if (taken.length % FILES_PER_TURN === 0) yield undefined
@@ -133,6 +144,30 @@ export function* importTreeJob(
   return step.value
 }
 
+/** Like `importTreeJob`, and scans the tree's NAR in the same pass over each file. */
+export function* importStoreObjectJob(
+  input: FileImportOptions & { readonly path: string; readonly scan: NarScanRequest },
+): Generator<readonly ImportedFile[] | undefined, ImportedStoreObject> {
+  const scanner = new NarScanner(input.scan)
+  const importing = importTreeJob(input, scanner)
+  if (!scanner.hasSecrets) return { entry: yield* importing, ...scanner.finish() }
+  // No file may enter the store before the last one has been searched.
+  const held: (readonly ImportedFile[])[] = []
+  let step = importing.next()
+  try {
+    for (; step.done !== true && scanner.leaked === undefined; step = importing.next()) {
+      if (step.value !== undefined) held.push(step.value)
+      yield undefined
+    }
+  } finally {
+    // This closes the open file, if the walk has not ended.
+    importing.return({ kind: 'symlink', target: '' })
+  }
+  if (step.done !== true || scanner.leaked !== undefined) return { leaked: scanner.leaked ?? '' }
+  for (const files of held) yield files
+  return { entry: step.value, ...scanner.finish() }
+}
+
 /** Finalizes files for the store, in place if possible. */
 class Taker {
   readonly #options: FileImportOptions
@@ -145,19 +180,35 @@ class Taker {
     this.#device = statSync(dirname(options.temporary), { bigint: true }).dev
   }
 
-  *take(path: string): Generator<undefined, ImportedFile> {
+  *take(
+    path: string,
+    {
+      wantsChunks = false,
+      scanner,
+    }: { readonly wantsChunks?: boolean; readonly scanner?: NarScanner | undefined } = {},
+  ): Generator<undefined, ImportedFile> {
     const file = openFile(path)
     let copy: { readonly path: string; readonly file: number } | undefined
     try {
       const { stat, size, identity } = statRegularFile(path, file)
       if (!this.#canStay(stat)) copy = this.#create()
-      const digest = yield* hashPieces(file, size, writerTo(copy))
+      const chunker = wantsChunks && isChunked(size) ? new Chunker() : undefined
+      const digest = yield* hashPieces(file, size, (bytes) => {
+        if (copy !== undefined) writeAll(copy.file, bytes)
+        chunker?.add(bytes)
+        scanner?.contents(bytes)
+      })
       assertFileUnchanged(path, file, identity)
       if (copy === undefined && !becomeOurs(file, stat)) {
         copy = this.#create()
-        yield* hashPieces(file, size, writerTo(copy))
+        for (const bytes of readPieces(file, 0, size)) {
+          writeAll(copy.file, bytes)
+          yield undefined
+        }
+        assertFileUnchanged(path, file, identity)
       }
-      return { ref: { digest, size }, ...this.#finish(copy ?? { path, file }) }
+      const chunks = chunker && { chunks: chunker.finish() }
+      return { ref: { digest, size }, ...this.#finish(copy ?? { path, file }), ...chunks }
     } catch (error) {
       if (copy !== undefined) rmSync(copy.path, { force: true })
       throw isDiskFull(error) ? error : unreadableFileError(path, error)
@@ -195,12 +246,6 @@ class Taker {
     return { path, identity: fileIdentityOf(fstatSync(file, { bigint: true })) }
   }
 }
-
-const writerTo =
-  (copy: { readonly file: number } | undefined) =>
-  (bytes: Uint8Array): void => {
-    if (copy !== undefined) writeAll(copy.file, bytes)
-  }
 
 /** Changes the file's owner to this process's user. Returns false if that is not permitted. */
 function becomeOurs(file: number, stat: BigIntStats): boolean {

@@ -16,7 +16,7 @@ export interface StoreWatcherDeps {
   readonly clock: Clock
   readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
-  readonly chunks: Pick<ChunkIndex, 'add'>
+  readonly chunks: Pick<ChunkIndex, 'add' | 'keep'>
   readonly announcer: Announcer
   readonly completeTrees: Pick<CompleteTreeCache, 'forget'>
   /** Called when builds may have used damaged inputs. */
@@ -27,6 +27,7 @@ export interface StoreWatcherDeps {
 export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
   const { tasks, store, chunks, announcer, takeBack } = deps
   const stack = new DisposableStack()
+  stack.use(store.onChunked((list) => chunks.keep(list)))
   stack.use(
     store.onStored((refs) => {
       for (const { digest, size } of refs) {

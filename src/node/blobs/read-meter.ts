@@ -69,6 +69,11 @@ export class ByteCountingStore implements BlobStore {
   putTree(path: string, options?: { readonly move: boolean }): Promise<Entry> {
     return this.#store.putTree(path, options)
   }
+  putStoreObject(
+    ...args: Parameters<BlobStore['putStoreObject']>
+  ): ReturnType<BlobStore['putStoreObject']> {
+    return this.#store.putStoreObject(...args)
+  }
   delete(digest: Digest): Promise<boolean> {
     return this.#store.delete(digest)
   }

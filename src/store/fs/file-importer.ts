@@ -14,11 +14,24 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { fileIdentityOf } from '../../files/ingest.ts'
 import { fileChangedError } from '../../files/file-errors.ts'
 import { fileEntry } from '../../files/walk.ts'
-import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
+import {
+  inlineFileWorkers,
+  runJob,
+  type FileWorkers,
+  type RunningJob,
+} from '../../files/threads/file-workers.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
+import type {
+  ImportedFile,
+  ImportedStoreObject,
+  FileImportOptions,
+} from '../../files/threads/write-jobs.ts'
+import type { FileJobResult } from '../../files/threads/jobs.ts'
+import type { NarScanRequest } from '../../formats/nar-scanner.ts'
+import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import { Listeners } from '../retention/listeners.ts'
 import type { BlobIntakeDeps } from './blob-intake.ts'
 import { BLOB_MODE, BLOB_MTIME_SECONDS, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
 
@@ -53,6 +66,8 @@ function sizeBelow(path: string): number {
 }
 
 export class FileImporter {
+  /** Gets the chunk list of each new large file of a tree, and is awaited before the file is committed. */
+  readonly chunked = new Listeners<ChunkList>()
   readonly #deps: FileImporterDeps
   readonly #here = inlineFileWorkers()
 
@@ -107,9 +122,25 @@ export class FileImporter {
     const stat = ifAccessible(() => lstatSync(path, { bigint: true }))
     if (stat !== undefined && (await this.#dropIfEmpty(path, stat))) return fileEntry(EMPTY, stat)
     const options = this.#options(move)
+    return this.#commitJob(this.#workersFor(path).start('take-tree', { path, ...options }), options)
+  }
+
+  storeObject(
+    path: string,
+    { move, scan }: { readonly move: boolean; readonly scan: NarScanRequest },
+  ): Promise<ImportedStoreObject> {
+    const options = this.#options(move)
+    // Without a size, the job always gets a thread.
+    const job = this.#deps.workers.start('take-store-object', { path, scan, ...options })
+    return this.#commitJob(job, options)
+  }
+
+  async #commitJob<N extends 'take-tree' | 'take-store-object'>(
+    job: RunningJob<N>,
+    options: FileImportOptions,
+  ): Promise<FileJobResult<N>> {
     // The last files of a large tree must not evict its first.
     using lease = this.#deps.lease()
-    const job = this.#workersFor(path).start('take-tree', { path, ...options })
     try {
       for (let next = job.next(); ;) {
         const step = await next
@@ -137,6 +168,8 @@ export class FileImporter {
     const reused = files.map(({ ref }) => this.#deps.reuse(ref))
     const newFiles = files.filter((_, at) => reused[at] === undefined)
     await Promise.all(reused.filter((written) => written !== undefined))
+    for (const { ref, chunks } of newFiles)
+      if (chunks !== undefined) await this.chunked.tell({ ...ref, chunks })
     const sizeBytes = newFiles.reduce((sum, { ref }) => sum + ref.size, 0)
     using reservation = await this.#deps.reserveMoved(sizeBytes)
     const committing = this.#commit(newFiles)

@@ -41,30 +41,20 @@ export async function storeOutputs(
         1,
       )
     }
-    const taken = await storeOutput(store, name, { directory, path: name })
-    if (taken.kind === 'failed') return taken
-    outputs[name] = taken.entry
+    try {
+      outputs[name] = await store.putTree(join(out, name), { move: true })
+    } catch (error) {
+      return refusedOutput(error, name, directory)
+    }
   }
   return { kind: 'stored', outputs }
 }
 
-/** Stores the output at `path`. Returns a failure if a tree cannot represent it. */
-export async function storeOutput(
-  store: BlobStore,
-  name: string,
-  {
-    directory,
-    path,
-    move = true,
-  }: { readonly directory: string; readonly path: string; readonly move?: boolean },
-): Promise<{ readonly kind: 'taken'; readonly entry: Entry } | FailedOutcome> {
-  try {
-    return { kind: 'taken', entry: await store.putTree(join(directory, 'out', path), { move }) }
-  } catch (error) {
-    if (!(error instanceof MeshError) || !REFUSALS.includes(error.code)) throw error
-    const message = error.message.replaceAll(directory, BUILD_ROOT)
-    return failedOutcome('MESH0408', `output ${name}: ${message}`, 1)
-  }
+/** Returns the failure for an output that a tree cannot represent. Rethrows any other error of the store. */
+export function refusedOutput(error: unknown, name: string, directory: string): FailedOutcome {
+  if (!(error instanceof MeshError) || !REFUSALS.includes(error.code)) throw error
+  const message = error.message.replaceAll(directory, BUILD_ROOT)
+  return failedOutcome('MESH0408', `output ${name}: ${message}`, 1)
 }
 
 export function signedResult(

@@ -1,25 +1,23 @@
 /** Checks the outputs of a Nix or Guix build as their daemons do, and stores them as closures. */
-import { createHash } from 'node:crypto'
 import { lstat, readdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
+import { messageOf } from '../../base/errors.ts'
+import type { ImportedStoreObject } from '../../files/threads/write-jobs.ts'
+import { searchableSecrets, type NarScan, type NarScanRequest } from '../../formats/nar-scanner.ts'
 import { isAttributeTrue } from '../../nix/attributes.ts'
-import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
+import { closureOf, encodeClosure } from '../../nix/closure.ts'
 import { fixedOutput } from '../../nix/derivation-hash.ts'
 import { hasBuiltinBuilder } from '../../nix/download.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
-import { streamNar, hashNar, type BlobStreamer } from '../../nix/nar.ts'
 import { encodeNix32 } from '../../nix/nix32.ts'
 import { findOutputViolation } from '../../nix/output-checks.ts'
-import { ReferenceScanner, CandidateHashSet } from '../../nix/references.ts'
 import { hashOf } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { pipeBlob } from '../../store/read-blob.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { findSecretIn } from '../credentials/find-secret.ts'
 import type { Attempt } from './attempt.ts'
 import { secretVariablesOf } from './download-secrets.ts'
 import { failedOutcome, type FailedOutcome } from './outcomes.ts'
-import { storeOutput, type Outputs } from './results.ts'
+import { refusedOutput, type Outputs } from './results.ts'
 import type { NixBuild } from './store-build.ts'
 
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
@@ -34,24 +32,13 @@ export async function storeNixOutputs(
     const names = missing.map(({ name, path }) => `$${name} (${path})`).join(', ')
     return failedOutcome('MESH0403', `the builder ended with 0 but did not create ${names}`, 1)
   }
-  const leaked = await findSecretIn(
-    join(directory, 'out'),
-    secretVariablesOf(download, credentials),
-  )
-  if (leaked !== undefined)
-    return failedOutcome(
-      'MESH0408',
-      `its output contains the secret of $${leaked}, and is not stored`,
-      1,
-    )
+  const secrets = secretVariablesOf(download, credentials)
   const paths = new Map(
     [...inputs.keys(), ...derivation.outputs.map(({ path }) => path)].map((path) => [
       hashOf(basename(path)),
       path,
     ]),
   )
-  const wanted = new CandidateHashSet(paths.keys())
-  const pour: BlobStreamer = (ref, take) => pipeBlob(blobs, ref, take)
   const known = new Map(inputs)
   const fixed = fixedOutput(derivation)
   const isBuiltin = hasBuiltinBuilder(derivation)
@@ -66,37 +53,30 @@ export async function storeNixOutputs(
         `${path} has the mode ${(stat.mode & 0o777).toString(8)}, but only its owner may write an output`,
         1,
       )
-    const taken = await storeOutput(blobs, name, { directory, path: basename(path), move })
-    if (taken.kind === 'failed') return taken
-    const { entry } = taken
-    const scanner = new ReferenceScanner(wanted)
-    const nar = await hashNar(entry, pour, (piece) => scanner.update(piece))
-    const found = isAttributeTrue(derivation, 'unsafeDiscardReferences', name)
+    const candidates = isAttributeTrue(derivation, 'unsafeDiscardReferences', name)
       ? []
-      : [...scanner.found]
-    const references = found.flatMap((hash) => paths.get(hash) ?? []).toSorted()
-    known.set(path, { path, entry, nar, references })
-  }
-  const object = known.get(fixed?.path ?? '')
-  if (fixed !== undefined && object !== undefined) {
-    // Nix's flat hash mode covers only the file's content, not its executable bit.
-    if (
-      !fixed.algorithm.startsWith('r:') &&
-      object.entry.kind === 'file' &&
-      object.entry.executable
-    )
+      : [...paths.keys()]
+    const scan = { candidates, secrets, alsoHash: fixed && otherHashOf(fixed) }
+    let taken: ImportedStoreObject
+    try {
+      taken = await blobs.putStoreObject(join(directory, 'out', basename(path)), { move, scan })
+    } catch (error) {
+      // The message may quote a name that the search has not reached.
+      const message = Buffer.from(messageOf(error))
+      const [leaked] = searchableSecrets(secrets).find(([, bytes]) => message.includes(bytes)) ?? []
+      if (leaked === undefined) return refusedOutput(error, name, directory)
+      taken = { leaked }
+    }
+    if ('leaked' in taken)
       return failedOutcome(
-        'MESH0407',
-        `${fixed.path} is executable, which takes a recursive hash`,
+        'MESH0408',
+        `its output contains the secret of $${taken.leaked}, and is not stored`,
         1,
       )
-    const found = await contentHash(object, fixed.algorithm, pour)
-    if (found !== fixed.hash)
-      return failedOutcome(
-        'MESH0407',
-        `${fixed.path} has the hash ${writtenHash(fixed, found)}, declared is ${writtenHash(fixed, fixed.hash)}`,
-        1,
-      )
+    const mismatch = fixed && findHashMismatch(fixed, taken)
+    if (mismatch !== undefined) return failedOutcome('MESH0407', mismatch, 1)
+    const references = taken.references.flatMap((hash) => paths.get(hash) ?? []).toSorted()
+    known.set(path, { path, entry: taken.entry, nar: taken.nar, references })
   }
   const problem = findOutputViolation(derivation, known)
   if (problem !== undefined) return failedOutcome('MESH0408', problem, 1)
@@ -111,29 +91,40 @@ export async function storeNixOutputs(
   return { kind: 'stored', outputs }
 }
 
+interface FixedOutput {
+  readonly path: string
+  /** The hash is that of the NAR if this starts with `r:`. Otherwise the output must be a file. */
+  readonly algorithm: string
+  readonly hash: string
+}
+
+/** The hash to take for a fixed output. For sha256, the NAR's hash or the file's digest is the answer already. */
+function otherHashOf({ algorithm }: FixedOutput): NarScanRequest['alsoHash'] {
+  const name = algorithm.replace(/^r:/, '')
+  return name === 'sha256' ? undefined : { algorithm: name, isArchive: name !== algorithm }
+}
+
+function findHashMismatch(
+  fixed: FixedOutput,
+  { entry, nar, otherHash }: NarScan & { readonly entry: Entry },
+): string | undefined {
+  let found = otherHash ?? nar.sha256
+  const declared = `declared is ${writtenHash(fixed, fixed.hash)}`
+  if (!fixed.algorithm.startsWith('r:')) {
+    if (entry.kind !== 'file')
+      return `${fixed.path} is a ${entry.kind} and has no flat hash, ${declared}`
+    // Nix's flat hash mode covers only the file's content, not its executable bit.
+    if (entry.executable) return `${fixed.path} is executable, which takes a recursive hash`
+    found = otherHash ?? entry.digest
+  }
+  if (found === fixed.hash) return undefined
+  return `${fixed.path} has the hash ${writtenHash(fixed, found)}, ${declared}`
+}
+
 /** Formats a hash as package definitions write it: base32 for Guix, base64 for Nix. */
-function writtenHash(
-  { path, algorithm }: { readonly path: string; readonly algorithm: string },
-  hex: string,
-): string {
+function writtenHash({ path, algorithm }: FixedOutput, hex: string): string {
   const bytes = Buffer.from(hex, 'hex')
   return path.startsWith('/gnu/')
     ? encodeNix32(bytes)
     : `${algorithm.replace(/^r:/, '')}-${bytes.toString('base64')}`
-}
-
-/** Hashes the object's NAR if `algorithm` starts with `r:`. Otherwise the object must be a file. */
-async function contentHash(
-  { entry, nar }: StoreObject,
-  algorithm: string,
-  pour: BlobStreamer,
-): Promise<string> {
-  const isArchive = algorithm.startsWith('r:')
-  if (algorithm === 'r:sha256') return nar.sha256
-  if (!isArchive && entry.kind !== 'file') return `of no file, for it is a ${entry.kind}`
-  const hash = createHash(algorithm.replace('r:', ''))
-  const take = async (piece: Uint8Array): Promise<void> => void hash.update(piece)
-  if (isArchive || entry.kind !== 'file') await streamNar(entry, pour, take)
-  else await pour(entry, take)
-  return hash.digest('hex')
 }

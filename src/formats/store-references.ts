@@ -3,8 +3,15 @@
  *
  * As in Nix, references in compressed or encoded data are not found.
  */
-import { NIX32_DIGIT_VALUES, NO_DIGIT } from './nix32.ts'
-import { HASH_CHARS } from './store-path.ts'
+
+/** Length of the hash part of a store path. */
+export const HASH_CHARS = 32
+export const NIX32_ALPHABET = '0123456789abcdfghijklmnpqrsvwxyz'
+export const NO_DIGIT = 0xff
+/** Maps a character code to its digit value, or to NO_DIGIT. */
+export const NIX32_DIGIT_VALUES = new Uint8Array(256).fill(NO_DIGIT)
+for (let value = 0; value < NIX32_ALPHABET.length; value++)
+  NIX32_DIGIT_VALUES[NIX32_ALPHABET.charCodeAt(value)] = value
 
 /** Length of the hash prefixes in the bitmap that rejects most candidates without a set lookup. */
 const PREFIX_CHARS = 4
