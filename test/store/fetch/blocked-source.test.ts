@@ -73,3 +73,23 @@ test('hedge: a download with a delay of its own asks no second source before tha
   clock.step(1)
   assert.equal((await answer)?.[0], 'b')
 })
+
+test('hedge: the link to a holder is used only once its open HTTP port has failed', async () => {
+  const health = new SourceHealth({ random })
+  const http: BlobSource = { name: 'http', kind: 'peer', fetch: async () => undefined }
+  const link = { ...http, name: 'link', direct: { source: http, isListening: () => true } }
+  const other = { ...http, name: 'other' }
+  const next = (queue: SourceQueue) => queue.next(() => 0).then((source) => source?.name)
+  const queue = new SourceQueue({ health }, [async () => [link, http], async () => [other]])
+  assert.deepEqual(
+    [await next(queue), await next(queue), await next(queue)],
+    ['http', 'other', undefined],
+  )
+  queue.outrun(http)
+  assert.deepEqual([await next(queue), await next(queue)], ['http', undefined])
+  queue.note(http, 'stalled')
+  assert.equal(await next(queue), 'link')
+  // Later downloads do not wait for the same failure.
+  health.note(http, 'stalled', 0)
+  assert.equal(await next(new SourceQueue({ health }, [async () => [http, link]])), 'link')
+})
