@@ -18,7 +18,7 @@ export interface NarInfo {
   /** URL of the NAR, relative to the cache. */
   readonly url: string
   readonly compression: string
-  /** The hash and size of the compressed archive. They are printed, but not parsed. */
+  /** The hash and size of the compressed archive. No signature covers them. */
   readonly file?: NarHashAndSize | undefined
   readonly signatures: readonly string[]
   /** Base name of the derivation that built the object. */
@@ -27,6 +27,8 @@ export interface NarInfo {
   readonly contentAddress?: string | undefined
   /** Other caches to try when fetching. A mesh extension that real caches do not send. */
   readonly caches?: readonly string[] | undefined
+  /** Set if a node of the mesh has verified the archive, and has it as the blob `file`. A mesh extension too. */
+  readonly isKept?: true
 }
 
 /** Whether a binary cache's HTTP status means that it lacks the file. S3 responds with 403 if it may not be listed. */
@@ -58,17 +60,29 @@ export function parseNarInfo(text: string): NarInfo | undefined {
   const references = (one('References') ?? '').split(' ').filter(Boolean)
   if (sizeBytes <= 0 || !references.every(isBaseName)) return undefined
   const { store, base } = parsed
+  const file =
+    fields.get('URL')?.length === 1 ? fileIn(one('FileHash'), one('FileSize')) : undefined
   return {
     path: `${store}/${base}`,
     nar: { sha256, sizeBytes },
     references: references.map((name) => `${store}/${name}`),
     url,
     compression,
+    ...(file && { file }),
+    ...(file && fields.has('Kept') && { isKept: true }),
     signatures: fields.get('Sig') ?? [],
     ...(one('Deriver') && { deriver: one('Deriver') }),
     contentAddress: one('CA') || undefined,
     caches: fields.get('Cache'),
   }
+}
+
+function fileIn(hash = '', size = ''): NarHashAndSize | undefined {
+  const sha256 = parseHash(hash, 'sha256')?.hex ?? ''
+  const sizeBytes = Number(size)
+  return isDigest(sha256) && Number.isSafeInteger(sizeBytes) && sizeBytes > 0
+    ? { sha256, sizeBytes }
+    : undefined
 }
 
 /** Compression formats, cheapest to decompress first. */
@@ -103,6 +117,7 @@ export function printNarInfo(info: NarInfo): string {
     ...signatures.map((signature) => `Sig: ${signature}`),
     ...(contentAddress === undefined ? [] : [`CA: ${contentAddress}`]),
     ...caches.map((cache) => `Cache: ${cache}`),
+    ...(info.isKept === true ? ['Kept: 1'] : []),
   ]
   return `${lines.join('\n')}\n`
 }

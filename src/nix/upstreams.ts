@@ -165,6 +165,11 @@ export class UpstreamCacheClient implements AsyncDisposable {
     this.#remember(hash, undefined, true)
   }
 
+  /** Makes the next lookup ask the caches, if the last one was a hit. */
+  forget(hash: string): void {
+    if (this.#known.get(hash)?.info !== undefined) this.#known.delete(hash)
+  }
+
   /** Queries the caches with hedging, and returns the first hit. */
   async #ask(hash: string, { fallback, checksArchive }: Question): Promise<NarInfo | undefined> {
     const errors: unknown[] = []
@@ -272,7 +277,8 @@ export class UpstreamCacheClient implements AsyncDisposable {
       return undefined
     }
     const others = this.#urls.filter((other) => other !== url)
-    return { ...info, url: new URL(info.url, url).href, caches: others }
+    const { isKept: _, ...told } = info
+    return { ...told, url: new URL(info.url, url).href, caches: others }
   }
 
   async #isSignedByGuix(text: string): Promise<boolean> {

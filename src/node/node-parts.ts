@@ -37,15 +37,13 @@ import { storeObjectLocator } from './coordinator/calls/query-objects.ts'
 import { secretsFetcher } from './coordinator/calls/query-secrets.ts'
 import type { RootCluster } from './coordinator/fleet/roots.ts'
 import { CoordinatorProxy } from './coordinator/calls/coordinator-port.ts'
-import { fetchNar } from '../worker/inputs/fetch-nar.ts'
-import { CompressedHashes } from '../gateway/nix/compressed-archive.ts'
-import { binaryCache } from '../gateway/nix/binary-cache.ts'
+import { openNixCache, type NixCache } from './api/nix-cache.ts'
 import {
   narinfoSigningKeys,
   readNixKey,
   type NarinfoSigningKeys,
 } from '../gateway/nix/cache-key.ts'
-import { NixObjectStore } from '../gateway/nix/store-objects.ts'
+import type { NixObjectStore } from '../gateway/nix/store-objects.ts'
 import { builtInKeysOf, UpstreamCacheClient } from '../nix/upstreams.ts'
 import { MeshExecutables } from './api/web/program-file.ts'
 import { PowerController } from './power/power-controller.ts'
@@ -126,31 +124,44 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
   const isEndpoint = config.endpoint !== undefined
   const endpointLinks = new EndpointLinks(startup.clock, { isEndpoint })
   const { urls, keys, isStrict } = config.upstreams
-  const storeObjects = new NixObjectStore({
-    clock: startup.clock,
-    index: base.objects,
-    isRoot: config.parents.length === 0,
-    store: base.store,
-    upstreams: stack.use(
-      new UpstreamCacheClient(
-        { clock: startup.clock, log: startup.log.child({ component: 'nix' }) },
-        { urls, keys: [...keys, ...builtInKeysOf(urls)] },
-      ),
-    ),
-    isStrict,
-    ask: storeObjectLocator((path, body) => self.coordinatorProxy.ask(path, body)),
-    ...binaryCacheBlobSources(
-      { store: base.store, blobs: blobs.blobs, endpointLinks },
-      { isEndpoint },
-    ),
-    fetchNar: (info) => fetchNar(base.store, info, base.signal),
-  })
   const { nixSecretKeyFile: keyFile } = config
   const nixKey = keyFile === undefined ? undefined : await readNixKey(keyFile)
   const nixKeys = narinfoSigningKeys(config.name, self, nixKey)
+  const log = startup.log.child({ component: 'nix' })
+  const nixCache = stack.use(
+    openNixCache(
+      {
+        ...{
+          clock: startup.clock,
+          log,
+          tasks: startup.tasks,
+          workers: base.workers,
+          signal: base.signal,
+        },
+        keys: nixKeys,
+        index: base.objects,
+        isRoot: config.parents.length === 0,
+        store: base.store,
+        upstreams: stack.use(
+          new UpstreamCacheClient(
+            { clock: startup.clock, log },
+            { urls, keys: [...keys, ...builtInKeysOf(urls)] },
+          ),
+        ),
+        isStrict,
+        ask: storeObjectLocator((path, body) => self.coordinatorProxy.ask(path, body)),
+        ...binaryCacheBlobSources(
+          { store: base.store, blobs: blobs.blobs, endpointLinks },
+          { isEndpoint },
+        ),
+      },
+      config.data,
+    ),
+  )
+  const storeObjects = nixCache.objects
   const programs = new MeshExecutables({ data: config.data, version: packageVersion() })
   const listeners = stack.use(
-    await openPorts(startup, self, base, blobs, { storeObjects, nixKeys, programs, endpointLinks }),
+    await openPorts(startup, self, base, blobs, { nixCache, programs, endpointLinks }),
   )
   const record: () => PeerRecord = openRecord(startup, self, base, listeners)
   self.power.useProvisioner(async () => {
@@ -467,13 +478,11 @@ async function openPorts(
   { store, actions, ownHosts, bucket }: Base,
   { blobs, chunks, mirror, offers }: BlobServices,
   {
-    storeObjects,
-    nixKeys,
+    nixCache,
     programs,
     endpointLinks,
   }: {
-    readonly storeObjects: NixObjectStore
-    readonly nixKeys: NarinfoSigningKeys
+    readonly nixCache: NixCache
     readonly endpointLinks: EndpointLinks
     readonly programs: MeshExecutables
   },
@@ -494,12 +503,6 @@ async function openPorts(
       bucket?.isLocal === true && !isLocalConnection(socket) ? undefined : bucket?.presigner,
     log: log.child({ component: 'http' }),
   })
-  const cache = binaryCache({
-    objects: storeObjects,
-    keys: nixKeys,
-    hashes: new CompressedHashes(clock, storeObjects),
-    log: log.child({ component: 'nix' }),
-  })
   return openListeners(
     {
       clock,
@@ -509,7 +512,7 @@ async function openPorts(
       plane,
       members,
       cas: async (request, response) =>
-        (await cache(request, response)) || (await cas(request, response)),
+        (await nixCache.serve(request, response)) || (await cas(request, response)),
       bulk: (socket, protocol) => blobs.bulk?.accept(socket, protocol) === true,
       ownHosts,
       programs,

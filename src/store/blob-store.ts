@@ -23,6 +23,8 @@ export interface ReadOptions extends BlobRange {
    * its reader throws MESH0502 before the end.
    */
   readonly isVerified?: boolean
+  /** The CRC-32s of the blob's pieces, from when it was hashed. A verified read compares them instead of hashing it first. */
+  readonly checksums?: readonly number[]
 }
 
 /**

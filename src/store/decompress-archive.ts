@@ -21,6 +21,13 @@ const PROGRAMS: Readonly<Record<string, readonly [string, ...string[]]>> = {
   lz4: ['lz4', '-dc'],
 }
 
+/** This machine cannot decompress an archive, which says nothing about its bytes. */
+export class MissingDecompressorError extends MeshError {
+  constructor(message: string) {
+    super('MESH0504', message)
+  }
+}
+
 /** Decompresses `body`, given the binary cache's name for its compression. Throws MESH0504. */
 export function decompressArchive(body: Readable, compression: string): AsyncIterable<Uint8Array> {
   if (Object.hasOwn(ENCODINGS, compression))
@@ -28,22 +35,28 @@ export function decompressArchive(body: Readable, compression: string): AsyncIte
   const [program, ...args] = new Map(Object.entries(PROGRAMS)).get(compression) ?? []
   if (program === undefined) {
     body.destroy()
-    throw new MeshError('MESH0504', `the compression ${JSON.stringify(compression)} is not known`)
+    throw new MissingDecompressorError(
+      `the compression ${JSON.stringify(compression)} is not known`,
+    )
   }
   const child = spawnPiped(program, args)
   child.stderr.resume()
   // Ignore pipe errors: the decompressor exits early if the reader stops.
   pipeline(body, child.stdin, () => undefined)
-  const ended = new Promise<string | undefined>((resolve) => {
-    child.once('error', (error) => resolve(`${program} cannot be started: ${error.message}`))
-    child.once('close', (code) => resolve(code === 0 ? undefined : `${program} ended with ${code}`))
+  const ended = new Promise<MeshError | undefined>((resolve) => {
+    child.once('error', (error) =>
+      resolve(new MissingDecompressorError(`${program} cannot be started: ${error.message}`)),
+    )
+    child.once('close', (code) =>
+      resolve(code === 0 ? undefined : new MeshError('MESH0504', `${program} ended with ${code}`)),
+    )
   })
   return outputOf(child, ended, body)
 }
 
 async function* outputOf(
   child: ChildProcessWithoutNullStreams,
-  ended: Promise<string | undefined>,
+  ended: Promise<MeshError | undefined>,
   body: Readable,
 ): AsyncGenerator<Uint8Array> {
   try {
@@ -51,7 +64,7 @@ async function* outputOf(
     const problem = await ended
     // If the download failed, report that instead of the decompressor's truncated input.
     if (problem !== undefined && body.errored instanceof MeshError) throw body.errored
-    if (problem !== undefined) throw new MeshError('MESH0504', problem)
+    if (problem !== undefined) throw problem
   } finally {
     child.kill()
   }

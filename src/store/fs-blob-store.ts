@@ -18,6 +18,7 @@ import {
 import { isDiskFull, MeshError } from '../base/errors.ts'
 import type { StagedBlob, UnpackedNar } from '../files/threads/unpack-job.ts'
 import { nextTurn } from '../io/async/map-limited.ts'
+import { PIECE_BYTES } from '../io/fs/file-io.ts'
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
@@ -269,6 +270,8 @@ class FileStore implements FsBlobStore {
       const record = this.#files.find(digest)
       if (record === undefined) return undefined
       const { sizeBytes } = record
+      if (range.checksums?.length === Math.ceil(sizeBytes / PIECE_BYTES))
+        this.#verified.learn(digest, range.checksums)
       if (range.isVerified === true) return this.#verified.open({ digest, size: sizeBytes }, range)
       const file = await openToRead(path)
       const stat = file === undefined ? undefined : fstatSync(file)

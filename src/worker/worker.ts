@@ -400,6 +400,8 @@ export class Worker {
     const context: JobContext = {
       ...{ clock, store, closures: this.#closures, node: this.#options },
       fetchInputs: () => this.#fetchInputs(attempt, action),
+      fetchBlob: (ref) =>
+        this.#deps.obtain([{ kind: 'file', ...ref, executable: false }], { peers: [], signal }),
       fetchCredentials,
       runBuilder: (builder) => this.#build(attempt, builder, fetchCredentials),
     }

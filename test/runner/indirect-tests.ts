@@ -133,7 +133,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/{cli/commands/guix-offload.*,gateway/nix/{guix-commands,serve-session}.ts}': [
     'e2e/guix/offload',
   ],
-  'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],
+  'src/gateway/nix/{binary-cache,compressed-archive}.ts': ['e2e/guix/substitutes'],
+  'src/{gateway/nix/*,nix/*,files/threads/archive-jobs.ts,node/api/nix{,-cache}.ts,cli/commands/nix-serve.ts}':
+    ['e2e/nix/*'],
   'src/{node/coordinator/paths/*,scheduler/*/path-*,cli/commands/drop.ts}': [
     'e2e/nix/one-content',
     'compat/store-paths',

@@ -9,6 +9,14 @@ import type { NarScanRequest } from '../../formats/nar-scanner.ts'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import {
+  assembleNarJob,
+  hashStreamJob,
+  type AssembleAnswer,
+  type AssembledPiece,
+  type AssembleInput,
+  type HashedStream,
+} from './archive-jobs.ts'
 import type { BlobFileAttributes } from './blob-file-creator.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
 import { materializeJob, type MaterializeResult, type MaterializeInput } from './materialize-job.ts'
@@ -76,6 +84,13 @@ interface JobTypes {
   >
   materialize: JobType<MaterializeInput, MaterializeResult>
   'remove-tree': JobType<string, void>
+  'assemble-nar': JobType<AssembleInput, void, AssembledPiece, AssembleAnswer>
+  'hash-stream': JobType<
+    { readonly wantsChecksums: boolean },
+    HashedStream,
+    RecycledBuffer,
+    BufferToWrite
+  >
 }
 export type JobName = keyof JobTypes
 export type FileJobInput<N extends JobName> = JobTypes[N]['input']
@@ -104,4 +119,6 @@ export const FILE_JOBS: {
   'take-store-object': importStoreObjectJob,
   materialize: materializeJob,
   'remove-tree': removeTreeJob,
+  'assemble-nar': assembleNarJob,
+  'hash-stream': hashStreamJob,
 }

@@ -3,23 +3,32 @@
  * build --substitute-urls=http://127.0.0.1:7420/guix`.
  *
  * This node signs each narinfo. It trusts an object's store path because of the builder's and the coordinator's
- * signatures, and verifies its content by digest.
+ * signatures, and verifies its content by digest. For an upstream's object it signs only what a trusted key has signed.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
-import { hasCode, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
+import { sameLists } from '../../base/same-lists.ts'
 import type { StoreObject } from '../../nix/closure.ts'
-import { printNixCacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
-import { storeBaseNameOf, hashPartOfPath, type StoreDirectory } from '../../nix/store-path.ts'
+import {
+  printNixCacheInfo,
+  fingerprintOf,
+  nixHash,
+  printNarInfo,
+  type NarInfo,
+} from '../../nix/narinfo.ts'
+import { storeBaseNameOf, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { NarinfoSigningKeys } from './cache-key.ts'
-import type { NarHashAndSize } from '../../nix/nar.ts'
-import { compressed, type CompressedHashes } from './compressed-archive.ts'
-import { sendTextResponse, sendArchive, type Archive } from './responses.ts'
+import { archiveUrlOf, parseArchiveUrl, receivedUrlOf, type ArchiveUrl } from './archive-urls.ts'
+import type { Archives } from './archives.ts'
+import type { KeptArchives } from './kept-archives.ts'
+import { rangeStartOf, sendTextResponse, sendArchive, type Archive } from './responses.ts'
+import type { ServedObjects } from './served-objects.ts'
 import { archiveDigestOf } from './uploads.ts'
-import type { NixObjectStore } from './store-objects.ts'
+import type { LocatedStoreObject, NixObjectStore } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import type { UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
 
@@ -29,11 +38,15 @@ const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
   ['/nix/', '/nix/store'],
   ['/guix/', '/gnu/store'],
 ]
+/** Every Guix reads these. zstd needs a library that Debian's package does not depend on. */
+const GUIX_COMPRESSIONS = new Set(['none', 'gzip', 'lzip', 'xz', 'bzip2'])
 
 interface Deps {
   readonly objects: NixObjectStore
   readonly keys: NarinfoSigningKeys
-  readonly hashes: CompressedHashes
+  readonly archives: Archives
+  readonly kept: KeptArchives
+  readonly served: Pick<ServedObjects, 'add'>
   readonly log: Logger
 }
 
@@ -57,7 +70,7 @@ export function binaryCache(
       // After a 503, Nix aborts an upload, and stops using this cache for a minute.
       const isMiss = hasCode(error, 'MESH0504')
         ? !deps.objects.isStrict
-        : path.endsWith('.narinfo') || hasCode(error, 'MESH0501')
+        : path.endsWith('.narinfo') || hasCode(error, 'MESH0501', 'MESH0502')
       if (!response.headersSent && !response.destroyed)
         sendTextResponse(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
       else {
@@ -104,56 +117,138 @@ async function answer(
     return
   }
   const [, infoHash, kind] = /^([0-9a-z]{32})\.(narinfo|ls)$/.exec(name) ?? []
-  const [, narHash, sum, zstd] =
-    /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar(\.zst)?$/.exec(name) ?? []
-  const hash = infoHash ?? narHash
-  // Report a miss if no node has the object's content, since only a missing narinfo makes Nix upload it again.
-  const here = hash === undefined ? undefined : await deps.objects.findServed(hash, signal)
-  const upstream =
-    hash === undefined || here !== undefined
-      ? undefined
-      : await deps.objects.upstream(hash, { checksArchive: kind !== 'narinfo' })
-  const found = here ?? upstream
+  const url = parseArchiveUrl(name)
+  const hash = infoHash ?? url?.hash
+  const found = hash && (await find(deps, hash, { checksArchive: kind !== 'narinfo', signal }))
   const isMeant =
-    found?.path.startsWith(`${store}/`) === true &&
-    (sum === undefined || nixHash(found.nar) === sum)
-  if (found === undefined || !isMeant) return sendTextResponse(response, request, 404, 'not here\n')
+    found && found.path.startsWith(`${store}/`) && (!url || nixHash(found.nar) === url.narHash)
+  if (!isMeant) return sendTextResponse(response, request, 404, 'not here\n')
+  if (url !== undefined)
+    return sendArchive(response, request, await archiveAt(deps, found, { url, request, signal }))
   if (kind === 'narinfo') {
+    const offer = await offerOf(deps, found, request)
     const text =
       store === '/nix/store'
-        ? infoOf(
-            deps.keys,
-            found,
-            here && (await deps.hashes.of(here)),
-            here ? await deps.objects.uploadInfo(here) : upstream && uploadInfoOf(upstream),
-          )
-        : guixInfoOf(await deps.keys.guix(), found)
+        ? infoOf(deps.keys, found, offer, await originOf(deps, found))
+        : guixInfoOf(await deps.keys.guix(), found, offer)
     return sendTextResponse(response, request, 200, text, { 'content-type': 'text/x-nix-narinfo' })
   }
-  const object = here ?? (upstream && (await deps.objects.bring(upstream)))
-  if (object === undefined) return
-  if (kind === 'ls') {
-    const listing = await deps.objects.listing(object, signal)
-    return sendTextResponse(response, request, 200, JSON.stringify(listing), {
-      'content-type': 'application/json',
-    })
-  }
-  if (request.method === 'GET') await deps.objects.obtain(object, signal)
-  const archive: Archive = {
-    sizeBytes: object.nar.sizeBytes,
-    tag: nixHash(object.nar),
-    pour: (take) => deps.objects.pourArchive(object, take, signal),
-  }
-  await sendArchive(response, request, zstd === undefined ? archive : compressed(archive, signal))
+  const listing = await deps.objects.listing(await unpacked(deps, found), signal)
+  return sendTextResponse(response, request, 200, JSON.stringify(listing), {
+    'content-type': 'application/json',
+  })
 }
 
+/** An object of the mesh, or else one of an upstream. */
+type Found = LocatedStoreObject | NarInfo
 type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>
+/** The archive that a narinfo names. */
+type Offer = Pick<NarInfo, 'url' | 'compression' | 'file'>
 
-const urlOf = ({ path, nar }: Pick<StoreObject, 'path' | 'nar'>): string =>
-  `nar/${hashPartOfPath(path)}-${nixHash(nar)}.nar`
+async function find(
+  { objects, kept, served }: Deps,
+  hash: string,
+  { checksArchive, signal }: { readonly checksArchive: boolean; readonly signal: AbortSignal },
+): Promise<Found | undefined> {
+  const known = await objects.find(hash, signal)
+  if (known !== undefined && kept.of(known) !== undefined && (await objects.hasRootOf(known))) {
+    served.add(known)
+    return known
+  }
+  // Report a miss if no node has the object's content, since only a missing narinfo makes Nix upload it again.
+  const here = known && (await objects.findServed(hash, signal))
+  return here ?? objects.upstream(hash, { checksArchive })
+}
+
+const unpacked = async ({ objects }: Deps, found: StoreObject | NarInfo): Promise<StoreObject> =>
+  'entry' in found ? found : objects.bring(found)
+
+async function offerOf(deps: Deps, found: Found, { method }: IncomingMessage): Promise<Offer> {
+  const plain = { url: archiveUrlOf(found, 'none'), compression: 'none' }
+  const received = deps.kept.receivedOf(found)?.info
+  if (!('entry' in found) || received !== undefined) {
+    const info = received ?? ('url' in found ? found : undefined)
+    const url = info && receivedUrlOf(info)
+    return info && url ? { url, compression: info.compression, file: info.file } : plain
+  }
+  const own = method === 'GET' ? await deps.archives.compressedFile(found) : undefined
+  if (own === undefined) return plain
+  const file = { sha256: own.digest, sizeBytes: own.size }
+  return { url: archiveUrlOf(found, 'zstd'), compression: 'zstd', file }
+}
+
+/** Returns the signatures, deriver and content address that came with the object. */
+async function originOf(deps: Deps, found: Found): Promise<UploadedNarinfoFields | undefined> {
+  if (!('entry' in found)) return uploadInfoOf(found)
+  const uploaded = await deps.objects.uploadInfo(found)
+  const received = deps.kept.receivedOf(found)?.info
+  const isSame = received && sameLists(received.references.toSorted(), found.references)
+  return uploaded ?? (isSame ? uploadInfoOf(received) : undefined)
+}
+
+interface ArchiveRequest {
+  readonly url: ArchiveUrl
+  readonly request: IncomingMessage
+  readonly signal: AbortSignal
+}
+
+/** Clients remember a URL for weeks. Meanwhile its archive may be evicted or unpacked, or the upstream may change. */
+async function archiveAt(deps: Deps, found: Found, asked: ArchiveRequest): Promise<Archive> {
+  const { archives, objects } = deps
+  const { url, request, signal } = asked
+  if (!url.isReceived && (url.compression === 'zstd' || 'entry' in found)) {
+    const object = await unpacked(deps, found)
+    return url.compression === 'zstd'
+      ? archives.compressed(object, signal)
+      : archives.plain(object, signal)
+  }
+  const info =
+    deps.kept.receivedOf(found)?.info ?? ('url' in found ? found : await objects.atUpstream(found))
+  const isOffered = info && (url.compression === 'none' || url.compression === info.compression)
+  if (!isOffered) return substituteFor(deps, found, asked)
+  if (rangeStartOf(request) !== undefined && request.method === 'GET')
+    await archives.untilReceived(info)
+  const archive = url.isReceived
+    ? archives.received(info, signal)
+    : archives.receivedPlain(info, signal)
+  const isExact =
+    !url.isReceived || (archive.file && nixHash({ sha256: archive.file })) === url.fileHash
+  return {
+    ...archive,
+    tag: isExact ? archive.tag : undefined,
+    async pour(take, offsetBytes = 0) {
+      let hasSent = false
+      try {
+        await archive.pour((piece) => ((hasSent = true), take(piece)), offsetBytes)
+      } catch (error) {
+        const isElsewhere = 'entry' in found || (info.caches?.length ?? 0) > 0
+        if (!isElsewhere || !hasCode(error, 'MESH0502', 'MESH0504')) throw error
+        // This tries the other upstreams, so that at least the client's next request succeeds.
+        const object = await unpacked(deps, found)
+        if (hasSent || (url.isReceived && archive.sizeBytes !== undefined)) throw error
+        await (await substituteFor(deps, object, asked)).pour(take, offsetBytes)
+      }
+    },
+  }
+}
+
+/** Returns the node's own archive in the place of an upstream's that is gone. Throws MESH0501. */
+async function substituteFor(
+  deps: Deps,
+  found: StoreObject | NarInfo,
+  { url: { compression }, signal }: ArchiveRequest,
+): Promise<Archive> {
+  if (compression !== 'zstd' && compression !== 'none')
+    throw new MeshError('MESH0501', `no upstream has ${found.path} with ${compression} any more`)
+  const object = await unpacked(deps, found)
+  return compression === 'none'
+    ? deps.archives.plain(object, signal)
+    : { ...deps.archives.compressed(object, signal), tag: undefined }
+}
 
 /** Formats a narinfo for Guix, whose signature covers all preceding lines. */
-function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): string {
+function guixInfoOf(key: GuixSigner, described: Described, offer: Offer): string {
+  const { path, nar, references } = described
   const signed = [
     `StorePath: ${path}`,
     `NarHash: sha256:${nixHash(nar)}`,
@@ -161,29 +256,32 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
     `References: ${references.map(storeBaseNameOf).join(' ')}`,
     '',
   ].join('\n')
-  const rest = [
-    `URL: ${urlOf({ path, nar })}`,
-    'Compression: none',
-    `FileSize: ${nar.sizeBytes}`,
-    '',
-  ]
-  return `${signed}${key.line(signed)}\n${rest.join('\n')}`
+  const plain = { url: archiveUrlOf(described, 'none'), compression: 'none', file: undefined }
+  // Guix starts with the uncompressed archive if it has the choice, and changes on a slow link.
+  const offers = GUIX_COMPRESSIONS.has(offer.compression) ? [offer] : [offer, plain]
+  const sizes = offers.map(
+    ({ compression, file }) => (compression === 'none' ? nar : file)?.sizeBytes,
+  )
+  // It takes the sizes of all archives, or of none.
+  const rest = offers.map(
+    ({ url, compression }, at) =>
+      `URL: ${url}\nCompression: ${compression}\n${sizes.includes(undefined) ? '' : `FileSize: ${sizes[at]}\n`}`,
+  )
+  return `${signed}${key.line(signed)}\n${rest.join('')}`
 }
 
-/** Formats a narinfo for Nix. Existing signatures stay valid, because they do not cover the URL. */
+/** Formats a narinfo for Nix. Existing signatures stay valid, because they do not cover the archive's URL or hash. */
 function infoOf(
   { nix }: NarinfoSigningKeys,
   { path, nar, references }: Described,
-  file: NarHashAndSize | undefined,
+  offer: Offer,
   { signatures, ...origin }: UploadedNarinfoFields = { signatures: [] },
 ): string {
   return printNarInfo({
     path,
     nar,
     references,
-    url: urlOf({ path, nar }) + (file ? '.zst' : ''),
-    compression: file ? 'zstd' : 'none',
-    file,
+    ...offer,
     ...origin,
     signatures: [...new Set([...signatures, nix.sign(fingerprintOf({ path, nar, references }))])],
   })
@@ -202,6 +300,7 @@ async function sendUploaded(
     await sendArchive(response, request, {
       sizeBytes: size,
       tag: digest,
-      pour: (take) => objects.pourer(signal)({ digest, size }, take),
+      pour: (take, offsetBytes) =>
+        objects.pourBlob({ digest, size }, take, { offsetBytes, signal }),
     })
 }

@@ -2,23 +2,32 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { writeAndFlush } from '../../io/async/drained.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 
 export interface Archive {
   /** Undefined if the size is known only after `pour`. */
   readonly sizeBytes: number | undefined
-  /** The ETag. */
-  readonly tag: string
-  readonly pour: (take: ChunkConsumer) => Promise<void>
+  /** The ETag. Undefined if another download of the URL may have other bytes, so that none can be resumed. */
+  readonly tag: string | undefined
+  /** The blob that is sent, if there is one. */
+  readonly file?: Digest
+  readonly pour: (take: ChunkConsumer, offsetBytes?: number) => Promise<void>
 }
 
+/** Returns where a range begins. Only open-ended ranges are supported, which clients use to resume a download. */
+export function rangeStartOf({ headers }: IncomingMessage): number | undefined {
+  const [, first] = /^bytes=(\d+)-$/.exec(headers.range ?? '') ?? []
+  return first === undefined ? undefined : Number(first)
+}
+
+/** Sends the headers with the first bytes, so that the caller can still respond to an earlier error. */
 export async function sendArchive(
   response: ServerResponse,
   request: IncomingMessage,
   { sizeBytes: knownBytes, tag, pour }: Archive,
 ): Promise<void> {
-  // Only open-ended ranges are supported, which clients use to resume a download.
-  const [, first] = /^bytes=(\d+)-$/.exec(request.headers.range ?? '') ?? []
-  const start = Number(first ?? 0)
+  const first = tag === undefined ? undefined : rangeStartOf(request)
+  const start = first ?? 0
   // The response to a range must state where the range ends.
   const sizeBytes = knownBytes ?? (first === undefined ? undefined : await measure(pour))
   if (sizeBytes !== undefined && start >= sizeBytes) {
@@ -27,24 +36,29 @@ export async function sendArchive(
     })
     return
   }
-  response.writeHead(first === undefined ? 200 : 206, {
-    'accept-ranges': 'bytes',
-    'cache-control': 'public, max-age=31536000, immutable',
-    'content-type': 'application/x-nix-nar',
-    ...(sizeBytes !== undefined && { 'content-length': sizeBytes - start }),
-    ...(first === undefined || sizeBytes === undefined
-      ? {}
-      : { 'content-range': `bytes ${start}-${sizeBytes - 1}/${sizeBytes}` }),
-    etag: `"${tag}"`,
-  })
-  if (request.method === 'GET') {
-    let at = 0
-    await pour(async (piece) => {
-      const rest = piece.subarray(Math.max(0, start - at))
-      at += piece.byteLength
-      if (rest.byteLength > 0) await writeAndFlush(response, rest)
+  const begin = (): void => {
+    if (response.headersSent) return
+    response.writeHead(first === undefined ? 200 : 206, {
+      'content-type': 'application/x-nix-nar',
+      ...(tag === undefined
+        ? { 'cache-control': 'no-cache' }
+        : {
+            'accept-ranges': 'bytes',
+            'cache-control': 'public, max-age=31536000, immutable',
+            etag: `"${tag}"`,
+          }),
+      ...(sizeBytes !== undefined && { 'content-length': sizeBytes - start }),
+      ...(first === undefined || sizeBytes === undefined
+        ? {}
+        : { 'content-range': `bytes ${start}-${sizeBytes - 1}/${sizeBytes}` }),
     })
   }
+  if (request.method === 'GET')
+    await pour((piece) => {
+      begin()
+      return writeAndFlush(response, piece)
+    }, start)
+  begin()
   response.end()
 }
 

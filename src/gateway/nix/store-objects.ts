@@ -5,11 +5,11 @@ import { sameLists } from '../../base/same-lists.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
 import { narListingOf, type NarListing } from '../../nix/listing.ts'
-import { streamNar, type BlobStreamer, type ChunkConsumer } from '../../nix/nar.ts'
+import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import type { StoreObjectLocation } from '../../nix/object-plan.ts'
 import { isDerivation, hashPartOfPath, hashOf, parseStorePath } from '../../nix/store-path.ts'
-import type { BlobReader, BlobStore } from '../../store/blob-store.ts'
+import type { BlobRange, BlobReader, BlobStore } from '../../store/blob-store.ts'
 import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -19,11 +19,13 @@ import {
   type UploadedNarinfoFields,
   type UploadReport,
 } from '../../wire/jobs/store-objects.ts'
-import { blobOf, type Entry } from '../../wire/core/tree.ts'
+import { blobOf, sameEntry, type Entry } from '../../wire/core/tree.ts'
 import { contentIdOf } from '../../nix/path-agreement.ts'
+import type { NarAssembler } from './archive-threads.ts'
+import type { KeptArchive, KeptArchives } from './kept-archives.ts'
 import { PathLookups, type PathLookupsDeps } from './path-lookups.ts'
 import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/upstreams.ts'
-import { uploadInfoOf, toUploadRecord } from './upload-records.ts'
+import { uploadInfoOf, uploadRecordKeyOf, toUploadRecord } from './upload-records.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { hasLogin } from '../../io/net/external-http.ts'
 
@@ -48,6 +50,13 @@ export interface NixObjectStoreDeps extends PathLookupsDeps {
   readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal, within?: BlobRef) => Promise<boolean>
   /** Downloads an object from an upstream binary cache into the store. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
+  readonly kept: Pick<KeptArchives, 'received' | 'receivedOf' | 'of'>
+  /** Unpacks an archive of the store. Throws MESH0501 if it is gone, and MESH0502 if it has another content. */
+  readonly unpack: (
+    archive: KeptArchive,
+    object: Pick<StoreObject, 'path' | 'nar'>,
+  ) => Promise<Entry>
+  readonly assemble: NarAssembler
   /** Advertises to other nodes that this node has the blob. */
   readonly announce: (ref: BlobRef) => void
   /** Downloads an entry into the store, recursively. */
@@ -101,7 +110,7 @@ export class NixObjectStore {
     const isCached = cached && (await this.sizeOf(cached.place.entry.digest)) !== undefined
     if (!isCached) this.#known.delete(hash)
     // An old root that does not answer may be restarting as a new one, which empties the cache.
-    const isKnown = isCached === true && !this.hasOldRoot
+    const isKnown = isCached === true ? !this.hasOldRoot : !!this.#deps.kept.received(hash)
     const { decided, record } = await this.#lookups.find(hash, { isKnown })
     if (decided?.isDropped) return undefined
     const known = isCached && this.#known.has(hash) ? cached : undefined
@@ -167,16 +176,37 @@ export class NixObjectStore {
     })
   }
 
-  async #open(ref: BlobRef, signal: AbortSignal, within?: BlobRef): Promise<BlobReader> {
+  async #open(
+    ref: BlobRef,
+    signal: AbortSignal,
+    within?: BlobRef,
+    range?: BlobRange,
+  ): Promise<BlobReader> {
     const { store, obtainBlob } = this.#deps
-    const reader = await openVerified({ store, fetch: () => obtainBlob(ref, signal, within) }, ref)
+    const reader = await openVerified(
+      { store, fetch: () => obtainBlob(ref, signal, within) },
+      ref,
+      range,
+    )
     if (reader === undefined) throw new MeshError('MESH0501', `${ref.digest} is gone`)
     return reader
   }
 
   /** Reads verified blobs, and fetches those that are missing or damaged here. */
-  pourer(signal: AbortSignal, within?: BlobRef): BlobStreamer {
+  #pourer(signal: AbortSignal, within?: BlobRef): BlobStreamer {
     return async (ref, take) => pipeBlobReader(await this.#open(ref, signal, within), take)
+  }
+
+  /** Sends a verified blob from an offset. */
+  async pourBlob(
+    ref: BlobRef,
+    take: ChunkConsumer,
+    {
+      offsetBytes = 0,
+      signal,
+    }: { readonly offsetBytes?: number | undefined; readonly signal: AbortSignal },
+  ): Promise<void> {
+    await pipeBlobReader(await this.#open(ref, signal, undefined, { offsetBytes }), take)
   }
 
   /** Sends the verified archive of an object that was obtained. Throws MESH0501 and MESH0502. */
@@ -185,7 +215,14 @@ export class NixObjectStore {
     const source = { store: this.#deps.store, fetch: () => this.obtain(object, signal) }
     const pour: BlobStreamer = async (ref, give) =>
       pipeBlobReader((await openVerified(source, ref)) ?? (await this.#open(ref, signal)), give)
-    return streamNar(object.entry, pour, take)
+    return this.#deps.assemble(object, pour, take)
+  }
+
+  /** Whether the object is not known to be lost, and this node has its file or its top directory's listing. */
+  async hasRootOf({ path, entry }: StoreObject): Promise<boolean> {
+    const content = blobOf(entry)
+    if (this.#lost.has(hashPartOfPath(path))) return false
+    return content === undefined || (await this.sizeOf(content.digest)) !== undefined
   }
 
   /** Looks up an object by store path hash. Returns undefined unless some node still has its content. */
@@ -269,7 +306,9 @@ export class NixObjectStore {
     signal: AbortSignal,
   ): Promise<StoreObjectLocation | undefined> {
     const { path, url, caches = [] } = info
-    if (!hasLogin(url))
+    const kept = info.isKept === true ? this.#deps.kept.receivedOf(info) : undefined
+    if (kept !== undefined) this.#deps.announce(kept)
+    if (!(kept?.isPrivate ?? hasLogin(url)))
       return {
         kind: 'cache',
         path,
@@ -354,6 +393,7 @@ export class NixObjectStore {
     signal: AbortSignal,
   ): Promise<boolean> {
     const { path, nar, references } = object
+    await this.unpackRivalsOf([object])
     const known = await this.findWhole(hashPartOfPath(path), signal)
     if (known !== undefined) {
       const isSame =
@@ -404,9 +444,27 @@ export class NixObjectStore {
     return this.#deps.store.sizeOf(digest)
   }
 
-  /** Looks up an object's narinfo in the upstream caches. Without `fallback`, throws MESH0504. */
-  upstream(hash: string, lookup?: UpstreamLookup): Promise<NarInfo | undefined> {
+  /** Looks up an object's narinfo among the kept archives, and in the upstream caches. Without `fallback`, throws MESH0504. */
+  async upstream(hash: string, lookup?: UpstreamLookup): Promise<NarInfo | undefined> {
+    const received = this.#deps.kept.received(hash)
+    if (received !== undefined) {
+      const { decided } = await this.#lookups.find(hash, { isKnown: true })
+      if (decided === undefined) return received.info
+      // The archive may have a content that was dropped or replaced. It counts only if the upstream still has that.
+      this.#deps.upstreams.forget(hash)
+    }
     return this.#deps.upstreams.find(hash, { fallback: !this.isStrict, ...lookup })
+  }
+
+  /** Asks the upstream caches for this very content. A failure is a miss. */
+  async atUpstream({ path, nar }: Pick<StoreObject, 'path' | 'nar'>): Promise<NarInfo | undefined> {
+    const info = await this.#deps.upstreams.find(hashPartOfPath(path), { fallback: true })
+    return info?.path === path && info.nar.sha256 === nar.sha256 ? info : undefined
+  }
+
+  /** Records that an upstream's archive is corrupt, so that clients build the object instead. */
+  distrust(hash: string): void {
+    this.#deps.upstreams.lacks(hash)
   }
 
   /** Fetches an object from its upstream cache, sharing concurrent fetches. Throws MESH0502 or MESH0504. */
@@ -414,8 +472,7 @@ export class NixObjectStore {
     const { path, nar, references } = info
     let bringing = this.#bringing.get(path)
     if (bringing === undefined) {
-      bringing = this.#deps
-        .fetchNar(info)
+      bringing = this.#unpackOrFetch(info)
         .then(async (entry) => {
           const object = { path, entry, nar, references: references.toSorted() }
           const place = await this.#store(object)
@@ -426,7 +483,7 @@ export class NixObjectStore {
           return object
         })
         .catch((error: unknown) => {
-          if (hasCode(error, 'MESH0502')) this.#deps.upstreams.lacks(hashPartOfPath(path))
+          if (hasCode(error, 'MESH0502')) this.distrust(hashPartOfPath(path))
           throw error
         })
         .finally(() => this.#bringing.delete(path))
@@ -435,9 +492,57 @@ export class NixObjectStore {
     return bringing
   }
 
+  async #unpackOrFetch(info: NarInfo): Promise<Entry> {
+    const { kept, fetchNar } = this.#deps
+    const entry = await this.#unpack(kept.receivedOf(info), info)
+    if (entry !== undefined) return entry
+    const live = info.isKept === true ? await this.atUpstream(info) : info
+    if (live === undefined) throw new MeshError('MESH0504', `no upstream has ${info.path} any more`)
+    return fetchNar(live)
+  }
+
+  /** Returns undefined if the archive is gone or damaged. */
+  async #unpack(
+    archive: KeptArchive | undefined,
+    object: Pick<StoreObject, 'path' | 'nar'>,
+  ): Promise<Entry | undefined> {
+    try {
+      return archive && (await this.#deps.unpack(archive, object))
+    } catch (error) {
+      if (hasCode(error, 'MESH0501', 'MESH0502')) return undefined
+      throw error
+    }
+  }
+
+  /**
+   * Unpacks the upstream's archives that this node has kept for these paths, unless the mesh has a content for them. They
+   * then count as the first contents of their paths (ADR 64).
+   */
+  async unpackKept(paths: Iterable<string>): Promise<void> {
+    for (const path of paths) {
+      const hash = hashPartOfPath(path)
+      const info = this.#deps.kept.received(hash)?.info
+      if (info?.path !== path) continue
+      const own = await this.#deps.index.find([hash, uploadRecordKeyOf(hash)])
+      if (own.length > 0 || this.#lookups.recent(hash)?.decided !== undefined) continue
+      await this.bring(info).catch((error: unknown) => {
+        if (!hasCode(error, 'MESH0502', 'MESH0503', 'MESH0504')) throw error
+      })
+    }
+  }
+
+  /** Like `unpackKept`, for those archives whose content differs from that of the object. */
+  unpackRivalsOf(objects: readonly StoreObject[]): Promise<void> {
+    const rivalled = objects.filter(({ path, nar }) => {
+      const info = this.#deps.kept.received(hashPartOfPath(path))?.info
+      return info !== undefined && info.nar.sha256 !== nar.sha256
+    })
+    return this.unpackKept(rivalled.map(({ path }) => path))
+  }
+
   /** Lists an object's files, fetching only its directories. Throws MESH0501. */
   listing(object: MaybeLocated, signal: AbortSignal): Promise<NarListing> {
-    return narListingOf(object.entry, this.pourer(signal, treeAround(object)))
+    return narListingOf(object.entry, this.#pourer(signal, treeAround(object)))
   }
 
   /** Downloads an object's content into the local store. Throws MESH0501. */
@@ -447,9 +552,20 @@ export class NixObjectStore {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal, treeAround(object))
       this.#lost.delete(hashPartOfPath(path))
     } catch (error) {
-      if (hasCode(error, 'MESH0501')) this.#lost.setNewest(hashPartOfPath(path), true)
+      if (!hasCode(error, 'MESH0501')) throw error
+      if (await this.#restore(object)) return
+      this.#lost.setNewest(hashPartOfPath(path), true)
       throw error
     }
+  }
+
+  /** Replaces lost files from a kept archive. */
+  async #restore(object: MaybeLocated): Promise<boolean> {
+    const entry = await this.#unpack(this.#deps.kept.of(object), object)
+    if (entry === undefined || !sameEntry(entry, object.entry)) return false
+    this.#lost.delete(hashPartOfPath(object.path))
+    await this.#store({ path: object.path, nar: object.nar, references: object.references, entry })
+    return true
   }
 
   /** Returns the paths of the closure. */

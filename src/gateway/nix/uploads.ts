@@ -44,6 +44,7 @@ export async function receiveNixUpload(
   const file = archiveDigestOf(url)
   const described = { path, nar, references: references.toSorted(), upload: uploadInfoOf(info) }
   // `nix store sign` sends back the narinfo that it was served, with one more signature.
+  if (file === undefined) await objects.unpackKept([path])
   const served = file === undefined ? await objects.findWhole(hash, signal) : undefined
   if (served?.nar.sha256 === nar.sha256)
     return { ...described, nar: served.nar, entry: served.entry }

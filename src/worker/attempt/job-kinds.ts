@@ -21,6 +21,7 @@ import { hasBuiltinBuilder } from '../../nix/download.ts'
 import { runBuiltinDownload } from './store-download.ts'
 import { fetchNixObjects } from './store-fetch.ts'
 import { storeNixOutputs } from './store-objects.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 import { CREDENTIALS_DIRECTORY, CPU_COUNT_FILE } from '../executor/executor-protocol.ts'
 import { INPUTS_MOUNTED_ENV_VAR } from '../../wire/jobs/remote-action.ts'
@@ -36,6 +37,8 @@ export interface JobContext {
     readonly proxies?: Readonly<Record<string, string>>
   }
   fetchInputs(): Promise<void>
+  /** Downloads a blob that is no input from other nodes. Throws MESH0501. */
+  readonly fetchBlob: (ref: BlobRef) => Promise<unknown>
   /** For a job without a builder. `runBuilder` fetches them itself. */
   readonly fetchCredentials: () => Promise<BuildSpec['credentials']>
   runBuilder(builder: JobKindBuilder): Promise<AttemptEnd>

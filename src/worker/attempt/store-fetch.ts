@@ -5,8 +5,9 @@ import { closureOf, encodeClosure, type Closure } from '../../nix/closure.ts'
 import { parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/jobs/action.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { fetchNar } from '../inputs/fetch-nar.ts'
+import { fetchNar, unpackStoredArchive } from '../inputs/fetch-nar.ts'
 import type { Attempt } from './attempt.ts'
 import { failedOutcome } from './outcomes.ts'
 import type { SourceDownloadResult } from './source.ts'
@@ -25,21 +26,50 @@ export function parseNarInfoList(text: string): NarInfo[] {
   })
 }
 
+interface Context {
+  readonly clock: Clock
+  readonly store: BlobStore
+  readonly fetchBlob: (ref: BlobRef) => Promise<unknown>
+}
+
+/** Unpacks the archive that a node of the mesh has kept. Returns undefined after any fault: its cache has it too. */
+async function unpackKept(
+  { store, fetchBlob }: Context,
+  attempt: Attempt,
+  info: NarInfo,
+): Promise<Entry | undefined> {
+  if (info.isKept !== true || info.file === undefined) return undefined
+  const { sha256: digest, sizeBytes: size } = info.file
+  attempt.logLine(`unpacking the mesh's archive of ${info.path}`)
+  try {
+    await fetchBlob({ digest, size })
+    return await unpackStoredArchive(store, { digest, compression: info.compression }, info)
+  } catch (error) {
+    attempt.signal.throwIfAborted()
+    attempt.logLine(messageOf(error))
+    return undefined
+  }
+}
+
 export async function fetchNixObjects(
-  { clock, store }: { readonly clock: Clock; readonly store: BlobStore },
+  context: Context,
   attempt: Attempt,
   action: Action,
   { infos, inputs }: { readonly infos: readonly NarInfo[]; readonly inputs: Closure },
 ): Promise<SourceDownloadResult> {
+  const { clock, store } = context
   const startedMs = clock.nowMs()
   const known = new Map(inputs)
   for (const info of infos) {
     const { path, nar, references, url } = info
     if (known.has(path)) continue
-    attempt.logLine(`fetching ${withoutUrlLogins(url)}`)
     try {
-      const entry = await fetchNar(store, info, attempt.signal)
-      attempt.bytes.mirror += nar.sizeBytes
+      let entry = await unpackKept(context, attempt, info)
+      if (entry === undefined) {
+        attempt.logLine(`fetching ${withoutUrlLogins(url)}`)
+        entry = await fetchNar(store, info, attempt.signal)
+        attempt.bytes.mirror += nar.sizeBytes
+      }
       known.set(path, { path, entry, nar, references: references.toSorted() })
     } catch (error) {
       attempt.signal.throwIfAborted()

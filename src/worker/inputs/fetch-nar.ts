@@ -1,20 +1,16 @@
 /** Downloads an object (NAR) from a Nix binary cache into a store, with any supported compression. */
 import { Readable } from 'node:stream'
-import { request, type Dispatcher } from 'undici'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { request } from 'undici'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { downloadArchive, downloadError, openCache } from '../../nix/download-archive.ts'
 import { readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { readVerifiedNar } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
-import { decompressArchive } from '../../store/decompress-archive.ts'
+import { withoutPassword } from '../../io/net/external-http.ts'
+import { decompressArchive, MissingDecompressorError } from '../../store/decompress-archive.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-
-const CONNECT_MS = 10_000
-/** Idle timeout for a binary cache. */
-const SILENT_MS = 60_000
-/** After this many tries, a try that receives no bytes fails the download. */
-const TRIES_MAX = 3
 
 /**
  * Downloads a NAR from its cache, falling back to the other caches. Throws the first cache's error: MESH0504 if the NAR
@@ -42,13 +38,6 @@ export async function fetchNar(
   }
 }
 
-const openCache = (url: string): Dispatcher =>
-  openRedirectingAgent(url, {
-    connectMs: CONNECT_MS,
-    headersTimeout: SILENT_MS,
-    bodyTimeout: SILENT_MS,
-  })
-
 /** Asks another cache for the same archive. The hash of the archive is known, so the answer needs no signature. */
 async function askCache(
   cache: string,
@@ -71,57 +60,55 @@ async function askCache(
   }
 }
 
-async function fetchFrom(
-  store: BlobStore,
-  { path, url, compression, nar }: NarInfo,
-  signal: AbortSignal,
-): Promise<Entry> {
-  const dispatcher = openCache(url)
+async function fetchFrom(store: BlobStore, info: NarInfo, signal: AbortSignal): Promise<Entry> {
+  const { path, url } = info
+  const ended = new AbortController()
   try {
-    const body = Readable.from(resumed(url, { dispatcher, signal }), { objectMode: false })
-    const archive = decompressArchive(body, compression)
-    return await readVerifiedNar(archive, store, {
-      nar,
-      where: `${withoutPassword(url)} (${path})`,
-    })
+    const body = downloadArchive(url, AbortSignal.any([signal, ended.signal]))
+    return await unpack(store, body, { ...info, where: `${withoutPassword(url)} (${path})` })
   } catch (error) {
     signal.throwIfAborted()
-    if (error instanceof MeshError && error.code !== 'MESH0210') throw error
-    throw new MeshError('MESH0504', `${withoutPassword(url)}: ${messageOf(error)}`, {
-      cause: error,
-    })
+    throw downloadError(url, error)
   } finally {
-    await dispatcher.destroy()
+    ended.abort()
   }
 }
 
-/** Streams the response body, and resumes it if the connection breaks. */
-async function* resumed(
-  url: string,
-  options: { readonly dispatcher: Dispatcher; readonly signal: AbortSignal },
-): AsyncGenerator<Uint8Array> {
-  let at = 0
-  for (let tries = 1; ; tries++) {
-    const before = at
-    try {
-      const headers = at === 0 ? {} : { range: `bytes=${at}-` }
-      const { statusCode, body } = await request(url, { ...options, headers })
-      if (statusCode !== 200 && !(statusCode === 206 && at > 0)) {
-        await body.dump()
-        throw new MeshError('MESH0504', `${withoutPassword(url)}: HTTP status ${statusCode}`)
-      }
-      // The server may ignore the Range header.
-      let skip = statusCode === 200 ? at : 0
-      for await (const piece of body as AsyncIterable<Uint8Array>) {
-        const rest = piece.subarray(skip)
-        skip -= piece.byteLength - rest.byteLength
-        at += rest.byteLength
-        if (rest.byteLength > 0) yield rest
-      }
-      return
-    } catch (error) {
-      if (error instanceof MeshError || options.signal.aborted) throw error
-      if (at === before && tries >= TRIES_MAX) throw error
-    }
+/** Unpacks an archive that is a blob of the store. Throws MESH0501 if it is gone, and MESH0502 if it is wrong. */
+export async function unpackStoredArchive(
+  store: BlobStore,
+  { digest, compression }: { readonly digest: Digest; readonly compression: string },
+  { path, nar }: Pick<NarInfo, 'path' | 'nar'>,
+): Promise<Entry> {
+  await using reader = await store.open(digest)
+  if (reader === undefined) throw new MeshError('MESH0501', `the archive of ${path} is gone`)
+  const where = `the archive of ${path}`
+  try {
+    return await unpack(store, reader, { compression, nar, where })
+  } catch (error) {
+    if (
+      error instanceof MissingDecompressorError ||
+      hasCode(error, 'MESH0108', 'MESH0503', 'MESH0505')
+    )
+      throw error
+    throw new MeshError('MESH0502', `${where} cannot be unpacked: ${messageOf(error)}`, {
+      cause: error,
+    })
+  }
+}
+
+async function unpack(
+  store: BlobStore,
+  source: AsyncIterable<Uint8Array>,
+  { compression, nar, where }: Pick<NarInfo, 'compression' | 'nar'> & { readonly where: string },
+): Promise<Entry> {
+  const body = Readable.from(source, { objectMode: false })
+  try {
+    return await readVerifiedNar(decompressArchive(body, compression), store, {
+      nar,
+      where,
+    })
+  } finally {
+    body.on('error', () => undefined).destroy()
   }
 }

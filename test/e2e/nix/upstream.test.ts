@@ -88,6 +88,18 @@ for (const compression of ['xz', 'zstd'])
       assert.equal((await other.run('nix', copy)).code, 0)
       await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
       for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
+
+      // A worker unpacks the archives that the node has kept.
+      rmSync(join(cache.directory, 'nar'), { recursive: true })
+      await mesh.start({ name: 'worker', role: 'worker', parents: [mirror] })
+      const later = mesh.desk(mirror)
+      await later.untilReady('worker')
+      await nix.lines('nix-store', '--delete', out)
+      const again = await later.mesh('submit', nix.root + top, '--json', '--progress', 'quiet')
+      assert.deepEqual(submitted(again).outputs['top'], told.outputs['top'])
+      const unpacking = await later.mesh('logs', 'lib-1.0-dev')
+      assert.match(unpacking.stdout + unpacking.stderr, /unpacking the mesh's archive/)
+      assert.doesNotMatch(unpacking.stdout + unpacking.stderr, /fetching/)
     },
   )
 

@@ -16,7 +16,13 @@ import { fixedOutputPath } from '../../../src/nix/store-path.ts'
 import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/mesh-derivation.ts'
 import { readNar } from '../../../src/nix/nar-reader.ts'
-import { encodeNarNumber, encodeNarString, blobStreamerOf, hashNar } from '../../../src/nix/nar.ts'
+import {
+  encodeNarNumber,
+  encodeNarString,
+  blobStreamerOf,
+  hashNar,
+  streamNar,
+} from '../../../src/nix/nar.ts'
 import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { blobReadFunctionOf } from '../../../src/store/read-blob.ts'
@@ -203,6 +209,9 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     obtain: async () => undefined,
     obtainBlob: async () => undefined,
     announce: () => undefined,
+    kept: { received: () => undefined, receivedOf: () => undefined, of: () => undefined },
+    unpack: () => assert.fail('no archive is kept'),
+    assemble: ({ entry }, pour, take) => streamNar(entry, pour, take),
     fetchNar: () => assert.fail('there is no upstream cache'),
   })
   const deps: ServeDeps = {

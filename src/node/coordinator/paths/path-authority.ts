@@ -38,7 +38,7 @@ interface StorePathAuthorityDeps {
   readonly log: Logger
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
-  readonly storeObjects: Pick<NixObjectStore, 'read'>
+  readonly storeObjects: Pick<NixObjectStore, 'read' | 'unpackKept' | 'unpackRivalsOf'>
   readonly store: BlobStore
   readonly blobs: Pick<BlobTransfers, 'obtain'>
   /** Records that this node has the whole tree. */
@@ -118,6 +118,8 @@ export class StorePathAuthority {
    * journal record. Throws MESH0501 if a closure must be changed, and no node has it.
    */
   async agree(offer: Offer): Promise<Decided> {
+    for (const { objects } of offer.closures)
+      await this.#deps.storeObjects.unpackRivalsOf([...objects.values()])
     const fetched = new Map<Digest, Closure | 'lost'>()
     const wanted = new Set<string>()
     const want = (objects: Closure): void => {
@@ -223,6 +225,7 @@ export class StorePathAuthority {
   /** Drops the paths and the other outputs of their builds, and returns all these. Throws MESH0601 and changes nothing. */
   async drop(paths: readonly string[]): Promise<string[]> {
     const { clock, signal } = this.#deps
+    await this.#deps.storeObjects.unpackKept(paths)
     const named = await this.table.load(paths.map(hashPartOfPath))
     const unknown = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
     if (unknown !== undefined)

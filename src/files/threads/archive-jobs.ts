@@ -1,0 +1,101 @@
+/** File jobs of the binary cache: they assemble a NAR from the store's files, and hash a stream. */
+import { closeSync, constants, openSync, readSync } from 'node:fs'
+import { crc32 } from 'node:zlib'
+import { narPartsOf, type NarBlob } from '../../formats/nar-writer.ts'
+import { Hasher, sha256, type BlobRef } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { BufferToWrite, RecycledBuffer } from './write-jobs.ts'
+
+const BUFFER_BYTES = 1024 * 1024
+/** Number of blobs between yields to other jobs. */
+const BLOBS_PER_TURN = 32
+
+export interface AssembleInput {
+  readonly entry: Entry
+  /** The store's directory of blobs. */
+  readonly blobs: string
+}
+
+/** The next `length` bytes of a NAR. */
+export interface AssembledPiece {
+  readonly buffer: ArrayBuffer
+  readonly length: number
+  /** A large, missing or damaged blob. The caller appends the contents of a file, and sends back a listing. */
+  readonly wanted?: NarBlob | undefined
+}
+
+export interface AssembleAnswer extends RecycledBuffer {
+  readonly listing?: Uint8Array
+}
+
+type Assembling<R> = Generator<AssembledPiece | undefined, R, AssembleAnswer | undefined>
+
+/** Yields the NAR of an entry. Each byte that it reads is verified by the digest of its blob. */
+export function* assembleNarJob({ entry, blobs }: AssembleInput): Assembling<void> {
+  let buffer = Buffer.allocUnsafeSlow(BUFFER_BYTES)
+  let length = 0
+  function* flush(wanted?: NarBlob): Assembling<Uint8Array | undefined> {
+    const answer = yield { buffer: buffer.buffer, length, wanted }
+    buffer = answer?.buffer ? Buffer.from(answer.buffer) : Buffer.allocUnsafeSlow(BUFFER_BYTES)
+    length = 0
+    return answer?.listing
+  }
+  const parts = narPartsOf(entry)
+  let blobCount = 0
+  for (let step = parts.next(); step.done !== true;) {
+    const part = step.value
+    const size = part instanceof Uint8Array ? part.byteLength : part.size
+    let listing: Uint8Array | undefined
+    if (size <= BUFFER_BYTES && length + size > BUFFER_BYTES) yield* flush()
+    if (part instanceof Uint8Array) {
+      buffer.set(part, length)
+      length += size
+    } else {
+      const place = buffer.subarray(length, length + size)
+      if (size > BUFFER_BYTES || !readIntact(blobs, part, place)) listing = yield* flush(part)
+      else if (part.kind === 'dir') listing = new Uint8Array(place)
+      else length += size
+      if (++blobCount % BLOBS_PER_TURN === 0) yield undefined
+    }
+    step = parts.next(listing)
+  }
+  yield { buffer: buffer.buffer, length }
+}
+
+/** False after any fault. The store then reads the blob itself, and reports or repairs it. */
+function readIntact(blobs: string, { digest, size }: BlobRef, place: Uint8Array): boolean {
+  let file: number | undefined
+  try {
+    file = openSync(
+      `${blobs}/${digest.slice(0, 2)}/${digest}`,
+      constants.O_RDONLY | constants.O_NOFOLLOW,
+    )
+    return readSync(file, place, 0, size, 0) === size && sha256(place) === digest
+  } catch {
+    return false
+  } finally {
+    if (file !== undefined) closeSync(file)
+  }
+}
+
+export interface HashedStream extends BlobRef {
+  /** The CRC-32 of each buffer, if they were wanted. */
+  readonly checksums: readonly number[]
+}
+
+/** Hashes the buffers that are sent to this generator, and hands each back to request the next. */
+export function* hashStreamJob(input: {
+  readonly wantsChecksums: boolean
+}): Generator<RecycledBuffer, HashedStream, BufferToWrite | undefined> {
+  const hasher = new Hasher()
+  const checksums: number[] = []
+  let size = 0
+  for (let piece = yield {}; piece !== undefined; piece = yield { buffer: piece.buffer }) {
+    const bytes = new Uint8Array(piece.buffer, 0, piece.length)
+    hasher.update(bytes)
+    if (input.wantsChecksums) checksums.push(crc32(bytes))
+    size += bytes.byteLength
+    if (piece.isLast) return { digest: hasher.digest(), size, checksums }
+  }
+  throw new Error('a piece of a stream was not sent')
+}

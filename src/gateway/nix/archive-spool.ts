@@ -1,0 +1,114 @@
+/** An archive on its way into the store. Readers follow its temporary file at their own speed, and never slow the writer. */
+import { closeSync, openSync, rmSync } from 'node:fs'
+import { MeshError } from '../../base/errors.ts'
+import type { HashedStream } from '../../files/threads/archive-jobs.ts'
+import { PIECE_BYTES, writeAllAt } from '../../io/fs/file-io.ts'
+import type { ChunkConsumer } from '../../nix/nar.ts'
+import { wrapDiskFullError } from '../../store/disk.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { readFully } from '../../store/fs/file-reads.ts'
+import { handled } from './archive-threads.ts'
+
+/** Readers get the last bytes of an archive only after it has been verified. A smaller archive is held back whole. */
+export const HELD_BYTES = 128 * 1024
+
+export interface SpoolSource {
+  /** The disk space that is reserved before the first byte. */
+  readonly expectedBytes: number
+  /** Writes the archive, without overlapping calls, and resolves only if it is right. */
+  readonly fill: (write: ChunkConsumer) => Promise<HashedStream>
+  /** Decides about the finished file, and calls `store` to keep it. */
+  readonly finish: (file: HashedStream, store: () => Promise<void>) => Promise<void> | void
+}
+
+export class ArchiveSpool {
+  /** Rejects with the error of the source, or with MESH0503. */
+  readonly done: Promise<HashedStream>
+  readonly #path: string
+  readonly #fd: number
+  #userCount = 1
+  #writtenBytes = 0
+  #isEnded = false
+  #progress = Promise.withResolvers<void>()
+
+  /** `path` is a new file on the store's file system. Throws MESH0503. */
+  constructor(store: Pick<FsBlobStore, 'reserve' | 'adopt'>, path: string, source: SpoolSource) {
+    this.#path = path
+    try {
+      this.#fd = openSync(path, 'wx+', 0o600)
+    } catch (error) {
+      throw wrapDiskFullError(error, path)
+    }
+    this.done = handled(this.#write(store, source))
+  }
+
+  async #write(
+    store: Pick<FsBlobStore, 'reserve' | 'adopt'>,
+    { expectedBytes, fill, finish }: SpoolSource,
+  ): Promise<HashedStream> {
+    try {
+      using reservations = new DisposableStack()
+      reservations.use(await store.reserve(expectedBytes))
+      let reservedBytes = expectedBytes
+      const file = await fill(async (bytes) => {
+        if (this.#writtenBytes + bytes.byteLength > reservedBytes) {
+          const moreBytes = Math.max(bytes.byteLength, PIECE_BYTES)
+          reservations.use(await store.reserve(moreBytes))
+          reservedBytes += moreBytes
+        }
+        await writeAllAt(this.#fd, [bytes], this.#writtenBytes)
+        this.#writtenBytes += bytes.byteLength
+        this.#wake()
+      })
+      await finish(file, () => {
+        const adopting = store.adopt(this.#path, { digest: file.digest, size: file.size })
+        reservations.dispose()
+        return adopting
+      })
+      return file
+    } catch (error) {
+      throw wrapDiskFullError(error, this.#path)
+    } finally {
+      this.#isEnded = true
+      this.#wake()
+      this.#release()
+      rmSync(this.#path, { force: true })
+    }
+  }
+
+  #wake(): void {
+    this.#progress.resolve()
+    this.#progress = Promise.withResolvers()
+  }
+
+  #release(): void {
+    if (--this.#userCount === 0) closeSync(this.#fd)
+  }
+
+  get isEnded(): boolean {
+    return this.#isEnded
+  }
+
+  /** Passes the whole archive to `take`, or throws as `done` does. It must be called before `isEnded`. */
+  async follow(take: ChunkConsumer): Promise<void> {
+    if (this.#userCount === 0) throw new Error('the spool has ended')
+    this.#userCount += 1
+    try {
+      const buffer = Buffer.allocUnsafeSlow(PIECE_BYTES)
+      for (let at = 0; ;) {
+        const isEnded = this.#isEnded
+        const endBytes = isEnded ? (await this.done).size : this.#writtenBytes - HELD_BYTES
+        if (at < endBytes) {
+          const piece = buffer.subarray(0, endBytes - at)
+          if (!(await readFully(this.#fd, piece, at)))
+            throw new MeshError('MESH0502', `${this.#path} cannot be read at byte ${at}`)
+          at += piece.byteLength
+          await take(piece)
+        } else if (isEnded) return
+        else await this.#progress.promise
+      }
+    } finally {
+      this.#release()
+    }
+  }
+}

@@ -1,0 +1,103 @@
+/** Assembles and hashes archives on the file threads. */
+import type { AssembleAnswer, HashedStream } from '../../files/threads/archive-jobs.ts'
+import type { FileWorkers, RunningJob } from '../../files/threads/file-workers.ts'
+import type { FileJobStep } from '../../files/threads/messages.ts'
+import { PIECE_BYTES } from '../../io/fs/file-io.ts'
+import type { StoreObject } from '../../nix/closure.ts'
+import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
+
+/** Maximum number of buffers that wait for a thread. */
+const PIECES_AHEAD = 3
+
+/** Passes an object's NAR to `take`. `pour` supplies the blobs that are large, missing or damaged. */
+export type NarAssembler = (
+  object: Pick<StoreObject, 'entry' | 'nar'>,
+  pour: BlobStreamer,
+  take: ChunkConsumer,
+) => Promise<void>
+
+/** The pool runs a job of a known size on the main thread rather than start another. That suits only small archives. */
+const sizeIfSmall = (sizeBytes: number): number | undefined =>
+  sizeBytes <= PIECE_BYTES ? sizeBytes : undefined
+
+/** Marks a rejection as handled, for a promise that is awaited later or never. */
+export function handled<T>(promise: Promise<T>): Promise<T> {
+  promise.catch(() => undefined)
+  return promise
+}
+
+/** `blobs` is the store's directory of blobs. */
+export const narAssembler =
+  (workers: FileWorkers, blobs: string): NarAssembler =>
+  async ({ entry, nar }, pour, take) => {
+    const job = workers.start('assemble-nar', { entry, blobs }, sizeIfSmall(nar.sizeBytes))
+    try {
+      let answer: AssembleAnswer = {}
+      for (let step = await job.next(); step.kind === 'part';) {
+        const { buffer, length, wanted } = step.part
+        if (wanted?.kind === 'dir') {
+          const listing: Uint8Array[] = []
+          await pour(wanted, async (bytes) => void listing.push(Buffer.from(bytes)))
+          answer = { ...answer, listing: Buffer.concat(listing) }
+        }
+        // The thread fills the next buffer while this one is sent.
+        const next = handled(job.next(answer))
+        if (length > 0) await take(new Uint8Array(buffer, 0, length))
+        if (wanted?.kind === 'file') await pour(wanted, take)
+        answer = { buffer }
+        step = await next
+      }
+    } finally {
+      await job.stop()
+    }
+  }
+
+/** Computes the sha256 of a stream, and the CRC-32 of each `PIECE_BYTES`. Calls must not overlap. */
+export class StreamHasher implements AsyncDisposable {
+  readonly #job: RunningJob<'hash-stream'>
+  /** Pending responses of the thread, oldest first. */
+  readonly #steps: Promise<FileJobStep<'hash-stream'>>[]
+  #buffer = Buffer.allocUnsafeSlow(PIECE_BYTES).buffer
+  #length = 0
+
+  constructor(
+    workers: FileWorkers,
+    options: { readonly expectedBytes: number; readonly wantsChecksums: boolean },
+  ) {
+    const { expectedBytes, wantsChecksums } = options
+    this.#job = workers.start('hash-stream', { wantsChecksums }, sizeIfSmall(expectedBytes))
+    this.#steps = [handled(this.#job.next())]
+  }
+
+  async add(bytes: Uint8Array): Promise<void> {
+    for (let at = 0; at < bytes.byteLength;) {
+      if (this.#length === PIECE_BYTES) {
+        this.#send({ isLast: false })
+        const step = this.#steps.length > PIECES_AHEAD ? await this.#steps.shift() : undefined
+        const spare = step?.kind === 'part' ? step.part.buffer : undefined
+        this.#buffer = spare ?? Buffer.allocUnsafeSlow(PIECE_BYTES).buffer
+      }
+      const part = bytes.subarray(at, at + PIECE_BYTES - this.#length)
+      new Uint8Array(this.#buffer).set(part, this.#length)
+      this.#length += part.byteLength
+      at += part.byteLength
+    }
+  }
+
+  async finish(): Promise<HashedStream> {
+    this.#send({ isLast: true })
+    const last = (await Promise.all(this.#steps)).at(-1)
+    if (last?.kind !== 'result') throw new Error('the hash of a stream was not returned')
+    return last.result
+  }
+
+  #send({ isLast }: { readonly isLast: boolean }): void {
+    const piece = { buffer: this.#buffer, length: this.#length, isLast }
+    this.#steps.push(handled(this.#job.next(piece)))
+    this.#length = 0
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#job.stop()
+  }
+}
