@@ -44,10 +44,13 @@ export interface IngestedBlob {
 }
 
 /** A sink that hashes files where they are and passes on every blob, duplicates included. */
-export function hashingSink(onBlob: (blob: IngestedBlob) => void | Promise<void>): IngestSink {
+export function hashingSink(
+  onBlob: (blob: IngestedBlob) => void | Promise<void>,
+  hash: typeof hashFile = hashFile,
+): IngestSink {
   return {
     async file(path) {
-      const { ref, identity } = await hashFile(path)
+      const { ref, identity } = await hash(path)
       await onBlob({ ref, open: () => readFileAgain(path, ref.size, identity) })
       return ref
     },
@@ -102,7 +105,7 @@ export async function hashFile(
   try {
     const { size, identity } = statRegularFile(path, file)
     const digest =
-      size <= SMALL_FILE_BYTES ? sha256(readSmallFileSync(file, size)) : await hashLarge(file)
+      size <= SMALL_FILE_BYTES ? sha256(readSmallFileSync(file, size)) : await hashLarge(file, size)
     assertFileUnchanged(path, file, identity)
     return { ref: { digest, size }, identity }
   } catch (error) {
@@ -158,18 +161,23 @@ export function readSmallFileSync(file: number, sizeBytes: number): Uint8Array {
   return bytes.subarray(0, at)
 }
 
-async function hashLarge(file: number): Promise<BlobRef['digest']> {
+async function hashLarge(file: number, sizeBytes: number): Promise<BlobRef['digest']> {
   const hasher = new Hasher()
-  for await (const bytes of readOpenFile(file)) hasher.update(bytes)
+  const buffer = Buffer.allocUnsafe(Math.min(sizeBytes, PIECE_BYTES))
+  for await (const bytes of readOpenFile(file, sizeBytes, () => buffer)) hasher.update(bytes)
   return hasher.digest()
 }
 
-/** Streams an open file without closing it. Each piece is valid until the next. */
-async function* readOpenFile(file: number): AsyncGenerator<Uint8Array> {
-  const buffer = Buffer.allocUnsafe(PIECE_BYTES)
-  for (let at = 0; ;) {
+/** Streams the first bytes of an open file without closing it. `bufferFor` gets the number of bytes that are left. */
+async function* readOpenFile(
+  file: number,
+  sizeBytes: number,
+  bufferFor: (leftBytes: number) => Buffer,
+): AsyncGenerator<Uint8Array> {
+  for (let at = 0; at < sizeBytes;) {
+    const buffer = bufferFor(sizeBytes - at).subarray(0, sizeBytes - at)
     const count = await readAt(file, buffer, at)
-    if (count === 0) return
+    if (count === 0) return // the file shrank; the later check for modified files reports this
     at += count
     yield buffer.subarray(0, count)
   }
@@ -184,8 +192,11 @@ async function* readFileAgain(
   try {
     assertFileUnchanged(path, file, identity)
     if (sizeBytes <= SMALL_FILE_BYTES) yield readSmallFileSync(file, sizeBytes)
-    // Copied, since the receiver may keep it beyond the next piece.
-    else for await (const bytes of readOpenFile(file)) yield Buffer.from(bytes)
+    // Each piece has its own buffer, since the receiver may keep it beyond the next.
+    else
+      yield* readOpenFile(file, sizeBytes, (left) =>
+        Buffer.allocUnsafe(Math.min(left, PIECE_BYTES)),
+      )
     assertFileUnchanged(path, file, identity)
   } finally {
     closeSync(file)

@@ -39,7 +39,7 @@ function memory() {
   const put = (bytes: Uint8Array) => store.put(bytes)
   return {
     store,
-    async *read({ digest }: BlobRef) {
+    read: async function* ({ digest }: BlobRef) {
       yield* inPieces((await store.read(digest, Infinity)) ?? Buffer.alloc(0), 1000)
     },
     sink: {

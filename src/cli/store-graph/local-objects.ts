@@ -1,6 +1,15 @@
 /** Ingests objects from the local Nix or Guix store. */
+import { lstatSync } from 'node:fs'
+import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../base/errors.ts'
-import { ingest } from '../../files/ingest.ts'
+import {
+  fileIdentityOf,
+  hashFile,
+  hashingSink,
+  ingest,
+  type FileIdentity,
+} from '../../files/ingest.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import {
   encodeClosure,
   type Closure,
@@ -10,13 +19,17 @@ import {
 import { blobStreamerOf, hashNar } from '../../nix/nar.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { StoreObjectLocation } from '../../nix/object-plan.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { KnownContents } from './known-contents.ts'
 import type { Registration } from './local-store.ts'
 
 export class LocalNixStoreReader {
   readonly #upload: Upload
+  readonly #known: KnownContents
 
-  constructor(upload: Upload) {
+  constructor(upload: Upload, known: KnownContents) {
     this.#upload = upload
+    this.#known = known
   }
 
   /** Streams a blob that was ingested. */
@@ -31,12 +44,41 @@ export class LocalNixStoreReader {
     return { entry, nar: await hashNar(entry, this.pour) }
   }
 
+  /** Like `content`, but it reads only what has changed since a path with this hash was verified. */
+  async #contentWith(narSha256: string, file: string): Promise<Pick<StoreObject, 'entry' | 'nar'>> {
+    const known = this.#known.find(narSha256)
+    const files = new Map<FileIdentity, Digest>()
+    let isRecordCurrent = true
+    const hash: typeof hashFile = async (path) => {
+      const stat = known && ifAccessible(() => lstatSync(path, { bigint: true }))
+      const identity = stat === undefined ? '' : fileIdentityOf(stat)
+      const digest = known?.files.get(identity)
+      if (digest === undefined) isRecordCurrent = false
+      const hashed =
+        digest === undefined
+          ? await hashFile(path)
+          : { ref: { digest, size: Number(stat?.size) }, identity }
+      files.set(hashed.identity, hashed.ref.digest)
+      return hashed
+    }
+    const entry = await ingest(
+      hashingSink((blob) => this.#upload.add(blob), hash),
+      file,
+    )
+    const nar =
+      known !== undefined && isDeepStrictEqual(entry, known.entry)
+        ? known.nar
+        : await hashNar(entry, this.pour)
+    if (nar.sha256 === narSha256 && !isRecordCurrent) this.#known.keep({ entry, nar, files })
+    return { entry, nar }
+  }
+
   /** Ingests a valid path. `root` is the store's local path prefix. Throws MESH0502 if it was changed since it was registered. */
   async verified(
     root: string,
     { path, narSha256, references }: Registration,
   ): Promise<StoreObject> {
-    const { entry, nar } = await this.content(root + path)
+    const { entry, nar } = await this.#contentWith(narSha256, root + path)
     if (nar.sha256 !== narSha256)
       throw new MeshError(
         'MESH0502',

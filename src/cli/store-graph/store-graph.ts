@@ -9,7 +9,7 @@ import { parseDerivation } from '../../nix/derivation-text.ts'
 import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
 import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import { LocalNixStoreReader } from './local-objects.ts'
+import type { LocalNixStoreReader } from './local-objects.ts'
 import { LocalSources } from './local-sources.ts'
 import type { LocalStore } from './local-store.ts'
 import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
@@ -17,6 +17,7 @@ import { readDerivations, readDrvFile, type DrvFileLocation } from './read-deriv
 export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> {
   readonly upload: Upload
   readonly store: LocalStore
+  readonly reader: LocalNixStoreReader
 }
 
 /** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and those of `LocalSources`. */
@@ -30,7 +31,7 @@ export async function graphFromDrvFiles(
   const known = new Map<string, DerivationSummary>()
   for (const [path, derivation] of readDerivations(files)) known.set(path, summaryOf(derivation))
   const objects = new LocalSources(
-    { store: deps.store, reader: new LocalNixStoreReader(deps.upload), root },
+    { store: deps.store, reader: deps.reader, root },
     known.values().flatMap(({ sources }) => sources),
   )
   return planDerivationGraph(

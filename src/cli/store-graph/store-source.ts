@@ -13,10 +13,12 @@ import { outputVariableOf } from '../../nix/mesh-derivation.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
+import { userCacheDirectory } from '../../client/invocation/user-cache.ts'
 import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
 import { bootstrapWarningOf } from './bootstrap-warning.ts'
 import { findMirrorUrls } from './download-mirrors.ts'
 import { StoreObjectFinder } from './find-objects.ts'
+import { KnownContents } from './known-contents.ts'
 import { openLocalGuix } from './local-guix.ts'
 import { openLocalNix } from './local-nix.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
@@ -75,7 +77,8 @@ export function openDrvGraphSource(
       }
       const { root = '', path = '' } = files[0] ?? {}
       const store = path.startsWith('/gnu/') ? openLocalGuix(context) : openLocalNix(context, root)
-      const reader = new LocalNixStoreReader(upload)
+      const known = new KnownContents(context.clock, userCacheDirectory(context.env, 'store-paths'))
+      const reader = new LocalNixStoreReader(upload, known)
       await using finder = new StoreObjectFinder({ client, store, reader, root, fallback, warn })
       const onPlanned = (toBuild: PlannedBuilds): void => {
         const failure = finder.unconfirmed.warningFor(toBuild)
@@ -85,7 +88,7 @@ export function openDrvGraphSource(
           warn('some targets exist already; their jobs only collect them, and build nothing')
       }
       const planned = await graphFromDrvFiles(
-        { upload, store, find: finder.find, rebuilds, onPlanned },
+        { upload, store, reader, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )

@@ -8,7 +8,6 @@ import { rmSync, statSync } from 'node:fs'
 import type { Logger } from 'pino'
 import { hasCode } from '../../base/errors.ts'
 import type { StagedBlob } from '../../files/threads/unpack-job.ts'
-import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Invalidation } from '../../wire/jobs/invalidation.ts'
@@ -19,7 +18,7 @@ import { USED_RESOLUTION_MS, type UseClock } from '../retention/use-clock.ts'
 import type { BlobSyncScheduler } from './checkpoints.ts'
 import { copyWithMode } from './copy-file.ts'
 import type { ExecutableCopies } from './executables.ts'
-import { streamWholeFile } from './file-reads.ts'
+import { readWholeBlob } from './file-reads.ts'
 import { BLOB_MODE } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
@@ -77,12 +76,7 @@ export class BlobFiles {
     const { layout, index } = this.#deps
     const record = index.find(digest)
     if (record === undefined || record.sizeBytes > bytesMax) return undefined
-    try {
-      return await collectBytes(streamWholeFile(layout.blob(digest)), bytesMax)
-    } catch (error) {
-      if (hasCode(error, 'ENOENT')) return undefined
-      throw error
-    }
+    return readWholeBlob(layout.blob(digest), record.sizeBytes)
   }
 
   /**

@@ -1,7 +1,7 @@
 /** Reads and syncs store files by path. A missing file is generally not an error; symlinks are never followed. */
 import { closeSync, constants, fdatasync, open, openSync, readSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
-import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
+import { readAt } from '../../io/fs/file-io.ts'
 
 export function openToRead(path: string): Promise<number | undefined> {
   return new Promise((resolve, reject) => {
@@ -59,16 +59,16 @@ export async function readFully(
   }
 }
 
-export async function* streamWholeFile(path: string): AsyncGenerator<Uint8Array> {
-  const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
+/** Reads the first bytes of a file off this thread. Returns undefined if it is missing or shorter. */
+export async function readWholeBlob(
+  path: string,
+  sizeBytes: number,
+): Promise<Uint8Array<ArrayBuffer> | undefined> {
+  const file = openNow(path)
+  if (file === undefined) return undefined
   try {
-    for (let at = 0; ;) {
-      const buffer = Buffer.allocUnsafe(PIECE_BYTES)
-      const count = await readAt(file, buffer, at)
-      if (count === 0) return
-      at += count
-      yield buffer.subarray(0, count)
-    }
+    const bytes = Buffer.allocUnsafeSlow(sizeBytes)
+    return (await readFully(file, bytes, 0)) ? new Uint8Array(bytes.buffer) : undefined
   } finally {
     closeSync(file)
   }

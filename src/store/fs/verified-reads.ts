@@ -6,7 +6,7 @@
  * first part.
  */
 import { subtle } from 'node:crypto'
-import { closeSync, fstatSync } from 'node:fs'
+import { fstatSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { runJob } from '../../files/threads/file-workers.ts'
@@ -15,7 +15,7 @@ import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { FileReader } from './file-reader.ts'
-import { readFully, openToRead, readSmallBlob } from './file-reads.ts'
+import { openToRead, readSmallBlob, readWholeBlob } from './file-reads.ts'
 import { BLOB_MTIME_SECONDS } from './file-writer.ts'
 import type { BlobStoreComponents } from './store-parts.ts'
 
@@ -55,7 +55,7 @@ export class VerifiedReads {
     // Try twice: an upload may have replaced a corrupt file with a good one since the first read.
     for (let tries = 0; tries < 2; tries++) {
       const isSmall = size <= SMALL_BYTES
-      const bytes = isSmall ? readSmallBlob(path, size) : await readLarge(path, size)
+      const bytes = isSmall ? readSmallBlob(path, size) : await readWholeBlob(path, size)
       const checksum = bytes && size <= IN_MEMORY_BYTES ? crc32(bytes) : undefined
       const isKnown = checksum !== undefined && this.#isKnown(digest, checksum)
       const observed = isKnown
@@ -129,20 +129,6 @@ export class VerifiedReads {
 
 const sha256InPool = async (bytes: Uint8Array<ArrayBuffer>): Promise<string> =>
   Buffer.from(await subtle.digest('SHA-256', bytes)).toString('hex')
-
-async function readLarge(
-  path: string,
-  sizeBytes: number,
-): Promise<Uint8Array<ArrayBuffer> | undefined> {
-  const file = await openToRead(path)
-  if (file === undefined) return undefined
-  try {
-    const bytes = Buffer.allocUnsafeSlow(sizeBytes)
-    return (await readFully(file, bytes, 0)) ? new Uint8Array(bytes.buffer) : undefined
-  } finally {
-    closeSync(file)
-  }
-}
 
 function readerOfBytes(
   bytes: Uint8Array,
