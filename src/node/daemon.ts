@@ -344,7 +344,6 @@ function keepInStep(
       store,
       chunks,
       announcer,
-      completeTrees: blobs.completeTrees,
       takeBack: (doubt) => takeBack.take(doubt),
     }),
   )

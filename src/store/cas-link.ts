@@ -19,6 +19,7 @@ import {
   FEATURE_LISTINGS,
   FEATURE_PROXY_FETCH,
   FEATURE_SWARM,
+  FEATURE_TREE_OFFERS,
   FEATURE_ZSTD,
   OFFER_ITEMS_MAX,
   type CasMessage,
@@ -54,6 +55,8 @@ const BULK_BYTES_MIN = 1024 * 1024
 interface OfferOptions {
   /** Nodes that the peer should fetch from instead of this one. Requires FEATURE_PROXY_FETCH. */
   readonly from?: readonly PeerRecord[]
+  /** The blobs are directories, to be pulled with their contents. Requires FEATURE_TREE_OFFERS. */
+  readonly areTrees?: true
   readonly signal: AbortSignal
 }
 
@@ -63,13 +66,18 @@ export interface CasLink extends SwarmPeerConnection {
   /** Asks the peer to fetch blobs from this node, and resolves once it has them all. Throws SourceError. */
   offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
   /** Queries the `from` nodes for a blob's size through the peer. Requires FEATURE_PROXY_FETCH. Throws SourceError. */
-  forwardedSizeOf(digest: Digest, options: Required<OfferOptions>): Promise<number | undefined>
+  forwardedSizeOf(
+    digest: Digest,
+    options: Required<Omit<OfferOptions, 'areTrees'>>,
+  ): Promise<number | undefined>
   /** Closes the channel and fails all pending requests. Idempotent. */
   close(): void
   readonly closed: Promise<void>
 }
 
 export interface CasLinkOptions {
+  /** Like `onOffer`, for directories with their contents. */
+  readonly onTreeOffer?: CasLinkOptions['onOffer']
   /** The store to serve blobs from; if absent, this end is only a client. */
   readonly store?: BlobStore
   readonly mayRead?: (digest: Digest) => boolean
@@ -117,6 +125,7 @@ class Link implements CasLink {
   readonly #mayRead: CasLinkOptions['mayRead']
   readonly #encodedListOf: CasLinkOptions['encodedListOf']
   readonly #onOffer: CasLinkOptions['onOffer']
+  readonly #onTreeOffer: CasLinkOptions['onOffer']
   readonly #onForward: CasLinkOptions['onForward']
   readonly #features = Promise.withResolvers<readonly string[]>()
   readonly #control: Uint8Array[] = []
@@ -145,6 +154,7 @@ class Link implements CasLink {
     this.#log = deps.log
     this.#lastFrameAtMs = deps.clock.nowMs()
     this.#onOffer = options.onOffer
+    this.#onTreeOffer = options.onTreeOffer
     this.#onForward = options.onForward
     this.#swarms = options.swarms
     this.#mayRead = options.mayRead
@@ -179,6 +189,7 @@ class Link implements CasLink {
       FEATURE_ZSTD,
       ...(options.store?.pack === undefined ? [] : [FEATURE_BATCH]),
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
+      ...(options.onTreeOffer === undefined ? [] : [FEATURE_TREE_OFFERS]),
       ...(options.onForward === undefined ? [] : [FEATURE_PROXY_FETCH]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
       ...(options.listings === undefined ? [] : [FEATURE_LISTINGS]),
@@ -232,7 +243,10 @@ class Link implements CasLink {
     return this.#offer([{ digest, size: 0 }], options)
   }
 
-  async #offer(refs: BlobRef[], { from, signal }: OfferOptions): Promise<number | undefined> {
+  async #offer(
+    refs: BlobRef[],
+    { from, areTrees, signal }: OfferOptions,
+  ): Promise<number | undefined> {
     signal.throwIfAborted()
     if (this.#end !== undefined) throw this.#end
     const id = ++this.#lastOffer
@@ -241,7 +255,13 @@ class Link implements CasLink {
     })
     const onAbort = (): void => this.#offers.get(id)?.reject(signal.reason)
     signal.addEventListener('abort', onAbort, { once: true })
-    this.#send({ type: 'offer', id, refs, ...(from && { from: [...from] }) })
+    this.#send({
+      type: 'offer',
+      id,
+      refs,
+      ...(from && { from: [...from] }),
+      ...(areTrees && { areTrees }),
+    })
     const silence = new SourceError('stalled', `showed no life for ${LIFE_MS / 1000} s`)
     try {
       for (;;) {
@@ -422,7 +442,7 @@ class Link implements CasLink {
       .finally(() => this.#listsAnswered--)
   }
 
-  #takeOffer({ id, refs, from }: Extract<CasMessage, { type: 'offer' }>): void {
+  #takeOffer({ id, refs, from, areTrees }: Extract<CasMessage, { type: 'offer' }>): void {
     const reply = (ok: boolean, text: string, size?: number): void =>
       this.#send({
         type: 'offerReply',
@@ -431,14 +451,15 @@ class Link implements CasLink {
         message: text.slice(0, 2000),
         ...(size === undefined ? {} : { size }),
       })
-    if (this.#onOffer === undefined) return reply(false, 'offers are not taken here')
+    const onOffer = areTrees === true ? this.#onTreeOffer : this.#onOffer
+    if (onOffer === undefined) return reply(false, 'offers are not taken here')
     if (this.#offersTaken >= OFFERS_MAX)
       return reply(false, `${OFFERS_MAX} offers are being taken already`)
     this.#offersTaken++
     const { signal } = this.#ending
     const taking =
       (from && this.#onForward?.(refs, from, signal)) ??
-      this.#onOffer(refs, this.source, signal).then(() => undefined)
+      onOffer(refs, this.source, signal).then(() => undefined)
     taking
       .then(
         (size) => reply(true, '', size),

@@ -15,7 +15,6 @@ import { CONCURRENT_FETCHES_MAX, SMALL_BLOB_BYTES_MAX, type BlobSource } from '.
 import type { BlobStore } from './blob-store.ts'
 import { WeightedSemaphore } from './byte-window.ts'
 import { splitIntoBatches } from './fetch/batches.ts'
-import type { CompleteTreeCache } from './fetch/complete-trees.ts'
 import { allFrom, Download, type FetchedBytes } from './fetch/download.ts'
 import { downloadBatch } from './fetch/download-batch.ts'
 import { downloadChunks, type ChunkTarget } from './fetch/download-chunks.ts'
@@ -23,6 +22,7 @@ import { downloadWhole } from './fetch/download-whole.ts'
 import { SourcePlan, type LocateSources, type SourcePlanOptions } from './fetch/source-plan.ts'
 import { SourceHealth } from './fetch/source-health.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'
+import type { CompleteTrees } from './trees/complete-trees.ts'
 import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
 import { TreeWalk, type Directory, type FileWithPath } from './trees/tree-walk.ts'
@@ -79,8 +79,8 @@ interface FetcherDeps extends ChunkTarget {
   readonly log: Logger
   readonly random: Random
   readonly locate?: LocateSources
-  /** Cache of complete trees. The caller must invalidate it when blobs are removed. */
-  readonly complete?: CompleteTreeCache
+  /** The store's complete directories. Without them, each fetch walks its whole trees. */
+  readonly complete?: CompleteTrees
   /** Source statistics, if shared with other components. */
   readonly health?: SourceHealth
 }
@@ -286,7 +286,7 @@ class StoreFetcher implements Fetcher {
       await options.copyLocal?.(walk.placed(files), options.signal)
       await fetch(files, options)
     }
-    walk.finish()
+    await walk.finish()
     return { local: Math.max(0, walk.bytes - moved.peer - moved.mirror), ...moved }
   }
 

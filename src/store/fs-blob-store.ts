@@ -65,6 +65,7 @@ import type { BlobLeases } from './retention/leases.ts'
 import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
 import type { SpaceReservation } from './retention/space-meter.ts'
+import type { CompleteTrees } from './trees/complete-trees.ts'
 
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
@@ -86,6 +87,7 @@ export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly leases: BlobLeases
   readonly hot: BlobMemory
+  readonly completeTrees: CompleteTrees
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<SpaceReservation>
   /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
@@ -202,6 +204,9 @@ class FileStore implements FsBlobStore {
   }
   get leases(): BlobLeases {
     return this.#parts.leases
+  }
+  get completeTrees(): CompleteTrees {
+    return this.#parts.completeTrees
   }
   get recovered(): Promise<void> {
     return this.#parts.recovered
@@ -554,6 +559,7 @@ class FileStore implements FsBlobStore {
   }
   async oldestUseWallMs(): Promise<number | undefined> {
     const { clock, index, useClock } = this.#parts
+    await this.completeTrees.writeUses()
     for await (const [oldest] of index.oldestFirst(1))
       return oldest && clock.wallMs() - (useClock.nowMs() - oldest.usedAtMs)
     return undefined
@@ -572,6 +578,7 @@ class FileStore implements FsBlobStore {
   }
   async keptForOthers(countMax: number): Promise<RetainedEntry[]> {
     const found: (RetainedEntry & { readonly usedAtMs: number })[] = []
+    await this.completeTrees.writeUses()
     let seen = 0
     for (const { digest, kind } of this.#parts.leases.forOthers()) {
       if (++seen % LOOKUPS_PER_TURN === 0) await nextTurn()

@@ -6,7 +6,6 @@ import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
-import { CompleteTreeCache } from '../../src/store/fetch/complete-trees.ts'
 import type { FetchRelay, LocateSources } from '../../src/store/fetch/source-plan.ts'
 import { openFetcher, type Fetcher } from '../../src/store/fetcher.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
@@ -613,30 +612,4 @@ test('fetcher: gives up on a tree that the store keeps losing', async () => {
     { code: 'MESH0503', message: /the store lost it each time/ },
   )
   assert.equal(source.asked.length, 4)
-})
-
-test('fetcher: a complete directory of 50 files is not checked again until blobs are evicted', async (t) => {
-  const store = openMemoryBlobStore()
-  const clock = systemClock()
-  const complete = new CompleteTreeCache(clock)
-  const fetcher = openFetcher({ store, clock, log, random, complete })
-  const dirOf = async (tree: TreeEntry[]): Promise<Entry> => ({
-    kind: 'dir',
-    ...(await store.put(encodeTree(tree))),
-  })
-  const refs = await Promise.all(
-    Array.from({ length: 50 }, (_, at) => store.put(text(`file ${at}`))),
-  )
-  const tools = await dirOf(
-    refs.map((ref, at) => ({ name: `f${at}`, entry: { kind: 'file', ...ref, executable: false } })),
-  )
-  const fetchAs = async (name: string) =>
-    fetcher.fetchTrees([await dirOf([{ name, entry: tools }])], { signal: never })
-  const first = await fetchAs('a')
-  const missing = t.mock.method(store, 'missing')
-  assert.deepEqual(await fetchAs('b'), first)
-  assert.equal(missing.mock.calls.flatMap((call) => call.arguments[0]).length, 1)
-  await store.delete(sha256(text('file 7')))
-  complete.forget()
-  await assert.rejects(fetchAs('a'), { code: 'MESH0501' })
 })

@@ -15,7 +15,6 @@ import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FetchedBytes } from '../../store/fetch/download.ts'
 import type { FetchRelay } from '../../store/fetch/source-plan.ts'
 import { hedgedQuery } from '../../store/fetch/hedge.ts'
-import { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
 import {
   SOURCE_LACKS_BLOB,
@@ -37,7 +36,6 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work/work-messages.ts'
@@ -46,6 +44,7 @@ import { noRouteError, type ChannelKind } from './peer-routes.ts'
 import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ByteCountingStore } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
+import { offerEntries } from './offer-entries.ts'
 import { createUploadHandlers } from './offer-handlers.ts'
 import { readGrowingBlob, type GrowingBlob } from '../../store/partial/growing-blob.ts'
 
@@ -86,6 +85,7 @@ export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly random: Random
   readonly store: BlobStore
   readonly leases: Pick<FsBlobStore['leases'], 'use'>
+  readonly completeTrees: FsBlobStore['completeTrees']
   readonly index: HolderIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
   readonly parts?: ChunkTransferDeps | undefined
@@ -106,7 +106,6 @@ export class BlobTransfers implements AsyncDisposable {
   readonly served: ByteCountingStore
   readonly listings: ListingSender
   readonly fetcher: Fetcher
-  readonly completeTrees: CompleteTreeCache
   readonly index: BlobIndexClient
   readonly #deps: BlobTransfersDeps
   readonly #peers: PeerSources
@@ -152,10 +151,9 @@ export class BlobTransfers implements AsyncDisposable {
         server: this.#swarms,
         find: (record) => deps.peers.find(record),
       })
-    this.completeTrees = new CompleteTreeCache(deps.clock)
     this.fetcher = openFetcher(
       {
-        complete: this.completeTrees,
+        complete: deps.completeTrees,
         swarms: this.#swarms,
         reserve: deps.parts?.reserve,
         health: this.health,
@@ -629,10 +627,9 @@ export class BlobTransfers implements AsyncDisposable {
 
   /** Uploads trees to a store node, skipping the blobs that it already has. */
   async push(entries: readonly Entry[], to: PeerRecord, signal: AbortSignal): Promise<number> {
-    const refs = await listReachableBlobs(this.#deps.store, entries)
     const link = await this.#peers.linkTo(to, signal)
     const before = this.served.bytes
-    await link.offer(refs, { signal })
+    await offerEntries(this.#deps.store, link, entries, signal)
     return this.served.bytes - before
   }
 

@@ -1,5 +1,4 @@
 /** Propagates changes in the blob store to the chunk index, the blob index and the action cache. */
-import type { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { type Announcer } from '../../gossip/announcer.ts'
@@ -18,7 +17,6 @@ export interface StoreWatcherDeps {
   readonly store: FsBlobStore
   readonly chunks: Pick<ChunkIndex, 'add' | 'keep'>
   readonly announcer: Announcer
-  readonly completeTrees: Pick<CompleteTreeCache, 'forget'>
   /** Called when builds may have used damaged inputs. */
   readonly takeBack: (doubt: Invalidation) => Promise<void>
 }
@@ -38,7 +36,6 @@ export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
   )
   stack.use(
     store.onGone(async ({ digests, doubt }) => {
-      deps.completeTrees.forget()
       announcer.forget(digests)
       if (doubt !== undefined) await takeBack(doubt)
     }),

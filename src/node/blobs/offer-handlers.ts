@@ -9,7 +9,7 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
-  readonly fetcher: Pick<Fetcher, 'fetchAll'>
+  readonly fetcher: Pick<Fetcher, 'fetchAll' | 'fetchTrees'>
   readonly swarms: Pick<Swarms, 'onEntered'> | undefined
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
   readonly sizeAt: (
@@ -26,7 +26,7 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
 
 export function createUploadHandlers(
   deps: Deps,
-): Pick<CasLinkOptions, 'onOffer' | 'onForward' | 'encodedListOf'> {
+): Pick<CasLinkOptions, 'onOffer' | 'onTreeOffer' | 'onForward' | 'encodedListOf'> {
   const { fetcher, swarms } = deps
   // Chunk lists of running downloads, bounded by the fetcher. They are unverified, so they are not served to other
   // peers, which would blame this node for a wrong list.
@@ -41,6 +41,14 @@ export function createUploadHandlers(
       if (refs[0] === undefined) return
       const lease = held.move()
       void deps.announce(refs[0]).finally(() => lease.dispose())
+    },
+    async onTreeOffer(refs, source, signal) {
+      const entries = refs.map((ref) => ({ ...ref, kind: 'dir' as const }))
+      using held = new DisposableStack()
+      held.use(deps.leases.use(entries))
+      await fetcher.fetchTrees(entries, { hints: [source], signal })
+      const lease = held.move()
+      void Promise.allSettled(refs.map((ref) => deps.announce(ref))).then(() => lease.dispose())
     },
     async onForward(refs, from, signal) {
       const only = refs.length === 1 ? refs[0] : undefined

@@ -74,6 +74,7 @@ export async function openBlobServices(
         log,
         store: offers.over(store),
         leases: store.leases,
+        completeTrees: store.completeTrees,
         host,
         index,
         peers,

@@ -21,7 +21,7 @@ export interface WantedCopy {
 
 type Store = Pick<
   FsBlobStore,
-  'missing' | 'verify' | 'isListed' | 'peek' | 'space' | 'oldestUseWallMs'
+  'missing' | 'verify' | 'isListed' | 'peek' | 'space' | 'oldestUseWallMs' | 'completeTrees'
 >
 
 export class LackingCopies {
@@ -43,11 +43,15 @@ export class LackingCopies {
     const store = this.#store
     const entries = copies.map(({ entry }) => entry)
     if (kind === 'new')
-      return this.#incomplete(entries, async (refs) => {
-        // Another node has just used these blobs, and `missing` counts as a use here.
-        await store.missing(refs)
-        return findUnconfirmed(refs, [storeHolder(store)])
-      })
+      return this.#incomplete(
+        entries,
+        async (refs) => {
+          // Another node has just used these blobs, and `missing` counts as a use here.
+          await store.missing(refs)
+          return findUnconfirmed(refs, [storeHolder(store)])
+        },
+        { isUse: true },
+      )
     const unlisted = async (refs: readonly BlobRef[]): Promise<BlobRef[]> =>
       refs.filter(({ digest }) => !store.isListed(digest))
     const lacking = new Set(await this.#incomplete(entries, unlisted))
@@ -68,9 +72,14 @@ export class LackingCopies {
   }
 
   /** Returns the entries that contain a blob which `missing` selects. */
-  #incomplete(entries: readonly BlobEntry[], missing: Store['missing']): Promise<BlobEntry[]> {
+  #incomplete(
+    entries: readonly BlobEntry[],
+    missing: Store['missing'],
+    { isUse = false } = {},
+  ): Promise<BlobEntry[]> {
     const read: Store['peek'] = async (digest, bytesMax) =>
       this.#store.isListed(digest) ? this.#store.peek(digest, bytesMax) : EMPTY_LISTING
-    return findIncompleteEntries({ missing, read }, entries)
+    const { completeTrees } = this.#store
+    return findIncompleteEntries({ missing, read, completeTrees }, entries, { isUse })
   }
 }

@@ -15,6 +15,7 @@ import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import { Listeners } from '../retention/listeners.ts'
 import { USED_RESOLUTION_MS, type UseClock } from '../retention/use-clock.ts'
+import type { CompleteTrees } from '../trees/complete-trees.ts'
 import type { BlobSyncScheduler } from './checkpoints.ts'
 import { copyWithMode } from './copy-file.ts'
 import type { ExecutableCopies } from './executables.ts'
@@ -41,6 +42,7 @@ export interface BlobFilesDeps {
   readonly executables: ExecutableCopies
   readonly trash: Trash
   readonly useClock: UseClock
+  readonly completeTrees: CompleteTrees
 }
 
 export class BlobFiles {
@@ -137,6 +139,7 @@ export class BlobFiles {
     doubt?: BlobRemoval['doubt'],
   ): Promise<void> {
     const { index, log } = this.#deps
+    this.#deps.completeTrees.forget(digests)
     const removed = new Map<Digest, BlobRecord>()
     for (const digest of digests) {
       const record = index.find(digest)
@@ -184,6 +187,8 @@ export class BlobFiles {
    * bytes may have been used.
    */
   async dropDamaged(digest: Digest, what: string, { isReadable = false } = {}): Promise<void> {
+    // The period of doubt must include the uses of its directories.
+    this.#deps.completeTrees.forget([digest])
     const record = this.#deps.index.find(digest)
     if (record === undefined) return
     this.#deps.log.warn({ digest, reason: what }, 'blob was damaged and is dropped')

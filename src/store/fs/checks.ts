@@ -45,7 +45,7 @@ export class BlobVerifier {
     this.#openedAtMs = deps.useTimeMs()
   }
 
-  isBelieved({ checkedAtMs }: BlobRecord): boolean {
+  isBelieved({ checkedAtMs }: Pick<BlobRecord, 'checkedAtMs'>): boolean {
     return checkedAtMs >= this.#openedAtMs && this.#deps.useTimeMs() - checkedAtMs < BELIEVED_MS
   }
 

@@ -9,6 +9,7 @@ import { BackgroundTasks } from '../../base/background-tasks.ts'
 import { systemRandom } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../files/threads/file-workers.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { openBlobIndex, type BlobIndex } from '../blob-index.ts'
 import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { BlobGarbageCollector } from '../retention/collector.ts'
@@ -22,6 +23,7 @@ import { SpaceMeter } from '../retention/space-meter.ts'
 import type { SpaceLimits } from '../retention/space-plan.ts'
 import { UseMarker } from '../retention/use-marker.ts'
 import { UseClock } from '../retention/use-clock.ts'
+import { CompleteTrees } from '../trees/complete-trees.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { BlobFiles } from './blob-files.ts'
 import { BlobSyncScheduler } from './checkpoints.ts'
@@ -73,6 +75,7 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly pins: Pins
   readonly leases: BlobLeases
   readonly useClock: UseClock
+  readonly completeTrees: CompleteTrees
   readonly collector: BlobGarbageCollector
   readonly meter: SpaceMeter
   readonly spaceManager: SpaceManager
@@ -138,23 +141,18 @@ async function assemble(
     { stats: made ?? { count: 0, bytes: 0 } },
   )
   const syncScheduler = new BlobSyncScheduler({ clock, layout, index }, checkpoint)
-  const files = new BlobFiles({ log, layout, index, syncScheduler, executables, trash, useClock })
+  const completeTrees: CompleteTrees = new CompleteTrees({
+    ...{ index, useClock },
+    isBelieved: (blob) => verifier.isBelieved(blob),
+  })
+  const base = { layout, index, syncScheduler, executables, trash, useClock, completeTrees }
+  const files = new BlobFiles({ ...base, log })
   const workers = deps.workers ?? inlineFileWorkers()
   const verifier = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
   const unverified = new UnverifiedBlobs({ index, verifier, syncScheduler }, await index.unsynced())
-  const core = {
-    layout,
-    index,
-    files,
-    syncScheduler,
-    executables,
-    trash,
-    verifier,
-    unverified,
-    useClock,
-  }
+  const core = { ...base, files, verifier, unverified }
   const retention = await openRetention(deps, options, core)
-  const useMarker = new UseMarker({ files, tasks, useClock })
+  const useMarker = new UseMarker({ files, tasks, useClock, completeTrees })
   retention.spaceManager.preparation.add(() => useMarker.flush())
   const scrubber = openScrubber(deps, options, core)
 
@@ -195,24 +193,36 @@ async function assemble(
 
 type Core = Pick<
   BlobStoreComponents,
-  'layout' | 'index' | 'files' | 'executables' | 'trash' | 'verifier' | 'unverified' | 'useClock'
+  | 'layout'
+  | 'index'
+  | 'files'
+  | 'executables'
+  | 'trash'
+  | 'verifier'
+  | 'unverified'
+  | 'useClock'
+  | 'completeTrees'
 >
 
 async function openRetention(
   { clock, log, tasks, measureDisk }: PartDeps,
   { quotaBytes, isQuotaDeferred, floorBytes, floorShare, recentMs }: StoreOptions,
-  { layout, index, files, executables, trash, useClock }: Core,
+  { layout, index, files, executables, trash, useClock, completeTrees }: Core,
 ): Promise<
   Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'collector' | 'spaceManager'>
 > {
   const pins = new Pins({ log, onAdded: (entry) => needs.added(entry) }, { directory: layout.pins })
   const leases = new BlobLeases({ clock, onAdded: (entry) => needs.added(entry) })
+  const bytesOf = (digest: Digest): number | undefined => files.bytesOf(digest)
   const needs = new NeededBlobs({
     pins,
     leases,
     useTimeMs: useClock.nowMs,
     read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
-    bytesOf: (digest) => files.bytesOf(digest),
+    bytesOf,
+    completeTrees,
+    // An executable copy doubles the size of a blob, and each change of the copies replaces their statistics.
+    contentsOf: (digest) => completeTrees.contentsOf(digest, bytesOf, executables.stats()),
   })
   files.gone.add(({ reason }) => (reason === 'damaged' ? needs.forgetPins() : undefined))
   const collector = new BlobGarbageCollector({ log, index, files, needs, useClock }, recentMs)

@@ -3,6 +3,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
+import type { DirectoryContents } from '../trees/complete-trees.ts'
 import type { RetainedRef } from './retained-entry.ts'
 
 const MARKS_PER_TURN = 500
@@ -64,31 +65,47 @@ const fingerprintOf = (digest: Digest): bigint => BigInt(`0x${digest.slice(0, 16
 /** Reads a stored blob without updating its last use. */
 export type ReadListing = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
 
+interface GcTreeMarkerDeps {
+  readonly read: ReadListing
+  /** Is asked before a blob is marked, with its size on disk if that is known. A directory that it refuses is not entered. */
+  readonly admit?: (digest: Digest, bytes?: number) => boolean
+  /** Returns the contents of a complete directory, whose listing is then not read. */
+  readonly contentsOf?: (digest: Digest) => DirectoryContents | undefined
+}
+
 /** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
 export class GcTreeMarker {
   readonly marks = new GcMarkSet()
   /** Whether a listing was missing or invalid, so that its contents are not marked. */
   hasUnreadTrees = false
   readonly #walked = new GcMarkSet()
-  readonly #read: ReadListing
-  readonly #admit: (digest: Digest) => boolean
+  readonly #deps: GcTreeMarkerDeps
   #seenCount = 0
 
-  /** `admit` is asked before a blob is marked. A directory that it refuses is not entered. */
-  constructor(deps: { readonly read: ReadListing; readonly admit?: (digest: Digest) => boolean }) {
-    this.#read = deps.read
-    this.#admit = deps.admit ?? (() => true)
+  constructor(deps: GcTreeMarkerDeps) {
+    this.#deps = deps
   }
 
   /** Marks an entry recursively. A missing or invalid directory is marked but not entered. */
   async mark(root: RetainedRef): Promise<void> {
-    const waiting = [root]
+    const { admit, contentsOf } = this.#deps
+    const waiting: (RetainedRef & { readonly bytes?: number | undefined })[] = [root]
     for (let next = waiting.pop(); next !== undefined; next = waiting.pop()) {
       const { digest, kind } = next
       if (++this.#seenCount % MARKS_PER_TURN === 0) await nextTurn()
-      if (!this.marks.has(digest) && !this.#admit(digest)) continue
+      if (kind === 'dir' && this.#walked.has(digest)) continue
+      const known = kind === 'dir' ? contentsOf?.(digest) : undefined
+      if (!this.marks.has(digest) && admit?.(digest, known?.bytes[0] ?? next.bytes) === false)
+        continue
       this.marks.add(digest)
-      if (kind === 'file' || !this.#walked.add(digest)) continue
+      if (kind === 'file') continue
+      this.#walked.add(digest)
+      if (known !== undefined) {
+        for (const [at, blob] of known.blobs.entries())
+          waiting.push({ digest: blob, kind: 'file', bytes: known.bytes[at] })
+        for (const below of known.subdirectories) waiting.push({ digest: below, kind: 'dir' })
+        continue
+      }
       const tree = await this.#readTree(digest)
       this.hasUnreadTrees ||= tree === undefined
       for (const { entry } of tree ?? []) if (entry.kind !== 'symlink') waiting.push(entry)
@@ -96,7 +113,7 @@ export class GcTreeMarker {
   }
 
   async #readTree(digest: Digest): Promise<Tree | undefined> {
-    const bytes = await this.#read(digest, OBJECT_BYTES_MAX)
+    const bytes = await this.#deps.read(digest, OBJECT_BYTES_MAX)
     try {
       return bytes && decodeTree(bytes)
     } catch {

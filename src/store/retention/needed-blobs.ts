@@ -1,6 +1,7 @@
 /** Finds and counts the blobs that pins and leases protect. The cost depends on those, and not on the size of the store. */
 import type { Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
+import type { CompleteTrees, DirectoryContents } from '../trees/complete-trees.ts'
 import type { BlobLeases } from './leases.ts'
 import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins, StoredPin } from './pins.ts'
@@ -13,6 +14,8 @@ interface NeededBlobsDeps {
   readonly useTimeMs: () => number
   /** Returns the size of a blob and its executable copy; undefined if it is not stored. */
   readonly bytesOf: (digest: Digest) => number | undefined
+  readonly contentsOf: (digest: Digest) => DirectoryContents | undefined
+  readonly completeTrees: Pick<CompleteTrees, 'writeUses' | 'hasDeferredUses'>
 }
 
 /** The protected blobs during one removal. A blob stays protected until it ends. */
@@ -20,7 +23,7 @@ export interface BlobMarks extends Disposable {
   /** When the marking began, on the clock of last uses. */
   readonly atMs: number
   classOf(digest: Digest): 'pinned' | 'leased' | undefined
-  /** Whether pins or leases were added since `update`. No blob may be removed while this is true. */
+  /** Whether pins, leases or uses of trees were added since `update`. No blob may be removed while this is true. */
   readonly isOutdated: boolean
   update(): Promise<void>
   /** Protects the blobs of optional leases too, newest first, up to this size. */
@@ -34,13 +37,13 @@ class CountingMarker {
   hasMissingBlobs = false
 
   constructor(
-    { read, bytesOf }: NeededBlobsDeps,
+    { read, bytesOf, contentsOf }: NeededBlobsDeps,
     stronger: readonly CountingMarker[],
     bytesMax = Infinity,
   ) {
-    const admit = (digest: Digest): boolean => {
+    const admit = (digest: Digest, knownBytes?: number): boolean => {
       if (stronger.some((other) => other.has(digest))) return true
-      const bytes = bytesOf(digest)
+      const bytes = knownBytes ?? bytesOf(digest)
       if (bytes === undefined) this.hasMissingBlobs = true
       else if (this.totals.bytes + bytes > bytesMax) return false
       else {
@@ -49,7 +52,7 @@ class CountingMarker {
       }
       return true
     }
-    this.marker = new GcTreeMarker({ read, admit })
+    this.marker = new GcTreeMarker({ read, admit, contentsOf })
   }
 
   has(digest: Digest): boolean {
@@ -91,6 +94,7 @@ export class NeededBlobs {
   /** The marks of the previous call must have been disposed. */
   async mark(signal: AbortSignal): Promise<BlobMarks> {
     const deps = this.#deps
+    await deps.completeTrees.writeUses()
     const atMs = deps.useTimeMs()
     const added: RetainedRef[] = []
     this.#added = added
@@ -112,9 +116,12 @@ export class NeededBlobs {
         return leased.has(digest) || optional?.has(digest) === true ? 'leased' : undefined
       },
       get isOutdated() {
-        return added.length > 0
+        return added.length > 0 || deps.completeTrees.hasDeferredUses
       },
-      update: async () => void (await leased.markAll(added.splice(0), signal)),
+      async update() {
+        await leased.markAll(added.splice(0), signal)
+        await deps.completeTrees.writeUses()
+      },
       async addOptional(bytesMax) {
         optional = new CountingMarker(deps, [pinned, leased], bytesMax)
         await optional.markAll(deps.leases.optionalEntries(), signal)

@@ -1,8 +1,12 @@
-/** Marks files and whole trees as used without reading the files, for cache hits whose outputs nobody downloads. */
+/**
+ * Marks files and whole trees as used without reading the files, for cache hits whose outputs nobody downloads. Also writes
+ * the uses of complete trees from time to time, and at the end.
+ */
 import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobFiles } from '../fs/blob-files.ts'
+import type { CompleteTrees } from '../trees/complete-trees.ts'
 import type { UseClock } from './use-clock.ts'
 import { GcTreeMarker } from './marks.ts'
 import type { RetainedRef } from './retained-entry.ts'
@@ -12,11 +16,14 @@ const WAITING_USES_MAX = 100_000
 const WALKED_TREES_MAX = 10_000
 /** Hits come in bursts, and their trees share directories. */
 const GATHER_MS = 1_000
+/** A crash loses the uses of complete trees within this time. */
+const TREE_USES_MS = 5 * 60_000
 
 interface UseMarkerDeps {
   readonly files: BlobFiles
   readonly tasks: BackgroundTasks
   readonly useClock: UseClock
+  readonly completeTrees: CompleteTrees
 }
 
 export class UseMarker implements AsyncDisposable {
@@ -25,11 +32,17 @@ export class UseMarker implements AsyncDisposable {
   /** When each tree was last walked. The last use of its listing does not tell, since a client may read only that. */
   readonly #walkedAtMs = new BoundedMap<Digest, number>(WALKED_TREES_MAX)
   readonly #task: BackgroundTask
+  readonly #treeUses: BackgroundTask
   #isScheduled = false
 
   constructor(deps: UseMarkerDeps) {
     this.#deps = deps
     this.#task = deps.tasks.start('blob-use', (signal) => this.#run(signal), { afterMs: Infinity })
+    const writeTreeUses = async (): Promise<number> => {
+      await deps.completeTrees.writeUses()
+      return TREE_USES_MS
+    }
+    this.#treeUses = deps.tasks.start('tree-use', writeTreeUses, { afterMs: TREE_USES_MS })
   }
 
   add(entries: readonly RetainedRef[]): void {
@@ -45,10 +58,11 @@ export class UseMarker implements AsyncDisposable {
 
   /** Marks the waiting entries now. */
   async flush(signal?: AbortSignal): Promise<void> {
-    const { files, useClock } = this.#deps
+    const { files, useClock, completeTrees } = this.#deps
     const marker = new GcTreeMarker({
       read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
       admit(digest) {
+        if (completeTrees.use(digest) !== undefined) return false
         const record = signal?.aborted === true ? undefined : files.find(digest)
         if (record !== undefined) files.use(digest, record)
         return record !== undefined
@@ -65,5 +79,8 @@ export class UseMarker implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#task[Symbol.asyncDispose]()
+    await this.#treeUses[Symbol.asyncDispose]()
+    // A store whose index cannot be written must still close.
+    await this.#deps.completeTrees.writeUses().catch(() => undefined)
   }
 }

@@ -2,11 +2,12 @@
 import { MeshError } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/core/tree.ts'
+import type { CompleteTrees } from './complete-trees.ts'
 import {
   LARGE_TREE_BLOBS_MIN,
-  type CompleteTreeCache,
-  type WalkedDirectory,
-} from '../fetch/complete-trees.ts'
+  WalkedDirectories,
+  type DirectoryPlace,
+} from './walked-directories.ts'
 
 /** Maximum number of blobs in one tree fetch. */
 const TREE_BLOBS_MAX = 500_000
@@ -17,7 +18,7 @@ interface Place {
   readonly name: string
   readonly parent: Directory | undefined
 }
-export interface Directory extends Place, WalkedDirectory {
+export interface Directory extends Place, DirectoryPlace {
   readonly parent: Directory | undefined
   readonly depth: number
 }
@@ -34,20 +35,20 @@ const pathOf = ({ parent, name }: Place): string =>
 export class TreeWalk {
   /** Total size of the blobs found so far. */
   bytes = 0
-  readonly #complete: CompleteTreeCache | undefined
-  readonly #version: number
+  readonly #complete: CompleteTrees | undefined
+  readonly #recentFiles: ReadonlySet<Digest> | undefined
   // Directories seen so far; separate from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
   readonly #files = new Map<Digest, Place>()
   /** The files that are known to be in the store. */
   readonly #stored = new Set<Digest>()
-  readonly #entered: Directory[] = []
+  readonly #entered = new WalkedDirectories()
   readonly #found: Directory[] = []
   #hasLargePart = false
 
-  constructor(entries: readonly Entry[], complete: CompleteTreeCache | undefined) {
+  constructor(entries: readonly Entry[], complete: CompleteTrees | undefined) {
     this.#complete = complete
-    this.#version = complete?.version ?? 0
+    this.#recentFiles = complete?.recentFiles
     for (const entry of entries) this.#meet(entry, '', undefined)
   }
 
@@ -78,24 +79,20 @@ export class TreeWalk {
 
   /** Adds a directory's entries. Throws MESH0210 if the tree is too deep, and MESH0211 if it is too large. */
   enter(directory: Directory, listing: Tree): void {
-    this.#entered.push(directory)
+    this.#entered.add(directory, listing)
     for (const { name, entry } of listing) this.#meet(entry, name, directory)
   }
 
   /** Records that all blobs are in the store. */
-  finish(): void {
-    this.#complete?.add(this.#entered, {
-      files: this.files,
-      blobCount: this.#blobCount,
-      version: this.#version,
-    })
+  async finish(): Promise<void> {
+    await this.#complete?.learn(this.#entered, { isUse: true })
   }
 
   #meet(entry: Entry, name: string, parent: Directory | undefined): void {
     if (entry.kind === 'symlink') return
     const { kind, digest, size } = entry
     const isStored =
-      kind === 'file' && parent !== undefined && this.#complete?.hasFile(digest) === true
+      kind === 'file' && parent !== undefined && this.#recentFiles?.has(digest) === true
     if ((kind === 'dir' ? this.#directories : this.#files).has(digest)) return
     if (isStored && this.#stored.has(digest)) return
     if (this.#blobCount >= TREE_BLOBS_MAX)
@@ -104,10 +101,11 @@ export class TreeWalk {
     if (depth > TREE_DEPTH_MAX)
       throw new MeshError('MESH0210', `a tree is deeper than ${TREE_DEPTH_MAX} directories`)
     const place = { ref: { digest, size }, name, parent }
-    const knownBytes = kind === 'dir' ? this.#complete?.bytesOf(digest) : undefined
+    const known = kind === 'dir' ? this.#complete?.use(digest) : undefined
+    const knownBytes = known?.bytes
+    this.#entered.hasSkipped ||= isStored || known !== undefined
     this.bytes += knownBytes ?? size
-    this.#hasLargePart ||=
-      knownBytes !== undefined && this.#complete?.isOfLargeTree(digest) === true
+    this.#hasLargePart ||= known?.isOfLargeTree === true
     if (kind === 'dir') this.#directories.add(digest)
     else if (isStored) this.#stored.add(digest)
     else this.#files.set(digest, place)

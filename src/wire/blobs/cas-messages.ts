@@ -36,6 +36,8 @@ export const FEATURE_ZSTD = 'zstd'
 export const FEATURE_BULK = 'bulk'
 /** Feature flag: the peer sends all directory listings of a tree on request. */
 export const FEATURE_LISTINGS = 'listings'
+/** Feature flag: the peer takes offers of whole trees. */
+export const FEATURE_TREE_OFFERS = 'tree-offers'
 /** Feature flag: the peer answers `batch`. */
 export const FEATURE_BATCH = 'batch'
 
@@ -94,6 +96,8 @@ const MESSAGES = {
   offer: z.object({
     id: RequestNumber,
     refs: z.array(BlobRefWire).min(1).max(OFFER_ITEMS_MAX),
+    /** The blobs are directories, to be pulled with their contents. Requires FEATURE_TREE_OFFERS. */
+    areTrees: z.boolean().optional(),
     /** Nodes to fetch from on the sender's behalf. For one large blob, the receiver replies once it has joined the swarm. */
     from: z.array(PeerRecord).max(PROXY_FETCH_SOURCES_MAX).optional(),
   }),

@@ -25,11 +25,7 @@ test('follow-store: a start announces large blobs by their last use, without a s
   const list = t.mock.method(store, 'list')
   using _ = watchStoreChanges({
     ...{ clock, store, announcer, tasks: new BackgroundTasks({ clock, random, log }) },
-    ...{
-      chunks: { add() {}, async keep() {} },
-      completeTrees: { forget() {} },
-      takeBack: () => assert.fail(),
-    },
+    ...{ chunks: { add() {}, async keep() {} }, takeBack: () => assert.fail() },
   })
   assert.deepEqual(await announced.promise, refs.slice(1))
   assert.equal(list.mock.callCount(), 0)

@@ -10,7 +10,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 test('forwarding: an upload that has begun gives the size, while the holder does not answer', async (t) => {
   const digest = sha256('large')
   const { onForward } = createUploadHandlers({
-    fetcher: { fetchAll: () => assert.fail() },
+    fetcher: { fetchAll: () => assert.fail(), fetchTrees: () => assert.fail() },
     swarms: {
       onEntered(entered, callback) {
         queueMicrotask(() => callback({ digest: entered, size: 40_000_000, chunks: [] }))
@@ -30,7 +30,7 @@ test('uploads: a blob that a peer has handed over stays leased until the index k
   const leases = new BlobLeases({ clock: systemClock(), onAdded: () => undefined })
   const known = Promise.withResolvers<void>()
   const { onOffer } = createUploadHandlers({
-    fetcher: { fetchAll: t.mock.fn() },
+    fetcher: { fetchAll: t.mock.fn(), fetchTrees: () => assert.fail() },
     swarms: undefined,
     leases,
     sourcesOf: () => [],

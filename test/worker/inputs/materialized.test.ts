@@ -23,20 +23,18 @@ import { buildUserIds } from '../../../src/worker/sandbox/sandbox-layout.ts'
 import { hashingSink, ingest } from '../../../src/files/ingest.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { ByteCountingStore } from '../../../src/node/blobs/read-meter.ts'
-import type { BlobStore } from '../../../src/store/blob-store.ts'
-import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type Tree } from '../../../src/wire/core/tree.ts'
 import { Dice } from '../../sim/dice.ts'
 import { never, random, temporaryDirectory } from '../../store/support.ts'
-import { CompleteTreeCache } from '../../../src/store/fetch/complete-trees.ts'
 import { openFetcher } from '../../../src/store/fetcher.ts'
 
 const log = pino({ level: 'silent' })
 
 interface World extends AsyncDisposable {
   readonly path: string
-  readonly store: BlobStore
+  readonly store: FsBlobStore
   readonly trees: MaterializedTrees
 }
 
@@ -391,8 +389,7 @@ for (const headerCount of [150, 1_500])
     await using world = await setUp()
     const { store } = world
     const clock = systemClock()
-    const complete = new CompleteTreeCache(clock)
-    const fetcher = openFetcher({ store, clock, log, random, complete })
+    const fetcher = openFetcher({ store, clock, log, random, complete: store.completeTrees })
     await using trees = await openMaterializedTrees(
       { clock, store, log, listings: fetcher.listings },
       { directory: join(world.path, 'layers') },
@@ -429,6 +426,5 @@ for (const headerCount of [150, 1_500])
       { lookups: 3, listingsRead: 2, filesLinked: 1 },
     )
     await store.delete(sha256('7.h'))
-    complete.forget()
     await assert.rejects(runWith('3rd.h'), { code: 'MESH0501' })
   })
