@@ -53,6 +53,7 @@ import { OutputReplication } from './plan/copies.ts'
 import { VerificationBuilds } from './plan/verification-builds.ts'
 import { CpuHolders } from './plan/holders.ts'
 import { DelayScheduling } from './plan/delay-scheduling.ts'
+import { InputPrefetch } from './plan/input-prefetch.ts'
 import { Matcher } from './plan/matcher.ts'
 import { Placement } from './plan/placement.ts'
 import { Reservations } from './plan/reservations.ts'
@@ -322,7 +323,9 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   })
   const reservations = new Reservations(context, { queues, scores, placementIndex, forecast })
   const delayScheduling = new DelayScheduling(context, { placementIndex, forecast })
+  const prefetch = new InputPrefetch(context, { queues, providersOf: options.providersOf })
   const placement = new Placement(context, {
+    prefetch,
     reservations,
     queues,
     reach,
@@ -502,6 +505,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     reconciler,
     reservations,
     delayScheduling,
+    prefetch,
     placement,
     matcher,
     stragglers,

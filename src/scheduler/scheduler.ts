@@ -242,6 +242,7 @@ export class Scheduler {
     parts.audits.plan()
     parts.allotments.plan()
     parts.outputReplication.plan()
+    parts.prefetch.plan()
     reconciler.settle()
     // With a single user no scores are computed, so apply pending CPU charges here or they would accumulate.
     parts.shares.catchUp()
@@ -275,6 +276,8 @@ export class Scheduler {
         if (request !== undefined) this.#parts.slotSupply.recallAll(request)
         return
       }
+      case 'uploaded':
+        return this.#parts.prefetch.uploaded(event)
       case 'detachable':
         submissions.detachable(event.request)
         return

@@ -184,6 +184,9 @@ async function callRequests(client: CheckingClient): Promise<void> {
   }
   const [built, failed, waiting] = ['r-22222222', 'r-33333333', 'r-44444444']
   await client.call('GET /api/timeline')
+  await client.call('POST /api/uploaded-inputs', {
+    body: { request: built, tree: { digest: '0'.repeat(64), size: 1 } },
+  })
   const builtJob = await submit(built, submissionOf('echo built | tee "$out"'))
   const failedJob = await submit(failed, submissionOf('echo failed; exit 1'))
   const waitingJob = await submit(waiting, submissionOf('true', ['absent']))

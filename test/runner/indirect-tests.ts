@@ -24,6 +24,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
   'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,session-objects.ts,lacking-copies.ts}':
     ['e2e/eviction', 'e2e/soak/soak'],
+  'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,store-graph}.ts': [
+    'e2e/prefetch',
+  ],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [

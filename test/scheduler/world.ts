@@ -25,6 +25,7 @@ import {
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import type {
   OutputCopy,
+  Prefetch,
   DesiredNodeState,
   Effect,
   Event,
@@ -63,6 +64,7 @@ export class World {
   isAnswering = true
   /** Copies in progress. */
   readonly copies: OutputCopy[] = []
+  readonly prefetches: Prefetch[] = []
   /** If false, queries to blob holders stay pending. */
   isChecking = true
   /** Peers that confirm having each blob when queried. */
@@ -103,6 +105,7 @@ export class World {
         ])
       if (effect.type === 'lookup') this.#lookups.push(effect)
       if (effect.type === 'copy') this.copies.push(effect.copy)
+      if (effect.type === 'prefetch') this.prefetches.push(effect)
       if (effect.type === 'unrecorded') this.unrecorded.push(effect)
       if (effect.type === 'check') this.#checks.push(effect)
     }

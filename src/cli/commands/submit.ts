@@ -29,6 +29,8 @@ import { isQuiet, openProgress } from '../progress/progress.ts'
 import { submitGraph, warnIfNoResponse } from '../../client/submit/submission.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { buildLimitsOf } from '../../nix/build-limits.ts'
+import { randomId } from '../../base/random.ts'
+import { EarlyUpload } from '../../client/upload/early-upload.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
@@ -66,9 +68,9 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const progress = isDry ? undefined : openProgress(context, args.text('progress'))
   const onNotice = (text: string): void => progress?.notice(text)
   for (const hint of source.hints.slice(0, HINTS_MAX)) onNotice(hint)
-  const read = async (): Promise<Read> => {
+  const read = async (early?: EarlyUpload): Promise<Read> => {
     const upload = new Upload({ outputs: directory })
-    const graph = await source.graph(client, upload)
+    const graph = await source.graph(client, upload, early)
     const submission = {
       graph: withRun(graph, {
         ...limits,
@@ -88,11 +90,10 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
   const following = { client, context, progress }
-  const accepted = await retryIfInputsChange(async () => {
-    const { upload, submission } = await read()
-    for (const text of upload.leftOut) onNotice(text)
-    return submitGraph({ client, context, upload }, submission, onNotice)
-  }, onNotice)
+  const accepted = await retryIfInputsChange(
+    () => readAndSubmit({ client, context }, read, onNotice),
+    onNotice,
+  )
   const isSilent = args.flag('detach') || isQuiet(context, args)
   const mayWait =
     context.privateNode === undefined ? !args.flag('no-wait') : waitLimitMs !== undefined
@@ -129,6 +130,20 @@ export async function submit(context: Context, args: Arguments): Promise<number>
 interface Read {
   readonly upload: Upload
   readonly submission: Submission
+}
+
+async function readAndSubmit(
+  { client, context }: { readonly client: Client; readonly context: Context },
+  read: (early?: EarlyUpload) => Promise<Read>,
+  onNotice: (text: string) => void,
+): Promise<RequestView> {
+  const id = randomId(context.random, 'r')
+  await using early =
+    context.privateNode === undefined ? new EarlyUpload(client, id, onNotice) : undefined
+  const { upload, submission } = await read(early)
+  for (const text of upload.leftOut) onNotice(text)
+  await early?.finish(submission.graph, upload)
+  return await submitGraph({ client, context, upload, id }, submission, onNotice)
 }
 
 function parsePriority(text: string): number | undefined {

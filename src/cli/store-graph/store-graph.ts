@@ -4,10 +4,17 @@ import {
   summaryOf,
   type DerivationSummary,
   type GraphPlanDeps,
+  type PlannedBuilds,
 } from '../../nix/derivation-graph.ts'
-import { parseDerivation } from '../../nix/derivation-text.ts'
-import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
+import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
+import {
+  inputNameOfPath,
+  NIX_BUILD_TIME_LIMITS,
+  toMeshDerivation,
+} from '../../nix/mesh-derivation.ts'
 import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
+import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
+import { sharedAmong, type EarlyUpload } from '../../client/upload/early-upload.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { LocalNixStoreReader } from './local-objects.ts'
 import { LocalSources } from './local-sources.ts'
@@ -16,6 +23,7 @@ import { readDerivations, readDrvFile, type DrvFileLocation } from './read-deriv
 
 export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> {
   readonly upload: Upload
+  readonly early?: EarlyUpload | undefined
   readonly store: LocalStore
   readonly reader: LocalNixStoreReader
 }
@@ -34,24 +42,56 @@ export async function graphFromDrvFiles(
     { store: deps.store, reader: deps.reader, root },
     known.values().flatMap(({ sources }) => sources),
   )
+  const read = (path: string): StoreDerivation => {
+    const file = copies.get(path) ?? root + path
+    return parseDerivation(readDrvFile(file), file)
+  }
+  const { upload, early } = deps
+  let shared: ReadonlySet<string> = new Set()
   return planDerivationGraph(
     {
       ...deps,
-      read(path) {
-        const file = copies.get(path) ?? root + path
-        return parseDerivation(readDrvFile(file), file)
+      read,
+      onPlanned(toBuild) {
+        deps.onPlanned?.(toBuild)
+        if (early !== undefined) shared = expectFirstBuilds(early, { toBuild, known, read })
       },
       async inputsFor(sources) {
         const inputs: Record<string, InputRef> = {}
-        for (const source of sources)
-          inputs[inputNameOfPath(source)] = {
-            kind: 'entry',
-            entry: await objects.closure(source),
-          }
+        for (const source of sources) {
+          upload.onAdded = shared.has(source) ? early?.add : undefined
+          inputs[inputNameOfPath(source)] = { kind: 'entry', entry: await objects.closure(source) }
+        }
+        upload.onAdded = undefined
         return inputs
       },
     },
     known,
     wanted,
   )
+}
+
+/** Describes the builds that wait for no other to `early`, and returns the sources that they share. */
+function expectFirstBuilds(
+  early: EarlyUpload,
+  {
+    toBuild,
+    known,
+    read,
+  }: {
+    readonly toBuild: PlannedBuilds
+    readonly known: ReadonlyMap<string, DerivationSummary>
+    readonly read: (path: string) => StoreDerivation
+  },
+): ReadonlySet<string> {
+  const first = [...known].filter(
+    ([path, { inputs }]) => toBuild.has(path) && !inputs.some(([input]) => toBuild.has(input)),
+  )
+  const shared = sharedAmong(first.map(([, { sources }]) => sources))
+  const [where] = first.find(([, { sources }]) => sources.some((one) => shared.has(one))) ?? []
+  if (where === undefined) return shared
+  const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
+  const given = { name: 'sample', recipe, inputs: {}, run: NIX_BUILD_TIME_LIMITS, where }
+  early.expect(first.length, toMeshDerivation(read(where), given))
+  return shared
 }

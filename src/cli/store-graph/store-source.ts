@@ -68,7 +68,7 @@ export function openDrvGraphSource(
   return {
     places: [...objects.keys()],
     hints,
-    async graph(client, upload) {
+    async graph(client, upload, early) {
       const { context } = client
       const warn = (text: string | undefined): void => {
         if (text === undefined || warned.has(text)) return
@@ -88,7 +88,7 @@ export function openDrvGraphSource(
           warn('some targets exist already; their jobs only collect them, and build nothing')
       }
       const planned = await graphFromDrvFiles(
-        { upload, store, reader, find: finder.find, rebuilds, onPlanned },
+        { upload, early, store, reader, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )

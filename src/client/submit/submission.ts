@@ -34,14 +34,19 @@ export async function submitGraph(
     client,
     context,
     upload,
-  }: { readonly client: Client; readonly context: Context; readonly upload: Upload },
+    id = randomId(context.random, 'r'),
+  }: {
+    readonly client: Client
+    readonly context: Context
+    readonly upload: Upload
+    readonly id?: string
+  },
   given: Submission,
   onNotice: (text: string) => void,
 ): Promise<RequestView> {
   const submission = context.privateNode === undefined ? given : forPrivateNode(given)
   for (const derivation of submission.graph.derivations) checkActionLimits(derivation)
   await upload.send(client, onNotice)
-  const id = randomId(context.random, 'r')
   context.privateNode?.claim(id)
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }

@@ -2,6 +2,7 @@
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { Client } from '../api/client.ts'
 import type { NamedOutput } from '../outputs/output-directory.ts'
+import type { EarlyUpload } from './early-upload.ts'
 import type { Upload } from './upload.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 
@@ -11,7 +12,7 @@ export interface GraphSource {
   /** Warnings about likely mistakes. */
   readonly hints: readonly string[]
   /** Builds the graph in dependency order, rereading all files on each call. */
-  graph(client: Client, upload: Upload): Promise<Graph>
+  graph(client: Client, upload: Upload, early?: EarlyUpload): Promise<Graph>
   /** Selects the part of an output to write. By default the whole output is written. */
   readonly placed?: ((place: NamedOutput, read: ReadBlob) => Promise<NamedOutput>) | undefined
 }

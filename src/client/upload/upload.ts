@@ -38,6 +38,8 @@ export class Upload {
   /** Real path of the output directory; undefined if it does not exist yet. */
   readonly #outputs: string | undefined
   #hasOutputs = false
+  /** Is called for each blob that is added, also for a duplicate. */
+  onAdded: ((blob: IngestedBlob) => void) | undefined
 
   constructor({ outputs }: { readonly outputs?: string } = {}) {
     if (outputs !== undefined && existsSync(outputs)) this.#outputs = realpathSync(outputs)
@@ -73,6 +75,7 @@ export class Upload {
         `the inputs have more than ${UPLOAD_BLOBS_MAX} different files and directories`,
       )
     if (!this.#blobs.has(blob.ref.digest)) this.#blobs.set(blob.ref.digest, blob)
+    this.onAdded?.(blob)
   }
 
   addBytes(digest: Digest, bytes: Uint8Array): void {

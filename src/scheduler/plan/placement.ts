@@ -4,7 +4,7 @@
  * The expected time is the job's estimate at the node's speed and CPU count, plus the time to fetch large missing
  * inputs. Ties go to the weakest node, which keeps strong nodes free, and then to the least loaded; for an unmeasured
  * job, load comes first. A job may decline a free node for a bounded time (delay-scheduling.ts), and the next job of its class
- * then gets the node.
+ * then gets the node. A node to which its inputs were sent (input-prefetch.ts) wins if it is nearly as good.
  *
  * The cost depends on the number of node kinds (profiles.ts), not on the number of nodes or jobs.
  */
@@ -21,6 +21,7 @@ import type { Reservations } from './reservations.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { DelayScheduling } from './delay-scheduling.ts'
+import type { InputPrefetch } from './input-prefetch.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import {
@@ -46,6 +47,8 @@ import { SPEED_NOISE } from '../nodes/node-speed.ts'
 
 /** Expected finish times within this factor count as a tie. */
 const TIE_FACTOR = 1.1
+/** A node that has inputs of unknown size is preferred within this factor, of the expected time and of the free share of CPUs. */
+const NEAR_FACTOR = 1.25
 /** Maximum expected duration of a job that may be queued on a busy node. */
 const AHEAD_JOB_MS_MAX = 3_000
 /** A node whose queued leases wait longer than this gets more only while the scheduler's queue is long. */
@@ -99,6 +102,7 @@ export type PlacementState =
   | { readonly kind: 'position'; readonly n: number; readonly of: number }
 
 interface Parts {
+  readonly prefetch: InputPrefetch
   readonly reservations: Reservations
   readonly queues: JobClassQueues
   readonly reach: InputReachability
@@ -190,8 +194,9 @@ export class Placement {
   ): { candidate: Candidate; environment: Environment } | undefined {
     let excluded = barred
     for (let tries = 0; tries <= STALE_MAX; tries += 1) {
-      const candidate = bestOf(this.#candidates(item, excluded), item)
-      if (candidate === undefined) return undefined
+      const best = bestOf(this.#candidates(item, excluded), item)
+      if (best === undefined) return undefined
+      const candidate = this.#nearInstead(best, item, excluded) ?? best
       const { node } = candidate
       const environment = candidate.environment ?? this.#environmentAt(item.jobClass, node)
       if (environment !== undefined) return { candidate, environment }
@@ -200,6 +205,40 @@ export class Placement {
       excluded = new Set([...excluded, node.peerId])
     }
     return undefined
+  }
+
+  #nearInstead(
+    best: Candidate,
+    item: QueueItem,
+    excluded: ReadonlySet<string>,
+  ): Candidate | undefined {
+    const peerIds = this.#parts.prefetch.nodesNear(item.job)
+    if (peerIds.length === 0) return undefined
+    const near = this.#freeAmong(peerIds, item, excluded).filter(
+      ({ forMs, share }) => forMs <= best.forMs * NEAR_FACTOR && share * NEAR_FACTOR >= best.share,
+    )
+    return bestOf(near, item)
+  }
+
+  #freeAmong(
+    peerIds: Iterable<string>,
+    item: QueueItem,
+    excluded: ReadonlySet<string>,
+  ): Candidate[] {
+    const { placementIndex } = this.#parts
+    const { requirement } = item.jobClass
+    const need = requiredResourcesOf(requirement)
+    const found: Candidate[] = []
+    for (const peerId of peerIds) {
+      const indexedNode = placementIndex.seatOfPeer(peerId)
+      if (indexedNode?.free === undefined || excluded.has(peerId)) continue
+      const { free, capacity } = indexedNode
+      if (!fitsCapacity(free, need) || !placementIndex.fitOf(requirement, indexedNode).isNow)
+        continue
+      const share = freeCpuFractionOf(free, capacity)
+      found.push(this.#candidateOf(item, indexedNode, { share, cpus: free.cpus }))
+    }
+    return found
   }
 
   /**
@@ -250,18 +289,8 @@ export class Placement {
       const { member, share } = best
       found.push(this.#candidateOf(item, member, { share, cpus: member.free?.cpus ?? need.cpus }))
     }
-    for (const peerId of inputs?.holders ?? []) {
-      const indexedNode = this.#parts.placementIndex.seatOfPeer(peerId)
-      if (
-        indexedNode?.free === undefined ||
-        excluded.has(peerId) ||
-        !fitsCapacity(indexedNode.free, need)
-      )
-        continue
-      if (!this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) continue
-      const share = freeCpuFractionOf(indexedNode.free, indexedNode.capacity)
-      found.push(this.#candidateOf(item, indexedNode, { share, cpus: indexedNode.free.cpus }))
-    }
+    if (inputs !== undefined && inputs.holders.size > 0)
+      found.push(...this.#freeAmong(inputs.holders, item, excluded))
     for (const indexedNode of this.#parts.placementIndex.bundles) {
       const { node, kind, place } = indexedNode
       if (excluded.has(node.peerId) || !acceptsLeases(node)) continue

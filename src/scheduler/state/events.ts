@@ -27,6 +27,7 @@ import type { ImageJournalRecord } from './images.ts'
 import type { SubtreeMembersReport } from './members.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
+import type { Requirement } from './requirement.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { ReturnDirectJobsRequest } from '../../wire/jobs/direct.ts'
@@ -83,6 +84,14 @@ export type Event =
   | ({ type: 'returned'; request: string } & ReturnDirectJobsRequest)
   /** A policy forbids further direct jobs of the request. */
   | { type: 'recall'; request: string }
+  /** The node `from` has a part of the inputs of a request that will follow. The first part describes its `jobs`. */
+  | {
+      type: 'uploaded'
+      request: string
+      tree: Entry
+      from: string
+      jobs?: { readonly count: number; readonly requirement: Requirement } | undefined
+    }
   | { type: 'detachable'; request: string }
   /** The client has detached, and will not keep a copy of the outputs. */
   | { type: 'left'; request: string }
@@ -182,6 +191,8 @@ export type Effect =
   | { type: 'request'; request: Request }
   /** Copy the entries to a store node; respond with `copied`. */
   | { type: 'copy'; copy: OutputCopy }
+  /** Have nodes download inputs that they are likely to need. There is no response. */
+  | ({ type: 'prefetch' } & Prefetch)
   /** Query whether the peers have complete copies of the entries; respond with `checked`. */
   | { type: 'check'; attempt: string; asks: readonly BlobCheckQuery[] }
   /** Write to the audit log that a slot of the request ran jobs which were never submitted. */
@@ -202,6 +213,14 @@ export interface OutputCopy {
   readonly to: string
   /** Whether a request waits for the copy. If so, a failure must report which blobs are lost. */
   readonly isAwaited: boolean
+}
+
+export interface Prefetch {
+  readonly request: string
+  readonly entries: readonly Entry[]
+  /** Peers expected to have the entries. */
+  readonly from: readonly string[]
+  readonly to: readonly string[]
 }
 
 export interface BlobCheckQuery {

@@ -3,7 +3,7 @@
  * and update their indexes before any lease is granted.
  */
 import { DirtyQueue } from './dirty-queue.ts'
-import type { Job, Request } from './model.ts'
+import type { Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 
 export class DirtyMarks {
@@ -23,6 +23,8 @@ export class DirtyMarks {
   readonly compared = new Set<Job>()
   /** Requests that may have finished. */
   readonly requests = new DirtyQueue<Request>()
+  /** Steps with dependents that have started, or whose outputs are ready. */
+  readonly progressed = new Set<Step>()
   /** Incremented when the set of jobs that some node can run changes. */
   fleetVersion = 0
   /** Incremented when a node reports changed host files or environments, which include its kernels. */
@@ -35,6 +37,10 @@ export class DirtyMarks {
     this.standing.add(node)
     this.room.add(node)
     this.holders.add(node)
+  }
+
+  progress(step: Step): void {
+    if (step.dependents.length > 0) this.progressed.add(step)
   }
 
   job(job: Job): void {

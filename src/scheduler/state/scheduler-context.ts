@@ -14,7 +14,7 @@ import { UNFINISHED_WEIGHT_MAX } from './admission-limits.ts'
 /** Effects that components request explicitly, rather than through journal records or dirty sets. */
 type Errand = Extract<
   Effect,
-  { type: 'lookup' | 'agree' | 'commit' | 'found' | 'copy' | 'check' | 'unrecorded' }
+  { type: 'lookup' | 'agree' | 'commit' | 'found' | 'copy' | 'prefetch' | 'check' | 'unrecorded' }
 >
 
 export interface SchedulerContextOptions {

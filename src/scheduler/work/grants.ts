@@ -86,6 +86,7 @@ export class LeaseGranter {
       attempt.urls = [...job.waiters].flatMap(({ derivation }) => derivation.fetch?.urls ?? [])
     this.#resourceTracker.reserve(node, attempt)
     bindUserland(this.#context, job.waiters, environment.system, userland)
+    for (const step of job.waiters) this.#context.marks.progress(step)
     // Steps waiting for other jobs with the same key may be able to share this attempt.
     for (const other of this.#context.state.openJobs.get(job.key) ?? [])
       this.#context.marks.jobs.add(other)

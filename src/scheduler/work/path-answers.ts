@@ -41,6 +41,7 @@ export class PathAnswers {
     if (answer.dropped !== undefined) return this.#runAgain(step, answer.dropped)
     this.#replaceOutputs(step, question.outputs, answer)
     steps.openAll(step.dependents)
+    this.#context.marks.progress(step)
   }
 
   #runAgain(step: Step, dropped: string): void {

@@ -87,6 +87,7 @@ export class StepResultAssigner {
       }
       this.#parts.pathQuestions.askAboutOutputs(step)
       this.#parts.steps.openAll(step.dependents)
+      this.#context.marks.progress(step)
     }
   }
 }

@@ -42,6 +42,7 @@ import {
   UndrainRequest,
   UndrainResponse,
 } from '../api/api.ts'
+import { UploadedInputs } from '../jobs/uploaded-inputs.ts'
 import {
   TrafficTimeRange,
   CacheChangeResponse,
@@ -255,6 +256,7 @@ export const ROUTES_BY_TAG = {
       description: 'The request then ends only by a verdict, a cancel, or five minutes without a call.',
     }),
     'POST /api/dry-run': post('submit', 'Show what a graph would build', Submission, DryRun),
+    'POST /api/uploaded-inputs': post('submit', 'Have idle workers download inputs of a request that follows', UploadedInputs, Empty),
     'GET /api/requests': get('look', 'List requests, newest first', z.array(RequestView), {
       isForVisitors: true,
       query: z.object({

@@ -231,6 +231,11 @@ const API = [
   http('GET /api/jobs/a/shell?pid=1&argv=%5B%22sh%22%5D&attempt=1'),
   json('PUT /api/requests/r-aaaaaaaa', { graph: SUBMITTED.graph, priority: 50, noWait: false }),
   json('POST /api/dry-run', { graph: SUBMITTED.graph }),
+  json('POST /api/uploaded-inputs', {
+    request: 'r-aaaaaaaa',
+    tree: { digest: '0'.repeat(64), size: 1 },
+    jobs: { count: 2, sample: SUBMITTED.graph },
+  }),
   json('POST /api/nodes/drain', { selector: 'ci-*', reason: 'x', deadlineMs: 1000 }),
   json('POST /api/nodes/undrain', { selector: 'ci-*' }),
   json('POST /api/nodes/slots', { selector: 'role=worker', cpus: 2, forMs: 1000, reason: 'x' }),

@@ -168,6 +168,7 @@ export class Driver {
         case 'commit':
         case 'found':
         case 'unrecorded':
+        case 'prefetch':
         case 'step':
         case 'request':
           break

@@ -33,6 +33,7 @@ import type {
   BlobCheckQuery,
   OutputCopy,
   PathQuestion,
+  Prefetch,
   UnrecordedRuns,
   DesiredNodeState,
   Effect,
@@ -110,6 +111,7 @@ export interface SchedulerDriverDeps {
   /** Called when the scheduler wants blobs copied or checked. They report back with `copied` and `checked` events. */
   readonly onCopy: (copy: OutputCopy) => void
   readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
+  readonly onPrefetch?: (prefetch: Prefetch) => void
   /** Called with a question about store paths, which an `agreed` event answers. */
   readonly onAgree: (question: PathQuestion) => void
   /** Whether this node has parents, whose leases it relays. */
@@ -578,6 +580,9 @@ export class SchedulerDriver {
           break
         case 'copy':
           this.#deps.onCopy(effect.copy)
+          break
+        case 'prefetch':
+          this.#deps.onPrefetch?.(effect)
           break
         case 'check':
           this.#deps.onCheck(effect.attempt, effect.asks)

@@ -3,6 +3,7 @@ import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blob
 import { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import { BlobRetentionLeases } from '../blobs/lease-sets.ts'
 import { BlobEffectRunner } from '../blobs/blob-effects.ts'
+import { PrefetchRunner } from '../blobs/prefetch-runner.ts'
 import { PromisedEntryTable } from '../blobs/promised-entries.ts'
 import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
@@ -21,6 +22,7 @@ export interface BlobParts {
   readonly sources: RequestSourceReplicator
   readonly bucket: BucketUploadDispatcher
   readonly effects: BlobEffectRunner
+  readonly prefetches: PrefetchRunner
   readonly promised: PromisedEntryTable
   readonly leaseSets: BlobRetentionLeases
   /** Returns this node's replication state, including that of the cache keepers at the root. */
@@ -81,6 +83,11 @@ export function createBlobParts(
       !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
   })
   const { state } = driver.scheduler
+  const prefetches = new PrefetchRunner({
+    ...{ signal, copier: copying.copier, log: log.child({ component: 'prefetch' }) },
+    move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+    hasEnded: (request) => (state.requests.get(request)?.state ?? 'active') !== 'active',
+  })
   const isOnline = (peerId: string): boolean => descendantRpc.recordOf(peerId) !== undefined
   const promised = new PromisedEntryTable(clock, isOnline)
   const leaseSets = new BlobRetentionLeases({
@@ -108,6 +115,7 @@ export function createBlobParts(
     sources,
     bucket,
     effects,
+    prefetches,
     promised,
     leaseSets,
     copies,

@@ -3,6 +3,7 @@ import { isResultTrusted } from '../../../store/results/action-cache.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import type { BlobEffectRunner } from '../blobs/blob-effects.ts'
+import type { PrefetchRunner } from '../blobs/prefetch-runner.ts'
 import { auditUnrecordedJobs } from '../routes/direct-api.ts'
 import type { WorkerTrustChecker } from '../routes/builder-rules.ts'
 import type { StorePathAuthority } from '../paths/path-authority.ts'
@@ -18,6 +19,7 @@ interface DriverTargets {
   readonly pathAuthority: StorePathAuthority
   readonly storePathIndex: StorePathIndex
   readonly effects: BlobEffectRunner
+  readonly prefetches: PrefetchRunner
   readonly bucket: BucketUploadDispatcher
   readonly api: CoordinatorApi
 }
@@ -51,6 +53,7 @@ export function createDriver(
     onWaiting: () => targets().api.power.jobsWait(),
     providersOf: (digest) => targets().locator.providersOf(digest),
     onCopy: (copy) => targets().effects.copy(copy),
+    onPrefetch: (prefetch) => targets().prefetches.start(prefetch),
     onCheck: (attempt, asks) => targets().effects.check(attempt, asks),
     onAgree: (question) => targets().pathAuthority.ask(question),
     hasParents: deps.hasParents,

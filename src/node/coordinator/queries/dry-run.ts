@@ -2,6 +2,8 @@
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import { customPathLookupsOfSteps, hostProgramsUsedBy } from '../../../scheduler/match/programs.ts'
+import { checkGraph } from '../../../scheduler/state/check-request.ts'
+import type { Requirement } from '../../../scheduler/state/requirement.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { subtreeCpuCounts } from '../../../scheduler/tree/subtree-offer.ts'
 import { makeRequest, sortTopologically } from '../../../scheduler/state/make-request.ts'
@@ -57,6 +59,16 @@ export function requiredProgramsOf(graph: Graph): Extract<Event, { type: 'progra
     names: hostProgramsUsedBy(request.steps.values()),
     searches: customPathLookupsOfSteps(request.steps.values()),
   }
+}
+
+/** Returns what the graph's first derivation requires of a node. Throws MESH0202-0211 for an invalid graph. */
+export function firstRequirementOf(graph: Graph): Requirement {
+  checkGraph(graph)
+  return requirementOf(
+    makeRequest({ ...NOBODY, graph }, 0)
+      .steps.values()
+      .take(1),
+  )
 }
 
 /** Returns whether an unfinished derivation matches no node. Faster than `dryRunRemaining`, which also checks the cache. */

@@ -37,6 +37,7 @@ import {
   mayBeUnsatisfiable,
   EMPTY_DRY_RUN,
   dryRunRemaining,
+  firstRequirementOf,
   requiredProgramsOf,
 } from '../queries/dry-run.ts'
 import type { NodeShutdownTracker } from '../fleet/departures.ts'
@@ -249,6 +250,21 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     checkGraph(graph)
     await driver.learnPrograms(requiredProgramsOf(graph))
     return dryRun(driver.scheduler, graph, actions)
+  },
+  'POST /api/uploaded-inputs'({ driver, self }, { body, call }) {
+    const { request, tree, jobs } = body()
+    // A person's certificate names no node.
+    const from = [call.principal.holder, call.via].find(
+      (peerId) => peerId !== undefined && driver.scheduler.recordOf(peerId) !== undefined,
+    )
+    driver.apply({
+      type: 'uploaded',
+      request,
+      from: from ?? self().peerId,
+      tree: { kind: 'dir', ...tree },
+      jobs: jobs && { count: jobs.count, requirement: firstRequirementOf(jobs.sample) },
+    })
+    return {}
   },
   'GET /api/requests': (parts, { query, call }) =>
     listRequests(listsOf(parts), query, ({ wire }) =>

@@ -1,0 +1,143 @@
+/**
+ * Uploads the inputs that a request's first jobs share in parts, and tells the coordinator about each part, so that idle
+ * workers download it while the client hashes and uploads the rest (ADR 70).
+ *
+ * It only saves time. The ordinary upload follows, sends what is left, and reports any error.
+ */
+import type { IngestedBlob } from '../../files/ingest.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { Digests, Empty } from '../../wire/api/api.ts'
+import { refOfBytes, type Digest } from '../../wire/core/digest.ts'
+import { blobOf, decodeTree, encodeTree, type Entry } from '../../wire/core/tree.ts'
+import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import { isDownload, type Derivation, type Graph } from '../../wire/jobs/derivation.ts'
+import type { Client } from '../api/client.ts'
+import { Upload } from './upload.ts'
+
+/** Smaller inputs cost no additional call. */
+export const PART_BYTES = 16 * 2 ** 20
+/** A small file costs a worker about as much time as this many bytes do. It also bounds the files in a part. */
+const FILE_BYTES_MIN = 16 * 1024
+
+const weightOf = ({ ref }: IngestedBlob): number => Math.max(ref.size, FILE_BYTES_MIN)
+
+/** Returns the inputs that at least half of the jobs have. */
+export function sharedAmong<T>(jobs: readonly Iterable<T>[]): Set<T> {
+  const counts = new Map<T, number>()
+  for (const inputs of jobs)
+    for (const input of new Set(inputs)) counts.set(input, (counts.get(input) ?? 0) + 1)
+  return new Set(counts.keys().filter((input) => 2 * (counts.get(input) ?? 0) >= jobs.length))
+}
+
+export class EarlyUpload implements AsyncDisposable {
+  readonly #client: Client
+  readonly #request: string
+  readonly #onNotice: (text: string) => void
+  readonly #seen = new Set<Digest>()
+  #jobs: { readonly count: number; readonly sample: Derivation } | undefined
+  #part: IngestedBlob[] = []
+  #partBytes = 0
+  #sending = Promise.resolve()
+  #hasTold = false
+  #isStopped = false
+
+  constructor(client: Client, request: string, onNotice: (text: string) => void) {
+    this.#client = client
+    this.#request = request
+    this.#onNotice = onNotice
+  }
+
+  /** Says how many jobs can start at once. `sample` is one of them, and must have no dependencies. */
+  expect(count: number, sample: Derivation): void {
+    this.#jobs ??= { count, sample }
+  }
+
+  /** Takes a blob of a shared input. A part is sent in the background once it is full. */
+  readonly add = (blob: IngestedBlob): void => {
+    if (this.#isStopped || this.#seen.has(blob.ref.digest)) return
+    this.#seen.add(blob.ref.digest)
+    this.#part.push(blob)
+    this.#partBytes += weightOf(blob)
+    if (this.#partBytes < PART_BYTES) return
+    const part = this.#part
+    ;[this.#part, this.#partBytes] = [[], 0]
+    // A node of 0.5 lacks the route.
+    this.#sending = this.#sending
+      .then(() => (this.#isStopped ? undefined : this.#send(part)))
+      .catch(() => void (this.#isStopped = true))
+  }
+
+  /** Sends the graph's shared inputs, unless its source has done so while it hashed them, and waits for all parts. */
+  async finish(graph: Graph, upload: Upload): Promise<void> {
+    const isLarge = upload.blobs.reduce((sum, blob) => sum + weightOf(blob), 0) >= PART_BYTES
+    if (this.#jobs === undefined && isLarge) await this.#addShared(graph, upload)
+    await this.#sending
+  }
+
+  async #addShared({ derivations }: Graph, upload: Upload): Promise<void> {
+    const first = derivations.filter(
+      (one) => !isDownload(one) && inputsOf(one).every(({ kind }) => kind !== 'output'),
+    )
+    const digestsOf = (one: Derivation): Digest[] =>
+      sourcesOf(one).flatMap((entry) => blobOf(entry)?.digest ?? [])
+    const shared = sharedAmong(first.map(digestsOf))
+    const sample = first.find((one) => digestsOf(one).some((digest) => shared.has(digest)))
+    if (sample === undefined) return
+    this.expect(first.length, sample)
+    const entries = first
+      .flatMap(sourcesOf)
+      .filter((one) => 'digest' in one && shared.has(one.digest))
+    for (const entry of entries) {
+      const blob = entry.kind === 'symlink' ? undefined : upload.find(entry.digest)
+      if (this.#isStopped) return
+      if (blob === undefined || this.#seen.has(blob.ref.digest)) continue
+      this.add(blob)
+      if (entry.kind !== 'dir') continue
+      for (const child of decodeTree(await collectBytes(blob.open(), entry.size)))
+        entries.push(child.entry)
+    }
+  }
+
+  async #send(blobs: readonly IngestedBlob[]): Promise<void> {
+    const client = this.#client
+    const body = blobs.map(({ ref }) => ref)
+    const missing = new Set(await client.call('POST /api/blobs/missing', Digests, { body }))
+    const lacking = blobs.filter(({ ref }) => missing.has(ref.digest))
+    // Inputs that the node has are not new, so their jobs are probably cached, or the workers have them too.
+    if (2 * lacking.reduce((sum, blob) => sum + weightOf(blob), 0) < PART_BYTES) return
+    const listing = encodeTree(
+      lacking.map(({ ref }, at) => ({
+        name: `${at}`,
+        entry: { kind: 'file', ...ref, executable: false },
+      })),
+    )
+    const tree = refOfBytes(listing)
+    const upload = new Upload()
+    for (const blob of lacking) upload.add(blob)
+    upload.addBytes(tree.digest, listing)
+    const jobs = this.#hasTold ? undefined : this.#jobs
+    if (!this.#hasTold)
+      this.#onNotice('uploading large inputs; idle workers download them meanwhile')
+    this.#hasTold = true
+    await upload.send(client)
+    const first = jobs && { count: jobs.count, sample: graphOf(jobs.sample) }
+    await client.call('POST /api/uploaded-inputs', Empty, {
+      body: { request: this.#request, tree, ...(first && { jobs: first }) },
+    })
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isStopped = true
+    await this.#sending
+  }
+}
+
+const sourcesOf = (derivation: Derivation): Entry[] =>
+  inputsOf(derivation).flatMap((input) => (input.kind === 'entry' ? input.entry : []))
+
+const graphOf = (derivation: Derivation): Graph => ({
+  v: 1,
+  name: derivation.name,
+  derivations: [derivation],
+  wanted: [derivation.name],
+})
