@@ -7,6 +7,7 @@
  */
 import { closeSync, constants, fstatSync, openSync, readSync, type BigIntStats } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
+import { scratchBuffer } from '../base/scratch-buffer.ts'
 import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
@@ -40,7 +41,10 @@ export interface IngestOptions extends WalkOptions {
 export interface IngestedBlob {
   readonly ref: BlobRef
   /** Streams the contents. Throws MESH0207 if the file has changed since it was hashed. */
-  readonly open: () => AsyncIterable<Uint8Array>
+  readonly open: (options?: {
+    /** Allows each piece to be overwritten by the next. */
+    readonly reusesBuffer: boolean
+  }) => AsyncIterable<Uint8Array>
 }
 
 /** A sink that hashes files where they are and passes on every blob, duplicates included. */
@@ -51,7 +55,10 @@ export function hashingSink(
   return {
     async file(path) {
       const { ref, identity } = await hash(path)
-      await onBlob({ ref, open: () => readFileAgain(path, ref.size, identity) })
+      await onBlob({
+        ref,
+        open: (options) => readFileAgain(path, ref.size, identity, options?.reusesBuffer === true),
+      })
       return ref
     },
     async tree(ref, bytes) {
@@ -163,19 +170,20 @@ export function readSmallFileSync(file: number, sizeBytes: number): Uint8Array {
 
 async function hashLarge(file: number, sizeBytes: number): Promise<BlobRef['digest']> {
   const hasher = new Hasher()
-  const buffer = Buffer.allocUnsafe(Math.min(sizeBytes, PIECE_BYTES))
-  for await (const bytes of readOpenFile(file, sizeBytes, () => buffer)) hasher.update(bytes)
+  for await (const bytes of readOpenFile(file, sizeBytes, true)) hasher.update(bytes)
   return hasher.digest()
 }
 
-/** Streams the first bytes of an open file without closing it. `bufferFor` gets the number of bytes that are left. */
+/** Streams the first bytes of an open file without closing it. With `reusesBuffer`, each piece is valid until the next. */
 async function* readOpenFile(
   file: number,
   sizeBytes: number,
-  bufferFor: (leftBytes: number) => Buffer,
+  reusesBuffer: boolean,
 ): AsyncGenerator<Uint8Array> {
+  using scratch = reusesBuffer ? scratchBuffer(Math.min(sizeBytes, PIECE_BYTES)) : undefined
   for (let at = 0; at < sizeBytes;) {
-    const buffer = bufferFor(sizeBytes - at).subarray(0, sizeBytes - at)
+    const length = Math.min(sizeBytes - at, PIECE_BYTES)
+    const buffer = scratch?.bytes.subarray(0, length) ?? Buffer.allocUnsafe(length)
     const count = await readAt(file, buffer, at)
     if (count === 0) return // the file shrank; the later check for modified files reports this
     at += count
@@ -187,16 +195,13 @@ async function* readFileAgain(
   path: string,
   sizeBytes: number,
   identity: FileIdentity,
+  reusesBuffer: boolean,
 ): AsyncGenerator<Uint8Array> {
   const file = openFile(path)
   try {
     assertFileUnchanged(path, file, identity)
     if (sizeBytes <= SMALL_FILE_BYTES) yield readSmallFileSync(file, sizeBytes)
-    // Each piece has its own buffer, since the receiver may keep it beyond the next.
-    else
-      yield* readOpenFile(file, sizeBytes, (left) =>
-        Buffer.allocUnsafe(Math.min(left, PIECE_BYTES)),
-      )
+    else yield* readOpenFile(file, sizeBytes, reusesBuffer)
     assertFileUnchanged(path, file, identity)
   } finally {
     closeSync(file)

@@ -1,6 +1,7 @@
 /** Compresses data sent to other machines, unless it is incompressible. */
 import { promisify } from 'node:util'
 import { constants, zstdCompress, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
+import { freeBuffer } from '../base/scratch-buffer.ts'
 
 const FASTEST = { params: { [constants.ZSTD_c_compressionLevel]: 1 } }
 const compress = promisify(zstdCompress)
@@ -17,11 +18,21 @@ const TRIES_SAVED = 15
 export const compressWithZstd = (bytes: Uint8Array): Promise<Uint8Array> =>
   compress(bytes, { ...FASTEST, chunkSize: Math.max(bytes.byteLength >> 1, PACKED_BYTES_MIN) })
 
-export const compressSync = (bytes: Uint8Array): Uint8Array =>
+const compressSync = (bytes: Uint8Array): Uint8Array =>
   zstdCompressSync(bytes, {
     ...FASTEST,
     chunkSize: Math.max(bytes.byteLength >> 1, PACKED_BYTES_MIN),
   })
+
+/** The result has no spare capacity, which would be cloned between threads or kept in a cache. */
+export function compressToFit(bytes: Uint8Array): Uint8Array {
+  // The output has room for data that does not shrink, so zlib allocates only this buffer, outside the shared pool.
+  const chunkSize = bytes.byteLength + (bytes.byteLength >> 7) + Buffer.poolSize
+  const output = zstdCompressSync(bytes, { ...FASTEST, chunkSize })
+  const fitted = new Uint8Array(output)
+  if (output.buffer.byteLength === chunkSize) freeBuffer(output.buffer)
+  return fitted
+}
 
 const isWorthCompressing = (compressedBytes: number, sizeBytes: number): boolean =>
   sizeBytes >= PACKED_BYTES_MIN && compressedBytes < sizeBytes * SHARE_MAX

@@ -36,7 +36,7 @@ export class LocalNixStoreReader {
   readonly pour = blobStreamerOf(({ digest }) => {
     const blob = this.#upload.find(digest)
     if (blob === undefined) throw new MeshError('MESH0001', `${digest} was not read here`)
-    return blob.open()
+    return blob.open({ reusesBuffer: true })
   })
 
   async content(file: string): Promise<Pick<StoreObject, 'entry' | 'nar'>> {

@@ -30,6 +30,8 @@ import {
 } from './messages.ts'
 
 const THREADS = 2
+/** Buffers are freed by minor GCs, which a small young generation makes frequent and cheap. */
+const LIMITS = { maxYoungGenerationSizeMb: 3 }
 /** Idle time after which a thread exits, freeing 30 to 60 MiB. */
 const IDLE_MS = 15_000
 /** Up to this many bytes per IDLE_MS are processed on the calling thread, as starting a worker would take as long. */
@@ -228,7 +230,7 @@ class Thread {
 
   constructor(program: string, onEnd: (cause: Error) => void) {
     // Do not inherit execArgv, which may hold test runner options.
-    this.#worker = new Worker(program, { name: 'files', execArgv: [] })
+    this.#worker = new Worker(program, { name: 'files', execArgv: [], resourceLimits: LIMITS })
     this.#worker.unref()
     let cause = new MeshError('MESH0505', 'a thread for files ended')
     this.#worker.on('message', ({ id, answer }: FileThreadReply) =>

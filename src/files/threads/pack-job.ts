@@ -1,6 +1,7 @@
 /** The file job that reads a few blobs into one piece of a transfer. */
 import { closeSync, constants, fstatSync, openSync, readSync } from 'node:fs'
-import { compressSync } from '../../formats/transfer-compression.ts'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
+import { compressToFit } from '../../formats/transfer-compression.ts'
 import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
@@ -47,8 +48,9 @@ export function* packJob({ files, format, timeSeconds }: PackInput): Generator<u
   const content = space.subarray(0, at)
   if (format === 'batch') return { bytes: content, contentBytes, doubtful }
   if (at > TURN_BYTES) yield undefined
-  // The copy has no spare capacity, which would be cloned between threads and cached.
-  return { bytes: new Uint8Array(compressSync(content)), contentBytes, doubtful }
+  const bytes = compressToFit(content)
+  freeBuffer(space.buffer)
+  return { bytes, contentBytes, doubtful }
 }
 
 function readIntact(

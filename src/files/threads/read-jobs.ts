@@ -1,5 +1,6 @@
 /** File jobs that hash: whole files, byte ranges, and content-defined chunks. */
 import { closeSync, readSync } from 'node:fs'
+import { scratchBuffer } from '../../base/scratch-buffer.ts'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import {
   BLOB_BYTES_MAX,
@@ -114,7 +115,8 @@ export function* readPieces(
   offset: number,
   length: number,
 ): Generator<Uint8Array, void> {
-  const buffer = Buffer.allocUnsafe(Math.min(length, PIECE_BYTES))
+  using scratch = scratchBuffer(Math.min(length, PIECE_BYTES))
+  const buffer = scratch.bytes
   for (let at = 0; at < length;) {
     const count = readSync(file, buffer, 0, Math.min(buffer.byteLength, length - at), offset + at)
     if (count === 0) return

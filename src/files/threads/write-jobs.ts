@@ -16,6 +16,7 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { hasCode, isDiskFull } from '../../base/errors.ts'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 import { Chunker } from '../../formats/fastcdc.ts'
 import { NarScanner, type NarScan, type NarScanRequest } from '../../formats/nar-scanner.ts'
 import { isChunked, type Chunk } from '../../wire/blobs/chunk-list.ts'
@@ -68,9 +69,10 @@ export function* writeFileJob(
       hasher.update(bytes)
       yield writing
       size += bytes.byteLength
-      if (piece.isLast) break
       written = { buffer: piece.buffer }
+      if (piece.isLast) break
     }
+    freeBuffer(written.buffer)
     finish(file, input)
     return { digest: hasher.digest(), size }
   } finally {

@@ -1,4 +1,5 @@
 /** Copies a byte stream into buffers of one size that can be transferred to a thread, and reads one buffer ahead. */
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 
 /** The first `length` bytes of `buffer`. */
 export interface Piece {
@@ -38,6 +39,7 @@ export class PieceReader implements AsyncDisposable {
       length += part.byteLength
       this.#rest = this.#rest.subarray(part.byteLength)
     }
+    if (length === 0) freeBuffer(target?.buffer)
     return target === undefined || length === 0 ? undefined : { buffer: target.buffer, length }
   }
 
