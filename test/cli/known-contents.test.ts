@@ -26,15 +26,19 @@ test('known contents: only new or changed files of a store path are hashed', asy
   const open = (upload = new Upload()) =>
     new LocalNixStoreReader(upload, new KnownContents(systemClock(), cache))
   const { entry, nar } = await open().content(path)
-  const update = t.mock.method(Hash.prototype, 'update')
+  let bytes = 0
+  const update = Reflect.get(Hash.prototype, 'update')
+  t.mock.method(Hash.prototype, 'update', function (this: Hash, piece: Uint8Array) {
+    bytes += piece.length
+    return Reflect.apply(update, this, [piece])
+  })
   /** Returns how many files' worth of bytes were hashed. */
   const read = async (): Promise<number> => {
-    update.mock.resetCalls()
+    bytes = 0
     const upload = new Upload()
     const object = await open(upload).verified('', { path, narSha256: nar.sha256, references: [] })
     assert.deepEqual(object, { path, entry, nar, references: [] })
     assert.equal(upload.blobs.length, 3)
-    const bytes = update.mock.calls.reduce((sum, call) => sum + call.arguments[0].length, 0)
     return Math.floor(bytes / FILE_BYTES)
   }
   assert.deepEqual([await read(), await read()], [4, 0])
