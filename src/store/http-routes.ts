@@ -42,6 +42,7 @@ import { openVerified } from './verified-blob.ts'
 const WHOLE_FOR_NODES_BYTES_MAX = 64 * 1024
 const RETRY_AFTER_S = 5
 const FOR_EVER = 'public, max-age=31536000, immutable'
+const DIGEST_CHARS = 64
 const LIST_ENDING = '.chunks'
 /** Error text for write attempts, typically from build tools that expect an HTTP cache. */
 export const READ_ONLY_MESSAGE =
@@ -138,9 +139,10 @@ async function answer(
 
 /** Parses the digest from a URL path. No other part of the URL is ever used in a file path. */
 function digestOf(path: string): Digest | undefined {
-  const match = /^\/(?:cas|ac|cas\/sha256\/([0-9a-f]{2}))\/([0-9a-f]{64})$/.exec(path)
-  const [, prefix, hex = ''] = match ?? []
-  return isDigest(hex) && (prefix === undefined || hex.startsWith(prefix)) ? hex : undefined
+  const [folder, hex] = [path.slice(0, -DIGEST_CHARS), path.slice(-DIGEST_CHARS)]
+  const isKnown =
+    folder === '/cas/' || folder === '/ac/' || folder === `/cas/sha256/${hex.slice(0, 2)}/`
+  return isKnown && isDigest(hex) ? hex : undefined
 }
 
 async function sendBlob(

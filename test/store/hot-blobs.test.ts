@@ -5,6 +5,7 @@ import { test, type TestContext } from 'node:test'
 import { gzipSync } from 'node:zlib'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
 import { SourceHealth } from '../../src/store/fetch/source-health.ts'
+import { openChunkIndex } from '../../src/store/chunks/chunk-index.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
@@ -32,6 +33,12 @@ async function openLab(context: TestContext, contents: readonly Uint8Array[], is
   const store = stack.use(
     await openFsBlobStore({ clock, log, workers }, { directory, floorBytes: 0 }),
   )
+  const chunks = stack.use(
+    await openChunkIndex({ store, workers, log }, { directory: join(directory, 'chunks') }),
+  )
+  store.onStored((refs) => {
+    for (const ref of refs) chunks.add(ref)
+  })
   const origin = await serve(context, ({ method = '', url = '' }, response) => {
     asked.push(method)
     const bytes = contents.find((one) => url.endsWith(sha256(one)))
@@ -46,6 +53,7 @@ async function openLab(context: TestContext, contents: readonly Uint8Array[], is
       {
         store,
         reserve: (sizeBytes) => store.reserve(sizeBytes),
+        skipChunking: (digest) => chunks.skip(digest),
         clock,
         log,
         health: new SourceHealth({ random }),
@@ -71,14 +79,14 @@ async function openLab(context: TestContext, contents: readonly Uint8Array[], is
 }
 
 test('mirror: a miss is one request, and neither it nor its first hit reads the stored file to hash it', async (context) => {
-  const contents = [0, 20_000, 200_000, 3_000_000].map((size) => bytesOf(size))
+  const contents = [0, 20_000, 200_000, 5_000_000].map((size) => bytesOf(size))
   const { store, mirror, jobs, asked, get, pathOf } = await openLab(context, contents)
   const read = context.mock.method(store, 'read')
   for (const bytes of [...contents, ...contents]) assert.deepEqual(await get(bytes), bytes)
   assert.deepEqual(asked, ['GET', 'GET', 'GET', 'GET'])
   assert.deepEqual([jobs, read.mock.callCount()], [[], 0])
   const { hits, misses, bytesIn, bytesOut } = mirror.stats()
-  assert.deepEqual([hits, misses, bytesIn, bytesOut], [4, 4, 3_220_000, 6_440_000])
+  assert.deepEqual([hits, misses, bytesIn, bytesOut], [4, 4, 5_220_000, 10_440_000])
   // The checksums from the download find later damage, and the rest of the response comes from a new download.
   const large = contents[3] ?? assert.fail()
   rot(pathOf(large), 2_000_000)

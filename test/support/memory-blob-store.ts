@@ -106,8 +106,8 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
     putFile,
     async putStoreObject(path, { scan }) {
       const directory = await mkdtemp(join(tmpdir(), 'mesh-staging-'))
-      const options = { temporary: join(directory, 'files'), move: false, mode: 0o444 }
-      const input = { path, scan, timeSeconds: 1, ...options }
+      const place = { temporary: join(directory, 'files'), move: false, mode: 0o444 }
+      const input = { path, scan, timeSeconds: 1, ...place }
       const job = inlineFileWorkers().start('take-store-object', input)
       try {
         for (;;) {

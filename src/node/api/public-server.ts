@@ -6,6 +6,7 @@ import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
+import { memoizeLast } from '../../base/memoize-last.ts'
 import { READ_ONLY_MESSAGE } from '../../store/http-routes.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
 import { cachedReachableHosts } from '../links/own-hosts.ts'
@@ -212,7 +213,7 @@ async function answer(
   }
   const refusal = await gate.refusal(request)
   if (refusal !== undefined) plain(response, refusal.status, `${refusal.text}\n`, refusal.headers)
-  else if (await isOtherUserOfEndpoint(endpoint, request))
+  else if (servesOnlyOwnUser(endpoint, request) && !(await isPeerSameUserOrRoot(request.socket)))
     plain(response, 403, 'an endpoint serves blobs only with a token: mesh token pass\n')
   else if (await endpoint.cas(request, response)) return
   else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY_MESSAGE}\n`)
@@ -229,14 +230,11 @@ async function openJobStream(
     plain(response, 503, 'this node takes no job stream now; send the jobs through your node\n')
 }
 
-/** Returns whether an endpoint must refuse a local peer. The node's user and root can read the store anyway. */
-async function isOtherUserOfEndpoint(
+/** Returns whether an endpoint must refuse other local users. The node's user and root can read the store anyway. */
+const servesOnlyOwnUser = (
   { binaryCache, gate }: PublicServerDeps,
   request: IncomingMessage,
-): Promise<boolean> {
-  if (binaryCache === undefined || gate.isOpen || isTls(request)) return false
-  return !(await isPeerSameUserOrRoot(request.socket))
-}
+): boolean => binaryCache !== undefined && !gate.isOpen && !isTls(request)
 
 const isBinaryCacheRead = (request: IncomingMessage): boolean =>
   request.method !== 'PUT' &&
@@ -249,9 +247,13 @@ function isForUs(
   { gate, isForPeople }: { readonly gate: BlobAccessGate; readonly isForPeople: boolean },
 ): boolean {
   if ((gate.isOpen && !isForPeople) || isTls({ socket })) return true
-  const name = nameIn(headers.host)
-  return isIP(name) !== 0 || name === 'localhost' || name === hostname().toLowerCase()
+  return isAddressOrLocalhost(headers.host) || nameIn(headers.host) === hostname().toLowerCase()
 }
+
+const isAddressOrLocalhost = memoizeLast((host: string | undefined): boolean => {
+  const name = nameIn(host)
+  return isIP(name) !== 0 || name === 'localhost'
+})
 
 /** Returns a Host header's name in lower case, without port or IPv6 brackets. */
 const nameIn = (host = ''): string =>

@@ -41,12 +41,13 @@ export function openPullThroughCache(
     readonly log: Logger
     readonly store: FsBlobStore
     readonly reserve: (sizeBytes: number) => Promise<Disposable>
+    readonly skipChunking: (digest: Digest) => Disposable
     readonly blobs: Pick<BlobTransfers, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
     readonly locate: (refs: BlobRef[], signal: AbortSignal) => Promise<Pick<BlobLocations, 'peers'>>
   },
   options: { readonly directory: string },
 ): PullThrough {
-  const { clock, log, store, reserve, blobs } = deps
+  const { clock, log, store, reserve, skipChunking, blobs } = deps
   const located = async (digest: Digest, signal: AbortSignal): Promise<readonly BlobSource[]> => {
     try {
       const { peers } = await awaitWithTimeout(
@@ -67,6 +68,7 @@ export function openPullThroughCache(
     {
       store,
       reserve,
+      skipChunking,
       clock,
       log,
       health: blobs.health,

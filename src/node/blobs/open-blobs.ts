@@ -113,6 +113,7 @@ export async function openBlobServices(
         log: log.child({ component: 'mirror' }),
         store,
         reserve: (sizeBytes) => store.reserve(sizeBytes),
+        skipChunking: (digest) => chunks.skip(digest),
         blobs,
         locate: (refs, signal) => blobs.index.locate({ refs, entries: [], failed: [] }, signal),
       },

@@ -13,6 +13,8 @@ import type { EntryTable } from './entry-table.ts'
 /** Last-use updates are batched for this long, or up to USES_MAX. A crash loses only the current batch. */
 const USES_MS = 10_000
 const USES_MAX = 2_000
+/** Once half a batch waits, an entry that was used within this time is not rewritten, which costs more than its hit. */
+const BUSY_USE_MS = 60_000
 /** Minimum interval between last-use updates of an inline entry; each rewrites and replicates the whole entry. */
 const INLINE_USE_MS = 10 * 60_000
 
@@ -63,6 +65,8 @@ export class Replica implements AsyncDisposable {
     const usedAtWallMs = Math.max(stored.usedAtWallMs, this.#uses.get(name)?.usedAtWallMs ?? 0)
     const entry = { ...stored, usedAtWallMs }
     if (!isCacheEntryLive(entry, cache, nowWallMs)) return undefined
+    const isRecent = nowWallMs - usedAtWallMs < Math.min(BUSY_USE_MS, cache.ageMs / 4)
+    if (isRecent && this.#uses.size >= USES_MAX / 2) return entry
     entry.usedAtWallMs = Math.max(usedAtWallMs, nowWallMs)
     this.#uses.set(name, entry)
     if (this.#uses.size >= USES_MAX) void this.#writeUses()

@@ -4,7 +4,7 @@
  * A full cache admits nothing, so a scan of many blobs neither displaces the hot ones nor produces garbage. A sweep frees
  * the blobs that nobody has asked for since the sweep before it.
  */
-import type { Clock, Timer } from '../../base/clock.ts'
+import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobFiles } from './blob-files.ts'
@@ -32,7 +32,6 @@ export class HotBlobs implements BlobMemory {
   readonly #files: Pick<BlobFiles, 'find' | 'use'>
   readonly #blobs = new Map<Digest, HotBlob>()
   #sizeBytes = 0
-  #timer: Timer | undefined
 
   constructor({ clock, files }: { readonly clock: Clock; readonly files: BlobFiles }) {
     this.#clock = clock
@@ -56,9 +55,9 @@ export class HotBlobs implements BlobMemory {
     if (this.#blobs.has(digest) || this.#files.find(digest) === undefined) return
     // A part of a larger buffer would keep all of it alive.
     const isPart = bytes.buffer.byteLength > bytes.byteLength + OVERHEAD_BYTES / 2
+    if (this.#blobs.size === 0) this.#clock.setTimer(SWEEP_MS, () => this.#sweep())
     this.#blobs.set(digest, { bytes: isPart ? new Uint8Array(bytes) : bytes, isUsed: false })
     this.#sizeBytes = sizeBytes
-    this.#timer ??= this.#clock.setTimer(SWEEP_MS, () => this.#sweep())
   }
 
   #sweep(): void {
@@ -69,7 +68,6 @@ export class HotBlobs implements BlobMemory {
       }
       blob.isUsed = false
     }
-    this.#timer =
-      this.#blobs.size === 0 ? undefined : this.#clock.setTimer(SWEEP_MS, () => this.#sweep())
+    if (this.#blobs.size > 0) this.#clock.setTimer(SWEEP_MS, () => this.#sweep())
   }
 }

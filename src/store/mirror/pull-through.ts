@@ -41,6 +41,8 @@ interface Deps {
   readonly store: Pick<FsBlobStore, 'sizeOf' | 'open' | 'read' | 'put' | 'adopt'>
   /** Reserves disk space for a download. Throws MESH0503. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
+  /** Leaves a blob's chunk list, which takes another pass of SHA-256, until a node asks for it. */
+  readonly skipChunking?: (digest: Digest) => Disposable
   readonly clock: Clock
   readonly log: Logger
   readonly health: SourceHealth
@@ -325,6 +327,7 @@ class StorePullThrough implements PullThrough {
       if (spool === undefined || hasher.digest() !== ref.digest)
         throw blamed(download, senders, ref)
       download.credit(senders)
+      using _ = this.#deps.skipChunking?.(ref.digest)
       const adopting = this.#deps.store.adopt(spool.path, ref, checksums.values)
       room[Symbol.dispose]() // The store now accounts for the blob.
       await adopting

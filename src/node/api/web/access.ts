@@ -106,6 +106,7 @@ export class WebAuthenticator {
   }
 
   #find({ authorization = '', cookie }: IncomingHttpHeaders): Caller | undefined {
+    if (authorization === '' && cookie === undefined) return undefined
     return this.callerOf(authorization) ?? this.#deps.sessions.find(cookie)
   }
 
