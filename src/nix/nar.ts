@@ -58,17 +58,12 @@ export interface NarHashAndSize {
   readonly sizeBytes: number
 }
 
-/** Computes the hash and size of the entry's NAR. `look` is called with each chunk. */
-export async function hashNar(
-  entry: Entry,
-  pour: BlobStreamer,
-  look: (piece: Uint8Array) => void = () => undefined,
-): Promise<NarHashAndSize> {
+/** Computes the hash and size of the entry's NAR. */
+export async function hashNar(entry: Entry, pour: BlobStreamer): Promise<NarHashAndSize> {
   const hasher = new Hasher()
   let sizeBytes = 0
   await streamNar(entry, pour, async (piece) => {
     hasher.update(piece)
-    look(piece)
     sizeBytes += piece.byteLength
   })
   return { sha256: hasher.digest(), sizeBytes }

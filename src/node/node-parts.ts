@@ -512,7 +512,7 @@ async function openPorts(
       plane,
       members,
       cas: async (request, response) =>
-        (await nixCache.serve(request, response)) || (await cas(request, response)),
+        (await cas(request, response)) || (await nixCache.serve(request, response)),
       bulk: (socket, protocol) => blobs.bulk?.accept(socket, protocol) === true,
       ownHosts,
       programs,

@@ -5,6 +5,7 @@ import fc from 'fast-check'
 import { LocalCacheSet } from '../../../src/store/caches/cache-scope.ts'
 import { isCacheEntryCleared, quotaCostOf } from '../../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../../src/store/caches/entry-table.ts'
+import { Replica } from '../../../src/store/caches/replica.ts'
 import type { CatalogCache } from '../../../src/wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../../src/wire/caches/cache-messages.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
@@ -151,4 +152,39 @@ test('cache entries: a large cache that has just passed its quota evicts one bat
   )
   await table.trim({ ...CACHE, quotaBytes: table.usageOf(CACHE.id).bytes - 1 })
   assert.equal(table.usageOf(CACHE.id).entries, 601 - 250)
+})
+
+test('cache entries: a lookup sees each write and removal of an entry that was found before', async () => {
+  await using lab = await open()
+  const { table } = lab
+  for (const [at, value] of ['old', 'new'].entries()) {
+    await table.merge([entry('a', value, { writtenAtWallMs: START + at })], known())
+    for (let time = 0; time < 2; time++)
+      assert.equal(table.find(CACHE.id, sha256('a'))?.blob.digest, sha256(value))
+  }
+  await table.removeWhere(CACHE.id, () => true, never)
+  assert.deepEqual(lab.has('a'), [])
+})
+
+test('cache entries: under load, a use is written only if the last one is a minute old', async () => {
+  const clock = new StepClock()
+  await using lab = await open(clock)
+  const { table } = lab
+  const cache = { ...CACHE, ageMs: 3_600_000 }
+  const keys = Array.from({ length: 1_100 }, (_, at) => `${at}`)
+  await table.merge(
+    keys.map((key) => entry(key, 'x')),
+    known(cache),
+  )
+  const writtenAfter = async (ms: number): Promise<number> => {
+    clock.step(ms)
+    {
+      await using replica = new Replica({ clock, table, cacheSet: { held: known(cache) } })
+      for (const key of keys) assert(replica.use(cache, sha256(key)))
+    }
+    const usedAt = (key: string) => table.find(cache.id, sha256(key))?.usedAtWallMs
+    return keys.filter((key) => usedAt(key) === clock.wallMs()).length
+  }
+  assert.equal(await writtenAfter(1_000), 1_000)
+  assert.equal(await writtenAfter(60_000), 1_100)
 })
