@@ -2,7 +2,7 @@
 import { PassThrough } from 'node:stream'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { HashedStream } from '../../files/threads/archive-jobs.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
@@ -18,7 +18,7 @@ import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { ArchiveSpool, type SpoolSource } from './archive-spool.ts'
+import { ArchiveSpool, HELD_BYTES, type SpoolSource } from './archive-spool.ts'
 import { StreamHasher } from './archive-threads.ts'
 import { compressArchive, COMPRESSOR } from './compressed-archive.ts'
 import { ownArchiveNameOf, type KeptArchive, type KeptArchives } from './kept-archives.ts'
@@ -140,24 +140,31 @@ export class Archives {
   receivedPlain(info: NarInfo, signal: AbortSignal): Archive {
     const received = this.received(info, signal)
     if (info.compression === 'none') return received
+    const { sizeBytes } = info.nar
     const pour: Archive['pour'] = async (take) => {
-      // A prefix of the compressed bytes may hold the whole NAR, so they are verified first.
-      if (!(await this.untilReceived(info)))
-        throw new MeshError('MESH0503', `this node has no room for the archive of ${info.path}`)
-      await decompress(this.received(info, signal), info.compression, take)
+      // The first part of a wrong archive may decompress to a whole NAR, so its end is held back too.
+      const held: Uint8Array[] = []
+      let at = 0
+      await decompress(received, info.compression, async (piece) => {
+        const free = piece.subarray(0, Math.max(0, sizeBytes - HELD_BYTES - at))
+        if (at < sizeBytes && free.byteLength < piece.byteLength)
+          held.push(piece.slice(free.byteLength, sizeBytes - at))
+        at += piece.byteLength
+        if (free.byteLength > 0) await take(free)
+      })
+      await take(Buffer.concat(held))
     }
-    return { sizeBytes: info.nar.sizeBytes, tag: nixHash(info.nar), pour: skipping(pour) }
+    return { sizeBytes, tag: received.tag && nixHash(info.nar), pour: skipping(pour) }
   }
 
-  /** Downloads an upstream's archive unless it is kept. False if it cannot be kept. Throws MESH0502 and MESH0504. */
-  async untilReceived(info: NarInfo): Promise<boolean> {
+  /** Downloads an upstream's archive, unless it is kept or cannot be. Throws MESH0502 and MESH0504. */
+  async untilReceived(info: NarInfo): Promise<void> {
     try {
       if (this.#keptAs(info) === undefined)
         await this.#download(info.isKept === true ? await this.#atUpstream(info) : info)?.done
     } catch (error) {
       if (!hasCode(error, 'MESH0503')) throw error
     }
-    return this.#keptAs(info) !== undefined
   }
 
   #keptAs(info: NarInfo): KeptArchive | undefined {
@@ -301,6 +308,11 @@ async function decompress(
   try {
     for await (const piece of decompressArchive(body, compression)) await take(piece)
     await pouring
+  } catch (error) {
+    if (error instanceof MeshError) throw error
+    throw new MeshError('MESH0502', `an archive cannot be decompressed: ${messageOf(error)}`, {
+      cause: error,
+    })
   } finally {
     body.destroy()
   }

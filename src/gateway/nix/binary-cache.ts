@@ -222,7 +222,7 @@ async function archiveAt(deps: Deps, found: Found, asked: ArchiveRequest): Promi
         await archive.pour((piece) => ((hasSent = true), take(piece)), offsetBytes)
       } catch (error) {
         const isElsewhere = 'entry' in found || (info.caches?.length ?? 0) > 0
-        if (!isElsewhere || !hasCode(error, 'MESH0502', 'MESH0504')) throw error
+        if (signal.aborted || !isElsewhere || !hasCode(error, 'MESH0502', 'MESH0504')) throw error
         // This tries the other upstreams, so that at least the client's next request succeeds.
         const object = await unpacked(deps, found)
         if (hasSent || (url.isReceived && archive.sizeBytes !== undefined)) throw error

@@ -22,6 +22,7 @@ import { COMPRESSOR } from './compressed-archive.ts'
 
 /** Maximum number of records in memory, at about 1 KiB each. */
 const CACHED_MAX = 20_000
+const ABSENT_MAX = 50_000
 /** Records of evicted blobs are removed at the first write, and then after this many, or as many as were left. */
 const WRITES_PER_SWEEP_MIN = 1_000
 const DIGEST_CHARS = 64
@@ -71,6 +72,8 @@ export class KeptArchives {
   readonly #deps: Deps
   readonly #directory: string
   readonly #cached = new BoundedMap<string, Loaded>(CACHED_MAX)
+  /** Names without a record. Only this process writes records. */
+  readonly #absent = new BoundedMap<string, true>(ABSENT_MAX)
   #writesUntilSweep = 0
 
   constructor(deps: Deps, directory: string) {
@@ -132,12 +135,15 @@ export class KeptArchives {
   }
 
   #load(name: string): Loaded | undefined {
+    if (this.#absent.has(name)) return undefined
     const record = this.#read(name)
+    if (record === undefined) this.#absent.set(name, true)
     return record && this.#cache(name, record)
   }
 
   #cache(name: string, record: ArchiveRecord): Loaded {
     const loaded = { ...record, narInfo: parseNarInfo(record.info ?? '') }
+    this.#absent.delete(name)
     this.#cached.setNewest(name, loaded)
     return loaded
   }

@@ -32,6 +32,9 @@ async function outcomeOf(responding: Response | Promise<Response>): Promise<stri
   return response.ok ? body : response.status
 }
 
+const plainUrlOf = ({ info }: Made): string =>
+  `nar/${hashPartOfPath(info.path)}-${nixHash(info.nar)}.nar`
+
 const has = (node: Daemon, bytes: Uint8Array | undefined): boolean =>
   existsSync(blobPathAt(node, bytes ?? assert.fail()))
 
@@ -63,7 +66,7 @@ test(
         sha256(made.archive.subarray(999)),
       )
       const stem = hashPartOfPath(made.info.path)
-      const plain = `nar/${stem}-${nixHash(made.info.nar)}.nar`
+      const plain = plainUrlOf(made)
       assert.equal(await outcomeOf(get(node, plain, 'bytes=7-')), sha256(made.nar.subarray(7)))
       assert.deepEqual([upstream.downloadsOf(made), has(node, made.files[1])], [1, false])
       // A listing needs the files.
@@ -117,7 +120,7 @@ test('archives: a wrong archive of an upstream is neither sent whole nor kept', 
   }
   const cases: (readonly [string, Made])[] = []
   for (const [name, fault] of Object.entries(faults))
-    for (const compression of ['zstd', 'gzip', 'none'] as const)
+    for (const compression of ['zstd', 'gzip', 'none', 'zstd', 'gzip'] as const)
       for (const halfBytes of [1_000, 400_000]) {
         const made = await make(compression, halfBytes)
         made.archive = await fault(made)
@@ -125,10 +128,12 @@ test('archives: a wrong archive of an upstream is neither sent whole nor kept', 
       }
   using upstream = await openUpstream(cases.map(([, made]) => made))
   const node = await mesh.start(upstream.options)
-  for (const [name, made] of cases) {
-    const url = await urlAt(node, made)
+  for (const [at, [name, made]] of cases.entries()) {
+    // Guix asks for the uncompressed archive.
+    const url = at % 10 < 6 ? await urlAt(node, made) : plainUrlOf(made)
     const outcome = await outcomeOf(get(node, url))
     assert(outcome === 404 || (outcome === 'cut' && made.archive.length > 100_000), name)
+    await until(name, async () => ((await infoAt(node, made)) ? undefined : true))
     assert.deepEqual(
       [await outcomeOf(get(node, url)), await infoAt(node, made), has(node, made.archive)],
       [404, undefined, false],
@@ -185,7 +190,7 @@ test('archives: the node compresses an object once, and mends the archive and th
   const first = await mesh.start(options)
   const made = await make('gzip', 1_500_000)
   assert.equal(await upload(first, made), 201)
-  const plain = `nar/${hashPartOfPath(made.info.path)}-${nixHash(made.info.nar)}.nar`
+  const plain = plainUrlOf(made)
   assert.equal(await outcomeOf(get(first, plain)), sha256(made.nar))
   // The assembly finds no intact copy of this file, so nothing is kept, until the path is uploaded again.
   rotAt(first, made.files[0] ?? assert.fail())
@@ -223,11 +228,12 @@ test('archives: a store without room for an archive still sends it', async (t) =
   const url = await urlAt(node, large)
   for (const range of [undefined, 'bytes=5-'])
     assert.equal(await outcomeOf(get(node, url, range)), sha256(large.archive))
+  assert.equal(await outcomeOf(get(node, plainUrlOf(large))), sha256(large.nar))
   assert(!has(node, large.archive))
   assert.equal(await outcomeOf(get(node, await urlAt(node, wrong))), 'cut')
   const own = await make('zstd', 1_000_000)
   assert.equal(await upload(node, own), 201)
-  const plain = `nar/${hashPartOfPath(own.info.path)}-${nixHash(own.info.nar)}.nar`
+  const plain = plainUrlOf(own)
   const packed = await (await get(node, `${plain}.zst`)).bytes()
   assert.equal(sha256(await collectBytes(unzstd(Readable.from([packed])), 1e7)), sha256(own.nar))
 })
