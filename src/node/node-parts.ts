@@ -139,6 +139,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
           signal: base.signal,
         },
         keys: nixKeys,
+        chunks: blobs.chunks,
         index: base.objects,
         isRoot: config.parents.length === 0,
         store: base.store,

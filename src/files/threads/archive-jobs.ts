@@ -1,6 +1,7 @@
 /** File jobs of the binary cache: they assemble a NAR from the store's files, and hash a stream. */
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 import { narPartsOf, type NarBlob } from '../../formats/nar-writer.ts'
 import { Hasher, sha256, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -59,7 +60,8 @@ export function* assembleNarJob({ entry, blobs }: AssembleInput): Assembling<voi
     }
     step = parts.next(listing)
   }
-  yield { buffer: buffer.buffer, length }
+  const last = yield { buffer: buffer.buffer, length }
+  freeBuffer(last?.buffer)
 }
 
 /** False after any fault. The store then reads the blob itself, and reports or repairs it. */
@@ -95,7 +97,9 @@ export function* hashStreamJob(input: {
     hasher.update(bytes)
     if (input.wantsChecksums) checksums.push(crc32(bytes))
     size += bytes.byteLength
-    if (piece.isLast) return { digest: hasher.digest(), size, checksums }
+    if (!piece.isLast) continue
+    freeBuffer(piece.buffer)
+    return { digest: hasher.digest(), size, checksums }
   }
   throw new Error('a piece of a stream was not sent')
 }

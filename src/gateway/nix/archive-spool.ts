@@ -1,9 +1,11 @@
 /** An archive on its way into the store. Readers follow its temporary file at their own speed, and never slow the writer. */
 import { closeSync, openSync, rmSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
+import { scratchBuffer } from '../../base/scratch-buffer.ts'
 import type { HashedStream } from '../../files/threads/archive-jobs.ts'
 import { PIECE_BYTES, writeAllAt } from '../../io/fs/file-io.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { wrapDiskFullError } from '../../store/disk.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { readFully } from '../../store/fs/file-reads.ts'
@@ -11,6 +13,11 @@ import { handled } from './archive-threads.ts'
 
 /** Readers get the last bytes of an archive only after it has been verified. A smaller archive is held back whole. */
 export const HELD_BYTES = 128 * 1024
+
+interface Deps {
+  readonly store: Pick<FsBlobStore, 'reserve' | 'adopt'>
+  readonly chunks: Pick<ChunkIndex, 'skip'>
+}
 
 export interface SpoolSource {
   /** The disk space that is reserved before the first byte. */
@@ -32,18 +39,18 @@ export class ArchiveSpool {
   #progress = Promise.withResolvers<void>()
 
   /** `path` is a new file on the store's file system. Throws MESH0503. */
-  constructor(store: Pick<FsBlobStore, 'reserve' | 'adopt'>, path: string, source: SpoolSource) {
+  constructor(deps: Deps, path: string, source: SpoolSource) {
     this.#path = path
     try {
       this.#fd = openSync(path, 'wx+', 0o600)
     } catch (error) {
       throw wrapDiskFullError(error, path)
     }
-    this.done = handled(this.#write(store, source))
+    this.done = handled(this.#write(deps, source))
   }
 
   async #write(
-    store: Pick<FsBlobStore, 'reserve' | 'adopt'>,
+    { store, chunks }: Deps,
     { expectedBytes, fill, finish }: SpoolSource,
   ): Promise<HashedStream> {
     try {
@@ -60,10 +67,12 @@ export class ArchiveSpool {
         this.#writtenBytes += bytes.byteLength
         this.#wake()
       })
-      await finish(file, () => {
+      await finish(file, async () => {
+        // Compressed bytes share no chunks with other blobs.
+        using _ = chunks.skip(file.digest)
         const adopting = store.adopt(this.#path, { digest: file.digest, size: file.size })
         reservations.dispose()
-        return adopting
+        await adopting
       })
       return file
     } catch (error) {
@@ -94,12 +103,12 @@ export class ArchiveSpool {
     if (this.#userCount === 0) throw new Error('the spool has ended')
     this.#userCount += 1
     try {
-      const buffer = Buffer.allocUnsafeSlow(PIECE_BYTES)
+      using scratch = scratchBuffer(PIECE_BYTES)
       for (let at = 0; ;) {
         const isEnded = this.#isEnded
         const endBytes = isEnded ? (await this.done).size : this.#writtenBytes - HELD_BYTES
         if (at < endBytes) {
-          const piece = buffer.subarray(0, endBytes - at)
+          const piece = scratch.bytes.subarray(0, endBytes - at)
           if (!(await readFully(this.#fd, piece, at)))
             throw new MeshError('MESH0502', `${this.#path} cannot be read at byte ${at}`)
           at += piece.byteLength

@@ -1,4 +1,5 @@
 /** Assembles and hashes archives on the file threads. */
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 import type { AssembleAnswer, HashedStream } from '../../files/threads/archive-jobs.ts'
 import type { FileWorkers, RunningJob } from '../../files/threads/file-workers.ts'
 import type { FileJobStep } from '../../files/threads/messages.ts'
@@ -47,6 +48,7 @@ export const narAssembler =
         answer = { buffer }
         step = await next
       }
+      freeBuffer(answer.buffer)
     } finally {
       await job.stop()
     }
@@ -86,7 +88,9 @@ export class StreamHasher implements AsyncDisposable {
 
   async finish(): Promise<HashedStream> {
     this.#send({ isLast: true })
-    const last = (await Promise.all(this.#steps)).at(-1)
+    const steps = await Promise.all(this.#steps)
+    for (const step of steps) if (step.kind === 'part') freeBuffer(step.part.buffer)
+    const last = steps.at(-1)
     if (last?.kind !== 'result') throw new Error('the hash of a stream was not returned')
     return last.result
   }

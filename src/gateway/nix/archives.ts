@@ -11,6 +11,7 @@ import type { StoreObject } from '../../nix/closure.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
 import { nixHash, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../store/incomplete-entries.ts'
@@ -43,7 +44,7 @@ interface Deps {
   readonly workers: FileWorkers
   readonly objects: NixObjectStore
   readonly kept: KeptArchives
-  readonly announce: (ref: BlobRef) => void
+  readonly chunks: Pick<ChunkIndex, 'skip'>
   /** The store's directory of temporary files, which is emptied at each start. */
   readonly temporary: string
   /** Aborts when the node stops. */
@@ -230,7 +231,7 @@ export class Archives {
   }
 
   #download(info: NarInfo): ArchiveSpool | undefined {
-    const { workers, kept, announce, signal } = this.#deps
+    const { workers, kept, signal } = this.#deps
     const name = `${info.path} ${info.nar.sha256} ${info.compression}`
     return this.#share(this.#downloading, name, info.nar.sizeBytes, {
       expectedBytes: expectedBytesOf(info),
@@ -239,7 +240,6 @@ export class Archives {
       async finish(file, keep) {
         await keep()
         kept.addReceived(info, file)
-        announce(file)
       },
     })
   }
@@ -264,12 +264,16 @@ export class Archives {
     narBytes: number,
     source: SpoolSource,
   ): ArchiveSpool | undefined {
-    const { clock, store, temporary } = this.#deps
+    const { clock, store, chunks, temporary } = this.#deps
     const running = spools.get(name)
     if (running?.isEnded === false) return running
     const isFull = clock.nowMs() < this.#full.untilMs && narBytes >= this.#full.narBytes
     if (isFull || spools.size >= SPOOLS_MAX) return undefined
-    const spool = new ArchiveSpool(store, `${temporary}/archive-${++this.#spoolCount}`, source)
+    const spool = new ArchiveSpool(
+      { store, chunks },
+      `${temporary}/archive-${++this.#spoolCount}`,
+      source,
+    )
     spools.set(name, spool)
     void spool.done
       .catch((error: unknown) => {

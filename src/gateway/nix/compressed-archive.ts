@@ -4,6 +4,7 @@
  */
 import { promisify } from 'node:util'
 import { constants, zstdCompress } from 'node:zlib'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
 
 const FRAME_BYTES = 2 * 1024 * 1024
@@ -26,7 +27,11 @@ export async function compressArchive(
   }
   let filled = 0
   const flush = async (): Promise<void> => {
-    await take(await compress(frame.subarray(0, filled), options))
+    const output = await compress(frame.subarray(0, filled), options)
+    await take(output)
+    // A small output lies in Node's shared pool.
+    if (filled > Buffer.poolSize && output.buffer.byteLength === options.chunkSize)
+      freeBuffer(output.buffer)
     filled = 0
   }
   const add = async (piece: Uint8Array): Promise<void> => {

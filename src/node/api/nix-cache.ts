@@ -10,6 +10,7 @@ import type { NarinfoSigningKeys } from '../../gateway/nix/cache-key.ts'
 import { KeptArchives } from '../../gateway/nix/kept-archives.ts'
 import { ServedObjects } from '../../gateway/nix/served-objects.ts'
 import { NixObjectStore, type NixObjectStoreDeps } from '../../gateway/nix/store-objects.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { FsLayout } from '../../store/fs/layout.ts'
 import { fetchNar, unpackStoredArchive } from '../../worker/inputs/fetch-nar.ts'
@@ -19,6 +20,7 @@ interface Deps extends Omit<NixObjectStoreDeps, 'fetchNar' | 'kept' | 'unpack' |
   readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
   readonly workers: FileWorkers
+  readonly chunks: ChunkIndex
   readonly keys: NarinfoSigningKeys
   /** Aborts when the node stops. */
   readonly signal: AbortSignal
