@@ -363,8 +363,9 @@ export class NixObjectStore {
     const { store, obtainBlob } = this.#deps
     try {
       return await readClosure(ref, async (blob, bytesMax) => {
-        await obtainBlob(blob, signal, ref)
-        const bytes = await store.read(blob.digest, bytesMax)
+        // `read` verifies the blob. After a restart, `obtainBlob` would first have a thread do the same.
+        const read = (): Promise<Uint8Array | undefined> => store.read(blob.digest, bytesMax)
+        const bytes = (await read()) ?? (await obtainBlob(blob, signal, ref).then(read))
         if (bytes === undefined) throw new MeshError('MESH0501', `${blob.digest} is gone`)
         return bytes
       })
