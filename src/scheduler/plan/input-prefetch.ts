@@ -28,7 +28,7 @@ const FILE_BYTES_MIN = 64 * 1024
 const DEPENDENTS_MAX = 32
 export const TRANSFERS_PER_STEP_MAX = 64
 /** The nodes that get the inputs of one upload. */
-export const UPLOAD_NODES_MAX = 16
+const UPLOAD_NODES_MAX = 16
 const UPLOADS_MAX = 256
 const NONE: readonly string[] = []
 
