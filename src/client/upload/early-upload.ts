@@ -12,7 +12,7 @@ import { blobOf, decodeTree, encodeTree, type Entry } from '../../wire/core/tree
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import { isDownload, type Derivation, type Graph } from '../../wire/jobs/derivation.ts'
 import type { Client } from '../api/client.ts'
-import { Upload } from './upload.ts'
+import { uploadAll, type Upload } from './upload.ts'
 
 /** Smaller inputs cost no additional call. */
 export const PART_BYTES = 16 * 2 ** 20
@@ -112,14 +112,14 @@ export class EarlyUpload implements AsyncDisposable {
       })),
     )
     const tree = refOfBytes(listing)
-    const upload = new Upload()
-    for (const blob of lacking) upload.add(blob)
-    upload.addBytes(tree.digest, listing)
     const jobs = this.#hasTold ? undefined : this.#jobs
     if (!this.#hasTold)
       this.#onNotice('uploading large inputs; idle workers download them meanwhile')
     this.#hasTold = true
-    await upload.send(client)
+    async function* open(): AsyncGenerator<Uint8Array> {
+      yield listing
+    }
+    await uploadAll(client, [...lacking, { ref: tree, open }])
     const first = jobs && { count: jobs.count, sample: graphOf(jobs.sample) }
     await client.call('POST /api/uploaded-inputs', Empty, {
       body: { request: this.#request, tree, ...(first && { jobs: first }) },

@@ -105,14 +105,10 @@ export class Upload {
       )
       if (bytes > NOTICED_BYTES)
         onNotice(`uploading ${formatSize(bytes)} in ${plural(missing.length, 'blob')} to the store`)
-      const small: IngestedBlob[] = []
-      for (const digest of missing) {
-        const blob = this.#blobs.get(digest)
-        if (blob === undefined) continue
-        if (blob.ref.size > SMALL_BLOB_BYTES) await uploadBlob(client, blob.ref, () => blob.open())
-        else small.push(blob)
-      }
-      await uploadBatches(client, small)
+      await uploadAll(
+        client,
+        missing.flatMap((digest) => this.#blobs.get(digest) ?? []),
+      )
       sentBytes += bytes
     }
     if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.checkComplete(client)
@@ -137,6 +133,15 @@ export class Upload {
       { hints: ['see mesh du, and raise store.quota or free disk space'] },
     )
   }
+}
+
+/** Uploads the blobs without asking whether the daemon has them. */
+export async function uploadAll(client: Client, blobs: readonly IngestedBlob[]): Promise<void> {
+  const small: IngestedBlob[] = []
+  for (const blob of blobs)
+    if (blob.ref.size > SMALL_BLOB_BYTES) await uploadBlob(client, blob.ref, () => blob.open())
+    else small.push(blob)
+  await uploadBatches(client, small)
 }
 
 /**
