@@ -1,6 +1,6 @@
 /**
  * One blob from an origin to some nodes, each a network namespace with a link of limited rate. The peer is nginx over TLS,
- * with curl writing the file and OpenSSL hashing it meanwhile. Needs root.
+ * with curl writing the file and OpenSSL hashing it meanwhile, in alternating rounds. Needs root.
  *
  * The daemons are new in each case, and the first round counts. CPU time is that of all daemons, by cgroup. Bytes are counted
  * at the origin's link, with headers and retransmissions.
@@ -22,6 +22,7 @@ import {
   figure,
   isChosen,
   median,
+  pairedMedianOf,
   timed,
   type Context,
   type Figures,
@@ -72,17 +73,19 @@ const memoryOf = ({ pid }: Daemon, field: 'VmRSS' | 'VmHWM'): number =>
 async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
   const { name, mib, behindNat = [], killed = 0 } = one
   const hosts = Array.from({ length: one.readers }, (_, at) => FIRST_READER + at)
-  using lan = openLan({ hosts: FIRST_READER + one.readers, mbitPerS: one.mbitPerS })
+  // nginx has a host of its own, since mesh's origin may be behind NAT.
+  const senders = { mesh: ORIGIN, nginx: FIRST_READER + one.readers }
+  using lan = openLan({ hosts: senders.nginx + 1, mbitPerS: one.mbitPerS })
   using cpu = new CpuAccounts(['mesh', 'nginx'])
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { directory } = cluster
   const path = join(directory, 'blob')
   const costOf = async (side: 'mesh' | 'nginx', work: () => Promise<unknown>): Promise<Cost> => {
-    const [seconds, bytes] = [cpu.seconds(side), lan.sentBytes(ORIGIN)]
+    const [seconds, bytes] = [cpu.seconds(side), lan.sentBytes(senders[side])]
     const cost = {
       seconds: (await timed(work)) / 1000,
       cpuMsPerMib: (1000 * (cpu.seconds(side) - seconds)) / (mib * one.readers),
-      copies: (lan.sentBytes(ORIGIN) - bytes) / (mib * MIB),
+      copies: (lan.sentBytes(senders[side]) - bytes) / (mib * MIB),
     }
     log(
       `${name}, ${side}: ${cost.seconds.toFixed(2)} s, ${cost.cpuMsPerMib.toFixed(1)} ms/MiB, ${cost.copies.toFixed(2)} copies`,
@@ -95,29 +98,32 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
   await chmod(directory, 0o755)
   await writeBlob(path, one, 0)
   const peers: Cost[] = []
-  {
-    const within = (host: number): string[] => [...cpu.within('nginx'), ...lan.at(host)]
-    const place = { directory, scratch: join(directory, 'nginx'), address: lan.address(ORIGIN) }
-    await using nginx = await startNginx({
-      program,
-      ...place,
-      within: within(ORIGIN),
-      hasTls: true,
-    })
-    const download = (host: number): Promise<void> =>
-      succeed([
-        ...within(host),
-        'bash',
-        '-o',
-        'pipefail',
-        '-c',
-        `curl -skf ${nginx.url}/blob | tee ${path}.${host} | openssl dgst -sha256`,
-      ])
-    const rounds = killed === 0 ? one.rounds : 0
-    for (let round = 0; round < rounds; round++) {
-      peers.push(await costOf('nginx', () => Promise.all(hosts.map(download))))
-      for (const host of hosts) await rm(`${path}.${host}`)
-    }
+  const within = (host: number): string[] => [...cpu.within('nginx'), ...lan.at(host)]
+  const place = {
+    directory,
+    scratch: join(directory, 'nginx'),
+    address: lan.address(senders.nginx),
+  }
+  await using nginx = await startNginx({
+    program,
+    ...place,
+    within: within(senders.nginx),
+    hasTls: true,
+  })
+  const download = (host: number): Promise<void> =>
+    succeed([
+      ...within(host),
+      'bash',
+      '-o',
+      'pipefail',
+      '-c',
+      `curl -skf ${nginx.url}/blob | tee ${path}.${host} | openssl dgst -sha256`,
+    ])
+  const measurePeer = async (): Promise<void> => {
+    if (killed > 0) return
+    await untilIdle()
+    peers.push(await costOf('nginx', () => Promise.all(hosts.map(download))))
+    for (const host of hosts) await rm(`${path}.${host}`)
   }
 
   for (const host of behindNat.flatMap((side) => (side === 'origin' ? [ORIGIN] : hosts)))
@@ -156,6 +162,7 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
   let addedMib = 0
   for (let round = 0; round < one.rounds; round++) {
     if (round > 0) await writeBlob(path, one, round)
+    if (round % 2 === 0) await measurePeer()
     const { stdout, stderr } = await cluster.mesh(origin, ['put', path])
     const digest = parseCid(stdout.trim())?.digest
     if (digest === undefined) throw new Error(`mesh put failed: ${stderr}`)
@@ -189,13 +196,14 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
       addedMib,
       ...nodes.map((node, at) => memoryOf(node, 'VmHWM') - (before[at] ?? 0)),
     )
+    if (round % 2 === 1) await measurePeer()
   }
 
   const of = (costs: readonly Cost[], field: keyof Cost, unit: string): Figures[string] => {
-    const value = median(costs.map((cost) => cost[field]))
-    return peers.length === 0
-      ? figure(value, unit)
-      : compared(value, unit, median(peers.map((cost) => cost[field])))
+    if (peers.length === 0) return figure(median(costs.map((cost) => cost[field])), unit)
+    return pairedMedianOf(
+      costs.map((cost, at) => compared(cost[field], unit, peers[at]?.[field] ?? 0)),
+    )
   }
   const first = ours.slice(0, 1)
   return {
