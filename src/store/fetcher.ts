@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
-import { mapLimited } from '../io/async/map-limited.ts'
+import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { isChunked } from '../wire/blobs/chunk-list.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/digest.ts'
@@ -34,6 +34,10 @@ const PERMIT_BYTES = 1024 * 1024
 const PERMITS_PER_REQUEST_MAX = 4
 /** Minimum size that a blob counts as for the concurrency limit; more tiny blobs would only queue at the stores. */
 const BLOB_BYTES_MIN = 4096
+/** This many batches at once would pause the main thread, so they are worth a thread from the start. */
+const LARGE_BATCHES_MIN = 3
+/** Number of directory entries between yields to the event loop. */
+const ENTRIES_PER_TURN = 1_000
 /** Maximum number of refetches of a directory that is evicted before it is read. */
 const REFETCHES_MAX = 3
 
@@ -58,6 +62,7 @@ export type LocalFileCopier = (files: readonly FileWithPath[], signal: AbortSign
 interface BatchOptions extends FetchOptions {
   /** Collects the subdirectory listings that peers add; set only when fetching directories. */
   readonly listings?: ReceivedListings
+  readonly isLarge?: boolean
 }
 
 export interface Fetcher {
@@ -199,8 +204,10 @@ class StoreFetcher implements Fetcher {
       sum.peer += peer
       sum.mirror += mirror
     }
+    const batches = splitIntoBatches(missing.filter((ref) => ref.size <= SMALL_BLOB_BYTES_MAX))
+    const forBatches = { ...options, isLarge: batches.length >= LARGE_BATCHES_MIN }
     const work = [
-      ...splitIntoBatches(missing.filter((ref) => ref.size <= SMALL_BLOB_BYTES_MAX)),
+      ...batches,
       ...missing.filter((ref) => ref.size > SMALL_BLOB_BYTES_MAX).map((ref) => [ref]),
     ]
     await mapLimited(work, PERMITS, async (batch) => {
@@ -211,7 +218,7 @@ class StoreFetcher implements Fetcher {
         (options.listings === undefined || first.size > SMALL_BLOB_BYTES_MAX)
       )
         add(await this.#fetchOnce(first, options, sourcePlan))
-      else for (const fetched of await this.#fetchBatch(batch, options, sourcePlan)) add(fetched)
+      else for (const fetched of await this.#fetchBatch(batch, forBatches, sourcePlan)) add(fetched)
     })
     return sum
   }
@@ -227,7 +234,8 @@ class StoreFetcher implements Fetcher {
     const sourceQueue = sourcePlan.queue(mine, {
       isFit: (source) => source.fetchMany !== undefined,
     })
-    const target = { store: this.#store, recentTrees: this.#recent, listings: options.listings }
+    const { listings, isLarge = false } = options
+    const target = { store: this.#store, recentTrees: this.#recent, listings, isLarge }
     const done =
       mine.length === 0
         ? new Map<Digest, FetchedBytes>()
@@ -263,11 +271,15 @@ class StoreFetcher implements Fetcher {
       moved.mirror += mirror
     }
     const listings = new ReceivedListings()
-    const enter = async (directory: Directory): Promise<void> =>
-      walk.enter(
-        directory,
-        listings.decoded.get(directory.digest) ?? (await this.#readTree(directory.ref, options)),
-      )
+    let entryCount = 0
+    const enter = async (directory: Directory): Promise<void> => {
+      const listing =
+        listings.decoded.get(directory.digest) ?? (await this.#readTree(directory.ref, options))
+      walk.enter(directory, listing)
+      if ((entryCount += listing.length) < ENTRIES_PER_TURN) return
+      entryCount = 0
+      await nextTurn()
+    }
     // Each iteration fetches all listings from a peer, or one level from a mirror or an older node.
     for (;;) {
       const absent = await this.#walkStored(walk, enter)

@@ -20,7 +20,7 @@ import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { decodeCasFrame, encodeCasMessage } from '../../src/wire/blobs/cas-messages.ts'
 import { isDigest, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
-import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
+import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { log, memoryChannels, never, random, serve, temporaryDirectory } from './support.ts'
 
@@ -41,7 +41,7 @@ const open = (directory: string, more = {}): Promise<FsBlobStore> =>
 
 interface Holder extends AsyncDisposable {
   readonly store: FsBlobStore
-  readonly tree: Entry & BlobRef
+  readonly tree: { readonly kind: 'dir' } & BlobRef
   readonly files: readonly BlobRef[]
 }
 

@@ -1,5 +1,6 @@
 /** Downloads small blobs many at a time. Each source is asked for those that the earlier ones did not deliver. */
 import { hasCode, MeshError } from '../../base/errors.ts'
+import { nextTurn } from '../../io/async/map-limited.ts'
 import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -12,11 +13,15 @@ import { allFrom, type Download, type FetchedBytes } from './download.ts'
 import { hedgedFetch, type WinningResponse } from './hedge.ts'
 import { asSourceError, SOURCE_LACKS_BLOB, type SourceQueue } from './source-queue.ts'
 
+const LISTING_BYTES_PER_TURN = 64 * 1024
+
 interface BatchTarget {
   readonly store: BlobStore
   readonly recentTrees: RecentTrees
   /** Collects the subdirectory listings that peers add; set only when fetching directories. */
   readonly listings: ReceivedListings | undefined
+  /** Whether the batch is one of many. */
+  readonly isLarge: boolean
 }
 
 interface BatchState extends BatchTarget {
@@ -83,7 +88,7 @@ function noteFault(
 async function storeResponse(
   download: Download,
   { source, items }: WinningResponse<Uint8Array>,
-  { store, listings, rest, done }: BatchState,
+  { store, listings, isLarge, rest, done }: BatchState,
 ): Promise<void> {
   const asked = new Map(rest)
   const headBytes = asked.size * BATCH_HEAD_BYTES
@@ -112,10 +117,16 @@ async function storeResponse(
       done.set(ref.digest, allFrom(source.kind, ref))
     }
   }
-  const options = { format: 'batch', sizeBytes, blobCount: asked.size, onStored } as const
+  const lengths = isLarge ? {} : { sizeBytes, blobCount: asked.size }
+  const options = { format: 'batch', ...lengths, onStored } as const
   if (listings === undefined) return void (await store.putMany(pieces, { ...options, accepts }))
   async function* expected(received: ReceivedListings): AsyncGenerator<Uint8Array> {
+    let turnBytes = 0
     for await (const blob of parseBatch(pieces, asked, LISTINGS_BYTES_MAX)) {
+      if ((turnBytes += blob.ref.size) >= LISTING_BYTES_PER_TURN) {
+        turnBytes = 0
+        await nextTurn()
+      }
       download.noteBytes(source, blob.ref.size)
       if (asked.get(blob.ref.digest)?.size !== blob.ref.size && !received.isExpected(blob.ref))
         continue

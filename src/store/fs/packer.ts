@@ -24,6 +24,8 @@ const KEPT_REQUEST_BYTES_MIN = 256 * 1024
 /** A blob that was hashed within this time is not hashed again, since its receiver does that. */
 const VERIFIED_MS = 10 * 60_000
 const JOBS_AT_ONCE = 4
+/** A request of this cost is part of a large download, which is worth a thread from the start. */
+const THREAD_COST_BYTES_MIN = 8 * 1024 * 1024
 
 type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
 
@@ -72,11 +74,12 @@ export class BlobPacker implements Disposable {
   }
 
   async *#packs(files: readonly FileToPack[], format: PackFormat): AsyncGenerator<Pack> {
-    const isSmall = costOf(files) <= MAIN_THREAD_BYTES_MAX
-    const isKept = format !== 'batch' && costOf(files) >= KEPT_REQUEST_BYTES_MIN
+    const requestBytes = costOf(files)
+    const isSmall = requestBytes <= MAIN_THREAD_BYTES_MAX
+    const isKept = format !== 'batch' && requestBytes >= KEPT_REQUEST_BYTES_MIN
     let previous: Promise<Pack> | undefined
     for (const group of isSmall && files.length > 0 ? [files] : groupsOf(files)) {
-      const make = (): Promise<Pack> => this.#make(group, format, isSmall)
+      const make = (): Promise<Pack> => this.#make(group, format, requestBytes)
       const pack = isKept ? this.#once(keyOf(group, format), make) : make()
       // Avoid an unhandled rejection if the reader leaves. The next group is packed while this one is sent.
       pack.catch(() => undefined)
@@ -86,15 +89,21 @@ export class BlobPacker implements Disposable {
     if (previous !== undefined) yield await previous
   }
 
-  async #make(files: readonly FileToPack[], format: PackFormat, isSmall: boolean): Promise<Pack> {
+  async #make(
+    files: readonly FileToPack[],
+    format: PackFormat,
+    requestBytes: number,
+  ): Promise<Pack> {
     const { workers, verifier } = this.#parts
     const input = { files, format, timeSeconds: BLOB_MTIME_SECONDS }
     let pack: Pack
-    if (isSmall) pack = await runJob(inlineFileWorkers(), 'pack', input)
+    if (requestBytes <= MAIN_THREAD_BYTES_MAX)
+      pack = await runJob(inlineFileWorkers(), 'pack', input)
     else {
       await this.#jobs.acquire(1, this.#lifetime.signal)
       try {
-        pack = await runJob(workers, 'pack', input, costOf(files))
+        const isLarge = requestBytes >= THREAD_COST_BYTES_MIN
+        pack = await runJob(workers, 'pack', input, isLarge ? Infinity : costOf(files))
       } finally {
         this.#jobs.release(1)
       }

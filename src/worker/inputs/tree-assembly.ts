@@ -32,6 +32,8 @@ import type { CachedTree, TreeCache } from './tree-cache.ts'
 
 /** Number of file operations (a few milliseconds) between yields to the event loop. */
 const STEPS_PER_TURN = 128
+/** Decoding and placing this many entries of a listing counts as one file operation. */
+const ENTRIES_PER_STEP = 4
 /** A large candidate of which this share stays ends the search. */
 const GOOD_SHARE = 0.98
 /** Maximum number of directories in one tree. A few listings that name each other many times can describe billions. */
@@ -247,6 +249,7 @@ export class TreeAssembly {
   async #read(ref: BlobRef): Promise<Tree> {
     const listing = await this.#deps.listings.read(ref.digest)
     if (listing === undefined) throw notInStoreError(ref)
+    this.#stepCount += Math.ceil(listing.length / ENTRIES_PER_STEP)
     return listing
   }
 
