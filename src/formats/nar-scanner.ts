@@ -4,10 +4,10 @@
  */
 import { createHash, type Hash } from 'node:crypto'
 import { Hasher, type Digest } from '../wire/core/digest.ts'
-import { NAR_MAGIC, paddingOf } from './nar-parser.ts'
+import { encodeNarNumber, encodeNarString, NAR_WORDS, narPaddingAfter } from './nar-writer.ts'
 import { CandidateHashSet, ReferenceScanner } from './store-references.ts'
 
-/** The archive's small parts are collected, since each call of a hash has a fixed cost. Any name or link target fits. */
+/** The archive's small parts are collected, since each call of a hash has a fixed cost. */
 const BUFFER_BYTES = 64 * 1024
 /** A shorter secret, such as a user name, occurs in innocent files. */
 const SECRET_BYTES_MIN = 8
@@ -55,7 +55,7 @@ export class NarScanner {
     this.#other = alsoHash && { ...alsoHash, hash: createHash(alsoHash.algorithm) }
     this.#secrets = searchableSecrets(secrets)
     this.#overlapBytes = Math.max(0, ...this.#secrets.map(([, bytes]) => bytes.byteLength))
-    this.#words(NAR_MAGIC)
+    this.#add(NAR_WORDS.head)
   }
 
   get hasSecrets(): boolean {
@@ -63,22 +63,21 @@ export class NarScanner {
   }
 
   directory(): void {
-    this.#words('(', 'type', 'directory')
+    this.#add(NAR_WORDS.directory)
   }
 
   entry(name: string): void {
     if (this.hasSecrets) this.#search(Buffer.from(name))
-    this.#words('entry', '(', 'name', name, 'node')
+    this.#add(NAR_WORDS.entry, encodeNarString(name), NAR_WORDS.node)
   }
 
   link(target: string): void {
     if (this.hasSecrets) this.#search(Buffer.from(target))
-    this.#words('(', 'type', 'symlink', 'target', target)
+    this.#add(NAR_WORDS.link, encodeNarString(target))
   }
 
   file(sizeBytes: number, isExecutable: boolean): void {
-    this.#words('(', 'type', 'regular', ...(isExecutable ? ['executable', ''] : []), 'contents')
-    this.#number(sizeBytes)
+    this.#add(isExecutable ? NAR_WORDS.executable : NAR_WORDS.file, encodeNarNumber(sizeBytes))
     if (this.hasSecrets) this.#tail = Buffer.alloc(0)
   }
 
@@ -89,19 +88,15 @@ export class NarScanner {
       this.#tail = Buffer.concat([this.#tail.subarray(-this.#overlapBytes), bytes])
       this.#search(this.#tail)
     }
-    this.#makeRoom(bytes.byteLength)
-    if (bytes.byteLength > BUFFER_BYTES) return this.#take(bytes)
-    this.#buffer.set(bytes, this.#filledBytes)
-    this.#filledBytes += bytes.byteLength
+    this.#add(bytes)
   }
 
   end(): void {
-    this.#pad()
-    this.#words(')')
+    this.#add(narPaddingAfter(this.#sizeBytes + this.#filledBytes), NAR_WORDS.end)
   }
 
   finish(): NarScan {
-    this.#makeRoom(Infinity)
+    this.#flush()
     return {
       nar: { sha256: this.#hasher.digest(), sizeBytes: this.#sizeBytes },
       references: [...this.#references.found],
@@ -113,32 +108,19 @@ export class NarScanner {
     this.leaked ??= this.#secrets.find(([, secret]) => bytes.includes(secret))?.[0]
   }
 
-  #words(...words: readonly string[]): void {
-    for (const word of words) {
-      const sizeBytes = Buffer.byteLength(word)
-      this.#number(sizeBytes)
-      this.#makeRoom(sizeBytes)
-      this.#filledBytes += this.#buffer.write(word, this.#filledBytes)
-      this.#pad()
+  #add(...parts: readonly Uint8Array[]): void {
+    for (const bytes of parts) {
+      if (this.#filledBytes + bytes.byteLength > BUFFER_BYTES) this.#flush()
+      if (bytes.byteLength > BUFFER_BYTES) this.#take(bytes)
+      else {
+        this.#buffer.set(bytes, this.#filledBytes)
+        this.#filledBytes += bytes.byteLength
+      }
     }
   }
 
-  #number(value: number): void {
-    this.#makeRoom(8)
-    this.#buffer.writeUInt32LE(value % 2 ** 32, this.#filledBytes)
-    this.#buffer.writeUInt32LE(Math.floor(value / 2 ** 32), this.#filledBytes + 4)
-    this.#filledBytes += 8
-  }
-
-  #pad(): void {
-    const count = paddingOf(this.#sizeBytes + this.#filledBytes)
-    this.#makeRoom(count)
-    for (let at = 0; at < count; at++) this.#buffer[this.#filledBytes++] = 0
-  }
-
-  #makeRoom(sizeBytes: number): void {
-    if (this.#filledBytes + sizeBytes <= BUFFER_BYTES || this.#filledBytes === 0) return
-    this.#take(this.#buffer.subarray(0, this.#filledBytes))
+  #flush(): void {
+    if (this.#filledBytes > 0) this.#take(this.#buffer.subarray(0, this.#filledBytes))
     this.#filledBytes = 0
   }
 

@@ -4,6 +4,10 @@ import { NAR_MAGIC, paddingOf } from './nar-parser.ts'
 
 const PADDING = Buffer.alloc(8)
 
+/** The zeros that follow a file or string of this size. */
+export const narPaddingAfter = (sizeBytes: number): Buffer =>
+  PADDING.subarray(0, paddingOf(sizeBytes))
+
 export function encodeNarNumber(value: number): Buffer {
   const bytes = Buffer.alloc(8)
   bytes.writeBigUInt64LE(BigInt(value))
@@ -21,14 +25,17 @@ export function encodeNarString(text: string | Uint8Array): Buffer {
 }
 
 const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(encodeNarString))
-const HEAD = strings(NAR_MAGIC)
-const FILE = strings('(', 'type', 'regular', 'contents')
-const EXECUTABLE = strings('(', 'type', 'regular', 'executable', '', 'contents')
-const LINK = strings('(', 'type', 'symlink', 'target')
-const DIRECTORY = strings('(', 'type', 'directory')
-const ENTRY = strings('entry', '(', 'name')
-const NODE = strings('node')
-const END = strings(')')
+/** The fixed bytes of a NAR. A name follows `entry`, a target `link`, and a size `file`; `end` closes a node or entry. */
+export const NAR_WORDS = {
+  head: strings(NAR_MAGIC),
+  file: strings('(', 'type', 'regular', 'contents'),
+  executable: strings('(', 'type', 'regular', 'executable', '', 'contents'),
+  link: strings('(', 'type', 'symlink', 'target'),
+  directory: strings('(', 'type', 'directory'),
+  entry: strings('entry', '(', 'name'),
+  node: strings('node'),
+  end: strings(')'),
+} as const
 
 export type NarBlob = Exclude<Entry, { kind: 'symlink' }>
 type NarParts = Generator<Uint8Array | NarBlob, void, Uint8Array | undefined>
@@ -38,26 +45,26 @@ type NarParts = Generator<Uint8Array | NarBlob, void, Uint8Array | undefined>
  * no bytes; the caller resumes with its listing.
  */
 export function* narPartsOf(entry: Entry): NarParts {
-  yield HEAD
+  yield NAR_WORDS.head
   yield* nodeParts(entry)
 }
 
 function* nodeParts(entry: Entry): NarParts {
-  if (entry.kind === 'symlink') yield Buffer.concat([LINK, encodeNarString(entry.target)])
+  if (entry.kind === 'symlink') yield Buffer.concat([NAR_WORDS.link, encodeNarString(entry.target)])
   else if (entry.kind === 'file') {
-    yield entry.executable ? EXECUTABLE : FILE
+    yield entry.executable ? NAR_WORDS.executable : NAR_WORDS.file
     yield encodeNarNumber(entry.size)
     if (entry.size > 0) yield entry
-    yield PADDING.subarray(0, paddingOf(entry.size))
+    yield narPaddingAfter(entry.size)
   } else {
-    yield DIRECTORY
+    yield NAR_WORDS.directory
     const listing = yield entry
     if (listing === undefined) throw new Error('the listing of a directory was not sent')
     for (const { name, entry: child } of decodeTree(listing)) {
-      yield Buffer.concat([ENTRY, encodeNarString(name), NODE])
+      yield Buffer.concat([NAR_WORDS.entry, encodeNarString(name), NAR_WORDS.node])
       yield* nodeParts(child)
-      yield END
+      yield NAR_WORDS.end
     }
   }
-  yield END
+  yield NAR_WORDS.end
 }

@@ -1,7 +1,8 @@
 /** Builds a binary cache's `HASH.ls` file: a store object's files with their offsets in the NAR. */
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import { paddingOf } from '../formats/nar-parser.ts'
-import { encodeNarString, type BlobStreamer } from './nar.ts'
+import { encodeNarString, NAR_WORDS } from '../formats/nar-writer.ts'
+import type { BlobStreamer } from './nar.ts'
 
 type Listed =
   | {
@@ -18,27 +19,22 @@ export interface NarListing {
   readonly root: Listed
 }
 
-const sizeOf = (...words: readonly string[]): number =>
-  words.reduce((sum, word) => sum + encodeNarString(word).byteLength, 0)
-const START = sizeOf('nix-archive-1')
-const END = sizeOf(')')
-const FILE = sizeOf('(', 'type', 'regular', 'contents') + 8
-const EXECUTABLE = sizeOf('executable', '')
-const LINK = sizeOf('(', 'type', 'symlink', 'target')
-const DIRECTORY = sizeOf('(', 'type', 'directory')
-const ENTRY = sizeOf('entry', '(', 'name', 'node')
+const NUMBER_BYTES = 8
+const sizeOf = (...parts: readonly Uint8Array[]): number =>
+  parts.reduce((sum, part) => sum + part.byteLength, 0)
 
 /** Computes the listing from directory blobs only, without reading file contents. */
 export async function narListingOf(entry: Entry, pour: BlobStreamer): Promise<NarListing> {
-  let at = START
+  let at = sizeOf(NAR_WORDS.head)
   const list = async (one: Entry): Promise<Listed> => {
     if (one.kind === 'symlink') {
-      at += LINK + sizeOf(one.target) + END
+      at += sizeOf(NAR_WORDS.link, encodeNarString(one.target), NAR_WORDS.end)
       return { type: 'symlink', target: one.target }
     }
     if (one.kind === 'file') {
-      const narOffset = at + FILE + (one.executable ? EXECUTABLE : 0)
-      at = narOffset + one.size + paddingOf(one.size) + END
+      const narOffset =
+        at + sizeOf(one.executable ? NAR_WORDS.executable : NAR_WORDS.file) + NUMBER_BYTES
+      at = narOffset + one.size + paddingOf(one.size) + sizeOf(NAR_WORDS.end)
       return {
         type: 'regular',
         size: one.size,
@@ -48,14 +44,14 @@ export async function narListingOf(entry: Entry, pour: BlobStreamer): Promise<Na
     }
     const pieces: Uint8Array[] = []
     await pour(one, async (bytes) => void pieces.push(Buffer.from(bytes)))
-    at += DIRECTORY
+    at += sizeOf(NAR_WORDS.directory)
     const entries: [string, Listed][] = []
     for (const { name, entry: child } of decodeTree(Buffer.concat(pieces))) {
-      at += ENTRY + sizeOf(name)
+      at += sizeOf(NAR_WORDS.entry, encodeNarString(name), NAR_WORDS.node)
       entries.push([name, await list(child)])
-      at += END
+      at += sizeOf(NAR_WORDS.end)
     }
-    at += END
+    at += sizeOf(NAR_WORDS.end)
     return { type: 'directory', entries: Object.fromEntries(entries) }
   }
   return { version: 1, root: await list(entry) }
