@@ -148,8 +148,8 @@ class Http implements HttpSource {
         return { sizeBytes, body: this.#guard(response.body, signal, sizeBytes) }
       }
       discard(response)
-      if (response.statusCode !== 200) continue
-      // A server that compresses or streams its response may still tell the size for HEAD.
+      if (isAbsent(response)) continue
+      // A server that compresses or streams its response, or cannot send it now, may still tell the size for HEAD.
       const toldBytes = await this.sizeOf(digest, { signal })
       return toldBytes === undefined ? undefined : { sizeBytes: toldBytes }
     }
@@ -230,7 +230,7 @@ class Http implements HttpSource {
       response = await this.#getInTime({ method: 'GET', path }, signal)
     }
     const { statusCode } = response
-    if (statusCode === 404 || statusCode === 403 || statusCode === 410) {
+    if (isAbsent(response)) {
       discard(response)
       return undefined
     }
@@ -466,6 +466,9 @@ function encodingOf(response: Dispatcher.ResponseData): string | undefined {
   const encoding = headerOf(response, 'content-encoding')?.toLowerCase()
   return encoding === 'identity' ? undefined : encoding
 }
+
+const isAbsent = ({ statusCode }: Dispatcher.ResponseData): boolean =>
+  statusCode === 404 || statusCode === 403 || statusCode === 410
 
 /** Returns the blob's size, if the response is the whole blob as it is and has a length. */
 function sizeIn(response: Dispatcher.ResponseData): number | undefined {

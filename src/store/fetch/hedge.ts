@@ -152,7 +152,7 @@ export async function hedgedQuery<T>(
   return undefined
 }
 
-async function* onlyItem<T>(item: T): AsyncGenerator<T> {
+export async function* onlyItem<T>(item: T): AsyncGenerator<T> {
   yield item
 }
 

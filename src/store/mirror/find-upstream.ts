@@ -4,7 +4,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SIZE_QUERY_TIMEOUT_MS, SourceError, type BlobSource } from '../blob-source.ts'
-import { hedgedFetch } from '../fetch/hedge.ts'
+import { hedgedFetch, onlyItem } from '../fetch/hedge.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
 import type { SourceQueue } from '../fetch/source-queue.ts'
 
@@ -64,10 +64,6 @@ export async function findUpstream(
     return { ...answer, from: continuing(source, body, close), close }
   }
   return undefined
-}
-
-async function* onlyItem(answer: Answer): AsyncGenerator<Answer> {
-  yield answer
 }
 
 async function ask(

@@ -268,11 +268,14 @@ class StorePullThrough implements PullThrough {
   async #bring(digest: Digest, { onSize, onSpool }: PullEvents): Promise<Uint8Array | undefined> {
     const { log, obtain } = this.#deps
     const { signal } = this.#lifetime
-    await this.#semaphore.acquire(1, signal)
+    let hasSlot = this.#semaphore.tryAcquire(1)
     try {
-      const upstream = await this.#find(digest, { wantsBytes: true })
+      // Only the bytes wait for a slot, so that long downloads delay no 404.
+      const upstream = await this.#find(digest, { wantsBytes: hasSlot })
       onSize(upstream?.sizeBytes)
       if (upstream === undefined) return undefined
+      if (!hasSlot) await this.#semaphore.acquire(1, signal)
+      hasSlot = true
       const ref = { digest, size: upstream.sizeBytes }
       try {
         if (this.#isTrusted(upstream.from)) {
@@ -289,7 +292,7 @@ class StorePullThrough implements PullThrough {
       await obtain(ref, signal)
       return undefined
     } finally {
-      this.#semaphore.release(1)
+      if (hasSlot) this.#semaphore.release(1)
     }
   }
 

@@ -384,3 +384,45 @@ test('pull-through: a reader that disconnects does not abort the pull for other 
   assert.equal(upstream.state.gets, 1)
   assert.equal(store.stats().count, 1)
 })
+
+test('pull-through: a blob that its origin has but cannot send now is not reported as absent', async (context) => {
+  const bytes = text('later')
+  const upstream = origin(bytes)
+  let isBusy = true
+  const { url } = await openMirror(context, [
+    await serve(context, (incoming, response) => {
+      if (isBusy && incoming.method === 'GET') response.writeHead(503).end()
+      else upstream.listener(incoming, response)
+    }),
+  ])
+  assert.equal((await get(`${url}/cas/${sha256(bytes)}`)).status, 503)
+  isBusy = false
+  assert.deepEqual(await get(`${url}/cas/${sha256(bytes)}`), {
+    status: 200,
+    bytes: Buffer.from(bytes),
+  })
+})
+
+test('pull-through: a 404 and a size do not wait for a download slot', async (context) => {
+  const blobs = Array.from({ length: 65 }, (_, at) => bytesOf(100_000, at + 1))
+  const released = Promise.withResolvers<void>()
+  context.after(() => released.resolve())
+  const byDigest = new Map(blobs.map((bytes) => [sha256(bytes), bytes]))
+  const source: BlobSource = {
+    name: 'slow',
+    kind: 'mirror',
+    sizeOf: async (digest) => byDigest.get(digest)?.byteLength,
+    fetch: async ({ digest }) =>
+      (async function* () {
+        await released.promise
+        yield byDigest.get(digest) ?? assert.fail()
+      })(),
+  }
+  const { url, mirror } = await openMirror(context, [source], new StepClock())
+  const sizes = [...byDigest.keys()].map((digest) => mirror.sizeOf(digest, { willRead: true }))
+  assert.deepEqual(new Set(await Promise.all(sizes)), new Set([100_000]))
+  assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
+  released.resolve()
+  for (const [digest, bytes] of byDigest)
+    assert.deepEqual((await get(`${url}/cas/${digest}`)).bytes, Buffer.from(bytes))
+})
