@@ -3,6 +3,7 @@ import { hasCode } from '../base/errors.ts'
 import { compressWithZstd } from '../formats/transfer-compression.ts'
 import { encodeBatchInPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import type { Digest } from '../wire/core/digest.ts'
+import type { PackOptions } from './blob-store.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 
 const PIECE_BYTES = 256 * 1024
@@ -11,9 +12,7 @@ const READS_AT_ONCE = 16
 
 type BatchStore = Pick<ReadableStore, 'sizeOf' | 'read' | 'pack'>
 
-interface BatchOptions {
-  /** Larger blobs are left out. */
-  readonly bytesMax: number
+interface BatchOptions extends Pick<PackOptions, 'fits'> {
   /** Makes each piece a zstd frame. */
   readonly isCompressed: boolean
   readonly isVerifiedByReceiver: boolean
@@ -23,16 +22,16 @@ interface BatchOptions {
 export async function* streamBatch(
   store: BatchStore,
   digests: readonly Digest[],
-  { bytesMax, isCompressed, isVerifiedByReceiver }: BatchOptions,
+  { fits, isCompressed, isVerifiedByReceiver }: BatchOptions,
 ): AsyncGenerator<Uint8Array> {
   const format = isCompressed ? 'zstd batch' : 'batch'
-  const local = isVerifiedByReceiver ? store.pack?.(digests, { format, bytesMax }) : undefined
+  const local = isVerifiedByReceiver ? store.pack?.(digests, { format, fits }) : undefined
   const rest = [...(local?.lacking ?? digests)]
   for await (const { bytes, doubtful } of local?.packs ?? []) {
     rest.push(...doubtful)
     yield bytes
   }
-  yield* encodeBlobs(readEach(store, rest, bytesMax), isCompressed)
+  yield* encodeBlobs(readEach(store, rest, fits), isCompressed)
 }
 
 export async function* encodeBlobs(
@@ -46,13 +45,13 @@ export async function* encodeBlobs(
 async function* readEach(
   store: BatchStore,
   digests: readonly Digest[],
-  bytesMax: number,
+  fits: PackOptions['fits'],
 ): AsyncGenerator<BatchBlob> {
   const read = async (digest: Digest): Promise<Uint8Array | undefined> => {
     try {
       const sizeBytes = await store.sizeOf(digest, { willRead: true })
-      if (sizeBytes === undefined || sizeBytes > bytesMax) return undefined
-      return await store.read(digest, bytesMax)
+      if (sizeBytes === undefined || !fits({ digest, size: sizeBytes })) return undefined
+      return await store.read(digest, sizeBytes)
     } catch (error) {
       // Treat a temporarily unavailable blob as missing.
       if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0503')) return undefined

@@ -73,8 +73,8 @@ export interface PutManyOptions {
 
 export interface PackOptions {
   readonly format: PackFormat
-  /** Larger blobs are left out. */
-  readonly bytesMax: number
+  /** Returns false for a stored blob that is left out because of its size. */
+  readonly fits: (ref: BlobRef) => boolean
 }
 
 export interface PackedBlobs {

@@ -460,10 +460,13 @@ class FileStore implements FsBlobStore {
     }
   }
 
-  #reuse({ digest }: BlobRef): Promise<void> | undefined {
+  #reuse({ digest, size }: BlobRef): Promise<void> | undefined {
     const { layout, index } = this.#parts
     const record = this.#files.find(digest)
-    if (record === undefined || !this.#isSound(record, statSync(layout.blob(digest), IF_THERE)))
+    if (
+      record?.sizeBytes !== size ||
+      !this.#isSound(record, statSync(layout.blob(digest), IF_THERE))
+    )
       return undefined
     this.#files.use(digest, record)
     return index.written(digest)

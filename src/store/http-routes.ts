@@ -233,7 +233,10 @@ async function sendBlob(
 
 /** Returns a local blob as a zstd frame that other readers get too. A frame is hardly larger than data that does not shrink. */
 async function sharedPackOf(store: ReadableStore, digest: Digest): Promise<Uint8Array | undefined> {
-  const packed = store.pack?.([digest], { format: 'zstd', bytesMax: CHUNKED_BYTES_MIN })
+  const packed = store.pack?.([digest], {
+    format: 'zstd',
+    fits: ({ size }) => size <= CHUNKED_BYTES_MIN,
+  })
   for await (const { bytes, doubtful } of packed?.packs ?? [])
     if (doubtful.length === 0) return bytes
   return undefined
@@ -344,7 +347,7 @@ async function sendBatch(
   })
   // Send the requested blobs first, so that the client does not switch sources during a long tree walk.
   const options = {
-    bytesMax: SMALL_BLOB_BYTES_MAX,
+    fits: ({ size }: BlobRef): boolean => size <= SMALL_BLOB_BYTES_MAX,
     isCompressed: isPacked,
     isVerifiedByReceiver: verifies(request),
   }

@@ -13,11 +13,13 @@ import { systemClock } from '../../src/base/clock.ts'
 import { diskSpaceOfStatfs } from '../../src/io/fs/disk-space.ts'
 import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
+import { SourceHealth } from '../../src/store/fetch/source-health.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { FsLayout } from '../../src/store/fs/layout.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
+import { encodeBlobHeader } from '../../src/wire/blobs/blob-batch.ts'
 import { decodeCasFrame, encodeCasMessage } from '../../src/wire/blobs/cas-messages.ts'
 import { isDigest, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
@@ -232,4 +234,35 @@ test('batch: a receiver that is killed in the middle keeps all blobs that it has
     )
     await assertResumes(t, holder, store, directory.path)
   }
+})
+
+test('batch: a reference with the wrong size is a miss, and its honest holder is not blamed', async (t) => {
+  await using holder = await openHolder(1, 3)
+  const large = await holder.store.put(bytesOf(1_000_000))
+  const [near, far] = memoryChannels()
+  const link = openCasLink({ channel: near, clock, log }, {})
+  openCasLink({ channel: far, clock, log }, { store: holder.store })
+  t.after(() => link.close())
+  for (const source of [link.source, await overHttp(t, holder.store)])
+    for (const size of [10, 500_000]) {
+      using directory = temporaryDirectory()
+      await using store = await open(directory.path)
+      const health = new SourceHealth({ random })
+      const fetcher = openFetcher({ store, clock, log, random, health }, { mirrors: [] })
+      await assert.rejects(
+        fetcher.fetchAll([...holder.files, { ...large, size }], { hints: [source], signal: never }),
+        { code: 'MESH0501' },
+      )
+      assert.equal(health.isBanned(source, clock.nowMs()), false, `${source.name}, ${size} bytes`)
+      if (size === 10) assert.deepEqual(await store.missing(holder.files), [])
+    }
+})
+
+test('batch: the digest of a stored blob with another size is a mismatch', async () => {
+  await using holder = await openHolder(1, 1)
+  const ref = { ...(holder.files[0] ?? assert.fail()), size: 600_000 }
+  await assert.rejects(
+    holder.store.putMany([encodeBlobHeader(ref), bytesOf(ref.size)], { format: 'batch' }),
+    { code: 'MESH0502' },
+  )
 })

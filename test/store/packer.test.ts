@@ -12,6 +12,8 @@ import { blobsIn } from '../support/batches.ts'
 import { rot } from '../support/rot.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 
+const fits = (): boolean => true
+
 async function openHolder() {
   const stack = new AsyncDisposableStack()
   const { path } = stack.use(temporaryDirectory())
@@ -33,7 +35,7 @@ async function openHolder() {
   /** Checks that exactly the `expected` blobs arrive, and returns the number of packs that were made. */
   const read = async (asked: readonly BlobRef[], expected = asked): Promise<number> => {
     const before = packCount
-    const options = { bytesMax: 100_000, isCompressed: true, isVerifiedByReceiver: true }
+    const options = { fits, isCompressed: true, isVerifiedByReceiver: true }
     const digests = asked.map(({ digest }) => digest)
     const blobs = await Array.fromAsync(blobsIn(unzstd(streamBatch(store, digests, options))))
     assert.deepEqual(
@@ -71,4 +73,17 @@ test('packer: a deleted or damaged blob is left out, and the damaged one is drop
   rot(fileOf(2))
   await read(refs, refs.slice(3))
   assert.equal(store.stats().count, refs.length - 3)
+})
+
+test('packer: readers that keep asking do not keep a pack of damaged bytes alive', async () => {
+  await using holder = await openHolder()
+  const { refs, clock, store, fileOf } = holder
+  const some = refs.slice(0, 10)
+  rot(fileOf(0))
+  for (let ms = 0; ms <= 12 * 60_000; ms += 30_000) {
+    const digests = some.map(({ digest }) => digest)
+    await Array.fromAsync(store.pack?.(digests, { format: 'zstd batch', fits }).packs ?? [])
+    clock.step(30_000)
+  }
+  assert.equal(await store.has(refs[0]?.digest ?? assert.fail()), false)
 })

@@ -196,7 +196,7 @@ export class CasRequester implements BlobSource {
     try {
       signal.throwIfAborted()
       if (this.#ended !== undefined) throw this.#ended
-      this.#sender.send({ type: 'batch', id, digests: refs.map(({ digest }) => digest) })
+      this.#sender.send({ type: 'batch', id, refs: [...refs] })
       for (let piece; (piece = await waiter.wait(batch.next())) !== undefined;) {
         if (piece.byteLength === 0) continue
         yield piece

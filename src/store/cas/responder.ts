@@ -13,7 +13,7 @@ import {
   type DataPiece,
 } from '../../wire/blobs/cas-messages.ts'
 import { CHUNKED_BYTES_MIN } from '../../wire/blobs/chunk-list.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { streamBatch } from '../batch-sender.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
@@ -180,10 +180,14 @@ export class CasResponder {
     return isCancelled ? [] : frames
   }
 
-  async *#batch({ digests }: BatchMessage): AsyncGenerator<Uint8Array, undefined> {
-    const options = { bytesMax: CHUNKED_BYTES_MIN, isCompressed: true, isVerifiedByReceiver: true }
+  async *#batch({ refs }: BatchMessage): AsyncGenerator<Uint8Array, undefined> {
+    const sizes = new Map(refs.map(({ digest, size }) => [digest, size]))
+    const digests = [...sizes.keys()].filter(this.#mayRead)
+    const fits = ({ digest, size }: BlobRef): boolean =>
+      size <= CHUNKED_BYTES_MIN && size === sizes.get(digest)
+    const options = { fits, isCompressed: true, isVerifiedByReceiver: true }
     try {
-      for await (const frame of streamBatch(this.#store, digests.filter(this.#mayRead), options))
+      for await (const frame of streamBatch(this.#store, digests, options))
         for (let at = 0; at < frame.byteLength; at += DATA_BYTES_MAX)
           yield frame.subarray(at, at + DATA_BYTES_MAX)
     } catch (error) {

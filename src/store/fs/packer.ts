@@ -33,14 +33,14 @@ interface Kept {
   readonly pack: Promise<Pack>
   /** Zero until the pack is ready. */
   sizeBytes: number
-  usedAtMs: number
+  readonly madeAtMs: number
 }
 
 export class BlobPacker implements Disposable {
   readonly #parts: Parts
   readonly #jobs = new WeightedSemaphore({ bytesMax: JOBS_AT_ONCE })
   readonly #lifetime = new AbortController()
-  /** Least recently used first. */
+  /** Oldest first. A use does not renew a pack, or one with damaged bytes would stay while its readers retry. */
   readonly #kept = new Map<string, Kept>()
   #keptBytes = 0
   #timer: Timer | undefined
@@ -51,14 +51,14 @@ export class BlobPacker implements Disposable {
   }
 
   /** Implements `BlobStore.pack`. */
-  pack(digests: readonly Digest[], { format, bytesMax }: PackOptions): PackedBlobs {
+  pack(digests: readonly Digest[], { format, fits }: PackOptions): PackedBlobs {
     const { layout, files, verifier } = this.#parts
     const found: FileToPack[] = []
     const lacking: Digest[] = []
     for (const digest of digests) {
       const record = files.find(digest)
       if (record === undefined) lacking.push(digest)
-      if (record === undefined || record.sizeBytes > bytesMax) continue
+      if (record === undefined || !fits({ digest, size: record.sizeBytes })) continue
       const isVerified =
         verifier.isBelieved(record) && verifier.wasHashedWithin(record, VERIFIED_MS)
       found.push({ digest, size: record.sizeBytes, path: layout.blob(digest), isVerified })
@@ -117,15 +117,11 @@ export class BlobPacker implements Disposable {
   }
 
   #once(key: string, make: () => Promise<Pack>): Promise<Pack> {
-    const kept = this.#kept.get(key) ?? this.#begin(key, make())
-    kept.usedAtMs = this.#parts.clock.nowMs()
-    this.#kept.delete(key)
+    const known = this.#kept.get(key)
+    if (known !== undefined) return known.pack
+    const pack = make()
+    const kept: Kept = { pack, sizeBytes: 0, madeAtMs: this.#parts.clock.nowMs() }
     this.#kept.set(key, kept)
-    return kept.pack
-  }
-
-  #begin(key: string, pack: Promise<Pack>): Kept {
-    const kept: Kept = { pack, sizeBytes: 0, usedAtMs: 0 }
     const settle = (made: Pack | undefined): void => {
       if (this.#kept.get(key) !== kept) return
       if (made === undefined || made.doubtful.length > 0) return void this.#kept.delete(key)
@@ -135,13 +131,13 @@ export class BlobPacker implements Disposable {
       this.#trim()
     }
     pack.then(settle, () => settle(undefined))
-    return kept
+    return pack
   }
 
   #trim(): void {
     const { clock } = this.#parts
-    for (const [key, { sizeBytes, usedAtMs }] of this.#kept) {
-      if (this.#keptBytes <= KEPT_BYTES_MAX && clock.nowMs() - usedAtMs < KEPT_MS) break
+    for (const [key, { sizeBytes, madeAtMs }] of this.#kept) {
+      if (this.#keptBytes <= KEPT_BYTES_MAX && clock.nowMs() - madeAtMs < KEPT_MS) break
       this.#kept.delete(key)
       this.#keptBytes -= sizeBytes
     }

@@ -158,8 +158,8 @@ const MESSAGES = {
     isPacked: z.boolean(),
     isLast: z.boolean(),
   }),
-  /** Asks for whole blobs that are too small to have chunks. Those that the peer lacks are left out. */
-  batch: z.object({ id: RequestNumber, digests: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX) }),
+  /** Asks for whole blobs that are too small to have chunks. Those that the peer lacks in this size are left out. */
+  batch: z.object({ id: RequestNumber, refs: z.array(BlobRefWire).min(1).max(GET_ITEMS_MAX) }),
   /** The next bytes of the requested blobs: a blob batch, as a sequence of zstd frames. */
   batchReply: z.object({
     id: RequestNumber,
