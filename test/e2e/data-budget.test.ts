@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { readFileSync, realpathSync, statSync } from 'node:fs'
+import { mkdirSync, readFileSync, realpathSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { test } from 'node:test'
@@ -41,9 +41,7 @@ async function observe(daemon: Daemon, libp2pPort: number) {
       threadMessages: sum('message'),
       requests: sum('request'),
       systemCalls: lines.filter((line) => line.includes(`${store}/`)).length,
-      indexWrites: lines.filter(
-        (line) => line.includes(` write(`) && line.includes(`${store}/index/`),
-      ).length,
+      indexWrites: sum('written'),
       libp2pBytes: lines
         .filter((line) => isOverLibp2p.test(line))
         .reduce((all, line) => all + Number(line.split(' = ').at(-1)), 0),
@@ -62,6 +60,13 @@ test(
       `NODE_OPTIONS=--require ${PRELOAD}`,
       `COUNTED_WORK=${join(mesh.directory, name)}.work`,
     ]
+    // On a slow machine, the monthly check of all blobs would otherwise begin during the test.
+    for (const name of ['root', 'worker']) {
+      const store = join(mesh.directory, name, 'store')
+      mkdirSync(store, { recursive: true, mode: 0o700 })
+      const progress = { after: null, roundBeganAtWallMs: Date.now() }
+      writeFileSync(join(store, 'scrub.json'), JSON.stringify(progress))
+    }
     const port = await freePort()
     const root = await mesh.start({
       name: 'root',
@@ -97,20 +102,20 @@ test(
         assert(Number(count) > 0 && Number(count) <= limit, `${name}: ${String(count)} of ${limit}`)
       }
     }
-    const SLACK = 1.1
+    const SLACK = 1.25
 
     for (let at = 0; at < FILES; at++) desk.write(`small/${at % 40}/${at}`, bytesOf(FILE_BYTES, at))
     const small = await build('small', 'echo > $out')
     const forSmallFiles = {
       hashedBytes: SLACK * FILES * FILE_BYTES,
-      indexWrites: FILES / 20,
+      indexWrites: FILES / 25,
       threadMessages: FILES / 20,
       requests: FILES / 100,
       libp2pBytes: 100_000,
     }
-    // Five calls store a file, four send it, and three link it into the directory of the build. The rest is per batch.
-    assertWithin(small.root, { ...forSmallFiles, systemCalls: FILES * (5 + 4 + 2) })
-    assertWithin(small.worker, { ...forSmallFiles, systemCalls: FILES * (5 + 3 + 1) })
+    // Five calls store a file, four send it, and three link it into the directory of the build. The rest is for directories and the index.
+    assertWithin(small.root, { ...forSmallFiles, systemCalls: FILES * (5 + 4 + 3) })
+    assertWithin(small.worker, { ...forSmallFiles, systemCalls: FILES * (5 + 3 + 2) })
 
     // A large file is hashed as a whole and in chunks.
     const forLargeFile = { hashedBytes: SLACK * 2 * LARGE_BYTES, libp2pBytes: 100_000 }

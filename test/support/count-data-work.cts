@@ -1,4 +1,4 @@
-/** Preloaded into a daemon and its threads. Appends their hashing and their messages to the file $COUNTED_WORK. */
+/** Preloaded into a daemon and its threads. Appends their hashing, messages and writes to Level to the file $COUNTED_WORK. */
 const files = process.getBuiltinModule('fs')
 const hashing = process.getBuiltinModule('crypto')
 const threads = process.getBuiltinModule('worker_threads')
@@ -17,6 +17,12 @@ count(hashing, 'hash', (_: string, data: Buffer) => hashed(data))
 count(hashing.subtle, 'digest', (_: string, data: Buffer) => hashed(data))
 count(hashing.Hash.prototype, 'update', hashed)
 count(threads.Worker.prototype, 'postMessage', () => 'message 1')
+const dlopen = process.dlopen.bind(process)
+process.dlopen = (...args) => {
+  dlopen(...args)
+  const addon = Reflect.get(args[0], 'exports')
+  if ('batch_write' in addon) count(addon, 'batch_write', () => 'written 1')
+}
 for (const name of ['http.server.request.start', 'undici:request:create'])
   process
     .getBuiltinModule('diagnostics_channel')

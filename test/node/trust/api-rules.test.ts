@@ -80,6 +80,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST builds',
     'POST confirmed-hits',
     'POST dry-run',
+    'POST uploaded-inputs',
     'POST images/ID/pull',
     'POST object-places',
     'POST renewals',
