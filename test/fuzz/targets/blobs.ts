@@ -28,7 +28,7 @@ import { hostileBytes, mustEnd } from '../hostile.ts'
 import { mutated } from '../mutate.ts'
 import { CAS_MESSAGES } from '../samples.ts'
 import { BYTES, cbor, machine, type Machine, type Started } from '../target.ts'
-import { blobsIn } from '../../support/batches.ts'
+import { storeHostileBatch } from '../../support/batches.ts'
 
 const BIG = bytesOf(CHUNKED_BYTES_MIN + 1_000_000, 3)
 const REF = refOf(BIG)
@@ -63,14 +63,10 @@ async function askAll(link: CasLink, signal: AbortSignal): Promise<void> {
       given += bytes.byteLength
     assert(given <= ref.size, 'more was given than was asked for')
   }
-  const many = async (): Promise<void> => {
-    for await (const { ref, bytes } of blobsIn(source.fetchMany?.([refOf(SMALL)], { signal })))
-      assert.equal(bytes.byteLength, ref.size)
-  }
   const asked = [
     fetch(refOf(SMALL)),
     fetch({ digest: sha256('x'), size: 3_000_000 }),
-    many(),
+    storeHostileBatch(source.fetchMany?.([refOf(SMALL)], { signal })),
     (async () => source.has?.([REF.digest], { signal }))(),
     (async () => source.chunkList?.(REF.digest, { signal }))(),
     link.offer([REF], { signal }),

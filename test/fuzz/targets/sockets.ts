@@ -22,7 +22,7 @@ import type { Dice } from '../../sim/dice.ts'
 import { temporaryDirectory, turnOver } from '../../store/support.ts'
 import { mutated, randomBytes } from '../mutate.ts'
 import { BYTES, type Machine, type Started } from '../target.ts'
-import { blobsIn } from '../../support/batches.ts'
+import { storeHostileBatch } from '../../support/batches.ts'
 
 const BLOB = Buffer.from('the bytes of a blob')
 const REF = { digest: sha256(BLOB), size: BLOB.byteLength }
@@ -92,8 +92,7 @@ async function startHttpSource(): Promise<Started> {
             return
           }
           case 1:
-            for await (const { bytes } of blobsIn(source.fetchMany?.([REF], options)))
-              assert.equal(bytes.byteLength, REF.size)
+            await storeHostileBatch(source.fetchMany?.([REF], options))
             return
           case 2:
             await source.chunkList?.(REF.digest, options)
