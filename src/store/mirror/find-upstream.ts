@@ -71,18 +71,16 @@ async function ask(
   source: BlobSource,
   { digest, wantsBytes, signal }: Question,
 ): Promise<Answer | undefined> {
-  const isDoubtful = health.isDoubtful(source)
+  let isDoubtful = health.isDoubtful(source)
   const isHealthy = !isDoubtful && !health.isBanned(source, clock.nowMs())
-  if (wantsBytes && isHealthy && source.fetchWhole !== undefined) {
-    const answer = await source.fetchWhole(digest, { signal })
-    if (answer?.body === undefined || answer.sizeBytes > AT_ONCE_BYTES_MAX) return answer
-    const { sizeBytes, body } = answer
-    // If the body breaks off, the download asks again, and resumes or reports that.
-    return collectBytes(body, sizeBytes).then(
-      (bytes) => ({ sizeBytes, bytes }),
-      () => ({ sizeBytes }),
-    )
-  }
+  if (wantsBytes && isHealthy && source.fetchWhole !== undefined)
+    try {
+      return await withSmallBody(await source.fetchWhole(digest, { signal }))
+    } catch {
+      signal.throwIfAborted()
+      // A source that cannot send the blob now may still have it, and a 404 would be remembered.
+      isDoubtful = true
+    }
   // Failing sources get a short timeout, or every miss would wait for the dead ones.
   const limitMs = isDoubtful ? HEDGE_MS_MAX : SIZE_QUERY_TIMEOUT_MS
   const stalled = (): SourceError => new SourceError('stalled', `did not answer for ${limitMs} ms`)
@@ -90,6 +88,16 @@ async function ask(
   const asking = source.sizeOf?.(digest, { signal: limit.signal })
   const sizeBytes = await (asking && raceWithAbort(asking, limit.signal))
   return sizeBytes === undefined ? undefined : { sizeBytes }
+}
+
+async function withSmallBody(answer: Answer | undefined): Promise<Answer | undefined> {
+  if (answer?.body === undefined || answer.sizeBytes > AT_ONCE_BYTES_MAX) return answer
+  const { sizeBytes, body } = answer
+  // If the body breaks off, the download asks again, and resumes or reports that.
+  return collectBytes(body, sizeBytes).then(
+    (bytes) => ({ sizeBytes, bytes }),
+    () => ({ sizeBytes }),
+  )
 }
 
 function continuing(

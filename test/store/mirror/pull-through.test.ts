@@ -385,23 +385,25 @@ test('pull-through: a reader that disconnects does not abort the pull for other 
   assert.equal(store.stats().count, 1)
 })
 
-test('pull-through: a blob that its origin has but cannot send now is not reported as absent', async (context) => {
-  const bytes = text('later')
-  const upstream = origin(bytes)
-  let isBusy = true
-  const { url } = await openMirror(context, [
-    await serve(context, (incoming, response) => {
-      if (isBusy && incoming.method === 'GET') response.writeHead(503).end()
-      else upstream.listener(incoming, response)
-    }),
-  ])
-  assert.equal((await get(`${url}/cas/${sha256(bytes)}`)).status, 503)
-  isBusy = false
-  assert.deepEqual(await get(`${url}/cas/${sha256(bytes)}`), {
-    status: 200,
-    bytes: Buffer.from(bytes),
+for (const fault of ['a 503', 'a reset'])
+  test(`pull-through: a blob that its origin has is not reported as absent after ${fault}`, async (context) => {
+    const bytes = text('later')
+    const upstream = origin(bytes)
+    let isBusy = true
+    const { url } = await openMirror(context, [
+      await serve(context, (incoming, response) => {
+        if (!isBusy || incoming.method !== 'GET') upstream.listener(incoming, response)
+        else if (fault === 'a reset') response.destroy()
+        else response.writeHead(503).end()
+      }),
+    ])
+    assert.equal((await get(`${url}/cas/${sha256(bytes)}`)).status, 503)
+    isBusy = false
+    assert.deepEqual(await get(`${url}/cas/${sha256(bytes)}`), {
+      status: 200,
+      bytes: Buffer.from(bytes),
+    })
   })
-})
 
 test('pull-through: a 404 and a size do not wait for a download slot', async (context) => {
   const blobs = Array.from({ length: 65 }, (_, at) => bytesOf(100_000, at + 1))
