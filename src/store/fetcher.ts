@@ -298,6 +298,8 @@ class StoreFetcher implements Fetcher {
       await options.copyLocal?.(walk.placed(files), options.signal)
       await fetch(files, options)
     }
+    const evicted = await this.#store.missing(walk.doubtfulFiles)
+    if (evicted.length > 0) await fetch(evicted, options)
     await walk.finish()
     return { local: Math.max(0, walk.bytes - moved.peer - moved.mirror), ...moved }
   }

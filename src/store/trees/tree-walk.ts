@@ -40,8 +40,8 @@ export class TreeWalk {
   // Directories seen so far; separate from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
   readonly #files = new Map<Digest, Place>()
-  /** The files that are known to be in the store. */
-  readonly #stored = new Set<Digest>()
+  /** The files that were known to be in the store. Their use is not recorded before `finish`. */
+  readonly #stored = new Map<Digest, BlobRef>()
   readonly #entered = new WalkedDirectories()
   readonly #found: Directory[] = []
   #hasLargePart = false
@@ -55,6 +55,11 @@ export class TreeWalk {
   /** The files that the store may lack. */
   get files(): BlobRef[] {
     return Array.from(this.#files.values(), ({ ref }) => ref)
+  }
+
+  /** The files that the walk has skipped, and that may have left the store since. */
+  get doubtfulFiles(): BlobRef[] {
+    return [...this.#stored.values()].filter(({ digest }) => !this.#recentFiles?.has(digest))
   }
 
   /** Whether the trees are large, or share a directory with a large one. */
@@ -107,7 +112,7 @@ export class TreeWalk {
     this.bytes += knownBytes ?? size
     this.#hasLargePart ||= known?.isOfLargeTree === true
     if (kind === 'dir') this.#directories.add(digest)
-    else if (isStored) this.#stored.add(digest)
+    else if (isStored) this.#stored.set(digest, place.ref)
     else this.#files.set(digest, place)
     if (kind === 'dir' && knownBytes === undefined)
       this.#found.push({ ...place, digest, depth, bytes: size })

@@ -10,7 +10,7 @@ import { findIncompleteEntries } from '../../../src/store/incomplete-entries.ts'
 import { UseClock } from '../../../src/store/retention/use-clock.ts'
 import { CompleteTrees } from '../../../src/store/trees/complete-trees.ts'
 import { WalkedDirectories } from '../../../src/store/trees/walked-directories.ts'
-import { sha256, type BlobRef, type Digest } from '../../../src/wire/core/digest.ts'
+import { refOfBytes, sha256, type BlobRef, type Digest } from '../../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type Tree } from '../../../src/wire/core/tree.ts'
 import { rot } from '../../support/rot.ts'
 import { HOUR_MS, openStore, pinOf } from '../retention/store-lab.ts'
@@ -131,6 +131,23 @@ test('complete trees: a skipped tree is evicted by the time of the skip', async 
   assert.deepEqual([lab.countOf([before]), lab.countOf(files), lab.countOf([later])], [0, 40, 1])
   await lab.store.collect({ freeBytes: lab.store.stats().bytes - later.size })
   assert.deepEqual([lab.countOf(files), lab.countOf([later])], [0, 1])
+})
+
+test('complete trees: a fetch notices a file that it has skipped, and that is removed meanwhile', async () => {
+  await using lab = await openStore()
+  const { store, clock } = lab
+  const { root, first } = await putToolchain(lab)
+  await fetch(lab, root)
+  const late = Buffer.from('late')
+  const tree = await directoryOf(lab, [first, refOfBytes(late)].map(fileOf))
+  const fetcher = openFetcher({ store, clock, log, random, complete: store.completeTrees })
+  const copyLocal = async (): Promise<void> => {
+    await store.put(late)
+    await store.delete(first.digest)
+  }
+  await assert.rejects(fetcher.fetchTrees([tree], { signal: never, copyLocal }), {
+    code: 'MESH0501',
+  })
 })
 
 test('complete trees: a restart keeps the time of a skip, and checks the tree again', async () => {
