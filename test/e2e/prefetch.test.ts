@@ -4,8 +4,10 @@ import { randomBytes } from 'node:crypto'
 import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { run } from '../../scripts/cluster.ts'
 import { PART_BYTES } from '../../src/client/upload/early-upload.ts'
 import { RELEASE_0_5, releasedPrograms } from '../compat/released.ts'
+import { MESH } from '../support/programs.ts'
 import { blobPathAt } from '../support/rot.ts'
 import { openMesh, problem, until, type Daemon, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
@@ -43,12 +45,20 @@ async function startFarm(mesh: Mesh, programs: { root?: string; second?: string 
 
 const job = (name: string, script: string, more = ''): string =>
   `[derivation.${name}]\nbuilder = "/bin/sh"\nargs = ["-c", '${script}']\nsealed = false\n${more}\n`
-const compilesWith = (tools: string): string =>
+const compilesWith = (tools: string, more = ''): string =>
   ['a', 'b']
     .map((name) =>
-      job(name, `cat $tools/2 > $out # ${name}`, `inputs.tools = { path = "${tools}" }`),
+      job(name, `cat $tools/2 > $out # ${name}`, `inputs.tools = { path = "${tools}" }\n${more}`),
     )
     .join('')
+
+/** Adds a derivation after `a` that the client refuses only when it is about to submit. */
+async function uploadOnly(desk: ReturnType<Mesh['desk']>, jobs: string): Promise<void> {
+  const variables = Array.from({ length: 40 }, (_, at) => `env.V${at} = "${'x'.repeat(60_000)}"`)
+  const refused = job('huge', ':', `inputs.a = { output = "a" }\n${variables.join('\n')}`)
+  const graph = desk.write('tools.mesh.toml', `mesh = 1\n${jobs}${refused}`)
+  assert.equal(problem(await desk.mesh('submit', graph, '--json')).code, 'MESH0211')
+}
 
 test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
   await using mesh = await openMesh(t)
@@ -56,11 +66,7 @@ test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
 
   await t.test('shared inputs go to the workers before the request is submitted', async () => {
     const files = writeToolchain(join(desk.directory, 'tools'))
-    // The client refuses this derivation only when it is about to submit.
-    const variables = Array.from({ length: 40 }, (_, at) => `env.V${at} = "${'x'.repeat(60_000)}"`)
-    const refused = job('huge', ':', `inputs.a = { output = "a" }\n${variables.join('\n')}`)
-    const graph = desk.write('tools.mesh.toml', `mesh = 1\n${compilesWith('./tools')}${refused}`)
-    assert.equal(problem(await desk.mesh('submit', graph, '--json')).code, 'MESH0211')
+    await uploadOnly(desk, compilesWith('./tools'))
     await untilAt(workers, files)
   })
 
@@ -97,6 +103,35 @@ test(
     await untilAt(workers, files)
   },
 )
+
+test('prefetch: a worker gets no input of a job that it may not run', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,worker', cpus: 1 })
+  const worker = await mesh.start({ name: 'w1', role: 'worker', cpus: 1, parents: [root] })
+  const desk = mesh.desk(root)
+  await desk.untilReady('root', 'w1')
+  const order = [MESH, 'secret', 'set', 'key', '--tag', 'release']
+  const set = await run('/bin/sh', ['-c', 'echo of-the-test | "$0" "$@"', ...order], {
+    cwd: desk.directory,
+    env: desk.env,
+  })
+  assert.equal(set.code, 0, set.stderr)
+  const [withSecret = [], withFeature = [], open = []] = ['secret', 'feature', 'open'].map((name) =>
+    writeToolchain(join(desk.directory, name)),
+  )
+  // Only the coordinator knows which tag a secret requires.
+  await uploadOnly(desk, compilesWith('./secret', 'run.credentials = ["key"]'))
+  desk.write('small', 'text')
+  await uploadOnly(
+    desk,
+    job('a', ':', 'inputs.x = { path = "./small" }') +
+      job('b', ':', 'inputs.x = { path = "./feature" }\nneeds.features = ["tag:release"]'),
+  )
+  await uploadOnly(desk, compilesWith('./open'))
+  await untilAt([worker], open)
+  const arrived = [withSecret, withFeature].map((files) => files.some((one) => has(worker, one)))
+  assert.deepEqual(arrived, [false, false])
+})
 
 test('prefetch: large inputs are submitted to a root of 0.5 as before', options, async (t) => {
   await using mesh = await openMesh(t)

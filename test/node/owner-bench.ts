@@ -137,6 +137,7 @@ export class Bench implements AsyncDisposable {
         offer: () => assert.fail('no node of this mesh stops'),
         check: () => assert.fail('no node of this mesh stops'),
       },
+      submissions: { asAccepted: (wire) => wire },
       pathAuthority: { drop: async () => [] },
       storePathIndex: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },

@@ -87,11 +87,11 @@ function expectFirstBuilds(
   const first = [...known].filter(
     ([path, { inputs }]) => toBuild.has(path) && !inputs.some(([input]) => toBuild.has(input)),
   )
-  const shared = sharedAmong(first.map(([, { sources }]) => sources))
-  const [where] = first.find(([, { sources }]) => sources.some((one) => shared.has(one))) ?? []
-  if (where === undefined) return shared
+  const found = sharedAmong(first, ([, { sources }]) => sources)
+  if (found === undefined) return new Set()
+  const [where] = found.sample
   const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
   const given = { name: 'sample', recipe, inputs: {}, run: NIX_BUILD_TIME_LIMITS, where }
   early.expect(first.length, toMeshDerivation(read(where), given))
-  return shared
+  return found.shared
 }

@@ -21,12 +21,24 @@ const FILE_BYTES_MIN = 16 * 1024
 
 const weightOf = ({ ref }: IngestedBlob): number => Math.max(ref.size, FILE_BYTES_MIN)
 
-/** Returns the inputs that at least half of the jobs have. */
-export function sharedAmong<T>(jobs: readonly Iterable<T>[]): Set<T> {
-  const counts = new Map<T, number>()
-  for (const inputs of jobs)
-    for (const input of new Set(inputs)) counts.set(input, (counts.get(input) ?? 0) + 1)
-  return new Set(counts.keys().filter((input) => 2 * (counts.get(input) ?? 0) >= jobs.length))
+/**
+ * Finds the job with the most inputs that at least half of the jobs have, and returns it with those. Workers are chosen by
+ * what this job requires, so they must get no input that only other jobs have.
+ */
+export function sharedAmong<Job, Input>(
+  jobs: readonly Job[],
+  inputsOfJob: (job: Job) => Iterable<Input>,
+): { readonly sample: Job; readonly shared: ReadonlySet<Input> } | undefined {
+  const counts = new Map<Input, number>()
+  for (const job of jobs)
+    for (const input of new Set(inputsOfJob(job))) counts.set(input, (counts.get(input) ?? 0) + 1)
+  const isShared = (input: Input): boolean => 2 * (counts.get(input) ?? 0) >= jobs.length
+  let best: { sample: Job; shared: Set<Input> } | undefined
+  for (const sample of jobs) {
+    const shared = new Set([...inputsOfJob(sample)].filter(isShared))
+    if (shared.size > (best?.shared.size ?? 0)) best = { sample, shared }
+  }
+  return best
 }
 
 export class EarlyUpload implements AsyncDisposable {
@@ -52,7 +64,7 @@ export class EarlyUpload implements AsyncDisposable {
     this.#jobs ??= { count, sample }
   }
 
-  /** Takes a blob of a shared input. A part is sent in the background once it is full. */
+  /** Takes a blob of a shared input of the sample. A part is sent in the background once it is full. */
   readonly add = (blob: IngestedBlob): void => {
     if (this.#isStopped || this.#seen.has(blob.ref.digest)) return
     this.#seen.add(blob.ref.digest)
@@ -80,13 +92,11 @@ export class EarlyUpload implements AsyncDisposable {
     )
     const digestsOf = (one: Derivation): Digest[] =>
       sourcesOf(one).flatMap((entry) => blobOf(entry)?.digest ?? [])
-    const shared = sharedAmong(first.map(digestsOf))
-    const sample = first.find((one) => digestsOf(one).some((digest) => shared.has(digest)))
-    if (sample === undefined) return
+    const found = sharedAmong(first, digestsOf)
+    if (found === undefined) return
+    const { sample, shared } = found
     this.expect(first.length, sample)
-    const entries = first
-      .flatMap(sourcesOf)
-      .filter((one) => 'digest' in one && shared.has(one.digest))
+    const entries = sourcesOf(sample).filter((one) => 'digest' in one && shared.has(one.digest))
     for (const entry of entries) {
       const blob = entry.kind === 'symlink' ? undefined : upload.find(entry.digest)
       if (this.#isStopped) return

@@ -64,6 +64,7 @@ export function createApiParts(
       recordOf: (peerId) => descendantRpc.recordOf(peerId),
       signal,
     }),
+    submissions,
     members: deps.membersApi,
     trustStore: () => deps.members.trust.trustStore,
     tokens: registrar && (() => ({ join: registrar.tokens, cache: deps.caches().tokens.all })),

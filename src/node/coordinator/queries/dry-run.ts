@@ -17,6 +17,7 @@ import {
   type Graph,
 } from '../../../wire/jobs/derivation.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
@@ -62,10 +63,13 @@ export function requiredProgramsOf(graph: Graph): Extract<Event, { type: 'progra
 }
 
 /** Returns what the graph's first derivation requires of a node. Throws MESH0202-0211 for an invalid graph. */
-export function firstRequirementOf(graph: Graph): Requirement {
+export function firstRequirementOf(
+  graph: Graph,
+  asAccepted: (wire: RequestWire) => RequestWire,
+): Requirement {
   checkGraph(graph)
   return requirementOf(
-    makeRequest({ ...NOBODY, graph }, 0)
+    makeRequest(asAccepted({ ...NOBODY, graph }), 0)
       .steps.values()
       .take(1),
   )

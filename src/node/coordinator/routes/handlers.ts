@@ -63,6 +63,7 @@ import {
   handleSlotReport,
   type JobsFinishedCallback,
 } from './direct-api.ts'
+import type { SubmissionsApi } from './submissions.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { Tree } from '../../../wire/core/tree.ts'
@@ -96,6 +97,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly storePathIndex: Pick<StorePathIndex, 'find'>
   readonly pathAuthority: Pick<StorePathAuthority, 'drop'>
   readonly uploads: Pick<UploadedStorePathIndex, 'take'>
+  readonly submissions: Pick<SubmissionsApi, 'asAccepted'>
   readonly members: MembersApi
   readonly trustStore: () => TrustStore | undefined
   /** Returns the mesh's tokens; absent except at the root. */
@@ -251,18 +253,21 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     await driver.learnPrograms(requiredProgramsOf(graph))
     return dryRun(driver.scheduler, graph, actions)
   },
-  'POST /api/uploaded-inputs'({ driver, self }, { body, call }) {
+  'POST /api/uploaded-inputs'({ driver, self, submissions }, { body, call }) {
     const { request, tree, jobs } = body()
     // A person's certificate names no node.
     const from = [call.principal.holder, call.via].find(
       (peerId) => peerId !== undefined && driver.scheduler.recordOf(peerId) !== undefined,
     )
+    const requirement =
+      jobs &&
+      firstRequirementOf(jobs.sample, (wire) => submissions.asAccepted(wire, call.principal))
     driver.apply({
       type: 'uploaded',
       request,
       from: from ?? self().peerId,
       tree: { kind: 'dir', ...tree },
-      jobs: jobs && { count: jobs.count, requirement: firstRequirementOf(jobs.sample) },
+      jobs: requirement && { count: jobs.count, requirement },
     })
     return {}
   },

@@ -12,7 +12,7 @@ import type { SubmitResponse as OwnerAnswer } from '../../../wire/work/work-mess
 import { permissionDeniedError } from '../../trust/denied.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import { applyResultPolicy } from '../../trust/policy.ts'
-import type { Caller } from '../../trust/principals.ts'
+import type { Caller, Principal } from '../../trust/principals.ts'
 import {
   certifiedTags,
   checkVmSettingsPresent,
@@ -72,9 +72,24 @@ export class SubmissionsApi {
     return submitResponseOf({ name, peerId }, await this.#viewOf(request, wire))
   }
 
+  /** Returns the request with the requirements that it would get if the principal submitted it. Throws MESH0603. */
+  asAccepted(wire: RequestWire, { user, tags }: Principal): RequestWire {
+    const { trustStore, registrar } = this.#deps.members.trust
+    const isConfined = requiresVm(trustStore?.vmPolicy, user, () => [
+      ...(registrar?.tagsOf(memberNamesInUser(user)) ?? []),
+      ...tags,
+    ])
+    return this.#withRequiredTags({ ...(isConfined ? confineToVms(wire) : wire), user })
+  }
+
+  #withRequiredTags(wire: RequestWire): RequestWire {
+    const { members, policy } = this.#deps
+    return applyResultPolicy(members.secrets?.admit(wire) ?? wire, policy())
+  }
+
   async #accept({ proof, ...wanted }: RequestWire): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
-    const { secrets, audit, trust } = members
+    const { audit, trust } = members
     checkVmSettingsPresent(wanted)
     const isConfined = requiresVm(trust.trustStore?.vmPolicy, wanted.user, () =>
       this.#tagsOf(wanted.user, proof),
@@ -83,7 +98,7 @@ export class SubmissionsApi {
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.piece?.of ?? asked.id)
     const request = await auditDenials(audit, deed, () =>
-      driver.submit(applyResultPolicy(secrets?.admit(asked) ?? asked, policy())),
+      driver.submit(this.#withRequiredTags(asked)),
     )
     if (request === undefined) return undefined
     const { wire, inParts } = request
