@@ -1,6 +1,7 @@
 /** Supplies the archives of the binary cache. Each is compressed or downloaded once, and then kept as a blob (ADR 69). */
 import { PassThrough } from 'node:stream'
 import type { Logger } from 'pino'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
@@ -36,13 +37,14 @@ const SPOOLS_MAX = 32
 const HASH_WAIT_MS = 2_000
 /** After an archive did not fit into the store, none of its size is kept for this long. */
 const FULL_MS = 60_000
+const WRONG_URLS_MAX = 10_000
 
 interface Deps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore
   readonly workers: FileWorkers
-  readonly objects: NixObjectStore
+  readonly objects: Pick<NixObjectStore, 'obtain' | 'pourArchive' | 'atUpstream' | 'distrust'>
   readonly kept: KeptArchives
   readonly chunks: Pick<ChunkIndex, 'skip'>
   /** The store's directory of temporary files, which is emptied at each start. */
@@ -57,6 +59,7 @@ export class Archives {
   readonly #deps: Deps
   readonly #compressing: Spools = new Map()
   readonly #downloading: Spools = new Map()
+  readonly #wrongUrls = new BoundedMap<string, true>(WRONG_URLS_MAX)
   #spoolCount = 0
   #full = { untilMs: Number.NEGATIVE_INFINITY, narBytes: 0 }
 
@@ -122,6 +125,8 @@ export class Archives {
       return this.#stored(kept, async () => this.#download(await this.#atUpstream(info))?.done)
     const pour: Archive['pour'] = async (take) => {
       const live = info.isKept === true ? await this.#atUpstream(info) : info
+      // A response that is cut off fails a build, whereas an error before the first byte allows a substitute or a miss.
+      if (this.#wrongUrls.has(live.url)) await this.untilReceived(live)
       if (this.#keptAs(live) !== undefined) return this.received(live, signal).pour(take)
       let hasSent = false
       try {
@@ -245,12 +250,13 @@ export class Archives {
   }
 
   /** Makes the path a miss for a while if its archive is wrong, so that clients build it. */
-  async #distrusting<T>({ path }: NarInfo, receiving: Promise<T>): Promise<T> {
+  async #distrusting<T>({ path, url }: NarInfo, receiving: Promise<T>): Promise<T> {
     try {
       return await receiving
     } catch (error) {
       if (hasCode(error, 'MESH0502')) {
         this.#deps.log.warn({ err: error, path }, 'a binary cache sent a wrong archive')
+        this.#wrongUrls.setNewest(url, true)
         this.#deps.objects.distrust(hashPartOfPath(path))
       }
       throw error
