@@ -168,6 +168,8 @@ async function offerOf(deps: Deps, found: Found, { method }: IncomingMessage): P
   const received = deps.kept.receivedOf(found)?.info
   if (!('entry' in found) || received !== undefined) {
     const info = received ?? ('url' in found ? found : undefined)
+    // `nix store sign` aborts on a narinfo without the archive's hash, which is known after the first download.
+    if (info?.file === undefined && found.path.startsWith('/nix/')) return plain
     const url = info && receivedUrlOf(info)
     return info && url ? { url, compression: info.compression, file: info.file } : plain
   }

@@ -77,6 +77,18 @@ test(
   },
 )
 
+test('archives: a narinfo has the hash of its archive, also if the upstream gives none', async (t) => {
+  await using mesh = await openMesh(t)
+  const made = await make('zstd', 9_000)
+  using upstream = await openUpstream([{ ...made, info: { ...made.info, file: undefined } }])
+  const node = await mesh.start(upstream.options)
+  for (const bytes of [made.nar, made.archive]) {
+    const { url, file } = (await infoAt(node, made)) ?? assert.fail()
+    assert.deepEqual([file, await outcomeOf(get(node, url))], [fileOf(bytes), sha256(bytes)])
+  }
+  assert.equal(upstream.downloadsOf(made), 1)
+})
+
 test('archives: readers share a download, and a crash in it leaves nothing', async (t) => {
   await using mesh = await openMesh(t)
   const [shared, killed] = [await make('zstd', 1_500_000), await make('zstd', 600_000)]
