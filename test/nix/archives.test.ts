@@ -37,11 +37,12 @@ const nar = readFileSync(join(VECTORS, 'nar/narfix.nar'))
 function memory() {
   const store = openMemoryBlobStore()
   const put = (bytes: Uint8Array) => store.put(bytes)
+  async function* read({ digest }: BlobRef) {
+    yield* inPieces((await store.read(digest, Infinity)) ?? Buffer.alloc(0), 1000)
+  }
   return {
     store,
-    read: async function* ({ digest }: BlobRef) {
-      yield* inPieces((await store.read(digest, Infinity)) ?? Buffer.alloc(0), 1000)
-    },
+    read,
     sink: {
       file: async (content: AsyncIterable<Uint8Array>) => put(await whole(content)),
       tree: async (_ref: BlobRef, bytes: Uint8Array) => void (await put(bytes)),

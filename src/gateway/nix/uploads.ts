@@ -1,5 +1,6 @@
 /** Handles uploads to the binary cache (`nix copy --to http://…/nix`): first an archive named by its hash, then its narinfo. */
 import { Readable } from 'node:stream'
+import { finished } from 'node:stream/promises'
 import { MeshError } from '../../base/errors.ts'
 import { readVerifiedNar } from '../../nix/nar-reader.ts'
 import { readNarInfoText, parseNarInfo } from '../../nix/narinfo.ts'
@@ -22,12 +23,20 @@ export function archiveDigestOf(name: string): Digest | undefined {
 /** Handles one uploaded file. Returns the object for a narinfo. Throws MESH0210, MESH0501 or MESH0502. */
 export async function receiveNixUpload(
   { store, objects }: { readonly store: BlobStore; readonly objects: NixObjectStore },
-  { name, body }: { readonly name: string; readonly body: Readable },
+  {
+    name,
+    body,
+    sizeBytes,
+  }: { readonly name: string; readonly body: Readable; readonly sizeBytes?: number | undefined },
   signal: AbortSignal,
 ): Promise<UploadedObject | undefined> {
   const archive = archiveDigestOf(name)
   if (archive !== undefined) {
-    const { digest } = await store.put(body)
+    // With its size, an archive that can never fit is refused before it evicts anything.
+    const expected = sizeBytes === undefined ? undefined : { digest: archive, size: sizeBytes }
+    const { digest } = await store.put(body, expected)
+    // The store does not read a blob that it has, but Nix expects its upload to be taken.
+    await finished(body.resume())
     if (digest === archive) return undefined
     throw new MeshError('MESH0502', `${name} has the sha256 ${digest}`)
   }

@@ -75,7 +75,8 @@ export function addNixRoutes(
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
         const signal = abortOnDisconnect(reply.raw)
-        const object = await receiveNixUpload(endpoint(), { name: id, body }, signal)
+        const sizeBytes = Number(request.headers['content-length']) || undefined
+        const object = await receiveNixUpload(endpoint(), { name: id, body, sizeBytes }, signal)
         const { announce } = requestsOf(request)
         // Two jobs may push the same path, and any error would fail `nix copy` of the later one.
         if (object && !(await endpoint().objects.upload(object, announce, signal)))

@@ -68,7 +68,9 @@ async function fetchFrom(store: BlobStore, info: NarInfo, signal: AbortSignal): 
     return await unpack(store, body, { ...info, where: `${withoutPassword(url)} (${path})` })
   } catch (error) {
     signal.throwIfAborted()
-    throw downloadError(url, error)
+    // The error of a decompressor names no archive.
+    const isUnnamed = hasCode(error, 'MESH0504') && !messageOf(error).includes(withoutPassword(url))
+    throw downloadError(url, isUnnamed ? new Error(messageOf(error), { cause: error }) : error)
   } finally {
     ended.abort()
   }

@@ -245,6 +245,8 @@ test('archives: a store without room for an archive still sends it', async (t) =
   assert.equal(await outcomeOf(get(node, await urlAt(node, wrong))), 'cut')
   const own = await make('zstd', 1_000_000)
   assert.equal(await upload(node, own), 201)
+  // An upload that can never fit evicts nothing. Its connection may close before the refusal is read.
+  assert.notEqual(await upload(node, large).catch(() => 507), 201)
   const plain = plainUrlOf(own)
   const packed = await (await get(node, `${plain}.zst`)).bytes()
   assert.equal(sha256(await collectBytes(unzstd(Readable.from([packed])), 1e7)), sha256(own.nar))

@@ -84,6 +84,8 @@ export class LocalBlobIndex {
   #outputsAtMs = Number.NEGATIVE_INFINITY
   /** Earliest time at which the next announcement may be processed. */
   #announceAtMs = 0
+  /** The running calls of `#relay`. */
+  readonly #relays = new Set<{ readonly asker: string; readonly digests: ReadonlySet<Digest> }>()
   /** The last pending announcement of each node, used to process a node's announcements in order. */
   readonly #announcing = new Map<string, Promise<unknown>>()
   relayedBytes = 0
@@ -361,17 +363,32 @@ export class LocalBlobIndex {
     asker: string,
     signal: AbortSignal,
   ): Promise<PeerRecord | undefined> {
+    const digests = new Set(entries.flatMap((entry) => blobOf(entry)?.digest ?? []))
     const providers = new Map<string, PeerRecord>()
-    for (const { digest } of entries.flatMap((entry) => blobOf(entry) ?? []))
+    for (const digest of digests)
       for (const record of this.#reachableOf(digest))
         if (record.peerId !== asker) providers.set(record.peerId, record)
-    for (const store of this.#stores(new Set([asker, ...failed]))) {
-      const bytes = await this.#carry(entries, [...providers.values()], store, signal)
-      if (bytes === undefined) continue
-      this.relayedBytes += bytes
-      return store
+    const relay = { asker, digests }
+    this.#relays.add(relay)
+    try {
+      for (const store of this.#stores(new Set([asker, ...failed]))) {
+        if (this.#waitsForRelay(store.peerId, digests)) continue
+        const bytes = await this.#carry(entries, [...providers.values()], store, signal)
+        if (bytes === undefined) continue
+        this.relayedBytes += bytes
+        return store
+      }
+      return undefined
+    } finally {
+      this.#relays.delete(relay)
     }
-    return undefined
+  }
+
+  /** A pull at such a node would wait for that node's own download, which may in turn wait for a pull at the asker. */
+  #waitsForRelay(peerId: string, wanted: ReadonlySet<Digest>): boolean {
+    return this.#relays
+      .values()
+      .some(({ asker, digests }) => asker === peerId && !digests.isDisjointFrom(wanted))
   }
 
   /** Copies files and trees to the store node. Returns the bytes transferred, or undefined on failure. */

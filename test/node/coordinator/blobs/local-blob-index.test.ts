@@ -48,7 +48,7 @@ class Mesh {
   readonly carried: { readonly peerId: string; readonly call: Carry }[] = []
   readonly links = new Map<string, PeerLink>()
   /** A node's response to a request to move blobs. */
-  carry: (peerId: string, call: Carry) => CallStatus = () => ({
+  carry: (peerId: string, call: Carry) => CallStatus | Promise<CallStatus> = () => ({
     ok: true,
     bytes: 1000,
     message: '',
@@ -359,6 +359,26 @@ test('blob index: each of many downloaders gets a bounded list of swarm peers fr
     const { swarm = [] } = await mesh.locate(mesh.join(`w${at}`), [BIG])
     assert.equal(new Set(swarm[0] ?? []).size, Math.min(at, SWARM_PEERS_MAX))
   }
+})
+
+test('blob index: two store nodes that lack a blob are not asked to relay it for each other', async () => {
+  const mesh = new Mesh()
+  const [s1, s2] = [mesh.join('s1', { roles: ['store'] }), mesh.join('s2', { roles: ['store'] })]
+  const relay = (asker: string): Promise<BlobLocations> =>
+    mesh.locator.locate({ refs: [], entries: [ENTRY], failed: [] }, asker, never)
+  const pulled = Promise.withResolvers<CallStatus>()
+  mesh.carry = () => pulled.promise
+  const first = relay(s1)
+  // The pull at s2 waits for the download of s2, which ends only with this answer.
+  const second = relay(s2)
+  await turnOver()
+  assert.deepEqual(
+    mesh.carried.map(({ peerId }) => peerId),
+    [s2],
+  )
+  pulled.resolve({ ok: true, bytes: 1, message: '' })
+  assert.deepEqual([(await first).peers.length, (await second).peers.length], [1, 0])
+  assert.equal((await relay(s2)).peers.length, 1)
 })
 
 test('blob index: only store nodes relay blobs, and relayed bytes are counted', async () => {
