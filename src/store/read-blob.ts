@@ -19,15 +19,6 @@ export function blobReadFunctionOf(store: Store): ReadBlob {
   }
 }
 
-/** Passes a blob's bytes to `take`, reusing buffers as `BlobReader.pour` does. */
-export async function pipeBlob(
-  store: Store,
-  ref: BlobRef,
-  take: (bytes: Uint8Array) => Promise<void>,
-): Promise<void> {
-  await pipeBlobReader(await openBlob(store, ref), take)
-}
-
 /** Passes the reader's bytes to a callback, reusing buffers if the reader supports that. */
 export async function pipeBlobReader(
   reader: BlobReader,
