@@ -38,7 +38,7 @@ import {
   CpuOverridesView,
 } from '../src/wire/machines/cpu-overrides.ts'
 import * as storage from '../src/wire/blobs/storage.ts'
-import * as objects from '../src/wire/jobs/store-objects.ts'
+import * as objects from '../src/wire/jobs/nix-object-messages.ts'
 import { UtilizationHistory, Timeline } from '../src/wire/work/timeline.ts'
 import { EntryJson } from '../src/wire/core/tree.ts'
 import * as members from '../src/wire/api/members.ts'

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { mkdirSync, renameSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import type { ObjectStore } from '../src/store/bucket/object-store.ts'
+import type { BucketClient } from '../src/store/bucket/bucket-client.ts'
 import { Status } from '../src/wire/api/api.ts'
 import { CacheClient, untilReplicas } from '../test/e2e/caches/cache-client.ts'
 import { startEtcd } from '../test/support/etcd.ts'
@@ -95,7 +95,7 @@ export async function leaveServices(cluster: Cluster, programs: string): Promise
   ]
 }
 
-async function download(objects: ObjectStore, directory: string): Promise<void> {
+async function download(objects: BucketClient, directory: string): Promise<void> {
   const { signal } = new AbortController()
   for await (const { key, sizeBytes } of objects.list(signal)) {
     const bytes = await objects.read({ key, offsetBytes: 0, lengthBytes: sizeBytes }, signal)

@@ -8,7 +8,7 @@ import { identityOf, type Identity } from '../../src/node/process/identity.ts'
 import { PeerAuthorizer } from '../../src/node/trust/peer-authorizer.ts'
 import type { Membership } from '../../src/node/trust/membership-file.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
-import { verifyJoinResponse } from '../../src/wire/trust/trust-store.ts'
+import { verifyJoinResponse } from '../../src/wire/trust/trust-state.ts'
 import { createParentConnector } from '../../src/node/links/parents.ts'
 import { Links } from '../../src/node/links/links.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
@@ -47,7 +47,7 @@ export function hostOf(
   { identity, name, membership }: Member,
   listen: readonly string[],
 ): Promise<Host> {
-  const { trustStore } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
+  const { trustState } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
   return openLibp2pHost(deps, {
     privateKeySeed: identity.seed,
     listen,
@@ -55,9 +55,9 @@ export function hostOf(
       {
         clock,
         log,
-        trustStore,
+        trustState,
         certificate: () => membership.certificate,
-        take: async (facts) => void trustStore.take(facts),
+        take: async (facts) => void trustState.take(facts),
         admits: () => false,
       },
       { program: 'bench', name, peerId: identity.peerId, start: { id: name, place: '' } },

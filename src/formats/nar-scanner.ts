@@ -5,7 +5,7 @@
 import { createHash, type Hash } from 'node:crypto'
 import { Hasher, type Digest } from '../wire/core/digest.ts'
 import { encodeNarNumber, encodeNarString, NAR_WORDS, narPaddingAfter } from './nar-writer.ts'
-import { CandidateHashSet, ReferenceScanner } from './store-references.ts'
+import { CandidateHashSet, ReferenceScanner } from './nix-references.ts'
 
 /** The archive's small parts are collected, since each call of a hash has a fixed cost. */
 const BUFFER_BYTES = 64 * 1024

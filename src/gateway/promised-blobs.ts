@@ -5,7 +5,7 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import { randomId, type Random } from '../base/random.ts'
 import type { FsBlobStore } from '../store/fs-blob-store.ts'
-import type { LocalLease } from '../store/retention/leases.ts'
+import type { LocalRetainer } from '../store/retention/retainers.ts'
 import type { RetainedEntry } from '../store/retention/retained-entry.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { LOCATE_ITEMS_MAX, type PromisedEntries } from '../wire/work/work-messages.ts'
@@ -21,7 +21,7 @@ const RENEW_MS = 10 * 60_000
 export interface PromisedBlobsDeps {
   readonly clock: Clock
   readonly random: Random
-  readonly store: Pick<FsBlobStore, 'leases' | 'isListed' | 'onShortage'>
+  readonly store: Pick<FsBlobStore, 'retainers' | 'isListed' | 'onShortage'>
   /** Tells the coordinator. Never rejects. */
   readonly report: (promised: PromisedEntries) => Promise<void>
 }
@@ -36,7 +36,7 @@ export interface BuildBlobs extends Disposable {
 
 interface Held {
   readonly id: string
-  readonly lease: LocalLease
+  readonly retainer: LocalRetainer
   readonly unreported: Map<Digest, RetainedEntry>
   activeAtMs: number
   reportedAtMs?: number
@@ -85,7 +85,7 @@ export class PromisedBlobs {
     const nowMs = clock.nowMs()
     const held: Held = this.#builds.get(build) ?? {
       id: randomId(random, 'b'),
-      lease: store.leases.use(),
+      retainer: store.retainers.use(),
       unreported: new Map(),
       activeAtMs: nowMs,
       reporting: Promise.resolve(),
@@ -93,9 +93,9 @@ export class PromisedBlobs {
     held.activeAtMs = nowMs
     this.#builds.delete(build)
     this.#builds.set(build, held)
-    const before = held.lease.count
-    held.lease.add(all)
-    this.#count += held.lease.count - before
+    const before = held.retainer.count
+    held.retainer.add(all)
+    this.#count += held.retainer.count - before
     for (const { digest, size, kind } of remote) held.unreported.set(digest, { digest, size, kind })
     if (remote.length > 0 || nowMs - (held.reportedAtMs ?? nowMs) >= RENEW_MS)
       held.timer ??= clock.setTimer(REPORT_DELAY_MS, () => {
@@ -121,8 +121,8 @@ export class PromisedBlobs {
     const held = this.#builds.get(build)
     if (held === undefined) return
     this.#builds.delete(build)
-    this.#count -= held.lease.count
-    held.lease[Symbol.dispose]()
+    this.#count -= held.retainer.count
+    held.retainer[Symbol.dispose]()
     held.timer?.cancel()
     held.unreported.clear()
     if (held.reportedAtMs !== undefined)

@@ -3,7 +3,7 @@ import type { DirectJobApi } from '../jobs/port.ts'
 import { Event } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiResponse } from '../wire/work/work-messages.ts'
-import type { UploadReporter } from './nix/store-objects.ts'
+import type { UploadReporter } from './nix/nix-objects.ts'
 import type { AskJson } from '../wire/routes/route-call.ts'
 import { parseApiResponse } from '../wire/work/api-response.ts'
 

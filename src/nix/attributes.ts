@@ -1,10 +1,10 @@
 /** Reads a Nix derivation's attributes, from environment variables or from structured attributes (`__json`). */
 import { MeshError, messageOf } from '../base/errors.ts'
-import type { StoreDerivation } from './derivation-text.ts'
-import { parseStorePath } from './store-path.ts'
+import type { NixDerivation } from './derivation-text.ts'
+import { parseNixPath } from './store-path.ts'
 import { isObject } from './structured-json.ts'
 
-type Described = Pick<StoreDerivation, 'env' | 'outputs'>
+type Described = Pick<NixDerivation, 'env' | 'outputs'>
 
 /** Reads a Nix derivation's attributes, parsing its `__json` only once. */
 export class Attributes {
@@ -16,7 +16,7 @@ export class Attributes {
   constructor({ env, outputs }: Described) {
     this.#variables = new Map(env)
     // To Guix, `__json` is an ordinary variable.
-    const isGuix = parseStorePath(outputs[0]?.path ?? '')?.store === '/gnu/store'
+    const isGuix = parseNixPath(outputs[0]?.path ?? '')?.store === '/gnu/store'
     const json = isGuix ? undefined : this.#variables.get('__json')
     this.isStructured = json !== undefined
     if (json !== undefined)

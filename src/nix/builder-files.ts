@@ -6,10 +6,10 @@
 import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
 import { fixedOutput } from './derivation-hash.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
 import { sortedEntriesOf, isObject, JsonNumber, parseJson, printJson } from './structured-json.ts'
-import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
+import { nameOf, parseNixPath, type NixStoreDirectory } from './store-path.ts'
 import { graphJson, graphText, type ReferenceGraphInputs } from './reference-graph.ts'
 
 /** Names of the structured attribute files in the build directory. */
@@ -26,7 +26,7 @@ export interface BuilderInvocation {
 }
 
 interface Surroundings extends ReferenceGraphInputs {
-  readonly store: StoreDirectory
+  readonly store: NixStoreDirectory
   readonly cores: number
   /** The values that `impureEnvVars` can have: proxy settings and secrets. Other variables are empty. */
   readonly impureEnv?: Readonly<Record<string, string>> | undefined
@@ -34,7 +34,7 @@ interface Surroundings extends ReferenceGraphInputs {
 
 /** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
 export function builderInvocationOf(
-  derivation: StoreDerivation,
+  derivation: NixDerivation,
   { store, cores, impureEnv = {}, ...source }: Surroundings,
 ): BuilderInvocation {
   const directory = directoryOf(derivation, store)
@@ -91,11 +91,11 @@ export function builderInvocationOf(
   }
 }
 
-function directoryOf({ outputs }: StoreDerivation, store: StoreDirectory): string {
+function directoryOf({ outputs }: NixDerivation, store: NixStoreDirectory): string {
   if (store === '/nix/store') return '/build'
   // The path of each output but `out` ends with the output's name.
   const { name = 'out', path = '' } = outputs[0] ?? {}
-  const whole = nameOf(parseStorePath(path)?.base ?? '')
+  const whole = nameOf(parseNixPath(path)?.base ?? '')
   return `/tmp/guix-build-${name === 'out' ? whole : whole.slice(0, -name.length - 1)}.drv-0`
 }
 
@@ -115,7 +115,7 @@ function decoded(what: string, value: string): string {
 }
 
 /** Maps each output's `builtins.placeholder` string to its store path. */
-function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, string> {
+function placeholdersOf({ outputs }: NixDerivation): ReadonlyMap<string, string> {
   const placeholderOf = (name: string): string =>
     `/${encodeNix32(hash('sha256', `nix-output:${name}`, 'buffer'))}`
   return new Map(outputs.map(({ name, path }) => [placeholderOf(name), path]))
@@ -123,7 +123,7 @@ function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, strin
 
 function structuredAttributes(
   value: unknown,
-  { outputs }: StoreDerivation,
+  { outputs }: NixDerivation,
   source: ReferenceGraphInputs,
 ): { readonly json: string; readonly shell: string } {
   if (!isObject(value)) throw new MeshError('MESH0203', 'the structured attributes are no object')

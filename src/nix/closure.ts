@@ -16,13 +16,13 @@ import {
   type TreeEntry,
 } from '../wire/core/tree.ts'
 import type { NarHashAndSize } from './nar.ts'
-import { storeBaseNameOf, parseStorePath } from './store-path.ts'
+import { nixBaseNameOf, parseNixPath } from './store-path.ts'
 
 const REGISTRATION = 'registration'
 /** Maximum size of a derivation or of a closure's registration file; enough for about 100,000 objects. */
 export const METADATA_FILE_BYTES_MAX = 64 * 1024 * 1024
 
-export interface StoreObject {
+export interface NixObject {
   readonly path: string
   readonly entry: Entry
   readonly nar: NarHashAndSize
@@ -31,11 +31,11 @@ export interface StoreObject {
 }
 
 /** Store objects by path. */
-export type Closure = ReadonlyMap<string, StoreObject>
+export type Closure = ReadonlyMap<string, NixObject>
 
 /** Returns `roots` and their transitive references. Throws MESH0206 for a path that is not in `known`. */
 export function closureOf(known: Closure, roots: Iterable<string>): Closure {
-  const closure = new Map<string, StoreObject>()
+  const closure = new Map<string, NixObject>()
   const pending = [...roots]
   for (let path = pending.pop(); path !== undefined; path = pending.pop()) {
     if (closure.has(path)) continue
@@ -58,7 +58,7 @@ export function encodeClosure(closure: Closure): EncodedClosure {
   const registration = Buffer.from(objects.map(registered).join(''))
   const file = refOfBytes(registration)
   const entries: TreeEntry[] = objects.map(({ path, entry }) => ({
-    name: storeBaseNameOf(path),
+    name: nixBaseNameOf(path),
     entry,
   }))
   entries.push({ name: REGISTRATION, entry: { kind: 'file', ...file, executable: false } })
@@ -74,7 +74,7 @@ export function encodeClosure(closure: Closure): EncodedClosure {
 }
 
 /** Formats a registration entry, one field per line: path, hash, size, empty deriver, reference count, references. */
-function registered({ path, nar, references }: StoreObject): string {
+function registered({ path, nar, references }: NixObject): string {
   const lines = [path, nar.sha256, `${nar.sizeBytes}`, '', `${references.length}`, ...references]
   return `${lines.join('\n')}\n`
 }
@@ -98,17 +98,17 @@ export async function readClosure(
 /** The inverse of `encodeClosure`. Throws MESH0210 for malformed input. */
 export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Closure {
   const entries = new Map(decodeTree(listing).map(({ name, entry }) => [name, entry]))
-  const closure = new Map<string, StoreObject>()
+  const closure = new Map<string, NixObject>()
   const lines = Buffer.from(registration).toString('utf8').split('\n')
   for (let at = 0; at < lines.length - 1;) {
     const [path = '', digest = '', size = '', , count = ''] = lines.slice(at, at + 5)
     const references = lines.slice(at + 5, at + 5 + Number(count))
     at += 5 + references.length
-    const entry = entries.get(storeBaseNameOf(path))
+    const entry = entries.get(nixBaseNameOf(path))
     const isWhole = /^\d+$/.test(count) && references.length === Number(count)
     if (entry === undefined || !isWhole || !isDigest(digest) || !/^\d+$/.test(size))
       throw new MeshError('MESH0210', `the closure does not tell all of ${JSON.stringify(path)}`)
-    if ([path, ...references].some((each) => parseStorePath(each) === undefined))
+    if ([path, ...references].some((each) => parseNixPath(each) === undefined))
       throw new MeshError('MESH0210', `the closure has a path that is in no store: ${path}`)
     closure.set(path, { path, entry, nar: { sha256: digest, sizeBytes: Number(size) }, references })
   }
@@ -117,7 +117,7 @@ export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Cl
 
 /** Returns the union of the closures. Throws MESH0405 if two have different objects at the same path. */
 export function mergeClosures(closures: Iterable<Closure>): Closure {
-  const merged = new Map<string, StoreObject>()
+  const merged = new Map<string, NixObject>()
   for (const closure of closures)
     for (const [path, object] of closure) {
       const other = merged.get(path)

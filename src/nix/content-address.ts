@@ -1,23 +1,18 @@
 /** Proves from its path that a store object is addressed by its content. */
-import type { StoreObject } from './closure.ts'
+import type { NixObject } from './closure.ts'
 import { nixHash } from './narinfo.ts'
 import { encodeNix32 } from './nix32.ts'
-import { fixedOutputPath, nameOf, parseStorePath, textFileStorePath } from './store-path.ts'
+import { fixedOutputPath, nameOf, parseNixPath, textFileNixPath } from './store-path.ts'
 
 /** Infers the object's content address, which closures do not record, by trying each sha256 scheme. */
-export function contentAddressOf({
-  path,
-  entry,
-  nar,
-  references,
-}: StoreObject): string | undefined {
-  const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
+export function contentAddressOf({ path, entry, nar, references }: NixObject): string | undefined {
+  const { store = '/nix/store', base = '' } = parseNixPath(path) ?? {}
   const name = nameOf(base)
   if (fixedOutputPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
     return `fixed:r:sha256:${nixHash(nar)}`
   if (entry.kind !== 'file') return undefined
   const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
-  if (textFileStorePath(store, name, { sha256: entry.digest, references }) === path)
+  if (textFileNixPath(store, name, { sha256: entry.digest, references }) === path)
     return `text:sha256:${hash}`
   const isFlat = fixedOutputPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
   return isFlat ? `fixed:sha256:${hash}` : undefined

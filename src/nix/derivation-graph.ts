@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../base/errors.ts'
 import { isAttributeTrue } from './attributes.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 import {
   EMPTY_IMAGE_TREE,
   toMeshDerivation,
@@ -13,7 +13,7 @@ import {
   NIX_BUILD_TIME_LIMITS,
   outputVariableOf,
 } from './mesh-derivation.ts'
-import { StoreObjectFetchPlan, type LocateStoreObjects } from './object-plan.ts'
+import { NixObjectFetchPlan, type LocateNixObjects } from './object-plan.ts'
 import { hashPartOfPath } from './store-path.ts'
 import type { Derivation, Graph, InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, sha256, type Digest } from '../wire/core/digest.ts'
@@ -27,7 +27,7 @@ export interface DerivationSummary {
   readonly sources: readonly string[]
 }
 
-export const summaryOf = (derivation: StoreDerivation): DerivationSummary => ({
+export const summaryOf = (derivation: NixDerivation): DerivationSummary => ({
   outputs: new Map(derivation.outputs.map((output) => [output.name, output.path])),
   inputs: derivation.inputDerivations,
   sources: derivation.inputSources,
@@ -43,12 +43,12 @@ export type PlannedBuilds = ReadonlyMap<string, readonly string[]>
 export interface GraphPlanDeps {
   /** Receives the blobs that the graph refers to. */
   readonly upload: BlobCollector
-  readonly find: LocateStoreObjects
-  readonly read: (path: string) => StoreDerivation | Promise<StoreDerivation>
+  readonly find: LocateNixObjects
+  readonly read: (path: string) => NixDerivation | Promise<NixDerivation>
   /** Returns the inputs that provide a derivation's sources. */
   readonly inputsFor: (
     sources: readonly string[],
-    plan: StoreObjectFetchPlan,
+    plan: NixObjectFetchPlan,
   ) => Promise<Record<string, InputRef>>
   /** Whether to build the wanted derivations even if their outputs exist. */
   readonly rebuilds?: boolean
@@ -72,7 +72,7 @@ export async function planDerivationGraph(
     const paths = outputs.size > 1 ? [...outputs.values()] : []
     for (const path of paths) beside.set(path, paths)
   }
-  const plan = new StoreObjectFetchPlan(find, taken, (path) => beside.get(path) ?? [])
+  const plan = new NixObjectFetchPlan(find, taken, (path) => beside.get(path) ?? [])
   const forced = new Set(rebuilds ? wanted.keys() : [])
   const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
   deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))
@@ -137,7 +137,7 @@ function outputPathsOf(
 }
 
 /** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
-function refuseOpen(path: string, derivation: StoreDerivation): void {
+function refuseOpen(path: string, derivation: NixDerivation): void {
   const open = ['__noChroot', '__impure'].find((name) => isAttributeTrue(derivation, name))
   if (open !== undefined)
     throw new MeshError(
@@ -155,7 +155,7 @@ function refuseOpen(path: string, derivation: StoreDerivation): void {
  */
 export async function derivationsToBuild(
   known: ReadonlyMap<string, DerivationSummary>,
-  plan: StoreObjectFetchPlan,
+  plan: NixObjectFetchPlan,
   wanted: readonly string[],
   forced: ReadonlySet<string> = new Set(),
 ): Promise<ReadonlySet<string>> {

@@ -6,14 +6,14 @@
  */
 import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
-import { printDerivation, type StoreDerivation } from './derivation-text.ts'
+import { printDerivation, type NixDerivation } from './derivation-text.ts'
 import {
   fixedOutputPath,
   nameOf,
   outputPath,
-  parseStorePath,
-  textFileStorePath,
-  type StoreDirectory,
+  parseNixPath,
+  textFileNixPath,
+  type NixStoreDirectory,
 } from './store-path.ts'
 
 const SUFFIX = '.drv'
@@ -24,7 +24,7 @@ const sha256 = (text: string): string => hash('sha256', Buffer.from(text, 'latin
 /** Returns the output of a fixed-output derivation; undefined for any other derivation. */
 export function fixedOutput({
   outputs,
-}: StoreDerivation): StoreDerivation['outputs'][number] | undefined {
+}: NixDerivation): NixDerivation['outputs'][number] | undefined {
   const [output] = outputs
   return outputs.length === 1 && output?.name === 'out' && !['', IMPURE].includes(output.hash)
     ? output
@@ -33,19 +33,19 @@ export function fixedOutput({
 
 /** Computes the derivation's store path. `name` ends with `.drv`. */
 export function derivationPath(
-  store: StoreDirectory,
+  store: NixStoreDirectory,
   name: string,
-  derivation: StoreDerivation,
+  derivation: NixDerivation,
   text: string,
 ): string {
-  return textFileStorePath(store, name, {
+  return textFileNixPath(store, name, {
     sha256: sha256(text),
     references: referencesOf(derivation),
   })
 }
 
 /** Returns the sorted references of the `.drv` file: its inputs, but not its outputs. */
-export const referencesOf = ({ inputSources, inputDerivations }: StoreDerivation): string[] =>
+export const referencesOf = ({ inputSources, inputDerivations }: NixDerivation): string[] =>
   [...new Set([...inputSources, ...inputDerivations.map(([input]) => input)])].toSorted()
 
 /** Hashes and validates derivations. Add each one once, dependencies first. */
@@ -54,8 +54,8 @@ export class DerivationHashes {
   readonly #known = new Map<string, string>()
 
   /** Adds a derivation. Throws MESH0203 if its path or an output path does not match its contents. */
-  add(path: string, derivation: StoreDerivation, text: string): void {
-    const parsed = parseStorePath(path)
+  add(path: string, derivation: NixDerivation, text: string): void {
+    const parsed = parseNixPath(path)
     if (parsed === undefined || !parsed.base.endsWith(SUFFIX))
       throw new MeshError('MESH0203', `${path} is not the path of a derivation in a store`)
     const own = derivationPath(parsed.store, nameOf(parsed.base), derivation, text)
@@ -76,13 +76,13 @@ export class DerivationHashes {
   }
 
   /** Returns the hash by which Nix's build results name the outputs of a derivation that was added. */
-  outputHashOf(path: string, derivation: StoreDerivation): string {
+  outputHashOf(path: string, derivation: NixDerivation): string {
     const fixed = fixedOutput(derivation) && this.#known.get(path)
     return fixed ?? sha256(printDerivation(masked(this.#withHashes(derivation))))
   }
 
   /** Replaces input derivation paths with their hashes, merging inputs with equal hashes. */
-  #withHashes(derivation: StoreDerivation): StoreDerivation {
+  #withHashes(derivation: NixDerivation): NixDerivation {
     const inputs = new Map<string, Set<string>>()
     for (const [path, outputs] of derivation.inputDerivations) {
       const key = this.#known.get(path)
@@ -99,14 +99,14 @@ export class DerivationHashes {
 }
 
 /** Throws MESH0203 if an output path is wrong. The derivation's inputs must already be replaced by hashes. */
-function checkOutputs(path: string, derivation: StoreDerivation): void {
+function checkOutputs(path: string, derivation: NixDerivation): void {
   for (const [output, expected] of outputsOf(path, derivation))
     if (derivation.outputs.find(({ name }) => name === output)?.path !== expected)
       throw forged(path, `its output "${output}" would be ${expected}`)
 }
 
-function outputsOf(path: string, derivation: StoreDerivation): Map<string, string> {
-  const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
+function outputsOf(path: string, derivation: NixDerivation): Map<string, string> {
+  const { store = '/nix/store', base = '' } = parseNixPath(path) ?? {}
   const name = nameOf(base).slice(0, -SUFFIX.length)
   const fixed = fixedOutput(derivation)
   if (fixed !== undefined) {
@@ -136,7 +136,7 @@ function outputsOf(path: string, derivation: StoreDerivation): Map<string, strin
 }
 
 /** Blanks the derivation's output paths, which cannot be part of the hash that determines them. */
-function masked(derivation: StoreDerivation): StoreDerivation {
+function masked(derivation: NixDerivation): NixDerivation {
   const names = new Set(derivation.outputs.map(({ name }) => name))
   return {
     ...derivation,
@@ -148,5 +148,5 @@ function masked(derivation: StoreDerivation): StoreDerivation {
 const forged = (path: string, why: string): MeshError =>
   new MeshError('MESH0203', `${path} was changed, or copied without its name: ${why}`)
 
-const isImpure = ({ outputs }: StoreDerivation): boolean =>
+const isImpure = ({ outputs }: NixDerivation): boolean =>
   outputs.some((output) => output.hash === IMPURE)

@@ -1,11 +1,11 @@
 /** Walks a graph of `.drv` files in dependency order. */
 import { MeshError } from '../base/errors.ts'
 import type { DerivationHashes } from './derivation-hash.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 
 export interface DrvFile {
   readonly text: string
-  readonly derivation: StoreDerivation
+  readonly derivation: NixDerivation
 }
 
 /**
@@ -16,7 +16,7 @@ export function* inDependencyOrder(
   wanted: string,
   read: (path: string) => DrvFile,
   hashes: DerivationHashes,
-): Generator<readonly [path: string, derivation: StoreDerivation]> {
+): Generator<readonly [path: string, derivation: NixDerivation]> {
   if (hashes.has(wanted)) return
   // Use an explicit stack, because dependency chains can be a thousand levels deep.
   const stack = [{ ...read(wanted), path: wanted, seen: 0 }]

@@ -13,7 +13,7 @@ interface DerivationOutput {
   readonly hash: string
 }
 
-export interface StoreDerivation {
+export interface NixDerivation {
   readonly outputs: readonly DerivationOutput[]
   readonly inputDerivations: readonly (readonly [path: string, outputs: readonly string[]])[]
   readonly inputSources: readonly string[]
@@ -28,7 +28,7 @@ const BACKSLASH = 0x5c
 const ESCAPES: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t' }
 
 /** Parses a `.drv` file. Throws MESH0201, with `where` as the location. */
-export function parseDerivation(text: string, where: string): StoreDerivation {
+export function parseDerivation(text: string, where: string): NixDerivation {
   if (text.startsWith('DrvWithVersion('))
     throw new MeshError('MESH0203', 'dynamic derivations are not supported', { where })
   const reader = new Reader(text, where)
@@ -133,7 +133,7 @@ const unescaped = (raw: string): string =>
   raw.replaceAll(/\\([\s\S])/g, (_all, letter: string) => ESCAPES[letter] ?? letter)
 
 /** Prints a derivation in canonical form, with all lists sorted except the arguments. */
-export function printDerivation(derivation: StoreDerivation): string {
+export function printDerivation(derivation: NixDerivation): string {
   const { outputs, inputDerivations, inputSources, system, builder, args, env } = derivation
   const parts = [
     list(

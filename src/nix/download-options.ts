@@ -8,7 +8,7 @@ import { DRV_INPUT_NAME, type Derivation, type Graph } from '../wire/jobs/deriva
 import type { BlobRef } from '../wire/core/digest.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 import { isBuiltinDownload } from './download.ts'
 
 const VARIABLES = {
@@ -32,7 +32,7 @@ export interface DownloadOptions extends DownloadSecrets {
 /** A job that builds a fixed-output derivation. */
 export interface Download {
   readonly job: Derivation
-  readonly derivation: StoreDerivation
+  readonly derivation: NixDerivation
 }
 
 /** Parses the values of `--netrc` and `--impure-env`. Throws MESH0002, which repeats no value: it may be a password. */
@@ -60,10 +60,7 @@ export function parseDownloadSecrets(
 export const isPublicMirror = (url: string): boolean => /^https?:\/\/[^\s/@]+(?:\/\S*)?$/.test(url)
 
 /** Returns the URLs of a `builtin:fetchurl` at Nix's `hashed-mirrors`, which have only flat files. */
-export function hashedMirrorUrls(
-  derivation: StoreDerivation,
-  mirrors: readonly string[],
-): string[] {
+export function hashedMirrorUrls(derivation: NixDerivation, mirrors: readonly string[]): string[] {
   const fixed = fixedOutput(derivation)
   if (fixed === undefined || fixed.algorithm.includes(':')) return []
   return mirrors.map((mirror) => `${mirror.replace(/\/$/, '')}/${fixed.algorithm}/${fixed.hash}`)
@@ -72,7 +69,7 @@ export function hashedMirrorUrls(
 /** Returns the graph's downloads. `read` gets a job and its `.drv` input. */
 export async function downloadsOf(
   { derivations }: Graph,
-  read: (job: Derivation, recipe: BlobRef) => StoreDerivation | Promise<StoreDerivation>,
+  read: (job: Derivation, recipe: BlobRef) => NixDerivation | Promise<NixDerivation>,
 ): Promise<Download[]> {
   const downloads: Download[] = []
   for (const job of derivations) {

@@ -1,16 +1,16 @@
 /** Interprets derivations that use the built-in download builders of Nix and Guix. */
 import { isAttributeTrue } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
-import { nameOf, storeBaseNameOf } from './store-path.ts'
+import { nameOf, nixBaseNameOf } from './store-path.ts'
 
 /** Whether the builder is built into the daemon instead of being a program. */
-export const hasBuiltinBuilder = ({ builder }: StoreDerivation): boolean =>
+export const hasBuiltinBuilder = ({ builder }: NixDerivation): boolean =>
   builder.startsWith('builtin:')
 
 /** Whether the builder is one of those that download a URL. */
-export const isBuiltinDownload = ({ builder }: StoreDerivation): boolean =>
+export const isBuiltinDownload = ({ builder }: NixDerivation): boolean =>
   builder === 'builtin:fetchurl' || builder === 'builtin:download'
 
 export interface BuiltinDownload {
@@ -30,7 +30,7 @@ const KEPT = 'https://ci.guix.gnu.org/file'
  * `mirrorUrls` before the derivation's own, and Guix after them.
  */
 export function builtinDownloadOf(
-  derivation: StoreDerivation,
+  derivation: NixDerivation,
   mirrors: string,
   mirrorUrls: readonly string[] | undefined,
 ): BuiltinDownload | undefined {
@@ -43,7 +43,7 @@ export function builtinDownloadOf(
   // Guix writes the URL as a Scheme string or list of strings.
   const written = [...url.matchAll(/"([^"\\]+)"/g)].map(([, each = '']) => each)
   const own = written.length === 0 ? [url] : written.flatMap((each) => fromMirrors(each, mirrors))
-  const name = nameOf(storeBaseNameOf(fixed.path))
+  const name = nameOf(nixBaseNameOf(fixed.path))
   const kept =
     sha256 === undefined
       ? []

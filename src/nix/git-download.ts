@@ -3,7 +3,7 @@
  * chooses its server. The second verifies the checkout's hash, and makes it a store object.
  */
 import { CHECKOUT_INPUT_NAME, DEFAULT_NEEDS, type Derivation } from '../wire/jobs/derivation.ts'
-import type { StoreDerivation } from './derivation-text.ts'
+import type { NixDerivation } from './derivation-text.ts'
 
 /** Not every server sends a commit by its id, and none by an abbreviated one. */
 const SCRIPT = `case $commit in -*) echo "$commit is not a commit" >&2; exit 1;; esac
@@ -17,7 +17,7 @@ find . -name .git -prune -exec rm -rf {} +`
 
 /** Returns the jobs of a derivation: `build`, after the job that makes its checkout if it needs one. */
 export function withGitCheckout(
-  { builder, env, outputs }: StoreDerivation,
+  { builder, env, outputs }: NixDerivation,
   build: Derivation,
 ): Derivation[] {
   if (builder !== 'builtin:git-download') return [build]

@@ -15,15 +15,15 @@ import {
   type ResourceNeeds,
   type RunLimits,
 } from '../wire/jobs/derivation.ts'
-import { STORE_REVISION_ENV, STORE_REVISION_FEATURE } from '../wire/jobs/store-revision.ts'
+import { NIX_REVISION_ENV, NIX_REVISION_FEATURE } from '../wire/jobs/nix-revision.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
 import { normalizeSystemName } from '../wire/core/systems.ts'
 import { encodeTree, type Entry } from '../wire/core/tree.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
-import { printDerivation, type StoreDerivation } from './derivation-text.ts'
+import { printDerivation, type NixDerivation } from './derivation-text.ts'
 import { hasBuiltinBuilder } from './download.ts'
-import { storeBaseNameOf, hashPartOfPath, nameOf } from './store-path.ts'
+import { nixBaseNameOf, hashPartOfPath, nameOf } from './store-path.ts'
 import { MeshError } from '../base/errors.ts'
 
 /** Default time limits for store builds; the same as Hydra's. */
@@ -55,15 +55,15 @@ const plainName = (base: string): string =>
 
 /** Returns a display name for a `.drv` path, without the hash and extension. */
 export const nameOfDerivation = (path: string): string =>
-  plainName(storeBaseNameOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
+  plainName(nixBaseNameOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
 
 /** Returns the input name for a store path. The dot keeps it from becoming an environment variable. */
 export const inputNameOfPath = (path: string): string =>
-  `${hashPartOfPath(path)}.${plainName(storeBaseNameOf(path))}`
+  `${hashPartOfPath(path)}.${plainName(nixBaseNameOf(path))}`
 
 /** Returns the `.drv` text to send to a worker. If `sources` is given, the build sees only those objects. */
 export const drvTextForWorker = (
-  derivation: StoreDerivation,
+  derivation: NixDerivation,
   sources: readonly string[] = [],
 ): Buffer =>
   Buffer.from(
@@ -72,7 +72,7 @@ export const drvTextForWorker = (
   )
 
 export function toMeshDerivation(
-  derivation: StoreDerivation,
+  derivation: NixDerivation,
   given: {
     readonly name: string
     readonly recipe: Entry
@@ -109,7 +109,7 @@ export function closureFetchDerivation(
     builder: NIX_STORE_BUILDER,
     args: [],
     // Record the output paths, so that the job that produced a store path can be found.
-    env: { ...Object.fromEntries(outputs), ...STORE_REVISION_ENV },
+    env: { ...Object.fromEntries(outputs), ...NIX_REVISION_ENV },
     inputs,
     outputs: [...outputs.keys()],
     system: 'any',
@@ -125,7 +125,7 @@ export function closureFetchDerivation(
 }
 
 /** Throws MESH0203 for a feature that no node can have. */
-function needsOf(derivation: StoreDerivation, where: string): ResourceNeeds {
+function needsOf(derivation: NixDerivation, where: string): ResourceNeeds {
   const attributes = new Attributes(derivation)
   const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
   if (asked.includes('uid-range'))
@@ -145,6 +145,6 @@ function needsOf(derivation: StoreDerivation, where: string): ResourceNeeds {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,
     diskBytes: 0,
-    features: [STORE_REVISION_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
+    features: [NIX_REVISION_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
   }
 }

@@ -6,7 +6,7 @@ import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
 import type { NarHashAndSize } from './nar.ts'
 import { isDigest } from '../wire/core/digest.ts'
-import { storeBaseNameOf, isBaseName, parseStorePath, type StoreDirectory } from './store-path.ts'
+import { nixBaseNameOf, isBaseName, parseNixPath, type NixStoreDirectory } from './store-path.ts'
 
 const INFO_BYTES_MAX = 1024 * 1024
 
@@ -51,7 +51,7 @@ export function parseNarInfo(text: string): NarInfo | undefined {
     else values.push(value)
   }
   const one = (name: string): string | undefined => fields.get(name)?.[0]
-  const parsed = parseStorePath(one('StorePath') ?? '')
+  const parsed = parseNixPath(one('StorePath') ?? '')
   const sha256 = parseHash(one('NarHash') ?? '', 'sha256')?.hex ?? ''
   const sizeBytes = Number(one('NarSize'))
   const { url, compression } = bestArchive(fields.get('URL') ?? [], fields.get('Compression') ?? [])
@@ -112,7 +112,7 @@ export function printNarInfo(info: NarInfo): string {
     ...(file ? [`FileHash: sha256:${nixHash(file)}`, `FileSize: ${file.sizeBytes}`] : []),
     `NarHash: ${hash}`,
     `NarSize: ${nar.sizeBytes}`,
-    `References: ${references.map(storeBaseNameOf).join(' ')}`,
+    `References: ${references.map(nixBaseNameOf).join(' ')}`,
     ...(info.deriver === undefined ? [] : [`Deriver: ${info.deriver}`]),
     ...signatures.map((signature) => `Sig: ${signature}`),
     ...(contentAddress === undefined ? [] : [`CA: ${contentAddress}`]),
@@ -188,5 +188,5 @@ export function isSigned(
 }
 
 /** Returns the `nix-cache-info` file. Caches with a lower priority are queried first; the public cache has 40. */
-export const printNixCacheInfo = (store: StoreDirectory, priority: number): string =>
+export const printNixCacheInfo = (store: NixStoreDirectory, priority: number): string =>
   `StoreDir: ${store}\nWantMassQuery: 1\nPriority: ${priority}\n`

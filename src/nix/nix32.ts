@@ -1,5 +1,5 @@
 /** The base 32 encoding of Nix and Guix, which starts from the last byte. */
-import { NIX32_ALPHABET, NIX32_DIGIT_VALUES, NO_DIGIT } from '../formats/store-references.ts'
+import { NIX32_ALPHABET, NIX32_DIGIT_VALUES, NO_DIGIT } from '../formats/nix-references.ts'
 
 const lengthOf = (byteCount: number): number => Math.ceil((byteCount * 8) / 5)
 

@@ -7,7 +7,7 @@ import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { inputNameOfPath, nameOfDerivation, closureFetchDerivation } from './mesh-derivation.ts'
 import { printNarInfo, type NarInfo } from './narinfo.ts'
 
-export type StoreObjectLocation =
+export type NixObjectLocation =
   | {
       /** `local` is the submitter's store. A job imports such an object, so that the mesh finds it afterwards. */
       readonly kind: 'mesh' | 'local'
@@ -19,13 +19,13 @@ export type StoreObjectLocation =
   /** A store object found in a binary cache; `info.url` is absolute. */
   | { readonly kind: 'cache'; readonly path: string; readonly info: NarInfo }
 
-export type LocateStoreObjects = (
+export type LocateNixObjects = (
   paths: readonly string[],
-) => Promise<ReadonlyMap<string, StoreObjectLocation>>
+) => Promise<ReadonlyMap<string, NixObjectLocation>>
 
-export class StoreObjectFetchPlan {
-  readonly #find: LocateStoreObjects
-  readonly #found = new Map<string, StoreObjectLocation | undefined>()
+export class NixObjectFetchPlan {
+  readonly #find: LocateNixObjects
+  readonly #found = new Map<string, NixObjectLocation | undefined>()
   readonly #missing = new Map<string, ReadonlySet<string>>()
   /** The output that builds or fetches each store path. */
   readonly #provided = new Map<string, InputRef>()
@@ -37,7 +37,7 @@ export class StoreObjectFetchPlan {
 
   /** `taken` holds the derivation names already used in the graph. `outputsBeside` returns all outputs of a path's derivation. */
   constructor(
-    find: LocateStoreObjects,
+    find: LocateNixObjects,
     taken: Set<string>,
     outputsBeside: (path: string) => readonly string[] = () => [],
   ) {
@@ -130,7 +130,7 @@ export class StoreObjectFetchPlan {
   }
 
   /** One job imports all outputs of a local build, so that the mesh never mixes them with those of another build. */
-  #localSiblingsOf(path: string): StoreObjectLocation[] {
+  #localSiblingsOf(path: string): NixObjectLocation[] {
     return this.#outputsBeside(path).flatMap((other) => {
       const object = this.#found.get(other)
       const isImported =
@@ -170,7 +170,7 @@ export class StoreObjectFetchPlan {
 }
 
 /** Returns the other store paths that must be located for this object. */
-const referencesOf = (object: StoreObjectLocation): readonly string[] =>
+const referencesOf = (object: NixObjectLocation): readonly string[] =>
   object.kind !== 'cache'
     ? object.needs
     : object.info.references.filter((path) => path !== object.path)

@@ -2,14 +2,11 @@
 import { Attributes } from './attributes.ts'
 import { closureOf, type Closure } from './closure.ts'
 import { fixedOutput } from './derivation-hash.ts'
-import type { StoreDerivation } from './derivation-text.ts'
-import { parseStorePath } from './store-path.ts'
+import type { NixDerivation } from './derivation-text.ts'
+import { parseNixPath } from './store-path.ts'
 
 /** Describes the first violation, if any. `known` must contain the outputs and their closures. */
-export function findOutputViolation(
-  derivation: StoreDerivation,
-  known: Closure,
-): string | undefined {
+export function findOutputViolation(derivation: NixDerivation, known: Closure): string | undefined {
   const attributes = new Attributes(derivation)
   return (
     findReferenceOfFixed(derivation, known) ??
@@ -20,15 +17,15 @@ export function findOutputViolation(
 }
 
 /** Nix computes the path of a fixed output as one without references. Guix registers them. */
-function findReferenceOfFixed(derivation: StoreDerivation, known: Closure): string | undefined {
+function findReferenceOfFixed(derivation: NixDerivation, known: Closure): string | undefined {
   const path = fixedOutput(derivation)?.path ?? ''
   const [reference] = known.get(path)?.references ?? []
-  if (reference === undefined || parseStorePath(path)?.store !== '/nix/store') return undefined
+  if (reference === undefined || parseNixPath(path)?.store !== '/nix/store') return undefined
   return `${path} refers to ${reference}, but a fixed output of Nix may refer to no store path`
 }
 
 /** Detects reference cycles between outputs, which could never be garbage-collected. */
-function findCircle({ outputs }: StoreDerivation, known: Closure): string | undefined {
+function findCircle({ outputs }: NixDerivation, known: Closure): string | undefined {
   const paths = new Set(outputs.map(({ path }) => path))
   const namedBy = (path: string): string[] =>
     (known.get(path)?.references ?? []).filter((other) => other !== path && paths.has(other))
@@ -57,7 +54,7 @@ const RULES = [
  * they are per output, and an output counts among its own requisites.
  */
 function findForbidden(
-  { outputs }: StoreDerivation,
+  { outputs }: NixDerivation,
   attributes: Attributes,
   known: Closure,
 ): string | undefined {
@@ -69,7 +66,7 @@ function findForbidden(
       const listed = new Set(
         value.map((word) => outputs.find((one) => one.name === word)?.path ?? word),
       )
-      const unknown = [...listed].find((word) => parseStorePath(word) === undefined)
+      const unknown = [...listed].find((word) => parseNixPath(word) === undefined)
       if (unknown !== undefined)
         return `the ${name} of ${path} has ${JSON.stringify(unknown)}, which is no store path and none of its outputs (${outputs.map((one) => one.name).join(', ')})`
       const named = isWhole
@@ -82,7 +79,7 @@ function findForbidden(
 }
 
 function findTooLarge(
-  { outputs }: StoreDerivation,
+  { outputs }: NixDerivation,
   attributes: Attributes,
   known: Closure,
 ): string | undefined {

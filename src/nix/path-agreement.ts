@@ -4,10 +4,10 @@
  */
 import { sha256, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import type { PathDecision } from '../wire/jobs/path-decisions.ts'
-import { closureOf, encodeClosure, type Closure, type StoreObject } from './closure.ts'
+import { closureOf, encodeClosure, type Closure, type NixObject } from './closure.ts'
 import { contentAddressOf } from './content-address.ts'
 
-export const contentIdOf = ({ path, nar, references }: StoreObject): Digest =>
+export const contentIdOf = ({ path, nar, references }: NixObject): Digest =>
   sha256([path, nar.sha256, ...references].join('\n'))
 
 export interface OfferedClosure {
@@ -131,7 +131,7 @@ class Choices {
   /** The closures of decisions that contradict the offer, and that the caller has not looked for. */
   readonly unknown = new Map<Digest, BlobRef>()
   readonly #known: KnownContents
-  readonly #chosen = new Map<string, { readonly object: StoreObject; readonly from?: Closure }>()
+  readonly #chosen = new Map<string, { readonly object: NixObject; readonly from?: Closure }>()
   readonly #open = new Set<string>()
 
   constructor(known: KnownContents) {
@@ -143,17 +143,17 @@ class Choices {
     return this.#open.has(path)
   }
 
-  isKept(object: StoreObject): boolean {
+  isKept(object: NixObject): boolean {
     return isSame(this.choose(object).object, object)
   }
 
-  choose(object: StoreObject): { readonly object: StoreObject; readonly from?: Closure } {
+  choose(object: NixObject): { readonly object: NixObject; readonly from?: Closure } {
     const chosen = this.#chosen.get(object.path) ?? this.#decide(object)
     this.#chosen.set(object.path, chosen)
     return chosen
   }
 
-  #decide(object: StoreObject): { readonly object: StoreObject; readonly from?: Closure } {
+  #decide(object: NixObject): { readonly object: NixObject; readonly from?: Closure } {
     const decision = this.#known.decisionOf(object.path)
     if (decision !== undefined && decision.isDropped !== true) {
       if (decision.content === contentIdOf(object)) return { object }
@@ -167,7 +167,7 @@ class Choices {
 
   /** Replaces the objects that the mesh has with other contents. Such an object may have other references too. */
   applyTo(offered: OfferedClosure): OfferedClosure {
-    const objects = new Map<string, StoreObject>()
+    const objects = new Map<string, NixObject>()
     const pending = [...offered.objects.values()].toReversed()
     let isChanged = false
     for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
@@ -196,7 +196,7 @@ class Choices {
     return found === 'lost' ? undefined : found
   }
 
-  #decided(path: string): StoreObject | undefined {
+  #decided(path: string): NixObject | undefined {
     const decision = this.#known.decisionOf(path)
     return decision && this.closureOf(decision)?.get(path)
   }
@@ -205,5 +205,4 @@ class Choices {
 const isWhole = (objects: Closure): boolean =>
   objects.values().every(({ references }) => references.every((path) => objects.has(path)))
 
-const isSame = (a: StoreObject, b: StoreObject): boolean =>
-  a === b || contentIdOf(a) === contentIdOf(b)
+const isSame = (a: NixObject, b: NixObject): boolean => a === b || contentIdOf(a) === contentIdOf(b)

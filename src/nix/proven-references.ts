@@ -5,14 +5,14 @@
 import { createHash, getHashes } from 'node:crypto'
 import type { Entry } from '../wire/core/tree.ts'
 import { streamNar, type BlobStreamer, type ChunkConsumer, type NarHashAndSize } from './nar.ts'
-import { HASH_CHARS } from '../formats/store-references.ts'
+import { HASH_CHARS } from '../formats/nix-references.ts'
 import {
   fixedOutputPath,
   hashOf,
   nameOf,
-  parseStorePath,
-  sourceStorePath,
-  textFileStorePath,
+  parseNixPath,
+  sourceNixPath,
+  textFileNixPath,
 } from './store-path.ts'
 
 /** The references of all sets that are tried for one object, which is enough for each subset of 15 candidates. */
@@ -43,15 +43,15 @@ type Stream = (take: ChunkConsumer) => Promise<void>
 /** Returns undefined for an output of a build, for changed content, and if the references are not found among the candidates. */
 export async function provenReferences(object: UnregisteredObject): Promise<string[] | undefined> {
   const { path, entry, nar, pour } = object
-  const { store, base } = parseStorePath(path) ?? {}
+  const { store, base } = parseNixPath(path) ?? {}
   if (store === undefined || base === undefined) return undefined
   const name = nameOf(base)
   const archive: Stream = (take) => streamNar(entry, pour, take)
   const plain = entry.kind === 'file' && !entry.executable ? entry : undefined
   const fits = (references: readonly string[]): boolean =>
-    path === sourceStorePath(store, name, { sha256: nar.sha256, references }) ||
+    path === sourceNixPath(store, name, { sha256: nar.sha256, references }) ||
     (plain !== undefined &&
-      path === textFileStorePath(store, name, { sha256: plain.digest, references }))
+      path === textFileNixPath(store, name, { sha256: plain.digest, references }))
   const isFixed = async (prefix: string, stream: Stream): Promise<boolean> =>
     (await digestsOf(stream)).some(
       ([algorithm, hex]) =>
@@ -65,7 +65,7 @@ export async function provenReferences(object: UnregisteredObject): Promise<stri
   for (const references of subsetsOf(others)) {
     if (fits(references)) return references
     for (const sha256 of moduloSelf)
-      if (path === sourceStorePath(store, name, { sha256, references, hasSelf: true }))
+      if (path === sourceNixPath(store, name, { sha256, references, hasSelf: true }))
         return [...references, path]
   }
   return (await isFixed('r:', archive)) ? [] : undefined

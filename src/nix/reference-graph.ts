@@ -1,5 +1,5 @@
 /** The closures that `exportReferencesGraph` gives to a builder, as Nix writes them. */
-import { closureOf, type Closure, type StoreObject } from './closure.ts'
+import { closureOf, type Closure, type NixObject } from './closure.ts'
 import { contentAddressOf } from './content-address.ts'
 import { nixHash } from './narinfo.ts'
 
@@ -37,7 +37,7 @@ export function graphJson(source: ReferenceGraphInputs, roots: readonly string[]
 function objectsOf(
   { inputs, outputsOf }: ReferenceGraphInputs,
   roots: readonly string[],
-): StoreObject[] {
+): NixObject[] {
   const named = roots.map((path) => path.split('/').slice(0, 4).join('/'))
   const outputs = [...closureOf(inputs, named).keys()].flatMap((path) => outputsOf?.get(path) ?? [])
   return [...closureOf(inputs, [...named, ...outputs]).values()].toSorted((a, b) =>

@@ -1,11 +1,11 @@
 /** Parses and computes store paths: `/nix/store/HASH-NAME`. */
-import { HASH_CHARS } from '../formats/store-references.ts'
+import { HASH_CHARS } from '../formats/nix-references.ts'
 import { hash } from 'node:crypto'
 import { encodeNix32 } from './nix32.ts'
 
 /** The supported store directories, which can be used side by side. */
-export const STORE_DIRECTORIES = ['/nix/store', '/gnu/store'] as const
-export type StoreDirectory = (typeof STORE_DIRECTORIES)[number]
+export const NIX_STORE_DIRECTORIES = ['/nix/store', '/gnu/store'] as const
+export type NixStoreDirectory = (typeof NIX_STORE_DIRECTORIES)[number]
 
 const HASH_BYTES = 20
 const NAME_CHARS_MAX = 211
@@ -13,14 +13,14 @@ const NAME_CHARS_MAX = 211
 const BASE_NAME = /^[0-9a-df-np-sv-z]{32}-[0-9a-zA-Z+\-._?=]+$/
 
 export interface StorePath {
-  readonly store: StoreDirectory
+  readonly store: NixStoreDirectory
   /** The store path's last component, `HASH-NAME`. */
   readonly base: string
 }
 
 /** Parses a top-level store path; undefined for anything else, including subpaths. */
-export function parseStorePath(path: string): StorePath | undefined {
-  const store = STORE_DIRECTORIES.find((directory) => path.startsWith(`${directory}/`))
+export function parseNixPath(path: string): StorePath | undefined {
+  const store = NIX_STORE_DIRECTORIES.find((directory) => path.startsWith(`${directory}/`))
   if (store === undefined) return undefined
   const base = path.slice(store.length + 1)
   return isBaseName(base) ? { store, base } : undefined
@@ -29,13 +29,13 @@ export function parseStorePath(path: string): StorePath | undefined {
 export const isBaseName = (base: string): boolean =>
   base.length <= HASH_CHARS + 1 + NAME_CHARS_MAX && BASE_NAME.test(base)
 
-export const storeBaseNameOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
+export const nixBaseNameOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
 /** Returns the `NAME` part of `HASH-NAME`. */
 export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)
 export const hashOf = (base: string): string => base.slice(0, HASH_CHARS)
-export const hashPartOfPath = (path: string): string => hashOf(storeBaseNameOf(path))
+export const hashPartOfPath = (path: string): string => hashOf(nixBaseNameOf(path))
 
-function makePath(store: StoreDirectory, type: string, inner: string, name: string): string {
+function makePath(store: NixStoreDirectory, type: string, inner: string, name: string): string {
   const digest = hash('sha256', `${type}:sha256:${inner}:${store}:${name}`, 'buffer')
   const folded = new Uint8Array(HASH_BYTES)
   for (const [at, byte] of digest.entries())
@@ -44,8 +44,8 @@ function makePath(store: StoreDirectory, type: string, inner: string, name: stri
 }
 
 /** Computes the store path of a text file with references, such as a `.drv`. */
-export function textFileStorePath(
-  store: StoreDirectory,
+export function textFileNixPath(
+  store: NixStoreDirectory,
   name: string,
   { sha256, references }: { readonly sha256: string; readonly references: readonly string[] },
 ): string {
@@ -53,8 +53,8 @@ export function textFileStorePath(
 }
 
 /** Computes the store path of an added file or tree, from the hash of its NAR. `references` exclude its own path. */
-export function sourceStorePath(
-  store: StoreDirectory,
+export function sourceNixPath(
+  store: NixStoreDirectory,
   name: string,
   {
     sha256,
@@ -71,7 +71,7 @@ export function sourceStorePath(
 }
 
 export function outputPath(
-  store: StoreDirectory,
+  store: NixStoreDirectory,
   name: string,
   { output, sha256 }: { readonly output: string; readonly sha256: string },
 ): string {
@@ -83,7 +83,7 @@ const outputName = (name: string, output: string): string =>
 
 /** Computes the store path of a fixed output. An `r:` prefix on `algorithm` means that the NAR is hashed. */
 export function fixedOutputPath(
-  store: StoreDirectory,
+  store: NixStoreDirectory,
   name: string,
   { algorithm, hex }: { readonly algorithm: string; readonly hex: string },
 ): string {

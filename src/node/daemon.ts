@@ -33,7 +33,7 @@ import { ClientAccess } from './direct/client-access.ts'
 import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { BuildLogService } from './logs/logs.ts'
-import { openNodeComponents, type StartupContext, type NodeComponents } from './node-parts.ts'
+import { openNodeComponents, type StartupContext, type NodeComponents } from './node-components.ts'
 import { MembersApi } from './coordinator/fleet/members-api.ts'
 import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
 import { explainDiskStartupError, reserveSpareSpace } from './process/spare-space.ts'
@@ -69,27 +69,27 @@ async function startOn(
   const stack = new AsyncDisposableStack()
   try {
     const startup: StartupContext = { ...given, stack }
-    const parts = await openNodeComponents(startup)
+    const components = await openNodeComponents(startup)
     const handOver = Promise.withResolvers<HandOver>()
     const lazyCaches = Promise.withResolvers<LazyCaches>()
-    const opened = await openOwner(startup, parts, handOver.promise, lazyCaches.promise)
-    parts.coordinatorProxy.connect(opened.coordinator)
-    const caches = stack.use(await openCaches(startup, parts))
+    const opened = await openOwner(startup, components, handOver.promise, lazyCaches.promise)
+    components.coordinatorProxy.connect(opened.coordinator)
+    const caches = stack.use(await openCaches(startup, components))
     lazyCaches.resolve(caches)
-    const saver = stack.use(await openSaver(startup, parts, caches))
-    const handing = openHandOver(startup, parts, { caches, saver })
+    const saver = stack.use(await openSaver(startup, components, caches))
+    const handing = openHandOver(startup, components, { caches, saver })
     handOver.resolve(handing)
-    await openApi(startup, { ...parts, caches, saver }, opened)
-    stack.defer(() => parts.listeners.finishWrites())
-    keepInStep(startup, parts, opened)
-    await takePart(startup, parts, opened)
+    await openApi(startup, { ...components, caches, saver }, opened)
+    stack.defer(() => components.listeners.finishWrites())
+    keepInStep(startup, components, opened)
+    await takePart(startup, components, opened)
     saver?.start()
-    const ready = await publish(startup, parts)
-    void parts.worker?.measure()
+    const ready = await publish(startup, components)
+    void components.worker?.measure()
     // Added last, so that no retry starts while the components close.
     stack.use(given.tasks)
-    const daemon = daemonOf(startup, parts, opened, { ready, handOver: handing })
-    rejoinWhenRefused(startup, parts, opened, () => void daemon.stop().finally(given.restart))
+    const daemon = daemonOf(startup, components, opened, { ready, handOver: handing })
+    rejoinWhenRefused(startup, components, opened, () => void daemon.stop().finally(given.restart))
     return daemon
   } catch (error) {
     stack.use(given.tasks)
@@ -100,12 +100,12 @@ async function startOn(
 
 function openOwner(
   startup: StartupContext,
-  parts: NodeComponents,
+  components: NodeComponents,
   handOver: Promise<HandOver>,
   caches: Promise<LazyCaches>,
 ): Promise<OpenedCoordinator> {
   const { clock, config, stack } = startup
-  const { signer, members, plane, host, listeners, record } = parts
+  const { signer, members, plane, host, listeners, record } = components
   const membersApi = new MembersApi({
     trust: members.trust,
     secrets: members.secrets,
@@ -118,13 +118,13 @@ function openOwner(
       nodes: config.listen.some((address) => !isLoopback(parseListenAddress(address)?.host ?? '')),
       http: config.http !== undefined && !isLoopback(config.http.host),
     },
-    tlsPin: () => listeners.pin,
+    tlsKeyFingerprint: () => listeners.keyFingerprint,
     self: { name: config.name, peerId: signer.peerId },
   })
   return openCoordinator(
     {
       ...startup,
-      ...parts,
+      ...components,
       self: record,
       membersApi,
       answerHandOver: async (call) => (await handOver).answer(call),
@@ -132,8 +132,8 @@ function openOwner(
       temporary: new FsLayout(join(config.data, 'store')).temporary,
       onParent() {
         plane.tokens.renew()
-        parts.catalog.wake()
-        parts.replicator.nodesChanged()
+        components.catalog.wake()
+        components.replicator.nodesChanged()
       },
     },
     config,
@@ -143,12 +143,12 @@ function openOwner(
 
 function openCaches(
   { clock, log, tasks, config }: StartupContext,
-  parts: NodeComponents,
+  components: NodeComponents,
 ): Promise<LazyCaches> {
-  const { members, coordinatorProxy, listeners, record } = parts
+  const { members, coordinatorProxy, listeners, record } = components
   return openLazyCaches(
     {
-      ...parts,
+      ...components,
       ...{ clock, tasks, log: log.child({ component: 'caches' }) },
       authenticator: members.authenticator,
       standingOf: (peerId) => members.peerAuthorizer.standingOf(peerId),
@@ -157,7 +157,7 @@ function openCaches(
       endpoint: () => listeners.endpoint,
       endpointLinks: listeners.endpointLinks,
     },
-    { isStore: config.roles.includes('store'), hasBucket: parts.bucket !== undefined },
+    { isStore: config.roles.includes('store'), hasBucket: components.bucket !== undefined },
   )
 }
 
@@ -177,15 +177,15 @@ async function openSaver(
 
 function openHandOver(
   { clock, log, config, roots }: StartupContext,
-  parts: NodeComponents,
+  components: NodeComponents,
   data: { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
 ): HandOver {
   return new HandOver({
-    ...{ ...parts, ...data, clock, log: log.child({ component: 'hand-over' }) },
-    self: parts.record,
-    ask: (path, body) => parts.coordinatorProxy.ask(path, body),
-    recentOutputs: () => parts.worker?.builds.recentOutputs ?? [],
-    isEphemeral: () => ephemeralMsOf(parts.members.own().tags) !== undefined,
+    ...{ ...components, ...data, clock, log: log.child({ component: 'hand-over' }) },
+    self: components.record,
+    ask: (path, body) => components.coordinatorProxy.ask(path, body),
+    recentOutputs: () => components.worker?.builds.recentOutputs ?? [],
+    isEphemeral: () => ephemeralMsOf(components.members.own().tags) !== undefined,
     isOnlyRoot: config.parents.length === 0 && roots === undefined,
   })
 }
@@ -193,10 +193,13 @@ function openHandOver(
 /** Starts serving the user API, and blob and log requests from other nodes. */
 async function openApi(
   { clock, random, log, tasks, config, state, roots }: StartupContext,
-  parts: NodeComponents & { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
+  components: NodeComponents & {
+    readonly caches: LazyCaches
+    readonly saver: BucketSaver | undefined
+  },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
-  const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
+  const { version, members, host, store, blobs, mirror, worker, signal, record } = components
   const logs = new BuildLogService({
     clock,
     log: log.child({ component: 'logs' }),
@@ -204,7 +207,7 @@ async function openApi(
     blobs,
     host,
     worker: worker?.builds,
-    selfId: parts.signer.peerId,
+    selfId: components.signer.peerId,
     coordinator,
     tickets: members.tickets,
   })
@@ -221,12 +224,12 @@ async function openApi(
     transferred: () => ({ sent: blobs.served.bytes, ...blobs.fetcher.totals }),
     mirror: () => mirror?.stats(),
     lookups: () => blobs.index.counts,
-    relayedBytes: () => local.relayedBytes + parts.blobs.forwardedBytes,
-    bucket: () => local.bucket.summary() ?? parts.saver?.state(),
+    relayedBytes: () => local.relayedBytes + components.blobs.forwardedBytes,
+    bucket: () => local.bucket.summary() ?? components.saver?.state(),
     copies: () => local.copies(),
-    copyCounts: () => parts.replicator.counts,
+    copyCounts: () => components.replicator.counts,
     caches: () => cachesApi?.list() ?? [],
-    cacheTraffic: async () => (await parts.caches.ifOpen())?.reporter.totals ?? new Map(),
+    cacheTraffic: async () => (await components.caches.ifOpen())?.reporter.totals ?? new Map(),
   }
   const metrics = onlyWhenAsked(source)
   async function* backup(): AsyncGenerator<Uint8Array> {
@@ -235,7 +238,7 @@ async function openApi(
       did: 'backup',
       to: config.name,
     })
-    yield* rootBackup(clock, { seed: parts.seed, peerId: parts.signer.peerId }, () =>
+    yield* rootBackup(clock, { seed: components.seed, peerId: components.signer.peerId }, () =>
       state.snapshot(),
     )
   }
@@ -243,16 +246,16 @@ async function openApi(
     (channel) => blobs.accept(channel),
     (channel) => void logs.serve(channel, signal),
   )
-  const { signer, plane, offers } = parts
+  const { signer, plane, offers } = components
   const ofDirect = {
     ...{ clock, log: log.child({ component: 'direct' }), host, blobs, signal, signer, plane },
     store: offers.over(store),
     self: record,
     slots: worker?.builds.leased,
-    isRevoked: (peerId: string) => members.trust.trustStore?.revocationOf(peerId) !== undefined,
+    isRevoked: (peerId: string) => members.trust.trustState?.revocationOf(peerId) !== undefined,
   }
   const direct = await openDirectJobs(ofDirect, { isStore: config.roles.includes('store') })
-  await parts.listeners.open(
+  await components.listeners.open(
     {
       clock,
       random,
@@ -263,41 +266,41 @@ async function openApi(
       local,
       store,
       storeDirectory: join(config.data, 'store'),
-      chunks: parts.chunks,
-      actions: parts.actions,
-      trustStore: members.trust.trustStore,
-      storeObjects: parts.storeObjects,
+      chunks: components.chunks,
+      actions: components.actions,
+      trustState: members.trust.trustState,
+      nixObjects: components.nixObjects,
       promised: new PromisedBlobs({
         clock,
         random,
         store,
-        report: (promised) => parts.blobs.index.updateLeases({ promised }),
+        report: (promised) => components.blobs.index.updateRetainers({ promised }),
       }),
-      nixKeys: parts.nixKeys,
+      nixKeys: components.nixKeys,
       blobs,
-      replicator: parts.replicator,
+      replicator: components.replicator,
       logs,
       direct,
       offers,
       clientAccess: new ClientAccess(ofDirect),
       worker,
-      spaceMonitor: parts.spaceMonitor,
+      spaceMonitor: components.spaceMonitor,
       failingTasks,
       authenticator: members.authenticator,
       renew: (neededMs) =>
         members.trust.beat(
           (certificate) =>
-            coordinator.certify({ holder: parts.signer.peerId, certificate }, signal),
+            coordinator.certify({ holder: components.signer.peerId, certificate }, signal),
           neededMs,
         ),
       signal,
       metrics: async () => (await metrics()) + (roots ? rootMetrics(roots.health()) : ''),
       etcdProblem: () => roots?.health().problem,
-      caches: parts.caches,
+      caches: components.caches,
       backup: members.trust.registrar && backup,
-      bucket: parts.saver,
+      bucket: components.saver,
     },
-    parts.directory.socketPath,
+    components.directory.socketPath,
   )
 }
 
@@ -348,9 +351,9 @@ function keepInStep(
     }),
   )
   stack.use(
-    store.beforeEviction(() => blobs.index.updateLeases({ syncLeases: { isShort: false } })),
+    store.beforeEviction(() => blobs.index.updateRetainers({ syncLeases: { isShort: false } })),
   )
-  stack.use(store.onShortage(() => blobs.index.updateLeases({ syncLeases: { isShort: true } })))
+  stack.use(store.onShortage(() => blobs.index.updateRetainers({ syncLeases: { isShort: true } })))
   for (const { digest, size } of worker?.builds.records?.kept() ?? [])
     announcer.add(digest, size, 'root')
 }
@@ -358,19 +361,20 @@ function keepInStep(
 /** Starts accepting leases and child nodes. */
 async function takePart(
   { clock, log, tasks, config, stack }: StartupContext,
-  parts: NodeComponents,
+  components: NodeComponents,
   { coordinator, links, broadcaster, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
-  const { signer, members, plane, host, store, worker, localWorker, spaceMonitor, signal } = parts
-  coordinator.start(parts.record())
-  if (config.roles.includes('store')) stack.use(new PinReplicationGoal({ ...parts, clock }))
+  const { signer, members, plane, host, store, worker, localWorker, spaceMonitor, signal } =
+    components
+  coordinator.start(components.record())
+  if (config.roles.includes('store')) stack.use(new PinReplicationGoal({ ...components, clock }))
   else
     stack.use(
       new DiskOffloadGoal({
         clock,
         log: log.child({ component: 'space-goal' }),
         store,
-        replicator: parts.replicator,
+        replicator: components.replicator,
         onProblem: (problem, isStuck) => spaceMonitor.setProblem({ problem, isStuck }),
       }),
     )
@@ -380,8 +384,8 @@ async function takePart(
   const health = new HealthReporter({
     tasks,
     spaceMonitor,
-    self: parts.record(),
-    ask: (path, body) => parts.coordinatorProxy.ask(path, body),
+    self: components.record(),
+    ask: (path, body) => components.coordinatorProxy.ask(path, body),
   })
   stack.use(
     heartbeat(clock, () => {

@@ -36,7 +36,7 @@ import { sandboxOfAttempt } from './match/sandboxes.ts'
 /** Maximum number of nodes in a lease's `avoid` list. */
 const AVOID_MAX = 64
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly allotments: CpuAllotments
   readonly drains: Drains
@@ -49,11 +49,11 @@ interface Parts {
 
 export class DesiredStates {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Returns the node's desired state, based only on synced journal records. Marks the grants as sent in `seq`. */
@@ -95,7 +95,7 @@ export class DesiredStates {
       })
     }
     const withTools = node.environments.filter(hasTools)
-    for (const { requirement } of this.#parts.queues.all)
+    for (const { requirement } of this.#deps.queues.all)
       for (const environment of withTools) {
         const { tools: needed, programs, bindings } = requirement
         for (const tool of needed) want(environment, tool)
@@ -106,7 +106,7 @@ export class DesiredStates {
           for (const tool of Object.keys(bound.tools)) want(environment, tool)
       }
     const { state } = this.#context
-    const { relayOrders, parent, programSearch } = this.#parts
+    const { relayOrders, parent, programSearch } = this.#deps
     for (const tool of [...parent.tools, ...programSearch.asked])
       for (const environment of withTools) want(environment, tool)
     const isOver = (id: string): boolean | undefined => {
@@ -137,23 +137,23 @@ export class DesiredStates {
       classes: this.#classesFor(node, seq),
       ancestors: parent.ancestors,
       leaseMs: relayOrders.leaseMsFor(node),
-      allotments: [...this.#parts.allotments.of(node), ...relayOrders.allotmentsFor(node)],
-      drains: this.#parts.drains.toldTo(node, syncedSeq),
-      slots: this.#parts.cpuOverrides.toldTo(node, syncedSeq),
-      claims: this.#parts.allotments.claimsBelow(node),
+      allotments: [...this.#deps.allotments.of(node), ...relayOrders.allotmentsFor(node)],
+      drains: this.#deps.drains.toldTo(node, syncedSeq),
+      slots: this.#deps.cpuOverrides.toldTo(node, syncedSeq),
+      claims: this.#deps.allotments.claimsBelow(node),
     }
   }
 
   /** Returns the required node features; empty for an attempt recovered at restart whose job has no waiters. */
   #featuresOf({ job, waitedIn }: Attempt): readonly string[] {
     if (waitedIn !== undefined) return waitedIn.features
-    return job.waiters.size === 0 ? [] : this.#parts.queues.requirementOf(job).features
+    return job.waiters.size === 0 ? [] : this.#deps.queues.requirementOf(job).features
   }
 
   /** Returns the scheduling terms that a relay needs to forward the lease. */
   #termsOf({ job, system, machine, waitedIn }: Attempt, action: Action): Lease['terms'] {
     if (job.waiters.size === 0) return undefined
-    const requirement = waitedIn ?? this.#parts.queues.requirementOf(job)
+    const requirement = waitedIn ?? this.#deps.queues.requirementOf(job)
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
     const barred = job.votes.map(({ node }) => node.peerId).slice(0, VERIFICATION_BUILDS_MAX)
@@ -165,7 +165,7 @@ export class DesiredStates {
       cpusMin: requirement.cpusMin,
       cpusMax: requirement.cpusMax,
       priority,
-      estimateMs: Math.round(this.#parts.queues.estimateOf(job).durationMs),
+      estimateMs: Math.round(this.#deps.queues.estimateOf(job).durationMs),
       avoid: [...job.avoid].slice(0, AVOID_MAX),
       ...(job.votesWanted > 1 ? { barred } : {}),
       class: jobClassIdOf(requirement),
@@ -175,7 +175,7 @@ export class DesiredStates {
   /** Returns the waiting job classes to send to a relay, or undefined if the relay is up to date. */
   #classesFor(node: NodeEntry, seq: number): DesiredNodeState['classes'] {
     if (node.version.features?.includes(FEATURE_LEASE_RELAYING) !== true) return undefined
-    const { waitingClasses } = this.#parts
+    const { waitingClasses } = this.#deps
     const list = waitingClasses.list()
     const { toldClasses } = node
     if (toldClasses?.version === waitingClasses.version) {

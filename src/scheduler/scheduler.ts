@@ -20,7 +20,7 @@ import {
   makeSchedulerComponents,
   type SchedulerComponents,
   type SchedulerOptions,
-} from './parts.ts'
+} from './components.ts'
 import type { AuditPlanner } from './plan/audits.ts'
 import type { Placement } from './plan/placement.ts'
 import type { Reservations } from './plan/reservations.ts'
@@ -72,41 +72,45 @@ interface Recovering {
 }
 
 export class Scheduler {
-  readonly #parts: SchedulerComponents
+  readonly #components: SchedulerComponents
   /** The components with timers, detected by their `nextDeadlineMs` property. */
   readonly #timed: readonly Timed[]
   readonly #recovering: readonly Recovering[]
 
   constructor(options: SchedulerOptions) {
-    this.#parts = makeSchedulerComponents(options)
-    const parts: readonly object[] = Object.values(this.#parts)
-    this.#timed = parts.filter((part): part is Timed => 'nextDeadlineMs' in part)
-    this.#recovering = parts.filter((part): part is Recovering => 'recover' in part)
+    this.#components = makeSchedulerComponents(options)
+    const components: readonly object[] = Object.values(this.#components)
+    this.#timed = components.filter(
+      (component): component is Timed => 'nextDeadlineMs' in component,
+    )
+    this.#recovering = components.filter(
+      (component): component is Recovering => 'recover' in component,
+    )
   }
 
   get state(): State {
-    return this.#parts.context.state
+    return this.#components.context.state
   }
   get nodes(): ReadonlyMap<string, NodeEntry> {
-    return this.#parts.context.nodes
+    return this.#components.context.nodes
   }
   get queues(): JobClassQueues {
-    return this.#parts.queues
+    return this.#components.queues
   }
   get explainer(): Explainer {
-    return this.#parts.explainer
+    return this.#components.explainer
   }
   get placement(): Placement {
-    return this.#parts.placement
+    return this.#components.placement
   }
   get placementIndex(): NodePlacementIndex {
-    return this.#parts.placementIndex
+    return this.#components.placementIndex
   }
   get reservations(): Reservations {
-    return this.#parts.reservations
+    return this.#components.reservations
   }
   get matchingCost(): MatchingCost {
-    const { matcher, placement, placementIndex } = this.#parts
+    const { matcher, placement, placementIndex } = this.#components
     return {
       choices: placement.choiceCount,
       classes: matcher.visitCount,
@@ -115,57 +119,57 @@ export class Scheduler {
   }
   /** End of the grace period in which nodes may reconnect after a restart. */
   get isRecovering(): boolean {
-    return this.#parts.context.isRecovering
+    return this.#components.context.isRecovering
   }
   get recoveringUntilMs(): number {
-    return this.#parts.context.recoveringUntilMs
+    return this.#components.context.recoveringUntilMs
   }
   get drains(): Drains {
-    return this.#parts.drains
+    return this.#components.drains
   }
   get cpuOverrides(): NodeCpuOverrides {
-    return this.#parts.cpuOverrides
+    return this.#components.cpuOverrides
   }
   get quarantine(): Quarantine {
-    return this.#parts.quarantine
+    return this.#components.quarantine
   }
   get shares(): FairShares {
-    return this.#parts.shares
+    return this.#components.shares
   }
   /** Clients that send their jobs to slots. */
   get sessions(): SchedulerComponents['sessions'] {
-    return this.#parts.sessions
+    return this.#components.sessions
   }
 
   get directJobAdmission(): Pick<SchedulerComponents['directJobAdmission'], 'verdictOf'> {
-    return this.#parts.directJobAdmission
+    return this.#components.directJobAdmission
   }
 
   get directJobRecorder(): Pick<SchedulerComponents['directJobRecorder'], 'isUnwanted'> {
-    return this.#parts.directJobRecorder
+    return this.#components.directJobRecorder
   }
 
   get refusals(): JobRefusalTracker {
-    return this.#parts.refusals
+    return this.#components.refusals
   }
   get programSearch(): ProgramSearch {
-    return this.#parts.programSearch
+    return this.#components.programSearch
   }
   /** Checks whether cached results are still valid. */
   get freshness(): CacheFreshnessChecker {
-    return this.#parts.freshness
+    return this.#components.freshness
   }
   get audits(): AuditPlanner {
-    return this.#parts.audits
+    return this.#components.audits
   }
   /** Returns why the request cannot be admitted, or undefined if it can. */
   whyFull(request: Admitted): string | undefined {
-    return this.#parts.submissions.whyFull(request)
+    return this.#components.submissions.whyFull(request)
   }
 
   /** Whether every derivation of the request matches some known node, ignoring current load. */
   couldBuild(request: RequestWire): boolean {
-    return this.#parts.submissions.couldBuild(request)
+    return this.#components.submissions.couldBuild(request)
   }
 
   /** Applies one journal record during start-up. */
@@ -175,8 +179,8 @@ export class Scheduler {
 
   /** Finishes replay: starts a new epoch, and gives recovered attempts one full lease period to report. */
   recover(eventTime: EventTime): Effect[] {
-    const parts = this.#parts
-    const { context } = parts
+    const components = this.#components
+    const { context } = components
     context.begin(eventTime)
     // On the very first start there are no nodes to wait for.
     if (this.state.epoch > 0) context.recoveringUntilMs = eventTime.nowMs + RESTART_GRACE_MS
@@ -185,26 +189,26 @@ export class Scheduler {
       type: 'epoch',
       epoch: Math.max(this.state.epoch + 1, Math.floor(eventTime.wallMs)),
     })
-    for (const part of this.#recovering) part.recover()
+    for (const component of this.#recovering) component.recover()
     for (const jobs of this.state.openJobs.values()) for (const job of jobs) this.#recoverJob(job)
     // A crash may have come after a step got its result but before its dependents were queued or its request closed.
     for (const request of this.state.requests.values()) {
       if (request.state !== 'active') continue
       request.rootBytesBefore = eventTime.ownBlobBytes
-      for (const step of request.steps.values()) parts.steps.open(step)
+      for (const step of request.steps.values()) components.steps.open(step)
       const isMade = !hasWorkLeft(request) && request.failedCount + request.cancelledCount === 0
       if (isMade && request.inParts?.isOpen !== true && !lacksPieces(request))
-        parts.outputReplication.resume(request)
+        components.outputReplication.resume(request)
       else context.marks.requests.add(request)
     }
-    parts.reconciler.settle()
-    parts.outputReplication.plan()
-    parts.reconciler.settle()
+    components.reconciler.settle()
+    components.outputReplication.plan()
+    components.reconciler.settle()
     return context.effects
   }
 
   #recoverJob(job: Job): void {
-    const { context, allotments, resourceTracker } = this.#parts
+    const { context, allotments, resourceTracker } = this.#components
     const { nowMs } = context.eventTime
     job.waitingSinceMs = nowMs
     for (const attempt of job.attempts) {
@@ -225,33 +229,33 @@ export class Scheduler {
 
   /** Applies a batch of events, then plans once. */
   applyAll(events: readonly Event[], eventTime: EventTime): Effect[] {
-    const parts = this.#parts
-    const { context, reconciler } = parts
+    const components = this.#components
+    const { context, reconciler } = components
     context.begin(eventTime)
     for (const event of events) this.#hear(event)
-    parts.submissions.resume()
-    parts.outcomes.resume()
-    parts.results.resume()
+    components.submissions.resume()
+    components.outcomes.resume()
+    components.results.resume()
     reconciler.settle()
-    parts.allotments.catchUp()
-    parts.matcher.plan()
-    if (parts.recalls.plan()) parts.matcher.plan()
-    parts.stragglers.plan()
+    components.allotments.catchUp()
+    components.matcher.plan()
+    if (components.recalls.plan()) components.matcher.plan()
+    components.stragglers.plan()
     // Nodes that no waiting job can use get verification builds, then audits.
-    parts.furtherBuilds.plan()
-    parts.audits.plan()
-    parts.allotments.plan()
-    parts.outputReplication.plan()
-    parts.prefetch.plan()
+    components.furtherBuilds.plan()
+    components.audits.plan()
+    components.allotments.plan()
+    components.outputReplication.plan()
+    components.prefetch.plan()
     reconciler.settle()
     // With a single user no scores are computed, so apply pending CPU charges here or they would accumulate.
-    parts.shares.catchUp()
-    parts.waitingClasses.announce()
+    components.shares.catchUp()
+    components.waitingClasses.announce()
     return context.effects
   }
 
   #hear(event: Event): void {
-    const { context, submissions, liveness, leaseForwarder } = this.#parts
+    const { context, submissions, liveness, leaseForwarder } = this.#components
     switch (event.type) {
       case 'submit':
         submissions.submit(event.request)
@@ -260,24 +264,24 @@ export class Scheduler {
         submissions.cancel(event.request)
         return
       case 'build':
-        this.#parts.openRequests.update(event)
+        this.#components.openRequests.update(event)
         return
       case 'report':
-        this.#parts.openRequests.report(event.request, event)
+        this.#components.openRequests.report(event.request, event)
         return
       case 'slot-report':
-        this.#parts.directJobRecorder.take(event.peerId, event.jobs)
+        this.#components.directJobRecorder.take(event.peerId, event.jobs)
         return
       case 'returned':
-        this.#parts.directJobAdmission.returned(event)
+        this.#components.directJobAdmission.returned(event)
         return
       case 'recall': {
         const request = this.state.requests.get(event.request)
-        if (request !== undefined) this.#parts.slotSupply.recallAll(request)
+        if (request !== undefined) this.#components.slotSupply.recallAll(request)
         return
       }
       case 'uploaded':
-        return this.#parts.prefetch.uploaded(event)
+        return this.#components.prefetch.uploaded(event)
       case 'detachable':
         submissions.detachable(event.request)
         return
@@ -285,14 +289,14 @@ export class Scheduler {
         submissions.left(event.request)
         return
       case 'copied':
-        this.#parts.outputReplication.copied(event)
+        this.#components.outputReplication.copied(event)
         return
       case 'checked':
-        this.#parts.missingInputs.checked(event.attempt, event)
+        this.#components.missingInputs.checked(event.attempt, event)
         return
       case 'lost':
-        this.#parts.steps.lost(event.request, event.derivation)
-        this.#parts.revocationHandler.renew(event.request)
+        this.#components.steps.lost(event.request, event.derivation)
+        this.#components.revocationHandler.renew(event.request)
         return
       case 'node-up':
         liveness.nodeUp(event)
@@ -310,23 +314,23 @@ export class Scheduler {
         liveness.power(event)
         return
       case 'power-managed':
-        this.#parts.goneNodes.setPowerManaged(event.peerIds)
+        this.#components.goneNodes.setPowerManaged(event.peerIds)
         return
       case 'remembered':
         liveness.remember(event.nodes)
         return
       case 'agreed':
-        this.#parts.pathAnswers.take(event)
+        this.#components.pathAnswers.take(event)
         return
       case 'decided':
         for (const fact of recordsOfDecisions(event.decisions, context.eventTime.wallMs))
           context.fact(fact)
         return
       case 'looked-up':
-        this.#parts.results.lookedUp(event.job, event.results)
+        this.#components.results.lookedUp(event.job, event.results)
         return
       case 'found':
-        this.#parts.results.found(event.results)
+        this.#components.results.found(event.results)
         return
       case 'uplink-up':
         leaseForwarder.up(event)
@@ -338,15 +342,15 @@ export class Scheduler {
         leaseForwarder.orders(event.peerId, event.message, event.sentAtMs)
         return
       case 'lever':
-        this.#parts.operatorActions.pull(event.lever, event.by)
+        this.#components.operatorActions.pull(event.lever, event.by)
         return
       case 'forget':
-        this.#parts.goneNodes.forget(event.peerIds)
+        this.#components.goneNodes.forget(event.peerIds)
         return
       case 'revoked': {
-        this.#parts.revocationHandler.revoke(event)
+        this.#components.revocationHandler.revoke(event)
         const node = context.nodes.get(event.node.peerId)
-        if (node?.connected === false) this.#parts.goneNodes.wentAway(node)
+        if (node?.connected === false) this.#components.goneNodes.wentAway(node)
         return
       }
       case 'image':
@@ -354,10 +358,10 @@ export class Scheduler {
         return
       case 'programs':
         context.searches.add(event.searches ?? [])
-        this.#parts.programSearch.ask(event.names)
+        this.#components.programSearch.ask(event.names)
         return
       case 'tick':
-        for (const part of this.#timed) part.tick?.()
+        for (const component of this.#timed) component.tick?.()
         return
     }
   }
@@ -365,68 +369,68 @@ export class Scheduler {
   /** Returns when the next `tick` is due, or undefined if there are no timers. */
   nextDeadlineMs(): number | undefined {
     let nextMs = Number.POSITIVE_INFINITY
-    for (const part of this.#timed) nextMs = Math.min(nextMs, part.nextDeadlineMs)
+    for (const component of this.#timed) nextMs = Math.min(nextMs, component.nextDeadlineMs)
     return Number.isFinite(nextMs) ? nextMs : undefined
   }
 
   /** Returns the lowest replica count of the requested outputs, or undefined until all are built. */
   replicasOf(request: Request): number | undefined {
-    return this.#parts.stores.fewestCopiesOf(request)
+    return this.#components.stores.fewestCopiesOf(request)
   }
 
   placesOf(step: Step): string | undefined {
-    return this.#parts.outputReplication.describe(step)
+    return this.#components.outputReplication.describe(step)
   }
 
   /** Returns the first input of the job that the node cannot fetch, if any. */
   obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): UnreachableInput | undefined {
-    return this.#parts.reach.obstacle(job, node, place)
+    return this.#components.reach.obstacle(job, node, place)
   }
 
   /** The parent's leases that are queued for a local CPU; empty if child nodes could take them. */
   get leasesAhead(): Lease[] {
-    const { context, relayTable } = this.#parts
+    const { context, relayTable } = this.#components
     return hasNoChildWorkers(context) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
   }
 
   /** Builds sync message `seq` for the parent; undefined without a parent. `nowMs` is as for `desiredOf`. */
-  syncUp(seq: number, nowMs = this.#parts.context.eventTime.nowMs): SyncMessage | undefined {
-    this.#parts.context.passTo(nowMs)
-    return this.#parts.report.of(seq)
+  syncUp(seq: number, nowMs = this.#components.context.eventTime.nowMs): SyncMessage | undefined {
+    this.#components.context.passTo(nowMs)
+    return this.#components.report.of(seq)
   }
 
   /** Nodes above this one, its parent first. */
   get ancestors(): readonly NodeRef[] {
-    return this.#parts.parent.ancestors
+    return this.#components.parent.ancestors
   }
 
   /** Whether the connected parent is fenced off because a later epoch of it has been seen. */
   get isParentRefused(): boolean {
-    return this.#parts.parent.isRefused
+    return this.#components.parent.isRefused
   }
 
   /** When the parent's leases expire unless renewed; undefined without a parent. */
   get leaseUntilMs(): number | undefined {
-    return this.#parts.parent.leaseUntilMs
+    return this.#components.parent.leaseUntilMs
   }
 
   /** The nodes in the children's subtrees. */
   get members(): DescendantNodes {
-    return this.#parts.context.members
+    return this.#components.context.members
   }
 
   /** The parent's leases that have been or will be forwarded. */
   get relayed(): IterableIterator<RelayedLease> {
-    return this.#parts.relayTable.all
+    return this.#components.relayTable.all
   }
 
   recordOf(peerId: string): PeerRecord | undefined {
-    return this.#parts.context.recordOf(peerId)
+    return this.#components.context.recordOf(peerId)
   }
 
   /** Returns the records of this node and of all connected descendants. */
   records(): PeerRecord[] {
-    const { nodes, members } = this.#parts.context
+    const { nodes, members } = this.#components.context
     return [...nodes.values().filter(({ connected }) => connected), ...members.all].map(
       ({ record }) => record,
     )
@@ -434,7 +438,7 @@ export class Scheduler {
 
   /** Returns the connected store nodes among all descendants. */
   stores(): PeerRecord[] {
-    return [...this.#parts.context.storeRecords()]
+    return [...this.#components.context.storeRecords()]
   }
 
   /**
@@ -445,9 +449,9 @@ export class Scheduler {
     peerId: string,
     syncedSeq: number,
     seq: number,
-    nowMs = this.#parts.context.eventTime.nowMs,
+    nowMs = this.#components.context.eventTime.nowMs,
   ): DesiredNodeState | undefined {
-    this.#parts.context.passTo(nowMs)
-    return this.#parts.desired.of(peerId, syncedSeq, seq)
+    this.#components.context.passTo(nowMs)
+    return this.#components.desired.of(peerId, syncedSeq, seq)
   }
 }

@@ -27,7 +27,7 @@ import {
   syncWriteAheadLogs,
   type Database,
 } from './open-level.ts'
-import { decodeUse, encodeUse, USE_ORDER_RANGE, useKeyOf, type BlobUse } from './use-order.ts'
+import { decodeUse, encodeUse, USE_ORDER_RANGE, lruIndexKey, type BlobUse } from './use-order.ts'
 
 /** Maximum number of unwritten changes; beyond it, writers wait. */
 const PENDING_MAX = 10_000
@@ -187,7 +187,7 @@ export class BlobIndex {
       if (record === undefined) batch.del(keyOf(BLOB, digest))
       else batch.put(keyOf(BLOB, digest), encodeRecord(record))
       if (base !== undefined && base.usedAtMs !== record?.usedAtMs)
-        batch.del(useKeyOf(base.usedAtMs, digest))
+        batch.del(lruIndexKey(base.usedAtMs, digest))
       if (record !== undefined && record.usedAtMs !== base?.usedAtMs) {
         batch.put(...encodeUse(digest, record))
         this.#oldestMs = Math.min(this.#oldestMs, record.usedAtMs)
@@ -260,7 +260,7 @@ export class BlobIndex {
     await Promise.allSettled([this.flush(), this.ordered()])
     const isOrdered = this.#isOrdered
     const range = isOrdered
-      ? { gt: useKeyOf(Math.max(0, this.#oldestMs - 1)), lt: useKeyOf(untilMs) }
+      ? { gt: lruIndexKey(Math.max(0, this.#oldestMs - 1)), lt: lruIndexKey(untilMs) }
       : BLOB_RANGE
     for (let gt: Uint8Array | undefined = range.gt; gt !== undefined;) {
       const rows: Row[] = await this.#rows({ ...range, gt, limit })

@@ -6,7 +6,7 @@
  */
 import type { Pack, PackFormat } from '../files/threads/pack-job.ts'
 import type { UnpackedNar } from '../files/threads/unpack-job.ts'
-import type { ImportedStoreObject } from '../files/threads/write-jobs.ts'
+import type { ImportedNixObject } from '../files/threads/write-jobs.ts'
 import type { NarScanRequest } from '../formats/nar-scanner.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
@@ -125,10 +125,10 @@ export interface BlobStore extends AsyncDisposable {
    */
   putTree(path: string, options?: { readonly move: boolean }): Promise<Entry>
   /** Like `putTree`, for an output of Nix or Guix. Each file is read once, on another thread, also for the scan. */
-  putStoreObject(
+  putNixObject(
     path: string,
     options: { readonly move: boolean; readonly scan: NarScanRequest },
-  ): Promise<ImportedStoreObject>
+  ): Promise<ImportedNixObject>
   /** Returns false if the blob was not stored. Open readers are unaffected. */
   delete(digest: Digest): Promise<boolean>
   stats(): StoreStats

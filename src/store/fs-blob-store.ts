@@ -56,12 +56,12 @@ import {
   type StoreDeps,
   type StoreOptions,
   type BlobStoreComponents,
-} from './fs/store-parts.ts'
+} from './fs/store-components.ts'
 import { BlobPacker } from './fs/packer.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
 import type { CollectionResult, CollectionOptions, RetentionClass } from './retention/collector.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
-import type { BlobLeases } from './retention/leases.ts'
+import type { BlobRetainers } from './retention/retainers.ts'
 import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
 import type { SpaceReservation } from './retention/space-meter.ts'
@@ -75,7 +75,7 @@ const STREAM_BYTES = 64 * 1024 * 1024
 const IF_THERE = { throwIfNoEntry: false } as const
 
 export interface StoreUsage {
-  /** Disk usage by retention class (pinned, leased, recent, idle). A blob counts toward its first match. */
+  /** Disk usage by retention class (pinned, retained, recent, idle). A blob counts toward its first match. */
   readonly classes: Readonly<Record<RetentionClass, StoreStats>>
   readonly executables: StoreStats
   readonly partial: StoreStats
@@ -85,7 +85,7 @@ export interface StoreUsage {
 /** A disk-backed blob store with a quota and garbage collection. */
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
-  readonly leases: BlobLeases
+  readonly retainers: BlobRetainers
   readonly hot: BlobMemory
   readonly completeTrees: CompleteTrees
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
@@ -93,11 +93,11 @@ export interface FsBlobStore extends BlobStore {
   /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
   reserveMoved(sizeBytes: number): Promise<Disposable>
   /** Reserves space for a chunked download, part of which may already be on disk. */
-  reserveParts(ref: BlobRef): Promise<Disposable>
+  reservePartialBlob(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
   /** Subscribes to the store becoming full, or no longer full. */
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable
-  /** Called before an eviction, to update leases and to remove garbage. Writes that do not fit wait for the listener. */
+  /** Called before an eviction, to update retainers and to remove garbage. Writes that do not fit wait for the listener. */
   beforeEviction(listener: () => Promise<void>): Disposable
   /** Called after an eviction, to remove other cached data that has not been used for as long. */
   afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable
@@ -141,7 +141,7 @@ export interface FsBlobStore extends BlobStore {
   verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]>
   /** Resolves when those of the blobs that are stored would survive a power cut. */
   sync(refs: readonly BlobRef[]): Promise<void>
-  /** Evicts blobs early, unless they are pinned, leased, or were just used. */
+  /** Evicts blobs early, unless they are pinned, retained, or were just used. */
   evict(digests: readonly Digest[]): Promise<StoreStats>
   /** Removes idle blobs for `mesh gc`. It scans all blobs; a million take seconds. */
   collect(request: CollectionOptions): Promise<CollectionResult>
@@ -169,27 +169,27 @@ export async function openFsBlobStore(
 
 class FileStore implements FsBlobStore {
   readonly hot: BlobMemory
-  readonly #parts: BlobStoreComponents
+  readonly #components: BlobStoreComponents
   readonly #files: BlobFiles
   readonly #importer: FileImporter
   readonly #verified: VerifiedReads
   readonly #packer: BlobPacker
   readonly #intake: BlobIntakeDeps
 
-  constructor(parts: BlobStoreComponents) {
-    this.#parts = parts
-    this.#files = parts.files
-    this.hot = new HotBlobs(parts)
-    this.#verified = new VerifiedReads(parts)
-    this.#packer = new BlobPacker(parts)
-    const { workers, layout, spaceManager } = parts
+  constructor(components: BlobStoreComponents) {
+    this.#components = components
+    this.#files = components.files
+    this.hot = new HotBlobs(components)
+    this.#verified = new VerifiedReads(components)
+    this.#packer = new BlobPacker(components)
+    const { workers, layout, spaceManager } = components
     this.#intake = {
       workers,
       newTemporary: () => layout.newTemporary(),
       reuse: (ref) => this.#reuse(ref),
       reserve: (sizeBytes) => this.#settle().then(() => spaceManager.reserve(sizeBytes)),
       makeRoom: (sizeBytes) => spaceManager.makeRoom(sizeBytes),
-      lease: () => parts.leases.use(),
+      retainer: () => components.retainers.use(),
       commit: (files) => this.#commit(files),
     }
     this.#importer = new FileImporter({
@@ -200,16 +200,16 @@ class FileStore implements FsBlobStore {
   }
 
   get pins(): Pins {
-    return this.#parts.pins
+    return this.#components.pins
   }
-  get leases(): BlobLeases {
-    return this.#parts.leases
+  get retainers(): BlobRetainers {
+    return this.#components.retainers
   }
   get completeTrees(): CompleteTrees {
-    return this.#parts.completeTrees
+    return this.#components.completeTrees
   }
   get recovered(): Promise<void> {
-    return this.#parts.recovered
+    return this.#components.recovered
   }
 
   isListed(digest: Digest): boolean {
@@ -226,7 +226,7 @@ class FileStore implements FsBlobStore {
   }
 
   async missing(refs: readonly BlobRef[]): Promise<BlobRef[]> {
-    const { index, verifier } = this.#parts
+    const { index, verifier } = this.#components
     const missing = new Map<Digest, BlobRef>()
     const doubtful = new Map<Digest, { readonly ref: BlobRef; readonly size: number }>()
     for (const [at, ref] of refs.entries()) {
@@ -250,7 +250,7 @@ class FileStore implements FsBlobStore {
   }
 
   async verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]> {
-    const { layout, index, verifier } = this.#parts
+    const { layout, index, verifier } = this.#components
     await verifier.checkAll(
       refs,
       (record, digest) =>
@@ -265,11 +265,11 @@ class FileStore implements FsBlobStore {
 
   async sync(refs: readonly BlobRef[]): Promise<void> {
     if (refs.some(({ digest }) => this.#files.find(digest)?.isSynced === false))
-      await this.#parts.syncScheduler.flush()
+      await this.#components.syncScheduler.flush()
   }
 
   async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {
-    const { layout, verifier, clock } = this.#parts
+    const { layout, verifier, clock } = this.#components
     const path = layout.blob(digest)
     for (let isChecked = false; ; isChecked = true) {
       const record = this.#files.find(digest)
@@ -312,7 +312,7 @@ class FileStore implements FsBlobStore {
   }
 
   async pathOf(digest: Digest, executable: boolean): Promise<string | undefined> {
-    const { layout, executables, spaceManager, verifier } = this.#parts
+    const { layout, executables, spaceManager, verifier } = this.#components
     const path = layout.blob(digest)
     let record = this.#files.find(digest)
     if (record === undefined) return undefined
@@ -345,7 +345,7 @@ class FileStore implements FsBlobStore {
     return (
       stat?.size === record.sizeBytes &&
       stat.mtimeMs === BLOB_MTIME_SECONDS * 1000 &&
-      this.#parts.verifier.isBelieved(record)
+      this.#components.verifier.isBelieved(record)
     )
   }
 
@@ -372,7 +372,7 @@ class FileStore implements FsBlobStore {
         ? await this.#putBytes(source, expected, isHashed)
         : await this.#putStream(source, expected)
     } catch (error) {
-      throw wrapDiskFullError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#components.layout.directory)
     }
   }
 
@@ -381,12 +381,12 @@ class FileStore implements FsBlobStore {
     expected: BlobRef | undefined,
     isHashed: boolean,
   ): Promise<BlobRef> {
-    using reservation = await this.#parts.spaceManager.reserve(bytes.byteLength)
+    using reservation = await this.#components.spaceManager.reserve(bytes.byteLength)
     try {
       return await this.#write(bytes, expected, reservation, isHashed)
     } catch (error) {
       if (!isDiskFull(error)) throw error
-      await this.#parts.spaceManager.makeRoom(bytes.byteLength)
+      await this.#components.spaceManager.makeRoom(bytes.byteLength)
       return await this.#write(bytes, expected, reservation)
     }
   }
@@ -396,7 +396,7 @@ class FileStore implements FsBlobStore {
     source: AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
   ): Promise<BlobRef> {
-    const { spaceManager } = this.#parts
+    const { spaceManager } = this.#components
     try {
       using reservation = await spaceManager.reserve(expected?.size ?? 0)
       const bytes = expected === undefined ? spaceManager.reserveEach(source, reservation) : source
@@ -415,12 +415,12 @@ class FileStore implements FsBlobStore {
     reservation: SpaceReservation,
     isHashed = false,
   ): Promise<BlobRef> {
-    const temporary = this.#parts.layout.newTemporary()
+    const temporary = this.#components.layout.newTemporary()
     try {
       const ref =
         source instanceof Uint8Array && source.byteLength <= MAIN_THREAD_BYTES_MAX
           ? writeSmallBlob(temporary, source, expected, isHashed)
-          : await writeStream(temporary, source, expected, this.#parts.workers)
+          : await writeStream(temporary, source, expected, this.#components.workers)
       const committing = this.#commit([{ path: temporary, ref }])
       reservation[Symbol.dispose]()
       await committing
@@ -435,7 +435,7 @@ class FileStore implements FsBlobStore {
     try {
       return await takeBlobStream(this.#intake, source, options)
     } catch (error) {
-      throw wrapDiskFullError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#components.layout.directory)
     }
   }
 
@@ -445,10 +445,10 @@ class FileStore implements FsBlobStore {
   putTree(path: string, { move } = { move: true }): Promise<Entry> {
     return this.#takeFiles(() => this.#importer.tree(path, { move }))
   }
-  putStoreObject(
-    ...args: Parameters<BlobStore['putStoreObject']>
-  ): ReturnType<BlobStore['putStoreObject']> {
-    return this.#takeFiles(() => this.#importer.storeObject(...args))
+  putNixObject(
+    ...args: Parameters<BlobStore['putNixObject']>
+  ): ReturnType<BlobStore['putNixObject']> {
+    return this.#takeFiles(() => this.#importer.nixObject(...args))
   }
 
   async #takeFiles<T>(run: () => Promise<T>): Promise<T> {
@@ -456,12 +456,12 @@ class FileStore implements FsBlobStore {
       await this.#settle()
       return await run()
     } catch (error) {
-      throw wrapDiskFullError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#components.layout.directory)
     }
   }
 
   #reuse({ digest, size }: BlobRef): Promise<void> | undefined {
-    const { layout, index } = this.#parts
+    const { layout, index } = this.#components
     const record = this.#files.find(digest)
     if (
       record?.sizeBytes !== size ||
@@ -473,7 +473,7 @@ class FileStore implements FsBlobStore {
   }
 
   #commit(files: readonly StagedBlob[]): Promise<void> {
-    const { unverified, useClock, meter, spaceManager } = this.#parts
+    const { unverified, accessClock, meter, spaceManager } = this.#components
     const committing = this.#files.commit(files)
     let sizeBytes = 0
     for (const { path, ref } of files) {
@@ -481,7 +481,7 @@ class FileStore implements FsBlobStore {
       if (unverified.has(ref.digest) && !existsSync(path)) unverified.forget(ref.digest)
       sizeBytes += ref.size
     }
-    useClock.wrote(sizeBytes, meter.capacityBytes)
+    accessClock.wrote(sizeBytes, meter.capacityBytes)
     spaceManager.wrote(sizeBytes)
     return committing
   }
@@ -507,68 +507,68 @@ class FileStore implements FsBlobStore {
   }
 
   stats(): StoreStats {
-    return this.#parts.index.stats()
+    return this.#components.index.stats()
   }
 
   async *newestFirst(countMax: number): AsyncGenerator<readonly BlobRef[]> {
-    for await (const batch of this.#parts.index.newestFirst(countMax))
+    for await (const batch of this.#components.index.newestFirst(countMax))
       yield batch.map(({ digest, sizeBytes }) => ({ digest, size: sizeBytes }))
   }
 
   async *list(): AsyncGenerator<StoredBlob> {
-    for await (const batch of this.#parts.index.scan())
+    for await (const batch of this.#components.index.scan())
       for (const [digest, { sizeBytes, usedAtMs }] of batch)
         yield { digest, size: sizeBytes, usedAtWallMs: usedAtMs }
   }
 
   reserve(sizeBytes: number): Promise<SpaceReservation> {
-    return this.#parts.spaceManager.reserve(sizeBytes)
+    return this.#components.spaceManager.reserve(sizeBytes)
   }
   reserveMoved(sizeBytes: number): Promise<Disposable> {
-    return this.#parts.spaceManager.reserveMoved(sizeBytes)
+    return this.#components.spaceManager.reserveMoved(sizeBytes)
   }
-  async reserveParts({ digest, size }: BlobRef): Promise<Disposable> {
+  async reservePartialBlob({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()
-    const { heldBytes } = held.use(this.#parts.partials.cover(digest))
+    const { heldBytes } = held.use(this.#components.partials.cover(digest))
     held.use(await this.reserve(Math.max(0, size - heldBytes)))
     return held.move()
   }
   space(): StoreSpaceReport {
-    return this.#parts.spaceManager.space()
+    return this.#components.spaceManager.space()
   }
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable {
-    return this.#parts.spaceManager.changes.add(listener)
+    return this.#components.spaceManager.changes.add(listener)
   }
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable {
     return this.#files.gone.add(listener)
   }
   onShortage(listener: () => void | Promise<void>): Disposable {
-    return this.#parts.spaceManager.shortage.add(listener)
+    return this.#components.spaceManager.shortage.add(listener)
   }
   beforeEviction(listener: () => Promise<void>): Disposable {
-    return this.#parts.spaceManager.preparation.add(listener)
+    return this.#components.spaceManager.preparation.add(listener)
   }
   afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable {
-    return this.#parts.spaceManager.eviction.add(listener)
+    return this.#components.spaceManager.eviction.add(listener)
   }
   admitBuild(diskBytes: number): Promise<Disposable> {
-    return this.#parts.spaceManager.admitBuild(diskBytes)
+    return this.#components.spaceManager.admitBuild(diskBytes)
   }
   settleUpload(): Promise<void> {
-    return this.#parts.spaceManager.settleUpload()
+    return this.#components.spaceManager.settleUpload()
   }
   trim(): Promise<void> {
-    return this.#parts.spaceManager.trim()
+    return this.#components.spaceManager.trim()
   }
   async oldestUseWallMs(): Promise<number | undefined> {
-    const { clock, index, useClock } = this.#parts
+    const { clock, index, accessClock } = this.#components
     await this.completeTrees.writeUses()
     for await (const [oldest] of index.oldestFirst(1))
-      return oldest && clock.wallMs() - (useClock.nowMs() - oldest.usedAtMs)
+      return oldest && clock.wallMs() - (accessClock.nowMs() - oldest.usedAtMs)
     return undefined
   }
   touch(entries: readonly RetainedEntry[]): void {
-    this.#parts.useMarker.add(entries)
+    this.#components.useMarker.add(entries)
   }
   peek(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined> {
     return this.#files.readQuietly(digest, bytesMax)
@@ -583,7 +583,7 @@ class FileStore implements FsBlobStore {
     const found: (RetainedEntry & { readonly usedAtMs: number })[] = []
     await this.completeTrees.writeUses()
     let seen = 0
-    for (const { digest, kind } of this.#parts.leases.forOthers()) {
+    for (const { digest, kind } of this.#components.retainers.forOthers()) {
       if (++seen % LOOKUPS_PER_TURN === 0) await nextTurn()
       const record = this.#files.find(digest)
       if (record !== undefined)
@@ -596,35 +596,35 @@ class FileStore implements FsBlobStore {
   }
 
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats> {
-    const { leases, spaceManager, collector } = this.#parts
-    leases.leaveToOthers(entries.map(({ digest }) => digest))
+    const { retainers, spaceManager, collector } = this.#components
+    retainers.leaveToOthers(entries.map(({ digest }) => digest))
     return spaceManager.remove((signal) => collector.drop(entries, 'moved', signal))
   }
 
   evict(digests: readonly Digest[]): Promise<StoreStats> {
-    const { spaceManager, collector } = this.#parts
+    const { spaceManager, collector } = this.#components
     const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
     return spaceManager.remove((signal) => collector.drop(entries, 'evicted', signal))
   }
 
   collect(request: CollectionOptions): Promise<CollectionResult> {
-    const { spaceManager, collector } = this.#parts
+    const { spaceManager, collector } = this.#components
     const { optionalBytes } = spaceManager.space()
     return spaceManager.remove((signal) => collector.collect({ ...request, optionalBytes }, signal))
   }
   suspect(digest: Digest): void {
-    this.#parts.scrubber.suspect(digest)
+    this.#components.scrubber.suspect(digest)
   }
 
   async recheck(digest: Digest): Promise<void> {
     const record = this.#files.find(digest)
-    if (record === undefined || this.#parts.verifier.isFresh(record)) return
+    if (record === undefined || this.#components.verifier.isFresh(record)) return
     this.#packer.forget()
-    await this.#parts.verifier.check(digest)
+    await this.#components.verifier.check(digest)
   }
 
   async usage(): Promise<StoreUsage> {
-    const { executables, partials, trash } = this.#parts
+    const { executables, partials, trash } = this.#components
     const { classes } = await this.collect({ freeBytes: 0, isDryRun: true })
     return {
       classes,
@@ -636,17 +636,17 @@ class FileStore implements FsBlobStore {
 
   /** Verifies a blob before its first use after an unclean shutdown. */
   async #verify(digest: Digest): Promise<void> {
-    const { unverified } = this.#parts
+    const { unverified } = this.#components
     if (unverified.has(digest)) await unverified.check(digest)
   }
 
   async #settle(): Promise<void> {
-    await this.#parts.index.settle()
-    await this.#parts.syncScheduler.settle()
+    await this.#components.index.settle()
+    await this.#components.syncScheduler.settle()
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#packer[Symbol.dispose]()
-    await this.#parts[Symbol.asyncDispose]()
+    await this.#components[Symbol.asyncDispose]()
   }
 }

@@ -37,7 +37,7 @@ import { PresignedUrlReader } from './bucket/direct-reads.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
-import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
+import { fingerprintConnector, type PeerTlsCredentials } from './fingerprint-connector.ts'
 import { STALL_TIMEOUT_MS } from './fetch/progress.ts'
 import { streamUnlessStalled } from './fetch/stall-watch.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
@@ -83,7 +83,7 @@ class Http implements HttpSource {
   readonly #access: PeerTlsCredentials | undefined
   /** Reads presigned bucket URLs. Only peers may redirect to a bucket; mirrors may not. */
   readonly #direct: PresignedUrlReader | undefined
-  #sendsParts = true
+  #sendsRanges = true
   /** Accept-Encoding: zstd for remote nodes. Over loopback, compression costs more than it saves. */
   readonly #encoding: string
   /** Candidate URL layouts, in the order to try. */
@@ -113,7 +113,7 @@ class Http implements HttpSource {
             connect:
               options.access === undefined
                 ? { timeout: SOURCE_CONNECT_TIMEOUT_MS }
-                : pinnedConnector(deps, options.access),
+                : fingerprintConnector(deps, options.access),
           })
     this.#layouts = options.kind === 'peer' ? [flat] : [sharded, flat]
     // Only peers support batch requests; a mirror may be a static file server.
@@ -210,12 +210,13 @@ class Http implements HttpSource {
   ): Promise<AsyncIterable<Uint8Array> | undefined> {
     const endBytes = offsetBytes + (lengthBytes ?? ref.size - offsetBytes)
     // HTTP cannot express an empty range, so such a request only checks that the blob exists.
-    const isPart = (offsetBytes > 0 || endBytes < ref.size) && offsetBytes < endBytes
+    const isRange = (offsetBytes > 0 || endBytes < ref.size) && offsetBytes < endBytes
     const last = endBytes < ref.size ? endBytes - 1 : ''
-    const headers: Record<string, string> = isPart
+    const headers: Record<string, string> = isRange
       ? { range: `bytes=${offsetBytes}-${last}` }
       : { 'accept-encoding': this.#encoding }
-    if (isPart && lengthBytes !== undefined && !this.#sendsParts) throw new RangeUnsupportedError()
+    if (isRange && lengthBytes !== undefined && !this.#sendsRanges)
+      throw new RangeUnsupportedError()
     const inviting = { ...headers, ...this.#invitation }
     let response = await this.#getInTime({ method: 'GET', path, headers: inviting }, signal)
     if (response.statusCode === PRESIGNED_RANGES_STATUS && this.#direct !== undefined) {
@@ -237,7 +238,7 @@ class Http implements HttpSource {
     let skipBytes = offsetBytes
     if (statusCode === 206) {
       const start = /^bytes (\d+)-/.exec(headerOf(response, 'content-range') ?? '')?.[1]
-      if (Number(start) !== offsetBytes || !isPart) {
+      if (Number(start) !== offsetBytes || !isRange) {
         discard(response)
         throw new SourceError(
           'failed',
@@ -248,10 +249,10 @@ class Http implements HttpSource {
     } else if (statusCode !== 200) {
       discard(response)
       throw new SourceError('failed', `answered ${statusCode} for ${path}`)
-    } else if (isPart && lengthBytes !== undefined) {
+    } else if (isRange && lengthBytes !== undefined) {
       // The server ignores Range. Remember that, since many more range requests would follow.
       discard(response)
-      this.#sendsParts = false
+      this.#sendsRanges = false
       throw new RangeUnsupportedError()
     }
     const encoding = encodingOf(response)

@@ -13,7 +13,7 @@ export interface BlobUse extends Pick<BlobRecord, 'sizeBytes' | 'usedAtMs'> {
 }
 
 /** Without a digest, the key follows those of all blobs with this time. Positive doubles sort like their bytes. */
-export function useKeyOf(usedAtMs: number, digest?: Digest): Uint8Array {
+export function lruIndexKey(usedAtMs: number, digest?: Digest): Uint8Array {
   const key = Buffer.allocUnsafe(KEY_BYTES)
   key[0] = PREFIX
   key.writeDoubleBE(usedAtMs, 1)
@@ -25,7 +25,7 @@ export function useKeyOf(usedAtMs: number, digest?: Digest): Uint8Array {
 export function encodeUse(digest: Digest, record: BlobRecord): [Uint8Array, Uint8Array] {
   const value = Buffer.allocUnsafe(8)
   value.writeDoubleBE(record.sizeBytes)
-  return [useKeyOf(record.usedAtMs, digest), value]
+  return [lruIndexKey(record.usedAtMs, digest), value]
 }
 
 const doubleAt = ({ buffer, byteOffset }: Uint8Array, offset: number): number =>

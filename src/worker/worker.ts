@@ -455,11 +455,11 @@ export class Worker {
     attempt.enter('uploading')
     this.#share()
     await this.#checkRoom(attempt, done)
-    const isStoreBuild = this.#prefetcher.actionOf(lease).argv[0] === NIX_STORE_BUILDER
+    const isNixBuild = this.#prefetcher.actionOf(lease).argv[0] === NIX_STORE_BUILDER
     const outcome = outcomeOfBuildEnd(done, {
       lease,
       limits: attempt.limits,
-      limitNames: LIMIT_NAMES[isStoreBuild ? 'store' : 'file'],
+      limitNames: LIMIT_NAMES[isNixBuild ? 'store' : 'file'],
       node: this.#options.name,
       signal,
     })

@@ -15,7 +15,7 @@ import { test } from 'node:test'
 import { hashingSink, ingest, type IngestedBlob } from '../../src/files/ingest.ts'
 import {
   decodeClosure,
-  type StoreObject,
+  type NixObject,
   closureOf,
   encodeClosure,
   mergeClosures,
@@ -24,7 +24,7 @@ import {
 import { narListingOf } from '../../src/nix/listing.ts'
 import { encodeNarString, blobStreamerOf, streamNar, hashNar } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
-import { ReferenceScanner, CandidateHashSet } from '../../src/formats/store-references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../src/formats/nix-references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
@@ -199,7 +199,7 @@ test('a closure is encoded as one tree and can be merged with others', async () 
   const entry: Entry = { kind: 'file', ...(await sink.file(inPieces(nar, 99))), executable: false }
   const sum = await hashNar(entry, blobStreamerOf(read))
   const path = (letter: string): string => `/nix/store/${letter.repeat(32)}-${letter}`
-  const object = (letter: string, ...references: readonly string[]): StoreObject => ({
+  const object = (letter: string, ...references: readonly string[]): NixObject => ({
     path: path(letter),
     entry,
     nar: sum,
@@ -219,7 +219,7 @@ test('a closure is encoded as one tree and can be merged with others', async () 
   const again = decodeClosure(listing, stored.get(findRegistrationFile(listing).digest) ?? nar)
   assert.deepEqual(again, closure)
   assert.equal(mergeClosures([again, all]).size, 4)
-  const other: StoreObject = { ...object('b'), entry: { kind: 'symlink', target: 'x' } }
+  const other: NixObject = { ...object('b'), entry: { kind: 'symlink', target: 'x' } }
   assert.throws(() => mergeClosures([again, new Map([[other.path, other]])]), { code: 'MESH0405' })
   assert.throws(() => closureOf(again, [path('d')]), { code: 'MESH0206' })
 })

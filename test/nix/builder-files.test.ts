@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { builderInvocationOf } from '../../src/nix/builder-files.ts'
-import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
+import type { NixDerivation } from '../../src/nix/derivation-text.ts'
 
 const PATH = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-source.tar.gz'
 const PROXIES = { http_proxy: 'http://proxy.example:3128', no_proxy: '.example' }
 
 function variablesOf(hash: string, attributes: Readonly<Record<string, string>>) {
-  const derivation: StoreDerivation = {
+  const derivation: NixDerivation = {
     outputs: [{ name: 'out', path: PATH, algorithm: hash === '' ? '' : 'sha256', hash }],
     inputDerivations: [],
     inputSources: [],

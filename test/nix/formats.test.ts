@@ -7,7 +7,7 @@ import { DerivationHashes } from '../../src/nix/derivation-hash.ts'
 import {
   parseDerivation,
   printDerivation,
-  type StoreDerivation,
+  type NixDerivation,
 } from '../../src/nix/derivation-text.ts'
 import { GuixSigner, verifyGuixSignature } from '../../src/nix/guix-signature.ts'
 import { parseHash } from '../../src/nix/hash-text.ts'
@@ -79,7 +79,7 @@ test('a malformed derivation is rejected with the position of the error', () => 
 test('the computed store paths of derivations and outputs match those of Nix', () => {
   const expected = JSON.parse(readFileSync(join(VECTORS, 'expected-outputs.json'), 'utf8'))
   const hashes = new DerivationHashes()
-  const added = new Map<string, StoreDerivation>()
+  const added = new Map<string, NixDerivation>()
   const add = (path: string): void => {
     if (added.has(path)) return
     const text = derivations.get(path) ?? ''

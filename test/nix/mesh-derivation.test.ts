@@ -1,7 +1,7 @@
 /** How many CPUs a derivation of Nix or Guix gets, and where its download is looked for. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
+import type { NixDerivation } from '../../src/nix/derivation-text.ts'
 import { builtinDownloadOf } from '../../src/nix/download.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../src/nix/mesh-derivation.ts'
 import { EMPTY_DIGEST } from '../../src/wire/core/digest.ts'
@@ -15,7 +15,7 @@ const derivationOf = (
   path: string,
   env: Readonly<Record<string, string>>,
   builder = '/bin/sh',
-): StoreDerivation => ({
+): NixDerivation => ({
   outputs: [
     builder.startsWith('builtin:')
       ? { name: 'out', path, algorithm: 'sha256', hash: HELLO_SHA256 }

@@ -1,14 +1,14 @@
 /** The cases of the rule for store paths that a running mesh rarely meets. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { encodeClosure, type Closure, type StoreObject } from '../../src/nix/closure.ts'
+import { encodeClosure, type Closure, type NixObject } from '../../src/nix/closure.ts'
 import { agreeOn, contentIdOf, type Offer } from '../../src/nix/path-agreement.ts'
 import { fixedOutputPath } from '../../src/nix/store-path.ts'
 import { refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
 import type { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
 
 const pathOf = (name: string) => `/nix/store/${name.charAt(0).repeat(32)}-${name}`
-const object = (name: string, text: string, ...references: string[]): StoreObject => ({
+const object = (name: string, text: string, ...references: string[]): NixObject => ({
   path: pathOf(name),
   entry: { kind: 'file', ...refOfBytes(Buffer.from(text)), executable: false },
   nar: { sha256: sha256(text), sizeBytes: 1 },
@@ -16,12 +16,12 @@ const object = (name: string, text: string, ...references: string[]): StoreObjec
 })
 
 /** The first object is the output. */
-function offered(...objects: StoreObject[]) {
+function offered(...objects: NixObject[]) {
   const closure = new Map(objects.map((one) => [one.path, one]))
   const { digest, size } = encodeClosure(closure).entry
   return { ref: { digest, size }, objects: closure, output: objects[0]?.path }
 }
-const input = (...objects: StoreObject[]) => ({ ...offered(...objects), output: undefined })
+const input = (...objects: NixObject[]) => ({ ...offered(...objects), output: undefined })
 
 class Mesh {
   readonly decisions = new Map<string, PathDecision>()
@@ -42,13 +42,13 @@ class Mesh {
     })
   }
 
-  drop({ path }: StoreObject) {
+  drop({ path }: NixObject) {
     const decision = this.decisions.get(path)
     assert(decision !== undefined)
     this.decisions.set(path, { ...decision, isDropped: true, droppedAtWall: 100 })
   }
 
-  has(one: StoreObject) {
+  has(one: NixObject) {
     const decision = this.decisions.get(one.path)
     return decision?.content === contentIdOf(one) && decision.isDropped !== true
   }

@@ -29,7 +29,7 @@ export function host(
     {
       clock,
       log,
-      trustStore: undefined,
+      trustState: undefined,
       certificate: () => undefined,
       take: () => Promise.resolve(),
       admits: ({ peerId }) => admits(peerId),

@@ -15,7 +15,7 @@ import { openCacheIndex } from '../../src/node/caches/cache-index.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
 import { SchedulerDriver } from '../../src/node/coordinator/driver/driver.ts'
 import { SubtreeQueries } from '../../src/node/coordinator/children/survey.ts'
-import { SecretStore } from '../../src/node/trust/secret-store.ts'
+import { SecretVault } from '../../src/node/trust/secret-vault.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
 import type { MembersApi } from '../../src/node/coordinator/fleet/members-api.ts'
 import type { Principal } from '../../src/node/trust/principals.ts'
@@ -123,7 +123,7 @@ export class Bench implements AsyncDisposable {
       driver: owner,
       actions,
       self,
-      trustStore: () => undefined,
+      trustState: () => undefined,
       subtreeQueries,
       images,
       pulls: { answer: async () => ({ warnings: [] }) },
@@ -139,7 +139,7 @@ export class Bench implements AsyncDisposable {
       },
       submissions: { asAccepted: (wire) => wire },
       pathAuthority: { drop: async () => [] },
-      storePathIndex: { find: async () => ({ objects: [] }) },
+      nixPathIndex: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),
       machines: new MachineRegistry(
@@ -161,14 +161,14 @@ export class Bench implements AsyncDisposable {
       onTags: () => undefined,
       partFrom: () => undefined,
       saveOutputs: async () => this.unsaved,
-      secrets: new SecretStore({ clock }, fileDocument(this.#directory, 'secrets')),
+      secrets: new SecretVault({ clock }, fileDocument(this.#directory, 'secrets')),
       audit: this.#stack.use(
         new AuditLog({ clock, log }, { directory: join(this.#directory, 'audit') }),
       ),
       tickets: new LogTickets({
         clock,
         signer,
-        trustStore: undefined,
+        trustState: undefined,
         certificate: () => undefined,
         standingOf: () => undefined,
       }),

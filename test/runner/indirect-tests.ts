@@ -5,9 +5,9 @@
  * earlier tests are preferred. So a specific row comes before that of its folder.
  */
 export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
-  'src/worker/sandbox/{log-terminal.c,store-shell.ts}': ['e2e/nix/daemons'],
-  'src/{worker/attempt/download-secrets,cli/store-graph/download-mirrors}.ts': ['e2e/nix/private'],
-  'src/worker/attempt/store-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
+  'src/worker/sandbox/{log-terminal.c,nix-bin-sh.ts}': ['e2e/nix/daemons'],
+  'src/{worker/attempt/download-secrets,cli/nix-graph/download-mirrors}.ts': ['e2e/nix/private'],
+  'src/worker/attempt/nix-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
   'src/worker/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
     'e2e/cc-validity',
     'e2e/direct-bytes',
@@ -24,7 +24,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
   'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,session-objects.ts,lacking-copies.ts}':
     ['e2e/eviction', 'e2e/soak/soak'],
-  'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,store-graph}.ts': [
+  'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,nix-graph}.ts': [
     'e2e/prefetch',
   ],
   'src/worker/shells.ts': ['e2e/shell'],
@@ -117,7 +117,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/cli/*/storage*': ['e2e/storage'],
   'src/cli/views/bucket-text.ts': ['e2e/bucket/one-node'],
   'src/cli/views/member-views.ts': ['e2e/join'],
-  'src/cli/store-graph/*': [
+  'src/cli/nix-graph/*': [
     'e2e/nix/submit',
     'e2e/nix/existing',
     'e2e/nix/remote-store',
@@ -141,9 +141,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     ['e2e/nix/*'],
   'src/{node/coordinator/paths/*,scheduler/*/path-*,cli/commands/drop.ts}': [
     'e2e/nix/one-content',
-    'compat/store-paths',
+    'compat/nix-paths',
   ],
-  'src/{gateway/nix/path-lookups,cli/store-graph/find-objects}.ts': ['compat/store-paths-mixed'],
+  'src/{gateway/nix/path-lookups,cli/nix-graph/find-objects}.ts': ['compat/nix-paths-mixed'],
   'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],

@@ -21,7 +21,7 @@ import {
   wantedBlobs,
   isQuiet,
 } from './invariants.ts'
-import { SimStorePaths } from './sim-store-paths.ts'
+import { SimNixPaths } from './sim-nix-paths.ts'
 import { Places } from './places.ts'
 import { SimClock } from './sim-clock.ts'
 import { Disk, SimOwner, type Revocation } from './sim-owner.ts'
@@ -104,7 +104,7 @@ export class Simulation {
   readonly #clients: readonly Client[]
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
-  readonly storePaths = new SimStorePaths(this)
+  readonly storePaths = new SimNixPaths(this)
   readonly #made: Digest[] = []
   /** The system and userland that each action was built with. */
   readonly userlands = new Map<

@@ -188,7 +188,7 @@ test('batch: a disk that fills in the middle fails the download, which resumes o
       // The disk reports more room than it has, so the writes themselves fail.
       const measureDisk = async () => ({ totalBytes: 1e12, freeBytes: 1e12 })
       await using store = await open(path, { measureDisk })
-      using _ = store.leases.use([holder.tree])
+      using _ = store.retainers.use([holder.tree])
       const { freeBytes } = diskSpaceOfStatfs(statfsSync(path))
       const leftBytes = Math.floor(3e6 + 4e6 * draw(seed, 'disk'))
       writeFileSync(join(path, 'filler'), Buffer.alloc(freeBytes - leftBytes))

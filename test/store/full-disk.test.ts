@@ -43,7 +43,7 @@ onSmallDisk(8e6, 'full-disk: a put fails cleanly, and the store recovers', async
   {
     await using store = await openFsBlobStore({ clock: systemClock(), log }, { directory })
     const small = await store.put(bytesOf(100_000))
-    using _ = store.leases.use([{ ...small, kind: 'file' }])
+    using _ = store.retainers.use([{ ...small, kind: 'file' }])
     await assert.rejects(store.put(inPieces(bytesOf(10_000_000))), { code: 'MESH0503' })
     await assert.rejects(store.put(bytesOf(10_000_000)), { code: 'MESH0503' })
     assert.deepEqual(readdirSync(join(directory, 'tmp')), [])

@@ -32,9 +32,9 @@ test('leave-to-others: blobs handed to another node are removed at once, unless 
   }
   const output = await treeOf(plain, shared)
   const input = await treeOf(shared, own)
-  store.leases.hold('owner', [file(used), output, file(pinned)], HOUR_MS)
+  store.retainers.hold('owner', [file(used), output, file(pinned)], HOUR_MS)
   store.pins.add({ ...pinned, kind: 'file', label: '', atWall: new Date(0).toISOString() })
-  using using1 = store.leases.use([file(used), input])
+  using using1 = store.retainers.use([file(used), input])
   void using1
   assert.deepEqual(await store.keptForOthers(10), [file(pinned), output])
   assert.deepEqual(await store.keptForOthers(1), [file(pinned)])
@@ -52,7 +52,7 @@ test('leave-to-others: blobs handed to another node are removed at once, unless 
   assert.deepEqual(await store.keptForOthers(10), [])
 })
 
-test('leave-to-others: a blob handed to another node keeps its retention lease, but a new local copy can be evicted', async () => {
+test('leave-to-others: a blob handed to another node keeps its retainer, but a new local copy can be evicted', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(
@@ -60,9 +60,9 @@ test('leave-to-others: a blob handed to another node keeps its retention lease, 
     { directory: directory.path, floorBytes: 0 },
   )
   const ref = await store.put(bytesOf(1_000))
-  store.leases.hold('owner', [file(ref)], 10 * HOUR_MS)
+  store.retainers.hold('owner', [file(ref)], 10 * HOUR_MS)
   await store.leaveToOthers([file(ref)])
-  assert.equal(store.leases.stats().entryCount, 1)
+  assert.equal(store.retainers.stats().entryCount, 1)
   await store.put(bytesOf(1_000))
   clock.step(2 * HOUR_MS)
   const { evicted } = await store.collect({ freeBytes: Infinity })

@@ -91,7 +91,7 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
             reuse: () => undefined,
             reserve: async () => new DisposableStack(),
             makeRoom: async () => {},
-            lease: () => ({ add() {}, [Symbol.dispose]() {} }),
+            retainer: () => ({ add() {}, [Symbol.dispose]() {} }),
             async commit(files) {
               for (const { path, ref } of files) await put(await readFile(path), ref)
             },
@@ -104,7 +104,7 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
       }
     },
     putFile,
-    async putStoreObject(path, { scan }) {
+    async putNixObject(path, { scan }) {
       const directory = await mkdtemp(join(tmpdir(), 'mesh-staging-'))
       const place = { temporary: join(directory, 'files'), move: false, mode: 0o444 }
       const input = { path, scan, timeSeconds: 1, ...place }

@@ -9,8 +9,8 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream'
 import { AwsClient } from 'aws4fetch'
 import { systemClock } from '../../src/base/clock.ts'
-import type { ObjectStore } from '../../src/store/bucket/object-store.ts'
-import { S3Store, type S3Credentials } from '../../src/store/bucket/s3-store.ts'
+import type { BucketClient } from '../../src/store/bucket/bucket-client.ts'
+import { S3Client, type S3Credentials } from '../../src/store/bucket/s3-client.ts'
 import { until } from '../../scripts/cluster.ts'
 import { freePort } from '../../scripts/free-port.ts'
 import { serve, type TestServer } from './http-server.ts'
@@ -31,7 +31,7 @@ export interface S3Bucket extends AsyncDisposable {
   readonly args: readonly string[]
   readonly keyFile: string
   /** Direct access to mesh's objects, bypassing the proxy. */
-  readonly objects: S3Store
+  readonly objects: S3Client
 }
 
 export interface S3Server extends AsyncDisposable {
@@ -41,8 +41,8 @@ export interface S3Server extends AsyncDisposable {
 
 export const isPresigned = ({ url }: IncomingMessage): boolean => /X-Amz-Signature/.test(url ?? '')
 
-export function openObjects(origin: string, name: string, key: S3Credentials = KEY): S3Store {
-  return new S3Store(
+export function openObjects(origin: string, name: string, key: S3Credentials = KEY): S3Client {
+  return new S3Client(
     { clock: systemClock(), credentials: async () => key },
     { url: `s3://${name}/mesh`, base: `${origin}/${name}/`, prefix: 'mesh/', region: 'us-east-1' },
   )
@@ -117,7 +117,7 @@ async function createBucket(origin: string, name: string, keyFile: string): Prom
   return bucket
 }
 
-export async function keysIn(objects: Pick<ObjectStore, 'list'>): Promise<string[]> {
+export async function keysIn(objects: Pick<BucketClient, 'list'>): Promise<string[]> {
   const keys: string[] = []
   for await (const { key } of objects.list(new AbortController().signal)) keys.push(key)
   return keys

@@ -26,7 +26,7 @@ import { permissionsOfCertificate } from '../../src/node/trust/peer-permissions.
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { verifyCertificateSignature } from '../../src/wire/trust/certificate.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { TrustStore } from '../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../src/wire/trust/trust-state.ts'
 import { ROLES } from '../../src/wire/trust/roles.ts'
 import { Bench } from '../node/owner-bench.ts'
 import { temporaryDirectory } from '../store/support.ts'
@@ -58,7 +58,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const log = pino({ level: 'silent' })
   const certificate = certify({ holder: ROOT.peerId, name: 'root', roles: [...ROLES] })
   const authenticator = new CallerAuthenticator({
-    ...{ clock, random, signer: ROOT, name: 'root', trustStore: new TrustStore(FIRST.peerId) },
+    ...{ clock, random, signer: ROOT, name: 'root', trustState: new TrustState(FIRST.peerId) },
     certificate: () => certificate,
     standingOf: () => undefined,
     own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),

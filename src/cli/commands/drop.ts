@@ -3,14 +3,14 @@ import { realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { parseStorePath } from '../../nix/store-path.ts'
-import { DroppedPaths } from '../../wire/jobs/store-objects.ts'
+import { parseNixPath } from '../../nix/store-path.ts'
+import { DroppedPaths } from '../../wire/jobs/nix-object-messages.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 
 export async function drop(context: Context, args: Arguments): Promise<number> {
-  const paths = args.operands.map((text) => storePathOf(context, text))
+  const paths = args.operands.map((text) => nixPathOf(context, text))
   using client = await openClient(context, args)
   const answer = await client.call('POST /api/dropped-paths', DroppedPaths, {
     body: { paths },
@@ -26,10 +26,10 @@ export async function drop(context: Context, args: Arguments): Promise<number> {
 }
 
 /** Accepts a store path, a file below one, or a link to one such as Nix's `result`. */
-function storePathOf({ cwd }: Context, text: string): string {
+function nixPathOf({ cwd }: Context, text: string): string {
   const objectOf = (file: string): string | undefined => {
     const path = file.split('/').slice(0, 4).join('/')
-    return parseStorePath(path) && path
+    return parseNixPath(path) && path
   }
   const path =
     objectOf(text) ?? objectOf(ifAccessible(() => realpathSync(resolve(cwd, text))) ?? '')

@@ -35,11 +35,11 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     impureEnv: args.all('impure-env'),
   }
   if (flakes.length > 0) {
-    const { evaluateFlakes } = await import('../store-graph/flakes.ts')
+    const { evaluateFlakes } = await import('../nix-graph/flakes.ts')
     files.push(...(await evaluateFlakes(context, flakes)))
   }
   if (files.length > 0) {
-    const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
+    const { openDrvGraphSource } = await import('../nix-graph/nix-graph-source.ts')
     return openDrvGraphSource(
       files.map((file) => resolve(context.cwd, file)),
       options,
@@ -47,10 +47,10 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   }
   const text = args.operand(0) === '-' ? await readStdin(context) : undefined
   if (text !== undefined) {
-    const { parseDerivationList } = await import('../store-graph/listed-derivations.ts')
+    const { parseDerivationList } = await import('../nix-graph/listed-derivations.ts')
     const listed = parseDerivationList(text, args.all('attr'))
     if (listed !== undefined) {
-      const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
+      const { openDrvGraphSource } = await import('../nix-graph/nix-graph-source.ts')
       return openDrvGraphSource(
         listed.paths,
         { ...options, limits: listed.limits },

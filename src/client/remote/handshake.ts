@@ -17,7 +17,7 @@ import {
 import type { JoinToken } from '../../wire/trust/join-token.ts'
 import { signRenewalProof } from '../../wire/trust/renewal-proof.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import {
   HANDSHAKE_PATH,
@@ -78,17 +78,17 @@ export async function redeemJoinToken(
 export async function handshakeAsMember(
   talk: Talk,
   {
-    trustStore,
+    trustState,
     certificate,
-  }: { readonly trustStore: TrustStore; readonly certificate: JoinResponse['certificate'] },
+  }: { readonly trustState: TrustState; readonly certificate: JoinResponse['certificate'] },
 ): Promise<RootList | undefined> {
   const { host } = talk.url
   const { answer, speaker } = await greet(talk, { certificate })
   if (answer.type === 'refused') throw refused(answer, host, 'the node there does not admit you')
-  if (answer.type === 'welcome') trustStore.take(answer.successions)
+  if (answer.type === 'welcome') trustState.take(answer.successions)
   const roles =
     answer.type === 'welcome' && answer.certificate !== undefined
-      ? trustStore.admit(answer.certificate, speaker, talk.clock.wallMs()).roles
+      ? trustState.admit(answer.certificate, speaker, talk.clock.wallMs()).roles
       : []
   if (!hasPermission(roles, 'answer'))
     throw new MeshError('MESH0112', `${shortId(speaker)} at ${host} is no node of your mesh`, {
@@ -101,12 +101,12 @@ export async function handshakeAsMember(
 export async function renewExpiredCertificate(
   talk: Talk,
   {
-    trustStore,
+    trustState,
     certificate,
-  }: { readonly trustStore: TrustStore; readonly certificate: JoinResponse['certificate'] },
+  }: { readonly trustState: TrustState; readonly certificate: JoinResponse['certificate'] },
 ): Promise<IssuedCertificate> {
   const { clock, signer, url } = talk
-  const renewal = signRenewalProof(signer, trustStore.mesh, clock.wallMs())
+  const renewal = signRenewalProof(signer, trustState.mesh, clock.wallMs())
   const { answer } = await greet(talk, { certificate, renewal })
   if (answer.type === 'refused')
     throw refused(answer, url.host, 'the node there does not admit you')
@@ -115,8 +115,8 @@ export async function renewExpiredCertificate(
       'MESH0114',
       `your certificate has expired, and ${url.host} is too old to renew it`,
     )
-  trustStore.take(answer.renewed.successions)
-  trustStore.judge(answer.renewed.certificate, signer.peerId, clock.wallMs())
+  trustState.take(answer.renewed.successions)
+  trustState.judge(answer.renewed.certificate, signer.peerId, clock.wallMs())
   return answer.renewed
 }
 

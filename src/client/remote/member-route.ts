@@ -15,7 +15,7 @@ import {
   type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { httpsUrlOf } from '../../wire/trust/join-token.ts'
-import { verifyJoinResponse } from '../../wire/trust/trust-store.ts'
+import { verifyJoinResponse } from '../../wire/trust/trust-state.ts'
 import { printLines, type Context } from '../invocation/context.ts'
 import type { HttpTarget, OutgoingCall, DaemonTransport } from './route.ts'
 import { LOGIN_HINTS } from './handshake.ts'
@@ -87,8 +87,8 @@ export class SignedHttpsTransport implements DaemonTransport {
     const login = (await renewIfExpired(context, stored, signer, urls)) ?? stored
     // Ignore write errors: the next command can renew the old login again.
     if (login !== stored) await saveRenewedCertificate(context, login).catch(() => undefined)
-    const { trustStore, says } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
-    const visitor = { clock, signer, trustStore, certificate: login.certificate }
+    const { trustState, says } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
+    const visitor = { clock, signer, trustState, certificate: login.certificate }
     const nodeConnection = await connectToFirstNode(visitor, urls, {
       signal: new AbortController().signal,
     })
@@ -127,7 +127,7 @@ export class SignedHttpsTransport implements DaemonTransport {
   async renew(neededMs: number): Promise<void> {
     const { clock } = this.#context
     const now = {
-      authority: this.#memberIdentity.trustStore.authority,
+      authority: this.#memberIdentity.trustState.authority,
       wallMs: clock.wallMs(),
       neededMs,
     }
@@ -145,12 +145,12 @@ export class SignedHttpsTransport implements DaemonTransport {
       const login =
         (await renewIfExpired(this.#context, old, signer, [this.#nodeConnection.url])) ??
         (await fetchRenewedCertificate(this.#context, old, (asked) => this.#aim(asked)))
-      const { trustStore } = this.#memberIdentity
-      trustStore.take(login.successions)
+      const { trustState } = this.#memberIdentity
+      trustState.take(login.successions)
       this.#member = {
         login,
         signer,
-        says: trustStore.judge(login.certificate, signer.peerId, clock.wallMs()),
+        says: trustState.judge(login.certificate, signer.peerId, clock.wallMs()),
       }
       this.#memberIdentity = { ...this.#memberIdentity, certificate: login.certificate }
       this.#question = undefined
@@ -242,11 +242,11 @@ async function renewIfExpired(
   const { certificate } = login
   const { name, notAfterWallMs } = readCertificate(certificate)
   if (clock.wallMs() <= notAfterWallMs) return undefined
-  const { trustStore } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
+  const { trustState } = verifyJoinResponse(login, signer.peerId, clock.wallMs(), 'kept')
   try {
     return {
       ...login,
-      ...(await renewAtFirstNode({ clock, signer, trustStore, certificate }, urls)),
+      ...(await renewAtFirstNode({ clock, signer, trustState, certificate }, urls)),
     }
   } catch (error) {
     if (!hasCode(error, 'MESH0114')) throw error

@@ -6,7 +6,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { IssuedCertificate } from '../../wire/trust/handshake.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { handshakeAsMember, renewExpiredCertificate, TLS_PASSTHROUGH_HINT } from './handshake.ts'
 import type { StoredLogin } from './login-file.ts'
 import { TlsAgent } from './tls-agent.ts'
@@ -14,7 +14,7 @@ import { TlsAgent } from './tls-agent.ts'
 export interface MemberIdentity {
   readonly clock: Clock
   readonly signer: Signer
-  readonly trustStore: TrustStore
+  readonly trustState: TrustState
   readonly certificate: StoredLogin['certificate']
 }
 

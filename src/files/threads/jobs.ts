@@ -38,11 +38,11 @@ import {
 } from './unpack-job.ts'
 import {
   importFileJob,
-  importStoreObjectJob,
+  importNixObjectJob,
   importTreeJob,
   writeFileJob,
   type ImportedFile,
-  type ImportedStoreObject,
+  type ImportedNixObject,
   type FileImportOptions,
   type BufferToWrite,
   type RecycledBuffer,
@@ -79,7 +79,7 @@ interface JobTypes {
   unpack: JobType<UnpackInput, UnpackedNar | undefined, UnpackQuestion, UnpackAnswer>
   'take-store-object': JobType<
     FileImportOptions & { readonly path: string; readonly scan: NarScanRequest },
-    ImportedStoreObject,
+    ImportedNixObject,
     readonly ImportedFile[]
   >
   materialize: JobType<MaterializeInput, MaterializeResult>
@@ -116,7 +116,7 @@ export const FILE_JOBS: {
   'take-tree': importTreeJob,
   pack: packJob,
   unpack: unpackJob,
-  'take-store-object': importStoreObjectJob,
+  'take-store-object': importNixObjectJob,
   materialize: materializeJob,
   'remove-tree': removeTreeJob,
   'assemble-nar': assembleNarJob,

@@ -97,9 +97,7 @@ export interface ImportedFile {
 }
 
 /** A stored Nix or Guix output; or the name of a secret in it, because of which none of it was stored. */
-export type ImportedStoreObject =
-  | (NarScan & { readonly entry: Entry })
-  | { readonly leaked: string }
+export type ImportedNixObject = (NarScan & { readonly entry: Entry }) | { readonly leaked: string }
 
 /** Prepares a regular file for the store. Throws MESH0205, MESH0207. */
 export function* importFileJob(
@@ -147,9 +145,9 @@ export function* importTreeJob(
 }
 
 /** Like `importTreeJob`, and scans the tree's NAR in the same pass over each file. */
-export function* importStoreObjectJob(
+export function* importNixObjectJob(
   input: FileImportOptions & { readonly path: string; readonly scan: NarScanRequest },
-): Generator<readonly ImportedFile[] | undefined, ImportedStoreObject> {
+): Generator<readonly ImportedFile[] | undefined, ImportedNixObject> {
   const scanner = new NarScanner(input.scan)
   const importing = importTreeJob(input, scanner)
   if (!scanner.hasSecrets) return { entry: yield* importing, ...scanner.finish() }

@@ -4,7 +4,7 @@ import type { AssembleAnswer, HashedStream } from '../../files/threads/archive-j
 import type { FileWorkers, RunningJob } from '../../files/threads/file-workers.ts'
 import type { FileJobStep } from '../../files/threads/messages.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
-import type { StoreObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/closure.ts'
 import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
 
 /** Maximum number of buffers that wait for a thread. */
@@ -12,7 +12,7 @@ const PIECES_AHEAD = 3
 
 /** Passes an object's NAR to `take`. `pour` supplies the blobs that are large, missing or damaged. */
 export type NarAssembler = (
-  object: Pick<StoreObject, 'entry' | 'nar'>,
+  object: Pick<NixObject, 'entry' | 'nar'>,
   pour: BlobStreamer,
   take: ChunkConsumer,
 ) => Promise<void>

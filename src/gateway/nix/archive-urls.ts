@@ -4,7 +4,7 @@
  * - `nar/PATH-NAR.nar` is uncompressed, and `nar/PATH-NAR.nar.zst` is compressed by a node.
  * - `nar/PATH-NAR-FILE.nar.xz` is an upstream's archive. `FILE` is its hash, or `upstream` if that is not known yet.
  */
-import type { StoreObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/closure.ts'
 import { nixHash, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 
@@ -29,7 +29,7 @@ export interface ArchiveUrl {
   readonly fileHash: string
 }
 
-type Named = Pick<StoreObject, 'path' | 'nar'>
+type Named = Pick<NixObject, 'path' | 'nar'>
 
 const stemOf = ({ path, nar }: Named): string => `nar/${hashPartOfPath(path)}-${nixHash(nar)}`
 

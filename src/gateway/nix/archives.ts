@@ -8,7 +8,7 @@ import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { HashedStream } from '../../files/threads/archive-jobs.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
-import type { StoreObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/closure.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
 import { nixHash, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
@@ -25,7 +25,7 @@ import { StreamHasher } from './archive-threads.ts'
 import { compressArchive, COMPRESSOR } from './compressed-archive.ts'
 import { ownArchiveNameOf, type KeptArchive, type KeptArchives } from './kept-archives.ts'
 import type { Archive } from './responses.ts'
-import type { NixObjectStore } from './store-objects.ts'
+import type { NixObjects } from './nix-objects.ts'
 import { expectedBytesOf, receiveArchive, relayArchive } from './upstream-archive.ts'
 
 const COMPRESSED_BYTES_MIN = 4096
@@ -44,7 +44,7 @@ interface Deps {
   readonly log: Logger
   readonly store: FsBlobStore
   readonly workers: FileWorkers
-  readonly objects: Pick<NixObjectStore, 'obtain' | 'pourArchive' | 'atUpstream' | 'distrust'>
+  readonly objects: Pick<NixObjects, 'obtain' | 'pourArchive' | 'atUpstream' | 'distrust'>
   readonly kept: KeptArchives
   readonly chunks: Pick<ChunkIndex, 'skip'>
   /** The store's directory of temporary files, which is emptied at each start. */
@@ -68,7 +68,7 @@ export class Archives {
   }
 
   /** Returns undefined if the object is small, is not at this node, does not shrink, or is not compressed yet. */
-  async compressedFile(object: StoreObject): Promise<BlobRef | undefined> {
+  async compressedFile(object: NixObject): Promise<BlobRef | undefined> {
     const { clock, store, kept } = this.#deps
     const content = blobOf(object.entry)
     if (kept.own(object) === undefined && content !== undefined && store.isListed(content.digest)) {
@@ -81,7 +81,7 @@ export class Archives {
   }
 
   /** The uncompressed archive of an object of the mesh. */
-  plain(object: StoreObject, signal: AbortSignal): Archive {
+  plain(object: NixObject, signal: AbortSignal): Archive {
     const { objects, kept } = this.#deps
     const pour: Archive['pour'] = async (take) => {
       // zstd is decompressed several times faster than the files are verified.
@@ -95,7 +95,7 @@ export class Archives {
   }
 
   /** The archive that every node compresses to the same bytes. */
-  compressed(object: StoreObject, signal: AbortSignal): Archive {
+  compressed(object: NixObject, signal: AbortSignal): Archive {
     const { objects, kept } = this.#deps
     const tag = `${nixHash(object.nar)}-${COMPRESSOR}`
     const own = kept.own(object)
@@ -203,7 +203,7 @@ export class Archives {
     }
   }
 
-  #pourCompressed(object: StoreObject, take: ChunkConsumer, signal: AbortSignal): Promise<void> {
+  #pourCompressed(object: NixObject, take: ChunkConsumer, signal: AbortSignal): Promise<void> {
     return compressArchive(
       object.nar.sizeBytes,
       (add) => this.#deps.objects.pourArchive(object, add, signal),
@@ -211,7 +211,7 @@ export class Archives {
     )
   }
 
-  #compress(object: StoreObject): ArchiveSpool | undefined {
+  #compress(object: NixObject): ArchiveSpool | undefined {
     const { store, workers, kept, signal } = this.#deps
     const narBytes = object.nar.sizeBytes
     if (narBytes < COMPRESSED_BYTES_MIN) return undefined
@@ -219,8 +219,8 @@ export class Archives {
       expectedBytes: 0,
       fill: async (write) => {
         // The archive must not evict the files that it is made of.
-        using lease = store.leases.use()
-        lease.add([object.entry].filter(isBlobEntry))
+        using retainer = store.retainers.use()
+        retainer.add([object.entry].filter(isBlobEntry))
         const options = { expectedBytes: narBytes, wantsChecksums: true }
         await using hasher = new StreamHasher(workers, options)
         const take: ChunkConsumer = (frame) => write(frame).then(() => hasher.add(frame))

@@ -10,7 +10,7 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { sameLists } from '../../base/same-lists.ts'
-import type { StoreObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/closure.ts'
 import {
   printNixCacheInfo,
   fingerprintOf,
@@ -18,7 +18,7 @@ import {
   printNarInfo,
   type NarInfo,
 } from '../../nix/narinfo.ts'
-import { storeBaseNameOf, type StoreDirectory } from '../../nix/store-path.ts'
+import { nixBaseNameOf, type NixStoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { NarinfoSigningKeys } from './cache-key.ts'
@@ -28,13 +28,13 @@ import type { KeptArchives } from './kept-archives.ts'
 import { rangeStartOf, sendTextResponse, sendArchive, type Archive } from './responses.ts'
 import type { ServedObjects } from './served-objects.ts'
 import { archiveDigestOf } from './uploads.ts'
-import type { LocatedStoreObject, NixObjectStore } from './store-objects.ts'
+import type { LocatedNixObject, NixObjects } from './nix-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
-import type { UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
+import type { UploadedNarinfoFields } from '../../wire/jobs/nix-object-messages.ts'
 
 /** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30
-const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
+const CACHES: readonly (readonly [prefix: string, store: NixStoreDirectory])[] = [
   ['/nix/', '/nix/store'],
   ['/guix/', '/gnu/store'],
 ]
@@ -42,7 +42,7 @@ const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
 const GUIX_COMPRESSIONS = new Set(['none', 'gzip', 'lzip', 'xz', 'bzip2'])
 
 interface Deps {
-  readonly objects: NixObjectStore
+  readonly objects: NixObjects
   readonly keys: NarinfoSigningKeys
   readonly archives: Archives
   readonly kept: KeptArchives
@@ -84,7 +84,7 @@ export function binaryCache(
 
 interface Asked {
   readonly name: string
-  readonly store: StoreDirectory
+  readonly store: NixStoreDirectory
   readonly signal: AbortSignal
 }
 
@@ -140,8 +140,8 @@ async function answer(
 }
 
 /** An object of the mesh, or else one of an upstream. */
-type Found = LocatedStoreObject | NarInfo
-type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>
+type Found = LocatedNixObject | NarInfo
+type Described = Pick<NixObject, 'path' | 'nar' | 'references'>
 /** The archive that a narinfo names. */
 type Offer = Pick<NarInfo, 'url' | 'compression' | 'file'>
 
@@ -160,7 +160,7 @@ async function find(
   return here ?? objects.upstream(hash, { checksArchive })
 }
 
-const unpacked = async ({ objects }: Deps, found: StoreObject | NarInfo): Promise<StoreObject> =>
+const unpacked = async ({ objects }: Deps, found: NixObject | NarInfo): Promise<NixObject> =>
   'entry' in found ? found : objects.bring(found)
 
 async function offerOf(deps: Deps, found: Found, { method }: IncomingMessage): Promise<Offer> {
@@ -237,7 +237,7 @@ async function archiveAt(deps: Deps, found: Found, asked: ArchiveRequest): Promi
 /** Returns the node's own archive in the place of an upstream's that is gone. Throws MESH0501. */
 async function substituteFor(
   deps: Deps,
-  found: StoreObject | NarInfo,
+  found: NixObject | NarInfo,
   { url: { compression }, signal }: ArchiveRequest,
 ): Promise<Archive> {
   if (compression !== 'zstd' && compression !== 'none')
@@ -255,7 +255,7 @@ function guixInfoOf(key: GuixSigner, described: Described, offer: Offer): string
     `StorePath: ${path}`,
     `NarHash: sha256:${nixHash(nar)}`,
     `NarSize: ${nar.sizeBytes}`,
-    `References: ${references.map(storeBaseNameOf).join(' ')}`,
+    `References: ${references.map(nixBaseNameOf).join(' ')}`,
     '',
   ].join('\n')
   const plain = { url: archiveUrlOf(described, 'none'), compression: 'none', file: undefined }
@@ -291,7 +291,7 @@ function infoOf(
 
 /** Serves an archive exactly as it was uploaded, because the uploader remembers its URL. */
 async function sendUploaded(
-  objects: NixObjectStore,
+  objects: NixObjects,
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {

@@ -2,14 +2,14 @@
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/shortened.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
-import type { StoreDerivation } from '../../nix/derivation-text.ts'
+import type { NixDerivation } from '../../nix/derivation-text.ts'
 import { parseHash } from '../../nix/hash-text.ts'
 import { encodeNarNumber, encodeNarString } from '../../nix/nar.ts'
 import { readVerifiedNar } from '../../nix/nar-reader.ts'
-import { isDerivation, parseStorePath } from '../../nix/store-path.ts'
+import { isDerivation, parseNixPath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { isDigest } from '../../wire/core/digest.ts'
-import type { UploadedObject } from './store-objects.ts'
+import type { UploadedObject } from './nix-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 /** Maximum size of one string. A derivation may contain a large script. */
@@ -48,8 +48,8 @@ export class CommandReader extends ByteReader {
     return strings
   }
 
-  async derivation(): Promise<StoreDerivation> {
-    const outputs: StoreDerivation['outputs'][number][] = []
+  async derivation(): Promise<NixDerivation> {
+    const outputs: NixDerivation['outputs'][number][] = []
     for (let count = await this.count(); count > 0; count--)
       outputs.push({
         name: await this.text(),
@@ -109,7 +109,7 @@ export class CommandReader extends ByteReader {
 
 /** Returns `text` if it is a store path. Throws MESH0210 otherwise. */
 export function storePath(text: string): string {
-  if (parseStorePath(text) !== undefined) return text
+  if (parseNixPath(text) !== undefined) return text
   throw new MeshError(
     'MESH0210',
     `${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))} is in no store`,

@@ -3,7 +3,7 @@ import { dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
-import { storeBaseNameOf } from '../../nix/store-path.ts'
+import { nixBaseNameOf } from '../../nix/store-path.ts'
 import {
   CommandReader,
   encodeFields,
@@ -12,10 +12,10 @@ import {
   type PathInfo,
 } from './command-reader.ts'
 import { DaemonMessages } from './daemon-messages.ts'
-import { RemoteStore, type BuildTarget } from './remote-store.ts'
+import { RemoteNixStore, type BuildTarget } from './remote-nix-store.ts'
 import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS, wallSeconds } from './single-build.ts'
-import type { UploadedObject } from './store-objects.ts'
+import type { UploadedObject } from './nix-objects.ts'
 
 export const DAEMON_CLIENT_MAGIC = 0x6e697863
 const SERVER_MAGIC = 0x6478696f
@@ -66,14 +66,14 @@ class Session {
   readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #messages: DaemonMessages
-  readonly #store: RemoteStore
+  readonly #store: RemoteNixStore
 
   constructor(deps: ServeDeps, client: NixClient, reader: CommandReader) {
     this.#deps = deps
     this.#client = client
     this.#reader = reader
     this.#messages = new DaemonMessages(client)
-    this.#store = new RemoteStore(deps, this.#messages)
+    this.#store = new RemoteNixStore(deps, this.#messages)
   }
 
   async run(): Promise<void> {
@@ -262,7 +262,7 @@ class Session {
             id,
             JSON.stringify({
               id,
-              outPath: storeBaseNameOf(path),
+              outPath: nixBaseNameOf(path),
               signatures: [],
               dependentRealisations: {},
             }),

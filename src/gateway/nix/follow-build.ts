@@ -15,7 +15,7 @@ import { GraphJson, type Graph } from '../../wire/jobs/derivation.ts'
 import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import { eventsOf, type GatewayRequestApi } from '../requests.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type ServeDeps } from './session.ts'
-import type { NixObjectStore } from './store-objects.ts'
+import type { NixObjects } from './nix-objects.ts'
 import { fitsOneCall, submitInPieces, withAllResults } from '../../jobs/large-graph.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
@@ -31,7 +31,7 @@ const NIX_LOGS_AT_ONCE = 64
 interface Deps extends Pick<ServeDeps, 'keep'> {
   readonly clock: Clock
   readonly random: Random
-  readonly objects: NixObjectStore
+  readonly objects: NixObjects
   readonly requests: GatewayRequestApi
 }
 

@@ -12,7 +12,7 @@ import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { HashedStream } from '../../files/threads/archive-jobs.ts'
 import { hasLogin, withoutPassword } from '../../io/net/external-http.ts'
-import type { StoreObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/closure.ts'
 import { parseNarInfo, printNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
@@ -58,7 +58,7 @@ interface Deps {
 }
 
 type Loaded = ArchiveRecord & { readonly narInfo: NarInfo | undefined }
-type Content = Pick<StoreObject, 'entry' | 'nar'>
+type Content = Pick<NixObject, 'entry' | 'nar'>
 
 /** Names the node's own archive of an object. The hash of the NAR would not do, since it is only a builder's claim. */
 export const ownArchiveNameOf = ({ entry }: Content): string =>
@@ -97,13 +97,13 @@ export class KeptArchives {
   }
 
   /** Like `received`, if the archive has this content. */
-  receivedOf({ path, nar }: Pick<StoreObject, 'path' | 'nar'>): ReceivedArchive | undefined {
+  receivedOf({ path, nar }: Pick<NixObject, 'path' | 'nar'>): ReceivedArchive | undefined {
     const received = this.received(hashPartOfPath(path))
     return received?.info.nar.sha256 === nar.sha256 ? received : undefined
   }
 
   /** Returns any archive of the object. */
-  of(object: StoreObject): KeptArchive | undefined {
+  of(object: NixObject): KeptArchive | undefined {
     const archive = this.receivedOf(object) ?? this.own(object)
     return archive === 'incompressible' ? undefined : archive
   }

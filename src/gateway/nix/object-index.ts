@@ -17,7 +17,10 @@ import {
   type BlobRef,
   type Digest,
 } from '../../wire/core/digest.ts'
-import { NixPathIndexEntry, type UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
+import {
+  NixPathIndexEntry,
+  type UploadedNarinfoFields,
+} from '../../wire/jobs/nix-object-messages.ts'
 
 export interface IndexedObject extends Omit<PathDecision, 'content'> {
   /** Set if the entry is a decision. Versions up to 0.5 made none. */

@@ -3,7 +3,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { isDerivation } from '../../nix/store-path.ts'
-import { DECISION_CACHE_MS, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/store-objects.ts'
+import { DECISION_CACHE_MS, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/nix-object-messages.ts'
 import { byHashPart, type IndexedObject, type ObjectIndex } from './object-index.ts'
 import { uploadRecordKeyOf } from './upload-records.ts'
 

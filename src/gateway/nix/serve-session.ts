@@ -12,7 +12,7 @@ import { DAEMON_CLIENT_MAGIC, serveDaemonProtocol } from './daemon-session.ts'
 import { GUIX_COMMAND, GuixCommands } from './guix-commands.ts'
 import type { NixClient, ServeDeps } from './session.ts'
 import { buildDerivation } from './single-build.ts'
-import type { LocatedStoreObject } from './store-objects.ts'
+import type { LocatedNixObject } from './nix-objects.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
 const SERVER_MAGIC = 0x5452eecb
@@ -130,7 +130,7 @@ class Session {
     await this.#send([1])
   }
 
-  async #findAll(paths: readonly string[]): Promise<Map<string, LocatedStoreObject>> {
+  async #findAll(paths: readonly string[]): Promise<Map<string, LocatedNixObject>> {
     const found = await this.#deps.objects.findAll(paths, this.#client.signal)
     this.#deps.keep(found.keys())
     return found

@@ -9,7 +9,7 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../store/incomplete-entries.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../../wire/core/tree.ts'
-import type { LocatedStoreObject, NixObjectStore } from './store-objects.ts'
+import type { LocatedNixObject, NixObjects } from './nix-objects.ts'
 
 const OBJECTS_MAX = 20_000
 /** Clients ask for a closure at once, and then download it. */
@@ -18,12 +18,12 @@ const GATHER_MS = 2_000
 interface Deps {
   readonly tasks: BackgroundTasks
   readonly store: Pick<FsBlobStore, 'isListed' | 'peek' | 'onGone' | 'touch'>
-  readonly objects: Pick<NixObjectStore, 'obtain'>
+  readonly objects: Pick<NixObjects, 'obtain'>
 }
 
 export class ServedObjects implements AsyncDisposable {
   readonly #deps: Deps
-  readonly #waiting = new BoundedMap<string, LocatedStoreObject>(OBJECTS_MAX)
+  readonly #waiting = new BoundedMap<string, LocatedNixObject>(OBJECTS_MAX)
   /** The closures of the objects that were complete, and have lost no blob since. */
   readonly #complete = new BoundedMap<string, string>(OBJECTS_MAX)
   readonly #task: BackgroundTask
@@ -38,7 +38,7 @@ export class ServedObjects implements AsyncDisposable {
     })
   }
 
-  add(object: LocatedStoreObject): void {
+  add(object: LocatedNixObject): void {
     this.#waiting.set(object.path, object)
     if (!this.#isScheduled) this.#task.wake()
   }

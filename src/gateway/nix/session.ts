@@ -3,7 +3,7 @@ import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { DryRun, RequestView } from '../../wire/api/api.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
-import type { NixObjectStore, UploadReporter } from './store-objects.ts'
+import type { NixObjects, UploadReporter } from './nix-objects.ts'
 
 export const LOOKUPS_AT_ONCE = 64
 
@@ -23,7 +23,7 @@ export interface BuildObserver {
 
 export interface ServeDeps {
   readonly clock: Clock
-  readonly objects: NixObjectStore
+  readonly objects: NixObjects
   readonly store: BlobStore
   /** Builds the graph's wanted derivations. `takesCopy` is true if the client downloads the outputs. */
   readonly build: (

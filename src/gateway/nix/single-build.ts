@@ -1,13 +1,13 @@
 /** Builds one derivation whose inputs are valid, for a Nix that uses the mesh as a remote builder. */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import type { StoreDerivation } from '../../nix/derivation-text.ts'
+import type { NixDerivation } from '../../nix/derivation-text.ts'
 import {
   toMeshDerivation,
   nameOfDerivation,
   drvTextForWorker,
   EMPTY_IMAGE_TREE,
 } from '../../nix/mesh-derivation.ts'
-import { StoreObjectFetchPlan } from '../../nix/object-plan.ts'
+import { NixObjectFetchPlan } from '../../nix/object-plan.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import type { CommandField } from './command-reader.ts'
@@ -26,7 +26,7 @@ export const STATUS = {
 
 interface SingleBuild {
   readonly path: string
-  readonly derivation: StoreDerivation
+  readonly derivation: NixDerivation
   readonly run: Derivation['run']
 }
 
@@ -89,7 +89,7 @@ async function prepare(
   await store.put(recipe, ref)
   await store.put(EMPTY_IMAGE_TREE)
   const name = nameOfDerivation(path)
-  const plan = new StoreObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
+  const plan = new NixObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
   const available = await plan.available(derivation.inputSources)
   const missing = derivation.inputSources.find((source) => !available.has(source))
   if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)

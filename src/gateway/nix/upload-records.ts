@@ -6,7 +6,10 @@
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
-import { UPLOAD_SIGNATURES_MAX, UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
+import {
+  UPLOAD_SIGNATURES_MAX,
+  UploadedNarinfoFields,
+} from '../../wire/jobs/nix-object-messages.ts'
 import type { IndexedObject } from './object-index.ts'
 
 /** Returns the index key of a store path's upload metadata, given the path's hash. */

@@ -10,7 +10,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
-import type { NixObjectStore, UploadedObject } from './store-objects.ts'
+import type { NixObjects, UploadedObject } from './nix-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
@@ -22,7 +22,7 @@ export function archiveDigestOf(name: string): Digest | undefined {
 
 /** Handles one uploaded file. Returns the object for a narinfo. Throws MESH0210, MESH0501 or MESH0502. */
 export async function receiveNixUpload(
-  { store, objects }: { readonly store: BlobStore; readonly objects: NixObjectStore },
+  { store, objects }: { readonly store: BlobStore; readonly objects: NixObjects },
   {
     name,
     body,

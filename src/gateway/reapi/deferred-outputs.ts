@@ -20,7 +20,7 @@ const AT_ONCE = 32
 /** Access to single files of a tree that other nodes have. */
 interface RemoteFiles {
   /** Fetches the blobs, and nothing below them. Throws MESH0501. */
-  obtainParts(
+  obtainFromTree(
     refs: readonly BlobRef[],
     tree: BlobRef | undefined,
     signal: AbortSignal,
@@ -104,7 +104,7 @@ export class DeferredOutputs {
     const large: BlobRef[] = []
     for (let level: Exclude<Entry, { kind: 'symlink' }>[] = [tree]; level.length > 0;) {
       const absent = await findMissingBlobs(store, level)
-      if (absent.length > 0) await remote.obtainParts(absent, tree, signal)
+      if (absent.length > 0) await remote.obtainFromTree(absent, tree, signal)
       const directories = level.filter(({ kind }) => kind === 'dir')
       level = []
       for (const directory of directories) {
@@ -178,7 +178,7 @@ export class DeferredOutputs {
   ): Promise<BlobRef[]> {
     const { store, remote } = this.#deps
     await mapLimited(await findMissingBlobs(store, refs), AT_ONCE, (ref) =>
-      remote.obtainParts([ref], origin?.tree, signal).catch(ignoreUnavailable),
+      remote.obtainFromTree([ref], origin?.tree, signal).catch(ignoreUnavailable),
     )
     const absent = await findMissingBlobs(store, refs)
     if (absent.length > 0 || origin === undefined) return absent

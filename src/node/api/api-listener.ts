@@ -1,4 +1,4 @@
-/** Connects a node's HTTP API to its backends: the parts of this node, and the coordinator. */
+/** Connects a node's HTTP API to its backends: the components of this node, and the coordinator. */
 import type { Logger } from 'pino'
 import type { FailingTask } from '../../wire/api/node-health.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { NarinfoSigningKeys } from '../../gateway/nix/cache-key.ts'
 import type { PromisedBlobs } from '../../gateway/promised-blobs.ts'
-import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
+import type { NixObjects } from '../../gateway/nix/nix-objects.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
@@ -18,7 +18,7 @@ import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import { RegisterNixObjectsResponse } from '../../wire/jobs/store-objects.ts'
+import { RegisterNixObjectsResponse } from '../../wire/jobs/nix-object-messages.ts'
 import { BEARER_TOKEN_PREFIX, signingDigestOfCall } from '../../wire/trust/proof.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
@@ -69,7 +69,7 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
   readonly promised: PromisedBlobs
-  readonly storeObjects: NixObjectStore
+  readonly nixObjects: NixObjects
   readonly nixKeys: NarinfoSigningKeys
   readonly blobs: BlobTransfers
   readonly bucket: BucketSaver | undefined
@@ -94,9 +94,9 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly signal: AbortSignal
 }
 
-export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
-  const { clock, random, log, config, coordinator, store, blobs, worker, authenticator } = parts
-  const { web, self, signal: lifetime } = parts
+export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
+  const { clock, random, log, config, coordinator, store, blobs, worker, authenticator } = deps
+  const { web, self, signal: lifetime } = deps
   const bodyLimiter = new RequestBodyLimiter()
   /** Requests whose autoscaler token was verified. This node asks the coordinator on their behalf. */
   const ofAutoscalers = new WeakSet<IncomingApiRequest['request']>()
@@ -117,9 +117,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     }
   }
   const status = async (by: Caller): Promise<Status> =>
-    statusOf(parts, {
+    statusOf(deps, {
       record: self(),
-      version: parts.version,
+      version: deps.version,
       by,
       store: {
         blobs: store.stats().count,
@@ -127,17 +127,17 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
         // Builds ask for the status to learn whether this node is alive, so it must not queue behind disk writes.
         freeBytes: diskSpaceSync(config.data).freeBytes,
       },
-      bucket: parts.bucket?.state(),
-      dashboard: config.httpUrl ?? parts.http(),
-      copies: parts.local.copies(),
+      bucket: deps.bucket?.state(),
+      dashboard: config.httpUrl ?? deps.http(),
+      copies: deps.local.copies(),
       draining: worker?.isDraining ?? false,
-      drain: parts.local.ownDrain,
-      failingTasks: parts.failingTasks(),
+      drain: deps.local.ownDrain,
+      failingTasks: deps.failingTasks(),
       machineProblems: [
         ...(worker?.problems ?? []),
-        ...parts.listenerProblems(),
-        ...(parts.spaceMonitor.now.state === 'full'
-          ? [`${parts.spaceMonitor.now.note}: ${DISK_SPACE_HINT}`]
+        ...deps.listenerProblems(),
+        ...(deps.spaceMonitor.now.state === 'full'
+          ? [`${deps.spaceMonitor.now.note}: ${DISK_SPACE_HINT}`]
           : []),
       ],
     })
@@ -145,9 +145,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   const storage = {
     clock,
     store,
-    bucket: parts.bucket,
+    bucket: deps.bucket,
     node: config.name,
-    directory: parts.storeDirectory,
+    directory: deps.storeDirectory,
   }
   /** The routes that this node answers itself when a dashboard watches them through `/api/live`. */
   const own = new Map<string, (by: Caller) => unknown>([
@@ -204,14 +204,14 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       const hints = ["run it on a root's machine, as the user of its daemon"]
       if (by !== 'own')
         throw new MeshError('MESH0603', 'a backup has the keys of the mesh', { hints })
-      if (parts.backup === undefined)
+      if (deps.backup === undefined)
         throw new MeshError('MESH0604', `${config.name} is not a root`, { hints })
-      yield* parts.backup()
+      yield* deps.backup()
     },
     cas: casRoutes({
       store,
-      chunks: parts.chunks,
-      actions: parts.actions,
+      chunks: deps.chunks,
+      actions: deps.actions,
       recheck: (digest) => store.recheck(digest),
       repair: (ref, signal) => obtain(ref.digest, ref, signal),
       log,
@@ -220,7 +220,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       if (by === 'own') return
       const token = autoscalerTokenIn(request)
       if (token !== undefined) {
-        await checkAutoscalerToken(parts.caches, token)
+        await checkAutoscalerToken(deps.caches, token)
         ofAutoscalers.add(request)
         return
       }
@@ -256,25 +256,24 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     direct: (by) => ({
       // Node shutdown does not cancel the job: its client may wait for the result at another endpoint.
       run: (job, signal, { onEarly } = {}) =>
-        parts.direct.run(job, principalOf(by).user, signal, onEarly),
-      release: (session) => parts.direct.release(session, principalOf(by).user),
+        deps.direct.run(job, principalOf(by).user, signal, onEarly),
+      release: (session) => deps.direct.release(session, principalOf(by).user),
     }),
-    takeOffers: (channel) => parts.offers.serve(channel),
-    workerAccess: (record, by, place) =>
-      parts.clientAccess.toWorker(record, principalOf(by), place),
-    blobAccess: (digests, by) => parts.clientAccess.toBlobs(digests, principalOf(by), lifetime),
-    hits: (query, by, signal) => fetchCacheHits(parts, query, principalOf(by), ending(signal)),
+    takeOffers: (channel) => deps.offers.serve(channel),
+    workerAccess: (record, by, place) => deps.clientAccess.toWorker(record, principalOf(by), place),
+    blobAccess: (digests, by) => deps.clientAccess.toBlobs(digests, principalOf(by), lifetime),
+    hits: (query, by, signal) => fetchCacheHits(deps, query, principalOf(by), ending(signal)),
     async invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl
       return {
-        code: await parts.sessions.invite(web.lasting(by, body)),
-        http: proxied ?? parts.http(),
+        code: await deps.sessions.invite(web.lasting(by, body)),
+        http: proxied ?? deps.http(),
         isProxied: proxied !== undefined,
       }
     },
     async pass(by, { ttlMs }) {
       // The token expires with its embedded certificate. The client warns if that is earlier than requested.
-      await parts
+      await deps
         .renew(ttlMs)
         .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
       const proof = Buffer.from(authenticator.prove(by, null, ttlMs)).toString('base64url')
@@ -296,14 +295,14 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
         query,
         ending(signal),
       ),
-    readLog: (job, options) => parts.logs.read(job, options),
+    readLog: (job, options) => deps.logs.read(job, options),
     obtain,
-    peekCache: async (name, keys) => (await parts.caches.get()).peek(name, keys),
+    peekCache: async (name, keys) => (await deps.caches.get()).peek(name, keys),
     follow: (digest, download) => blobs.follow(digest, download),
     async obtainAll(entries, signal) {
       const blobEntries = entries.filter((entry) => entry.kind !== 'symlink')
       // The last entries must not evict the first, of which this node may have the only copy.
-      using _ = store.leases.use(blobEntries)
+      using _ = store.retainers.use(blobEntries)
       store.touch(blobEntries)
       await blobs.obtainAll(entries, signal)
     },
@@ -338,9 +337,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       clock,
       random,
       store,
-      objects: parts.storeObjects,
-      promised: parts.promised,
-      sign: parts.nixKeys.nix.sign,
+      objects: deps.nixObjects,
+      promised: deps.promised,
+      sign: deps.nixKeys.nix.sign,
     }),
     takers: () => worker?.takers,
     mirrors,

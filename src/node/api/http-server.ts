@@ -7,7 +7,10 @@ import type { Logger } from 'pino'
 import { MeshError, hasCode } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { RegisterNixObjectsResponse, UploadReport } from '../../wire/jobs/store-objects.ts'
+import type {
+  RegisterNixObjectsResponse,
+  UploadReport,
+} from '../../wire/jobs/nix-object-messages.ts'
 import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {

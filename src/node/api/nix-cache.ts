@@ -9,13 +9,13 @@ import { binaryCache } from '../../gateway/nix/binary-cache.ts'
 import type { NarinfoSigningKeys } from '../../gateway/nix/cache-key.ts'
 import { KeptArchives } from '../../gateway/nix/kept-archives.ts'
 import { ServedObjects } from '../../gateway/nix/served-objects.ts'
-import { NixObjectStore, type NixObjectStoreDeps } from '../../gateway/nix/store-objects.ts'
+import { NixObjects, type NixObjectsDeps } from '../../gateway/nix/nix-objects.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { FsLayout } from '../../store/fs/layout.ts'
 import { fetchNar, unpackStoredArchive } from '../../worker/inputs/fetch-nar.ts'
 
-interface Deps extends Omit<NixObjectStoreDeps, 'fetchNar' | 'kept' | 'unpack' | 'assemble'> {
+interface Deps extends Omit<NixObjectsDeps, 'fetchNar' | 'kept' | 'unpack' | 'assemble'> {
   readonly log: Logger
   readonly tasks: BackgroundTasks
   readonly store: FsBlobStore
@@ -27,7 +27,7 @@ interface Deps extends Omit<NixObjectStoreDeps, 'fetchNar' | 'kept' | 'unpack' |
 }
 
 export interface NixCache extends AsyncDisposable {
-  readonly objects: NixObjectStore
+  readonly objects: NixObjects
   readonly serve: ReturnType<typeof binaryCache>
 }
 
@@ -36,7 +36,7 @@ export function openNixCache(deps: Deps, data: string): NixCache {
   const { store, workers, signal } = deps
   const { blobs, temporary } = new FsLayout(join(data, 'store'))
   const kept = new KeptArchives(deps, join(data, 'archives'))
-  const objects = new NixObjectStore({
+  const objects = new NixObjects({
     ...deps,
     kept,
     assemble: narAssembler(workers, blobs),

@@ -15,13 +15,13 @@ import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
-import { ObjectLocations } from '../../wire/jobs/store-objects.ts'
-import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
+import { ObjectLocations } from '../../wire/jobs/nix-object-messages.ts'
+import type { NixObjects } from '../../gateway/nix/nix-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { problemDocumentOf } from '../process/problem.ts'
-import { hashPartOfPath, isDerivation, parseStorePath } from '../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation, parseNixPath } from '../../nix/store-path.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { BUILD_LOG_ROUTES } from './web/pages.ts'
 import { serveRoute } from './serve-route.ts'
@@ -34,7 +34,7 @@ export interface NixEndpoint {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
-  readonly objects: NixObjectStore
+  readonly objects: NixObjects
   readonly promised: PromisedBlobs
   readonly sign: ServeDeps['sign']
 }
@@ -149,7 +149,7 @@ export function addNixRoutes(
 
 /** Returns a derivation's build log. Throws MESH0601 if there is none, and MESH0603 if the user may not read it. */
 async function logOf(requests: GatewayRequestApi, derivation: string): Promise<BlobRef> {
-  const hashes = parseStorePath(derivation) === undefined ? [] : [hashPartOfPath(derivation)]
+  const hashes = parseNixPath(derivation) === undefined ? [] : [hashPartOfPath(derivation)]
   const { objects, withheld = [] } = await callRoute(
     askJsonOf(requests),
     'POST /api/objects',

@@ -1,7 +1,7 @@
 /** Blob sources of the Nix binary cache. An endpoint first tries other endpoints and keepers, without the root. */
 import { hasCode } from '../../base/errors.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import type { NixObjectStoreDeps } from '../../gateway/nix/store-objects.ts'
+import type { NixObjectsDeps } from '../../gateway/nix/nix-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
@@ -14,7 +14,7 @@ interface Deps {
 }
 
 type Sources = Pick<
-  NixObjectStoreDeps,
+  NixObjectsDeps,
   'obtain' | 'obtainBlob' | 'announce' | 'sizeAtEndpoints' | 'mayFetchLater'
 >
 
@@ -43,7 +43,7 @@ export function binaryCacheBlobSources(
       if (!(await isMissing({ digest, size }))) return
       // A node that has only some blobs of a tree must not announce them: others would look for the whole tree there.
       if (within !== undefined && !isEndpoint)
-        await blobs.obtainParts([{ digest, size }], within, signal)
+        await blobs.obtainFromTree([{ digest, size }], within, signal)
       else await obtain({ kind: 'file', digest, size, executable: false }, signal, within)
     },
     announce: ({ digest, size }) => blobs.index.announcer.add(digest, size, 'root'),

@@ -56,7 +56,7 @@ export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly endpointLinks: EndpointLinks
 }
 
-interface ListenerParts extends Omit<
+interface ListenerDeps extends Omit<
   ApiBackendDeps,
   'web' | 'sessions' | 'http' | 'config' | 'listenerProblems'
 > {
@@ -76,9 +76,9 @@ export interface HttpListeners extends AsyncDisposable {
   /** Client URLs of this node; undefined if it is not an endpoint. */
   readonly endpoint: EndpointUrls | undefined
   /** Pin of the TLS public key presented to third-party clients. */
-  readonly pin: string
+  readonly keyFingerprint: string
   readonly endpointLinks: EndpointLinks
-  open(parts: ListenerParts, socket: string): Promise<void>
+  open(components: ListenerDeps, socket: string): Promise<void>
 }
 
 /** Opens the TCP port. Throws MESH0103 if it is in use, and MESH0104 for an unusable certificate. */
@@ -87,10 +87,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
   const outputs = new OutputTreeIndex(deps.clock, endpointLinks)
-  let opened: ListenerParts | undefined
+  let opened: ListenerDeps | undefined
   /** The Remote Execution API server, loaded on first use. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
-  const ready = Promise.withResolvers<ListenerParts>()
+  const ready = Promise.withResolvers<ListenerDeps>()
   /** Loaded on the first cache or Remote Execution API call, which waits until the node has started. */
   const { get: endpoint, ifOpen: openedEndpoint } = lazyResource(async () => {
     const [{ Endpoint }, { caches, coordinator }] = await Promise.all([
@@ -103,11 +103,11 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   })
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
   const { authenticator, peerAuthorizer } = members
-  const { trustStore } = members.trust
+  const { trustState } = members.trust
   const shared =
     config.endpoint &&
-    trustStore &&
-    SharedLogins.open(deps, { directory: config.data, mesh: trustStore.mesh })
+    trustState &&
+    SharedLogins.open(deps, { directory: config.data, mesh: trustState.mesh })
   const sessions = await BrowserSessions.open(
     { clock, random, log, authenticator, shared },
     config.data,
@@ -211,19 +211,19 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
         server && config.endpoint && endpointUrlsOf(config, server.address, certificate?.current)
       )
     },
-    get pin() {
-      return certificate?.current.pin ?? plane.tls.pin
+    get keyFingerprint() {
+      return certificate?.current.keyFingerprint ?? plane.tls.keyFingerprint
     },
     finishWrites: async () => (await openedEndpoint())?.executed.close(),
-    async open(parts, socket) {
-      opened = parts
-      ready.resolve(parts)
+    async open(components, socket) {
+      opened = components
+      ready.resolve(components)
       const listenerProblems = (): string[] => [
         ...(certificate?.problems() ?? []),
         ...(deps.members.trust.registrar ? [] : deps.members.warnings()),
       ]
       const backend = apiBackendOf({
-        ...parts,
+        ...components,
         config,
         web: access,
         sessions,
@@ -233,7 +233,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       const api = closing.use(lazyApi(backend))
       reapi = lazyResource(async () =>
         (await import('./reapi.ts')).openReapi(backend, await endpoint(), {
-          ...parts,
+          ...components,
           uploads,
           outputs,
           endpointLinks,
@@ -265,7 +265,7 @@ function endpointUrlsOf(
 }
 
 /** Returns the node's failing readiness checks. */
-function failingOf({ coordinator, spaceMonitor, etcdProblem }: ListenerParts): string[] {
+function failingOf({ coordinator, spaceMonitor, etcdProblem }: ListenerDeps): string[] {
   // Omit the details: they contain addresses, and this response is public.
   const ofEtcd = etcdProblem() === undefined ? [] : ['etcd stores no changes: see mesh status']
   return [

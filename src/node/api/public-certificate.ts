@@ -5,7 +5,7 @@ import { createSecureContext } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { publicKeyPinOf } from '../blobs/tls-identity.ts'
+import { publicKeyFingerprintOf } from '../blobs/tls-identity.ts'
 
 /** Minimum interval between reloads, which are triggered by TLS handshakes. */
 const READ_MS = 1_000
@@ -15,7 +15,7 @@ export interface LoadedCertificate {
   readonly key: string
   readonly certificate: string
   /** Base64 SHA-256 of the public key, for curl's --pinnedpubkey. */
-  readonly pin: string
+  readonly keyFingerprint: string
   /** The certificate's first non-wildcard name. */
   readonly host: string | undefined
   readonly notAfterWallMs: number
@@ -92,7 +92,7 @@ export class PublicCertificate {
       createSecureContext({ cert: certificate, key })
       return {
         ...{ certificate, key, notAfterWallMs: leaf.validToDate.getTime() },
-        pin: publicKeyPinOf(leaf),
+        keyFingerprint: publicKeyFingerprintOf(leaf),
         host: /(?:^|, )(?:DNS|IP Address):([\w.:-]+)(?:,|$)/.exec(leaf.subjectAltName ?? '')?.[1],
       }
     } catch (error) {

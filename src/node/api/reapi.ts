@@ -40,7 +40,7 @@ const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 /** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
 const PROXY: ReapiConnection = { destroyed: false, once: () => undefined }
 
-interface ReapiParts
+interface ReapiComponents
   extends EventSenderDeps, Pick<ApiBackendDeps, 'signal' | 'blobs' | 'store' | 'promised'> {
   readonly caches: LazyCaches
   readonly replicator: Replicator
@@ -72,9 +72,9 @@ const connectionOf = ({ headers, session }: Pick<Call, 'headers' | 'session'>): 
 export function openReapi(
   backend: ApiBackend,
   endpoint: Endpoint,
-  parts: ReapiParts,
+  components: ReapiComponents,
 ): (socket: Socket) => void {
-  const { uploads, outputs, endpointLinks, self, signal: lifetime } = parts
+  const { uploads, outputs, endpointLinks, self, signal: lifetime } = components
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   /** Resolves the call's credentials. Returns undefined for a cache-only token. */
@@ -146,14 +146,14 @@ export function openReapi(
     const from = await incoming(call, '--bes_header')
     if (from !== undefined)
       return memberSender(
-        parts,
+        components,
         backend.askerOf(from, { ...NO_CALL, route: String(headers[':path']), needs: 'submit' }),
       )
     const credential = endpoint.credentialIn(headers)
     assert(credential?.kind === 'token')
-    const caches = await parts.caches.get()
+    const caches = await components.caches.get()
     const { user } = await caches.access.identify(credential)
-    return tokenSender(parts, {
+    return tokenSender(components, {
       user,
       token: credential.text,
       open: (name) => caches.open(name, credential),
@@ -177,7 +177,8 @@ export function openReapi(
       return refs.filter((ref) => !missing.has(ref))
     },
     flushReports: (title) => invocations.flushReports(title),
-    replicate: ({ digest, size }) => parts.replicator.add('log', [{ kind: 'dir', digest, size }]),
+    replicate: ({ digest, size }) =>
+      components.replicator.add('log', [{ kind: 'dir', digest, size }]),
   })
   const methods = reapiMethods({
     clock,
@@ -196,14 +197,14 @@ export function openReapi(
     },
     gather,
     remote: {
-      obtainParts: (...args) => parts.blobs.obtainParts(...args),
-      findUnheld: (...args) => findUnheld({ clock, blobs: parts.blobs }, ...args),
+      obtainFromTree: (...args) => components.blobs.obtainFromTree(...args),
+      findUnheld: (...args) => findUnheld({ clock, blobs: components.blobs }, ...args),
     },
     onOutputs: (tree, refs) => outputs.add(tree, refs),
     invocations,
-    invocationBlobs: new InvocationBlobs(clock, parts.promised),
+    invocationBlobs: new InvocationBlobs(clock, components.promised),
     connectionOf,
-    onGone: (listener) => void parts.store.onGone(listener),
+    onGone: (listener) => void components.store.onGone(listener),
     watchers: {
       share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
       areElsewhere: async (operation) =>

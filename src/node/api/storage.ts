@@ -102,7 +102,7 @@ async function collect(
   }
 }
 
-/** Fetches and pins a blob or tree. A lease protects it from eviction during the fetch. */
+/** Fetches and pins a blob or tree. A retainer protects it from eviction during the fetch. */
 async function pin(
   deps: StorageDeps,
   { digest, kind, label }: PinRequest,
@@ -110,7 +110,7 @@ async function pin(
 ): Promise<Pin> {
   const { clock, store } = deps
   using held = new DisposableStack()
-  held.use(store.leases.use([{ digest, size: 0, kind }]))
+  held.use(store.retainers.use([{ digest, size: 0, kind }]))
   const ref = await deps.obtain(digest, { size: undefined, isTree: kind === 'dir' }, signal)
   if (ref === undefined)
     throw new MeshError(

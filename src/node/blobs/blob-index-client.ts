@@ -48,7 +48,7 @@ interface BlobIndexClientDeps {
 /** Placeholder blob for a query that only lists the store nodes. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
-const LEASES_ANSWER_MS = 3_000
+const RETAINERS_ANSWER_MS = 3_000
 const SEARCH_ANSWER_MS = SEARCH_MS + 2_000
 const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 
@@ -144,22 +144,26 @@ export class BlobIndexClient implements Disposable {
     }
   }
 
-  /** Has the coordinator update leases. Never rejects, since the caller has to go on without a coordinator too. */
-  async updateLeases(update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>): Promise<void> {
-    await this.#askForLeases(update)
+  /** Has the coordinator update retainers. Never rejects, since the caller has to go on without a coordinator too. */
+  async updateRetainers(
+    update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>,
+  ): Promise<void> {
+    await this.#askForRetainers(update)
   }
 
-  /** Whether the coordinator says that no lease ends while the finished builds wait for space. */
+  /** Whether the coordinator says that no retainer ends while the finished builds wait for space. */
   async areLeasesFinal(): Promise<boolean> {
-    return (await this.#askForLeases({ syncLeases: { isShort: false } }))?.areLeasesFinal === true
+    return (
+      (await this.#askForRetainers({ syncLeases: { isShort: false } }))?.areLeasesFinal === true
+    )
   }
 
-  async #askForLeases(
+  async #askForRetainers(
     update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>,
   ): Promise<BlobLocations | undefined> {
     const late = (): Error =>
-      new MeshError('MESH0120', `no answer within ${LEASES_ANSWER_MS / 1000} s`)
-    using limit = deadline(this.#clock, LEASES_ANSWER_MS, late)
+      new MeshError('MESH0120', `no answer within ${RETAINERS_ANSWER_MS / 1000} s`)
+    using limit = deadline(this.#clock, RETAINERS_ANSWER_MS, late)
     try {
       const question = { refs: [], entries: [], failed: [], ...update }
       return await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)

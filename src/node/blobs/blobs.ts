@@ -84,17 +84,17 @@ export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
-  readonly leases: Pick<FsBlobStore['leases'], 'use'>
+  readonly retainers: Pick<FsBlobStore['retainers'], 'use'>
   readonly completeTrees: FsBlobStore['completeTrees']
   readonly index: HolderIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
-  readonly parts?: ChunkTransferDeps | undefined
+  readonly chunking?: ChunkTransferDeps | undefined
   /** Set on a store node with a bucket: the bucket as a source, and a store that falls back to the bucket. */
   readonly bucket?: { readonly source: BlobSource; readonly served: BlobStore } | undefined
 }
 
 export interface ChunkTransferDeps {
-  readonly reserve?: FsBlobStore['reserveParts']
+  readonly reserve?: FsBlobStore['reservePartialBlob']
   readonly thread: BulkThread
   readonly self: () => PeerRecord
   readonly partials: PartialBlobs
@@ -141,13 +141,13 @@ export class BlobTransfers implements AsyncDisposable {
     )
     this.#outside = [...(deps.bucket === undefined ? [] : [deps.bucket.source]), ...this.mirrors]
     this.health = new SourceHealth({ random: deps.random })
-    this.#swarms = this.#openSwarms(deps.parts)
+    this.#swarms = this.#openSwarms(deps.chunking)
     this.bulk =
-      deps.parts &&
+      deps.chunking &&
       this.#swarms &&
       new BulkPeers({
         ...this.#deps,
-        ...deps.parts,
+        ...deps.chunking,
         server: this.#swarms,
         find: (record) => deps.peers.find(record),
       })
@@ -155,7 +155,7 @@ export class BlobTransfers implements AsyncDisposable {
       {
         complete: deps.completeTrees,
         swarms: this.#swarms,
-        reserve: deps.parts?.reserve,
+        reserve: deps.chunking?.reserve,
         health: this.health,
         store: deps.store,
         clock: deps.clock,
@@ -167,12 +167,12 @@ export class BlobTransfers implements AsyncDisposable {
     )
   }
 
-  #openSwarms(parts: ChunkTransferDeps | undefined): Swarms | undefined {
-    if (parts === undefined) return undefined
+  #openSwarms(chunking: ChunkTransferDeps | undefined): Swarms | undefined {
+    if (chunking === undefined) return undefined
     return new Swarms({
       ...this.#deps,
-      partials: parts.partials,
-      listOf: (digest) => parts.chunks.listOf(digest),
+      partials: chunking.partials,
+      listOf: (digest) => chunking.chunks.listOf(digest),
       peerOf: (source) => this.#peers.ownerOf(source),
       findPeers: (ref, { signal }) => this.#findSwarm(ref, signal),
       onServed: (byteCount) => {
@@ -289,7 +289,7 @@ export class BlobTransfers implements AsyncDisposable {
     options: Parameters<Fetcher['fetchTrees']>[1],
   ): Promise<FetchedBytes> {
     // The last files of a large tree must not evict its first.
-    using _ = this.#deps.leases.use(entries.filter((entry) => entry.kind === 'dir'))
+    using _ = this.#deps.retainers.use(entries.filter((entry) => entry.kind === 'dir'))
     const fetched = await this.fetcher.fetchTrees(entries, options)
     for (const root of entries.map(blobOf)) if (root !== undefined) this.#announceRoot(root)
     return fetched
@@ -383,7 +383,7 @@ export class BlobTransfers implements AsyncDisposable {
   async follow(digest: Digest, download: Promise<unknown>): Promise<GrowingBlob | undefined> {
     const begun = Promise.withResolvers<PartialBlob | undefined>()
     using _ = this.#swarms?.onEntered(digest, () => {
-      const found = this.#deps.parts?.partials.find(digest)
+      const found = this.#deps.chunking?.partials.find(digest)
       if (found !== undefined) begun.resolve(found)
     })
     const partial = await Promise.race([begun.promise, download.then(() => undefined)])
@@ -413,12 +413,12 @@ export class BlobTransfers implements AsyncDisposable {
   }
 
   /** Fetches some blobs of a tree, and nothing below them. The tree is not announced. Throws MESH0501. */
-  async obtainParts(
-    parts: readonly BlobRef[],
+  async obtainFromTree(
+    chunking: readonly BlobRef[],
     tree: BlobRef | undefined,
     signal: AbortSignal,
   ): Promise<void> {
-    const refs = parts.map(({ digest, size }) => ({ digest, size }))
+    const refs = chunking.map(({ digest, size }) => ({ digest, size }))
     const { sources: hints } = await this.#holdersOf(tree?.digest, signal)
     const entries: Entry[] =
       tree === undefined
@@ -538,8 +538,8 @@ export class BlobTransfers implements AsyncDisposable {
   }
 
   #wrap(channel: FrameChannel): CasLink {
-    const { clock, log, parts } = this.#deps
-    const encodedListOf = parts?.chunks.encodedListOf.bind(parts.chunks)
+    const { clock, log, chunking } = this.#deps
+    const encodedListOf = chunking?.chunks.encodedListOf.bind(chunking.chunks)
     return openCasLink(
       { channel, clock, log },
       {
@@ -557,7 +557,7 @@ export class BlobTransfers implements AsyncDisposable {
               sourcesOf: (peers) => this.sourcesOf(peers),
               sizeAt: async (sources, digest, signal) =>
                 (await this.#sizeAt(sources, digest, signal))?.[0],
-              leases: this.#deps.leases,
+              retainers: this.#deps.retainers,
               announce: (root) => this.index.announcer.publish([root]),
               onForwarded: (byteCount) => {
                 this.forwardedBytes += byteCount

@@ -1,4 +1,4 @@
-/** The interface between the replicator and the parts of a node that know which copies should exist. */
+/** The interface between the replicator and the components of a node that know which copies should exist. */
 import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { FailedCopy } from './copy-routes.ts'
 

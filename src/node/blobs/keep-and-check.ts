@@ -1,6 +1,6 @@
 /** Handles the coordinator's calls to retain blobs and to verify them. */
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { BlobLeases } from '../../store/retention/leases.ts'
+import type { BlobRetainers } from '../../store/retention/retainers.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
@@ -15,20 +15,20 @@ import { findUnconfirmed, storeHolder } from './verified-copies.ts'
 const KEEP_MS = 2 * 3600_000
 
 type CheckedStore = Pick<FsBlobStore, 'isListed' | 'verify' | 'peek'>
-export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'leases' | 'pins'>
+export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'retainers' | 'pins'>
 
 /** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
 export function keepBlobs(
-  leases: Pick<BlobLeases, 'hold' | 'renew' | 'change'>,
+  retainers: Pick<BlobRetainers, 'hold' | 'renew' | 'change'>,
   owner: string,
   { base, add, remove }: Extract<NodeRpcCall, { method: 'keep' }>,
 ): CallStatus {
   const isKept =
     base === null
-      ? leases.hold(owner, add, KEEP_MS)
-      : leases.renew(owner, base, KEEP_MS) &&
+      ? retainers.hold(owner, add, KEEP_MS)
+      : retainers.renew(owner, base, KEEP_MS) &&
         ((add.length === 0 && remove.length === 0) ||
-          leases.change(owner, { add, remove }, KEEP_MS))
+          retainers.change(owner, { add, remove }, KEEP_MS))
   return { ok: isKept, bytes: 0, message: isKept ? '' : 'the set here is another one, or full' }
 }
 

@@ -2,7 +2,7 @@
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { CasLinkOptions } from '../../store/cas-link.ts'
 import type { Fetcher } from '../../store/fetcher.ts'
-import type { BlobLeases } from '../../store/retention/leases.ts'
+import type { BlobRetainers } from '../../store/retention/retainers.ts'
 import type { Swarms } from '../../store/swarm/swarms.ts'
 import { encodeChunkList, isChunked, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -17,7 +17,7 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
     digest: Digest,
     signal: AbortSignal,
   ) => Promise<number | undefined>
-  readonly leases: Pick<BlobLeases, 'use'>
+  readonly retainers: Pick<BlobRetainers, 'use'>
   /** Resolves when the index knows the blob, or after a short time. */
   readonly announce: (root: BlobRef) => Promise<void>
   /** Counts the bytes that this node downloads for a peer's forward request. */
@@ -33,22 +33,22 @@ export function createUploadHandlers(
   const lists = new Map<Digest, ChunkList>()
   return {
     async onOffer(refs, source, signal) {
-      // The sender may now delete its copy, but the coordinator can lease this one only once the index lists it.
+      // The sender may now delete its copy, but the coordinator can retain this one only once the index lists it.
       using held = new DisposableStack()
-      held.use(deps.leases.use(refs.map((ref) => ({ ...ref, kind: 'file' }))))
+      held.use(deps.retainers.use(refs.map((ref) => ({ ...ref, kind: 'file' }))))
       await fetcher.fetchAll(refs, { hints: [source], signal })
       // The first blob is the offered entry, the others are its contents.
       if (refs[0] === undefined) return
-      const lease = held.move()
-      void deps.announce(refs[0]).finally(() => lease.dispose())
+      const retainer = held.move()
+      void deps.announce(refs[0]).finally(() => retainer.dispose())
     },
     async onTreeOffer(refs, source, signal) {
       const entries = refs.map((ref) => ({ ...ref, kind: 'dir' as const }))
       using held = new DisposableStack()
-      held.use(deps.leases.use(entries))
+      held.use(deps.retainers.use(entries))
       await fetcher.fetchTrees(entries, { hints: [source], signal })
-      const lease = held.move()
-      void Promise.allSettled(refs.map((ref) => deps.announce(ref))).then(() => lease.dispose())
+      const retainer = held.move()
+      void Promise.allSettled(refs.map((ref) => deps.announce(ref))).then(() => retainer.dispose())
     },
     async onForward(refs, from, signal) {
       const only = refs.length === 1 ? refs[0] : undefined

@@ -9,7 +9,7 @@ import { BulkThread } from '../../store/bulk/bulk-thread.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { openChunkIndex, type ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { openPartialBlobs } from '../../store/partial/part-directory.ts'
+import { openPartialBlobs } from '../../store/partial/partial-blob-directory.ts'
 import type { Config } from '../config/config.ts'
 import type { DataPlane } from './data-plane.ts'
 import type { HolderIndex } from './blob-index-client.ts'
@@ -73,14 +73,14 @@ export async function openBlobServices(
         random,
         log,
         store: offers.over(store),
-        leases: store.leases,
+        retainers: store.retainers,
         completeTrees: store.completeTrees,
         host,
         index,
         peers,
         bucket: deps.bucket && { ...deps.bucket, served: offers.over(deps.bucket.served) },
         onRoute: deps.onRoute,
-        parts: {
+        chunking: {
           thread,
           self: deps.self,
           partials,
@@ -88,7 +88,7 @@ export async function openBlobServices(
             listOf: (digest) => chunks.listOf(digest),
             encodedListOf: offers.awaiting(chunks.encodedListOf.bind(chunks)),
           },
-          reserve: (ref) => store.reserveParts(ref),
+          reserve: (ref) => store.reservePartialBlob(ref),
         },
       },
       { selfId: host.peerId, isStore: config.roles.includes('store'), mirrors: config.mirrors },

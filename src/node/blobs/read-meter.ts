@@ -69,10 +69,10 @@ export class ByteCountingStore implements BlobStore {
   putTree(path: string, options?: { readonly move: boolean }): Promise<Entry> {
     return this.#store.putTree(path, options)
   }
-  putStoreObject(
-    ...args: Parameters<BlobStore['putStoreObject']>
-  ): ReturnType<BlobStore['putStoreObject']> {
-    return this.#store.putStoreObject(...args)
+  putNixObject(
+    ...args: Parameters<BlobStore['putNixObject']>
+  ): ReturnType<BlobStore['putNixObject']> {
+    return this.#store.putNixObject(...args)
   }
   delete(digest: Digest): Promise<boolean> {
     return this.#store.delete(digest)

@@ -24,7 +24,7 @@ export interface TlsIdentity {
   /** sha256 of the certificate's DER. */
   readonly digest: Digest
   /** Base64 sha256 of the public key, for curl's --pinnedpubkey. */
-  readonly pin: string
+  readonly keyFingerprint: string
 }
 
 /** Loads or creates the TLS identity in `directory`. Throws MESH0104 if other users can read the key. */
@@ -71,8 +71,8 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
 
 const identityOf = (key: string, certificate: X509Certificate): TlsIdentity => ({
   ...{ key, certificate: certificate.toString(), digest: sha256(certificate.raw) },
-  pin: publicKeyPinOf(certificate),
+  keyFingerprint: publicKeyFingerprintOf(certificate),
 })
 
-export const publicKeyPinOf = ({ publicKey }: X509Certificate): string =>
+export const publicKeyFingerprintOf = ({ publicKey }: X509Certificate): string =>
   hash('sha256', publicKey.export({ format: 'der', type: 'spki' }), 'base64')

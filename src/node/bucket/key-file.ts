@@ -1,7 +1,7 @@
 /** Reads a bucket's access key from a file in `~/.aws/credentials` format, or from a file of shell variables. */
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { S3Credentials } from '../../store/bucket/s3-store.ts'
+import type { S3Credentials } from '../../store/bucket/s3-client.ts'
 
 /** Returns the credentials of the first profile in the file. Throws MESH0511. */
 export async function readKeyFile(path: string): Promise<S3Credentials> {

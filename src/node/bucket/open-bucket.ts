@@ -10,10 +10,10 @@ import { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import { BucketReader } from '../../store/bucket/bucket-reader.ts'
 import { bucketSource } from '../../store/bucket/bucket-source.ts'
 import { BucketView } from '../../store/bucket/bucket-view.ts'
-import type { ObjectStore } from '../../store/bucket/object-store.ts'
+import type { BucketClient } from '../../store/bucket/bucket-client.ts'
 import { openPackIndex, type PackIndex } from '../../store/bucket/pack-index.ts'
 import { Presigner } from '../../store/bucket/presigner.ts'
-import { S3Store } from '../../store/bucket/s3-store.ts'
+import { S3Client } from '../../store/bucket/s3-client.ts'
 import { withBucketFallback } from '../../store/bucket/with-bucket.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { BucketConfig } from '../config/bucket-settings.ts'
@@ -24,7 +24,7 @@ import { readKeyFile } from './key-file.ts'
 export interface OpenBucket {
   readonly log: Logger
   readonly quota: BucketQuota
-  readonly objects: ObjectStore
+  readonly objects: BucketClient
   readonly index: PackIndex
   readonly view: BucketView
   readonly reader: BucketReader
@@ -54,7 +54,7 @@ export async function openBucket(
   const { key, quotaBytes } = bucket
   const credentials = async () => (typeof key === 'string' ? readKeyFile(key) : key)
   const index = stack.use(await openPackIndex({ clock, log }, { directory: join(data, 'bucket') }))
-  const objects = stack.use(new S3Store({ clock, credentials }, bucket))
+  const objects = stack.use(new S3Client({ clock, credentials }, bucket))
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
   const { signal } = lifetime

@@ -29,7 +29,7 @@ interface CacheIndexDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly signer: Signer
-  readonly trustStore?: Revocations
+  readonly trustState?: Revocations
   readonly catalog?: { readonly current: LocalCacheCatalog | undefined }
   /** Durable record of invalidated results. Set only on the root. */
   readonly withdrawals?: Document | undefined
@@ -44,7 +44,7 @@ interface CacheIndexOptions {
 
 /** Throws MESH0105 if another process has the index open. */
 export async function openCacheIndex(
-  { clock, log, signer, trustStore, catalog, withdrawals }: CacheIndexDeps,
+  { clock, log, signer, trustState, catalog, withdrawals }: CacheIndexDeps,
   { data, wasRestored = false, quotaBytes = Infinity }: CacheIndexOptions,
 ): Promise<CacheIndex> {
   await using stack = new AsyncDisposableStack()
@@ -66,7 +66,7 @@ export async function openCacheIndex(
   const keepers = new KeeperLookups({ clock, log, table, replica, cacheSet })
   const beforeWrite = (): Promise<void> => state.claim(table.id)
   const deps = { clock, log, signer, table, replica, cacheSet, keepers, beforeWrite }
-  const actions = new ActionCache({ ...deps, trustStore, state })
+  const actions = new ActionCache({ ...deps, trustState, state })
   const paths = new SignedEntries(deps, 'paths')
   for (const [entries, name, format] of [
     [actions.entries, 'actions', LEGACY_ACTION_CACHE_FORMAT],

@@ -29,7 +29,7 @@ import {
 import type { Digest } from '../../wire/core/digest.ts'
 import { verifySignedObject, type SignedObjectFormat } from '../../wire/core/signed-object.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const RETRY = { firstMs: 2_000, maxMs: 5_000 }
@@ -58,7 +58,7 @@ interface FollowerDeps {
   readonly log: Logger
   readonly tasks: BackgroundTasks
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
-  readonly trustStore: TrustStore | undefined
+  readonly trustState: TrustState | undefined
   /** Sends an API request to the root as this node. */
   readonly ask: AskJson
 }
@@ -217,11 +217,11 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Verifies and decodes a catalog or grant that the root signed. Throws MESH0210, MESH0603 and certificate errors. */
   openSigned<T extends SignedByRoot>(kind: SignedObjectFormat<T>, signed: Uint8Array): T {
-    const { trustStore, clock } = this.#deps
+    const { trustState, clock } = this.#deps
     const said = verifySignedObject(kind, signed)
     const { certificate, root } = said
-    if (trustStore === undefined) return said
-    if (certificate && trustStore.admit(certificate, root, clock.wallMs()).roles.includes('root'))
+    if (trustState === undefined) return said
+    if (certificate && trustState.admit(certificate, root, clock.wallMs()).roles.includes('root'))
       return said
     throw new MeshError('MESH0603', `${kind.what} is signed by ${root}, which is not the root`)
   }
@@ -233,12 +233,12 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Reads the catalog from disk. Ignores certificate expiry, which may have happened while this node was down. */
   #read(): IndexedCacheCatalog | undefined {
-    const { trustStore, log } = this.#deps
+    const { trustState, log } = this.#deps
     try {
       const signed = readFileSync(this.#file)
       const catalog = verifySignedObject(SIGNED_CATALOG_FORMAT, signed)
       const mesh = catalog.certificate && readCertificate(catalog.certificate).mesh
-      return trustStore === undefined || mesh === trustStore.mesh
+      return trustState === undefined || mesh === trustState.mesh
         ? indexed(signed, catalog)
         : undefined
     } catch (error) {

@@ -16,7 +16,7 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import { needsRootScheduling } from '../../wire/jobs/direct.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
@@ -29,7 +29,7 @@ export interface FetchCacheHitsDeps {
   readonly store: FsBlobStore
   readonly blobs: BlobTransfers
   readonly caches: LazyCaches
-  readonly trustStore: TrustStore | undefined
+  readonly trustState: TrustState | undefined
 }
 
 /** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
@@ -41,7 +41,7 @@ export async function fetchCacheHits(
 ): Promise<CacheLookupResponse> {
   const { actions, cacheSet } = deps.caches.index
   const hits = await hitsOf(
-    { actions, trustStore: deps.trustStore },
+    { actions, trustState: deps.trustState },
     derivations,
     by,
     async (jobs) =>
@@ -87,14 +87,14 @@ async function fetchOutputs(
 export async function hitsOf(
   {
     actions,
-    trustStore,
-  }: { readonly actions: ActionCache; readonly trustStore: TrustStore | undefined },
+    trustState,
+  }: { readonly actions: ActionCache; readonly trustState: TrustState | undefined },
   derivations: readonly Derivation[],
   { user, tags }: Pick<Principal, 'user' | 'tags'>,
   askReplica?: (jobs: ResolvedDerivation[]) => Promise<CacheEntry[] | undefined>,
 ): Promise<(ActionResult | undefined)[]> {
   const isRestricted =
-    (trustStore?.policy?.agree ?? 1) > 1 || requiresVm(trustStore?.vmPolicy, user, () => tags)
+    (trustState?.policy?.agree ?? 1) > 1 || requiresVm(trustState?.vmPolicy, user, () => tags)
   const jobs = derivations.map((derivation) =>
     isRestricted ? undefined : cacheableJob(derivation),
   )

@@ -13,7 +13,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { CacheCatalogPoller } from './catalog-follower.ts'
 
 const SWEEP_MS = 60_000
-/** Number of values evicted per batch. Large, because the store walks all pins and leases for each batch. */
+/** Number of values evicted per batch. Large, because the store walks all pins and retainers for each batch. */
 const VALUES_BATCH = 10_000
 
 interface SweeperDeps {

@@ -1,7 +1,7 @@
 /** The `[bucket]` configuration section: the S3 bucket that a store node uses for durable storage. */
 import * as z from 'zod'
 import { formatSize, parseSize } from '../../base/units.ts'
-import type { S3Credentials, S3Location } from '../../store/bucket/s3-store.ts'
+import type { S3Credentials, S3Location } from '../../store/bucket/s3-client.ts'
 import { QUOTA_BYTES_DEFAULT } from '../../wire/blobs/bucket.ts'
 import type { Env } from './config-io.ts'
 import { isOrigin, isPath, PATH_FORMAT_HINT } from './config-values.ts'

@@ -11,7 +11,7 @@ const ETCD_PORT = 2379
 
 const withScheme = (text: string, scheme = 'http'): string =>
   text.includes('://') ? text : `${scheme}://${text}`
-const leaseSecondsOf = (text: string): number => Math.ceil((parseDuration(text) ?? 0) / 1000)
+const etcdLeaseSecondsOf = (text: string): number => Math.ceil((parseDuration(text) ?? 0) / 1000)
 
 export const HaSettings = z.strictObject({
   etcd: setting({
@@ -82,12 +82,12 @@ export const HaSettings = z.strictObject({
       .string()
       .max(64)
       .refine(
-        (text) => leaseSecondsOf(text) >= 2 && leaseSecondsOf(text) <= 300,
+        (text) => etcdLeaseSecondsOf(text) >= 2 && etcdLeaseSecondsOf(text) <= 300,
         'expected a duration from 2s to 5m',
       )
       .default('4s'),
     help: 'silence after which a leader is replaced',
-    toConfig: (text) => ({ leaseSeconds: leaseSecondsOf(text) }),
+    toConfig: (text) => ({ etcdLeaseSeconds: etcdLeaseSecondsOf(text) }),
   }),
   compact: setting({
     flag: '--etcd-compact',

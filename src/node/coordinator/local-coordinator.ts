@@ -1,4 +1,4 @@
-/** The coordinator that runs on this node. It starts and stops the parts that `parts/` creates, and passes calls to them. */
+/** The coordinator that runs on this node. It starts and stops the components that `wiring/` creates, and passes calls to them. */
 import { MeshError } from '../../base/errors.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
@@ -38,8 +38,11 @@ import type { Caller } from '../trust/principals.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
 import { retainedEvents } from './blobs/retained-events.ts'
-import type { LocalCoordinatorDeps, ParentPort } from './parts/coordinator-deps.ts'
-import { createCoordinatorParts, type CoordinatorParts } from './parts/coordinator-parts.ts'
+import type { LocalCoordinatorDeps, ParentPort } from './wiring/coordinator-deps.ts'
+import {
+  createCoordinatorComponents,
+  type CoordinatorComponents,
+} from './wiring/coordinator-components.ts'
 import type { RenewalRequest } from '../trust/peer-authorizer.ts'
 
 /** Minimum interval between writes of the known-nodes file. */
@@ -65,18 +68,18 @@ export async function openLocalCoordinator(
 }
 
 class LocalCoordinator implements Coordinator {
-  readonly driver: CoordinatorParts['driver']
-  readonly descendantRpc: CoordinatorParts['descendantRpc']
-  readonly holderSearch: CoordinatorParts['holderSearch']
-  readonly pulls: CoordinatorParts['pulls']
-  readonly bucket: CoordinatorParts['bucket']
-  readonly shutdownTracker: CoordinatorParts['shutdownTracker']
+  readonly driver: CoordinatorComponents['driver']
+  readonly descendantRpc: CoordinatorComponents['descendantRpc']
+  readonly holderSearch: CoordinatorComponents['holderSearch']
+  readonly pulls: CoordinatorComponents['pulls']
+  readonly bucket: CoordinatorComponents['bucket']
+  readonly shutdownTracker: CoordinatorComponents['shutdownTracker']
   readonly #deps: LocalCoordinatorDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodesFile
   #keptAtMs = 0
   readonly #hello: LocalHandshake
-  readonly #parts: CoordinatorParts
+  readonly #components: CoordinatorComponents
   #imageWatch: AsyncDisposable | undefined
   readonly #lifetime = new AbortController()
   #parent: ParentPort | undefined
@@ -91,17 +94,17 @@ class LocalCoordinator implements Coordinator {
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#parts = createCoordinatorParts(deps, {
+    this.#components = createCoordinatorComponents(deps, {
       journal,
       signal: this.#lifetime.signal,
       parent: () => this.#parent,
     })
-    this.driver = this.#parts.driver
-    this.descendantRpc = this.#parts.descendantRpc
-    this.holderSearch = this.#parts.holderSearch
-    this.pulls = this.#parts.pulls
-    this.bucket = this.#parts.bucket
-    this.shutdownTracker = this.#parts.shutdownTracker
+    this.driver = this.#components.driver
+    this.descendantRpc = this.#components.descendantRpc
+    this.holderSearch = this.#components.holderSearch
+    this.pulls = this.#components.pulls
+    this.bucket = this.#components.bucket
+    this.shutdownTracker = this.#components.shutdownTracker
   }
 
   /** Sets the parent that receives state reports, cache lookups and new results. */
@@ -109,11 +112,11 @@ class LocalCoordinator implements Coordinator {
     this.#parent = parent
   }
 
-  get reported(): CoordinatorParts['api']['reported'] {
-    return this.#parts.api.reported
+  get reported(): CoordinatorComponents['api']['reported'] {
+    return this.#components.api.reported
   }
   reindexPaths(): Promise<void> {
-    return this.#parts.pathAuthority.table.reindex(this.#lifetime.signal)
+    return this.#components.pathAuthority.table.reindex(this.#lifetime.signal)
   }
   get requestCount(): number {
     return this.driver.scheduler.state.requests.size
@@ -148,11 +151,11 @@ class LocalCoordinator implements Coordinator {
 
   /** Returns this node's replication state, including that of the cache keepers at the root. */
   copies(): ReplicationStatus {
-    return this.#parts.copies()
+    return this.#components.copies()
   }
 
   waitingReasons(): TopSnapshot['waiting'] {
-    return this.#parts.api.top.waiting
+    return this.#components.api.top.waiting
   }
 
   totals(): ReturnType<typeof schedulerTotals> {
@@ -161,7 +164,7 @@ class LocalCoordinator implements Coordinator {
 
   /** Returns the blob's known providers, which may include this node. */
   providersOf(digest: Digest): readonly string[] {
-    return this.#parts.locator.providersOf(digest)
+    return this.#components.locator.providersOf(digest)
   }
 
   get epoch(): number {
@@ -169,10 +172,10 @@ class LocalCoordinator implements Coordinator {
   }
 
   submit(request: RequestWire): Promise<string | undefined> {
-    return this.#parts.submissions.submit(request)
+    return this.#components.submissions.submit(request)
   }
   handOver(request: RequestWire, from: Pick<ForwardedCallContext, 'via'>): Promise<OwnerAnswer> {
-    return this.#parts.submissions.handOver(request, from)
+    return this.#components.submissions.handOver(request, from)
   }
 
   async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
@@ -183,8 +186,8 @@ class LocalCoordinator implements Coordinator {
         subject,
         verb === 'POST' ? 'order' : 'question',
       )
-      if (by.proof !== undefined) this.#parts.rateLimits.begin(principal)
-      return await this.#parts.api.answer({
+      if (by.proof !== undefined) this.#components.rateLimits.begin(principal)
+      return await this.#components.api.answer({
         verb,
         path,
         body,
@@ -206,16 +209,16 @@ class LocalCoordinator implements Coordinator {
     const { clock, self, members } = this.#deps
     const subject = signingDigestOfEventStream(request)
     const principal = members.authenticator.judge(by, subject, 'question')
-    this.#parts.api.checkEvents(request, principal)
+    this.#components.api.checkEvents(request, principal)
     const both = AbortSignal.any([signal, this.#lifetime.signal])
     const deps = {
       driver: this.driver,
       clock,
       ownerName: self().name,
       turn: () =>
-        by.proof === undefined ? Promise.resolve() : this.#parts.rateLimits.turn(principal),
+        by.proof === undefined ? Promise.resolve() : this.#components.rateLimits.turn(principal),
     }
-    const found = this.#parts.api.findRequest(request)
+    const found = this.#components.api.findRequest(request)
     const events =
       isBrief && found.inParts !== undefined
         ? streamJobResults(deps, found, found.inParts, both)
@@ -223,7 +226,7 @@ class LocalCoordinator implements Coordinator {
     for await (const gathered of events) {
       const last = gathered.at(-1)
       const places =
-        last && via !== undefined ? this.#parts.locator.outputPlaces(last, via) : undefined
+        last && via !== undefined ? this.#components.locator.outputPlaces(last, via) : undefined
       if (places !== undefined) onPlaces?.(places)
       yield encodeEventLines(gathered)
     }
@@ -234,7 +237,7 @@ class LocalCoordinator implements Coordinator {
     asker: string,
     signal: AbortSignal,
   ): Promise<BlobLocations> {
-    const { leaseSets, promised, dropPulledImage, locator } = this.#parts
+    const { retainerSets, promised, dropPulledImage, locator } = this.#components
     if (question.promised !== undefined) promised.take(asker, question.promised)
     if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
     if (question.syncLeases === undefined) return locator.locate(question, asker, signal)
@@ -242,7 +245,7 @@ class LocalCoordinator implements Coordinator {
     const areLeasesFinal =
       selfBlockedRequestOf(this.driver.scheduler) !== undefined &&
       promised.entries()[Symbol.iterator]().next().done === true
-    await leaseSets.sync(asker, this.#lifetime.signal)
+    await retainerSets.sync(asker, this.#lifetime.signal)
     const located = await locator.locate(question, asker, signal)
     return areLeasesFinal ? { ...located, areLeasesFinal } : located
   }
@@ -252,11 +255,11 @@ class LocalCoordinator implements Coordinator {
     from: string,
     signal: AbortSignal,
   ): Promise<BlobAnnouncementAck> {
-    return this.#parts.locator.announce(announcement, from, signal)
+    return this.#components.locator.announce(announcement, from, signal)
   }
 
   get relayedBytes(): number {
-    return this.#parts.locator.relayedBytes
+    return this.#components.locator.relayedBytes
   }
 
   async token(to: TokenHolder, { via }: Pick<ForwardedCallContext, 'via'>): Promise<string> {
@@ -264,7 +267,7 @@ class LocalCoordinator implements Coordinator {
     const { roles } =
       via === undefined
         ? members.authenticator.node
-        : this.#parts.children.standingOf(to.holder, via)
+        : this.#components.children.standingOf(to.holder, via)
     const { holder, certificate } = to
     const by = via === undefined ? {} : { via }
     const token = { holder, certificate, roles: [...roles], ...by }
@@ -292,16 +295,17 @@ class LocalCoordinator implements Coordinator {
   }
 
   results(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
-    return this.#parts.results.find(keys)
+    return this.#components.results.find(keys)
   }
   async offer(results: readonly SignedResult[], child: string): Promise<void> {
-    const taken = await this.#parts.results.takeFrom(child, results)
+    const taken = await this.#components.results.takeFrom(child, results)
     this.#parent?.committed(taken)
   }
   /** Looks up all open jobs in the parent's action cache. Called after reconnecting. */
   async lookAbove(): Promise<void> {
     const parent = this.#parent
-    if (parent !== undefined) await this.#parts.results.lookAbove((keys) => parent.results(keys))
+    if (parent !== undefined)
+      await this.#components.results.lookAbove((keys) => parent.results(keys))
   }
 
   parents(): readonly never[] {
@@ -315,15 +319,15 @@ class LocalCoordinator implements Coordinator {
     return [
       ...(problem === undefined ? [] : [problem]),
       ...this.#journal.problems(),
-      ...this.#parts.children.problems(),
+      ...this.#components.children.problems(),
       ...(this.#deps.rootCopies?.problems() ?? []),
       ...this.#deps.members.trust.problems(),
     ]
   }
 
   attach(link: PeerLink, onCall = childCallHandler(this)): LinkHandlers {
-    this.#parts.ephemeral?.expect(link.peerId)
-    return this.#parts.children.attach(link, onCall)
+    this.#components.ephemeral?.expect(link.peerId)
+    return this.#components.children.attach(link, onCall)
   }
 
   /** Handles a parent's query about this node's subtree. */
@@ -331,7 +335,7 @@ class LocalCoordinator implements Coordinator {
     call: Extract<NodeRpcCall, { method: 'survey' }>,
     signal: AbortSignal,
   ): Promise<ApiResponse> {
-    return this.#parts.subtreeQueries.answer(call, signal)
+    return this.#components.subtreeQueries.answer(call, signal)
   }
 
   /** Has the local worker prefetch the inputs of its queued leases. */
@@ -349,22 +353,22 @@ class LocalCoordinator implements Coordinator {
       {
         driver: this.driver,
         localWorker: this.#deps.localWorker,
-        desired: (peerId, seq) => this.#parts.children.desired(peerId, seq),
-        tags: () => this.#parts.trustChecker.ownTags,
+        desired: (peerId, seq) => this.#components.children.desired(peerId, seq),
+        tags: () => this.#components.trustChecker.ownTags,
       },
       self,
       this.#hello,
     )
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
-      this.#parts.locator.addSources({ ...request.wire, graph: graphOf(request) })
+      this.#components.locator.addSources({ ...request.wire, graph: graphOf(request) })
     this.#indexOutputs()
-    this.#parts.sources.compare()
-    this.#imageWatch = this.#parts.watchImages()
+    this.#components.sources.compare()
+    this.#imageWatch = this.#components.watchImages()
   }
 
   #indexOutputs(): void {
-    this.#parts.locator.addOutputs(
+    this.#components.locator.addOutputs(
       this.#wantedSteps(),
       retainedEvents(this.driver.scheduler.state.requests.values()),
     )
@@ -380,15 +384,16 @@ class LocalCoordinator implements Coordinator {
     this.driver.timeline.beat(nowMs)
     this.driver.archive()
     this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.jobMetrics.jobs })
-    this.#parts.children.heartbeat()
+    this.#components.children.heartbeat()
     this.#keepNodes()
     const { tasks } = this.#deps
-    const { api, ephemeral, leaseSets } = this.#parts
+    const { api, ephemeral, retainerSets } = this.#components
     tasks.run('machine-power', () => api.power.beat())
     if (ephemeral !== undefined) tasks.run('ephemeral-members', () => ephemeral.beat())
     this.#indexOutputs()
-    this.#parts.sources.compare()
-    if (leaseSets.isDue) tasks.run('blob-leases', () => leaseSets.refresh(this.#lifetime.signal))
+    this.#components.sources.compare()
+    if (retainerSets.isDue)
+      tasks.run('blob-leases', () => retainerSets.refresh(this.#lifetime.signal))
     this.pulls.beat()
     this.bucket.beat()
   }
@@ -405,8 +410,8 @@ class LocalCoordinator implements Coordinator {
       .keep(this.driver.scheduler)
       .catch((error: unknown) => this.#deps.log.debug({ err: error }, 'known nodes not written'))
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    this.#parts.effects[Symbol.dispose]()
-    this.#parts.children.close()
+    this.#components.effects[Symbol.dispose]()
+    this.#components.children.close()
     await this.#imageWatch?.[Symbol.asyncDispose]()
     await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()

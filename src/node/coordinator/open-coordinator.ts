@@ -15,7 +15,7 @@ import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
 import { openLocalCoordinator, type LocalCoordinator } from './local-coordinator.ts'
-import type { LocalCoordinatorDeps } from './parts/coordinator-deps.ts'
+import type { LocalCoordinatorDeps } from './wiring/coordinator-deps.ts'
 import { TraceExport } from './driver/trace-export.ts'
 import {
   rootsApiOf,

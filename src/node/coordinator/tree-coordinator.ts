@@ -52,7 +52,7 @@ import { checkBlobs, keepBlobs, type RetentionStore } from '../blobs/keep-and-ch
 import { runBlobTransfer } from '../blobs/move-blobs.ts'
 import { problemResponse } from '../process/problem.ts'
 import { requireParentCall } from '../trust/link-rules.ts'
-import { usesSecrets } from '../trust/secret-store.ts'
+import { usesSecrets } from '../trust/secret-vault.ts'
 import { forwardedSecretError } from './routes/secrets-api.ts'
 import {
   SUBMISSION_SIGNATURE_TTL_MS,
@@ -248,7 +248,7 @@ class TreeCoordinator implements Coordinator {
       case 'check':
         return encodeObject(CheckEntriesResponse, await checkBlobs(store, call.entries, signal))
       case 'keep':
-        return encodeObject(CallStatus, keepBlobs(store.leases, parentId, call))
+        return encodeObject(CallStatus, keepBlobs(store.retainers, parentId, call))
       case 'images':
         return encodeObject(
           CallStatus,

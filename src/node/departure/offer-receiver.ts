@@ -106,7 +106,7 @@ export class HandOverReceiver {
       missing: (refs) => findUnconfirmed(refs, [storeHolder(store, proof)]),
       read: (digest, bytesMax) => store.peek(digest, bytesMax),
     }
-    using _ = takes ? store.leases.use([pin]) : undefined
+    using _ = takes ? store.retainers.use([pin]) : undefined
     if ((await findIncompleteEntries(unmarked, [retainedToBlobEntry(pin)])).length > 0) return false
     const known = store.pins.find(pin.digest)
     if (known && !isImagePin(known) && (known.kind === 'dir' || pin.kind === 'file')) return true

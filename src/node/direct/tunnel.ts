@@ -6,7 +6,7 @@ import { once } from 'node:events'
 import { Duplex } from 'node:stream'
 import { connect, TLSSocket, type ConnectionOptions } from 'node:tls'
 import { MeshError } from '../../base/errors.ts'
-import { certificatePinMismatch } from '../../io/net/pinned-tls.ts'
+import { fingerprintMismatch } from '../../io/net/fingerprint-tls.ts'
 import { streamChannel } from '../../io/net/stream-channel.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
@@ -56,7 +56,7 @@ const optionsOf = ({ key, certificate }: TlsIdentity): ConnectionOptions => ({
 function checkPeer(socket: TLSSocket, record: PeerRecord): void {
   const problem =
     record.tls !== undefined && isSelfSigned(record)
-      ? certificatePinMismatch(socket, record.tls)
+      ? fingerprintMismatch(socket, record.tls)
       : 'has no signed record with a certificate'
   if (problem !== undefined) throw new MeshError('MESH0123', `${record.name} ${problem}`)
 }

@@ -449,9 +449,9 @@ class Libp2pHost implements Host {
       const channel = await this.#openExisting(named, protocol, options)
       if (channel !== undefined) return channel
     }
-    const pinned =
+    const withPeerId =
       named === undefined && peerId !== undefined ? address.encapsulate(`/p2p/${peerId}`) : address
-    const connection = await this.#dial(pinned, options.signal)
+    const connection = await this.#dial(withPeerId, options.signal)
     try {
       return await this.#openStream(connection, protocol, options)
     } catch (error) {

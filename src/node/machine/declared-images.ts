@@ -28,7 +28,7 @@ export interface DeclaredImagesDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly tasks: BackgroundTasks
-  readonly store: Pick<FsBlobStore, 'putFile' | 'put' | 'open' | 'leases'>
+  readonly store: Pick<FsBlobStore, 'putFile' | 'put' | 'open' | 'retainers'>
   readonly self: NodeRef
   /** Sends an API request to the coordinator as this node's user. Never throws. */
   readonly ask: (path: string, body: string) => Promise<ApiResponse>
@@ -109,7 +109,7 @@ export class DeclaredImages implements AsyncDisposable {
     const entry = await readDirectory({ sink, leftOut }, path, { skipsUnreadable: true, signal })
     if (entry.kind !== 'dir') throw new MeshError('MESH0207', `${path} is no directory`)
     const { digest, size } = entry
-    this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
+    this.#held.use(store.retainers.use([{ digest, size, kind: 'dir' }]))
     const image = await describeImage(blobReadFunctionOf(store), entry, system)
     const stored = imageNameOf(name)
     const others = this.#ready.filter((ready) => ready.name !== stored)

@@ -73,7 +73,7 @@ export interface NodeWorkerDeps {
 }
 
 /** Components that must be opened before the worker is constructed. */
-interface Parts {
+interface Components {
   readonly machine: Machine
   readonly trees: MaterializedTrees
   readonly records: AttemptRecords
@@ -106,7 +106,7 @@ export async function openNodeWorker(
     ),
   )
   const records = await AttemptRecords.open(
-    { clock, log, leases: store.leases, onAdded: deps.onRecord },
+    { clock, log, retainers: store.retainers, onAdded: deps.onRecord },
     {
       path: join(config.data, 'attempts.ndjson'),
       keepMs: config.keepLogsMs,
@@ -148,7 +148,7 @@ export class NodeWorker implements AsyncDisposable {
   #checkNote = ''
   #onChange: () => void = () => undefined
 
-  constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
+  constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Components) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
     const copyFromHost = createHostInputCopier({ store, log, chunks: deps.chunks })
@@ -164,7 +164,7 @@ export class NodeWorker implements AsyncDisposable {
         },
       })
     const hold: DebugShellDeps['hold'] = (entries) =>
-      store.leases.use(entries.filter((entry) => entry.kind !== 'symlink'))
+      store.retainers.use(entries.filter((entry) => entry.kind !== 'symlink'))
     this.#log = log
     this.#executor = executor
     this.#machine = machine

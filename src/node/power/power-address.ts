@@ -6,7 +6,7 @@ import { macOf } from '../../wire/machines/machines.ts'
 export type PowerAddress =
   | { readonly kind: 'ipmi'; readonly host: string; readonly port: number }
   /** `pin` is the sha256 of the only accepted certificate. Without it, the system's CAs are used. */
-  | { readonly kind: 'redfish'; readonly url: string; readonly pin: Digest | undefined }
+  | { readonly kind: 'redfish'; readonly url: string; readonly fingerprint: Digest | undefined }
   | { readonly kind: 'wol'; readonly mac: string; readonly host: string; readonly port: number }
   | { readonly kind: 'virsh'; readonly uri: string; readonly domain: string }
   | {
@@ -124,11 +124,15 @@ function readFence(text: string): PowerAddress | undefined {
 
 /** Parses a Redfish address. Requires TLS except on loopback, to protect the password. */
 function readRedfish(text: string): PowerAddress | undefined {
-  const [place = '', pinned = ''] = text.split('#', 2)
+  const [place = '', fragment = ''] = text.split('#', 2)
   const url = URL.parse(/^https?:/.test(place) ? place : `https://${place}`)
-  const pin = pinned.toLowerCase().replaceAll(/^sha256[:=]|:/g, '')
+  const fingerprint = fragment.toLowerCase().replaceAll(/^sha256[:=]|:/g, '')
   const isSafe = url?.protocol === 'https:' || LOOPBACK.test(url?.hostname ?? '')
   if (url === null || !isSafe || url.username !== '' || url.search !== '') return undefined
-  if (pin !== '' && !isDigest(pin)) return undefined
-  return { kind: 'redfish', url: url.href, pin: isDigest(pin) ? pin : undefined }
+  if (fingerprint !== '' && !isDigest(fingerprint)) return undefined
+  return {
+    kind: 'redfish',
+    url: url.href,
+    fingerprint: isDigest(fingerprint) ? fingerprint : undefined,
+  }
 }

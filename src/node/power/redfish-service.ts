@@ -5,7 +5,7 @@ import { Agent, buildConnector, request, type Dispatcher } from 'undici'
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { certificatePinMismatch } from '../../io/net/pinned-tls.ts'
+import { fingerprintMismatch } from '../../io/net/fingerprint-tls.ts'
 import { openRedirectingAgent } from '../../io/net/external-http.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
@@ -37,7 +37,7 @@ interface Answer {
 type Ask = <T>(schema: z.ZodType<T>, path: string, order?: object, method?: string) => Promise<T>
 
 export function redfishService(
-  { url, pin }: Extract<PowerAddress, { kind: 'redfish' }>,
+  { url, fingerprint }: Extract<PowerAddress, { kind: 'redfish' }>,
   { user = '', password = '' }: PowerTarget,
   { clock, signal }: PowerDriverDeps,
 ): Ask {
@@ -49,7 +49,7 @@ export function redfishService(
       throw new MeshError('MESH0604', `${origin} refers to another origin: ${place.href}`, {
         hints: [`if that is the controller: --power redfish:${place.origin}`],
       })
-    const dispatcher = pin === undefined ? outward(origin) : pinned(pin)
+    const dispatcher = fingerprint === undefined ? outward(origin) : trustingOnly(fingerprint)
     try {
       const {
         statusCode: status,
@@ -105,7 +105,7 @@ const outward = (origin: string): Dispatcher =>
   })
 
 /** Returns a dispatcher that trusts only the pinned certificate, regardless of its issuer. */
-function pinned(pin: Digest): Dispatcher {
+function trustingOnly(fingerprint: Digest): Dispatcher {
   const open = buildConnector({
     ...{ rejectUnauthorized: false, timeout: CONNECT_MS },
     // Disable session resumption, since a resumed session presents no certificate.
@@ -118,7 +118,9 @@ function pinned(pin: Digest): Dispatcher {
       open(options, (...[error, socket]) => {
         if (error !== null) return done(error, null)
         const fault =
-          'getPeerX509Certificate' in socket ? certificatePinMismatch(socket, pin) : 'speaks no TLS'
+          'getPeerX509Certificate' in socket
+            ? fingerprintMismatch(socket, fingerprint)
+            : 'speaks no TLS'
         if (fault === undefined) return done(null, socket)
         socket.destroy()
         done(new MeshError('MESH0604', `${options.hostname} ${fault}`), null)

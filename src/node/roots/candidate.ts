@@ -156,7 +156,7 @@ export async function openCandidate(
       { ...deps, keyspace },
       {
         self,
-        leaseSeconds: ha.leaseSeconds,
+        etcdLeaseSeconds: ha.etcdLeaseSeconds,
         mayFound: marker.mayFound,
         seen: marker.seen,
         mayGoBack: before?.isRestarting !== true,

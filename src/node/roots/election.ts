@@ -1,5 +1,5 @@
 /**
- * Elects the leader among the roots of a mesh. Each root renews a lease and reads the keys of roots-state.ts. Every write
+ * Elects the leader among the roots of a mesh. Each root renews an etcd lease and reads the keys of roots-state.ts. Every write
  * of a leader is conditional on its term, so safety depends on no clock. A root does not stand for election on a state
  * that is older than one that it has seen.
  */
@@ -13,7 +13,7 @@ import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type * as m from './etcd-messages.ts'
 import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
-import { BackgroundLeaseRenewer } from './lease-guard.ts'
+import { EtcdLeaseRenewer } from './etcd-lease-renewer.ts'
 import { isBehind, INITIAL_STATE_VERSION, type StateVersion } from './position.ts'
 import {
   ETCD_TIMEOUT_MS,
@@ -41,7 +41,7 @@ const RESTART_SECONDS = 20
 /** How long etcd must fail before it is reported, since brief failures are normal during etcd's own elections. */
 const UNTOLD_MS = 2_000
 /** Time, in etcd lease periods, to wait for a running leader to repair etcd's state after finding it rolled back. */
-export const ROLLBACK_WAIT_LEASE_PERIODS = 2
+export const ROLLBACK_WAIT_ETCD_LEASES = 2
 
 interface ElectionDeps {
   readonly clock: Clock
@@ -52,7 +52,7 @@ interface ElectionDeps {
 
 interface ElectionOptions {
   readonly self: KnownRoot
-  readonly leaseSeconds: number
+  readonly etcdLeaseSeconds: number
   /** Whether this root may win while etcd is empty, and then seed it with its local state. */
   readonly mayFound: boolean
   /** The latest state version that an earlier process of this root has seen. */
@@ -84,7 +84,7 @@ export class Election implements AsyncDisposable {
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
   #lease: number | undefined
-  #leaseRenewer: BackgroundLeaseRenewer | undefined
+  #etcdLeaseRenewer: EtcdLeaseRenewer | undefined
   #isLive = false
   #renewedAtMs = -Infinity
   readonly #failures = new Map<'tick' | 'write', { error: unknown; readonly sinceMs: number }>()
@@ -136,14 +136,14 @@ export class Election implements AsyncDisposable {
     const { signal } = this.#lifetime
     const pause = new ConditionVariable(this.#deps.clock)
     while (!signal.aborted) {
-      this.#leaseRenewer?.beat()
+      this.#etcdLeaseRenewer?.beat()
       try {
         await this.#tick()
         this.#note('tick', undefined)
       } catch (error) {
         if (!hasCode(error, 'MESH0117')) throw error
         this.#note('tick', error)
-        // A restored etcd may lack the lease, which only a renewal finds out.
+        // A restored etcd may lack the etcd lease, which only a renewal finds out.
         this.#renewedAtMs = -Infinity
       }
       await pause.wait(
@@ -220,12 +220,12 @@ export class Election implements AsyncDisposable {
   }
 
   #acceptsState(): boolean {
-    const { mayFound, leaseSeconds } = this.#options
+    const { mayFound, etcdLeaseSeconds } = this.#options
     const hasState = this.state.founder !== undefined
     if (this.#behindSinceMs === undefined) return hasState || mayFound
     const waitedMs = this.#deps.clock.nowMs() - this.#behindSinceMs
     return (
-      hasState && this.#mayGoBack && waitedMs >= ROLLBACK_WAIT_LEASE_PERIODS * leaseSeconds * 1000
+      hasState && this.#mayGoBack && waitedMs >= ROLLBACK_WAIT_ETCD_LEASES * etcdLeaseSeconds * 1000
     )
   }
 
@@ -257,7 +257,7 @@ export class Election implements AsyncDisposable {
     const nowMs = clock.nowMs()
     if (
       this.#lease === undefined ||
-      nowMs - this.#renewedAtMs < (this.#options.leaseSeconds * 1000) / 8
+      nowMs - this.#renewedAtMs < (this.#options.etcdLeaseSeconds * 1000) / 8
     )
       return
     const answer = await keyspace.client.call(
@@ -272,9 +272,9 @@ export class Election implements AsyncDisposable {
   }
 
   async #register(): Promise<number> {
-    const { self, leaseSeconds } = this.#options
-    const lease = (this.#lease ??= await this.#grant(leaseSeconds))
-    this.#leaseRenewer?.follow(lease)
+    const { self, etcdLeaseSeconds } = this.#options
+    const lease = (this.#lease ??= await this.#grant(etcdLeaseSeconds))
+    this.#etcdLeaseRenewer?.follow(lease)
     if (this.#isLive) return lease
     const live = { put: `${ROOTS_PREFIX}/live/${self.name}`, value: new Uint8Array(), lease }
     await this.#deps.keyspace.write([], [putKnownRoot(self), live], ETCD_TIMEOUT_MS)
@@ -282,7 +282,7 @@ export class Election implements AsyncDisposable {
     return lease
   }
 
-  /** Grants a lease with an ID chosen here, since etcd's 64-bit IDs do not fit into a number. */
+  /** Grants an etcd lease with an ID chosen here, since etcd's 64-bit IDs do not fit into a number. */
   async #grant(ttlSeconds: number): Promise<number> {
     const { random, keyspace } = this.#deps
     const id = Buffer.from(random.bytes(6)).readUIntBE(0, 6) + 1
@@ -294,7 +294,7 @@ export class Election implements AsyncDisposable {
     return id
   }
 
-  /** Revokes a lease. Errors are ignored, since the lease expires anyway. */
+  /** Revokes an etcd lease. Errors are ignored, since the etcd lease expires anyway. */
   async #revoke(lease: number): Promise<void> {
     await this.#deps.keyspace.client
       .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), ETCD_TIMEOUT_MS)
@@ -304,7 +304,7 @@ export class Election implements AsyncDisposable {
   #win(lease: number): void {
     const { log, keyspace } = this.#deps
     this.#options = { ...this.#options, self: { ...this.#options.self, isStoreEmpty: false } }
-    this.#leaseRenewer = new BackgroundLeaseRenewer(log, keyspace.client, lease)
+    this.#etcdLeaseRenewer = new EtcdLeaseRenewer(log, keyspace.client, lease)
     if (this.isBehind) this.wentBackTo = this.state.position
     this.#term = new Term(
       {
@@ -339,7 +339,7 @@ export class Election implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort()
     this.#term?.lose()
-    await Promise.all([this.#running, this.#leaseRenewer?.[Symbol.asyncDispose]()])
+    await Promise.all([this.#running, this.#etcdLeaseRenewer?.[Symbol.asyncDispose]()])
     if (this.#lease !== undefined) await this.#revoke(this.#lease)
     this.#lease = undefined
   }

@@ -13,7 +13,7 @@ import { ETCD_LOG_NAMES, readState, type StateRows, type Term } from './term.ts'
 
 /** Minimum journal size for compaction. The journal must also have tripled since its last compaction. */
 const JOURNAL_BYTES_MIN = 16 * 1024 ** 2
-/** Records replayed per event loop turn, so that the leader's lease can be renewed in between. */
+/** Records replayed per event loop turn, so that the leader's etcd lease can be renewed in between. */
 const REPLAYED_PER_TURN = 500
 const READ_MS = 5_000
 const REMOVED_FILE = 'removed-roots'

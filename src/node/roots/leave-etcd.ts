@@ -9,7 +9,7 @@ import type { Config } from '../config/config.ts'
 import { openNodeDirectory } from '../process/node-directory.ts'
 import { memberNameOf } from '../trust/member-registry.ts'
 import { openCandidate } from './candidate.ts'
-import { ROLLBACK_WAIT_LEASE_PERIODS } from './election.ts'
+import { ROLLBACK_WAIT_ETCD_LEASES } from './election.ts'
 import { deleteLogChange } from './etcd-log.ts'
 import { readEtcdEnrollment } from './etcd-marker.ts'
 import { snapshotFromRows } from './etcd-state.ts'
@@ -44,10 +44,10 @@ export async function leaveEtcd(
   const others = (): string[] => [...election.state.live].filter((other) => other !== name)
   const isAlone = (): boolean =>
     election.state.leader?.name === name && election.state.live.has(name) && others().length === 0
-  const leaseMs = ha.leaseSeconds * 1000
-  await election.changed.until(isAlone, leaseMs + ALONE_MS)
+  const etcdLeaseMs = ha.etcdLeaseSeconds * 1000
+  await election.changed.until(isAlone, etcdLeaseMs + ALONE_MS)
   if (election.isBehind)
-    await election.changed.until(isAlone, ROLLBACK_WAIT_LEASE_PERIODS * leaseMs)
+    await election.changed.until(isAlone, ROLLBACK_WAIT_ETCD_LEASES * etcdLeaseMs)
   if (!isAlone()) {
     if (election.problem !== undefined) throw new MeshError('MESH0117', election.problem)
     const why =

@@ -3,9 +3,9 @@
  *
  * | key | value |
  * |---|---|
- * | `roots/leader` | the name of the leader, under its lease |
+ * | `roots/leader` | the name of the leader, under its etcd lease |
  * | `roots/next` | the root that alone may win, for a few seconds |
- * | `roots/live/NAME` | nothing, under the lease of that root; or `restarting`, for a while after it has handed over |
+ * | `roots/live/NAME` | nothing, under the etcd lease of that root; or `restarting`, for a while after it has handed over |
  * | `roots/known/NAME` | its addresses, version and settings |
  * | `roots/removed` | the instances that were removed |
  * | `roots/founder` | the instance that has brought the state in; absent while etcd has none |
@@ -23,7 +23,7 @@ export const NEXT_LEADER_KEY = `${ROOTS_PREFIX}/next`
 export const STATE_VERSION_KEY = `${ROOTS_PREFIX}/position`
 export const REMOVED_ROOTS_KEY = `${ROOTS_PREFIX}/removed`
 export const ROOT_RESTARTING_VALUE = 'restarting'
-/** Timeout for an etcd call, short enough to renew the lease at another etcd member in time. */
+/** Timeout for an etcd call, short enough to renew the etcd lease at another etcd member in time. */
 export const ETCD_TIMEOUT_MS = 1_000
 /** Maximum number of removed roots remembered; the oldest is dropped. */
 const REMOVED_ROOTS_MAX = 256
@@ -91,7 +91,7 @@ export async function readRoots(
     ...rows.flatMap((row) => (row.key === REMOVED_ROOTS_KEY ? parsed(Instances, row) : [])),
     ...known.flatMap(({ instance, isRemoved }) => (isRemoved === true ? instance : [])),
   ])
-  // Ignore keys without a lease: they come from a copy of etcd and would never expire.
+  // Ignore keys without an etcd lease: they come from a copy of etcd and would never expire.
   const live = below('live').filter(({ lease }) => lease !== 0)
   return {
     revision,

@@ -5,7 +5,7 @@ import { ForgetNodeRequest } from '../../wire/api/api.ts'
 import type { StoredMember } from '../../wire/api/members.ts'
 import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
 import { AUDIT_ENTRIES_MAX, type AuditEntry } from '../../wire/trust/audit-entries.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import type { AuditLog } from './audit-log.ts'
 
 /** The `lateRenewal` of a member that has not proved its key. It is the time of no restore. */
@@ -44,19 +44,19 @@ export interface MemberReturn {
 export function memberReturnOf(
   member: StoredMember,
   now: RootState & { readonly graceMs: number },
-  trustStore: Pick<TrustStore, 'authority' | 'endOf' | 'verifyExpired'>,
+  trustState: Pick<TrustState, 'authority' | 'endOf' | 'verifyExpired'>,
 ): MemberReturn {
   const certificate = readCertificate(member.certificate)
   let obstacle = lateRenewalObstacle(member, now)
   try {
-    if (certificate.issuer !== trustStore.authority)
-      trustStore.verifyExpired(member.certificate, member.holder)
+    if (certificate.issuer !== trustState.authority)
+      trustState.verifyExpired(member.certificate, member.holder)
   } catch (error) {
     if (!hasCode(error, 'MESH0112', 'MESH0113', 'MESH0114', 'MESH0210')) throw error
     obstacle = messageOf(error)
   }
   const untilWallMs =
-    obstacle === undefined ? member.notAfterWallMs + now.graceMs : trustStore.endOf(certificate)
+    obstacle === undefined ? member.notAfterWallMs + now.graceMs : trustState.endOf(certificate)
   return { untilWallMs, obstacle }
 }
 

@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { hasPermission, type OperationName } from '../../wire/trust/roles.ts'
 import type { NodeRpcCall, SyncMessage } from '../../wire/work/work-messages.ts'
@@ -83,16 +83,16 @@ export function authorizePeerCall(
 
 /**
  * Validates a peer record and returns the node's permissions. A node without a certificate gets those of `by`, the peer
- * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustStore.admit`.
+ * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustState.admit`.
  */
 export function authorizePeerRecord(
   { peerId, name, roles, certificate }: PeerRecord,
   {
-    trustStore,
+    trustState,
     by,
     nowWallMs,
   }: {
-    readonly trustStore: TrustStore | undefined
+    readonly trustState: TrustState | undefined
     readonly by: PeerPermissions
     readonly nowWallMs: number
   },
@@ -101,9 +101,9 @@ export function authorizePeerRecord(
   if (certificate === undefined && by.certificate?.holder === peerId)
     throw new MeshError('MESH0123', `${name} leaves its certificate out of its record`)
   const permissions =
-    trustStore === undefined || certificate === undefined
+    trustState === undefined || certificate === undefined
       ? { roles: by.roles, tags: [] }
-      : permissionsOfCertificate(trustStore.admit(certificate, peerId, nowWallMs))
+      : permissionsOfCertificate(trustState.admit(certificate, peerId, nowWallMs))
   const stray = roles.filter((role) => !permissions.roles.includes(role))
   if (stray.length > 0)
     throw new MeshError(

@@ -15,7 +15,7 @@ import {
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from '../../wire/trust/certificate.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 const TICKET_MS = 15 * 60_000
@@ -44,7 +44,7 @@ export interface LogTicketsDeps {
   readonly clock: Clock
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  readonly trustStore: TrustStore | undefined
+  readonly trustState: TrustState | undefined
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
 }
 
@@ -85,11 +85,11 @@ export class LogTickets {
     from: string,
     nowWallMs: number,
   ): PeerPermissions['roles'] {
-    const { trustStore, signer, standingOf } = this.#deps
-    if (trustStore !== undefined && certificate !== null)
-      return trustStore.admit(certificate, issuer, nowWallMs).roles
+    const { trustState, signer, standingOf } = this.#deps
+    if (trustState !== undefined && certificate !== null)
+      return trustState.admit(certificate, issuer, nowWallMs).roles
     if (issuer === signer.peerId) return ['root']
     // A node outside any mesh knows only its direct peers, so it trusts the peer that forwarded the log access ticket.
-    return standingOf(trustStore === undefined ? from : issuer)?.roles ?? []
+    return standingOf(trustState === undefined ? from : issuer)?.roles ?? []
   }
 }

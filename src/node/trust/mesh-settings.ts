@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import type { Config } from '../config/config.ts'
 import {
   digestOfValue,
@@ -36,7 +36,7 @@ interface SettingsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly document: Document
-  readonly trustStore: TrustStore
+  readonly trustState: TrustState
   readonly registrar: Pick<Registrar, 'setPolicy' | 'certificateMs' | 'renewalGraceMs'>
   /** All roots, including this one; undefined without etcd. */
   readonly roots: (() => readonly RootSettings[]) | undefined
@@ -56,7 +56,7 @@ const withoutDefaults = (values: SettingValues): SettingValues =>
  * Returns the settings in the signed policies. These override the stored document: older roots write only the policies,
  * and members supply newer ones after a restore.
  */
-const signedIn = ({ policy, vmPolicy }: TrustStore): SettingValues => ({
+const signedIn = ({ policy, vmPolicy }: TrustState): SettingValues => ({
   ...(policy && {
     'trust.builders': policy.builders,
     'trust.agree': policy.agree,
@@ -85,7 +85,7 @@ export class MeshSettings {
     this.#deps = deps
     this.#data = data
     this.#stored = stored && Values.parse(JSON.parse(stored.json))
-    this.#values = withoutDefaults({ ...this.#stored, ...signedIn(deps.trustStore) })
+    this.#values = withoutDefaults({ ...this.#stored, ...signedIn(deps.trustState) })
     this.#config = this.#parse(this.#values)
   }
 
@@ -105,7 +105,7 @@ export class MeshSettings {
     { meshWide }: Pick<Config, 'meshWide'>,
     { isRestored }: { readonly isRestored: boolean },
   ): Promise<void> {
-    const { log, trustStore, roots } = this.#deps
+    const { log, trustState, roots } = this.#deps
     const isFirst = this.#stored === undefined
     // On the first start after an upgrade, the existing signed policies count as settings that this root configured.
     const isUpgrade = isFirst && roots === undefined && !isRestored
@@ -114,7 +114,7 @@ export class MeshSettings {
       isUpgrade ? Object.keys(this.#values) : [],
     )
     await this.update(
-      isFirst ? Object.keys(this.#own).filter((name) => !(name in signedIn(trustStore))) : [],
+      isFirst ? Object.keys(this.#own).filter((name) => !(name in signedIn(trustState))) : [],
     )
     const inherited = Object.keys(this.#values).filter((name) => !(name in this.#own))
     if (inherited.length > 0)
@@ -146,7 +146,7 @@ export class MeshSettings {
   }
 
   async #update(edited: readonly string[]): Promise<void> {
-    const { audit, trustStore, document, registrar, roots } = this.#deps
+    const { audit, trustState, document, registrar, roots } = this.#deps
     const taken = Object.entries(this.#own).filter(
       ([name, value]) =>
         edited.includes(name) ||
@@ -154,11 +154,11 @@ export class MeshSettings {
     )
     const values = withoutDefaults({
       ...this.#values,
-      ...signedIn(trustStore),
+      ...signedIn(trustState),
       ...Object.fromEntries(taken),
     })
     const changed = differing(this.#values, values)
-    const isNewMesh = trustStore.policy === undefined
+    const isNewMesh = trustState.policy === undefined
     if (changed.length > 0) this.#config = this.#parse(values)
     this.#values = values
     registrar.certificateMs = this.#config.trust.certificateMs

@@ -19,7 +19,7 @@ import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import { MachineRegistry } from '../power/machine-registry.ts'
 import type { DurableState } from '../state/durable-state.ts'
 import { AuditLog } from './audit-log.ts'
-import { SecretStore } from './secret-store.ts'
+import { SecretVault } from './secret-vault.ts'
 import { admitsWithoutCertificate } from './admission.ts'
 import { PeerAuthorizer, type Renewals, type PeerAuthorizerOptions } from './peer-authorizer.ts'
 import { authorizePeerCall, authorizePeerRecord } from './link-rules.ts'
@@ -45,7 +45,7 @@ export interface MembershipServices extends AsyncDisposable {
   readonly tickets: LogTickets
   readonly linkAuthorizer: LinkAuthorizer
   /** The secret store. Set only on the root, like `machines` and `settings`. */
-  readonly secrets: SecretStore | undefined
+  readonly secrets: SecretVault | undefined
   readonly machines: MachineRegistry | undefined
   readonly settings: MeshSettings | undefined
   readonly audit: AuditLog
@@ -96,17 +96,17 @@ export async function openMembershipServices(
       certificateMs: config.trust.certificateMs,
     },
   )
-  const { trustStore, registrar } = trust
-  const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
+  const { trustState, registrar } = trust
+  const secrets = registrar && new SecretVault({ clock }, state.documents('secrets'))
   const machines = registrar && new MachineRegistry({ clock, random }, state.documents('machines'))
   const settings =
-    trustStore &&
+    trustState &&
     registrar &&
     new MeshSettings(
       {
         log,
         audit,
-        trustStore,
+        trustState,
         registrar,
         document: state.documents('settings'),
         roots: roots && (() => roots.settings()),
@@ -128,7 +128,7 @@ export async function openMembershipServices(
     {
       clock,
       log,
-      trustStore,
+      trustState,
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
       onPresent: (permissions) => trust.notePresence(permissions),
@@ -161,12 +161,12 @@ export async function openMembershipServices(
     throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
   }
   const neighbours =
-    trustStore && new TrustGossip({ clock, log, trustStore, take: (facts) => trust.take(facts) })
+    trustState && new TrustGossip({ clock, log, trustState, take: (facts) => trust.take(facts) })
   trust.onFacts((facts) => neighbours?.tell(facts.map(({ bytes }) => bytes)))
 
   const check = ({ record }: HelloMessage): PeerPermissions =>
     authorizePeerRecord(record, {
-      trustStore,
+      trustState,
       by: standing(record.peerId),
       nowWallMs: clock.wallMs(),
     })
@@ -182,7 +182,7 @@ export async function openMembershipServices(
   const known = {
     clock,
     signer,
-    trustStore,
+    trustState,
     certificate: () => trust.certificateBytes,
     standingOf: (peerId: string) => peerAuthorizer.standingOf(peerId),
   }
@@ -222,7 +222,7 @@ export async function openMembershipServices(
     warnings: () => [
       ...(trust.restoration?.problems() ?? []),
       ...(settings?.problems() ?? []),
-      ...older.problems(trustStore?.vmPolicy),
+      ...older.problems(trustState?.vmPolicy),
     ],
     own,
     beat(certify) {

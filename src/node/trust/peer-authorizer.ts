@@ -12,7 +12,7 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import {
   refusalError,
   CLOCK_SKEW_MS_MAX,
@@ -74,7 +74,7 @@ export interface PeerAuthorizerDeps {
   readonly clock: Clock
   readonly log: Logger
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
-  readonly trustStore: TrustStore | undefined
+  readonly trustState: TrustState | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   /** Absent if the node takes no part in renewing expired certificates. */
   readonly renewals?: Renewals
@@ -127,7 +127,7 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Returns the permissions of a currently or formerly connected peer, or undefined if it is revoked. */
   standingOf(peerId: string): PeerPermissions | undefined {
-    return this.#deps.trustStore?.revocationOf(peerId) === undefined
+    return this.#deps.trustState?.revocationOf(peerId) === undefined
       ? this.#standings.get(peerId)
       : undefined
   }
@@ -139,11 +139,11 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Returns whether a peer may stay connected. If its certificate has expired, it must redial with the renewed one. */
   isWelcome(peerId: string): boolean {
-    const { trustStore, clock } = this.#deps
+    const { trustState, clock } = this.#deps
     const permissions = this.standingOf(peerId)
-    if (permissions?.certificate === undefined || trustStore === undefined)
+    if (permissions?.certificate === undefined || trustState === undefined)
       return permissions !== undefined
-    return clock.wallMs() <= trustStore.endOf(permissions.certificate)
+    return clock.wallMs() <= trustState.endOf(permissions.certificate)
   }
 
   greet(): Handshake {
@@ -209,10 +209,10 @@ export class PeerAuthorizer implements HandshakeHandler {
     { certificate, renewal, wallMs }: Handshake,
     { peerId: holder }: RemoteEnd,
   ): Promise<IssuedCertificate | undefined> {
-    const { clock, trustStore, renewals } = this.#deps
-    if (!renewals || !certificate || readCertificate(certificate).mesh !== trustStore?.mesh)
+    const { clock, trustState, renewals } = this.#deps
+    if (!renewals || !certificate || readCertificate(certificate).mesh !== trustState?.mesh)
       return undefined
-    const { name } = trustStore.verifyExpired(certificate, holder)
+    const { name } = trustState.verifyExpired(certificate, holder)
     this.#checkClock(name, wallMs)
     const postponed = (why: string): MeshError =>
       new MeshError(
@@ -227,7 +227,7 @@ export class PeerAuthorizer implements HandshakeHandler {
     try {
       return {
         certificate: await renewals.certify({ holder, certificate, renewal }, limit.signal),
-        successions: [...trustStore.successions],
+        successions: [...trustState.successions],
       }
     } catch (error) {
       if (hasCode(error, 'MESH0113', 'MESH0114', 'MESH0122', 'MESH0210')) throw error
@@ -243,7 +243,7 @@ export class PeerAuthorizer implements HandshakeHandler {
       wallMs: this.#deps.clock.wallMs(),
       start: this.#options.start,
       ...(certificate === undefined ? {} : { certificate }),
-      successions: (this.#deps.trustStore?.successions ?? []).slice(-HANDSHAKE_CA_ROTATIONS_MAX),
+      successions: (this.#deps.trustState?.successions ?? []).slice(-HANDSHAKE_CA_ROTATIONS_MAX),
     }
   }
 
@@ -254,25 +254,25 @@ export class PeerAuthorizer implements HandshakeHandler {
   }
 
   async #judge(who: HandshakeIdentity, from: RemoteEnd): Promise<PeerPermissions> {
-    const trustStore = this.#deps.trustStore
+    const trustState = this.#deps.trustState
     if (who.successions.length > 0) await this.#deps.take(who.successions)
     const permissions =
-      trustStore === undefined || who.certificate === undefined
-        ? await this.#withoutCertificate(trustStore, from)
-        : await this.#withCertificate(trustStore, who.certificate, who, from)
+      trustState === undefined || who.certificate === undefined
+        ? await this.#withoutCertificate(trustState, from)
+        : await this.#withCertificate(trustState, who.certificate, who, from)
     this.#checkVersions(who, permissions, from)
     return permissions
   }
 
   async #withoutCertificate(
-    trustStore: TrustStore | undefined,
+    trustState: TrustState | undefined,
     from: RemoteEnd,
   ): Promise<PeerPermissions> {
-    const isRevoked = trustStore?.revocationOf(from.peerId) !== undefined
+    const isRevoked = trustState?.revocationOf(from.peerId) !== undefined
     if (!isRevoked && (await this.#deps.admits(from))) return FULL_PERMISSIONS
     throw new MeshError(
       'MESH0123',
-      trustStore === undefined
+      trustState === undefined
         ? `this node has joined no mesh, and does not admit ${from.peerId}: name it, as in --parent ADDRESS/p2p/PEERID`
         : `this node does not admit ${from.peerId}: it shows no certificate of this mesh`,
     )
@@ -280,14 +280,14 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Validates a certificate against the peer's clock, then checks that clock for skew. */
   async #withCertificate(
-    trustStore: TrustStore,
+    trustState: TrustState,
     bytes: Uint8Array,
     { wallMs }: HandshakeIdentity,
     from: RemoteEnd,
   ): Promise<PeerPermissions> {
     let permissions: PeerPermissions
     try {
-      permissions = permissionsOfCertificate(trustStore.admit(bytes, from.peerId, wallMs))
+      permissions = permissionsOfCertificate(trustState.admit(bytes, from.peerId, wallMs))
     } catch (error) {
       // Admit a member of another mesh if this node's operator has allowed it.
       if (

@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
@@ -62,7 +62,7 @@ export interface CallerAuthenticatorDeps {
   readonly random: Random
   readonly signer: Signer
   readonly name: string
-  readonly trustStore: TrustStore | undefined
+  readonly trustState: TrustState | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly own: () => PeerPermissions
@@ -156,7 +156,7 @@ export class CallerAuthenticator {
     return signCallerProof(vouched, signer)
   }
 
-  /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustStore.admit`. */
+  /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustState.admit`. */
   judge(caller: Caller, subject: Digest, purpose: SignedCallKind): Principal {
     if (caller.principal !== undefined) return caller.principal
     if (caller.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
@@ -185,13 +185,13 @@ export class CallerAuthenticator {
     readonly principal: Principal
     readonly certificate: Certificate | undefined
   } {
-    const { clock, trustStore } = this.#deps
+    const { clock, trustState } = this.#deps
     const said = verifyProofSignature(proof)
     const nowWallMs = clock.wallMs()
     if (nowWallMs > said.notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
     const certificate =
-      said.certificate && trustStore?.admit(said.certificate, said.holder, nowWallMs)
+      said.certificate && trustState?.admit(said.certificate, said.holder, nowWallMs)
     const principal = certificate ? certified(said, certificate) : this.#vouchedFor(said, via)
     if (principal.grant !== undefined && this.isGrantInForce?.(principal.grant) === false)
       throw new MeshError(
@@ -202,7 +202,7 @@ export class CallerAuthenticator {
     if (said.subject === null) {
       const notAfterWallMs = Math.min(
         said.notAfterWallMs,
-        (certificate && trustStore?.endOf(certificate)) ?? Infinity,
+        (certificate && trustState?.endOf(certificate)) ?? Infinity,
       )
       this.noteTokenUse({ kind: 'bearer', user: said.user, notAfterWallMs })
     }

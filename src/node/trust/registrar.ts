@@ -5,7 +5,7 @@ import { sameLists } from '../../base/same-lists.ts'
 import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import {
@@ -63,7 +63,7 @@ export interface RegistrarDeps {
   readonly random: Random
   readonly log: Logger
   readonly register: MemberRegistry
-  readonly trustStore: TrustStore
+  readonly trustState: TrustState
   readonly restoration?: Pick<RestoreTracker, 'lost' | 'suspends'>
   /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
@@ -101,8 +101,8 @@ export class Registrar {
 
   /** Whether members have reported a newer CA key than the one that this root has. */
   get isOutdated(): boolean {
-    const { trustStore, authority } = this.#deps
-    return trustStore.authority !== authority().signer.peerId
+    const { trustState, authority } = this.#deps
+    return trustState.authority !== authority().signer.peerId
   }
 
   get tokens(): readonly StoredToken[] {
@@ -135,11 +135,11 @@ export class Registrar {
    * even if another member has taken it since. Anybody may show a certificate, so this permits no late renewal.
    */
   async meet(certificate: Certificate, bytes: Uint8Array): Promise<void> {
-    const { clock, register, trustStore } = this.#deps
+    const { clock, register, trustState } = this.#deps
     const { holder, name, roles, tags, notBeforeWallMs, notAfterWallMs } = certificate
     if (register.members.has(holder) || register.members.size >= MEMBERS_MAX) return
     // A handshake validates the certificate by the time that the peer claims.
-    if (clock.wallMs() > trustStore.endOf(certificate)) return
+    if (clock.wallMs() > trustState.endOf(certificate)) return
     const member = {
       ...{ holder, name, roles, tags, notAfterWallMs, lateRenewal: NOT_SEEN },
       joinedAtWallMs: notBeforeWallMs + BACKDATED_MS,
@@ -150,11 +150,11 @@ export class Registrar {
 
   /** Records that the holder of a valid certificate has proved its key, so that it may renew after the expiry. */
   async notePresence(certificate: Certificate): Promise<void> {
-    const { register, trustStore } = this.#deps
+    const { register, trustState } = this.#deps
     const { nowWallMs, restoredAtWallMs: lateRenewal } = this.#now
     const known = register.members.get(certificate.holder)
     if (known === undefined || known.lateRenewal === lateRenewal) return
-    if (nowWallMs <= trustStore.endOf(certificate))
+    if (nowWallMs <= trustState.endOf(certificate))
       await register.put({ members: [{ ...known, lateRenewal }] })
   }
 
@@ -168,7 +168,7 @@ export class Registrar {
   /** Returns until when a member that is not revoked can come back with its key alone. */
   returnOf(member: StoredMember): MemberReturn {
     const now = { ...this.#now, graceMs: this.renewalGraceMs }
-    return memberReturnOf(member, now, this.#deps.trustStore)
+    return memberReturnOf(member, now, this.#deps.trustState)
   }
 
   get #now(): { readonly nowWallMs: number; readonly restoredAtWallMs: number } {
@@ -253,9 +253,9 @@ export class Registrar {
     readonly isNew: boolean
     readonly token: StoredToken
   }> {
-    const { clock, register, trustStore } = this.#deps
+    const { clock, register, trustState } = this.#deps
     const nowWallMs = clock.wallMs()
-    const revocation = trustStore.revocationOf(holder)
+    const revocation = trustState.revocationOf(holder)
     if (revocation !== undefined)
       throw new MeshError('MESH0113', `the key of ${revocation.name} was revoked`, {
         hints: ['take a new key for the machine: mesh-node join --new-key TOKEN'],
@@ -310,25 +310,25 @@ export class Registrar {
   }
 
   #joined({ certificate }: StoredMember): JoinResponse {
-    const { trustStore } = this.#deps
-    return { certificate, successions: [...trustStore.successions], root: this.#selfName() }
+    const { trustState } = this.#deps
+    return { certificate, successions: [...trustState.successions], root: this.#selfName() }
   }
 
   #isFresh({ certificate, notAfterWallMs }: StoredMember, nowWallMs: number): boolean {
     const { issuer, notBeforeWallMs } = verifyCertificateSignature(certificate)
     return (
-      issuer === this.#deps.trustStore.authority &&
+      issuer === this.#deps.trustState.authority &&
       notBeforeWallMs <= nowWallMs &&
       notAfterWallMs - nowWallMs > this.certificateMs / 2
     )
   }
 
-  /** Renews a valid member's certificate. Throws the errors of `TrustStore.admit`. */
+  /** Renews a valid member's certificate. Throws the errors of `TrustState.admit`. */
   async renew(certificate: Uint8Array, holder: string): Promise<Uint8Array<ArrayBuffer>> {
-    const { clock, register, trustStore } = this.#deps
+    const { clock, register, trustState } = this.#deps
     const nowWallMs = clock.wallMs()
     // Take the name, roles and tags from the member registry, and only otherwise from the old certificate.
-    const said = trustStore.admit(certificate, holder, nowWallMs)
+    const said = trustState.admit(certificate, holder, nowWallMs)
     const { name, roles, tags } = register.members.get(holder) ?? said
     const member = this.#certified({ holder, name, roles, tags }, nowWallMs)
     await register.put({ members: [member] })
@@ -337,17 +337,17 @@ export class Registrar {
 
   /**
    * Replaces an expired certificate. A repeated request gets the same one. Throws MESH0114 with the reason for a refusal,
-   * MESH0122 or MESH0210 for a bad proof, and the errors of `TrustStore.verifyExpired`.
+   * MESH0122 or MESH0210 for a bad proof, and the errors of `TrustState.verifyExpired`.
    */
   async renewExpired(
     expired: Uint8Array,
     proof: Uint8Array,
   ): Promise<{ readonly member: StoredMember; readonly isNew: boolean }> {
-    const { register, trustStore } = this.#deps
+    const { register, trustState } = this.#deps
     const now = { ...this.#now, graceMs: this.renewalGraceMs }
     const { mesh, holder, atWallMs } = verifyRenewalProof(proof)
-    const { name, notAfterWallMs } = trustStore.verifyExpired(expired, holder)
-    if (mesh !== trustStore.mesh)
+    const { name, notAfterWallMs } = trustState.verifyExpired(expired, holder)
+    if (mesh !== trustState.mesh)
       throw new MeshError('MESH0210', `${name} asked another mesh for the renewal`)
     const skewMs = Math.abs(now.nowWallMs - atWallMs)
     if (skewMs > CLOCK_SKEW_MS_MAX)
@@ -428,7 +428,7 @@ export class Registrar {
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
     if (this.isOutdated) throw outdatedCaKeyError()
     const revocation = this.#revocationOf(member, order)
-    const isNew = revocation !== this.#deps.trustStore.revocationOf(member.holder)
+    const isNew = revocation !== this.#deps.trustState.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
     // Revoke the member's join tokens after its key, since until then it could create more.
     await Promise.all([proclaimed, this.endTokens([{ ...revocation, by: order.by }])])
@@ -469,11 +469,11 @@ export class Registrar {
    * revoked; an ephemeral member that returns is registered again.
    */
   async forget(isMeant: (member: StoredMember) => boolean): Promise<boolean> {
-    const { register, trustStore } = this.#deps
+    const { register, trustState } = this.#deps
     const meant = [...register.members.values()].filter(isMeant)
     if (meant.length === 0) return false
     const mayGo = ({ holder, tags }: StoredMember): boolean =>
-      trustStore.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
+      trustState.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
     await register.put({
       removedMembers: meant.filter(mayGo).map(({ holder }) => holder),
       members: meant.flatMap((one) => (mayGo(one) ? [] : { ...one, lateRenewal: 'forgotten' })),
@@ -482,11 +482,11 @@ export class Registrar {
   }
 
   #revocationOf({ holder, name }: Named, order: RevocationOrder): Revocation {
-    const { trustStore, clock } = this.#deps
-    const before = trustStore.revocationOf(holder)
+    const { trustState, clock } = this.#deps
+    const before = trustState.revocationOf(holder)
     // A repeated revocation can only widen the range of distrusted results.
     if (before !== undefined && before.sinceWallMs <= order.sinceWallMs) return before
-    if (before === undefined && trustStore.revocations.length >= REVOCATIONS_MAX)
+    if (before === undefined && trustState.revocations.length >= REVOCATIONS_MAX)
       throw new MeshError(
         'MESH0211',
         `${REVOCATIONS_MAX} members are revoked, and that is the limit`,
@@ -506,11 +506,11 @@ export class Registrar {
   async setPolicy(settings: PolicySettings): Promise<void> {
     const { vm = { members: [], tags: [] }, ...policy } = settings
     await this.#setVmPolicy(vm)
-    const { trustStore, clock, proclaim } = this.#deps
-    const before = trustStore.policy
+    const { trustState, clock, proclaim } = this.#deps
+    const before = trustState.policy
     const isSame =
       before !== undefined &&
-      before.issuer === trustStore.authority &&
+      before.issuer === trustState.authority &&
       before.agree === policy.agree &&
       before.openLogs === policy.openLogs &&
       before.builders.join() === policy.builders.join()
@@ -523,18 +523,18 @@ export class Registrar {
 
   /** Publishes whose jobs must run in VMs. An empty first policy is skipped, since older members cannot store it. */
   async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
-    const { trustStore, clock, proclaim } = this.#deps
-    const before = trustStore.vmPolicy
+    const { trustState, clock, proclaim } = this.#deps
+    const before = trustState.vmPolicy
     const isSame = sameLists(before?.members ?? [], members) && sameLists(before?.tags ?? [], tags)
-    if (isSame && (before?.issuer ?? trustStore.authority) === trustStore.authority) return
+    if (isSame && (before?.issuer ?? trustState.authority) === trustState.authority) return
     const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
     await proclaim([this.#sign({ ...this.#head(), type: 'vm-policy', atWallMs, members, tags })])
   }
 
   /** Publishes a CA key rotation, re-signing the revocations and policies with the new key. */
   async succeed(): Promise<void> {
-    const { trustStore, authority, proclaim } = this.#deps
-    const { revocations, policy, vmPolicy } = trustStore
+    const { trustState, authority, proclaim } = this.#deps
+    const { revocations, policy, vmPolicy } = trustState
     const { issuer } = this.#head()
     const again = [...revocations, policy, vmPolicy].flatMap((fact) =>
       fact === undefined ? [] : [this.#sign({ ...fact, issuer })],

@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { CA_STATEMENT_BATCH_MAX, CA_STATEMENTS_MAX } from '../../wire/trust/trust-fact.ts'
 import { isSameSet } from '../../wire/core/set-digest.ts'
 import { TrustSyncResponse, type NodeRpcCall } from '../../wire/work/work-messages.ts'
@@ -19,7 +19,7 @@ type Bytes = Uint8Array<ArrayBuffer>
 export interface TrustGossipDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly trustStore: TrustStore
+  readonly trustState: TrustState
   /** Applies CA-signed statements. Resolves after trying to persist them, which must happen before they are forwarded. */
   readonly take: (facts: readonly Bytes[]) => Promise<void>
 }
@@ -63,23 +63,23 @@ export class TrustGossip {
     facts,
     from,
   }: Extract<NodeRpcCall, { method: 'trust' }>): Promise<TrustSyncResponse> {
-    const { trustStore, take } = this.#deps
+    const { trustState, take } = this.#deps
     await take(facts)
-    const own = trustStore.fingerprint
+    const own = trustState.fingerprint
     const told = isSameSet(known, own)
       ? []
-      : trustStore.facts.slice(from, from + CA_STATEMENT_BATCH_MAX)
+      : trustState.facts.slice(from, from + CA_STATEMENT_BATCH_MAX)
     return { known: own, facts: told }
   }
 
   async #compare(link: PeerLink): Promise<void> {
-    const { trustStore } = this.#deps
+    const { trustState } = this.#deps
     for (let from = 0; from <= CA_STATEMENTS_MAX; from += CA_STATEMENT_BATCH_MAX) {
       const theirs = await this.#ask(link, [], from)
-      if (theirs === undefined || isSameSet(theirs.known, trustStore.fingerprint)) return
+      if (theirs === undefined || isSameSet(theirs.known, trustState.fingerprint)) return
       if (theirs.facts.length < CA_STATEMENT_BATCH_MAX) break
     }
-    await this.#tell(link, trustStore.facts)
+    await this.#tell(link, trustState.facts)
   }
 
   async #tell(link: PeerLink, facts: readonly Bytes[]): Promise<void> {
@@ -94,12 +94,12 @@ export class TrustGossip {
     facts: readonly Bytes[],
     from = 0,
   ): Promise<TrustSyncResponse | undefined> {
-    const { clock, log, trustStore, take } = this.#deps
+    const { clock, log, trustState, take } = this.#deps
     using limit = deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))
     try {
       const call: NodeRpcCall = {
         method: 'trust',
-        known: trustStore.fingerprint,
+        known: trustState.fingerprint,
         facts: [...facts],
         from,
       }

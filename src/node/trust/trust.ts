@@ -7,7 +7,7 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { TrustStore } from '../../wire/trust/trust-store.ts'
+import { TrustState } from '../../wire/trust/trust-state.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -91,13 +91,13 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
 export async function checkCaKeyIsCurrent(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
-  const trustStore = new TrustStore(key.mesh)
-  takeKept(trustStore, fileBackedDocuments(data)('trust-facts'), true)
-  trustStore.take(key.successions)
-  if (trustStore.authority !== key.signer.peerId) throw outdatedCaKeyError()
+  const trustState = new TrustState(key.mesh)
+  takeKept(trustState, fileBackedDocuments(data)('trust-facts'), true)
+  trustState.take(key.successions)
+  if (trustState.authority !== key.signer.peerId) throw outdatedCaKeyError()
 }
 
-function takeKept(trustStore: TrustStore, document: Document, isRoot: boolean): void {
+function takeKept(trustState: TrustState, document: Document, isRoot: boolean): void {
   const facts = readPrivateObject(StoredFacts, document, {
     holds: 'revocations',
     without: isRoot
@@ -105,7 +105,7 @@ function takeKept(trustStore: TrustStore, document: Document, isRoot: boolean): 
       : 'the parents tell them again',
   })
   // Replay the stored CA statements in order, before any new key rotation, which would reject those of the old key.
-  for (const fact of facts ?? []) trustStore.take([fact])
+  for (const fact of facts ?? []) trustState.take([fact])
 }
 
 const repairOf = (error: unknown): string =>
@@ -116,7 +116,7 @@ const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr
 export class NodeTrustState implements AsyncDisposable {
   readonly #deps: TrustDeps
   readonly #options: TrustOptions
-  readonly #trustStore: TrustStore | undefined
+  readonly #trustState: TrustState | undefined
   readonly #listeners = new Set<(facts: readonly SignedTrustStatement[]) => void>()
   readonly #membershipWrites = new SerialQueue()
   #isMembershipUnsaved = false
@@ -146,10 +146,10 @@ export class NodeTrustState implements AsyncDisposable {
     this.#membership = has.membership
     this.#authority = has.authority
     const mesh = has.membership?.mesh ?? has.authority?.mesh
-    this.#trustStore =
+    this.#trustState =
       mesh === undefined
         ? undefined
-        : new TrustStore(
+        : new TrustState(
             mesh,
             (certificate) => this.#registrar?.has(certificate) ?? true,
             (certificate, bytes) => this.#meet(certificate, bytes),
@@ -172,17 +172,17 @@ export class NodeTrustState implements AsyncDisposable {
   }
 
   async start(): Promise<void> {
-    const trustStore = this.#trustStore
-    if (trustStore === undefined) return
-    takeKept(trustStore, this.#facts, this.#authority !== undefined)
+    const trustState = this.#trustState
+    if (trustState === undefined) return
+    takeKept(trustState, this.#facts, this.#authority !== undefined)
     if (this.#membership !== undefined) {
-      trustStore.take(this.#membership.successions)
+      trustState.take(this.#membership.successions)
       this.#use(this.#membership.certificate)
     }
-    if (this.#authority !== undefined) await this.#openDesk(trustStore)
+    if (this.#authority !== undefined) await this.#openDesk(trustState)
   }
 
-  async #openDesk(trustStore: TrustStore): Promise<void> {
+  async #openDesk(trustState: TrustState): Promise<void> {
     const { clock, random, log, signer, state } = this.#deps
     const { certificateMs, name } = this.#options
     const register = loadMemberRegistry(this.#stack.use(await state.openMembers()))
@@ -193,15 +193,15 @@ export class NodeTrustState implements AsyncDisposable {
         random,
         log,
         register,
-        trustStore,
+        trustState,
         restoration: this.#restoration,
         authority: () => this.#key,
         proclaim: (facts) => this.take(facts),
       },
       { certificateMs, selfName: () => name },
     )
-    if (trustStore.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
-    await this.#registrar.endTokens(trustStore.revocations, { isNew: this.#restoration.isPending })
+    if (trustState.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
+    await this.#registrar.endTokens(trustState.revocations, { isNew: this.#restoration.isPending })
     await this.#registrar.upgradeMembers(this.#deps.audit)
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
@@ -212,8 +212,8 @@ export class NodeTrustState implements AsyncDisposable {
   }
 
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
-  get trustStore(): TrustStore | undefined {
-    return this.#trustStore
+  get trustState(): TrustState | undefined {
+    return this.#trustState
   }
   /** The issuer of certificates and join tokens; defined only on the root. */
   get registrar(): Registrar | undefined {
@@ -260,7 +260,7 @@ export class NodeTrustState implements AsyncDisposable {
    * pending, so the caller may then send the statements on.
    */
   async take(said: readonly Bytes[]): Promise<void> {
-    const taken = this.#trustStore?.take(said) ?? []
+    const taken = this.#trustState?.take(said) ?? []
     if (taken.length > 0) {
       await this.#save()
       for (const listener of this.#listeners) listener(taken)
@@ -289,7 +289,7 @@ export class NodeTrustState implements AsyncDisposable {
 
   #save(): Promise<void> {
     this.#saving = this.#facts
-      .write(() => encodeObject(StoredFacts, [...(this.#trustStore?.kept ?? [])]))
+      .write(() => encodeObject(StoredFacts, [...(this.#trustState?.kept ?? [])]))
       .then(
         () => void (this.#unsaved = undefined),
         (error: unknown) => {
@@ -354,7 +354,7 @@ export class NodeTrustState implements AsyncDisposable {
     if (this.#unsaved !== undefined) await this.#save()
     const held = this.#certificate
     if (held === undefined) return
-    const now = { authority: this.#trustStore?.authority, wallMs: clock.wallMs(), neededMs }
+    const now = { authority: this.#trustState?.authority, wallMs: clock.wallMs(), neededMs }
     if (isRenewalDue(held.says, now) && !this.#hasExpired) {
       const certificate = await (this.#registrar?.ownCertificate(signer.peerId) ?? ask(held.bytes))
       await this.adopt({ certificate, successions: [] })
@@ -364,9 +364,9 @@ export class NodeTrustState implements AsyncDisposable {
 
   /** Whether this node is a member whose certificate has expired. Only a handshake can renew that. */
   get #hasExpired(): boolean {
-    const { certificate, trustStore, membership } = this
-    if (!membership || !certificate || !trustStore) return false
-    return this.#deps.clock.wallMs() > trustStore.endOf(certificate)
+    const { certificate, trustState, membership } = this
+    if (!membership || !certificate || !trustState) return false
+    return this.#deps.clock.wallMs() > trustState.endOf(certificate)
   }
 
   /** Returns a signed request for a new certificate if this node's has expired. */
@@ -376,18 +376,18 @@ export class NodeTrustState implements AsyncDisposable {
     return mesh === undefined ? undefined : signRenewalProof(signer, mesh, clock.wallMs())
   }
 
-  /** Switches to a new certificate, even if a full disk keeps it from being stored. Throws like `TrustStore.judge`. */
+  /** Switches to a new certificate, even if a full disk keeps it from being stored. Throws like `TrustState.judge`. */
   async adopt({ certificate, successions }: IssuedCertificate): Promise<void> {
     const { clock, signer, log } = this.#deps
     await this.take(successions)
-    this.#trustStore?.judge(certificate, signer.peerId, clock.wallMs())
+    this.#trustState?.judge(certificate, signer.peerId, clock.wallMs())
     this.#use(certificate)
     log.info({ until: new Date(this.#certificateEnd).toISOString() }, 'certificate renewed')
     if (this.#membership !== undefined)
       await this.#saveMembership({
         ...this.#membership,
         certificate,
-        successions: [...(this.#trustStore?.successions ?? [])],
+        successions: [...(this.#trustState?.successions ?? [])],
       })
   }
 

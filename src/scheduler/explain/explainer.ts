@@ -51,7 +51,7 @@ import { formatRoughDuration } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { Sessions } from '../work/sessions.ts'
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly reasons: WaitReasons
   readonly matchCache: ClassNodeMatchCache
@@ -64,27 +64,27 @@ interface Parts {
 
 export class Explainer {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Returns why the step is waiting, or undefined if it is running or finished. Cheap. */
   reasonOf(step: Step, nowMs: number): WaitReason | undefined {
-    return this.#parts.reasons.of(step, nowMs)
+    return this.#deps.reasons.of(step, nowMs)
   }
 
   /** Number of job classes evaluated against all nodes so far. Tests use it to measure cost. */
   get judgedCount(): number {
-    return this.#parts.matchCache.judgedCount
+    return this.#deps.matchCache.judgedCount
   }
 
   /** Returns the requirement of the step's job, including its measured memory need. */
   requirementOf(step: Step): Requirement {
     const { job } = step
-    const { queues } = this.#parts
+    const { queues } = this.#deps
     return job !== undefined && job.waiters.size > 0
       ? queues.requirementOf(job)
       : queues.wishesOf([step])
@@ -104,13 +104,13 @@ export class Explainer {
     nowMs: number,
   ): NodeMatchVerdicts {
     const obstacle =
-      job?.phase === 'waiting' ? this.#parts.reasons.obstacleOf(job, requirement, node) : undefined
+      job?.phase === 'waiting' ? this.#deps.reasons.obstacleOf(job, requirement, node) : undefined
     return nodeMatchRow(requirement, node, job, {
       nowMs,
       obstacle:
         obstacle === undefined
           ? undefined
-          : `${obstacle.input} is at ${this.#parts.reasons.holdersText(obstacle, nowMs)}`,
+          : `${obstacle.input} is at ${this.#deps.reasons.holdersText(obstacle, nowMs)}`,
     })
   }
 
@@ -133,7 +133,7 @@ export class Explainer {
 
   /** Returns the backlog of each job class that waits for capacity. */
   pressures(nowMs: number): ClassBacklog[] {
-    return classBacklogsOf(this.#context, this.#parts, nowMs)
+    return classBacklogsOf(this.#context, this.#deps, nowMs)
   }
 
   /** Returns the children that are relays, which must be queried about their subtrees. */
@@ -147,26 +147,26 @@ export class Explainer {
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
     // A direct job has the queue position of its build's next slot.
-    const [slot] = (step.job && this.#parts.sessions.demandOf.get(step.job)?.waiting) ?? []
+    const [slot] = (step.job && this.#deps.sessions.demandOf.get(step.job)?.waiting) ?? []
     const isWaiting = step.job?.phase === 'waiting' && step.job.waiters.has(step)
     const job = isWaiting ? (slot ?? step.job) : step.job
     const rows = this.rowsOf(requirement, job, nowMs)
     const isQueued = isWaiting && job !== undefined && job.shape === undefined
-    const place = isQueued ? this.#parts.order.placeOf(job) : undefined
+    const place = isQueued ? this.#deps.order.placeOf(job) : undefined
     const waitedMs = waitedOf(step, eventTime)
     const start =
       isQueued && mayStartByItself(reason)
         ? estimateStart(
-            { context: this.#context, ends: this.#parts.ends, order: this.#parts.order },
+            { context: this.#context, ends: this.#deps.ends, order: this.#deps.order },
             {
               job,
               requirement,
-              present: this.#parts.matchCache.of(requirement).present,
+              present: this.#deps.matchCache.of(requirement).present,
               nowMs,
             },
           )
         : undefined
-    const { limitMs, untilMs } = this.#parts.waiting.patienceOf(step)
+    const { limitMs, untilMs } = this.#deps.waiting.patienceOf(step)
     const shown = onlyNode === undefined ? rows : rows.filter((row) => isNamed(row, onlyNode))
     return completeWaitExplanation(
       {
@@ -219,11 +219,11 @@ export class Explainer {
 
   /** Returns the nodes that could satisfy the requirement, and which of them are ready. */
   viewOf(requirement: Requirement): ClassNodeMatches {
-    return this.#parts.matchCache.of(requirement)
+    return this.#deps.matchCache.of(requirement)
   }
 
   #completion(step: Step, onlyNode: string | undefined): WaitExplanationContext {
-    const { possible } = this.#parts.matchCache.of(this.requirementOf(step))
+    const { possible } = this.#deps.matchCache.of(this.requirementOf(step))
     return {
       step,
       away: possible
@@ -251,7 +251,7 @@ export class Explainer {
   #isHopelessLater(step: Step, reason: WaitReason): boolean {
     if (reason.class !== 'inputs' && reason.class !== 'held') return false
     if (this.#context.hasJustRestarted) return false
-    const { possible, workerCount } = this.#parts.matchCache.of(this.requirementOf(step))
+    const { possible, workerCount } = this.#deps.matchCache.of(this.requirementOf(step))
     return workerCount > 0 && possible.length === 0
   }
 
@@ -260,7 +260,7 @@ export class Explainer {
     const { name } = step.derivation
     switch (step.phase) {
       case 'done': {
-        const places = this.#parts.outputReplication.describe(step)
+        const places = this.#deps.outputReplication.describe(step)
         const parts = [
           `${name} does not wait: it is done${step.cached ? ', from the action cache' : ''}`,
           ...(step.isIncomplete ? ['it is incomplete, because it lacks inputs that failed'] : []),

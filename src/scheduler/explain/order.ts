@@ -44,7 +44,7 @@ interface Sorted {
 const LONG_QUEUE = 1_000
 const PLACES_OLD_MS = 1_000
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly reservations: Reservations
   readonly allotments: CpuAllotments
@@ -55,13 +55,13 @@ interface Parts {
 
 export class QueueOrder {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #sorted = new WeakMap<JobClass, Sorted>()
   #alike: Alike | undefined
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /**
@@ -69,7 +69,7 @@ export class QueueOrder {
    * log n), later calls O(1).
    */
   placeOf(job: Job): QueuePosition | undefined {
-    const item = this.#parts.queues.itemOf(job)
+    const item = this.#deps.queues.itemOf(job)
     return item === undefined ? undefined : this.#placesOf(item).get(item)
   }
 
@@ -89,12 +89,12 @@ export class QueueOrder {
 
   /** Returns why the scheduler deliberately delays the job, or undefined if it only waits for capacity. */
   reasonOf(job: Job, nowMs: number): WaitReason | undefined {
-    const item = this.#parts.queues.itemOf(job)
+    const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return undefined
     const aside = item.jobClass.aside.get(item)
     if (aside !== undefined) return asideReason(aside, nowMs)
     const place = this.placeOf(job)
-    const reservation = this.#parts.reservations.of(item.jobClass)
+    const reservation = this.#deps.reservations.of(item.jobClass)
     if (reservation !== undefined && place?.isFirstOfClass === true) {
       const inMs = reservation.atMs - nowMs
       return {
@@ -108,7 +108,7 @@ export class QueueOrder {
 
   /** Returns a wait reason if a matching node's free CPUs are reserved for a running job. */
   #claimReason({ jobClass: { requirement, cut, avoid } }: QueueItem): WaitReason | undefined {
-    for (const { node, cpus, attempt, claim } of this.#parts.allotments.keptFor()) {
+    for (const { node, cpus, attempt, claim } of this.#deps.allotments.keptFor()) {
       if (cut.has(node.peerId) || avoid.has(node.peerId) || !canStart(requirement, node)) continue
       const [step] = [...attempt.job.waiters, ...attempt.job.shownBy]
       const { name, id } = step === undefined ? { name: '', id: '' } : nameOf(step)
@@ -126,12 +126,12 @@ export class QueueOrder {
 
   /** Returns when the job's deliberate delay or reservation should end, or undefined if it has neither. */
   promisedAtMs(job: Job): number | undefined {
-    const item = this.#parts.queues.itemOf(job)
+    const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return undefined
     const aside = item.jobClass.aside.get(item)
     if (aside !== undefined) return Math.min(aside.atMs, aside.untilMs)
     if (this.placeOf(job)?.isFirstOfClass !== true) return undefined
-    return this.#parts.reservations.of(item.jobClass)?.atMs
+    return this.#deps.reservations.of(item.jobClass)?.atMs
   }
 
   /** Returns the jobs ahead of `job` in queue order, each with the fraction of its work expected on `nodes`. */
@@ -139,11 +139,11 @@ export class QueueOrder {
     job: Job,
     nodes: ReadonlySet<NodeEntry>,
   ): { readonly job: Job; readonly share: number }[] {
-    const item = this.#parts.queues.itemOf(job)
+    const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return []
-    const { score } = this.#parts.scores
+    const { score } = this.#deps.scores
     const ahead: { item: QueueItem; share: number }[] = []
-    for (const jobClass of this.#parts.queues.all) {
+    for (const jobClass of this.#deps.queues.all) {
       const share = jobClass === item.jobClass ? 1 : this.#shareOf(jobClass, nodes)
       if (share === 0) continue
       for (const other of jobClass.all())
@@ -157,7 +157,7 @@ export class QueueOrder {
 
   /** Returns the fraction of the class's ready matching nodes that are in `nodes`. */
   #shareOf({ requirement }: JobClass, nodes: ReadonlySet<NodeEntry>): number {
-    const { present } = this.#parts.matchCache.of(requirement)
+    const { present } = this.#deps.matchCache.of(requirement)
     if (present.length === 0) return 0
     return present.filter((node) => nodes.has(node)).length / present.length
   }
@@ -185,13 +185,13 @@ export class QueueOrder {
     if (this.#alike?.turn !== turn)
       this.#alike = {
         turn,
-        byRequirement: Map.groupBy(this.#parts.queues.all, ({ requirement }) => requirement.key),
+        byRequirement: Map.groupBy(this.#deps.queues.all, ({ requirement }) => requirement.key),
       }
     return this.#alike.byRequirement.get(jobClass.requirement.key) ?? [jobClass]
   }
 
   #sort(homes: readonly JobClass[]): ReadonlyMap<QueueItem, QueuePosition> {
-    const { score } = this.#parts.scores
+    const { score } = this.#deps.scores
     const items = homes
       .flatMap((jobClass) => [...jobClass.all()])
       .toSorted((a, b) => compareQueueItems(a, b, score))
@@ -223,8 +223,8 @@ export class QueueOrder {
     { user, jobClass }: QueueItem,
     { n, of, outranking = '' }: QueuePosition,
   ): WaitReason {
-    const { shares } = this.#parts
-    const total = this.#parts.matchCache.of(jobClass.requirement).cpuCount
+    const { shares } = this.#deps
+    const total = this.#deps.matchCache.of(jobClass.requirement).cpuCount
     const own = Math.round(shares.runningCpus(user))
     const others = Math.round(shares.runningCpus(outranking))
     const why =

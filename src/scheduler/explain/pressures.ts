@@ -40,7 +40,7 @@ export interface ClassBacklog {
   startMs(coming: readonly BootingNode[]): number | undefined
 }
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly order: QueueOrder
   readonly reasons: WaitReasons
@@ -51,10 +51,10 @@ interface Parts {
 /** Returns the backlog of each class that waits for capacity. O(n log n) in waiting jobs, as is each `startMs` call. */
 export function classBacklogsOf(
   context: SchedulerContext,
-  parts: Parts,
+  deps: Deps,
   nowMs: number,
 ): ClassBacklog[] {
-  const { queues, order, reasons, matchCache, ends } = parts
+  const { queues, order, reasons, matchCache, ends } = deps
   const found: ClassBacklog[] = []
   for (const jobClass of queues.all) {
     const last = order.lastOf(jobClass)

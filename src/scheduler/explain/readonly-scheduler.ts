@@ -1,4 +1,4 @@
-/** The parts of the scheduler that API views read. */
+/** The components of the scheduler that API views read. */
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'

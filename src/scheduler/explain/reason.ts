@@ -2,7 +2,7 @@
  * Determines the main reason why a step waits, as a code and a sentence. Node checks are cached per job class, so this
  * is cheap enough for long job lists.
  */
-import { isCurrentStoreJob } from '../../wire/jobs/store-revision.ts'
+import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -41,7 +41,7 @@ const UNBOUND: WaitReason = {
   text: 'no available node has the userland that its request began with; nothing was built with it yet, so another will be used in a few seconds',
 }
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly matchCache: ClassNodeMatchCache
   readonly builders: BuilderAvailability
@@ -54,11 +54,11 @@ interface Parts {
 
 export class WaitReasons {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Returns why the step is waiting, or undefined if it is running or finished. */
@@ -82,15 +82,15 @@ export class WaitReasons {
     if (job.waiters.size === 0) return undefined
     const hold = holdOf(job)
     if (hold !== undefined) return heldReason(hold)
-    const demand = job.slot === undefined ? this.#parts.sessions.demandOf.get(job) : undefined
+    const demand = job.slot === undefined ? this.#deps.sessions.demandOf.get(job) : undefined
     if (demand !== undefined) return this.#direct(job, demand, nowMs)
     if (job.notBeforeMs > nowMs) return retryReason(job, nowMs)
-    const { queues, unbinding, placementIndex } = this.#parts
+    const { queues, unbinding, placementIndex } = this.#deps
     const jobClass = queues.of(job)
     const isUnbound = jobClass !== undefined && unbinding.isEnding(job)
     const bound = jobClass?.requirement ?? requirementOf(job.waiters)
     const requirement = isUnbound ? withoutBoundUserlands(bound) : bound
-    const view = this.#parts.matchCache.of(requirement)
+    const view = this.#deps.matchCache.of(requirement)
     if (
       isUnbound &&
       placementIndex.isOffered({ requirement, excluded: [...jobClass.cut, ...jobClass.avoid] })
@@ -133,14 +133,14 @@ export class WaitReasons {
     return (
       this.#obstructed(job, requirement, present, nowMs) ??
       refusalReason(job, present, nowMs) ??
-      this.#parts.builders.reasonOf(job) ??
-      this.#parts.order.reasonOf(job, nowMs) ??
+      this.#deps.builders.reasonOf(job) ??
+      this.#deps.order.reasonOf(job, nowMs) ??
       this.#busy(job, view)
     )
   }
 
   #busy(job: Job, view: ClassNodeMatches): WaitReason {
-    const { n, of } = this.#parts.order.placeOf(job) ?? { n: 1, of: 1 }
+    const { n, of } = this.#deps.order.placeOf(job) ?? { n: 1, of: 1 }
     return { class: 'busy', text: `${view.busyText}: position ${n} of ${of} in the queue` }
   }
 
@@ -167,9 +167,7 @@ export class WaitReasons {
   /** Returns why the node cannot fetch the job's inputs, or undefined if it can. */
   obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): UnreachableInput | undefined {
     const environment = environmentFor(requirement, node)
-    return environment === undefined
-      ? undefined
-      : this.#parts.reach.obstacle(job, node, environment)
+    return environment === undefined ? undefined : this.#deps.reach.obstacle(job, node, environment)
   }
 
   holdersText({ holders }: UnreachableInput, nowMs: number): string {
@@ -208,7 +206,7 @@ export class WaitReasons {
     const missing = step.dependencies.filter((dependency) => isAwaitedBy(step, dependency))
     if (lacksPieces(step.request))
       return { class: 'lookup', text: 'its client is still sending the graph' }
-    if (missing.length === 0 && isCurrentStoreJob(step.derivation))
+    if (missing.length === 0 && isCurrentNixJob(step.derivation))
       return { class: 'lookup', text: "comparing its inputs with the mesh's store paths" }
     if (missing.length === 0)
       return { class: 'lookup', text: 'asking the nodes which of its tools they have' }

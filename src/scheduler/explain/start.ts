@@ -33,7 +33,7 @@ export interface StartEstimateQuery {
   readonly nowMs: number
 }
 
-interface StartParts {
+interface StartDeps {
   readonly context: SchedulerContext
   readonly ends: EndTimeEstimator
   readonly order: QueueOrder
@@ -41,7 +41,7 @@ interface StartParts {
 
 /** Estimates when the job will start on one of the given nodes. */
 export function estimateStart(
-  { context, ends, order }: StartParts,
+  { context, ends, order }: StartDeps,
   { job, requirement, present, coming = [], nowMs }: StartEstimateQuery,
 ): StartEstimate {
   const samples = new Samples(context)

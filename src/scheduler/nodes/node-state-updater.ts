@@ -7,7 +7,7 @@ import type { JobRefusalTracker } from './refusals.ts'
 import { isAttemptLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-interface Parts {
+interface Deps {
   readonly drains: Drains
   readonly quarantine: Quarantine
   readonly refusals: JobRefusalTracker
@@ -15,11 +15,11 @@ interface Parts {
 
 export class NodeStateUpdater {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Recomputes the state of each node marked as changed. */
@@ -30,7 +30,7 @@ export class NodeStateUpdater {
   }
 
   #refresh(node: NodeEntry): void {
-    if (node.told.state === 'full') this.#parts.quarantine.reportedFull(node.peerId)
+    if (node.told.state === 'full') this.#deps.quarantine.reportedFull(node.peerId)
     const { state, note } = this.#judge(node)
     const before = node.state
     node.state = state
@@ -39,20 +39,20 @@ export class NodeStateUpdater {
     const { marks } = this.#context
     marks.room.add(node)
     marks.fleetVersion += 1
-    if (this.#parts.drains.of(node) !== undefined && before !== 'draining' && before !== 'drained')
+    if (this.#deps.drains.of(node) !== undefined && before !== 'draining' && before !== 'drained')
       marks.drained.add(node)
   }
 
   #judge(node: NodeEntry): { readonly state: NodeState; readonly note: string } {
-    const drain = this.#parts.drains.of(node)
+    const drain = this.#deps.drains.of(node)
     if (drain !== undefined)
       return { state: isIdle(node) ? 'drained' : 'draining', note: drainNote(drain) }
     if (node.told.state === 'draining') return node.told
     if (node.ignoresOrders)
       return { state: 'full', note: 'it ignores the orders of its parent: see mesh status there' }
-    const quarantined = this.#parts.quarantine.of(node)
+    const quarantined = this.#deps.quarantine.of(node)
     if (quarantined !== undefined) return { state: 'quarantined', note: quarantined.reason }
-    const refusal = this.#parts.refusals.ofNode(node.peerId)
+    const refusal = this.#deps.refusals.ofNode(node.peerId)
     if (refusal !== undefined)
       return { state: 'full', note: `it refuses all jobs for now: ${refusal.reason}` }
     return node.told

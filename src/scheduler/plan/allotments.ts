@@ -33,7 +33,7 @@ const VAIN_MS = 30_000
 const NODES_PER_ROUND = 32
 /** Maximum number of rounds per event. Each round frees CPUs for one more job per node. */
 const ROUNDS_MAX = 16
-interface Parts {
+interface Deps {
   readonly holders: CpuHolders
   readonly matcher: Matcher
   readonly relayTable: RelayTable
@@ -47,7 +47,7 @@ interface Parts {
 
 export class CpuAllotments {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Nodes on which free CPUs are reserved for a running attempt. */
   readonly #keeping = new Set<NodeEntry>()
   /** The time at which each node is next checked. */
@@ -58,9 +58,9 @@ export class CpuAllotments {
   /** Lower bound on the time at which any node is next checked. */
   #nextMs = Number.POSITIVE_INFINITY
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Yields the nodes whose next free CPUs are reserved for a running attempt. Used by `mesh why`. */
@@ -71,7 +71,7 @@ export class CpuAllotments {
     readonly claim: CpuClaim['why'] | undefined
   }> {
     for (const node of this.#keeping) {
-      const holder = this.#parts.holders
+      const holder = this.#deps.holders
         .on(node)
         .toSorted(compareCpuPrecedence)
         .find((one) => one.cpus < one.floor)
@@ -89,7 +89,7 @@ export class CpuAllotments {
 
   #nodeChanged(node: NodeEntry): void {
     this.#parked.delete(node)
-    if (this.#parts.holders.areOn(node)) this.#setDue(node, this.#context.eventTime.nowMs)
+    if (this.#deps.holders.areOn(node)) this.#setDue(node, this.#context.eventTime.nowMs)
     else {
       this.#due.delete(node)
       this.#keep(node, 0)
@@ -108,7 +108,7 @@ export class CpuAllotments {
 
   /** Runs after the matcher: shrinks attempts so that more jobs can start, then distributes the remaining CPUs. */
   plan(): void {
-    if (this.#parked.size > 0 && this.#parts.contenders.exist) {
+    if (this.#parked.size > 0 && this.#deps.contenders.exist) {
       for (const node of this.#parked) this.#setDue(node, this.#context.eventTime.nowMs)
       this.#parked.clear()
     }
@@ -124,7 +124,7 @@ export class CpuAllotments {
         if (this.#makeRoom(node)) made.set(node, freeCapacityOf(node).cpus)
       }
       if (made.size === 0 && !isFreed) break
-      this.#parts.matcher.plan()
+      this.#deps.matcher.plan()
       for (const [node, freeCpus] of made) {
         // No job took the freed CPUs (it is held for another node, they are reserved, or an ancestor placed it
         // elsewhere). Back off, since shrinking again would only slow the running attempts.
@@ -155,10 +155,10 @@ export class CpuAllotments {
   /** Returns the attempts in a relay's subtree that have CPU priority, with their CPU counts, to send to the relay. */
   claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: CpuClaim['why'] }[] {
     if (node.bundle === undefined) return []
-    const claims = this.#parts.relayOrders.claimsFor(node)
+    const claims = this.#deps.relayOrders.claimsFor(node)
     for (const attempt of node.attempts) {
       if (!isAttemptLive(attempt)) continue
-      const claim = this.#parts.claims.claimBelow(attempt, node)
+      const claim = this.#deps.claims.claimBelow(attempt, node)
       if (claim !== undefined) claims.push({ attempt: attempt.id, ...claim })
     }
     return claims
@@ -189,7 +189,7 @@ export class CpuAllotments {
     const { nowMs } = this.#context.eventTime
     this.#serveClaims(node)
     this.#grow(node)
-    const holders = this.#parts.holders.on(node)
+    const holders = this.#deps.holders.on(node)
     if (holders.length === 0) {
       this.#due.delete(node)
       this.#keep(node, 0)
@@ -200,7 +200,7 @@ export class CpuAllotments {
       const readyMs = this.#readyAtMs(holder)
       if (readyMs > nowMs) againMs = Math.min(againMs, readyMs)
     }
-    if (this.#parts.contenders.exist) againMs = Math.min(againMs, nowMs + RECHECK_MS)
+    if (this.#deps.contenders.exist) againMs = Math.min(againMs, nowMs + RECHECK_MS)
     if (Number.isFinite(againMs)) {
       this.#setDue(node, againMs)
       return
@@ -216,7 +216,7 @@ export class CpuAllotments {
   }
 
   #ready(node: NodeEntry): CpuHolder[] {
-    return this.#parts.holders
+    return this.#deps.holders
       .on(node)
       .filter((holder) => this.#readyAtMs(holder) <= this.#context.eventTime.nowMs)
   }
@@ -226,19 +226,19 @@ export class CpuAllotments {
     if (!node.connected || node.ackSeq === 0) return
     const { nowMs } = this.#context.eventTime
     // Shrink attempts whose maximum was lowered.
-    for (const holder of this.#parts.holders.on(node))
+    for (const holder of this.#deps.holders.on(node))
       if (holder.cpus > holder.max && this.#readyAtMs(holder) <= nowMs)
         this.#set(node, holder.of, holder.max)
     // No attempt is shrunk below its guaranteed CPU count, so this list cannot grow during the loop.
-    const short = this.#parts.holders.on(node).filter(({ cpus, floor }) => cpus < floor)
+    const short = this.#deps.holders.on(node).filter(({ cpus, floor }) => cpus < floor)
     for (const { of: taker } of short.toSorted(compareCpuPrecedence)) {
       // Reload, since the previous iteration may have changed the allotments.
-      const holders = this.#parts.holders.on(node)
+      const holders = this.#deps.holders.on(node)
       const holder = holders.find((one) => one.of === taker)
       if (holder === undefined || holder.cpus >= holder.floor) continue
       if (this.#readyAtMs(holder) > nowMs) continue
       const wanted = holder.floor - holder.cpus
-      const free = this.#parts.contenders.dispute(node, holder)
+      const free = this.#deps.contenders.dispute(node, holder)
         ? 0
         : Math.max(0, freeCapacityOf(node).cpus)
       const givers = holders.filter(
@@ -257,8 +257,8 @@ export class CpuAllotments {
   /** Reserves the next free CPUs for attempts that have fewer than they claim. */
   #keepFor(node: NodeEntry): void {
     let kept = 0
-    for (const holder of this.#parts.holders.on(node))
-      if (holder.cpus < holder.floor && !this.#parts.contenders.dispute(node, holder))
+    for (const holder of this.#deps.holders.on(node))
+      if (holder.cpus < holder.floor && !this.#deps.contenders.dispute(node, holder))
         kept += holder.floor - holder.cpus
     this.#keep(node, kept)
   }
@@ -278,12 +278,12 @@ export class CpuAllotments {
     if (giver.claim !== undefined) return false
     if (big === undefined) return true
     if (!('job' in giver.of)) return false
-    return this.#parts.claims.mayPass(big.user, this.#parts.queues.userOf(giver.of.job))
+    return this.#deps.claims.mayPass(big.user, this.#deps.queues.userOf(giver.of.job))
   }
 
   /** Returns how many CPUs the attempt can give up for the waiting class. */
   #surplus(holder: CpuHolder, waits: ContendingClass): number {
-    const least = this.#parts.contenders.standsBack(waits, holder) ? holder.floor : holder.min
+    const least = this.#deps.contenders.standsBack(waits, holder) ? holder.floor : holder.min
     return Math.max(0, holder.cpus - least)
   }
 
@@ -300,7 +300,7 @@ export class CpuAllotments {
     }
     if ((this.#vainUntilMs.get(node) ?? 0) > this.#context.eventTime.nowMs) return false
     let least: ContendingClass | undefined
-    for (const waits of this.#parts.contenders.lackingCpus(node)) {
+    for (const waits of this.#deps.contenders.lackingCpus(node)) {
       if (waits.requirement.cpusMin >= (least?.requirement.cpusMin ?? Number.POSITIVE_INFINITY))
         continue
       const surplus = givers.reduce((sum, giver) => sum + this.#surplus(giver, waits), 0)
@@ -309,9 +309,9 @@ export class CpuAllotments {
     if (least === undefined) return false
     const waits = least
     this.#shrink(node, givers, waits.requirement.cpusMin - cpus, (giver) =>
-      this.#parts.contenders.standsBack(waits, giver) ? giver.floor : giver.min,
+      this.#deps.contenders.standsBack(waits, giver) ? giver.floor : giver.min,
     )
-    if (least.isAbove) this.#parts.parentOffers.made(least.requirement)
+    if (least.isAbove) this.#deps.parentOffers.made(least.requirement)
     return !least.isAbove
   }
 
@@ -341,11 +341,11 @@ export class CpuAllotments {
       .filter(({ cpus, max }) => cpus < max)
       .toSorted((a, b) => a.cpus - b.cpus)
     if (takers.length === 0) return
-    for (const waits of this.#parts.contenders.lackingCpus(node))
-      if (!takers.every((taker) => this.#parts.contenders.standsBack(waits, taker))) return
+    for (const waits of this.#deps.contenders.lackingCpus(node))
+      if (!takers.every((taker) => this.#deps.contenders.standsBack(waits, taker))) return
     const levels = takers.map(({ cpus }) => cpus)
     const spare =
-      freeCapacityOf(node).cpus - Math.max(this.#parts.parentOffers.keptOn(node), node.keptCpus)
+      freeCapacityOf(node).cpus - Math.max(this.#deps.parentOffers.keptOn(node), node.keptCpus)
     for (let left = spare; left > 0; left -= 1) {
       const lowest = lowestOf(takers, levels)
       if (lowest === undefined) break
@@ -356,11 +356,11 @@ export class CpuAllotments {
 
   #set(node: NodeEntry, holder: Attempt | RelayedLease, cpus: number): void {
     if ('allotted' in holder) {
-      this.#parts.resourceTracker.allot(node, holder, cpus)
+      this.#deps.resourceTracker.allot(node, holder, cpus)
       return
     }
     holder.allottedAtMs = this.#context.eventTime.nowMs
-    this.#parts.relayTable.allot(holder, cpus)
+    this.#deps.relayTable.allot(holder, cpus)
   }
 }
 

@@ -49,7 +49,7 @@ export interface RunningAudit {
   readonly candidate: AuditCandidate
 }
 
-interface Parts {
+interface Deps {
   readonly auditCandidates: AuditCandidates
   readonly endedAudits: AuditFinisher
   readonly placementIndex: NodePlacementIndex
@@ -62,13 +62,13 @@ interface Parts {
 
 export class AuditPlanner {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #running = new Map<string, RunningAudit>()
   #lookAtMs = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get running(): IterableIterator<RunningAudit> {
@@ -76,10 +76,10 @@ export class AuditPlanner {
   }
   /** Fraction of finished jobs, from 0 to 1, that may be audited. */
   get share(): number {
-    return this.#parts.auditCandidates.share
+    return this.#deps.auditCandidates.share
   }
   get candidateCount(): number {
-    return this.#parts.auditCandidates.size
+    return this.#deps.auditCandidates.size
   }
 
   /** After journal replay, aborts the audits that were running and makes finished jobs candidates again. */
@@ -87,14 +87,14 @@ export class AuditPlanner {
     const { requests, finished } = this.#context.state
     for (const request of requests.values())
       if (request.wire.audits !== undefined)
-        this.#parts.endedAudits.drop(request, 'the owner was restarted')
+        this.#deps.endedAudits.drop(request, 'the owner was restarted')
     for (const { steps } of finished)
       for (const { job } of steps.values())
-        if (job !== undefined) this.#parts.auditCandidates.finished(job)
+        if (job !== undefined) this.#deps.auditCandidates.finished(job)
   }
 
   get nextDeadlineMs(): number {
-    return this.#parts.auditCandidates.size === 0 ? Number.POSITIVE_INFINITY : this.#lookAtMs
+    return this.#deps.auditCandidates.size === 0 ? Number.POSITIVE_INFINITY : this.#lookAtMs
   }
 
   /** Begins audits on idle nodes, and ends those whose nodes are needed. */
@@ -105,7 +105,7 @@ export class AuditPlanner {
 
   #beginSome(): void {
     const { eventTime } = this.#context
-    const { auditCandidates } = this.#parts
+    const { auditCandidates } = this.#deps
     if (auditCandidates.size === 0 || eventTime.nowMs < this.#lookAtMs) return
     this.#lookAtMs = eventTime.nowMs + LOOK_MS
     const nodes = [...this.#context.nodes.values()].filter(({ connected }) => connected)
@@ -141,15 +141,15 @@ export class AuditPlanner {
     const candidate = this.#running.get(request.wire.id)?.candidate
     this.#running.delete(request.wire.id)
     this.#lookAtMs = this.#context.eventTime.nowMs + LOOK_MS
-    this.#parts.endedAudits.drop(request, why)
+    this.#deps.endedAudits.drop(request, why)
     if (candidate === undefined || candidate.tries + 1 >= TRIES_MAX) return
-    this.#parts.auditCandidates.remember({ ...candidate, tries: candidate.tries + 1 })
+    this.#deps.auditCandidates.remember({ ...candidate, tries: candidate.tries + 1 })
   }
 
   /** Whether a waiting job could run on the node if it had free capacity. */
   #isWanted(node: NodeEntry): boolean {
-    const indexedNode = this.#parts.placementIndex.seatOf(node)
-    return indexedNode !== undefined && this.#parts.queues.wants(indexedNode)
+    const indexedNode = this.#deps.placementIndex.seatOf(node)
+    return indexedNode !== undefined && this.#deps.queues.wants(indexedNode)
   }
 
   /** Starts an audit of the candidate. Returns false if no idle node is suitable. */
@@ -185,7 +185,7 @@ export class AuditPlanner {
     this.#context.fact({ type: 'accepted', request: wire })
     this.#context.fact({ type: 'detachable', request: id })
     const request = this.#context.state.requests.get(id)
-    if (request !== undefined) this.#parts.criticalPaths.begun(request)
+    if (request !== undefined) this.#deps.criticalPaths.begun(request)
     const step = request?.steps.get(derivation.name)
     if (request === undefined || step === undefined) return true
     this.#context.fact({
@@ -200,7 +200,7 @@ export class AuditPlanner {
     this.#context.fact({ type: 'voted', job: job.id, vote })
     idle.splice(idle.indexOf(node), 1)
     this.#running.set(id, { request, of: audited.id, name: derivation.name, vote, job, candidate })
-    this.#parts.grants.grant(job, node, requirementOf(job.waiters))
+    this.#deps.grants.grant(job, node, requirementOf(job.waiters))
     return true
   }
 
@@ -212,7 +212,7 @@ export class AuditPlanner {
     idle: readonly NodeEntry[],
   ): NodeEntry | undefined {
     const requirement = requirementOf(makeRequest(wire, 0).steps.values())
-    const { builders, reach } = this.#parts
+    const { builders, reach } = this.#deps
     const sandbox = sandboxOfVote(audited, vote)
     const isSame = (environment: Environment | undefined): boolean =>
       environment?.system === vote.system &&

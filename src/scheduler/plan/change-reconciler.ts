@@ -19,7 +19,7 @@ import type { OpenRequests } from '../work/open-requests.ts'
 import type { SlotProvisioner } from '../work/slot-supply.ts'
 import type { StepJobLinker } from '../work/steps.ts'
 
-interface Parts {
+interface Deps {
   readonly steps: StepJobLinker
   readonly slotSupply: SlotProvisioner
   readonly attempts: AttemptFinisher
@@ -34,18 +34,18 @@ interface Parts {
 
 export class ChangeReconciler {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   #fleetVersion = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Processes the nodes, jobs and requests marked as changed, until none remain. */
   settle(): void {
     const { marks } = this.#context
-    const { nodeStateUpdater, leaseForwarder, waiting } = this.#parts
+    const { nodeStateUpdater, leaseForwarder, waiting } = this.#deps
     for (;;) {
       nodeStateUpdater.settle()
       this.#emptyDrained()
@@ -63,7 +63,7 @@ export class ChangeReconciler {
         request = marks.requests.take()
       )
         this.#end(request)
-      this.#parts.slotSupply.settle()
+      this.#deps.slotSupply.settle()
       const { relieved } = this.#context.state
       if (marks.standing.size + marks.jobs.size + marks.requests.size + relieved.size === 0) return
     }
@@ -74,14 +74,14 @@ export class ChangeReconciler {
     const { relieved } = this.#context.state
     for (const step of relieved) {
       relieved.delete(step)
-      if (!endsEarly(step.request)) this.#parts.steps.open(step)
+      if (!endsEarly(step.request)) this.#deps.steps.open(step)
     }
   }
 
   /** Preempts unstarted attempts on drained nodes, and all attempts once the drain's deadline has passed. */
   #emptyDrained(): void {
     const { marks } = this.#context
-    const { drains } = this.#parts
+    const { drains } = this.#deps
     for (const node of marks.drained) {
       // Wait for the node's first report, which says which attempts have started.
       if (node.connected && node.ackSeq === 0) continue
@@ -99,17 +99,17 @@ export class ChangeReconciler {
     const message = `taken back from ${name}${when}: it is drained ${why}`
     for (const attempt of [...node.attempts])
       if (isAttemptLive(attempt) && (isOver || attempt.state === 'leased'))
-        this.#parts.attempts.end(attempt, 'lost', message, undefined, 'drained')
-    for (const attempt of node.attempts) this.#parts.slotSupply.recall(attempt)
-    this.#parts.leaseForwarder.takeBack(node, isOver, message)
+        this.#deps.attempts.end(attempt, 'lost', message, undefined, 'drained')
+    for (const attempt of node.attempts) this.#deps.slotSupply.recall(attempt)
+    this.#deps.leaseForwarder.takeBack(node, isOver, message)
   }
 
   /** Closes the request if all its steps have ended, or if a failure ends it. */
   #end(request: Request): void {
-    const { outputReplication, requests, openRequests } = this.#parts
+    const { outputReplication, requests, openRequests } = this.#deps
     if (request.inParts !== undefined) {
       openRequests.look(request)
-      this.#parts.slotSupply.lookAtRequest(request)
+      this.#deps.slotSupply.lookAtRequest(request)
     }
     if (request.inParts?.isOpen === true) return
     if (request.state !== 'active') {

@@ -35,7 +35,7 @@ export interface CriticalPathJob {
   readonly user: string
 }
 
-interface Parts {
+interface Deps {
   readonly ends: EndTimeEstimator
   readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
@@ -43,12 +43,12 @@ interface Parts {
 
 export class CpuClaims {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   #counted = { turn: -1, cpus: 0 }
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Describes the attempt if it is a long job on the critical path; undefined otherwise or without an estimate. */
@@ -62,19 +62,19 @@ export class CpuClaims {
     const estimate = estimates.of(step.derivation, attempt.machine !== undefined)
     if (estimate.sampleCount === 0) return undefined
     const { nowMs } = this.#context.eventTime
-    const forMs = nowMs - this.#parts.ends.begunMs(attempt)
+    const forMs = nowMs - this.#deps.ends.begunMs(attempt)
     if (forMs > (OVERDUE_FACTOR * estimate.durationP90Ms) / node.speed) return undefined
     let afterMs = 0
     for (const waiter of job.waiters) {
       const ownMs = estimates.of(waiter.derivation).durationMs
       afterMs = Math.max(afterMs, waiter.criticalMs - ownMs)
     }
-    const leftMs = Math.max(0, this.#parts.ends.endMs(attempt, node) - nowMs)
+    const leftMs = Math.max(0, this.#deps.ends.endMs(attempt, node) - nowMs)
     const pathMs = leftMs + afterMs
     if (pathMs < BIG_MS_MIN) return undefined
     const slowestMs = leftMs * Math.max(1, estimate.cpuShare / min) + afterMs
     if (slowestMs <= this.#restMs(attempt)) return undefined
-    return { pathMs, urgency: rankOf(job, estimate).urgency, user: this.#parts.queues.userOf(job) }
+    return { pathMs, urgency: rankOf(job, estimate).urgency, user: this.#deps.queues.userOf(job) }
   }
 
   /** Estimates how long the remaining work of the job's requests would take on all CPUs of the mesh. */
@@ -109,7 +109,7 @@ export class CpuClaims {
 
   /** Whether fair share allows `user` to get a CPU that `other` also wants. */
   mayPass(user: string, other: string): boolean {
-    const { score } = this.#parts.scores
+    const { score } = this.#deps.scores
     return user === other || score(other) >= score(user) - SHARE_SLACK_CPUS
   }
 
@@ -119,8 +119,8 @@ export class CpuClaims {
     if (asked !== undefined) return { cpus: asked, why: 'person' }
     const big = this.bigOf(attempt, node)
     if (big === undefined) return undefined
-    for (const jobClass of this.#parts.queues.all) {
-      const item = this.#parts.queues.first(jobClass)
+    for (const jobClass of this.#deps.queues.all) {
+      const item = this.#deps.queues.first(jobClass)
       if (item !== undefined && !this.standsBack(item, big)) return undefined
     }
     return { cpus: max, why: 'big' }

@@ -25,7 +25,7 @@ export interface ContendingClass {
   readonly first: QueueItem | undefined
 }
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly parent: ParentLinkState
   readonly claims: CpuClaims
@@ -33,10 +33,10 @@ interface Parts {
 }
 
 export class CpuContenders {
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(parts: Parts) {
-    this.#parts = parts
+  constructor(deps: Deps) {
+    this.#deps = deps
   }
 
   get exist(): boolean {
@@ -46,11 +46,11 @@ export class CpuContenders {
 
   /** Yields the locally queued classes, then those queued at ancestors. */
   *#waiting(): Generator<ContendingClass> {
-    for (const jobClass of this.#parts.queues.all) {
+    for (const jobClass of this.#deps.queues.all) {
       const { requirement, avoid, cut } = jobClass
-      yield { requirement, avoid, cut, isAbove: false, first: this.#parts.queues.first(jobClass) }
+      yield { requirement, avoid, cut, isAbove: false, first: this.#deps.queues.first(jobClass) }
     }
-    for (const requirement of this.#parts.parent.classes.values())
+    for (const requirement of this.#deps.parent.classes.values())
       yield { requirement, isAbove: true, first: undefined }
   }
 
@@ -75,7 +75,7 @@ export class CpuContenders {
     // Yield to a user-set CPU count, and to CPU priority from an ancestor, which has already considered its own queue.
     if (claim === 'person' || big === undefined) return true
     // A locally queued class has no next job only if all its jobs are deliberately waiting for other nodes.
-    return first === undefined ? !isAbove : this.#parts.claims.standsBack(first, big)
+    return first === undefined ? !isAbove : this.#deps.claims.standsBack(first, big)
   }
 
   /** Yields the classes that fit the node's total capacity and lack only free CPUs to start there. */
@@ -89,7 +89,7 @@ export class CpuContenders {
       if ((left -= 1) < 0) return
       if (!passesAllChecksExcept('cpus', requirement, node)) continue
       // An ancestor's class may not need CPUs freed here: another node of this subtree may already have capacity.
-      if (!isAbove || this.#parts.parentOffers.isWanted(requirement)) yield waits
+      if (!isAbove || this.#deps.parentOffers.isWanted(requirement)) yield waits
     }
   }
 }

@@ -60,7 +60,7 @@ interface Running extends OutputCopy {
   readonly slowAtMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly stores: StoreNodes
   readonly requests: RequestFinisher
   readonly steps: StepJobLinker
@@ -68,7 +68,7 @@ interface Parts {
 
 export class OutputReplication {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** When `tick` is due; infinity for never. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
   /** Requests that wait for replication, oldest first. */
@@ -86,9 +86,9 @@ export class OutputReplication {
   #arrivals = 0
   #losses = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Resumes repair of under-replicated requests after journal replay. */
@@ -104,7 +104,7 @@ export class OutputReplication {
     if (request.takesCopy) names.push('the client')
     const kept = `kept by ${names.length === 0 ? 'no store node' : names.join(', ')}`
     const isCopied = request.inParts === undefined || request.replicasAtEnd !== undefined
-    if (!isCopied || this.#parts.stores.copiesOf(step) >= COPIES_WANTED) return kept
+    if (!isCopied || this.#deps.stores.copiesOf(step) >= COPIES_WANTED) return kept
     const care = this.#storing.get(request) ?? this.#repairs.get(request)
     const problem = care === undefined || care.problem === '' ? '' : `; ${care.problem}`
     return this.#storing.has(request)
@@ -138,7 +138,7 @@ export class OutputReplication {
   #lacking(request: Request): Step[] {
     return [...request.steps.values()].filter(
       (step) =>
-        step.isWanted && step.phase === 'done' && this.#parts.stores.copiesOf(step) < COPIES_WANTED,
+        step.isWanted && step.phase === 'done' && this.#deps.stores.copiesOf(step) < COPIES_WANTED,
     )
   }
 
@@ -165,12 +165,12 @@ export class OutputReplication {
   #close(request: Request, lacking: readonly Step[]): void {
     const care = this.#storing.get(request)
     this.#storing.delete(request)
-    if (lacking.some((step) => this.#parts.stores.copiesOf(step) === 0))
+    if (lacking.some((step) => this.#deps.stores.copiesOf(step) === 0))
       this.#context.notice(
         request,
         'its outputs are on no store node: the node that made them may drop them; copies are made once a store node is there',
       )
-    this.#parts.requests.close(request, 'done')
+    this.#deps.requests.close(request, 'done')
     this.repair(request, care)
     this.#spareFullStores(request)
   }
@@ -203,7 +203,7 @@ export class OutputReplication {
   /** Reacts to nodes that have connected or been lost since the last call. */
   #catchUp(): void {
     const { marks } = this.#context
-    const { stores } = this.#parts
+    const { stores } = this.#deps
     if (this.#losses !== stores.losses) this.#repairAll()
     if (this.#arrivals !== stores.arrivals)
       // Retry failed copies: the new node may be a usable source or target.
@@ -253,7 +253,7 @@ export class OutputReplication {
     for (const [step, outputs] of steps) {
       if (step.outputs !== outputs || step.phase !== 'done') continue
       if (blobsOf(step).some(({ digest }) => lost.has(digest)))
-        this.#parts.steps.replace(step, 'who made it does not have it')
+        this.#deps.steps.replace(step, 'who made it does not have it')
     }
   }
 
@@ -383,7 +383,7 @@ export class OutputReplication {
       const coming = this.#copiesOf(
         (copy) => copy.steps.get(step) === step.outputs && !this.#isSlow(copy),
       )
-      if (step.stores.has(to) || this.#parts.stores.copiesOf(step) + coming >= COPIES_WANTED)
+      if (step.stores.has(to) || this.#deps.stores.copiesOf(step) + coming >= COPIES_WANTED)
         continue
       const more = outputEntriesOf(step)
       if (entries.length > 0 && entries.length + more.length > COPY_ENTRIES_MAX) break

@@ -37,18 +37,18 @@ interface Free {
   readonly forMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly placementIndex: NodePlacementIndex
   readonly forecast: CapacityForecast
 }
 
 export class DelayScheduling {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Returns the node that the job should wait for, or undefined if it should take the free node. */
@@ -75,16 +75,16 @@ export class DelayScheduling {
       if (finishMs - nowMs >= free.forMs * HOLD_FACTOR) return
       if (best === undefined || finishMs < best.finishMs) best = { node, readyMs, finishMs }
     }
-    for (const kind of this.#parts.placementIndex.kindsFor(jobClass.requirement)) {
+    for (const kind of this.#deps.placementIndex.kindsFor(jobClass.requirement)) {
       const speed = this.#speedOn(kind, item)
       for (const { node } of this.#busyOf(kind, item, free, barred)) {
         const finishMsMax = best?.finishMs ?? nowMs + free.forMs * HOLD_FACTOR
         const latestMs = Math.min(untilMs, finishMsMax - forMsOn(node, speed))
         if (latestMs < nowMs) continue
-        consider(node, this.#parts.forecast.readyMs(node, need, { item, latestMs }), speed)
+        consider(node, this.#deps.forecast.readyMs(node, need, { item, latestMs }), speed)
       }
     }
-    for (const indexedNode of this.#parts.placementIndex.bundles) {
+    for (const indexedNode of this.#deps.placementIndex.bundles) {
       const { node } = indexedNode
       if (barred.has(node.peerId) || !acceptsLeases(node)) continue
       const offer = bestRelayOfferFor(jobClass.requirement, indexedNode, 'busy')
@@ -92,12 +92,12 @@ export class DelayScheduling {
       const speed = speedOfOffer(offer, item.emulationSpeed)
       if (speed <= free.speed) continue
       // Assume that each job already waiting for this relay delays this one by the relay's reported wait time.
-      const turns = 1 + this.#parts.forecast.promisedCount(node)
+      const turns = 1 + this.#deps.forecast.promisedCount(node)
       consider(node, nowMs + offer.freeInMs * turns, speed)
     }
     if (best === undefined) return undefined
     item.heldSinceMs = sinceMs
-    this.#parts.forecast.promise(best.node, item, need, best.finishMs)
+    this.#deps.forecast.promise(best.node, item, need, best.finishMs)
     return {
       kind: 'held-for',
       node: best.node,
@@ -124,7 +124,7 @@ export class DelayScheduling {
   }
 
   #speedOn(kind: NodeKind, { jobClass, emulationSpeed }: QueueItem): number {
-    return this.#parts.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
+    return this.#deps.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
   }
 
   /** Defers the job for a busy node that has the job's inputs, while the wait is worthwhile. */
@@ -139,14 +139,14 @@ export class DelayScheduling {
     const need = requiredResourcesOf(jobClass.requirement)
     let best: { indexedNode: IndexedNode; transferMs: number } | undefined
     for (const peerId of inputs.holders) {
-      const indexedNode = this.#parts.placementIndex.seatOfPeer(peerId)
+      const indexedNode = this.#deps.placementIndex.seatOfPeer(peerId)
       if (
         indexedNode?.free === undefined ||
         barred.has(peerId) ||
         !fitsCapacity(indexedNode.capacity, need)
       )
         continue
-      if (!this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) continue
+      if (!this.#deps.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) continue
       const away = estimateTransferMs(inputs, peerId)
       if (away >= (best?.transferMs ?? free.transferMs)) continue
       if (away + estimateRunMs(item, this.#speedOn(indexedNode.kind, item), need.cpus) < free.forMs)
@@ -157,7 +157,7 @@ export class DelayScheduling {
     const sinceMs = item.farSinceMs ?? nowMs
     const untilMs = sinceMs + forMs
     const { node } = best.indexedNode
-    const atMs = this.#parts.forecast.readyMs(node, need, { item })
+    const atMs = this.#deps.forecast.readyMs(node, need, { item })
     if (forMs < NEAR_MS_MIN || nowMs >= untilMs) return undefined
     if (Number.isFinite(atMs) && atMs > untilMs) return undefined
     item.farSinceMs = sinceMs

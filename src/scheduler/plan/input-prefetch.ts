@@ -40,7 +40,7 @@ interface Destination {
   transferCount: number
 }
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly providersOf: BlobHolderLookup
 }
@@ -61,7 +61,7 @@ function builderOf({ job }: Step): string | undefined {
 
 export class InputPrefetch {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #destinations = new WeakMap<Step, Destination>()
   /** For a step without a destination, a node that has built one of its inputs. */
   readonly #builders = new WeakMap<Step, string>()
@@ -70,9 +70,9 @@ export class InputPrefetch {
   /** The nodes that get the shared inputs of each request. */
   readonly #uploads = new BoundedMap<string, readonly string[]>(UPLOADS_MAX)
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Returns the nodes that have, or are fetching, inputs of the job. */
@@ -139,7 +139,7 @@ export class InputPrefetch {
     } else if (awaited !== dependency || waitsForAnother(step)) return undefined
     // While jobs wait for CPUs, one of those takes the next free CPU, and this step may run anywhere.
     const hasSpareCpus = builder !== undefined && freeCapacityOf(builder).cpus > 0
-    if (this.#parts.queues.jobCount > 0 && !hasSpareCpus) return undefined
+    if (this.#deps.queues.jobCount > 0 && !hasSpareCpus) return undefined
     const attempt = awaited?.job?.attempts.find(isAttemptLive)
     const node = nodes.get(attempt?.node.peerId ?? '')
     if (attempt === undefined || node === undefined || this.#followed.has(attempt)) return undefined
@@ -173,7 +173,7 @@ export class InputPrefetch {
       (entry) =>
         entry.kind !== 'symlink' &&
         isWorthSending(entry) &&
-        !this.#parts.providersOf(entry.digest).includes(peerId),
+        !this.#deps.providersOf(entry.digest).includes(peerId),
     )
     if (entries.length === 0 || destination.transferCount >= TRANSFERS_PER_STEP_MAX) return
     destination.transferCount += 1

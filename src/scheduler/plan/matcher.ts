@@ -25,7 +25,7 @@ import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/k
 /** Maximum number of changed nodes checked individually; beyond that, classes are checked against all nodes. */
 const WOKEN_MAX = 16
 
-interface Parts {
+interface Deps {
   readonly reconciler: ChangeReconciler
   readonly reservations: Reservations
   readonly placementIndex: NodePlacementIndex
@@ -41,7 +41,7 @@ interface Parts {
 
 export class Matcher {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Nodes that may now accept jobs that they could not before. */
   #woken: IndexedNode[] = []
   /** Nodes that just gained capacity, each with the time until which it may wait for jobs still in a cache lookup. */
@@ -53,20 +53,20 @@ export class Matcher {
   /** Number of class checks so far. Tests use it to measure cost. */
   visitCount = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Applies pending node changes and activates the job classes that they affect. */
   settle(): void {
-    this.#parts.reconciler.settle()
-    this.#parts.forecast.forget()
-    this.#parts.reservations.settle()
-    for (const [node, hasGrown] of this.#parts.placementIndex.takeNews()) {
-      const indexedNode = this.#parts.placementIndex.seatOf(node)
-      const reservation = this.#parts.reservations.at(node)
-      if (reservation !== undefined) this.#parts.queues.activate(reservation.jobClass, 'fresh')
+    this.#deps.reconciler.settle()
+    this.#deps.forecast.forget()
+    this.#deps.reservations.settle()
+    for (const [node, hasGrown] of this.#deps.placementIndex.takeNews()) {
+      const indexedNode = this.#deps.placementIndex.seatOf(node)
+      const reservation = this.#deps.reservations.at(node)
+      if (reservation !== undefined) this.#deps.queues.activate(reservation.jobClass, 'fresh')
       if (indexedNode === undefined || !acceptsLeases(node)) this.#gone(node)
       else if (hasGrown) this.#wake(indexedNode)
     }
@@ -74,7 +74,7 @@ export class Matcher {
 
   /** Rechecks the jobs that waited for a now unavailable node, and the classes that avoid some nodes. */
   #gone(node: NodeEntry): void {
-    const { queues, forecast } = this.#parts
+    const { queues, forecast } = this.#deps
     for (const item of forecast.promisedTo(node)) {
       queues.putBack(item)
       queues.activate(item.jobClass, 'fresh')
@@ -84,7 +84,7 @@ export class Matcher {
   }
 
   #wake(indexedNode: IndexedNode): void {
-    const { queues, placement } = this.#parts
+    const { queues, placement } = this.#deps
     this.#woken.push(indexedNode)
     this.#news.delete(indexedNode.node)
     this.#news.set(indexedNode.node, this.#context.eventTime.nowMs + LOOKUP_GRACE_MS)
@@ -105,21 +105,21 @@ export class Matcher {
   /** Cheap prefilter for whether the node could run the class. May give false positives, never false negatives. */
   #mayTake(indexedNode: IndexedNode, jobClass: JobClass): boolean {
     const { requirement } = jobClass
-    if (!this.#parts.placementIndex.fitOf(requirement, indexedNode).isNow) return false
+    if (!this.#deps.placementIndex.fitOf(requirement, indexedNode).isNow) return false
     if (indexedNode.node.bundle !== undefined)
       return bestRelayOfferFor(requirement, indexedNode, 'now') !== undefined
     const need = requiredResourcesOf(requirement)
     if (indexedNode.free !== undefined && fitsCapacity(indexedNode.free, need)) return true
     if (indexedNode.later !== undefined && fitsCapacity(indexedNode.later, need)) return true
-    return this.#parts.reservations.has(indexedNode.node)
+    return this.#deps.reservations.has(indexedNode.node)
   }
 
   /** Grants a lease to every job that can start. */
   plan(): void {
     const { state } = this.#context
-    const { queues, placement } = this.#parts
+    const { queues, placement } = this.#deps
     if (state.openJobs.size === 0) queues.clear()
-    this.#parts.scores.forget()
+    this.#deps.scores.forget()
     this.settle()
     this.#resume()
     for (let item = this.#next(); item !== undefined; item = this.#next()) {
@@ -148,7 +148,7 @@ export class Matcher {
   /** Reactivates postponed classes once a cache lookup ends or their wait times out. */
   #resume(): void {
     const { eventTime } = this.#context
-    const { lookups, queues } = this.#parts
+    const { lookups, queues } = this.#deps
     if (lookups.endCount === this.#lookupEnds && eventTime.nowMs < this.#postponedUntilMs) return
     this.#lookupEnds = lookups.endCount
     for (const jobClass of this.#postponed)
@@ -167,7 +167,7 @@ export class Matcher {
    */
   #postpones(item: QueueItem, node: NodeEntry): boolean {
     const { eventTime } = this.#context
-    const { lookups, queues } = this.#parts
+    const { lookups, queues } = this.#deps
     const lookedUpMs = lookups.waitedForBy(item)
     if (lookedUpMs === undefined || item.job.slot !== undefined) return false
     item.postponedUntilMs ??= eventTime.nowMs + LOOKUP_GRACE_MS
@@ -181,7 +181,7 @@ export class Matcher {
 
   /** Returns the highest-ranked job among the classes that may be able to start. */
   #next(): QueueItem | undefined {
-    const { queues } = this.#parts
+    const { queues } = this.#deps
     let best: QueueItem | undefined
     for (const jobClass of queues.active) {
       this.visitCount += 1
@@ -190,7 +190,7 @@ export class Matcher {
         this.#woken.some((indexedNode) => this.#mayTake(indexedNode, jobClass))
       const item = isWorthIt ? queues.first(jobClass) : undefined
       if (item === undefined) queues.block(jobClass)
-      else if (best === undefined || compareQueueItems(item, best, this.#parts.scores.score) < 0)
+      else if (best === undefined || compareQueueItems(item, best, this.#deps.scores.score) < 0)
         best = item
     }
     return best
@@ -201,7 +201,7 @@ export class Matcher {
     { node, environment }: Extract<PlacementChoice, { kind: 'start' }>,
   ): void {
     const { job, jobClass } = item
-    const { queues, reach, refusals, reservations } = this.#parts
+    const { queues, reach, refusals, reservations } = this.#deps
     if (refusals.hasNew(job, node.peerId)) {
       refusals.mark(job)
       queues.put(job)
@@ -214,18 +214,18 @@ export class Matcher {
     }
     queues.starts(item)
     queues.remove(job)
-    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    const indexedNode = this.#deps.placementIndex.seatOf(node)
     if (indexedNode !== undefined)
       reservations.granted(indexedNode, requiredResourcesOf(jobClass.requirement), job, item.user)
-    this.#parts.grants.grant(job, node, jobClass.requirement, environment)
+    this.#deps.grants.grant(job, node, jobClass.requirement, environment)
     reservations.classGone(jobClass)
-    this.#parts.scores.forget()
+    this.#deps.scores.forget()
   }
 
   /** Re-indexes all nodes and reactivates all classes. */
   sweep(): void {
     const { nodes } = this.#context
-    const { placementIndex, queues, reservations } = this.#parts
+    const { placementIndex, queues, reservations } = this.#deps
     for (const node of nodes.values()) placementIndex.update(node)
     placementIndex.sweep()
     reservations.sweep()

@@ -101,7 +101,7 @@ export type PlacementState =
     }
   | { readonly kind: 'position'; readonly n: number; readonly of: number }
 
-interface Parts {
+interface Deps {
   readonly prefetch: InputPrefetch
   readonly reservations: Reservations
   readonly queues: JobClassQueues
@@ -113,27 +113,27 @@ interface Parts {
 
 export class Placement {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Number of `choose` calls so far. Tests use it to measure cost. */
   choiceCount = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Chooses a node for `item`, the first job of its class, or decides that it must wait. */
   choose(item: QueueItem): PlacementChoice {
     this.choiceCount += 1
     const { jobClass, job } = item
-    const reserved = this.#parts.reservations.of(jobClass)
+    const reserved = this.#deps.reservations.of(jobClass)
     if (reserved !== undefined) {
       const environment = this.#environmentAt(jobClass, reserved.node)
       if (environment !== undefined) return { kind: 'start', node: reserved.node, environment }
     }
-    item.estimate = this.#parts.queues.estimateOf(job)
-    item.emulationSpeed = this.#parts.queues.emulationSpeedOf(job)
-    item.inputs = largestJobInputsOf(this.#context, this.#parts.reach, job, item.inputs)
+    item.estimate = this.#deps.queues.estimateOf(job)
+    item.emulationSpeed = this.#deps.queues.emulationSpeedOf(job)
+    item.inputs = largestJobInputsOf(this.#context, this.#deps.reach, job, item.inputs)
     const barred = this.#barredFor(jobClass)
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
@@ -141,7 +141,7 @@ export class Placement {
     const other = job.slot && this.#insteadOfOwnLastCpu(item, candidate, barred)
     if (other !== undefined) return other
     if (canDeferMore(jobClass)) {
-      const why = this.#parts.delayScheduling.decline(item, candidate, barred)
+      const why = this.#deps.delayScheduling.decline(item, candidate, barred)
       if (why !== undefined) return { kind: 'aside', why }
     }
     return { kind: 'start', node: candidate.node, environment }
@@ -163,7 +163,7 @@ export class Placement {
 
   /** Returns the environment that the class would use on the node, or undefined if it cannot start there now. */
   #environmentAt({ requirement }: JobClass, node: NodeEntry): Environment | undefined {
-    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    const indexedNode = this.#deps.placementIndex.seatOf(node)
     if (indexedNode === undefined || !acceptsLeases(node)) return undefined
     if (node.bundle !== undefined)
       return bestRelayOfferFor(requirement, indexedNode, 'now')?.environment
@@ -184,7 +184,7 @@ export class Placement {
   #barredFor({ cut: barred, avoid, requirement }: JobClass): ReadonlySet<string> {
     if (avoid.size === 0) return barred
     const all = new Set([...barred, ...avoid])
-    return this.#parts.placementIndex.isOffered({ requirement, excluded: [...all] }) ? all : barred
+    return this.#deps.placementIndex.isOffered({ requirement, excluded: [...all] }) ? all : barred
   }
 
   /** Returns the best free node and the environment to use on it. */
@@ -201,7 +201,7 @@ export class Placement {
       const environment = candidate.environment ?? this.#environmentAt(item.jobClass, node)
       if (environment !== undefined) return { candidate, environment }
       // The index entry is stale.
-      this.#parts.placementIndex.update(node)
+      this.#deps.placementIndex.update(node)
       excluded = new Set([...excluded, node.peerId])
     }
     return undefined
@@ -212,7 +212,7 @@ export class Placement {
     item: QueueItem,
     excluded: ReadonlySet<string>,
   ): Candidate | undefined {
-    const peerIds = this.#parts.prefetch.nodesNear(item.job)
+    const peerIds = this.#deps.prefetch.nodesNear(item.job)
     if (peerIds.length === 0) return undefined
     const near = this.#freeAmong(peerIds, item, excluded).filter(
       ({ forMs, share }) => forMs <= best.forMs * NEAR_FACTOR && share * NEAR_FACTOR >= best.share,
@@ -225,7 +225,7 @@ export class Placement {
     item: QueueItem,
     excluded: ReadonlySet<string>,
   ): Candidate[] {
-    const { placementIndex } = this.#parts
+    const { placementIndex } = this.#deps
     const { requirement } = item.jobClass
     const need = requiredResourcesOf(requirement)
     const found: Candidate[] = []
@@ -250,7 +250,7 @@ export class Placement {
     barred: ReadonlySet<string>,
   ): { candidate: Candidate; environment: Environment } | undefined {
     const { jobClass, estimate } = item
-    const { placementIndex, queues } = this.#parts
+    const { placementIndex, queues } = this.#deps
     if (item.job.slot !== undefined) return undefined
     const isLong = queues.jobCount > placementIndex.later.size
     if (placementIndex.later.size === 0 || estimate.durationMs > AHEAD_JOB_MS_MAX) return undefined
@@ -283,7 +283,7 @@ export class Placement {
     const accepts =
       excluded.size === 0 ? undefined : ({ node }: IndexedNode) => !excluded.has(node.peerId)
     const found: Candidate[] = []
-    for (const kind of this.#parts.placementIndex.kindsFor(jobClass.requirement)) {
+    for (const kind of this.#deps.placementIndex.kindsFor(jobClass.requirement)) {
       const best = kind.capacityIndex.best(need, accepts, this.#orderOn(kind))
       if (best === undefined) continue
       const { member, share } = best
@@ -291,7 +291,7 @@ export class Placement {
     }
     if (inputs !== undefined && inputs.holders.size > 0)
       found.push(...this.#freeAmong(inputs.holders, item, excluded))
-    for (const indexedNode of this.#parts.placementIndex.bundles) {
+    for (const indexedNode of this.#deps.placementIndex.bundles) {
       const { node, kind, place } = indexedNode
       if (excluded.has(node.peerId) || !acceptsLeases(node)) continue
       const offer = bestRelayOfferFor(jobClass.requirement, indexedNode, 'now')
@@ -321,7 +321,7 @@ export class Placement {
     { share, cpus }: { readonly share: number; readonly cpus: number },
   ): Candidate {
     const away = estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId)
-    const speed = this.#parts.placementIndex.speedOf(
+    const speed = this.#deps.placementIndex.speedOf(
       item.jobClass.requirement,
       kind,
       item.emulationSpeed,
@@ -340,14 +340,14 @@ export class Placement {
   }
 
   #orderOn({ capacityIndex }: NodeKind): 'roomiest' | 'tightest' {
-    return this.#parts.queues.packingPolicy.orderOn(capacityIndex.largestCpus)
+    return this.#deps.queues.packingPolicy.orderOn(capacityIndex.largestCpus)
   }
 
   /** Backfills: when only reserved nodes are free, starts the job on one if it will finish in time. */
   #behindReserved(item: QueueItem, barred: ReadonlySet<string>): PlacementChoice {
     const { jobClass, estimate } = item
     const { eventTime } = this.#context
-    const { reservations, placementIndex } = this.#parts
+    const { reservations, placementIndex } = this.#deps
     let kept: { node: NodeEntry; atMs: number } | undefined
     for (const { node, atMs } of reservations.all) {
       const indexedNode = placementIndex.seatOf(node)
@@ -377,7 +377,7 @@ export class Placement {
     if (why.node === node) return true
     switch (why.kind) {
       case 'held-for': {
-        const speed = this.#parts.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
+        const speed = this.#deps.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
         const away = estimateTransferMs(inputs ?? NO_INPUTS, node.peerId)
         const forMs = away + estimateRunMs(item, speed, free?.cpus ?? 0)
         return this.#context.eventTime.nowMs + forMs <= why.finishAtMs
@@ -385,13 +385,13 @@ export class Placement {
       case 'near-inputs':
         return inputs?.holders.has(node.peerId) === true
       case 'reserved':
-        return !this.#parts.reservations.has(node)
+        return !this.#deps.reservations.has(node)
     }
   }
 
   /** Returns why the job is still queued, or undefined if it is not. O(jobs in its class). */
   stateOf(job: Job): PlacementState | undefined {
-    const item = this.#parts.queues.itemOf(job)
+    const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return undefined
     const { jobClass } = item
     const why = jobClass.aside.get(item)
@@ -399,8 +399,8 @@ export class Placement {
       const { kind, node, untilMs, atMs } = why
       return { kind: kind === 'reserved' ? 'behind-reserved' : kind, node, untilMs, atMs }
     }
-    const reservation = this.#parts.reservations.of(jobClass)
-    const { score } = this.#parts.scores
+    const reservation = this.#deps.reservations.of(jobClass)
+    const { score } = this.#deps.scores
     if (reservation !== undefined && jobClass.first(score) === item)
       return { kind: 'reserved', node: reservation.node, atMs: reservation.atMs }
     let n = 1

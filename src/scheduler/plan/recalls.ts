@@ -45,7 +45,7 @@ interface Promised {
   readonly untilMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly slotSupply: SlotProvisioner
   readonly queues: JobClassQueues
@@ -57,25 +57,25 @@ interface Parts {
 
 export class SlotRecalls {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   #promised: Promised[] = []
   #nextMs = 0
   #comparisonCount = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
-    return this.#parts.sessions.demandOf.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
+    return this.#deps.sessions.demandOf.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
   }
 
   /** Takes slots back from clients if a check is due, and returns whether one was. Call after all possible grants. */
   plan(): boolean {
     const { nowMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return false
-    const { sessions, slotSupply, reservations } = this.#parts
+    const { sessions, slotSupply, reservations } = this.#deps
     const holders = [...sessions.demands().filter(({ serving }) => serving.size > 0)]
     for (const { serving } of holders)
       for (const [slot, grantedMs] of serving) {
@@ -96,7 +96,7 @@ export class SlotRecalls {
 
   /** Takes slots back to restore fair shares. A slot already asked to end counts for the user who will get its CPUs. */
   #share(holders: readonly SlotDemand[]): void {
-    const { scores } = this.#parts
+    const { scores } = this.#deps
     for (const promised of this.#promised) this.#suppose(promised, 1)
     scores.forget()
     const scoreOf = ({ request }: SlotDemand): number => scores.score(request.wire.user)
@@ -115,13 +115,13 @@ export class SlotRecalls {
   }
 
   #suppose({ slot, from, to }: Promised, sign: 1 | -1): void {
-    this.#parts.shares.suppose(from, -sign * slot.cpus)
-    this.#parts.shares.suppose(to.first.user, sign * slot.cpus)
+    this.#deps.shares.suppose(from, -sign * slot.cpus)
+    this.#deps.shares.suppose(to.first.user, sign * slot.cpus)
   }
 
   /** Groups the waiting jobs by class and by client or request, in grant order. O(waiting jobs). */
   #contenders(): Contender[] {
-    const { queues, sessions, scores } = this.#parts
+    const { queues, sessions, scores } = this.#deps
     const all: Contender[] = []
     this.#comparisonCount += queues.jobCount
     for (const jobClass of queues.all) {
@@ -156,7 +156,7 @@ export class SlotRecalls {
         }
         const untilMs = this.#context.eventTime.nowMs + PROMISE_MS
         const promised = { slot, from: holder.request.wire.user, to, untilMs }
-        this.#parts.slotSupply.recall(slot)
+        this.#deps.slotSupply.recall(slot)
         this.#promised.push(promised)
         this.#suppose(promised, 1)
         count += 1
@@ -165,7 +165,7 @@ export class SlotRecalls {
 
   /** Returns the client's oldest slot on a node that could run the waiting job. */
   #slotFor({ jobClass }: QueueItem, { serving }: SlotDemand): Attempt | undefined {
-    const { placementIndex } = this.#parts
+    const { placementIndex } = this.#deps
     for (const [slot, grantedMs] of serving) {
       this.#comparisonCount += 1
       const heldMs = this.#context.eventTime.nowMs - grantedMs
@@ -191,7 +191,7 @@ export class SlotRecalls {
     holder: SlotDemand,
     slot: Attempt,
   ): boolean {
-    const { shares } = this.#parts
+    const { shares } = this.#deps
     const { request, serving } = holder
     const heldMs = this.#context.eventTime.nowMs - (serving.get(slot) ?? 0)
     const cpus = slot.cpus + (ownCpus === 0 && heldMs >= TURN_MS ? 0 : 0.5)

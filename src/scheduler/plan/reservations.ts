@@ -36,7 +36,7 @@ export interface Reservation {
   readonly atMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
   readonly placementIndex: NodePlacementIndex
@@ -45,13 +45,13 @@ interface Parts {
 
 export class Reservations {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #byClass = new Map<JobClass, Reservation>()
   readonly #byNode = new Map<NodeEntry, Reservation>()
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get all(): IterableIterator<Reservation> {
@@ -107,26 +107,26 @@ export class Reservations {
     const { nowMs } = this.#context.eventTime
     for (const { jobClass, node, atMs } of [...this.#byClass.values()])
       if (!this.#mayEverTake(jobClass, node) || nowMs > atMs + OVERDUE_MS) this.classGone(jobClass)
-    for (const jobClass of this.#parts.queues.all) {
+    for (const jobClass of this.#deps.queues.all) {
       if (this.#byClass.has(jobClass)) continue
       if (this.#byClass.size >= this.#countMax) return
-      const first = jobClass.first(this.#parts.scores.score)
+      const first = jobClass.first(this.#deps.scores.score)
       if (first !== undefined && this.#isPassedOver(first)) this.#reserve(jobClass)
     }
   }
 
   get #countMax(): number {
     let nodeCount = 0
-    for (const { node } of this.#parts.placementIndex.seats) if (acceptsLeases(node)) nodeCount += 1
+    for (const { node } of this.#deps.placementIndex.seats) if (acceptsLeases(node)) nodeCount += 1
     return Math.min(RESERVATIONS_MAX, Math.max(1, Math.floor(nodeCount * RESERVED_PART)))
   }
 
   #mayEverTake({ requirement, cut }: JobClass, node: NodeEntry): boolean {
-    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    const indexedNode = this.#deps.placementIndex.seatOf(node)
     if (indexedNode === undefined || !acceptsLeases(node) || cut.has(node.peerId)) return false
     const need = requiredResourcesOf(requirement)
     return (
-      this.#parts.placementIndex.fitOf(requirement, indexedNode).isNow &&
+      this.#deps.placementIndex.fitOf(requirement, indexedNode).isNow &&
       node.capacity.cpus >= need.cpus &&
       node.capacity.memoryBytes >= need.memoryBytes &&
       node.capacity.diskBytes >= need.diskBytes
@@ -137,7 +137,7 @@ export class Reservations {
   #isPassedOver(item: QueueItem): boolean {
     const { job, jobClass } = item
     if (this.#context.eventTime.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
-    const { placementIndex } = this.#parts
+    const { placementIndex } = this.#deps
     for (const profile of placementIndex.all) {
       const { lastGrant } = profile
       if (lastGrant === undefined || lastGrant.atMs <= job.waitingSinceMs) continue
@@ -150,7 +150,7 @@ export class Reservations {
 
   /** Whether the job ranks at least as high as the job of the `other` grant, by both fair share and priority. */
   #isDue({ job, user }: QueueItem, other: LastGrant): boolean {
-    const { score } = this.#parts.scores
+    const { score } = this.#deps.scores
     if (user !== other.user && score(user) > score(other.user)) return false
     for (const step of job.waiters) if (priorityOf(step) >= other.priority) return true
     return false
@@ -159,12 +159,12 @@ export class Reservations {
   /** Reserves the node expected to be free soonest or, without estimates, the least loaded. */
   #reserve(jobClass: JobClass): void {
     let best: { indexedNode: IndexedNode; atMs: number; share: number } | undefined
-    for (const profile of this.#parts.placementIndex.all) {
+    for (const profile of this.#deps.placementIndex.all) {
       for (const indexedNode of this.#seatsOf(profile, jobClass)) {
         if (this.#byNode.has(indexedNode.node) || !this.#mayEverTake(jobClass, indexedNode.node))
           continue
         const need = requiredResourcesOf(jobClass.requirement)
-        const atMs = this.#parts.forecast.guessReadyMs(indexedNode.node, need)
+        const atMs = this.#deps.forecast.guessReadyMs(indexedNode.node, need)
         const share = (indexedNode.free?.cpus ?? 0) / Math.max(1, indexedNode.capacity.cpus)
         if (best === undefined || atMs < best.atMs || (atMs === best.atMs && share > best.share))
           best = { indexedNode, atMs, share }
@@ -178,13 +178,13 @@ export class Reservations {
     this.#byClass.set(jobClass, reservation)
     this.#byNode.set(node, reservation)
     node.keptRoom = requiredResourcesOf(jobClass.requirement)
-    this.#parts.placementIndex.update(node)
-    this.#parts.queues.activate(jobClass, 'fresh')
+    this.#deps.placementIndex.update(node)
+    this.#deps.queues.activate(jobClass, 'fresh')
   }
 
   #seatsOf(profile: NodeProfile, { requirement }: JobClass): IndexedNode[] {
     const seats = new Set<IndexedNode>()
-    if (this.#parts.placementIndex.fitOfProfile(requirement, profile)?.isNow !== true) return []
+    if (this.#deps.placementIndex.fitOfProfile(requirement, profile)?.isNow !== true) return []
     const need = requiredResourcesOf(requirement)
     for (const { capacityIndex, ends } of profile.kinds.values()) {
       for (const indexedNode of capacityIndex.some(need, LOOKED_AT)) seats.add(indexedNode)

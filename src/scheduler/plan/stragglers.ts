@@ -31,7 +31,7 @@ const FASTER_FACTOR = 1.2
 const DUPLICATES_PART = 0.05
 const LATE_MAX = 64
 
-interface Parts {
+interface Deps {
   readonly ends: EndTimeEstimator
   readonly queues: JobClassQueues
   readonly reach: InputReachability
@@ -42,14 +42,14 @@ interface Parts {
 
 export class Stragglers {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Speculative attempts. Each sweep removes those that have ended. */
   readonly #duplicates = new Set<Attempt>()
   #isDue = false
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Makes the next `plan` check all running attempts. */
@@ -94,7 +94,7 @@ export class Stragglers {
     if (job.phase !== 'leased' || job.votesWanted > 1 || job.waiters.size === 0) return false
     // A build with secrets may change things outside the mesh: a second run would do so twice.
     if (job.isPrivate) return false
-    const forMs = this.#context.eventTime.nowMs - this.#parts.ends.begunMs(attempt)
+    const forMs = this.#context.eventTime.nowMs - this.#deps.ends.begunMs(attempt)
     if (forMs <= STRAGGLER_MS_MIN) return false
     if (job.attempts.some((other) => other !== attempt && isAttemptLive(other))) return false
     const [step] = job.waiters
@@ -108,27 +108,27 @@ export class Stragglers {
 
   #duplicate(attempt: Attempt, slow: NodeEntry): void {
     const { job } = attempt
-    const requirement = this.#parts.queues.requirementOf(job)
+    const requirement = this.#deps.queues.requirementOf(job)
     const need = requiredResourcesOf(requirement)
     const barred = new Set([...barredNodesOf(job), ...job.avoid, slow.peerId])
-    const inputs = largestJobInputsOf(this.#context, this.#parts.reach, job, undefined)
+    const inputs = largestJobInputsOf(this.#context, this.#deps.reach, job, undefined)
     const [step] = job.waiters
     if (step === undefined) return
     const { estimates } = this.#context.state
     const { durationMs } = estimates.of(step.derivation)
     const emulationSpeed = estimates.emulationSpeedOf(step.derivation)
     const slowSpeed = slow.speed * (attempt.machine === undefined ? 1 : emulationSpeed)
-    const leftMs = this.#parts.ends.endMs(attempt, slow) - this.#context.eventTime.nowMs
+    const leftMs = this.#deps.ends.endMs(attempt, slow) - this.#context.eventTime.nowMs
     let best: { indexedNode: IndexedNode; forMs: number } | undefined
-    for (const kind of this.#parts.placementIndex.kindsFor(requirement)) {
+    for (const kind of this.#deps.placementIndex.kindsFor(requirement)) {
       const found = kind.capacityIndex.best(need, ({ node }) => !barred.has(node.peerId))
       if (found === undefined) continue
-      const speed = this.#parts.placementIndex.speedOf(requirement, kind, emulationSpeed)
+      const speed = this.#deps.placementIndex.speedOf(requirement, kind, emulationSpeed)
       const forMs = estimateTransferMs(inputs, found.member.node.peerId) + durationMs / speed
       if (speed < slowSpeed * FASTER_FACTOR && forMs >= leftMs) continue
       if (best === undefined || forMs < best.forMs) best = { indexedNode: found.member, forMs }
     }
-    if (best === undefined || this.#parts.queues.wants(best.indexedNode)) return
+    if (best === undefined || this.#deps.queues.wants(best.indexedNode)) return
     const { node } = best.indexedNode
     const environment = environmentFor(requirement, node)
     if (environment === undefined || environment.isolation === 'host') return
@@ -143,10 +143,10 @@ export class Stragglers {
       sandboxRevisionOf(environment),
     )
     if (actionDigest(action) !== attempt.action) return
-    if (this.#parts.reach.obstacle(job, node, environment) !== undefined) return
-    this.#parts.grants.grant(job, node, requirement, environment)
+    if (this.#deps.reach.obstacle(job, node, environment) !== undefined) return
+    this.#deps.grants.grant(job, node, requirement, environment)
     const second = job.attempts.at(-1)
     if (second !== undefined && second !== attempt) this.#duplicates.add(second)
-    this.#parts.matcher.settle()
+    this.#deps.matcher.settle()
   }
 }

@@ -8,7 +8,7 @@ import type { Stragglers } from './stragglers.ts'
 
 export const SWEEP_INTERVAL_MS = 5_000
 
-interface Parts {
+interface Deps {
   readonly reach: InputReachability
   readonly waiting: WaitingJobs
   readonly unbinding: UserlandUnbinder
@@ -18,12 +18,12 @@ interface Parts {
 
 export class PeriodicSweep {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   #lastMs = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
@@ -35,11 +35,11 @@ export class PeriodicSweep {
     const { nowMs } = this.#context.eventTime
     if (nowMs - this.#lastMs < SWEEP_INTERVAL_MS) return
     this.#lastMs = nowMs
-    this.#parts.reach.refresh()
-    this.#parts.waiting.sweep()
-    this.#parts.unbinding.sweep()
-    this.#parts.waiting.refresh()
-    this.#parts.matcher.sweep()
-    this.#parts.stragglers.sweep()
+    this.#deps.reach.refresh()
+    this.#deps.waiting.sweep()
+    this.#deps.unbinding.sweep()
+    this.#deps.waiting.refresh()
+    this.#deps.matcher.sweep()
+    this.#deps.stragglers.sweep()
   }
 }

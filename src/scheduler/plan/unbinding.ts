@@ -27,7 +27,7 @@ import { waitsForDependency } from '../state/dependencies.ts'
 /** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */
 const STARTS_OVER_MAX = 3
 
-interface Parts {
+interface Deps {
   readonly placementIndex: NodePlacementIndex
   readonly restarter: StepRestarter
   readonly steps: StepJobLinker
@@ -38,20 +38,20 @@ interface Parts {
 
 export class UserlandUnbinder {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #startedOver = new WeakMap<Request, number>()
   /** Cache for `#looseOf`, valid until the next journal record. */
   readonly #loose = new Map<Request, readonly string[]>()
   #looseSeq = -1
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Lets requests that need a userland that no node offers use another, restarting those that have results from it. */
   sweep(): void {
-    const { queues } = this.#parts
+    const { queues } = this.#deps
     const changed = new Set<Request>()
     const stranded = new Set<Request>()
     for (const jobClass of queues.all) {
@@ -75,13 +75,13 @@ export class UserlandUnbinder {
     cut,
     avoid,
   }: Pick<JobClass, 'requirement' | 'cut' | 'avoid'>): boolean {
-    return this.#parts.placementIndex.isOffered({ requirement, excluded: [...cut, ...avoid] })
+    return this.#deps.placementIndex.isOffered({ requirement, excluded: [...cut, ...avoid] })
   }
 
   /** Whether only the bound userland prevents the job from matching any known node, online or not. */
   #isStranded(requirement: Requirement): boolean {
     const { isRecovering } = this.#context
-    const { builders, placementIndex } = this.#parts
+    const { builders, placementIndex } = this.#deps
     return (
       !isRecovering &&
       !placementIndex.isLikely(requirement) &&
@@ -95,7 +95,7 @@ export class UserlandUnbinder {
     const count = this.#startedOver.get(request) ?? 0
     if (count >= STARTS_OVER_MAX || request.wire.audits !== undefined) return false
     const systems = [...request.bindings.keys()]
-    const { userlands } = this.#parts
+    const { userlands } = this.#deps
     return systems.length > 0 && systems.every((system) => userlands.isAble(request, system))
   }
 
@@ -106,7 +106,7 @@ export class UserlandUnbinder {
       'no node has the userland that its first results were made with and all that the rest needs: all of it is built with another one',
     )
     const { wallMs } = this.#context.eventTime
-    this.#parts.restarter.run({
+    this.#deps.restarter.run({
       request,
       steps: stepsToRetry(request, undefined, true),
       fact: { type: 'retried', request: request.wire.id, rebind: true, by: 'mesh', atWall: wallMs },
@@ -116,7 +116,7 @@ export class UserlandUnbinder {
 
   /** Whether the next sweep frees all the job's waiters from their userland, so that nodes with another can run it. */
   isEnding(job: Job, waiters: Iterable<Step> = job.waiters): boolean {
-    const { queues, builders } = this.#parts
+    const { queues, builders } = this.#deps
     const steps = [...waiters].filter((step) => requiredUserlandsOf(step).size > 0)
     if (steps.length === 0 || !steps.every((step) => this.#isLoose(step))) return false
     const home = queues.of(job) ?? {
@@ -130,7 +130,7 @@ export class UserlandUnbinder {
 
   /** Whether only its userland binding blocks the step, so its request will restart once a suitable node is online. */
   isStartingOver(step: Step): boolean {
-    const { builders } = this.#parts
+    const { builders } = this.#deps
     const requirement = requirementOf([step])
     return (
       requirement.bindings.size > 0 &&
@@ -168,7 +168,7 @@ export class UserlandUnbinder {
   #leaveInputs({ steps }: Request): void {
     for (const step of steps.values())
       if (step.phase === 'open' && step.job?.phase !== 'leased' && waitsForDependency(step))
-        this.#parts.steps.reopen(step)
+        this.#deps.steps.reopen(step)
   }
 }
 

@@ -26,7 +26,7 @@ interface Place {
   readonly environment: Environment
 }
 
-interface Parts {
+interface Deps {
   readonly builders: BuilderAvailability
   readonly matcher: Matcher
   readonly queues: JobClassQueues
@@ -37,14 +37,14 @@ interface Parts {
 
 export class VerificationBuilds {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Running jobs that need more verification builds. */
   readonly #eager = new Set<Job>()
   #lookAtMs = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
@@ -55,7 +55,7 @@ export class VerificationBuilds {
 
   plan(): void {
     const { marks, eventTime } = this.#context
-    const { matcher, queues, grants } = this.#parts
+    const { matcher, queues, grants } = this.#deps
     for (const job of marks.compared) {
       marks.compared.delete(job)
       this.#eager.add(job)
@@ -81,10 +81,10 @@ export class VerificationBuilds {
 
   /** Chooses a free node for the job: the fastest, then the least loaded. */
   #choose(job: Job): Place | undefined {
-    const { placementIndex, queues, reach } = this.#parts
+    const { placementIndex, queues, reach } = this.#deps
     const requirement = queues.requirementOf(job)
     const barred = barredNodesOf(job)
-    const excluded = new Set([...barred, ...this.#parts.builders.avoidedBy(job)])
+    const excluded = new Set([...barred, ...this.#deps.builders.avoidedBy(job)])
     const isOther = ({ node }: IndexedNode): boolean =>
       !excluded.has(node.peerId) && acceptsLeases(node)
     if (placementIndex.somePossible(requirement, 1, isOther).length === 0)
@@ -103,7 +103,7 @@ export class VerificationBuilds {
   }
 
   #best(job: Job, excluded: ReadonlySet<string>): Place | undefined {
-    const { placementIndex, queues } = this.#parts
+    const { placementIndex, queues } = this.#deps
     const requirement = queues.requirementOf(job)
     const accepts = ({ node }: IndexedNode): boolean => !excluded.has(node.peerId)
     let best: { readonly indexedNode: IndexedNode; readonly share: number } | undefined

@@ -38,7 +38,7 @@ export const QUEUE_WAIT_MS_MAX = QUEUE_WAIT_MS_DEFAULT
 /** Grace period for adding a node before an unsatisfiable job fails, unless its request sets a wait limit. */
 export const UNSATISFIABLE_TIMEOUT_MS = 5 * 60_000
 
-interface Parts {
+interface Deps {
   readonly directJobAdmission: DirectJobAdmission
   readonly directJobRecorder: DirectJobRecorder
   readonly slotSupply: SlotProvisioner
@@ -56,7 +56,7 @@ interface Parts {
 
 export class WaitingJobs {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Jobs in retry backoff. */
   readonly #delayed = new DeadlineQueue<Job>()
   readonly #abandoned = new DeadlineQueue<Job>()
@@ -64,10 +64,10 @@ export class WaitingJobs {
   readonly #hopeless = new DeadlineQueue<Job>()
   readonly #fullWorkers: FullWorkers
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
-    this.#fullWorkers = new FullWorkers(context, parts.requests)
+    this.#deps = deps
+    this.#fullWorkers = new FullWorkers(context, deps.requests)
   }
 
   get nextDeadlineMs(): number {
@@ -79,7 +79,7 @@ export class WaitingJobs {
     for (const job of this.#abandoned.takeDue(nowMs))
       for (const attempt of job.attempts)
         if (isAttemptLive(attempt))
-          this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more')
+          this.#deps.attempts.end(attempt, 'cancelled', 'nobody needs it any more')
     for (const job of this.#hopeless.takeDue(nowMs)) this.#endHopeless(job)
     for (const job of this.#delayed.takeDue(nowMs)) this.#context.marks.jobs.add(job)
   }
@@ -87,7 +87,7 @@ export class WaitingJobs {
   /** Refreshes the queues and fails jobs that have waited too long. */
   sweep(): void {
     const { eventTime } = this.#context
-    const { queues } = this.#parts
+    const { queues } = this.#deps
     queues.sweep()
     for (const job of queues.takeOverdue(eventTime.nowMs)) this.#giveUp(job)
     this.#fullWorkers.sweep()
@@ -95,22 +95,22 @@ export class WaitingJobs {
 
   /** Fails those of the job's waiters whose wait limit has expired. */
   #giveUp(job: Job): void {
-    if (job.slot !== undefined) this.#parts.slotSupply.overdue(job)
+    if (job.slot !== undefined) this.#deps.slotSupply.overdue(job)
     else if (job.phase === 'waiting')
       for (const step of [...job.waiters]) {
         const limitMs = waitLimitOf(step)
         if (this.#context.eventTime.nowMs - waitingSinceOf(step, job) < limitMs) continue
         const text = `${step.derivation.name} waited ${formatDuration(limitMs)} for a node`
-        this.#parts.requests.fail(step, failureOf(step, 'MESH0302', text))
+        this.#deps.requests.fail(step, failureOf(step, 'MESH0302', text))
       }
-    this.#parts.queues.waitOn(job)
+    this.#deps.queues.waitOn(job)
   }
 
   /** Fails those of the job's waiters that no known node can run. */
   #endHopeless(job: Job): void {
     if (job.phase !== 'waiting' || job.waiters.size === 0) return
     const { isRecovering, nodes } = this.#context
-    const { steps, requests } = this.#parts
+    const { steps, requests } = this.#deps
     // No job counts as unsatisfiable until at least one worker has been seen.
     const isKnown = [...nodes.values()].some(({ environments }) => environments.length > 0)
     if (isKnown && !isRecovering)
@@ -136,25 +136,25 @@ export class WaitingJobs {
 
   #misfitOf(job: Job, step: Step): string {
     return (
-      this.#parts.builders.reasonOf(job)?.text ??
+      this.#deps.builders.reasonOf(job)?.text ??
       describeNodeMismatch(requirementOf([step]), [...this.#context.nodes.values()]).text
     )
   }
 
   /** Re-evaluates a changed job: abandons it, resolves it with a result, or queues it. */
   look(job: Job): void {
-    if (job.slot !== undefined) return this.#parts.slotSupply.look(job)
-    if (job.phase !== 'lookup') this.#parts.directJobRecorder.resume(job)
-    if (this.#parts.directJobAdmission.look(job)) return this.#hopeless.delete(job)
+    if (job.slot !== undefined) return this.#deps.slotSupply.look(job)
+    if (job.phase !== 'lookup') this.#deps.directJobRecorder.resume(job)
+    if (this.#deps.directJobAdmission.look(job)) return this.#hopeless.delete(job)
     if (job.waiters.size === 0) {
-      this.#parts.queues.remove(job)
+      this.#deps.queues.remove(job)
       this.#delayed.delete(job)
       this.#hopeless.delete(job)
       this.#abandon(job)
       return
     }
     this.#abandoned.delete(job)
-    if (job.votesWanted > 1) this.#parts.verify.settle(job)
+    if (job.votesWanted > 1) this.#deps.verify.settle(job)
     if (job.phase === 'waiting') this.#place(job)
     else this.#hopeless.delete(job)
   }
@@ -164,7 +164,7 @@ export class WaitingJobs {
     // Audits are never queued; they start immediately or not at all.
     if (job.waiters.size === 0 || isAuditJob(job)) return
     if (job.notBeforeMs > this.#context.eventTime.nowMs) {
-      this.#parts.queues.remove(job)
+      this.#deps.queues.remove(job)
       this.#delayed.set(job, job.notBeforeMs)
       return
     }
@@ -172,14 +172,14 @@ export class WaitingJobs {
     if (job.waiters.size > 1) this.#partDiverged(job)
     // The job's steps may by now be able to share a running job with the same key.
     for (const step of [...job.waiters])
-      if (this.#parts.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
+      if (this.#deps.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
     const asked = this.#sift(job)
-    if (job.phase !== 'waiting' || job.waiters.size === 0 || this.#parts.poison.stop(job)) return
+    if (job.phase !== 'waiting' || job.waiters.size === 0 || this.#deps.poison.stop(job)) return
     // Dequeue a job that a user has put on hold; it is requeued when the hold is released.
-    if (holdOf(job) !== undefined) this.#parts.queues.remove(job)
+    if (holdOf(job) !== undefined) this.#deps.queues.remove(job)
     else {
-      this.#parts.refusals.mark(job)
-      this.#parts.queues.put(job, asked)
+      this.#deps.refusals.mark(job)
+      this.#deps.queues.put(job, asked)
     }
     for (const step of job.waiters) this.#context.show(step)
   }
@@ -194,7 +194,7 @@ export class WaitingJobs {
       else this.#part(step)
     }
     // Give a step its own job if sharing one would exclude every node with all the programs that its request needs.
-    for (const step of this.#parts.steps.shortOfPrograms([...job.waiters]))
+    for (const step of this.#deps.steps.shortOfPrograms([...job.waiters]))
       if (job.waiters.size > 1) this.#part(step)
   }
 
@@ -205,7 +205,7 @@ export class WaitingJobs {
   #sift(job: Job): Requirement | undefined {
     if (job.waiters.size === 0) return undefined
     const asked = requirementOf(job.waiters)
-    if (this.#parts.builders.areEnough([...job.waiters], job, asked)) {
+    if (this.#deps.builders.areEnough([...job.waiters], job, asked)) {
       this.#hopeless.delete(job)
       return asked
     }
@@ -213,7 +213,7 @@ export class WaitingJobs {
       this.#hopeless.set(job, this.#context.eventTime.nowMs + UNSATISFIABLE_TIMEOUT_MS)
     for (const step of [...job.waiters]) {
       if (!job.waiters.has(step)) continue
-      if (this.#parts.steps.isPossible([step])) {
+      if (this.#deps.steps.isPossible([step])) {
         if (job.waiters.size > 1) this.#part(step)
         continue
       }
@@ -222,10 +222,10 @@ export class WaitingJobs {
         step.request.wire.noWait &&
         !this.#context.isRecovering &&
         !this.#context.isRelayReturning &&
-        !this.#parts.unbinding.isEnding(job, [step]) &&
-        !this.#parts.unbinding.isStartingOver(step)
+        !this.#deps.unbinding.isEnding(job, [step]) &&
+        !this.#deps.unbinding.isStartingOver(step)
       ) {
-        this.#parts.requests.fail(step, failureOf(step, 'MESH0301', this.#misfitOf(job, step)))
+        this.#deps.requests.fail(step, failureOf(step, 'MESH0301', this.#misfitOf(job, step)))
       }
     }
     return undefined
@@ -234,8 +234,8 @@ export class WaitingJobs {
   /** Moves the step to a compatible job, preserving its time spent waiting. */
   #part(step: Step): void {
     const sinceMs = step.job === undefined ? undefined : waitingSinceOf(step, step.job)
-    this.#parts.steps.reopen(step)
-    this.#parts.steps.open(step)
+    this.#deps.steps.reopen(step)
+    this.#deps.steps.open(step)
     const { job } = step
     if (job === undefined || sinceMs === undefined) return
     step.joinedMs = sinceMs
@@ -251,7 +251,7 @@ export class WaitingJobs {
 
   /** Marks jobs that no node can run any more for re-evaluation. */
   refresh(): void {
-    const { queues, placementIndex } = this.#parts
+    const { queues, placementIndex } = this.#deps
     for (const jobClass of [...queues.all])
       if (!placementIndex.isLikely(jobClass.requirement))
         for (const { job } of [...jobClass.all()])

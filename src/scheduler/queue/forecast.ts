@@ -14,21 +14,21 @@ interface Promised extends ResourceAmounts {
   readonly untilMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly scores: FairShareScoreCache
   readonly ends: EndTimeEstimator
 }
 
 export class CapacityForecast {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #promises = new Map<NodeEntry, Map<QueueItem, Promised>>()
   /** Cached resource use per node; cleared by `forget`. */
   readonly #uses = new Map<NodeEntry, readonly ResourceUse[]>()
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Clears the cache. Call when attempts may have started or ended, or time has passed. */
@@ -40,7 +40,7 @@ export class CapacityForecast {
   #usesOf(node: NodeEntry): readonly ResourceUse[] {
     let uses = this.#uses.get(node)
     if (uses === undefined) {
-      uses = this.#parts.ends.usesOf(node)
+      uses = this.#deps.ends.usesOf(node)
       this.#uses.set(node, uses)
     }
     return uses
@@ -62,7 +62,7 @@ export class CapacityForecast {
     // Most nodes are too late even without the capacity promised to other jobs, so check that first.
     const soonestMs = this.#whenFits(need, freeCapacityOf(node), uses)
     if (soonestMs > latestMs) return Number.POSITIVE_INFINITY
-    const { score } = this.#parts.scores
+    const { score } = this.#deps.scores
     // Compute the capacity free at `latestMs`, minus the capacity then still promised to other jobs.
     const room = { ...freeCapacityOf(node) }
     for (const use of uses) {
@@ -84,7 +84,7 @@ export class CapacityForecast {
   /** Estimates when the node has `need` free, counting all promises to other jobs. Unmeasured jobs take a typical time. */
   guessReadyMs(node: NodeEntry, need: ResourceAmounts): number {
     const promises = [...(this.#promises.get(node)?.values() ?? [])]
-    return this.#readyBeside(promises, node, need, this.#parts.ends.usesOf(node, true))
+    return this.#readyBeside(promises, node, need, this.#deps.ends.usesOf(node, true))
   }
 
   #readyBeside(

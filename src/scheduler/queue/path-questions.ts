@@ -11,7 +11,7 @@ import {
   isDownload,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
-import { isCurrentStoreJob } from '../../wire/jobs/store-revision.ts'
+import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
 import { isStepUnfinished, type ReplacedInputs, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAudit } from '../state/votes.ts'
@@ -52,7 +52,7 @@ export class PathQuestions {
    */
   takeInputs(step: Step, { inputs }: ResolvedDerivation): ReplacedInputs | undefined {
     // An audit must repeat its job as it was.
-    if (!isCurrentStoreJob(step.derivation) || isAudit(step)) return []
+    if (!isCurrentNixJob(step.derivation) || isAudit(step)) return []
     if (step.dependencies.some((one) => step.request.unagreed.has(one))) return undefined
     const closures = Object.entries(inputs).flatMap(([name, entry]) =>
       entry.kind === 'dir' && name !== CHECKOUT_INPUT_NAME
@@ -75,7 +75,7 @@ export class PathQuestions {
   /** Call when a step has got a result. Its dependents and its request wait for the answer. */
   askAboutOutputs(step: Step, { isOld = false } = {}): void {
     const { derivation, outputs, builtBy, cached, isWanted, request } = step
-    if (!isCurrentStoreJob(derivation) || isAudit(step) || outputs === undefined) return
+    if (!isCurrentNixJob(derivation) || isAudit(step) || outputs === undefined) return
     const closures = Object.entries(outputs).flatMap(([name, entry]) =>
       entry.kind === 'dir'
         ? { digest: entry.digest, size: entry.size, output: derivation.env[name] }

@@ -23,7 +23,7 @@ import { barredNodesOf } from '../state/votes.ts'
 /** Maximum number of jobs re-evaluated per sweep; later sweeps continue with the rest. */
 const SWEPT_MAX = 4_096
 
-interface Parts {
+interface Deps {
   readonly builders: BuilderAvailability
   readonly placementIndex: NodePlacementIndex
   readonly scores: FairShareScoreCache
@@ -34,7 +34,7 @@ interface Parts {
 
 export class JobClassQueues {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly packingPolicy = new PackingPolicy()
   readonly #classes = new Map<string, JobClass>()
   /** The entry of each queued job. Stale entries are removed lazily, when they reach the front. */
@@ -49,9 +49,9 @@ export class JobClassQueues {
   classesMade = 0
   #swept: Iterator<QueueItem> | undefined
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get all(): IterableIterator<JobClass> {
@@ -72,7 +72,7 @@ export class JobClassQueues {
     const estimate = this.estimateOf(job)
     const requirement = this.#requirementOf(job, asked, estimate.memoryBytes)
     const barred = barredNodesOf(job)
-    const avoid = this.#parts.builders.avoidedBy(job)
+    const avoid = this.#deps.builders.avoidedBy(job)
     const key = requirement.key + namesOf('avoid', avoid) + namesOf('cut', barred)
     const rank = rankOf(job, estimate)
     const user = this.userOf(job)
@@ -132,15 +132,15 @@ export class JobClassQueues {
 
   #requirementOf(job: Job, asked: Requirement, learntBytes: number): Requirement {
     const wished = this.wishesOf(job.waiters, asked)
-    const requirement = this.#parts.builders.withVerifiableSandbox(job, wished)
+    const requirement = this.#deps.builders.withVerifiableSandbox(job, wished)
     if (requirement.memoryBytes > 0 || learntBytes <= 0) return requirement
-    const largest = this.#parts.placementIndex.largestMemory(requirement)
+    const largest = this.#deps.placementIndex.largestMemory(requirement)
     return withMemory(requirement, Math.min(stepOf(learntBytes), largest))
   }
 
   /** Adds the programs and userland that the rest of the waiters' requests need, if some node has them. */
   wishesOf(waiters: Iterable<Step>, asked = requirementOf(waiters)): Requirement {
-    const { placementIndex, userlands } = this.#parts
+    const { placementIndex, userlands } = this.#deps
     const requirement = userlands.narrow(asked, waiters)
     return withPreferredPrograms(requirement, waiters, (wished) => placementIndex.isLikely(wished))
   }
@@ -164,7 +164,7 @@ export class JobClassQueues {
 
   /** Returns the user with the best fair-share score among the job's waiters. */
   userOf(job: Job): string {
-    const { shares } = this.#parts
+    const { shares } = this.#deps
     let user: string | undefined
     for (const { request } of job.waiters) {
       const other = request.wire.user
@@ -189,7 +189,7 @@ export class JobClassQueues {
   /** Returns the class's next job that is not deferred, dropping stale entries on the way. */
   first(jobClass: JobClass): QueueItem | undefined {
     for (;;) {
-      const item = jobClass.first(this.#parts.scores.score, this.#parts.scores.stamp)
+      const item = jobClass.first(this.#deps.scores.score, this.#deps.scores.stamp)
       if (item === undefined || isWaiting(item.job)) return item
       this.remove(item.job)
     }
@@ -228,7 +228,7 @@ export class JobClassQueues {
         indexedNode.capacity.memoryBytes < need.memoryBytes
       )
         continue
-      if (this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) return true
+      if (this.#deps.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) return true
     }
     return false
   }
@@ -257,7 +257,7 @@ export class JobClassQueues {
   #forgetAside(item: QueueItem): void {
     this.#asides.delete(item)
     const why = item.jobClass.aside.get(item)
-    if (why !== undefined) this.#parts.forecast.unpromise(why.node, item)
+    if (why !== undefined) this.#deps.forecast.unpromise(why.node, item)
   }
 
   /** Requeues jobs whose deferral has expired. */

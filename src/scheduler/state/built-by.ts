@@ -4,7 +4,7 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import type { Job } from './model.ts'
 
-type Pinned = Extract<JournalRecord, { type: 'pinned' }>
+type ResultAssigned = Extract<JournalRecord, { type: 'pinned' }>
 
 /**
  * Returns the latest time at which a cached result can have been built. Results are stored only if their reported end
@@ -26,7 +26,7 @@ export function buildersWithTimes(
     readonly endedAtWallMs?: number
   },
   { agreed, cached, wallMs }: { agreed: number; cached: boolean; wallMs: number },
-): Pick<Pinned, 'built' | 'builtToo'> {
+): Pick<ResultAssigned, 'built' | 'builtToo'> {
   const { peerId } = result.builder
   const { endedAtWallMs } = result
   const madeWall =

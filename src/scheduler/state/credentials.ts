@@ -1,6 +1,6 @@
 /** Rules for sharing a job that uses secrets: its steps must name the same secrets and, by default, belong to the same request. */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { isOutdatedStoreBuild } from '../../wire/jobs/store-revision.ts'
+import { isOutdatedNixBuild } from '../../wire/jobs/nix-revision.ts'
 import type { Job, Step } from './model.ts'
 
 /** Returns the names of the derivation's secrets, sorted and deduplicated. */
@@ -23,7 +23,7 @@ export function secretsAllowSharing({ derivation, request }: Step, job: Job): bo
 
 /** Whether the job may use an existing result instead of running. */
 export function acceptsCachedResult(job: Job): boolean {
-  return !job.rebuild && !job.isPrivate && !isOutdatedStoreBuild(job.resolved)
+  return !job.rebuild && !job.isPrivate && !isOutdatedNixBuild(job.resolved)
 }
 
 export function isCacheable(job: Job): boolean {

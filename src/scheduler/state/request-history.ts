@@ -23,30 +23,30 @@ export function historyKindOf({ inParts, weight }: Request): HistoryKind {
 /** Requests in order of completion, divided among owners. */
 class Share {
   readonly requests = new Set<Request>()
-  readonly parts = new Map<string, Share>()
+  readonly children = new Map<string, Share>()
   weight = 0
 
   add(request: Request, [name, ...below]: readonly string[]): void {
     this.requests.add(request)
     this.weight += request.weight
     if (name === undefined) return
-    const part = this.parts.get(name) ?? new Share()
-    this.parts.set(name, part)
-    part.add(request, below)
+    const child = this.children.get(name) ?? new Share()
+    this.children.set(name, child)
+    child.add(request, below)
   }
 
   delete(request: Request, [name = '', ...below]: readonly string[]): void {
     if (!this.requests.delete(request)) return
     this.weight -= request.weight
-    const part = this.parts.get(name)
-    part?.delete(request, below)
-    if (part?.requests.size === 0) this.parts.delete(name)
+    const child = this.children.get(name)
+    child?.delete(request, below)
+    if (child?.requests.size === 0) this.children.delete(name)
   }
 
   /** Returns the oldest request of the largest owner. O(owners). */
   oldestOfLargest(sizeOf: (share: Share) => number): Request | undefined {
-    if (this.parts.size === 0) return this.requests.values().next().value
-    return this.parts
+    if (this.children.size === 0) return this.requests.values().next().value
+    return this.children
       .values()
       .reduce((a, b) => (sizeOf(b) > sizeOf(a) ? b : a))
       .oldestOfLargest(sizeOf)
@@ -78,7 +78,7 @@ export class RequestHistory {
     { countOfOwnerMax, countMax, weightMax }: HistoryLimits,
   ): Request | undefined {
     const all = this.#all
-    const own = ownerPathOf(last).reduce((share, name) => share.parts.get(name) ?? share, all)
+    const own = ownerPathOf(last).reduce((share, name) => share.children.get(name) ?? share, all)
     const countOf = ({ requests }: Share): number => requests.size - Number(requests.has(last))
     if (own.requests.size > countOfOwnerMax) return own.oldestOfLargest(countOf)
     if (all.requests.size > countMax) return all.oldestOfLargest(countOf)

@@ -44,7 +44,7 @@ const RETURN_MS = 2_000
 
 const NO_BYTES = { peer: 0, mirror: 0, local: 0 } as const
 
-interface Parts {
+interface Deps {
   readonly relayTable: RelayTable
   readonly drains: Drains
   readonly cpuOverrides: NodeCpuOverrides
@@ -55,30 +55,30 @@ interface Parts {
 
 export class LeaseForwarder {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Whether there may be leases waiting to be forwarded. */
   #isToPlace = false
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get #table(): RelayTable {
-    return this.#parts.relayTable
+    return this.#deps.relayTable
   }
 
   up(process: ParentNodeIdentity): void {
-    this.#parts.parent.connected(process)
-    this.#parts.parent.tell()
+    this.#deps.parent.connected(process)
+    this.#deps.parent.tell()
   }
 
   down(isRing: boolean): void {
-    this.#parts.parent.disconnected()
+    this.#deps.parent.disconnected()
     // Keep inherited drains and CPU limits after a disconnect, unless they came from this node through a cycle.
     if (isRing) {
-      this.#parts.drains.setInherited([])
-      this.#parts.cpuOverrides.setInherited([])
+      this.#deps.drains.setInherited([])
+      this.#deps.cpuOverrides.setInherited([])
     }
     // Drop leases that were not forwarded yet; their coordinator will grant the jobs again.
     for (const relayed of [...this.#table.all])
@@ -88,10 +88,10 @@ export class LeaseForwarder {
 
   /** Applies the parent's desired state. `sentAtMs` is when the report that it responds to was sent. */
   orders(peerId: string, message: DesiredStateMessage, sentAtMs: number): void {
-    const leaseUntilMs = this.#parts.parent.hear(peerId, message, sentAtMs)
+    const leaseUntilMs = this.#deps.parent.hear(peerId, message, sentAtMs)
     if (leaseUntilMs === undefined) return
-    this.#parts.drains.setInherited(message.drains ?? [])
-    this.#parts.cpuOverrides.setInherited(message.slotOrders ?? [])
+    this.#deps.drains.setInherited(message.drains ?? [])
+    this.#deps.cpuOverrides.setInherited(message.slotOrders ?? [])
     for (const lease of message.grants) this.#take(lease, leaseUntilMs)
     for (const { attempt, limits } of message.limits) this.#limit(attempt, limits)
     for (const { attempt, cpus } of message.allotments ?? []) {
@@ -112,7 +112,7 @@ export class LeaseForwarder {
       return
     }
     if (this.#table.size >= RUNNING_ATTEMPTS_MAX) return
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
     const { nowMs } = this.#context.eventTime
     const relayed = newRelayedLease(lease.attempt, nowMs, lease)
     this.#table.add(relayed)
@@ -214,13 +214,13 @@ export class LeaseForwarder {
       })
       relayed.leaseUntilMs = this.#leaseBelow()
       this.#context.tell(node)
-      this.#parts.parent.tell()
+      this.#deps.parent.tell()
     }
   }
 
   /** Returns the expiry time for a lease forwarded now. */
   #leaseBelow(): number {
-    return this.#context.eventTime.nowMs + this.#parts.parent.leaseMsBelow() + LEASE_SLACK_MS
+    return this.#context.eventTime.nowMs + this.#deps.parent.leaseMsBelow() + LEASE_SLACK_MS
   }
 
   /** Handles a child's report of a running attempt. Returns whether it is, or may be, a relayed lease. */
@@ -247,7 +247,7 @@ export class LeaseForwarder {
       relayed.runner?.peerId !== runner.peerId ||
       !relayed.confirmed
     )
-      this.#parts.parent.tell()
+      this.#deps.parent.tell()
     relayed.runner = runner
     relayed.phase = running.phase
     relayed.phases = running.phases
@@ -266,17 +266,17 @@ export class LeaseForwarder {
     // Free the resources, but keep the lease attached until the node stops reporting it.
     this.#table.free(relayed)
     if (relayed.finished === undefined)
-      this.#parts.quarantine.passedOn(node, finished.outcome, relayed)
+      this.#deps.quarantine.passedOn(node, finished.outcome, relayed)
     if (relayed.finished !== undefined && relayed.finished.outcome.kind !== 'infrastructure')
       return true
-    if (finished.runner === undefined) this.#parts.leasesAhead.ended(finished)
+    if (finished.runner === undefined) this.#deps.leasesAhead.ended(finished)
     relayed.runner = finished.runner ?? { peerId: node.peerId, name: node.record.name }
     const isResult = finished.outcome.kind === 'built' || finished.outcome.kind === 'failed'
     relayed.finished =
       relayed.takenBack === undefined || isResult
         ? finished
         : { ...finished, outcome: cancelledOutcomeOf(relayed) }
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
     return true
   }
 
@@ -337,12 +337,12 @@ export class LeaseForwarder {
       else this.#lose(relayed, `${node.record.name} was restarted and no longer runs it`)
     }
     this.#isToPlace = true
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
   }
 
   nodeUp(node: NodeEntry): void {
     for (const relayed of node.relayed.values()) relayed.sentSeq = 0
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
   }
 
   nodeDown(node: NodeEntry): void {
@@ -350,7 +350,7 @@ export class LeaseForwarder {
     for (const relayed of node.relayed.values()) {
       relayed.leaseUntilMs = Math.min(relayed.leaseUntilMs, untilMs)
     }
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
   }
 
   tick(): void {
@@ -385,7 +385,7 @@ export class LeaseForwarder {
       message,
       ...(died ? { died } : {}),
     } as const
-    if (node !== undefined) this.#parts.quarantine.passedOn(node, outcome, relayed)
+    if (node !== undefined) this.#deps.quarantine.passedOn(node, outcome, relayed)
     this.#end(relayed, outcome)
   }
 
@@ -421,6 +421,6 @@ export class LeaseForwarder {
       phases: relayed.phases,
       bytes: NO_BYTES,
     }
-    this.#parts.parent.tell()
+    this.#deps.parent.tell()
   }
 }

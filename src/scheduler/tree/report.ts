@@ -21,7 +21,7 @@ const RECOVERY_MS = 20_000
 /** Subtracted from the reported recovery time at each hop, so that it runs out even if nodes form a cycle. */
 const HOP_MS = 250
 
-interface Parts {
+interface Deps {
   readonly parent: ParentLinkState
   readonly relayTable: RelayTable
   readonly drains: Drains
@@ -30,12 +30,12 @@ interface Parts {
 
 export class ParentReporter {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   #recoveringUntilMs = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Starts the grace period in which descendants report their attempts after a restart. */
@@ -47,7 +47,7 @@ export class ParentReporter {
 
   /** Builds the sync message; undefined if no parent is connected. */
   of(seq: number): SyncMessage | undefined {
-    const { parent, relayTable, drains, leasesAhead } = this.#parts
+    const { parent, relayTable, drains, leasesAhead } = this.#deps
     const { ackSeq } = parent
     if (ackSeq === undefined) return undefined
     const running: RunningAttempt[] = []

@@ -17,14 +17,14 @@ const LOOK_MS = 5_000
 /** How long a class stays listed after its queue empties. */
 const NAMED_MS = 60_000
 
-interface Parts {
+interface Deps {
   readonly queues: JobClassQueues
   readonly parent: ParentLinkState
 }
 
 export class JobClassAnnouncer {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** Recently queued local classes, least recent first. */
   readonly #seen = new Map<string, { readonly requirement: Requirement; lastMs: number }>()
   #lookedAtMs = Number.NEGATIVE_INFINITY
@@ -34,13 +34,13 @@ export class JobClassAnnouncer {
   #list: readonly AnnouncedJobClass[] = []
   version = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get #newestVersion(): number {
-    return this.#parts.queues.classesMade + this.#parts.parent.classesVersion
+    return this.#deps.queues.classesMade + this.#deps.parent.classesVersion
   }
   /** Whether a class may have been added since the list was last computed. */
   get #hasNew(): boolean {
@@ -53,11 +53,11 @@ export class JobClassAnnouncer {
     if (!this.#hasNew && nowMs - this.#lookedAtMs < LOOK_MS) return this.#list
     this.#lookedAtMs = nowMs
     this.#seenVersion = this.#newestVersion
-    for (const { requirement } of this.#parts.queues.all) this.#see(requirement, nowMs)
+    for (const { requirement } of this.#deps.queues.all) this.#see(requirement, nowMs)
     for (const [key, { lastMs }] of this.#seen)
       if (nowMs - lastMs > NAMED_MS || this.#seen.size > ANNOUNCED_JOB_CLASSES_MAX)
         this.#seen.delete(key)
-    const classes = new Map(this.#parts.parent.classes)
+    const classes = new Map(this.#deps.parent.classes)
     for (const [key, { requirement }] of this.#seen) classes.set(key, requirement)
     const named = [...classes].slice(0, ANNOUNCED_JOB_CLASSES_MAX)
     const keys = named

@@ -33,7 +33,7 @@ const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 /** Maximum time by which a worker can backdate the end of a job in a slot. */
 const LAG_MS_MAX = 5_000
 
-interface Parts {
+interface Deps {
   readonly runMeasurements: RunMeasurements
   readonly poison: PoisonJobs
   readonly quarantine: Quarantine
@@ -43,11 +43,11 @@ interface Parts {
 
 export class AttemptFinisher {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   end(
@@ -71,16 +71,16 @@ export class AttemptFinisher {
       atWall: this.#context.eventTime.wallMs,
     }
     if (attempt.runner !== undefined) fact.runner = attempt.runner
-    Object.assign(fact, this.#parts.runMeasurements.ending(attempt, state, finished))
+    Object.assign(fact, this.#deps.runMeasurements.ending(attempt, state, finished))
     if (cause !== undefined) fact.cause = cause
     if (attempt.inSlot !== undefined && finished !== undefined) fact.lagMs = lagOf(attempt, fact)
     if (job.slot !== undefined) fact.isSlot = true
     this.#context.fact(fact)
-    if (job.slot === undefined) this.#parts.poison.ended(attempt, cause)
-    this.#parts.quarantine.ended(attempt, cause, finished?.outcome)
+    if (job.slot === undefined) this.#deps.poison.ended(attempt, cause)
+    this.#deps.quarantine.ended(attempt, cause, finished?.outcome)
     const node = this.#context.nodes.get(attempt.node.peerId)
     if (node !== undefined && attempt.inSlot === undefined) {
-      this.#parts.resourceTracker.release(node, attempt)
+      this.#deps.resourceTracker.release(node, attempt)
       this.#context.tell(node)
     }
     if (state === 'lost') this.#retry(job, error ?? '', cause, finished?.outcome)
@@ -108,7 +108,7 @@ export class AttemptFinisher {
     outcome: FinishedAttempt['outcome'] | undefined,
   ): void {
     if (job.phase === 'closed' || job.attempts.some(isAttemptLive)) return
-    if (this.#parts.poison.stop(job)) return
+    if (this.#deps.poison.stop(job)) return
     const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
     const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
     const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
@@ -119,7 +119,7 @@ export class AttemptFinisher {
       const tried = isHopeless
         ? error
         : `${job.infraFailures} attempts failed, the last one: ${error}`
-      this.#parts.requests.fail(
+      this.#deps.requests.fail(
         step,
         failureOf(step, code, `${step.derivation.name} could not be run: ${tried}`),
       )

@@ -5,18 +5,18 @@ import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
 import type { AuditedRecord } from '../state/votes.ts'
 
-interface Parts {
+interface Deps {
   readonly divergences: DivergenceRecorder
   readonly attempts: AttemptFinisher
 }
 
 export class AuditFinisher {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Journals the outcome of a completed audit and deletes its request. */
@@ -39,7 +39,7 @@ export class AuditFinisher {
         votes: [...job.votes],
         atWall: eventTime.wallMs,
       })
-      this.#parts.divergences.keep(job.votes)
+      this.#deps.divergences.keep(job.votes)
     }
     const { action } = audits.vote
     const { node } = last
@@ -61,7 +61,7 @@ export class AuditFinisher {
     for (const { job } of request.steps.values())
       for (const attempt of job?.attempts ?? [])
         if (isAttemptLive(attempt))
-          this.#parts.attempts.end(attempt, 'cancelled', `the audit is over: ${why}`)
+          this.#deps.attempts.end(attempt, 'cancelled', `the audit is over: ${why}`)
     if (request.state === 'active')
       this.#context.fact({
         type: 'closed',

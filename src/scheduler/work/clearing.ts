@@ -32,7 +32,7 @@ const LEARNT_BYTES_MAX = 2 ** 30
 /** Pause on new slots after the root takes back a direct job, which may still be in flight to a worker or queued there. */
 const IN_FLIGHT_MS = 5_000
 
-interface Parts {
+interface Deps {
   readonly poison: PoisonJobs
   readonly sessions: Sessions
   readonly slotSupply: SlotProvisioner
@@ -44,12 +44,12 @@ export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteActio
 
 export class DirectJobAdmission {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #shared = new DeadlineQueue<Job>()
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
@@ -64,7 +64,7 @@ export class DirectJobAdmission {
   /** After a restart, assumes that any eligible job may be running in a slot, since which were allowed is not journaled. */
   recover(): void {
     const { state, marks } = this.#context
-    const { sessions } = this.#parts
+    const { sessions } = this.#deps
     for (const request of state.active)
       for (const { session, job } of unfinishedStepsOf(request)) {
         if (session !== undefined) sessions.open(request, session)
@@ -95,12 +95,12 @@ export class DirectJobAdmission {
   #demandFor(job: Job): SlotDemand | undefined {
     const step = this.#context.state.steps.get(job.id)
     const shape = step?.session && slotKindOfStep(step)
-    return step && shape && this.#parts.sessions.demandFor(step, shape)
+    return step && shape && this.#deps.sessions.demandFor(step, shape)
   }
 
   /** Re-evaluates a changed job. Returns true if it waits for its client or for slots, and must not be queued. */
   look(job: Job): boolean {
-    const { sessions } = this.#parts
+    const { sessions } = this.#deps
     const demand = sessions.demandOf.get(job)
     if (demand === undefined) return this.#clear(job)
     sessions.marked.add(demand)
@@ -131,8 +131,8 @@ export class DirectJobAdmission {
     const [step] = job.waiters
     if (step?.session === undefined || step.id !== job.id || step.isDurable) return false
     if (step.request.inParts?.isOpen !== true || holdOfStep(step) !== undefined) return false
-    const { sessions, slotSupply, queues } = this.#parts
-    if (this.#parts.poison.deathsOf(job.key).length > 0) return false
+    const { sessions, slotSupply, queues } = this.#deps
+    if (this.#deps.poison.deathsOf(job.key).length > 0) return false
     const isLarge =
       step.derivation.needs.memoryBytes === 0 &&
       queues.estimateOf(job).memoryBytes > LEARNT_BYTES_MAX
@@ -152,7 +152,7 @@ export class DirectJobAdmission {
     const isShared = others.some(({ request }) => request !== step.request)
     const isBetterQueued = hasOrders(job) || (isShared && nowMs >= sinceMs + SHARED_MS)
     if (
-      !this.#parts.slotSupply.isServed(demand) ||
+      !this.#deps.slotSupply.isServed(demand) ||
       others.some((other) => slotKindOfStep(other) !== demand.shape) ||
       (!isHeld && holdOfStep(step) !== undefined) ||
       (isBetterQueued && (!mustRunOnce(job) || demand.serving.size === 0))
@@ -185,7 +185,7 @@ export class DirectJobAdmission {
       const alike = demand.session.demands.values().filter(({ shape }) => shape === demand.shape)
       slots = new Set([demand, ...alike].flatMap(slotsOf).filter(isAttemptLive))
       demand.fenced.set(job, slots)
-      for (const slot of slots) this.#parts.slotSupply.recall(slot)
+      for (const slot of slots) this.#deps.slotSupply.recall(slot)
     }
     return slots.size > 0
   }
@@ -195,9 +195,7 @@ export class DirectJobAdmission {
     if (phase !== 'open' || job === undefined || job.phase === 'lookup') return undefined
     if (job.id !== id) return 'withheld'
     if (runsInSlot(job)) return undefined
-    return this.#parts.sessions.demandOf.get(job)?.cleared.has(job) === true
-      ? 'cleared'
-      : 'withheld'
+    return this.#deps.sessions.demandOf.get(job)?.cleared.has(job) === true ? 'cleared' : 'withheld'
   }
 }
 

@@ -5,26 +5,26 @@ import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
 import { classifyLostAttempt } from './poison.ts'
 
-interface Parts {
+interface Deps {
   readonly resourceTracker: NodeResourceTracker
   readonly attempts: AttemptFinisher
 }
 
 export class LeaseExpirer {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
-    return this.#parts.resourceTracker.nextLeaseMs
+    return this.#deps.resourceTracker.nextLeaseMs
   }
 
   tick(): void {
-    const { resourceTracker } = this.#parts
+    const { resourceTracker } = this.#deps
     if (this.#context.eventTime.nowMs < resourceTracker.nextLeaseMs) return
     resourceTracker.nextLeaseMs = Number.POSITIVE_INFINITY
     for (const node of this.#context.nodes.values())
@@ -37,11 +37,11 @@ export class LeaseExpirer {
   #expire(nodeName: string, attempt: Attempt): void {
     if (!isAttemptLive(attempt)) return
     if (attempt.leaseUntilMs > this.#context.eventTime.nowMs) {
-      this.#parts.resourceTracker.leaseEndsAt(attempt.leaseUntilMs)
+      this.#deps.resourceTracker.leaseEndsAt(attempt.leaseUntilMs)
       return
     }
     const leftOrderly = this.#context.nodes.get(attempt.node.peerId)?.leftOrderly ?? true
-    this.#parts.attempts.end(
+    this.#deps.attempts.end(
       attempt,
       'lost',
       `${nodeName} was not heard of before its lease ended`,

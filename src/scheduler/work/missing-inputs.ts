@@ -31,7 +31,7 @@ const NOBODY_ASKED: BlobCheckResponses = { held: new Map(), answered: new Set() 
 
 type Missing = Extract<FinishedAttempt['outcome'], { kind: 'missing' }>
 
-interface Parts {
+interface Deps {
   readonly reach: InputReachability
   readonly attempts: AttemptFinisher
   readonly steps: StepJobLinker
@@ -41,18 +41,18 @@ interface Parts {
 
 export class MissingInputHandler {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Queries the inputs' connected holders, to distinguish lost inputs from unreachable ones. */
   ask(attempt: Attempt, finished: FinishedAttempt, outcome: Missing): void {
     if (attempt.missing !== undefined) return
     const asks = outcome.inputs.slice(0, ASKS_MAX).flatMap((digest) => {
-      const peers = this.#parts.reach.presentHolders(
+      const peers = this.#deps.reach.presentHolders(
         attempt.job,
         digest,
         executingNodeOf(attempt).peerId,
@@ -76,7 +76,7 @@ export class MissingInputHandler {
     attempt.missing = undefined
     if (!isAttemptLive(attempt)) return
     if (attempt.job.waiters.size === 0)
-      this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more', finished)
+      this.#deps.attempts.end(attempt, 'cancelled', 'nobody needs it any more', finished)
     else this.#missing(attempt, finished, finished.outcome, answers)
   }
 
@@ -90,20 +90,20 @@ export class MissingInputHandler {
     const { job } = attempt
     for (const holders of held.values())
       for (const holder of holders)
-        this.#parts.reach.addNoWay(holder, executingNodeOf(attempt).peerId)
+        this.#deps.reach.addNoWay(holder, executingNodeOf(attempt).peerId)
     const asked = new Set([...answered, executingNodeOf(attempt).peerId])
     const lost = new Set<Digest>()
     /** The lost inputs that their builders should have provided. */
     const owed = new Set<Digest>()
     for (const digest of outcome.inputs.slice(0, ASKS_MAX)) {
       if (!held.has(digest)) {
-        if (this.#parts.reach.addAbsent(job, digest, asked)) continue
+        if (this.#deps.reach.addAbsent(job, digest, asked)) continue
         lost.add(digest)
         owed.add(digest)
         continue
       }
       if (!mayRemake(job, digest)) continue
-      const tried = this.#parts.reach.addWithheld(digest, executingNodeOf(attempt).peerId)
+      const tried = this.#deps.reach.addWithheld(digest, executingNodeOf(attempt).peerId)
       if (tried === undefined) continue
       lost.add(digest)
       // Blame the builder only if several nodes failed; a single failure may be the fetching node's fault.
@@ -111,7 +111,7 @@ export class MissingInputHandler {
     }
     // No input is lost, only unreachable or on an offline node, so the job waits.
     if (lost.size === 0) {
-      this.#parts.attempts.end(attempt, 'failed', `MESH0501: ${outcome.message}`, finished)
+      this.#deps.attempts.end(attempt, 'failed', `MESH0501: ${outcome.message}`, finished)
       return
     }
     const rewinds: { readonly step: Step; readonly producers: readonly Step[] }[] = []
@@ -123,18 +123,18 @@ export class MissingInputHandler {
       else rewinds.push({ step, producers })
     }
     if (!isSource)
-      this.#parts.attempts.end(attempt, 'failed', `MESH0501: ${outcome.message}`, finished)
+      this.#deps.attempts.end(attempt, 'failed', `MESH0501: ${outcome.message}`, finished)
     this.#blame(job, { owed, answered }, outcome.message)
     for (const { step, producers } of rewinds) {
-      this.#parts.steps.reopen(step)
+      this.#deps.steps.reopen(step)
       if (step.phase !== 'blocked') continue
       const hopeless = producers.find(
         (producer) =>
-          producer.phase === 'done' && !this.#parts.steps.rewind(producer, outcome.message),
+          producer.phase === 'done' && !this.#deps.steps.rewind(producer, outcome.message),
       )
-      if (hopeless === undefined) this.#parts.steps.open(step)
+      if (hopeless === undefined) this.#deps.steps.open(step)
       else
-        this.#parts.requests.fail(
+        this.#deps.requests.fail(
           step,
           failureOf(
             step,
@@ -144,7 +144,7 @@ export class MissingInputHandler {
         )
     }
     if (isSource)
-      this.#parts.attempts.end(attempt, 'lost', `MESH0501: ${outcome.message}`, finished, 'inputs')
+      this.#deps.attempts.end(attempt, 'lost', `MESH0501: ${outcome.message}`, finished, 'inputs')
   }
 
   /** Counts lost inputs towards their builders' quarantine. A builder that did not respond may be busy and is exempt. */
@@ -160,7 +160,7 @@ export class MissingInputHandler {
     for (const producer of producers) {
       const made = producer.job?.attempts.findLast(({ state }) => state === 'done')
       if (made !== undefined && answered.has(executingNodeOf(made).peerId))
-        this.#parts.quarantine.gaveNothing(executingNodeOf(made), made.job.key, message)
+        this.#deps.quarantine.gaveNothing(executingNodeOf(made), made.job.key, message)
     }
   }
 }

@@ -34,7 +34,7 @@ const RECOVERING_MS_MAX = 30_000
 /** A node that has acknowledged nothing this long after its first report is treated as ignoring commands. */
 const IGNORED_MS = 15_000
 
-interface Parts {
+interface Deps {
   readonly goneNodes: OfflineNodeReaper
   readonly refusals: JobRefusalTracker
   readonly stores: StoreNodes
@@ -49,11 +49,11 @@ interface Parts {
 
 export class NodeLiveness {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Restores the nodes known before a restart as offline, with their last known capabilities. */
@@ -74,7 +74,7 @@ export class NodeLiveness {
       this.#context.nodes.set(record.peerId, node)
       this.#reserveLive(node)
       this.#context.marks.room.add(node)
-      this.#parts.goneNodes.wentAway(node)
+      this.#deps.goneNodes.wentAway(node)
     }
   }
 
@@ -84,7 +84,7 @@ export class NodeLiveness {
     if (node === undefined || node.connected) return
     node.state = state
     node.note = note
-    this.#parts.stores.slept(node.record, state === 'sleeping' || state === 'waking')
+    this.#deps.stores.slept(node.record, state === 'sleeping' || state === 'waking')
     this.#context.marks.fleetVersion += 1
   }
 
@@ -130,7 +130,7 @@ export class NodeLiveness {
     const { record, version, boot } = event
     let node = this.#context.nodes.get(record.peerId)
     if (node === undefined) {
-      this.#parts.goneNodes.makeRoom()
+      this.#deps.goneNodes.makeRoom()
       node = this.#newNode(record, { version, boot })
       this.#context.nodes.set(record.peerId, node)
     }
@@ -142,7 +142,7 @@ export class NodeLiveness {
     node.boot = boot
     node.connected = true
     // A restarted node may have different admission checks.
-    if (isNewLife) this.#parts.refusals.forget(record.peerId)
+    if (isNewLife) this.#deps.refusals.forget(record.peerId)
     node.told = { state: 'ready', note: '' }
     node.state = 'ready'
     node.note = ''
@@ -157,12 +157,12 @@ export class NodeLiveness {
     this.#setHostFiles(node, { digests: [], isScanning: true })
     node.lastSyncMs = this.#context.eventTime.nowMs
     node.lastSeenWall = this.#context.eventTime.wallMs
-    this.#parts.stores.cameUp(record)
-    this.#parts.reach.cameUp([record])
-    this.#parts.leaseForwarder.nodeUp(node)
+    this.#deps.stores.cameUp(record)
+    this.#deps.reach.cameUp([record])
+    this.#deps.leaseForwarder.nodeUp(node)
     for (const attempt of node.attempts) attempt.sentSeq = 0
     this.#reserveLive(node)
-    for (const attempt of [...node.attempts]) this.#parts.resourceTracker.release(node, attempt)
+    for (const attempt of [...node.attempts]) this.#deps.resourceTracker.release(node, attempt)
     this.#context.marks.node(node)
   }
 
@@ -182,14 +182,14 @@ export class NodeLiveness {
   /** Reserves resources on the node for the live attempts that the journal assigns to it. */
   #reserveLive(node: NodeEntry): void {
     for (const attempt of this.#context.state.leases.get(node.peerId) ?? [])
-      this.#parts.resourceTracker.reserve(node, attempt)
+      this.#deps.resourceTracker.reserve(node, attempt)
   }
 
   below(peerId: string, below: SubtreeMembersReport): void {
     this.#context.members.take(peerId, below)
     const records = below.added.map(({ record }) => record)
-    this.#parts.reach.cameUp(records)
-    for (const record of records) this.#parts.stores.cameUp(record)
+    this.#deps.reach.cameUp(records)
+    for (const record of records) this.#deps.stores.cameUp(record)
   }
 
   nodeDown(peerId: string, note: string): void {
@@ -199,24 +199,24 @@ export class NodeLiveness {
     // Older versions signal a graceful shutdown only as `draining`, which counts unless an operator drained the node.
     node.leftOrderly =
       node.told.isLeaving === true ||
-      (node.told.state === 'draining' && this.#parts.drains.of(node) === undefined)
+      (node.told.state === 'draining' && this.#deps.drains.of(node) === undefined)
     node.state = 'lost'
     node.note = node.leftOrderly ? 'it was stopped' : note
     // A node that connected but never reported its state keeps its earlier disconnection time.
     if (node.ackSeq > 0 || node.disconnectedAtMs === 0)
       node.disconnectedAtMs = this.#context.eventTime.nowMs
-    this.#parts.stores.wentDown(node.record)
+    this.#deps.stores.wentDown(node.record)
     for (const { record } of this.#context.members.forget(peerId))
-      this.#parts.stores.wentDown(record)
-    this.#parts.leaseForwarder.nodeDown(node)
+      this.#deps.stores.wentDown(record)
+    this.#deps.leaseForwarder.nodeDown(node)
     for (const attempt of node.attempts) {
       const untilMs = this.#context.eventTime.nowMs + DISCONNECT_GRACE_MS
-      this.#parts.resourceTracker.renew(attempt, Math.min(attempt.leaseUntilMs, untilMs))
-      this.#parts.resourceTracker.release(node, attempt)
+      this.#deps.resourceTracker.renew(attempt, Math.min(attempt.leaseUntilMs, untilMs))
+      this.#deps.resourceTracker.release(node, attempt)
     }
     this.#context.marks.room.add(node)
     this.#context.marks.fleetVersion += 1
-    this.#parts.goneNodes.wentAway(node)
+    this.#deps.goneNodes.wentAway(node)
   }
 
   sync(peerId: string, message: SyncMessage, results: ReadonlyMap<string, ActionResult>): void {
@@ -248,7 +248,7 @@ export class NodeLiveness {
     node.facts = message.facts ?? node.facts
     node.bundle = message.bundle === undefined ? undefined : offerOf(message, message.bundle)
     node.ahead = message.bundle === undefined ? message.ahead : undefined
-    this.#parts.runMeasurements.speeds.told(node, message.speed)
+    this.#deps.runMeasurements.speeds.told(node, message.speed)
     node.recoveringUntilMs = nowMs + Math.min(message.recoveringMs ?? 0, RECOVERING_MS_MAX)
     if (peerId === this.#context.selfId) this.#endRecoveryIfAlone()
     node.running = new Set(message.running.map((running) => running.attempt))
@@ -257,17 +257,17 @@ export class NodeLiveness {
     this.#context.marks.node(node)
 
     const { state } = this.#context
-    const { leaseForwarder } = this.#parts
+    const { leaseForwarder } = this.#deps
     for (const finished of message.finished)
       if (state.attempts.has(finished.attempt) || !leaseForwarder.heardFinished(node, finished))
-        this.#parts.outcomes.finish(node, finished, results.get(finished.attempt))
+        this.#deps.outcomes.finish(node, finished, results.get(finished.attempt))
     for (const running of message.running)
       if (state.attempts.has(running.attempt) || !leaseForwarder.heardRunning(node, running))
         this.#stillRuns(node, running)
     leaseForwarder.heardAll(node)
     for (const attempt of [...node.attempts]) {
       if (isAttemptLive(attempt)) {
-        this.#parts.resourceTracker.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
+        this.#deps.resourceTracker.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
         const isTold = node.running.has(attempt.id) || node.finished.has(attempt.id)
         // If the node received the grant, or has restarted since, and does not report the attempt, the attempt is lost.
         const wasTold =
@@ -275,7 +275,7 @@ export class NodeLiveness {
           attempt.boot !== node.boot ||
           (attempt.sentSeq > 0 && attempt.sentSeq <= message.ackSeq)
         if (!isTold && wasTold && nowMs >= node.recoveringUntilMs)
-          this.#parts.attempts.end(
+          this.#deps.attempts.end(
             attempt,
             'lost',
             `${node.record.name} was restarted and no longer runs it`,
@@ -283,11 +283,11 @@ export class NodeLiveness {
             classifyLostAttempt(attempt, node.leftOrderly),
           )
         else if (!isTold && isGrantedBeforeRestart(attempt) && nowMs >= node.recoveringUntilMs)
-          this.#parts.attempts.giveBack(attempt, `${node.record.name} does not know of it`)
+          this.#deps.attempts.giveBack(attempt, `${node.record.name} does not know of it`)
         else if (!isTold && !wasTold && node.ignoresOrders)
-          this.#parts.attempts.giveBack(attempt, `${node.record.name} ignores orders`)
+          this.#deps.attempts.giveBack(attempt, `${node.record.name} ignores orders`)
       }
-      this.#parts.resourceTracker.release(node, attempt)
+      this.#deps.resourceTracker.release(node, attempt)
     }
     node.leftOrderly = false
     if (isAnswered) this.#context.tell(node)
@@ -310,7 +310,7 @@ export class NodeLiveness {
 
   #stillRuns(node: NodeEntry, running: SyncMessage['running'][number]): void {
     const stopped = this.#context.state.stoppedSlots.get(running.attempt)
-    if (stopped?.node.peerId === node.peerId) this.#parts.resourceTracker.reserve(node, stopped)
+    if (stopped?.node.peerId === node.peerId) this.#deps.resourceTracker.reserve(node, stopped)
     const attempt = this.#context.state.attempts.get(running.attempt)
     if (attempt === undefined || attempt.inSlot !== undefined) return
     const { job } = attempt
@@ -326,8 +326,8 @@ export class NodeLiveness {
     if (!isAttemptLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
       attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
     // The attempt uses the node's resources even if the scheduler has already ended it.
-    this.#parts.resourceTracker.reserve(node, attempt)
-    const isRefused = this.#parts.attempts.endIfRevoked(attempt)
+    this.#deps.resourceTracker.reserve(node, attempt)
+    const isRefused = this.#deps.attempts.endIfRevoked(attempt)
     if (
       attempt.state === 'lost' &&
       !isRefused &&
@@ -342,7 +342,7 @@ export class NodeLiveness {
           isAttemptLive(other) &&
           (job.votesWanted <= 1 || buildersOf(job).size >= job.votesWanted)
         )
-          this.#parts.attempts.end(
+          this.#deps.attempts.end(
             other,
             'superseded',
             `${node.record.name} was found to run it already`,
@@ -353,7 +353,7 @@ export class NodeLiveness {
     }
     // An ended attempt also holds its CPUs until the node is notified.
     if (running.held !== undefined)
-      this.#parts.resourceTracker.heard(node, attempt, running.held.cpus)
+      this.#deps.resourceTracker.heard(node, attempt, running.held.cpus)
     if (!isAttemptLive(attempt)) return
     const isChanged =
       attempt.state !== running.phase ||
@@ -394,11 +394,11 @@ export class NodeLiveness {
     } else {
       attempt.node = ref
     }
-    if (holder !== undefined) this.#parts.resourceTracker.unreserve(holder, attempt)
+    if (holder !== undefined) this.#deps.resourceTracker.unreserve(holder, attempt)
     attempt.isAway = false
     attempt.confirmed = true
     attempt.sentSeq = 0
-    this.#parts.resourceTracker.reserve(node, attempt)
+    this.#deps.resourceTracker.reserve(node, attempt)
   }
 }
 

@@ -11,7 +11,7 @@ import { isSelected, parseSelector } from '../match/selector.ts'
 import { stepsToRetry } from '../state/steps-to-retry.ts'
 import type { SlotProvisioner } from './slot-supply.ts'
 
-interface Parts {
+interface Deps {
   readonly slotSupply: SlotProvisioner
   readonly drains: Drains
   readonly cpuOverrides: NodeCpuOverrides
@@ -22,26 +22,26 @@ interface Parts {
 
 export class OperatorActions {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   pull(action: OperatorAction, by: string): void {
     switch (action.kind) {
       case 'drain':
-        this.#parts.drains.drain(action.order, by)
+        this.#deps.drains.drain(action.order, by)
         return
       case 'undrain':
         this.#undrain(action.selector)
         return
       case 'slots':
-        this.#parts.cpuOverrides.order(action.order, by)
+        this.#deps.cpuOverrides.order(action.order, by)
         return
       case 'yield':
-        this.#parts[action.of === 'slots' ? 'cpuOverrides' : 'drains'].yield(action.selector, by)
+        this.#deps[action.of === 'slots' ? 'cpuOverrides' : 'drains'].yield(action.selector, by)
         return
       case 'boost':
       case 'hold':
@@ -64,7 +64,7 @@ export class OperatorActions {
         if ((step ?? request).boost === priority && (step !== undefined || !hasBoosts(request)))
           return
         this.#context.fact({ type: 'boosted', ...fact, priority })
-        this.#parts.slotSupply.reorder(request)
+        this.#deps.slotSupply.reorder(request)
         return
       }
       case 'hold': {
@@ -114,10 +114,10 @@ export class OperatorActions {
 
   /** Undrains the selected nodes and also lifts their quarantine. */
   #undrain(selector: string): void {
-    this.#parts.drains.undrain(selector)
+    this.#deps.drains.undrain(selector)
     const terms = parseSelector(selector)
     for (const node of this.#context.nodes.values())
-      if (isSelected(terms, node)) this.#parts.quarantine.pardon(node.peerId)
+      if (isSelected(terms, node)) this.#deps.quarantine.pardon(node.peerId)
   }
 
   /** Restarts the wait timers, since time on hold does not count towards the wait limit. */
@@ -152,8 +152,8 @@ export class OperatorActions {
       by,
       atWall: this.#context.eventTime.wallMs,
     } as const
-    this.#parts.restarter.run({ request, steps, fact, why: `${by} had it started over` })
-    this.#parts.revocationHandler.renew(request.wire.id)
+    this.#deps.restarter.run({ request, steps, fact, why: `${by} had it started over` })
+    this.#deps.revocationHandler.renew(request.wire.id)
   }
 }
 

@@ -11,7 +11,7 @@ import type { AttemptFinisher } from './attempts.ts'
 import type { MissingInputHandler } from './missing-inputs.ts'
 import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { BuildVerifier } from './verify.ts'
-import type { StepResultAssigner } from './pins.ts'
+import type { StepResultAssigner } from './result-assigner.ts'
 import type { AuditCandidates } from './audit-candidates.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { OutOfMemoryRetry } from './out-of-memory-retry.ts'
@@ -32,7 +32,7 @@ import type { SlotProvisioner } from './slot-supply.ts'
 
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
-interface Parts {
+interface Deps {
   readonly knownFailures: KnownFailures
   readonly slotSupply: SlotProvisioner
   readonly programSearch: ProgramSearch
@@ -49,15 +49,15 @@ interface Parts {
 
 export class AttemptOutcomeHandler {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
-  constructor(context: SchedulerContext, parts: Parts) {
+  readonly #deps: Deps
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Resumes failed attempts whose error message was waiting for a program search. */
   resume(): void {
-    for (const { node, finished } of this.#parts.programSearch.answered())
+    for (const { node, finished } of this.#deps.programSearch.answered())
       this.finish(node, finished, undefined)
   }
 
@@ -67,7 +67,7 @@ export class AttemptOutcomeHandler {
     if (attempt.job.slot !== undefined) {
       if (attempt.node.peerId !== node.peerId) return
       attempt.confirmed = true
-      return this.#parts.slotSupply.finished(attempt, finished)
+      return this.#deps.slotSupply.finished(attempt, finished)
     }
     const { outcome } = finished
     if (attempt.node.peerId !== node.peerId) {
@@ -82,7 +82,7 @@ export class AttemptOutcomeHandler {
     if (result === undefined && known !== undefined && told !== undefined && told !== known) {
       // Reports disagree about which machine ran the attempt, and it is no longer running.
       if (isAttemptLive(attempt) && !node.running.has(attempt.id))
-        this.#parts.attempts.end(attempt, 'lost', `${node.record.name} told of two who ran it`)
+        this.#deps.attempts.end(attempt, 'lost', `${node.record.name} told of two who ran it`)
       return
     }
     // Failures are unsigned, and a restarted coordinator does not know which machine behind a relay ran an attempt, so
@@ -92,12 +92,12 @@ export class AttemptOutcomeHandler {
     if (outcome.kind === 'failed' && isBelow && !isKnownRunner) {
       const text = `${finished.runner?.name} says that it failed, and is not known to have run it`
       if (isAttemptLive(attempt))
-        this.#parts.attempts.end(attempt, 'lost', text, undefined, 'unheard')
+        this.#deps.attempts.end(attempt, 'lost', text, undefined, 'unheard')
       return
     }
     if (finished.runner !== undefined) attempt.runner = finished.runner
     attempt.confirmed = true
-    if (this.#parts.attempts.endIfRevoked(attempt)) return
+    if (this.#deps.attempts.endIfRevoked(attempt)) return
     const isLate = !isAttemptLive(attempt)
     // Do not trust a build failure from a machine that already sent an invalid result or reported itself broken.
     const isContradicted = outcome.kind === 'failed' && attempt.cause === 'broken'
@@ -114,7 +114,7 @@ export class AttemptOutcomeHandler {
     // A result is stored even if no step waits for it any more.
     if (attempt.job.waiters.size === 0 && outcome.kind !== 'built') {
       if (!isLate)
-        this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more', finished)
+        this.#deps.attempts.end(attempt, 'cancelled', 'nobody needs it any more', finished)
       return
     }
     switch (outcome.kind) {
@@ -125,11 +125,11 @@ export class AttemptOutcomeHandler {
         this.#buildFailed(attempt, finished, outcome)
         return
       case 'missing':
-        if (!isLate) this.#parts.missingInputs.ask(attempt, finished, outcome)
+        if (!isLate) this.#deps.missingInputs.ask(attempt, finished, outcome)
         return
       case 'infrastructure':
         if (!isLate)
-          this.#parts.attempts.end(
+          this.#deps.attempts.end(
             attempt,
             'lost',
             `${outcome.code}: ${outcome.message}`,
@@ -140,7 +140,7 @@ export class AttemptOutcomeHandler {
       case 'cancelled':
         if (isLate) return
         if (outcome.isHandedBack === true)
-          this.#parts.attempts.end(
+          this.#deps.attempts.end(
             attempt,
             'lost',
             `${executingNodeOf(attempt).name} stopped and handed it back`,
@@ -148,7 +148,7 @@ export class AttemptOutcomeHandler {
             'drained',
           )
         else
-          this.#parts.attempts.end(
+          this.#deps.attempts.end(
             attempt,
             'lost',
             `${node.record.name} gave it up`,
@@ -158,8 +158,8 @@ export class AttemptOutcomeHandler {
         return
       case 'refused':
         if (isLate) return
-        this.#parts.refusals.add(attempt, node, outcome)
-        this.#parts.attempts.end(
+        this.#deps.refusals.add(attempt, node, outcome)
+        this.#deps.attempts.end(
           attempt,
           'lost',
           `${executingNodeOf(attempt).name} would not begin it: ${outcome.reason}`,
@@ -175,18 +175,14 @@ export class AttemptOutcomeHandler {
 
   #returned(attempt: Attempt, finished: FinishedAttempt, message: string): void {
     attempt.job.notBeforeMs = this.#context.eventTime.nowMs + RETURNED_MS
-    this.#parts.attempts.giveBack(
-      attempt,
-      `${attempt.node.name} gave it back: ${message}`,
-      finished,
-    )
+    this.#deps.attempts.giveBack(attempt, `${attempt.node.name} gave it back: ${message}`, finished)
   }
 
   #built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const { job } = attempt
     if (result === undefined || !isResultOfAttempt(attempt, result)) {
       if (isAttemptLive(attempt))
-        this.#parts.attempts.end(
+        this.#deps.attempts.end(
           attempt,
           'lost',
           `${attempt.node.name} sent a result that is not valid for this attempt`,
@@ -195,10 +191,10 @@ export class AttemptOutcomeHandler {
         )
       return
     }
-    this.#parts.knownFailures.forget(job)
+    this.#deps.knownFailures.forget(job)
     // Without waiters, skip verification and store the result as unverified.
     if (job.votesWanted > 1 && job.waiters.size > 0) {
-      this.#parts.verify.built(attempt, finished, result)
+      this.#deps.verify.built(attempt, finished, result)
       return
     }
     const { peerId } = executingNodeOf(attempt)
@@ -206,12 +202,12 @@ export class AttemptOutcomeHandler {
     if (!isCacheable(job)) this.#context.ask({ type: 'found', peerId, result })
     else if (finished.outcome.kind === 'built')
       this.#context.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
-    this.#parts.attempts.end(attempt, 'done', null, finished)
+    this.#deps.attempts.end(attempt, 'done', null, finished)
     for (const other of job.attempts)
       if (isAttemptLive(other))
-        this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
-    this.#parts.resultAssigner.pinAll(job, [...job.waiters], result, false)
-    this.#parts.auditCandidates.finished(job)
+        this.#deps.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
+    this.#deps.resultAssigner.assignAll(job, [...job.waiters], result, false)
+    this.#deps.auditCandidates.finished(job)
   }
 
   /** Compares a late result with the one in use, and reports a divergence if they differ. */
@@ -223,7 +219,7 @@ export class AttemptOutcomeHandler {
         !sameOutputs(step.outputs, result.outputs)
       ) {
         const { attempts } = attempt.job
-        this.#parts.divergences.differ(
+        this.#deps.divergences.differ(
           'late',
           step,
           voteOfAttempt(
@@ -244,18 +240,18 @@ export class AttemptOutcomeHandler {
     finished: FinishedAttempt,
     told: Extract<FinishedAttempt['outcome'], { kind: 'failed' }>,
   ): void {
-    const explained = this.#parts.programSearch.explain(attempt, finished, told)
+    const explained = this.#deps.programSearch.explain(attempt, finished, told)
     if (explained === undefined) return
-    const outcome = this.#parts.moreMemory.failed(attempt, finished, explained)
+    const outcome = this.#deps.moreMemory.failed(attempt, finished, explained)
     if (outcome === undefined) return
-    if (this.#parts.verify.failed(attempt, finished, outcome)) return
+    if (this.#deps.verify.failed(attempt, finished, outcome)) return
     const { job } = attempt
     const waiters = [...job.waiters]
-    const built = this.#parts.verify.otherBuilders(job)
-    this.#parts.attempts.end(attempt, 'failed', `${outcome.code}: ${outcome.message}`, finished)
+    const built = this.#deps.verify.otherBuilders(job)
+    this.#deps.attempts.end(attempt, 'failed', `${outcome.code}: ${outcome.message}`, finished)
     for (const other of job.attempts)
       if (isAttemptLive(other))
-        this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
+        this.#deps.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
     for (const step of waiters) {
       const { limit, exceeded, code } = outcome
       // A step with a more generous limit than the one exceeded waits for another attempt.
@@ -264,7 +260,7 @@ export class AttemptOutcomeHandler {
       if (exceeded?.name === 'disk' && ownDiskMax(step, attempt) > exceeded.value) continue
       if (code === 'MESH0407' && hasOtherUrl(step, attempt)) continue
       if (code === 'MESH0404' && step.derivation.needs.memoryBytes > attempt.memoryBytes) continue
-      this.#parts.requests.fail(step, {
+      this.#deps.requests.fail(step, {
         job: step.id,
         name: step.derivation.name,
         code: outcome.code,
@@ -273,7 +269,7 @@ export class AttemptOutcomeHandler {
         logTail: outcome.logTail,
         ...keptOf(outcome),
       })
-      this.#parts.knownFailures.add(step)
+      this.#deps.knownFailures.add(step)
     }
   }
 }

@@ -7,7 +7,7 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RequestFinisher } from './requests.ts'
 import type { StepJobLinker } from './steps.ts'
 
-interface Parts {
+interface Deps {
   readonly pathQuestions: PathQuestions
   readonly steps: StepJobLinker
   readonly requests: RequestFinisher
@@ -15,15 +15,15 @@ interface Parts {
 
 export class PathAnswers {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   take(answer: PathAnswer): void {
-    const { pathQuestions, steps } = this.#parts
+    const { pathQuestions, steps } = this.#deps
     const question = pathQuestions.close(answer.id)
     if (question === undefined) return
     const { step } = question
@@ -48,7 +48,7 @@ export class PathAnswers {
     const { request, derivation } = step
     this.#context.fact({ type: 'rewound', request: request.wire.id, derivation: derivation.name })
     this.#context.notice(request, `${dropped} was dropped, so ${derivation.name} runs again`)
-    this.#parts.steps.open(step)
+    this.#deps.steps.open(step)
   }
 
   /** Only a new plan can find another way to a path that no dependency of the step makes. */
@@ -60,7 +60,7 @@ export class PathAnswers {
     if (producer?.phase === 'done' && producer.rewinds < REWINDS_MAX)
       this.#runAgain(producer, dropped)
     else if (producer === undefined || producer.phase === 'done')
-      this.#parts.requests.fail(
+      this.#deps.requests.fail(
         step,
         failureOf(
           step,

@@ -5,7 +5,7 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
 import type { KnownFailures } from './known-failures.ts'
 import type { StepJobLinker } from './steps.ts'
-import type { StepResultAssigner } from './pins.ts'
+import type { StepResultAssigner } from './result-assigner.ts'
 import type { BuildVerifier } from './verify.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { acceptsCachedResult } from '../state/credentials.ts'
@@ -26,7 +26,7 @@ interface Held {
   readonly sinceMs: number
 }
 
-interface Parts {
+interface Deps {
   readonly directJobRecorder: DirectJobRecorder
   readonly knownFailures: KnownFailures
   readonly freshness: CacheFreshnessChecker
@@ -39,15 +39,15 @@ interface Parts {
 
 export class CacheHitHandler {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #held = new Map<string, Held>()
   /** Version of the workers' host file reports when the postponed cache lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Filters out results whose builder was revoked while they were in flight. */
@@ -62,7 +62,7 @@ export class CacheHitHandler {
 
   #hasEnvironmentOf({ resolved, waiters }: Job, result: ActionResult): boolean {
     const features = [...waiters].flatMap(({ derivation }) => derivation.needs.features)
-    return this.#parts.freshness.hasEnvironmentOf(resolved, features, result)
+    return this.#deps.freshness.hasEnvironmentOf(resolved, features, result)
   }
 
   lookedUp(
@@ -73,7 +73,7 @@ export class CacheHitHandler {
     const job = this.#context.state.jobs.get(id)
     if (job?.phase === 'closed' && told.length > 0) job.keepsCached = true
     if (job === undefined || job.phase !== 'lookup') return
-    const { freshness, lookups } = this.#parts
+    const { freshness, lookups } = this.#deps
     lookups.ended(job)
     const results = this.#trusted(told).filter((one) => this.#hasEnvironmentOf(job, one))
     const untilMs = sinceMs + this.#waitMsFor(results)
@@ -84,14 +84,14 @@ export class CacheHitHandler {
     }
     const fresh = results.filter((result) => freshness.isFresh(result))
     if (fresh.length === 0 && results.length > 0) this.#explainMiss(job)
-    if (fresh.length > 0) this.#parts.directJobRecorder.resume(job, { isHit: true })
+    if (fresh.length > 0) this.#deps.directJobRecorder.resume(job, { isHit: true })
     this.#use(job, fresh)
   }
 
   /** Re-evaluates the postponed cache lookups if a worker has reported or a deadline has passed. */
   resume(): void {
     if (this.#held.size === 0) return
-    const { version } = this.#parts.freshness
+    const { version } = this.#deps.freshness
     if (version === this.#version && this.#context.eventTime.nowMs < this.nextDeadlineMs) return
     this.#version = version
     const held = [...this.#held]
@@ -101,7 +101,7 @@ export class CacheHitHandler {
   }
 
   #waitMsFor(results: readonly ActionResult[]): number {
-    const verdicts = results.map((result) => this.#parts.freshness.judge(result))
+    const verdicts = results.map((result) => this.#deps.freshness.judge(result))
     if (verdicts.includes('fresh')) return 0
     if (verdicts.includes('scanning')) return WAIT_MS.scanning
     return verdicts.includes('returning') ? WAIT_MS.returning : 0
@@ -115,13 +115,13 @@ export class CacheHitHandler {
   #use(job: Job, results: readonly ActionResult[]): void {
     const passedOver: ActionResult[] = []
     for (const result of results) {
-      const takers = [...job.waiters].filter((step) => this.#parts.steps.mayUse(step, result))
+      const takers = [...job.waiters].filter((step) => this.#deps.steps.mayUse(step, result))
       if (takers.length === 0) passedOver.push(result)
       const few = takers.filter((step) => votesWantedBy(step) <= 1)
-      this.#parts.resultAssigner.pinAll(job, few, result, true)
-      this.#parts.verify.lookedUp(job, new Set(takers), result)
+      this.#deps.resultAssigner.assignAll(job, few, result, true)
+      this.#deps.verify.lookedUp(job, new Set(takers), result)
     }
-    if (results.length === 0) this.#parts.knownFailures.failWaiters(job)
+    if (results.length === 0) this.#deps.knownFailures.failWaiters(job)
     if (job.waiters.size === 0) return
     job.passedOver = passedOver
     job.waitingSinceMs = this.#context.eventTime.nowMs
@@ -131,7 +131,7 @@ export class CacheHitHandler {
   /** Applies another coordinator's results to local steps that wait for the same jobs. */
   found(told: readonly ActionResult[]): void {
     for (const result of this.#trusted(told))
-      if (this.#parts.freshness.isFresh(result)) this.#found(result)
+      if (this.#deps.freshness.isFresh(result)) this.#found(result)
   }
 
   #found(result: ActionResult): void {
@@ -144,13 +144,13 @@ export class CacheHitHandler {
           !step.rebuild &&
           votesWantedBy(step) <= 1 &&
           userlandSuitsStep(userland, builder.system, step) &&
-          this.#parts.steps.isServed(step, builder.system, userland),
+          this.#deps.steps.isServed(step, builder.system, userland),
       )
-      this.#parts.resultAssigner.pinAll(job, takers, result, true)
+      this.#deps.resultAssigner.assignAll(job, takers, result, true)
       if (takers.length === 0 || job.waiters.size > 0) continue
       for (const attempt of job.attempts)
         if (isAttemptLive(attempt))
-          this.#parts.attempts.end(attempt, 'superseded', `${builder.name} was first`)
+          this.#deps.attempts.end(attempt, 'superseded', `${builder.name} was first`)
     }
   }
 }

@@ -27,7 +27,7 @@ const NAMED_MAX = 5
 
 type Found = readonly (readonly [Step, RevocationTaint])[]
 
-interface Parts {
+interface Deps {
   readonly attempts: AttemptFinisher
   readonly restarter: StepRestarter
   readonly liveness: NodeLiveness
@@ -37,11 +37,11 @@ interface Parts {
 
 export class RevocationHandler {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Revokes a node. A repeated call matters only with an earlier `sinceWall`, or to `rebuild` finished requests. */
@@ -89,7 +89,7 @@ export class RevocationHandler {
   /** Aborts the revoked node's attempts, wherever it is in the tree, and treats it as disconnected. */
   #cutOff(peerId: string): void {
     const { state, nodes } = this.#context
-    const { liveness, leaseForwarder, stores } = this.#parts
+    const { liveness, leaseForwarder, stores } = this.#deps
     const revoked = state.nodeFacts.revoked.get(peerId)
     if (revoked === undefined) return
     const entry = nodes.get(peerId)
@@ -106,7 +106,7 @@ export class RevocationHandler {
       this.#context.marks.room.add(entry)
     }
     stores.gone(peerId)
-    for (const attempt of [...state.attempts.loaded()]) this.#parts.attempts.endIfRevoked(attempt)
+    for (const attempt of [...state.attempts.loaded()]) this.#deps.attempts.endIfRevoked(attempt)
     leaseForwarder.handBack(peerId, revocationMessageOf(revoked))
   }
 
@@ -135,7 +135,7 @@ export class RevocationHandler {
     const why = `${this.#whoOf(found)}: what it made, and what was built from that, is built again: ${namesOf(found.filter(([step]) => isBuiltOrRunning(step)))}`
     this.#context.notice(request, why)
     const steps = found.map(([step]) => step)
-    this.#parts.restarter.run({ request, steps, fact: factOf(request, found, true), why })
+    this.#deps.restarter.run({ request, steps, fact: factOf(request, found, true), why })
     // Other nodes may have been revoked since the request finished.
     if (!wasActive) this.renew(request.wire.id)
   }

@@ -29,7 +29,7 @@ const ATTEMPTS_MAX = 32
 /** After a cancel, the workers have this long to report the jobs that they had finished. */
 const AFTER_CANCEL_MS = 10_000
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly slotSupply: SlotProvisioner
   readonly outcomes: AttemptOutcomeHandler
@@ -39,17 +39,17 @@ interface Parts {
 
 export class DirectJobRecorder {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Processes a worker's job reports, ignoring those for slots that it does not run. */
   take(peerId: string, jobs: readonly ReportedDirectJob[]): void {
     const { state } = this.#context
-    const { sessions, unrecorded } = this.#parts
+    const { sessions, unrecorded } = this.#deps
     for (const reported of jobs) {
       this.#cacheAfterCancel(peerId, reported)
       const slot = state.attempts.get(reported.slot) ?? state.stoppedSlots.get(reported.slot)
@@ -67,7 +67,7 @@ export class DirectJobRecorder {
     if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
     else if (early.get(reported.name)?.reported.result === undefined)
       early.setNewest(reported.name, { slot, reported })
-    if (reported.isLast === true) this.#parts.slotSupply.startsNothing(demand, slot)
+    if (reported.isLast === true) this.#deps.slotSupply.startsNothing(demand, slot)
   }
 
   /** Caches a result that arrives just after its request was cancelled, so that the next build gets a hit. */
@@ -98,14 +98,14 @@ export class DirectJobRecorder {
   /** Whether a worker's report must wait for the step's cache lookup. After a restart, jobs with side effects never do. */
   #isEarly({ phase, job }: Step): boolean {
     if (job?.phase !== 'lookup') return phase === 'blocked'
-    return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
+    return !mustRunOnce(job) || !this.#deps.sessions.demandOf.has(job)
   }
 
   /** Applies worker reports deferred during the job's cache lookup. After a hit, only successes count, and are not cached. */
   resume(job: Job, { isHit } = { isHit: false }): void {
     for (const step of job.waiters) {
       const { name } = step.derivation
-      const session = this.#parts.sessions.find(step.request, step.session)
+      const session = this.#deps.sessions.find(step.request, step.session)
       const found = session?.early.get(name)
       if (found === undefined) continue
       session?.early.delete(name)
@@ -114,7 +114,7 @@ export class DirectJobRecorder {
         continue
       job.keepsCached = isHit
       this.#record(step, slot, reported)
-      this.#parts.unrecorded.note(slot, reported, session)
+      this.#deps.unrecorded.note(slot, reported, session)
     }
   }
 
@@ -123,9 +123,9 @@ export class DirectJobRecorder {
     const { attempts } = this.#context.state
     const attempt = running && attempts.get(running.attempt)
     if (attempt !== undefined) return attempt.state === 'cancelled'
-    if (running !== undefined && this.#parts.unrecorded.isRefused(running.attempt)) return true
+    if (running !== undefined && this.#deps.unrecorded.isRefused(running.attempt)) return true
     const slot = attempts.get(id)
-    const demand = slot && this.#parts.sessions.demandOf.get(slot.job)
+    const demand = slot && this.#deps.sessions.demandOf.get(slot.job)
     if (demand === undefined) return false
     return demand.session.requests.size === 0 || stepOf(demand, name)?.phase === 'cancelled'
   }
@@ -149,7 +149,7 @@ export class DirectJobRecorder {
     if (finished !== undefined) {
       // Detach the attempt first: processing a failure may take longer than the slot lives.
       slot.job.slot?.running.delete(attempt)
-      this.#parts.outcomes.finish(node, { ...finished, runner: slot.runner }, result)
+      this.#deps.outcomes.finish(node, { ...finished, runner: slot.runner }, result)
     } else if (running !== undefined) {
       if (attempt.state !== running.phase || running.fetched !== undefined)
         for (const waiter of attempt.job.waiters) this.#context.show(waiter)
@@ -167,7 +167,7 @@ export class DirectJobRecorder {
     const like = slot.job.slot?.like
     if (like === undefined || job?.key !== reported.jobKey || job.waiters.size === 0) return
     if (job.votesWanted > 1 || job.attempts.length >= ATTEMPTS_MAX) return
-    const { sessions, queues } = this.#parts
+    const { sessions, queues } = this.#deps
     const demand = sessions.demandOf.get(slot.job)
     if ((job.shape ?? slotKindOfStep(step)) !== (demand?.shape ?? slotKindOfStep(like))) return
     if (!job.waiters.values().every((waiter) => userlandSuitsStep(userland, system, waiter))) return

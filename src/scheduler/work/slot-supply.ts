@@ -23,7 +23,7 @@ const DURABLE_MS = 30_000
 /** Retry delay after a relay returned a slot for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly queues: JobClassQueues
   readonly builders: BuilderAvailability
@@ -33,7 +33,7 @@ interface Parts {
 
 export class SlotProvisioner {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #delayed = new DeadlineQueue<SlotDemand>()
   #madeCount = 0
   #settledVersion = 0
@@ -45,9 +45,9 @@ export class SlotProvisioner {
       }
     | undefined
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
@@ -56,12 +56,12 @@ export class SlotProvisioner {
 
   tick(): void {
     for (const demand of this.#delayed.takeDue(this.#context.eventTime.nowMs))
-      this.#parts.sessions.marked.add(demand)
+      this.#deps.sessions.marked.add(demand)
   }
 
   recover(): void {
     const { state, marks, eventTime } = this.#context
-    const { sessions, attempts } = this.#parts
+    const { sessions, attempts } = this.#deps
     for (const attempt of state.attempts.values().filter(isAttemptLive)) {
       if (attempt.inSlot !== undefined && !state.attempts.has(attempt.inSlot))
         attempts.end(attempt, 'lost', 'its slot has ended', undefined, 'unheard')
@@ -97,7 +97,7 @@ export class SlotProvisioner {
       environmentFitOf(requirementOf([like]), node).isPossible
     if (nodes.some(matches) || (dependsOnSandbox(like.derivation) && inImages.some(matches)))
       return false
-    return serving.size > 0 || this.#parts.builders.mayEverRun(requirementOf([like]))
+    return serving.size > 0 || this.#deps.builders.mayEverRun(requirementOf([like]))
   }
 
   /** Asks the slot to end after its current job. */
@@ -111,7 +111,7 @@ export class SlotProvisioner {
   /** Handles the end of a slot, as reported by its worker or relay. */
   finished(slot: Attempt, { outcome }: FinishedAttempt): void {
     const { nowMs } = this.#context.eventTime
-    const demand = this.#parts.sessions.demandOf.get(slot.job)
+    const demand = this.#deps.sessions.demandOf.get(slot.job)
     const grantedMs = demand?.serving.get(slot)
     const hasDied = outcome.kind === 'infrastructure' && outcome.died === true
     if (demand !== undefined && grantedMs !== undefined) {
@@ -125,7 +125,7 @@ export class SlotProvisioner {
       if (isUseless) demand.durableUntilMs = nowMs + DURABLE_MS
       if (slot.state === 'leased') demand.notBeforeMs = nowMs + RETURNED_MS
     }
-    const { attempts } = this.#parts
+    const { attempts } = this.#deps
     if (hasDied) attempts.end(slot, 'lost', outcome.message, undefined, 'died')
     else attempts.giveBack(slot, `${slot.node.name} ended its slot`)
   }
@@ -133,16 +133,16 @@ export class SlotProvisioner {
   /** Handles a slot's wait timeout. If no slot is serving, its jobs move to the queue, where their own limits apply. */
   overdue(job: Job): void {
     const { nowMs } = this.#context.eventTime
-    const demand = this.#parts.sessions.demandOf.get(job)
+    const demand = this.#deps.sessions.demandOf.get(job)
     job.waitingSinceMs = nowMs
     if (demand === undefined || demand.serving.size > 0) return
     demand.durableUntilMs = nowMs + DURABLE_MS
-    this.#parts.sessions.marked.add(demand)
+    this.#deps.sessions.marked.add(demand)
   }
 
   /** Requeues a slot, or updates its session's lists of slots, after its scheduling state has changed. */
   look(job: Job): void {
-    const { sessions, refusals, queues } = this.#parts
+    const { sessions, refusals, queues } = this.#deps
     const demand = sessions.demandOf.get(job)
     if (demand === undefined) return
     sessions.marked.add(demand)
@@ -174,9 +174,9 @@ export class SlotProvisioner {
 
   #ended(demand: SlotDemand, slot: Attempt): void {
     demand.leaving.delete(slot)
-    this.#parts.sessions.demandOf.delete(slot.job)
+    this.#deps.sessions.demandOf.delete(slot.job)
     for (const attempt of slot.job.slot?.running ?? [])
-      this.#parts.attempts.end(attempt, 'lost', slot.error, undefined, slot.cause ?? 'drained')
+      this.#deps.attempts.end(attempt, 'lost', slot.error, undefined, slot.cause ?? 'drained')
     this.startsNothing(demand, slot)
   }
 
@@ -189,20 +189,20 @@ export class SlotProvisioner {
 
   /** Requeues a request's waiting slots after its priority has changed. */
   reorder(request: Request): void {
-    for (const { demands } of this.#parts.sessions.of(request))
+    for (const { demands } of this.#deps.sessions.of(request))
       for (const { waiting } of demands.values())
         for (const job of waiting) this.#context.marks.jobs.add(job)
   }
 
   recallAll(request: Request): void {
-    for (const { demands } of this.#parts.sessions.of(request))
+    for (const { demands } of this.#deps.sessions.of(request))
       for (const { serving } of demands.values())
         for (const slot of serving.keys()) this.recall(slot)
   }
 
   /** Recalls or cancels the slots of an open request that was put on hold or has closed. */
   lookAtRequest(request: Request): void {
-    const { sessions, attempts } = this.#parts
+    const { sessions, attempts } = this.#deps
     if (request.hold !== undefined) this.recallAll(request)
     if (request.inParts?.isOpen === true) return
     for (const demand of sessions.close(request)) {
@@ -218,7 +218,7 @@ export class SlotProvisioner {
   }
 
   settle(): void {
-    const { sessions } = this.#parts
+    const { sessions } = this.#deps
     if (this.#settledVersion !== this.#fleetVersion) {
       this.#settledVersion = this.#fleetVersion
       for (const demand of sessions.demands()) {
@@ -233,7 +233,7 @@ export class SlotProvisioner {
 
   #supply(demand: SlotDemand): void {
     const { state, marks, eventTime } = this.#context
-    const { sessions, queues } = this.#parts
+    const { sessions, queues } = this.#deps
     const { waiting, serving, cleared } = demand
     const isServed = this.isServed(demand)
     if (!isServed) for (const job of cleared.keys()) marks.jobs.add(job)

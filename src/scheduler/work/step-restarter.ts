@@ -6,7 +6,7 @@ import type { StepJobLinker } from './steps.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Job, type Request, type Step } from '../state/model.ts'
 
-interface Parts {
+interface Deps {
   readonly criticalPaths: CriticalPaths
   readonly steps: StepJobLinker
   readonly attempts: AttemptFinisher
@@ -14,11 +14,11 @@ interface Parts {
 
 export class StepRestarter {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Applies `fact`, which resets the steps, and restarts them. Unneeded attempts are cancelled with message `why`. */
@@ -37,17 +37,17 @@ export class StepRestarter {
     const left = new Set<Job>()
     for (const { phase, job } of steps) if (phase === 'open' && job !== undefined) left.add(job)
     this.#context.fact(fact)
-    this.#parts.criticalPaths.begun(request)
+    this.#deps.criticalPaths.begun(request)
     if (!wasActive)
       request.rootBytesBefore = this.#context.eventTime.ownBlobBytes - request.rootBytes
     for (const job of left) this.#leave(job, why)
-    this.#parts.steps.openAll(steps)
+    this.#deps.steps.openAll(steps)
   }
 
   /** Cancels a job with no waiters. Otherwise the restarted step would rejoin the job and be tied to the job's userland. */
   #leave(job: Job, why: string): void {
     if (job.waiters.size > 0) return
     for (const attempt of job.attempts)
-      if (isAttemptLive(attempt)) this.#parts.attempts.end(attempt, 'cancelled', why)
+      if (isAttemptLive(attempt)) this.#deps.attempts.end(attempt, 'cancelled', why)
   }
 }

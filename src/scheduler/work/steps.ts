@@ -37,10 +37,10 @@ import {
 import { slotKindOfStep } from '../state/make-slot.ts'
 import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
 import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
-import { isOutdatedStoreBuild } from '../../wire/jobs/store-revision.ts'
+import { isOutdatedNixBuild } from '../../wire/jobs/nix-revision.ts'
 import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
-interface Parts {
+interface Deps {
   readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
   readonly pathQuestions: PathQuestions
@@ -62,16 +62,16 @@ const demandOf = ({ request, derivation, rebuild }: Step): string =>
 
 export class StepJobLinker {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** For each shared job, one representative of each group of waiters with the same request and requirements. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
   /** Steps of large graphs that may be able to start. At most one list per step, and one per request. */
   readonly #backlog: Iterator<Step, undefined>[] = []
   #backlogDueMs = 0
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   get nextDeadlineMs(): number {
@@ -107,7 +107,7 @@ export class StepJobLinker {
     if (step.phase !== 'blocked' || request.state !== 'active') return
     if (lacksPieces(request) || waitsForDependency(step)) return
     const resolved = resolveAsSubmitted(step)
-    const replaced = resolved && this.#parts.pathQuestions.takeInputs(step, resolved)
+    const replaced = resolved && this.#deps.pathQuestions.takeInputs(step, resolved)
     if (resolved === undefined || replaced === undefined) return
     const key = jobKey(withReplacedInputs(resolved, replaced))
     const existing = this.#jobFor(step, key)
@@ -126,11 +126,11 @@ export class StepJobLinker {
     step.joinedMs = this.#context.eventTime.nowMs
     if (existing === undefined) {
       job.waitingSinceMs = step.joinedMs
-      if (isOutdatedStoreBuild(job.resolved) && !request.notices.includes(OUTDATED_NOTICE))
+      if (isOutdatedNixBuild(job.resolved) && !request.notices.includes(OUTDATED_NOTICE))
         this.#context.notice(request, OUTDATED_NOTICE)
       if (!acceptsCachedResult(job)) this.#context.enqueue(job)
       else {
-        this.#parts.lookups.begun(job)
+        this.#deps.lookups.begun(job)
         this.#context.ask({ type: 'lookup', job: id, key })
       }
       return
@@ -200,7 +200,7 @@ export class StepJobLinker {
     const { features } = derivation.needs
     const { job, system, isolation } = attempt
     if (features.length === 0 || isolation !== 'image' || !dependsOnSandbox(derivation)) return true
-    return this.#parts.freshness
+    return this.#deps.freshness
       .sandboxesFor(job.resolved, features, system)
       .has(sandboxOfAttempt(attempt))
   }
@@ -236,7 +236,7 @@ export class StepJobLinker {
   /** Returns the waiters whose requests need programs or a userland that the shared job's node may lack. */
   shortOfPrograms(waiters: readonly Step[]): Step[] {
     if (waiters.length <= 1) return []
-    const { queues, userlands } = this.#parts
+    const { queues, userlands } = this.#deps
     const { programs, bindings } = queues.wishesOf(waiters)
     const together = new Set(programs)
     return waiters.filter(
@@ -257,7 +257,7 @@ export class StepJobLinker {
    * true if no other userland would do better.
    */
   #suits(step: Step, system: string, userland: Userland): boolean {
-    const { queues, userlands } = this.#parts
+    const { queues, userlands } = this.#deps
     if (step.isIndependent) return true
     if (!userlands.suits(step.request, system, userland)) return false
     const declared = declaredHostProgramsOf(step.request, system)
@@ -276,7 +276,7 @@ export class StepJobLinker {
 
   /** Whether enough known nodes could run a job shared by these waiters. `job` is their current job, if any. */
   isPossible(waiters: readonly Step[], job?: Job): boolean {
-    return this.#parts.builders.areEnough(waiters, job)
+    return this.#deps.builders.areEnough(waiters, job)
   }
 
   /** Makes the step wait for its inputs again. Its job is abandoned if no other step needs it. */

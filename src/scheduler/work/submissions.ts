@@ -15,7 +15,7 @@ import type { OpenRequests } from './open-requests.ts'
 import type { Sessions } from './sessions.ts'
 import type { GraphAssembler } from './graph-assembler.ts'
 
-interface Parts {
+interface Deps {
   readonly sessions: Sessions
   readonly programSearch: ProgramSearch
   readonly steps: StepJobLinker
@@ -28,11 +28,11 @@ interface Parts {
 
 export class Submissions {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   whyFull(admitted: Admitted): string | undefined {
@@ -43,8 +43,8 @@ export class Submissions {
   couldBuild(wire: RequestWire): boolean {
     const request = makeRequest(wire, 0)
     const steps = [...request.steps.values()]
-    if (!this.#parts.programSearch.isKnown(hostProgramsUsedBy(steps))) return false
-    return steps.every((step) => this.#parts.steps.isPossible([step]))
+    if (!this.#deps.programSearch.isKnown(hostProgramsUsedBy(steps))) return false
+    return steps.every((step) => this.#deps.steps.isPossible([step]))
   }
 
   submit(wire: RequestWire): void {
@@ -53,7 +53,7 @@ export class Submissions {
     // Drop `audits`: only the coordinator itself may create audit requests.
     const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
     if (asked.piece !== undefined) {
-      const whole = this.#parts.assembler.add(asked, asked.piece)
+      const whole = this.#deps.assembler.add(asked, asked.piece)
       if (whole !== undefined) this.#begin(whole)
       return
     }
@@ -72,21 +72,21 @@ export class Submissions {
     const request = state.requestOrPart(wire.id)
     const ref = sessionOf(part)
     if (ref !== undefined && request?.inParts?.isOpen === true)
-      this.#parts.sessions.open(request, ref, wire.id).jobCount = sessionJobs ?? Infinity
+      this.#deps.sessions.open(request, ref, wire.id).jobCount = sessionJobs ?? Infinity
   }
 
   #accept(wire: RequestWire, part?: string): void {
     this.#context.fact({ type: 'accepted', request: wire, ...(part === undefined ? {} : { part }) })
     const request = this.#context.state.requests.get(wire.id)
     if (request === undefined) return
-    if (part !== undefined) this.#parts.openRequests.heard(request, wire.entry.peerId)
+    if (part !== undefined) this.#deps.openRequests.heard(request, wire.entry.peerId)
     this.#begin(request)
   }
 
   #begin(request: Request): void {
     request.rootBytesBefore = this.#context.eventTime.ownBlobBytes
-    this.#parts.criticalPaths.begun(request)
-    this.#parts.programSearch.prepare([...request.steps.values()])
+    this.#deps.criticalPaths.begun(request)
+    this.#deps.programSearch.prepare([...request.steps.values()])
   }
 
   #add(request: Request, wire: RequestWire, { derivations, wanted }: RequestWire['graph']): void {
@@ -100,16 +100,16 @@ export class Submissions {
       ...graph,
       ...(session && { session }),
     })
-    this.#parts.openRequests.heard(request, entry.peerId)
+    this.#deps.openRequests.heard(request, entry.peerId)
     const steps = derivations.flatMap(({ name }) => request.steps.get(name) ?? [])
     if (steps.length === 0) return
-    this.#parts.criticalPaths.added(request, steps)
-    this.#parts.programSearch.prepare(steps)
+    this.#deps.criticalPaths.added(request, steps)
+    this.#deps.programSearch.prepare(steps)
   }
 
   cancel(id: string): void {
     const request = this.#context.state.requests.get(id)
-    if (request?.state === 'active') this.#parts.requests.close(request, 'cancelled')
+    if (request?.state === 'active') this.#deps.requests.close(request, 'cancelled')
   }
 
   left(id: string): void {
@@ -123,11 +123,11 @@ export class Submissions {
     if (request === undefined || request.detachable) return
     this.#context.fact({ type: 'detachable', request: id })
     // The sources are now on a store node, so more nodes may be able to fetch them.
-    this.#parts.reach.refresh()
+    this.#deps.reach.refresh()
   }
 
   /** Starts scheduling new steps once it is known which nodes have the programs that they declare. */
   resume(): void {
-    for (const steps of this.#parts.programSearch.takeReady()) this.#parts.steps.openAll(steps)
+    for (const steps of this.#deps.programSearch.takeReady()) this.#deps.steps.openAll(steps)
   }
 }

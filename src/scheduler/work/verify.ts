@@ -10,7 +10,7 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
-import type { StepResultAssigner } from './pins.ts'
+import type { StepResultAssigner } from './result-assigner.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import type { AuditFinisher } from './audit-finisher.ts'
 import type { DivergenceRecorder } from './divergences.ts'
@@ -40,7 +40,7 @@ import { sandboxOfVote } from '../match/sandboxes.ts'
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
 
-interface Parts {
+interface Deps {
   readonly builders: BuilderAvailability
   readonly resultAssigner: StepResultAssigner
   readonly attempts: AttemptFinisher
@@ -51,11 +51,11 @@ interface Parts {
 
 export class BuildVerifier {
   readonly #context: SchedulerContext
-  readonly #parts: Parts
+  readonly #deps: Deps
 
-  constructor(context: SchedulerContext, parts: Parts) {
+  constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
-    this.#parts = parts
+    this.#deps = deps
   }
 
   /** Counts a cached result's builders as votes, and completes the waiters for which those suffice. */
@@ -66,11 +66,11 @@ export class BuildVerifier {
     const votes = this.#storedVotes(result)
     // If too few nodes have the cached result's environment, ignore it and verify from scratch in another.
     const isStuck = !this.#couldGoOn(job, result, votes)
-    if (isStuck && this.#parts.builders.areEnough([...job.waiters], undefined)) return
+    if (isStuck && this.#deps.builders.areEnough([...job.waiters], undefined)) return
     for (const vote of votes.slice(0, job.votesWanted))
       this.#context.fact({ type: 'voted', job: job.id, vote })
     const enough = [...job.waiters].filter((step) => votesWantedBy(step) <= job.votes.length)
-    this.#parts.resultAssigner.pinAll(job, enough, result, true, job.votes.length)
+    this.#deps.resultAssigner.assignAll(job, enough, result, true, job.votes.length)
     bindUserland(this.#context, job.waiters, result.builder.system, result.userland)
   }
 
@@ -97,13 +97,13 @@ export class BuildVerifier {
     const builders = new Set(votes.map(({ node }) => node.peerId))
     const { system } = builder
     const made = { system, userland, builders, sandbox: sandboxOfVote(job, { action, system }) }
-    return this.#parts.builders.couldAdd([...job.waiters], missing, made)
+    return this.#deps.builders.couldAdd([...job.waiters], missing, made)
   }
 
   /** Records a validated result as a vote. */
   built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult): void {
     const { job } = attempt
-    const { attempts } = this.#parts
+    const { attempts } = this.#deps
     const runner = executingNodeOf(attempt)
     const { wallMs } = this.#context.eventTime
     const vote = { ...voteOf(runner, result), atWall: wallMs }
@@ -156,11 +156,11 @@ export class BuildVerifier {
     if (hasVoted(job, vote)) {
       // A relay may report a machine that has already voted; do not count it twice.
       const said = `${node.name} is said to have failed what it has built before`
-      this.#parts.attempts.end(attempt, 'lost', said, finished)
+      this.#deps.attempts.end(attempt, 'lost', said, finished)
       return true
     }
     this.#context.fact({ type: 'voted', job: job.id, vote })
-    this.#parts.attempts.end(attempt, 'failed', error, finished)
+    this.#deps.attempts.end(attempt, 'failed', error, finished)
     this.#diverge(job, outcome.logTail)
     return true
   }
@@ -183,20 +183,20 @@ export class BuildVerifier {
     const takers = [...job.waiters].filter((step) => votesWantedBy(step) <= votes.length)
     if (takers.length === 0 || first.outputs === null) return
     if (isAuditJob(job)) {
-      this.#parts.endedAudits.compared(job, 'equal')
+      this.#deps.endedAudits.compared(job, 'equal')
       return
     }
     if (votes.length > 1 && isCacheable(job))
       this.#context.fact({ type: 'verified', action: first.action, votes: [...votes] })
     const { action, outputs, userland, log, node, system } = first
     const made = { action, outputs, userland, exitCode: 0, log, builder: { ...node, system } }
-    this.#parts.resultAssigner.pinAll(job, takers, made, false, votes.length)
+    this.#deps.resultAssigner.assignAll(job, takers, made, false, votes.length)
     if (job.waiters.size === 0) this.#endOthers(job, 'enough nodes have built it')
   }
 
   #endOthers(job: Job, why: string): void {
     for (const attempt of job.attempts)
-      if (isAttemptLive(attempt)) this.#parts.attempts.end(attempt, 'superseded', why)
+      if (isAttemptLive(attempt)) this.#deps.attempts.end(attempt, 'superseded', why)
   }
 
   #diverge(job: Job, logTail: string): void {
@@ -207,7 +207,7 @@ export class BuildVerifier {
     if (first === undefined || dissenter === undefined || waiter === undefined) return
     const waiters = [...job.waiters]
     if (isAuditJob(job)) {
-      this.#parts.endedAudits.compared(job, dissenter.outputs === null ? 'failed' : 'different')
+      this.#deps.endedAudits.compared(job, dissenter.outputs === null ? 'failed' : 'different')
       return
     }
     this.#context.fact({
@@ -219,9 +219,9 @@ export class BuildVerifier {
       votes: [...votes],
       atWall: this.#context.eventTime.wallMs,
     })
-    this.#parts.divergences.keep([first, dissenter])
+    this.#deps.divergences.keep([first, dissenter])
     for (const step of waiters)
-      this.#parts.requests.fail(step, {
+      this.#deps.requests.fail(step, {
         ...failureOf(step, 'MESH0405', messageOf(step, first, dissenter)),
         logTail,
       })

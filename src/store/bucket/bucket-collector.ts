@@ -13,14 +13,14 @@ import { deletionMarkKey, packKey } from '../../wire/caches/bucket-format.ts'
 import type { BucketQuota } from './bucket-quota.ts'
 import type { BucketView } from './bucket-view.ts'
 import { protectedBytesOf, isPackProtected, packsToCollect, usedBytesOf } from './collect-plan.ts'
-import type { ObjectStore } from './object-store.ts'
+import type { BucketClient } from './bucket-client.ts'
 
 const REQUESTS_AT_ONCE = 8
 /** Maximum number of collection rounds. Other nodes may fill the space that a round frees. */
 const ROUNDS_MAX = 4
 
 export interface CollectorDeps {
-  readonly objects: ObjectStore
+  readonly objects: BucketClient
   readonly view: BucketView
   readonly quota: BucketQuota
   readonly log: Logger

@@ -12,7 +12,7 @@ import { cidOf, Hasher, sha256, type BlobRef, type Digest } from '../../wire/cor
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketView } from './bucket-view.ts'
-import type { ObjectRange, ObjectStore } from './object-store.ts'
+import type { ObjectRange, BucketClient } from './bucket-client.ts'
 import type { PieceLocation, PackIndex } from './pack-index.ts'
 
 /** Small blobs are read by blocks, since their neighbours in a pack are usually wanted next. */
@@ -22,7 +22,7 @@ const BLOCK_KEPT_MS = 10_000
 
 interface ReaderDeps {
   readonly clock: Clock
-  readonly objects: ObjectStore
+  readonly objects: BucketClient
   readonly index: PackIndex
   readonly view: Pick<BucketView, 'noteDamage' | 'unreadable' | 'doomed'>
   /** Called when a failed read has suspended reads from the bucket. */

@@ -18,7 +18,7 @@ import {
 import type { Digest } from '../../wire/core/digest.ts'
 import { PACKS_MAX, type BucketInventory } from './collect-plan.ts'
 import { FailedObjectTracker } from './object-faults.ts'
-import type { ObjectStore } from './object-store.ts'
+import type { BucketClient } from './bucket-client.ts'
 import type { PackIndex } from './pack-index.ts'
 
 const READS_AT_ONCE = 8
@@ -35,7 +35,7 @@ export interface ListedHold {
 interface ViewDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly objects: ObjectStore
+  readonly objects: BucketClient
   readonly index: PackIndex
 }
 

@@ -11,7 +11,7 @@ import { SOURCE_CONNECT_TIMEOUT_MS, SourceError } from '../blob-source.ts'
 import { withExactLength } from '../http-body.ts'
 import { openAgent } from '../../io/net/external-http.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
-import { rangeHeader } from './object-store.ts'
+import { rangeHeader } from './bucket-client.ts'
 import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
 import { streamUnlessStalled } from '../fetch/stall-watch.ts'
 

@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import type { ObjectStore } from './object-store.ts'
+import type { BucketClient } from './bucket-client.ts'
 
 /** A nonexistent key, requested to check that the server is up and permits the operation. */
 const PROBE = { key: 'absent', offsetBytes: 0, lengthBytes: 1 }
@@ -12,7 +12,7 @@ const RETRY_MS = 30_000
 interface FaultDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly objects: ObjectStore
+  readonly objects: BucketClient
 }
 
 export class FailedObjectTracker {

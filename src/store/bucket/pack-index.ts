@@ -21,7 +21,7 @@ import {
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { RowStore, type RowTransaction } from '../caches/row-store.ts'
+import { RowDatabase, type RowTransaction } from '../caches/row-database.ts'
 import { openCacheDatabase } from '../open-level.ts'
 
 /** Maximum number of pack locations indexed for each piece of a blob; the newest are kept. */
@@ -49,7 +49,7 @@ export function openPackIndex(
   options: { readonly directory: string },
 ): Promise<PackIndex> {
   return openCacheDatabase(deps, options, async (db) => {
-    const rows = new RowStore(db)
+    const rows = new RowDatabase(db)
     const known = await rows.range({ prefix: 'p', countMax: Infinity })
     const packs = new Map(known.map(([row, at]) => [row.slice(1), parsed(Position, at) ?? 0]))
     return new PackIndex(rows, packs, deps.clock.wallMs())
@@ -58,11 +58,11 @@ export function openPackIndex(
 
 /** Maps blobs and cache entries to the packs that contain them. Callers must serialize changes. */
 class PackIndex implements AsyncDisposable {
-  readonly #rows: RowStore
+  readonly #rows: RowDatabase
   readonly #packs: Map<string, number>
   #position: number
 
-  constructor(rows: RowStore, packs: Map<string, number>, wallMs: number) {
+  constructor(rows: RowDatabase, packs: Map<string, number>, wallMs: number) {
     this.#rows = rows
     this.#packs = packs
     // Start from the wall clock, so that pack sequence numbers are not reused after the index is lost.

@@ -6,7 +6,7 @@ import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'
 import { locateInPackOrder } from './bucket-source.ts'
-import type { ObjectRange, ObjectStore } from './object-store.ts'
+import type { ObjectRange, BucketClient } from './bucket-client.ts'
 
 /** Maximum number of ranges per batch. Beyond it, proxying takes fewer requests, since this node can read across gaps. */
 const BATCH_RANGES_MAX = 8
@@ -14,7 +14,7 @@ const BATCH_RANGES_MAX = 8
 type Range = ObjectRange & { readonly blobs: Digest[] }
 
 interface PresignerDeps {
-  readonly objects: Pick<ObjectStore, 'presign'>
+  readonly objects: Pick<BucketClient, 'presign'>
   readonly reader: BucketReader
   readonly isHere: (digest: Digest) => boolean
 }

@@ -47,7 +47,7 @@ export function withBucketFallback(
     pack: store.pack?.bind(store),
     putFile: (path, options) => store.putFile(path, options),
     putTree: (path, options) => store.putTree(path, options),
-    putStoreObject: (path, options) => store.putStoreObject(path, options),
+    putNixObject: (path, options) => store.putNixObject(path, options),
     delete: (digest) => store.delete(digest),
     stats: () => store.stats(),
     list: () => store.list(),

@@ -4,7 +4,7 @@ import { TLSSocket, type SecureContext } from 'node:tls'
 import { zstdDecompressSync } from 'node:zlib'
 import { preciseNowMs, type Clock, type Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { certificatePinMismatch, connectPinned } from '../../io/net/pinned-tls.ts'
+import { fingerprintMismatch, connectByFingerprint } from '../../io/net/fingerprint-tls.ts'
 import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
 import { ChunkReceiver } from './chunk-receiver.ts'
 import { RateMeter } from './compression.ts'
@@ -64,7 +64,7 @@ export class BulkSocket {
       .on('error', (error) => this.#close(messageOf(error)))
       .on('close', () => this.#close('the connection ended'))
       .once('secure', () => {
-        const fault = certificatePinMismatch(this.#socket, opening.certificate)
+        const fault = fingerprintMismatch(this.#socket, opening.certificate)
         if (fault !== undefined) return this.#close(fault)
         this.#state = 'open'
         deps.emit({ type: 'ready' })
@@ -87,7 +87,7 @@ export class BulkSocket {
       }
       const { host, port } = opening
       this.#deps.emit({ type: 'dialing' })
-      return connectPinned({
+      return connectByFingerprint({
         host,
         port,
         secureContext,

@@ -10,7 +10,7 @@ import { decodeObject } from '../../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
 import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
 import { signBytes, signBytesAsync, verifyBytes, type Signer } from '../../wire/core/signature.ts'
-import { NixPathIndexEntry } from '../../wire/jobs/store-objects.ts'
+import { NixPathIndexEntry } from '../../wire/jobs/nix-object-messages.ts'
 import { quotaCostOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'

@@ -23,7 +23,7 @@ import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { openCacheDatabase } from '../open-level.ts'
 import { isBuiltIn, isSignedBy } from './built-in.ts'
 import { quotaCostOf, isCacheEntryLive, mergeCacheEntries } from './entry-rules.ts'
-import { unpackDigests, digestToRowKey, RowStore, type RowTransaction } from './row-store.ts'
+import { unpackDigests, digestToRowKey, RowDatabase, type RowTransaction } from './row-database.ts'
 
 const NUMBER_BYTES = 8
 /** Size of Level's write buffer. Large, because keys are random and each flush triggers a compaction. */
@@ -82,13 +82,13 @@ export function openEntryTable(
   return openCacheDatabase(
     deps,
     { ...options, writeBufferBytes: WRITE_BUFFER_BYTES, openFilesMax: OPEN_FILES_MAX },
-    async (db) => new EntryTable(deps.clock, new RowStore(db)),
+    async (db) => new EntryTable(deps.clock, new RowDatabase(db)),
   )
 }
 
 class EntryTable implements AsyncDisposable {
   readonly #clock: Clock
-  readonly #rows: RowStore
+  readonly #rows: RowDatabase
   /** An id that changes each time the table is opened. */
   readonly session: number
   /** Id of the change log. Assigned when the log is first written, and kept when the table is reopened. */
@@ -99,7 +99,7 @@ class EntryTable implements AsyncDisposable {
   #ids = new Set<string>()
   #seq: number
 
-  constructor(clock: Clock, rows: RowStore) {
+  constructor(clock: Clock, rows: RowDatabase) {
     this.#clock = clock
     this.#rows = rows
     rows.onWritten = (keys) => {

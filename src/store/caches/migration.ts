@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { EntryQuery } from '../../wire/caches/cache-messages.ts'
 import { isCorruptionError, openCacheDatabase } from '../open-level.ts'
-import { RowStore } from './row-store.ts'
+import { RowDatabase } from './row-database.ts'
 import type { TimestampedCacheValue, SignedEntries } from './signed-entries.ts'
 
 const BATCH = 256
@@ -16,7 +16,7 @@ const BATCH = 256
 export interface LegacyDatabaseFormat {
   /** One-character key prefix of the old database's rows that hold values to migrate. */
   readonly prefix: string
-  rowsFor(query: EntryQuery, rows: Pick<RowStore, 'get'>): string[]
+  rowsFor(query: EntryQuery, rows: Pick<RowDatabase, 'get'>): string[]
   /** Decodes a row of the old database. Throws MESH0210 if it is corrupt. */
   valueIn(bytes: Uint8Array): TimestampedCacheValue
 }
@@ -26,7 +26,7 @@ export async function startMigration(
   { directory, format }: { readonly directory: string; readonly format: LegacyDatabaseFormat },
 ): Promise<AsyncDisposable | undefined> {
   if (!existsSync(directory)) return undefined
-  const rows = await openCacheDatabase({ log }, { directory }, async (db) => new RowStore(db))
+  const rows = await openCacheDatabase({ log }, { directory }, async (db) => new RowDatabase(db))
   const stopped = new AbortController()
   const valuesIn = (bytes: Uint8Array | undefined): TimestampedCacheValue[] =>
     unlessDamaged(() => (bytes === undefined ? [] : [format.valueIn(bytes)]))

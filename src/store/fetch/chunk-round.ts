@@ -31,7 +31,7 @@ const SUSPECTS_MAX = 3
 
 export type ChunkRoundOutcome = 'done' | 'no sources' | 'list is wrong'
 
-export interface ChunkRoundParts {
+export interface ChunkRoundDeps {
   readonly swarm: Swarm
   readonly peers: SwarmPeers
   readonly partial: PartialBlob
@@ -53,7 +53,7 @@ export class ChunkRound implements SwarmDownloader {
   readonly #peers = new Map<string, SwarmPeer>()
   /** Active non-swarm sources by name. */
   readonly #sources = new Map<string, BlobSource>()
-  readonly #suspects: ChunkRoundParts['suspects']
+  readonly #suspects: ChunkRoundDeps['suspects']
   readonly #asks = new Map<number, AbortController>()
   /** Sources of peers that could not be joined, which are used as plain sources instead. */
   readonly #ordinary = new Set<BlobSource>()
@@ -73,16 +73,16 @@ export class ChunkRound implements SwarmDownloader {
   #timer: Timer | undefined
   #peersTimer: Timer | undefined
 
-  constructor(download: Download, parts: ChunkRoundParts) {
+  constructor(download: Download, deps: ChunkRoundDeps) {
     this.#download = download
-    this.#swarm = parts.swarm
-    this.#swarmPeers = parts.peers
-    this.#partial = parts.partial
-    this.#sourceQueue = parts.sourceQueue
-    this.#suspects = parts.suspects
+    this.#swarm = deps.swarm
+    this.#swarmPeers = deps.peers
+    this.#partial = deps.partial
+    this.#sourceQueue = deps.sourceQueue
+    this.#suspects = deps.suspects
     this.#signal = AbortSignal.any([download.signal, this.#leaving.signal])
-    this.#transfers = new ChunkTransfers(download, parts.swarm, parts.partial)
-    this.#progress = new DownloadProgress(parts.partial.ref.size, 0)
+    this.#transfers = new ChunkTransfers(download, deps.swarm, deps.partial)
+    this.#progress = new DownloadProgress(deps.partial.ref.size, 0)
   }
 
   /** Runs the round. Throws the signal's reason, or MESH0503 on a full disk. */

@@ -5,7 +5,7 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import { CHUNK_LIST_TIMEOUT_MS, type BlobSource } from '../blob-source.ts'
 import { ChunkSet } from '../swarm/chunk-set.ts'
 import type { Swarms } from '../swarm/swarms.ts'
-import { ChunkRound, type ChunkRoundOutcome, type ChunkRoundParts } from './chunk-round.ts'
+import { ChunkRound, type ChunkRoundOutcome, type ChunkRoundDeps } from './chunk-round.ts'
 import type { Download, FetchedBytes } from './download.ts'
 import { hedgedQuery } from './hedge.ts'
 import type { SourcePlan } from './source-plan.ts'
@@ -31,7 +31,7 @@ export async function downloadChunks(
   const [list, listSource] = (await findList(download, sourcePlan, ref)) ?? []
   if (list?.size !== ref.size || listSource === undefined) return undefined
   using _ = await reserve?.(ref)
-  const suspects: ChunkRoundParts['suspects'] = new Map()
+  const suspects: ChunkRoundDeps['suspects'] = new Map()
   let local: number | undefined
   let end: ChunkRoundOutcome = 'no sources'
   // A lost source may return, e.g. a laptop that changed networks, so retry as long as each round adds verified chunks.
@@ -84,14 +84,14 @@ async function complete(
   download: Download,
   swarms: Swarms,
   have: ChunkSet,
-  parts: Omit<ChunkRoundParts, 'swarm' | 'peers'>,
+  deps: Omit<ChunkRoundDeps, 'swarm' | 'peers'>,
 ): Promise<ChunkRoundOutcome> {
-  const { partial, suspects } = parts
+  const { partial, suspects } = deps
   const { digest } = partial.ref
   const round = have.isFull
     ? undefined
     : new ChunkRound(download, {
-        ...parts,
+        ...deps,
         peers: swarms.peers,
         swarm: swarms.enter(partial.list, have),
       })

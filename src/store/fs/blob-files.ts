@@ -14,7 +14,7 @@ import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import { Listeners } from '../retention/listeners.ts'
-import { USED_RESOLUTION_MS, type UseClock } from '../retention/use-clock.ts'
+import { USED_RESOLUTION_MS, type LastAccessClock } from '../retention/last-access-clock.ts'
 import type { CompleteTrees } from '../trees/complete-trees.ts'
 import type { BlobSyncScheduler } from './checkpoints.ts'
 import { copyWithMode } from './copy-file.ts'
@@ -41,7 +41,7 @@ export interface BlobFilesDeps {
   readonly syncScheduler: BlobSyncScheduler
   readonly executables: ExecutableCopies
   readonly trash: Trash
-  readonly useClock: UseClock
+  readonly accessClock: LastAccessClock
   readonly completeTrees: CompleteTrees
 }
 
@@ -67,9 +67,9 @@ export class BlobFiles {
 
   /** Updates the blob's last-use time and, with `isHashed`, its last-verified time. `record` must be current. */
   use(digest: Digest, record: BlobRecord, { isHashed = false } = {}): void {
-    const nowMs = this.#deps.useClock.nowMs()
+    const nowMs = this.#deps.accessClock.nowMs()
     if (isHashed) this.#deps.index.set(digest, { ...record, usedAtMs: nowMs, checkedAtMs: nowMs })
-    else if (this.#deps.useClock.isOutdated(record.usedAtMs))
+    else if (this.#deps.accessClock.isOutdated(record.usedAtMs))
       this.#deps.index.set(digest, { ...record, usedAtMs: nowMs })
   }
 
@@ -123,8 +123,8 @@ export class BlobFiles {
 
   /** Indexes a blob whose file is in place and was just hashed. */
   know({ digest, size }: BlobRef): void {
-    const { index, syncScheduler, useClock } = this.#deps
-    const nowMs = useClock.nowMs()
+    const { index, syncScheduler, accessClock } = this.#deps
+    const nowMs = accessClock.nowMs()
     index.set(digest, { sizeBytes: size, usedAtMs: nowMs, isSynced: false, checkedAtMs: nowMs })
     syncScheduler.add(digest)
   }

@@ -15,7 +15,7 @@ import type {
 import { PieceReader } from '../../io/async/piece-reader.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStream, PutManyOptions } from '../blob-store.ts'
-import type { LocalLease } from '../retention/leases.ts'
+import type { LocalRetainer } from '../retention/retainers.ts'
 import {
   BLOB_MODE,
   BLOB_MTIME_SECONDS,
@@ -35,7 +35,7 @@ export interface BlobIntakeDeps {
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
   /** Frees disk space after a write hit a full disk despite its reservation. */
   readonly makeRoom: (sizeBytes: number) => Promise<void>
-  readonly lease: () => Pick<LocalLease, 'add'> & Disposable
+  readonly retainer: () => Pick<LocalRetainer, 'add'> & Disposable
   /** Renames finished files into place at once, and resolves when they would survive a process crash. */
   readonly commit: (files: readonly StagedBlob[]) => Promise<void>
 }
@@ -82,7 +82,7 @@ class Intake implements Disposable {
   readonly #options: PutManyOptions
   readonly #pieces: PieceReader
   /** The last files of a large archive must not evict its first. */
-  readonly #lease: ReturnType<BlobIntakeDeps['lease']> | undefined
+  readonly #retainer: ReturnType<BlobIntakeDeps['retainer']> | undefined
   readonly #reservations: Disposable[] = []
   #stored: Promise<unknown> = Promise.resolve()
   #isAtEnd = false
@@ -91,7 +91,7 @@ class Intake implements Disposable {
     this.#deps = deps
     this.#options = options
     this.#pieces = pieces
-    this.#lease = options.format === 'nar' ? deps.lease() : undefined
+    this.#retainer = options.format === 'nar' ? deps.retainer() : undefined
   }
 
   async answer(question: UnpackQuestion): Promise<UnpackAnswer> {
@@ -128,7 +128,7 @@ class Intake implements Disposable {
 
   async #choose(refs: readonly BlobRef[]): Promise<boolean[]> {
     const accepted = refs.filter((ref) => this.#options.accepts?.(ref) !== false)
-    this.#lease?.add(accepted.map((ref) => ({ ...ref, kind: 'file' })))
+    this.#retainer?.add(accepted.map((ref) => ({ ...ref, kind: 'file' })))
     const lacking = new Map<Digest, BlobRef>()
     const reused: BlobRef[] = []
     const writes: Promise<void>[] = []
@@ -151,7 +151,7 @@ class Intake implements Disposable {
   #commit(files: readonly StagedBlob[]): void {
     if (files.length === 0) return
     const refs = files.map(({ ref }) => ref)
-    this.#lease?.add(refs.map((ref) => ({ ...ref, kind: 'file' })))
+    this.#retainer?.add(refs.map((ref) => ({ ...ref, kind: 'file' })))
     this.#report(refs, this.#deps.commit(files))
     this.#release()
   }
@@ -170,7 +170,7 @@ class Intake implements Disposable {
 
   [Symbol.dispose](): void {
     this.#release()
-    this.#lease?.[Symbol.dispose]()
+    this.#retainer?.[Symbol.dispose]()
   }
 }
 

@@ -23,7 +23,7 @@ import {
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type {
   ImportedFile,
-  ImportedStoreObject,
+  ImportedNixObject,
   FileImportOptions,
 } from '../../files/threads/write-jobs.ts'
 import type { FileJobResult } from '../../files/threads/jobs.ts'
@@ -125,10 +125,10 @@ export class FileImporter {
     return this.#commitJob(this.#workersFor(path).start('take-tree', { path, ...options }), options)
   }
 
-  storeObject(
+  nixObject(
     path: string,
     { move, scan }: { readonly move: boolean; readonly scan: NarScanRequest },
-  ): Promise<ImportedStoreObject> {
+  ): Promise<ImportedNixObject> {
     const options = this.#options(move)
     // Without a size, the job always gets a thread.
     const job = this.#deps.workers.start('take-store-object', { path, scan, ...options })
@@ -140,7 +140,7 @@ export class FileImporter {
     options: FileImportOptions,
   ): Promise<FileJobResult<N>> {
     // The last files of a large tree must not evict its first.
-    using lease = this.#deps.lease()
+    using retainer = this.#deps.retainer()
     try {
       for (let next = job.next(); ;) {
         const step = await next
@@ -148,7 +148,7 @@ export class FileImporter {
         // Let the file worker hash the next files while these are committed.
         next = job.next()
         void Promise.allSettled([next])
-        lease.add(step.part.map(({ ref }) => ({ ...ref, kind: 'file' })))
+        retainer.add(step.part.map(({ ref }) => ({ ...ref, kind: 'file' })))
         await this.#commitAll(step.part)
       }
     } finally {

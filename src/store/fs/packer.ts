@@ -11,7 +11,7 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { PackedBlobs, PackOptions } from '../blob-store.ts'
 import { WeightedSemaphore } from '../byte-window.ts'
 import { BLOB_MTIME_SECONDS, FILE_COST_BYTES, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
-import type { BlobStoreComponents } from './store-parts.ts'
+import type { BlobStoreComponents } from './store-components.ts'
 
 const GROUP_BYTES = 512 * 1024
 const GROUP_BYTES_MAX = 2 * GROUP_BYTES
@@ -27,7 +27,7 @@ const JOBS_AT_ONCE = 4
 /** A request of this cost is part of a large download, which is worth a thread from the start. */
 const THREAD_COST_BYTES_MIN = 8 * 1024 * 1024
 
-type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
+type Deps = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
 
 interface Kept {
   readonly pack: Promise<Pack>
@@ -37,7 +37,7 @@ interface Kept {
 }
 
 export class BlobPacker implements Disposable {
-  readonly #parts: Parts
+  readonly #deps: Deps
   readonly #jobs = new WeightedSemaphore({ bytesMax: JOBS_AT_ONCE })
   readonly #lifetime = new AbortController()
   /** Oldest first. A use does not renew a pack, or one with damaged bytes would stay while its readers retry. */
@@ -45,14 +45,14 @@ export class BlobPacker implements Disposable {
   #keptBytes = 0
   #timer: Timer | undefined
 
-  constructor(parts: Parts) {
-    this.#parts = parts
-    parts.files.gone.add(({ reason }) => (reason === 'damaged' ? this.forget() : undefined))
+  constructor(deps: Deps) {
+    this.#deps = deps
+    deps.files.gone.add(({ reason }) => (reason === 'damaged' ? this.forget() : undefined))
   }
 
   /** Implements `BlobStore.pack`. */
   pack(digests: readonly Digest[], { format, fits }: PackOptions): PackedBlobs {
-    const { layout, files, verifier } = this.#parts
+    const { layout, files, verifier } = this.#deps
     const found: FileToPack[] = []
     const lacking: Digest[] = []
     for (const digest of digests) {
@@ -94,7 +94,7 @@ export class BlobPacker implements Disposable {
     format: PackFormat,
     requestBytes: number,
   ): Promise<Pack> {
-    const { workers, verifier } = this.#parts
+    const { workers, verifier } = this.#deps
     const input = { files, format, timeSeconds: BLOB_MTIME_SECONDS }
     let pack: Pack
     if (requestBytes <= MAIN_THREAD_BYTES_MAX)
@@ -120,7 +120,7 @@ export class BlobPacker implements Disposable {
     const known = this.#kept.get(key)
     if (known !== undefined) return known.pack
     const pack = make()
-    const kept: Kept = { pack, sizeBytes: 0, madeAtMs: this.#parts.clock.nowMs() }
+    const kept: Kept = { pack, sizeBytes: 0, madeAtMs: this.#deps.clock.nowMs() }
     this.#kept.set(key, kept)
     const settle = (made: Pack | undefined): void => {
       if (this.#kept.get(key) !== kept) return
@@ -135,7 +135,7 @@ export class BlobPacker implements Disposable {
   }
 
   #trim(): void {
-    const { clock } = this.#parts
+    const { clock } = this.#deps
     for (const [key, { sizeBytes, madeAtMs }] of this.#kept) {
       if (this.#keptBytes <= KEPT_BYTES_MAX && clock.nowMs() - madeAtMs < KEPT_MS) break
       this.#kept.delete(key)

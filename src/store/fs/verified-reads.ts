@@ -17,7 +17,7 @@ import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { FileReader } from './file-reader.ts'
 import { openToRead, readSmallBlob, readWholeBlob } from './file-reads.ts'
 import { BLOB_MTIME_SECONDS } from './file-writer.ts'
-import type { BlobStoreComponents } from './store-parts.ts'
+import type { BlobStoreComponents } from './store-components.ts'
 
 /** Blobs up to this size are read synchronously, which is faster than using a thread. */
 const SMALL_BYTES = 64 * 1024
@@ -30,17 +30,17 @@ const CHECKSUMMED_BLOBS_MAX = 10_000
 /** Number of blobs that are read in one piece whose checksum is kept, at about 150 bytes each. */
 const CHECKSUMMED_WHOLE_MAX = 32_768
 
-type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
+type Deps = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
 
 export class VerifiedReads {
-  readonly #parts: Parts
+  readonly #deps: Deps
   /** CRC-32s of each blob's pieces. They depend only on the content, so they survive a replacement of the file. */
   readonly #checksums = new BoundedMap<Digest, Uint32Array>(CHECKSUMMED_BLOBS_MAX)
   readonly #wholeChecksums = new BoundedMap<Digest, number>(CHECKSUMMED_WHOLE_MAX)
   readonly #hashing = new Map<Digest, Promise<CheckedFile | undefined>>()
 
-  constructor(parts: Parts) {
-    this.#parts = parts
+  constructor(deps: Deps) {
+    this.#deps = deps
   }
 
   /** Takes the piece checksums from the pass that has verified a blob's digest. */
@@ -50,7 +50,7 @@ export class VerifiedReads {
 
   /** Reads and verifies a blob. Drops a corrupt blob and returns undefined. */
   async read({ digest, size }: BlobRef): Promise<Uint8Array | undefined> {
-    const { layout, files, verifier } = this.#parts
+    const { layout, files, verifier } = this.#deps
     const path = layout.blob(digest)
     // Try twice: an upload may have replaced a corrupt file with a good one since the first read.
     for (let tries = 0; tries < 2; tries++) {
@@ -75,13 +75,13 @@ export class VerifiedReads {
 
   /** Whether bytes with this checksum were hashed before, and recently enough. */
   #isKnown(digest: Digest, checksum: number): boolean {
-    const { files, verifier } = this.#parts
+    const { files, verifier } = this.#deps
     const record = this.#wholeChecksums.get(digest) === checksum ? files.find(digest) : undefined
     return record !== undefined && verifier.isBelieved(record)
   }
 
   async open(ref: BlobRef, range: BlobRange): Promise<BlobReader | undefined> {
-    const { clock, layout, files, verifier } = this.#parts
+    const { clock, layout, files, verifier } = this.#deps
     const { digest, size: sizeBytes } = ref
     if (sizeBytes <= IN_MEMORY_BYTES) {
       const bytes = await this.read(ref)
@@ -117,7 +117,7 @@ export class VerifiedReads {
 
   /** Hashes a blob and caches its piece checksums. Drops a corrupt blob and returns undefined. */
   async #hash({ digest, size }: BlobRef): Promise<CheckedFile | undefined> {
-    const { layout, workers, verifier } = this.#parts
+    const { layout, workers, verifier } = this.#deps
     const path = layout.blob(digest)
     const file = { path, digest, timeSeconds: BLOB_MTIME_SECONDS, wantsChecksums: true }
     const [checked] = await runJob(workers, 'check-files', [file], size)

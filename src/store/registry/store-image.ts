@@ -27,7 +27,7 @@ const PUTS_AT_ONCE = 8
 const WHOLE_BYTES_MAX = 256 * 1024
 
 export interface StoreImageDeps {
-  readonly store: Pick<FsBlobStore, 'put' | 'open' | 'reserve' | 'leases'>
+  readonly store: Pick<FsBlobStore, 'put' | 'open' | 'reserve' | 'retainers'>
   /** A temporary directory on the store's disk. */
   readonly temporary: string
 }
@@ -74,13 +74,13 @@ export async function storeImage(
   // From here on, each blob reserves its own disk space.
   reserved.dispose()
   using held = new DisposableStack()
-  // A lease protects only blobs reachable through stored listings, so store those first, top down.
+  // A retainer protects only blobs reachable through stored listings, so store those first, top down.
   for (const [digest, bytes] of [...listings].toReversed()) {
     signal.throwIfAborted()
     await store.put(bytes, { digest, size: bytes.byteLength })
   }
   const top = blobOf(entry)
-  if (top !== undefined) held.use(store.leases.use([{ ...top, kind: 'dir' }]))
+  if (top !== undefined) held.use(store.retainers.use([{ ...top, kind: 'dir' }]))
   await mapLimited([...files.values()], PUTS_AT_ONCE, async ({ ref, open }) => {
     signal.throwIfAborted()
     await store.put(ref.size > WHOLE_BYTES_MAX ? open() : await collectBytes(open(), ref.size), ref)
@@ -91,11 +91,11 @@ export async function storeImage(
     undefined,
     system ?? 'any',
   )
-  const lease = held.move()
+  const retainer = held.move()
   return {
     described: { ...described, ...(Object.keys(env).length === 0 ? {} : { env }) },
     warnings,
-    [Symbol.dispose]: () => lease.dispose(),
+    [Symbol.dispose]: () => retainer.dispose(),
   }
 }
 

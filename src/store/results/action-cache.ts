@@ -18,7 +18,7 @@ import {
   type ActionResult,
   type SignedResult,
 } from '../../wire/jobs/result.ts'
-import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../wire/trust/trust-state.ts'
 import {
   SignedEntries,
   type InlineEntry,
@@ -38,11 +38,11 @@ export interface CachedResult {
 }
 
 /** Lookup of revoked nodes; undefined on a node without a certificate. */
-export type Revocations = Pick<TrustStore, 'revocations' | 'revocationOf'> | undefined
+export type Revocations = Pick<TrustState, 'revocations' | 'revocationOf'> | undefined
 
 /** Returns false if the result was built after its builder's revocation took effect. */
-export function isResultTrusted(trustStore: Revocations, result: ActionResult): boolean {
-  const revocation = trustStore?.revocationOf(result.builder.peerId)
+export function isResultTrusted(trustState: Revocations, result: ActionResult): boolean {
+  const revocation = trustState?.revocationOf(result.builder.peerId)
   return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
 }
 
@@ -57,7 +57,7 @@ const TOMBSTONE = new Uint8Array()
 const isTombstone = ({ inline }: InlineEntry): boolean => inline.byteLength === 0
 
 interface ActionCacheDeps extends SignedEntriesDeps {
-  readonly trustStore: Revocations
+  readonly trustState: Revocations
   /** The root's durable record of invalidated and recently replaced results, which other replicas may miss. */
   readonly state: {
     readonly withdrawals: ResultWithdrawal[]
@@ -96,8 +96,8 @@ export class ActionCache {
 
   /** A digest that changes whenever results are revoked or invalidated, so that clients drop their cached results. */
   get invalidations(): Digest {
-    const { trustStore, state } = this.#deps
-    const revoked = (trustStore?.revocations ?? []).map(
+    const { trustState, state } = this.#deps
+    const revoked = (trustState?.revocations ?? []).map(
       ({ holder, sinceWallMs }) => `${holder} ${sinceWallMs}`,
     )
     return sha256(
@@ -132,7 +132,7 @@ export class ActionCache {
   }
 
   #hitsIn(found: readonly InlineEntry[]): CachedResult[] {
-    const { trustStore, state } = this.#deps
+    const { trustState, state } = this.#deps
     const marks = [...state.withdrawals, ...found.flatMap(marksIn)]
     const seen = new Set([INVALIDATION_LIST_KEY])
     return found.flatMap((entry) => {
@@ -143,7 +143,7 @@ export class ActionCache {
       const signed = decodeSignedResult(inline)
       const result = decodeUnverifiedResult(signed)
       const isValid =
-        isResultTrusted(trustStore, result) && !isResultWithdrawn(marks, result, writtenAtWallMs)
+        isResultTrusted(trustState, result) && !isResultWithdrawn(marks, result, writtenAtWallMs)
       return isValid && !this.isLost(result) ? [{ signed, result }] : []
     })
   }

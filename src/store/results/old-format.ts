@@ -4,7 +4,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import type { LegacyDatabaseFormat } from '../caches/migration.ts'
-import { unpackDigests, digestToRowKey } from '../caches/row-store.ts'
+import { unpackDigests, digestToRowKey } from '../caches/row-database.ts'
 
 export const LEGACY_ACTION_CACHE_FORMAT: LegacyDatabaseFormat = {
   prefix: 'a',

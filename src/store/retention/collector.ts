@@ -1,5 +1,5 @@
 /**
- * Removes blobs that no pin or lease protects. Eviction follows the index's order of last use, so it reads only as many
+ * Removes blobs that no pin or retainer protects. Eviction follows the index's order of last use, so it reads only as many
  * records as it removes or skips. Each blob is rechecked synchronously just before its removal.
  *
  * Callers must serialize all calls.
@@ -13,7 +13,7 @@ import { GcTreeMarker } from './marks.ts'
 import type { BlobMarks, NeededBlobs } from './needed-blobs.ts'
 import type { RetainedRef } from './retained-entry.ts'
 import type { SpacePlan } from './space-plan.ts'
-import type { UseClock } from './use-clock.ts'
+import type { LastAccessClock } from './last-access-clock.ts'
 
 /** Number of blobs removed per batch; small enough not to delay readers. */
 const REMOVE_BATCH = 256
@@ -41,7 +41,7 @@ interface CollectorDeps {
   readonly index: BlobIndex
   readonly files: BlobFiles
   readonly needs: NeededBlobs
-  readonly useClock: UseClock
+  readonly accessClock: LastAccessClock
 }
 
 const NONE: StoreStats = { count: 0, bytes: 0 }
@@ -67,11 +67,11 @@ export class BlobGarbageCollector {
     marks: BlobMarks,
     options: { readonly onBatch: (bytes: number) => Promise<void>; readonly signal: AbortSignal },
   ): Promise<number | undefined> {
-    const { log, index, files, useClock } = this.#deps
+    const { log, index, files, accessClock } = this.#deps
     let evicted = NONE
     let unusedMs: number | undefined
     let isDone = false
-    // Later blobs may belong to a leased tree whose listings had not arrived when it was marked.
+    // Later blobs may belong to a retained tree whose listings had not arrived when it was marked.
     for await (const batch of index.oldestFirst(REMOVE_BATCH, marks.atMs)) {
       options.signal.throwIfAborted()
       while (marks.isOutdated) await marks.update()
@@ -80,14 +80,14 @@ export class BlobGarbageCollector {
       for (const { digest, usedAtMs } of batch) {
         const record = index.find(digest)
         if (record?.usedAtMs !== usedAtMs) continue
-        isDone = reaches(evicted, useClock.wasJustUsed(usedAtMs) ? evictAnyAge : evict)
+        isDone = reaches(evicted, accessClock.wasJustUsed(usedAtMs) ? evictAnyAge : evict)
         if (isDone) break
         // A protected blob moves to the end of the order, so that the next eviction does not read it again.
         if (marks.classOf(digest) !== undefined) files.use(digest, record)
         else {
           digests.push(digest)
           evicted = withBlob(evicted, files.bytesOf(digest) ?? 0)
-          unusedMs = useClock.nowMs() - usedAtMs
+          unusedMs = accessClock.nowMs() - usedAtMs
         }
       }
       await files.remove(digests, 'evicted')
@@ -140,15 +140,15 @@ export class BlobGarbageCollector {
   }
 
   /**
-   * Removes entries recursively, except pinned or leased blobs. The reason `evicted` also spares the newest blobs,
-   * which may be about to get a lease; `moved` means that other nodes now store them.
+   * Removes entries recursively, except pinned or retained blobs. The reason `evicted` also spares the newest blobs,
+   * which may be about to get a retainer; `moved` means that other nodes now store them.
    */
   async drop(
     entries: readonly RetainedRef[],
     reason: 'evicted' | 'moved',
     signal: AbortSignal,
   ): Promise<StoreStats> {
-    const { index, files, needs, useClock } = this.#deps
+    const { index, files, needs, accessClock } = this.#deps
     using marks = await needs.mark(signal)
     await marks.addOptional(Infinity)
     const candidates: Digest[] = []
@@ -165,7 +165,7 @@ export class BlobGarbageCollector {
       for (const digest of candidates.slice(at, at + REMOVE_BATCH)) {
         const record = index.find(digest)
         if (record === undefined || marks.classOf(digest) !== undefined) continue
-        if (reason === 'evicted' && useClock.isAmongNewest(record.usedAtMs)) continue
+        if (reason === 'evicted' && accessClock.isAmongNewest(record.usedAtMs)) continue
         digests.push(digest)
         dropped = withBlob(dropped, record.sizeBytes)
       }

@@ -73,7 +73,7 @@ interface GcTreeMarkerDeps {
   readonly contentsOf?: (digest: Digest) => DirectoryContents | undefined
 }
 
-/** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
+/** Marks pinned or retained entries and all their contents as live. Walks each tree once. */
 export class GcTreeMarker {
   readonly marks = new GcMarkSet()
   /** Whether a listing was missing or invalid, so that its contents are not marked. */

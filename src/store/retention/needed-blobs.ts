@@ -1,15 +1,15 @@
-/** Finds and counts the blobs that pins and leases protect. The cost depends on those, and not on the size of the store. */
+/** Finds and counts the blobs that pins and retainers protect. The cost depends on those, and not on the size of the store. */
 import type { Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
 import type { CompleteTrees, DirectoryContents } from '../trees/complete-trees.ts'
-import type { BlobLeases } from './leases.ts'
+import type { BlobRetainers } from './retainers.ts'
 import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins, StoredPin } from './pins.ts'
 import type { RetainedRef } from './retained-entry.ts'
 
 interface NeededBlobsDeps {
   readonly pins: Pins
-  readonly leases: BlobLeases
+  readonly retainers: BlobRetainers
   readonly read: ReadListing
   readonly useTimeMs: () => number
   /** Returns the size of a blob and its executable copy; undefined if it is not stored. */
@@ -23,10 +23,10 @@ export interface BlobMarks extends Disposable {
   /** When the marking began, on the clock of last uses. */
   readonly atMs: number
   classOf(digest: Digest): 'pinned' | 'leased' | undefined
-  /** Whether pins, leases or uses of trees were added since `update`. No blob may be removed while this is true. */
+  /** Whether pins, retainers or uses of trees were added since `update`. No blob may be removed while this is true. */
   readonly isOutdated: boolean
   update(): Promise<void>
-  /** Protects the blobs of optional leases too, newest first, up to this size. */
+  /** Protects the blobs of optional retainers too, newest first, up to this size. */
   addOptional(bytesMax: number): Promise<void>
 }
 
@@ -69,19 +69,19 @@ class CountingMarker {
 }
 
 export class NeededBlobs {
-  /** The stored blobs that were pinned or leased at the last `mark`, without optional leases. */
+  /** The stored blobs that were pinned or retained at the last `mark`, without optional retainers. */
   totals: StoreStats = { count: 0, bytes: 0 }
   readonly #deps: NeededBlobsDeps
   /** The last marks of the pins, if all their blobs were stored. Images have many files and rarely change. */
   #pinned: { readonly pins: readonly StoredPin[]; readonly marks: CountingMarker } | undefined
-  /** Pins and leases that the current marks lack. */
+  /** Pins and retainers that the current marks lack. */
   #added: RetainedRef[] | undefined
 
   constructor(deps: NeededBlobsDeps) {
     this.#deps = deps
   }
 
-  /** Protects a new pin or lease from a running removal. Must be called for each one. */
+  /** Protects a new pin or retainer from a running removal. Must be called for each one. */
   added(entry: RetainedRef): void {
     this.#added?.push(entry)
   }
@@ -101,30 +101,33 @@ export class NeededBlobs {
     using stack = new DisposableStack()
     stack.defer(() => void (this.#added = undefined))
     const pinned = await this.#markPins(signal)
-    const leased = await new CountingMarker(deps, [pinned]).markAll(deps.leases.entries(), signal)
+    const retained = await new CountingMarker(deps, [pinned]).markAll(
+      deps.retainers.entries(),
+      signal,
+    )
     this.totals = {
-      count: pinned.totals.count + leased.totals.count,
-      bytes: pinned.totals.bytes + leased.totals.bytes,
+      count: pinned.totals.count + retained.totals.count,
+      bytes: pinned.totals.bytes + retained.totals.bytes,
     }
-    await leased.markAll(deps.leases.endedEntries(), signal)
+    await retained.markAll(deps.retainers.endedEntries(), signal)
     let optional: CountingMarker | undefined
     const held = stack.move()
     return {
       atMs,
       classOf(digest) {
         if (pinned.has(digest)) return 'pinned'
-        return leased.has(digest) || optional?.has(digest) === true ? 'leased' : undefined
+        return retained.has(digest) || optional?.has(digest) === true ? 'leased' : undefined
       },
       get isOutdated() {
         return added.length > 0 || deps.completeTrees.hasDeferredUses
       },
       async update() {
-        await leased.markAll(added.splice(0), signal)
+        await retained.markAll(added.splice(0), signal)
         await deps.completeTrees.writeUses()
       },
       async addOptional(bytesMax) {
-        optional = new CountingMarker(deps, [pinned, leased], bytesMax)
-        await optional.markAll(deps.leases.optionalEntries(), signal)
+        optional = new CountingMarker(deps, [pinned, retained], bytesMax)
+        await optional.markAll(deps.retainers.optionalEntries(), signal)
       },
       [Symbol.dispose]: () => held.dispose(),
     }

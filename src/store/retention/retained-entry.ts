@@ -1,4 +1,4 @@
-/** The target of a pin or lease: a file, or a directory with all its contents. */
+/** The target of a pin or retainer: a file, or a directory with all its contents. */
 import * as z from 'zod'
 import { DigestHex, Size } from '../../wire/core/digest.ts'
 

@@ -12,7 +12,7 @@ import { formatSize } from '../../base/units.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { TooLargeError } from '../disk.ts'
 import type { BlobGarbageCollector } from './collector.ts'
-import type { BlobLeases } from './leases.ts'
+import type { BlobRetainers } from './retainers.ts'
 import { Listeners } from './listeners.ts'
 import type { NeededBlobs } from './needed-blobs.ts'
 import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
@@ -20,7 +20,7 @@ import { planSpace, quotaOf, type SpaceLimit, type SpacePlan } from './space-pla
 
 /** Intervals between measurements of the disk: while idle, while space is short, and while builds write to it. */
 const CHECK_MS = { idle: 10_000, short: 5_000, building: 1_000 }
-/** Maximum age of the count of needed blobs, since an expired lease causes no pass. */
+/** Maximum age of the count of needed blobs, since an expired retainer causes no pass. */
 const RECOUNT_MS = 10 * 60_000
 /** Number of passes that a write waits for, if other writes take the space first. */
 const PASSES_PER_WRITE_MAX = 8
@@ -40,7 +40,7 @@ export interface StoreSpaceReport extends Pick<
   readonly quotaBytes: number | undefined
   readonly freeBytes: number
   readonly floorBytes: number
-  /** Bytes that were neither pinned nor leased when those were last counted. */
+  /** Bytes that were neither pinned nor retained when those were last counted. */
   readonly freeableBytes: number
   /** Present while the file system has too few free inodes. */
   readonly lowInodes?: { readonly free: number; readonly floor: number }
@@ -51,7 +51,7 @@ interface SpaceManagerDeps {
   readonly log: Logger
   readonly tasks: BackgroundTasks
   readonly meter: SpaceMeter
-  readonly leases: BlobLeases
+  readonly retainers: BlobRetainers
   readonly needs: NeededBlobs
   readonly collector: BlobGarbageCollector
   /** Resolves once removed files have released their disk space. */
@@ -94,7 +94,7 @@ export class SpaceManager implements AsyncDisposable {
     this.#deps = deps
     this.#where = options.where
     this.#shortage = this.#plan().shortage
-    // Leases do not survive a restart, so the first check leaves time to reach the coordinator.
+    // Retainers do not survive a restart, so the first check leaves time to reach the coordinator.
     const afterMs = CHECK_MS.short
     this.#task = deps.tasks.start('eviction', () => this.#check(), { afterMs })
   }
@@ -275,8 +275,8 @@ export class SpaceManager implements AsyncDisposable {
   }
 
   async #runPass(demand: Demand): Promise<void> {
-    // A job's outputs may pass to the coordinator just after it has sent its leases, so they stay for this pass.
-    using _ = this.#deps.leases.rememberEnded()
+    // A job's outputs may pass to the coordinator just after it has sent its retainers, so they stay for this pass.
+    using _ = this.#deps.retainers.rememberEnded()
     await this.#tell(this.preparation, undefined)
     for (let round = 1, before = -Infinity; ; round++) {
       // Before the first eviction, a shortage may still be ended by dropping something other than all cached blobs.

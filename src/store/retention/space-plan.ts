@@ -37,7 +37,7 @@ export interface SpaceFacts {
   readonly limits: SpaceLimits
   readonly disk: DiskSpace
   readonly stored: StoreStats
-  /** The part of `stored` that is pinned or leased. */
+  /** The part of `stored` that is pinned or retained. */
   readonly needed: StoreStats
   /** Bytes of the writes in progress. */
   readonly reservedBytes: number
@@ -62,7 +62,7 @@ export interface SpacePlan {
    */
   readonly evictAnyAge: StoreStats
   readonly cachedBytes: number
-  /** Size of the cached blobs with optional leases that eviction skips. */
+  /** Size of the cached blobs with optional retainers that eviction skips. */
   readonly optionalBytes: number
   /** The largest write that eviction can make room for. */
   readonly writeBytesMax: number

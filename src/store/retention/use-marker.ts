@@ -7,7 +7,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobFiles } from '../fs/blob-files.ts'
 import type { CompleteTrees } from '../trees/complete-trees.ts'
-import type { UseClock } from './use-clock.ts'
+import type { LastAccessClock } from './last-access-clock.ts'
 import { GcTreeMarker } from './marks.ts'
 import type { RetainedRef } from './retained-entry.ts'
 
@@ -22,7 +22,7 @@ const TREE_USES_MS = 5 * 60_000
 interface UseMarkerDeps {
   readonly files: BlobFiles
   readonly tasks: BackgroundTasks
-  readonly useClock: UseClock
+  readonly accessClock: LastAccessClock
   readonly completeTrees: CompleteTrees
 }
 
@@ -58,7 +58,7 @@ export class UseMarker implements AsyncDisposable {
 
   /** Marks the waiting entries now. */
   async flush(signal?: AbortSignal): Promise<void> {
-    const { files, useClock, completeTrees } = this.#deps
+    const { files, accessClock, completeTrees } = this.#deps
     const marker = new GcTreeMarker({
       read: (digest, bytesMax) => files.readQuietly(digest, bytesMax),
       admit(digest) {
@@ -71,8 +71,8 @@ export class UseMarker implements AsyncDisposable {
     const entries = [...this.#waiting.values()]
     this.#waiting.clear()
     for (const entry of entries) {
-      if (!useClock.isOutdated(this.#walkedAtMs.get(entry.digest) ?? -Infinity)) continue
-      if (entry.kind === 'dir') this.#walkedAtMs.setNewest(entry.digest, useClock.nowMs())
+      if (!accessClock.isOutdated(this.#walkedAtMs.get(entry.digest) ?? -Infinity)) continue
+      if (entry.kind === 'dir') this.#walkedAtMs.setNewest(entry.digest, accessClock.nowMs())
       await marker.mark(entry)
     }
   }

@@ -11,7 +11,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
-import type { UseClock } from '../retention/use-clock.ts'
+import type { LastAccessClock } from '../retention/last-access-clock.ts'
 import { DigestFilter, packDigests, unpackDigests, type PackedDigests } from './packed-digests.ts'
 import type { WalkedDirectories, WalkedDirectory } from './walked-directories.ts'
 
@@ -51,7 +51,7 @@ interface Directory extends CompleteTree, Times {
 
 export interface CompleteTreesDeps {
   readonly index: Pick<BlobIndex, 'find' | 'set' | 'settle' | 'stats'>
-  readonly useClock: UseClock
+  readonly accessClock: LastAccessClock
   readonly isBelieved: (blob: Pick<BlobRecord, 'checkedAtMs'>) => boolean
 }
 
@@ -95,7 +95,7 @@ export class CompleteTrees {
     const directory = this.#find(digest)
     if (directory === undefined) return undefined
     if (this.#outermost.delete(directory)) this.#outermost.add(directory)
-    this.#defer(directory, this.#deps.useClock.nowMs())
+    this.#defer(directory, this.#deps.accessClock.nowMs())
     return directory
   }
 
@@ -149,7 +149,7 @@ export class CompleteTrees {
       }
       const times = await this.#timesOf(one)
       const directory = times && this.#add(one, times, isOfLargeTree)
-      if (directory !== undefined && isUse) this.#defer(directory, this.#deps.useClock.nowMs())
+      if (directory !== undefined && isUse) this.#defer(directory, this.#deps.accessClock.nowMs())
     }
     for (const one of waiting.values()) await visit(one, 0)
     for (const directory of this.#outermost) {
@@ -254,7 +254,7 @@ export class CompleteTrees {
   }
 
   #defer(directory: Directory, usedAtMs: number): void {
-    if (usedAtMs <= directory.usedAtMs || !this.#deps.useClock.isOutdated(directory.usedAtMs))
+    if (usedAtMs <= directory.usedAtMs || !this.#deps.accessClock.isOutdated(directory.usedAtMs))
       return
     directory.usedAtMs = usedAtMs
     this.#deferred.add(directory)
@@ -273,12 +273,12 @@ export class CompleteTrees {
   }
 
   #writeUse(directory: Directory): void {
-    const { index, useClock } = this.#deps
+    const { index, accessClock } = this.#deps
     const { usedAtMs } = directory
     for (const digest of unpackDigests(directory.blobs)) {
       this.#lookupCount += 1
       const record = index.find(digest)
-      if (record && record.usedAtMs < usedAtMs && useClock.isOutdated(record.usedAtMs))
+      if (record && record.usedAtMs < usedAtMs && accessClock.isOutdated(record.usedAtMs))
         index.set(digest, { ...record, usedAtMs })
     }
     for (const below of directory.subdirectories) this.#defer(below, usedAtMs)

@@ -21,10 +21,10 @@ import {
   ProblemNote,
   StateBadge,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
-import { Chart } from '../parts/chart.tsx'
-import { Table } from '../parts/table.tsx'
+} from '../components/basics.tsx'
+import { CacheSetupInstructions, HitRate } from '../components/cache-components.tsx'
+import { Chart } from '../components/chart.tsx'
+import { Table } from '../components/table.tsx'
 import { setQuery } from '../route.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 

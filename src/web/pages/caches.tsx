@@ -10,9 +10,9 @@ import {
   WrappableName,
   ProblemNote,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
-import { Table } from '../parts/table.tsx'
+} from '../components/basics.tsx'
+import { CacheSetupInstructions, HitRate } from '../components/cache-components.tsx'
+import { Table } from '../components/table.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 export function CacheListPage() {

@@ -7,8 +7,8 @@ import { buildNodeMatchTable } from '../../views/why-table.ts'
 import type { AttemptView, JobView, JobWaitExplanation } from '../../wire/api/api.ts'
 import { useLiveResponses, only } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
-import { ActionMissesCard } from '../parts/build-details.tsx'
-import { Button, useActionSender } from '../parts/actions.tsx'
+import { ActionMissesCard } from '../components/build-details.tsx'
+import { Button, useActionSender } from '../components/actions.tsx'
 import {
   TimeAgo,
   Card,
@@ -18,8 +18,8 @@ import {
   StateBadge,
   ElapsedTime,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { stateOfJob } from '../parts/job-table.tsx'
+} from '../components/basics.tsx'
+import { stateOfJob } from '../components/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'

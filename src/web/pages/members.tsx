@@ -8,8 +8,8 @@ import {
   ProblemNote,
   StateBadge,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { Table } from '../parts/table.tsx'
+} from '../components/basics.tsx'
+import { Table } from '../components/table.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {

@@ -4,7 +4,7 @@ import { formatSize, plural } from '../../base/units.ts'
 import type { JobView, NodeView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import type { Timeline } from '../../wire/work/timeline.ts'
 import { useLiveResponses, only } from '../live.ts'
-import { Button, useActionSender } from '../parts/actions.tsx'
+import { Button, useActionSender } from '../components/actions.tsx'
 import {
   TimeAgo,
   Card,
@@ -14,10 +14,10 @@ import {
   ProblemNote,
   StateBadge,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { useInputDraft } from '../parts/draft.ts'
-import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.tsx'
-import { TaskTimeline } from '../parts/stream.tsx'
+} from '../components/basics.tsx'
+import { useInputDraft } from '../components/draft.ts'
+import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../components/job-table.tsx'
+import { TaskTimeline } from '../components/stream.tsx'
 import { usePermissionCheck } from '../current-user.ts'
 import { systemsOf } from './nodes.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'

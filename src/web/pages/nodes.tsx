@@ -10,9 +10,9 @@ import {
   ProblemNote,
   StateBadge,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { Table, type Column } from '../parts/table.tsx'
-import { TopologyMap } from '../parts/tree-map.tsx'
+} from '../components/basics.tsx'
+import { Table, type Column } from '../components/table.tsx'
+import { TopologyMap } from '../components/tree-map.tsx'
 import { setQuery } from '../route.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 

@@ -20,11 +20,11 @@ import {
   ProblemNote,
   useNow,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { Chart } from '../parts/chart.tsx'
-import { RequestTable } from '../parts/request-table.tsx'
-import { TaskTimeline } from '../parts/stream.tsx'
-import { TopologyMap } from '../parts/tree-map.tsx'
+} from '../components/basics.tsx'
+import { Chart } from '../components/chart.tsx'
+import { RequestTable } from '../components/request-table.tsx'
+import { TaskTimeline } from '../components/stream.tsx'
+import { TopologyMap } from '../components/tree-map.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 const SPANS_MIN = [1, 5, 15, 60] as const

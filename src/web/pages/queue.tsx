@@ -1,8 +1,8 @@
 /** The queue page: waiting jobs, their wait reasons, and usage by user. */
 import type { JobView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import { useLiveResponses, only } from '../live.ts'
-import { Card, EmptyState, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
-import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.tsx'
+import { Card, EmptyState, ProblemNote, PagePlaceholder } from '../components/basics.tsx'
+import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../components/job-table.tsx'
 import { UserUsageCard, WaitReasonsCard } from './overview.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 

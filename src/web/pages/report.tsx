@@ -1,9 +1,9 @@
 /** The standalone page of `mesh report`. Its data is embedded, so it makes no API requests. */
 import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
-import { StandaloneReportContext } from '../parts/basics.tsx'
-import { ActionMissList } from '../parts/build-details.tsx'
-import { CacheMissCard } from '../parts/cache-miss-card.tsx'
+import { StandaloneReportContext } from '../components/basics.tsx'
+import { ActionMissList } from '../components/build-details.tsx'
+import { CacheMissCard } from '../components/cache-miss-card.tsx'
 import { RequestPage } from './request.tsx'
 
 export function StandaloneReportPage({ report }: { readonly report: Told }) {

@@ -20,8 +20,8 @@ import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import { getJson } from '../api.ts'
 import { useLiveResponses } from '../live.ts'
-import { ActionMissesCard, BuildDetailsCard } from '../parts/build-details.tsx'
-import { Button, useActionSender } from '../parts/actions.tsx'
+import { ActionMissesCard, BuildDetailsCard } from '../components/build-details.tsx'
+import { Button, useActionSender } from '../components/actions.tsx'
 import {
   TimeAgo,
   Card,
@@ -35,20 +35,20 @@ import {
   Progress,
   StateBadge,
   PagePlaceholder,
-} from '../parts/basics.tsx'
-import { BazelCards } from '../parts/bazel-cards.tsx'
-import { useInputDraft } from '../parts/draft.ts'
-import { BuildCards, BuildReportCounts } from '../parts/build-cards.tsx'
-import { CacheMissCard, cacheHitSummary } from '../parts/cache-miss-card.tsx'
-import { Failures } from '../parts/failures.tsx'
-import { JobGraph } from '../parts/graph.tsx'
-import { JobTable, stateOfJob } from '../parts/job-table.tsx'
-import { RequestDuration } from '../parts/request-table.tsx'
-import { RequestTimeline } from '../parts/request-timeline.tsx'
+} from '../components/basics.tsx'
+import { BazelCards } from '../components/bazel-cards.tsx'
+import { useInputDraft } from '../components/draft.ts'
+import { BuildCards, BuildReportCounts } from '../components/build-cards.tsx'
+import { CacheMissCard, cacheHitSummary } from '../components/cache-miss-card.tsx'
+import { Failures } from '../components/failures.tsx'
+import { JobGraph } from '../components/graph.tsx'
+import { JobTable, stateOfJob } from '../components/job-table.tsx'
+import { RequestDuration } from '../components/request-table.tsx'
+import { RequestTimeline } from '../components/request-timeline.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
 import { usePermissionCheck } from '../current-user.ts'
-import { JobSearch } from '../parts/job-search.tsx'
+import { JobSearch } from '../components/job-search.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {

@@ -1,9 +1,9 @@
 /** All requests that the mesh remembers, by state, user and the details of builds. */
 import type { RequestView } from '../../wire/api/api.ts'
 import { useLiveResponses } from '../live.ts'
-import { Card, EmptyState, Loading, ProblemNote } from '../parts/basics.tsx'
-import { useInputDraft } from '../parts/draft.ts'
-import { RequestTable } from '../parts/request-table.tsx'
+import { Card, EmptyState, Loading, ProblemNote } from '../components/basics.tsx'
+import { useInputDraft } from '../components/draft.ts'
+import { RequestTable } from '../components/request-table.tsx'
 import { setQuery } from '../route.ts'
 import { newestFirst } from './overview.tsx'
 import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'

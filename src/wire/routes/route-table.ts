@@ -147,7 +147,7 @@ import {
   ObjectLocations,
   RegisterNixObjectsRequest,
   RegisterNixObjectsResponse,
-} from '../jobs/store-objects.ts'
+} from '../jobs/nix-object-messages.ts'
 import { LogLocation } from '../logs/log-messages.ts'
 import {
   CpuOverridesView,

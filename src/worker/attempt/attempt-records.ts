@@ -55,7 +55,7 @@ interface Held {
   readonly kind: 'file' | 'dir'
 }
 
-export interface BlobPinner {
+export interface RecordRetainers {
   change(
     holder: string,
     change: { readonly add: readonly Held[]; readonly remove: readonly Digest[] },
@@ -66,7 +66,7 @@ export interface BlobPinner {
 export interface AttemptRecordsDeps {
   readonly clock: Clock
   readonly log: Pick<Logger, 'warn'>
-  readonly leases: BlobPinner
+  readonly retainers: RecordRetainers
   readonly onAdded?: (record: AttemptRecord) => void
 }
 
@@ -217,7 +217,7 @@ export class AttemptRecords {
       this.#users.set(digest, users + 1)
       return users === 0
     })
-    if (add.length > 0) this.#deps.leases.change(HOLDER, { add, remove: [] }, HOLD_MS)
+    if (add.length > 0) this.#deps.retainers.change(HOLDER, { add, remove: [] }, HOLD_MS)
   }
 
   #drop(record: AttemptRecord, why: string): void {
@@ -232,7 +232,7 @@ export class AttemptRecords {
       this.#users.delete(digest)
       return [digest]
     })
-    if (remove.length > 0) this.#deps.leases.change(HOLDER, { add: [], remove }, HOLD_MS)
+    if (remove.length > 0) this.#deps.retainers.change(HOLDER, { add: [], remove }, HOLD_MS)
     this.#gone.set(record.attempt, why)
   }
 

@@ -12,7 +12,7 @@ import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './inputs.ts'
-import { parseNixAction, actionWithStorePaths } from './store-build.ts'
+import { parseNixAction, actionWithNixPaths } from './nix-build.ts'
 
 /** Maximum number of leases remembered as already prefetched. */
 const BROUGHT_MAX = 256
@@ -74,7 +74,7 @@ export class InputPrefetcher {
     // These trees are cheapest when they are assembled from that of the job that frees the CPU.
     if (isCompile(action) || isRemoteAction(action)) return
     // Materialize the inputs and release them at once; the trees stay cached for the attempt.
-    const placed = actionWithStorePaths(action, await parseNixAction(closures, action))
+    const placed = actionWithNixPaths(action, await parseNixAction(closures, action))
     const laid = await materializeInputs({ trees, systems }, placed, lease.host ?? action.system)
     laid[Symbol.dispose]()
   }

@@ -13,14 +13,14 @@ import { storeOutputs, type Outputs } from './results.ts'
 import { obtainSource, type SourceDownloadResult } from './source.ts'
 import {
   parseNixAction,
-  actionWithStorePaths,
+  actionWithNixPaths,
   nixBuilderCommand,
   type NixBuild,
-} from './store-build.ts'
+} from './nix-build.ts'
 import { hasBuiltinBuilder } from '../../nix/download.ts'
-import { runBuiltinDownload } from './store-download.ts'
-import { fetchNixObjects } from './store-fetch.ts'
-import { storeNixOutputs } from './store-objects.ts'
+import { runBuiltinDownload } from './nix-builtin-download.ts'
+import { fetchNixObjects } from './nix-substitution.ts'
+import { storeNixOutputs } from './nix-outputs.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 import { CREDENTIALS_DIRECTORY, CPU_COUNT_FILE } from '../executor/executor-protocol.ts'
@@ -84,7 +84,7 @@ export async function produceOutputs(
   if (build.kind === 'fetch')
     return endOfDownload(await fetchNixObjects(context, attempt, action, build))
   try {
-    return await buildStoreObjects(context, attempt, action, build)
+    return await buildNixObjects(context, attempt, action, build)
   } catch (error) {
     // No other worker could start this builder either.
     if (!hasCode(error, 'MESH0203')) throw error
@@ -92,7 +92,7 @@ export async function produceOutputs(
   }
 }
 
-async function buildStoreObjects(
+async function buildNixObjects(
   context: JobContext,
   attempt: Attempt,
   action: Action,
@@ -101,7 +101,7 @@ async function buildStoreObjects(
   if (hasBuiltinBuilder(build.derivation))
     return endOfDownload(await runBuiltinDownload(context, attempt, build))
   return context.runBuilder({
-    action: actionWithStorePaths(action, build),
+    action: actionWithNixPaths(action, build),
     command: ({ jobs, credentials }) =>
       nixBuilderCommand(build, jobs, { ...context.node, credentials }),
     storeOutputs: () => storeNixOutputs(context.store, build, attempt),

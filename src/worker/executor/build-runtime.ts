@@ -42,12 +42,12 @@ export async function openBuildRuntime(
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
-  const parts = { clock, spawner, layout, pipes }
-  const sandbox = await probeSandbox(parts, { directory, forbid })
+  const components = { clock, spawner, layout, pipes }
+  const sandbox = await probeSandbox(components, { directory, forbid })
   const spareGroups = new ReusableResourcePool<BuildCgroup>({ clock, onError }, (cgroup) =>
     cgroup.remove(clock),
   )
-  const walls = { ...parts, sandbox }
+  const walls = { ...components, sandbox }
   const jobs = new BuildJobservers({
     clock,
     random: systemRandom(),

@@ -7,7 +7,7 @@
 import * as z from 'zod'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../../wire/jobs/derivation.ts'
-import { STORE_DIRECTORIES, type StoreDirectory } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { Isolation } from '../../wire/jobs/environment.ts'
 import { CredentialName } from '../../wire/core/names.ts'
@@ -101,7 +101,7 @@ export interface GuestSpec {
 }
 
 export interface NixStoreSpec {
-  readonly directory: StoreDirectory
+  readonly directory: NixStoreDirectory
   /** Whether the builder may create user namespaces, and mount in them. */
   readonly allowsNamespaces?: boolean | undefined
   /** Initial files of the builder's working directory: content by name. */
@@ -225,7 +225,7 @@ const Spec: z.ZodType<BuildSpec> = z
     cwd: InnerPath,
     store: z
       .object({
-        directory: z.enum(STORE_DIRECTORIES),
+        directory: z.enum(NIX_STORE_DIRECTORIES),
         allowsNamespaces: z.boolean().optional(),
         files: z.record(FileName, z.string()),
       })

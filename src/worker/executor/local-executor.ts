@@ -62,13 +62,13 @@ export async function openLocalExecutor(
 class LocalExecutor implements Executor {
   readonly #runtime: BuildRuntime
   /** Closes the build runtime, then the spawner. */
-  readonly #parts: AsyncDisposable
+  readonly #components: AsyncDisposable
   readonly #builds = new Map<string, RunningBuild>()
   #isClosing = false
 
-  constructor(runtime: BuildRuntime, parts: AsyncDisposable) {
+  constructor(runtime: BuildRuntime, components: AsyncDisposable) {
     this.#runtime = runtime
-    this.#parts = parts
+    this.#components = components
   }
 
   get sandbox(): SandboxChoice {
@@ -104,6 +104,6 @@ class LocalExecutor implements Executor {
     const builds = [...this.#builds.values()]
     for (const build of builds) build.cancel()
     await Promise.all(builds.map((build) => build.outcome))
-    await this.#parts[Symbol.asyncDispose]()
+    await this.#components[Symbol.asyncDispose]()
   }
 }

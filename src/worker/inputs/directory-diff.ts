@@ -34,13 +34,13 @@ export function emptyDiff(directory: DiskDirectory, wanted: BlobRef, listing: Tr
   return { directory, wanted, listing, origins, removed: [], changed: [], keptCount: 0 }
 }
 
-/** Returns undefined if the directory is pinned, or a listing has left the store. */
+/** Returns undefined if the directory is indivisible, or a listing has left the store. */
 export async function diffDirectory(
   deps: DiffDeps,
   directory: DiskDirectory,
   wanted: BlobRef,
 ): Promise<DirectoryDiff | undefined> {
-  if (directory.isPinned) return undefined
+  if (directory.isIndivisible) return undefined
   const old = await deps.read(directory.digest)
   const listing = await deps.read(wanted.digest)
   if (old === undefined || listing === undefined) return undefined

@@ -39,8 +39,8 @@ export class DiskDirectory implements Totals, BlobRef {
   keys: readonly Digest[] = NONE
   /** Whether everything below equals the listing, including modes and times. */
   isComplete = false
-  /** A pinned directory is only moved as a whole, since restoring it has cost as much as a second copy. */
-  isPinned = false
+  /** An indivisible directory is only moved as a whole, since restoring it has cost as much as a second copy. */
+  isIndivisible = false
   /** Levels of subdirectories. */
   height = 0
   entryCount = 0
@@ -60,8 +60,10 @@ export class DiskDirectory implements Totals, BlobRef {
     return this.parent?.root ?? this
   }
 
-  get isBelowPinned(): boolean {
-    return this.parent !== undefined && (this.parent.isPinned || this.parent.isBelowPinned)
+  get isBelowIndivisible(): boolean {
+    return (
+      this.parent !== undefined && (this.parent.isIndivisible || this.parent.isBelowIndivisible)
+    )
   }
 
   /** Returns this directory and all below it. */

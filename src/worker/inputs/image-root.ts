@@ -3,7 +3,7 @@
  * the host, so a machine that can execute a system's programs can run any image of that system.
  */
 import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
-import { STORE_REVISION_FEATURE } from '../../wire/jobs/store-revision.ts'
+import { NIX_REVISION_FEATURE } from '../../wire/jobs/nix-revision.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'
@@ -19,11 +19,7 @@ export function imageEnvironments(runnable: readonly RunnableSystem[]): Environm
     label: 'image',
     base: EMPTY_DIGEST,
     tools: {},
-    features: [
-      ...(how === 'emulated' ? [] : ['native']),
-      NIX_BUILDS_FEATURE,
-      STORE_REVISION_FEATURE,
-    ],
+    features: [...(how === 'emulated' ? [] : ['native']), NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE],
     ...(how === 'emulated' && native !== undefined ? { machine: native } : {}),
   }))
 }

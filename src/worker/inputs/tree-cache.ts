@@ -84,7 +84,7 @@ export class TreeCache {
 
   release(tree: CachedTree): void {
     addTotals(this.#usedTotals, tree.root, -1)
-    if (!tree.root.isPinned) this.#recent.set(tree.root, tree)
+    if (!tree.root.isIndivisible) this.#recent.set(tree.root, tree)
     this.#list(tree)
     for (const oldest of this.#idle.values()) {
       if (this.isValid(oldest) && !this.#isOverLimit()) break
@@ -108,7 +108,7 @@ export class TreeCache {
     return keysOf(digest, listing)
       .values()
       .flatMap((key) => this.#available(key, attributes))
-      .filter(({ isPinned }) => !isPinned)
+      .filter(({ isIndivisible }) => !isIndivisible)
       .take(CANDIDATES_MAX)
       .toArray()
   }
@@ -125,7 +125,9 @@ export class TreeCache {
   /** Returns the tree from which the directory can be taken now, if any. */
   donorOf(directory: DiskDirectory): CachedTree | undefined {
     const tree = this.#idle.get(directory.root)
-    return tree !== undefined && this.isValid(tree) && !directory.isBelowPinned ? tree : undefined
+    return tree !== undefined && this.isValid(tree) && !directory.isBelowIndivisible
+      ? tree
+      : undefined
   }
 
   /** Moves a directory out of its donor. If that fails, the donor is evicted. */
@@ -159,7 +161,7 @@ export class TreeCache {
   markComplete(directory: DiskDirectory, listing: Tree, cost: number): void {
     const { digest, entryCount } = directory
     directory.isComplete = true
-    directory.isPinned = this.#chargeRestore(directory, cost)
+    directory.isIndivisible = this.#chargeRestore(directory, cost)
     this.#unindex(directory)
     if (entryCount < MOVED_ENTRIES_MIN) return
     directory.keys = keysOf(digest, listing)
@@ -182,8 +184,8 @@ export class TreeCache {
   }
 
   /**
-   * Returns whether the directory should be pinned. One restoration never suffices: after an eviction, each pinned tree
-   * would deny its directories to the next, which would then be linked anew and pinned too.
+   * Returns whether the directory should become indivisible. One restoration never suffices: after an eviction, each indivisible tree
+   * would deny its directories to the next, which would then be linked anew and indivisible too.
    */
   #chargeRestore({ digest, entryCount }: DiskDirectory, cost: number): boolean {
     const earlier = this.#restoreCosts.get(digest)

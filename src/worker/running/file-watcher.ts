@@ -2,7 +2,7 @@
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
@@ -41,7 +41,7 @@ export async function startFileWatcher(
   const roots = mounts
     .filter(
       ({ kind, from }) =>
-        kind !== 'link' && !STORE_DIRECTORIES.some((store) => from.startsWith(store)),
+        kind !== 'link' && !NIX_STORE_DIRECTORIES.some((store) => from.startsWith(store)),
     )
     .map(({ from }) => from)
   const skipped = [data, ...ignored].map((path) => ifAccessible(() => realpathSync(path)) ?? path)

@@ -16,10 +16,10 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { STORE_DIRECTORIES, type StoreDirectory } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { toolConfigPaths } from '../host/tool-config.ts'
-import { binShMountsFor } from './store-shell.ts'
+import { binShMountsFor } from './nix-bin-sh.ts'
 import { findNixSystemProfile } from '../../io/fs/tool-path.ts'
 import { readCpuFiles } from './cpu-files.ts'
 
@@ -44,7 +44,7 @@ export interface HostLayout {
   /** The CPUs in /sys, for builds in an image. */
   readonly cpus: readonly SandboxMount[]
   /** Files in /etc for Nix and Guix builds. */
-  readonly storeEtc: Readonly<Record<StoreDirectory, readonly SandboxMount[]>>
+  readonly nixEtc: Readonly<Record<NixStoreDirectory, readonly SandboxMount[]>>
   /** Extra mounts for builds with network access. Their /etc/hosts replaces the usual one. */
   readonly network: readonly SandboxMount[]
   /** The host user of builds: a dedicated unprivileged one if the daemon is root. */
@@ -58,7 +58,7 @@ export const SANDBOX_UID = 1000
 const OUTER_IDS = [0x35000000, 65534] as const
 
 /** The gid that Nix and Guix builds see inside their sandbox. */
-export const NIX_BUILD_GIDS: Readonly<Record<StoreDirectory, number>> = {
+export const NIX_BUILD_GIDS: Readonly<Record<NixStoreDirectory, number>> = {
   '/nix/store': 100,
   '/gnu/store': SANDBOX_UID,
 }
@@ -94,19 +94,19 @@ const ETC = {
   'nsswitch.conf':
     'passwd: files\ngroup: files\nshadow: files\nhosts: files dns\nservices: files\nprotocols: files\n',
 } as const
-const STORE_HOSTS = '127.0.0.1 localhost\n::1 localhost\n'
+const NIX_HOSTS = '127.0.0.1 localhost\n::1 localhost\n'
 const NOBODY = 'nobody:x:65534:65534:Nobody:/:/noshell\n'
 /** Files of /etc, byte for byte as the daemons of Nix and Guix write them for their builders. */
-const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>>>> = {
+const NIX_ETC: Readonly<Record<NixStoreDirectory, Readonly<Record<string, string>>>> = {
   '/nix/store': {
     passwd: `root:x:0:0:Nix build user:/build:/noshell\nnixbld:x:${SANDBOX_UID}:${NIX_BUILD_GIDS['/nix/store']}:Nix build user:/build:/noshell\n${NOBODY}`,
     group: `root:x:0:\nnixbld:!:${NIX_BUILD_GIDS['/nix/store']}:\nnogroup:x:65534:\n`,
-    hosts: STORE_HOSTS,
+    hosts: NIX_HOSTS,
   },
   '/gnu/store': {
     passwd: `nixbld:x:${SANDBOX_UID}:${NIX_BUILD_GIDS['/gnu/store']}:Nix build user:/:/noshell\n${NOBODY}`,
     group: `nixbld:!:${NIX_BUILD_GIDS['/gnu/store']}:\n`,
-    hosts: STORE_HOSTS,
+    hosts: NIX_HOSTS,
   },
 }
 /** Name of the directory with a build's jobs file and jobserver. Without a jobserver it is in the attempt directory. */
@@ -122,9 +122,9 @@ export function readHostLayout(directory: string): HostLayout {
   const root = join(directory, 'root')
   mkdirSync(root, { recursive: true })
   const made = writeEtc(directory, 'etc', ETC)
-  const storeEtc = {
-    '/nix/store': writeEtc(directory, 'nix-etc', STORE_ETC['/nix/store']),
-    '/gnu/store': writeEtc(directory, 'guix-etc', STORE_ETC['/gnu/store']),
+  const nixEtc = {
+    '/nix/store': writeEtc(directory, 'nix-etc', NIX_ETC['/nix/store']),
+    '/gnu/store': writeEtc(directory, 'guix-etc', NIX_ETC['/gnu/store']),
   }
   made.push(...nameMounts())
   const tools = toolMounts()
@@ -132,7 +132,7 @@ export function readHostLayout(directory: string): HostLayout {
   const network = networkMounts(directory)
   writeFiles(directory, 'sys', readCpuFiles())
   const cpus: SandboxMount[] = [{ kind: 'dir', from: join(directory, 'sys'), at: '/sys' }]
-  return { root, tools, etc: made, storeEtc, devices, cpus, network, ...buildUserIds() }
+  return { root, tools, etc: made, nixEtc, devices, cpus, network, ...buildUserIds() }
 }
 
 function networkMounts(directory: string): SandboxMount[] {
@@ -232,7 +232,7 @@ export function sandboxMountsOf(
 export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
   let places: SandboxMount[] = []
   if (spec.store !== undefined) {
-    places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
+    places.push(...layout.nixEtc[spec.store.directory], deviceAt('/dev/tty'))
     if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec))
   } else if (spec.image === undefined) places.push(...layout.etc, ...layout.tools)
   else {
@@ -320,7 +320,7 @@ const besideImage = (place: SandboxMount): SandboxMount => ({
 /** Returns the mounts for NixOS and Guix System: the store, and the system profile at /usr and /bin. */
 function profilePlaces(profile: string): SandboxMount[] {
   const stores: SandboxMount[] = []
-  for (const path of STORE_DIRECTORIES) stores.push(...hostPlace(path))
+  for (const path of NIX_STORE_DIRECTORIES) stores.push(...hostPlace(path))
   return [
     { kind: 'dir', from: realpathSync(profile), at: '/usr' },
     { kind: 'link', from: 'usr/bin', at: '/bin' },

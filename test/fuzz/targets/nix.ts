@@ -8,7 +8,7 @@ import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
 import { OWNER } from '../../wire/samples.ts'
 import type { ServeDeps } from '../../../src/gateway/nix/session.ts'
 import { serveNix } from '../../../src/gateway/nix/serve-session.ts'
-import { NixObjectStore } from '../../../src/gateway/nix/store-objects.ts'
+import { NixObjects } from '../../../src/gateway/nix/nix-objects.ts'
 import { UpstreamCacheClient } from '../../../src/nix/upstreams.ts'
 import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
 import { derivationPath } from '../../../src/nix/derivation-hash.ts'
@@ -191,7 +191,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
   const stack = new AsyncDisposableStack()
   const clock = systemClock()
   const store = stack.use(openMemoryBlobStore())
-  const objects = new NixObjectStore({
+  const objects = new NixObjects({
     store,
     index: stack.use(
       await openCacheIndex(

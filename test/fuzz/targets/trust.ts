@@ -8,7 +8,7 @@ import { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/trust/join-token.ts'
 import { verifyProofSignature, signCallerProof } from '../../../src/wire/trust/proof.ts'
 import { makeBoxKeys, seal, unseal } from '../../../src/wire/trust/sealed-box.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { verifyCaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import {
   signHandshakeResponse,
@@ -88,7 +88,7 @@ const tickets = new LogTickets({
   clock: new ManualClock(),
   signer: FIRST,
   certificate: () => undefined,
-  trustStore: undefined,
+  trustState: undefined,
   standingOf: () => undefined,
 })
 const ticket = tickets.mint('a-aaaaaaaa')
@@ -105,8 +105,8 @@ export const TRUST: readonly Decoder[] = [
     form: SIGNED,
     samples: facts,
     run(bytes) {
-      const trustStore = new TrustStore(FIRST.peerId)
-      const taken = trustStore.take([new Uint8Array(bytes), ...facts])
+      const trustState = new TrustState(FIRST.peerId)
+      const taken = trustState.take([new Uint8Array(bytes), ...facts])
       assert(taken.length <= facts.length, 'it believes what nobody signed')
     },
   },

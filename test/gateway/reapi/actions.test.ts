@@ -72,7 +72,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     system: 'x86_64-linux',
     obtain: () => Promise.resolve(false),
     obtainAll: () => Promise.resolve(),
-    remote: { obtainParts: () => assert.fail(), findUnheld: () => assert.fail() },
+    remote: { obtainFromTree: () => assert.fail(), findUnheld: () => assert.fail() },
     gather: () => Promise.resolve(false),
     executed: { add: async () => undefined, find: async () => undefined },
     invocationBlobs: { enter: () => ({ keep() {}, promise() {}, [Symbol.dispose]() {} }) },

@@ -19,7 +19,7 @@ for (const takesTrees of [true, false])
     const clock = systemClock()
     const { onTreeOffer, ...handlers } = createUploadHandlers({
       fetcher: openFetcher({ store, clock, log, random, complete: store.completeTrees }),
-      ...{ swarms: undefined, leases: store.leases, sourcesOf: () => [], onForwarded() {} },
+      ...{ swarms: undefined, retainers: store.retainers, sourcesOf: () => [], onForwarded() {} },
       sizeAt: async () => undefined,
       announce: async () => undefined,
     })

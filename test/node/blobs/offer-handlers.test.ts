@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { createUploadHandlers } from '../../../src/node/blobs/offer-handlers.ts'
-import { BlobLeases } from '../../../src/store/retention/leases.ts'
+import { BlobRetainers } from '../../../src/store/retention/retainers.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 
 test('forwarding: an upload that has begun gives the size, while the holder does not answer', async (t) => {
@@ -17,7 +17,7 @@ test('forwarding: an upload that has begun gives the size, while the holder does
         return new DisposableStack()
       },
     },
-    leases: { use: () => assert.fail() },
+    retainers: { use: () => assert.fail() },
     sourcesOf: () => [],
     sizeAt: () => new Promise(() => undefined),
     announce: () => assert.fail(),
@@ -26,13 +26,13 @@ test('forwarding: an upload that has begun gives the size, while the holder does
   assert.equal(await onForward?.([{ digest, size: 0 }], [], t.signal), 40_000_000)
 })
 
-test('uploads: a blob that a peer has handed over stays leased until the index knows it', async (t) => {
-  const leases = new BlobLeases({ clock: systemClock(), onAdded: () => undefined })
+test('uploads: a blob that a peer has handed over stays retained until the index knows it', async (t) => {
+  const retainers = new BlobRetainers({ clock: systemClock(), onAdded: () => undefined })
   const known = Promise.withResolvers<void>()
   const { onOffer } = createUploadHandlers({
     fetcher: { fetchAll: t.mock.fn(), fetchTrees: () => assert.fail() },
     swarms: undefined,
-    leases,
+    retainers,
     sourcesOf: () => [],
     sizeAt: () => assert.fail(),
     announce: () => known.promise,
@@ -41,8 +41,8 @@ test('uploads: a blob that a peer has handed over stays leased until the index k
   const digest = sha256('output')
   const source = { name: 'w1', kind: 'peer', fetch: () => assert.fail() } as const
   await onOffer?.([{ digest, size: 6 }], source, t.signal)
-  assert.deepEqual([...leases.entries()], [{ digest, kind: 'file' }])
+  assert.deepEqual([...retainers.entries()], [{ digest, kind: 'file' }])
   known.resolve()
   await nextTurn()
-  assert.deepEqual([...leases.entries()], [])
+  assert.deepEqual([...retainers.entries()], [])
 })

@@ -48,7 +48,7 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
   )
   for (let seed = 0; seed < 19; seed++) {
     const ref = await store.put(bytesOf(50_000, seed))
-    store.leases.change('owner', { add: [{ ...ref, kind: 'file' }], remove: [] }, HOUR_MS)
+    store.retainers.change('owner', { add: [{ ...ref, kind: 'file' }], remove: [] }, HOUR_MS)
   }
   const scene: Scene = {
     clock,

@@ -92,9 +92,9 @@ test('test-mirror: an empty mirror, a flat layout and missing Range support all 
 test('test-mirror: a very large blob is checked only by a range request', async (context) => {
   const big = Buffer.alloc(80 * 1024 * 1024)
   const has = serving(SHARDED, (incoming, response) => {
-    const isPart = incoming.headers.range !== undefined
-    const bytes = isPart ? big.subarray(1, 5) : big
-    response.writeHead(isPart ? 206 : 200, { 'content-length': bytes.byteLength })
+    const isRange = incoming.headers.range !== undefined
+    const bytes = isRange ? big.subarray(1, 5) : big
+    response.writeHead(isRange ? 206 : 200, { 'content-length': bytes.byteLength })
     response.end(incoming.method === 'HEAD' ? undefined : bytes)
   })
   const { ok, layout, range, blob, problems, notes } = await tryOut(context, has, DIGEST)

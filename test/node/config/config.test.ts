@@ -69,7 +69,7 @@ test('config: without any setting one machine is root, worker and store on loopb
         user: undefined,
         passwordFile: undefined,
       },
-      leaseSeconds: 4,
+      etcdLeaseSeconds: 4,
       compactsHistory: true,
       address: undefined,
       keyFile: undefined,

@@ -77,7 +77,7 @@ test('declared-images: are stored, pinned and advertised, and published once the
   assert.deepEqual([order?.isNew, order?.from.name, order?.fileCount], [true, 'w1', 2])
   const digests = images.ready.map(({ digest }) => digest)
   for (const digest of digests) assert.equal(await store.has(digest), true)
-  const heldDigests = (): unknown[] => [...store.leases.entries()].map(({ digest }) => digest)
+  const heldDigests = (): unknown[] => [...store.retainers.entries()].map(({ digest }) => digest)
   for (const digest of digests) assert.ok(heldDigests().includes(digest))
   await images[Symbol.asyncDispose]()
   assert.deepEqual(heldDigests(), [])

@@ -32,11 +32,11 @@ test('power-address: parses the common formats', () => {
     options: { lanplus: '1', cipher: '3' },
   })
   assert.deepEqual(parsePowerAddress('redfish:bmc.lan'), {
-    ...{ kind: 'redfish', url: 'https://bmc.lan/', pin: undefined },
+    ...{ kind: 'redfish', url: 'https://bmc.lan/', fingerprint: undefined },
   })
-  const pin = 'AB:'.repeat(31)
-  assert.deepEqual(parsePowerAddress(`redfish:https://bmc.lan#${pin}AB`), {
-    ...{ kind: 'redfish', url: 'https://bmc.lan/', pin: 'ab'.repeat(32) },
+  const fingerprint = 'AB:'.repeat(31)
+  assert.deepEqual(parsePowerAddress(`redfish:https://bmc.lan#${fingerprint}AB`), {
+    ...{ kind: 'redfish', url: 'https://bmc.lan/', fingerprint: 'ab'.repeat(32) },
   })
 })
 

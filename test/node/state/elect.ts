@@ -8,7 +8,12 @@ import { EtcdKeyspace } from '../../../src/node/roots/etcd-space.ts'
 import { openEtcdState } from '../../../src/node/roots/etcd-state.ts'
 import { FOUNDING_ROOT_KEY, INITIAL_ROOTS_STATE } from '../../../src/node/roots/roots-state.ts'
 
-export function standOn(urls: readonly string[], prefix: string, name = 'root', leaseSeconds = 60) {
+export function standOn(
+  urls: readonly string[],
+  prefix: string,
+  name = 'root',
+  etcdLeaseSeconds = 60,
+) {
   const [clock, random, log] = [systemClock(), systemRandom(), pino({ level: 'silent' })]
   const stack = new AsyncDisposableStack()
   const client = stack.use(new EtcdClient(clock, urls, {}))
@@ -17,7 +22,7 @@ export function standOn(urls: readonly string[], prefix: string, name = 'root', 
   const election = stack.use(
     new Election(
       { clock, random, log, keyspace },
-      { self, leaseSeconds, mayFound: true },
+      { self, etcdLeaseSeconds, mayFound: true },
       INITIAL_ROOTS_STATE,
     ),
   )

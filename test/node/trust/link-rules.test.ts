@@ -15,7 +15,7 @@ import {
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { NodeRpcCall, type SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
@@ -102,9 +102,9 @@ const judge = (
   by: PeerPermissions = FULL_PERMISSIONS,
   facts: Uint8Array<ArrayBuffer>[] = [],
 ) => {
-  const trustStore = new TrustStore(FIRST.peerId)
-  trustStore.take(facts)
-  return authorizePeerRecord({ ...record, ...said }, { trustStore, by, nowWallMs: NOW_MS })
+  const trustState = new TrustState(FIRST.peerId)
+  trustState.take(facts)
+  return authorizePeerRecord({ ...record, ...said }, { trustState, by, nowWallMs: NOW_MS })
 }
 
 test('link-rules: a peer record must match its certificate, but may claim fewer roles', () => {

@@ -19,7 +19,7 @@ async function meshOf(t: TestContext) {
     await trust[Symbol.asyncDispose]()
     rmSync(directory, { recursive: true })
   })
-  const [trustStore, registrar] = [trust.trustStore ?? assert.fail(), registrarOf(trust)]
+  const [trustState, registrar] = [trust.trustState ?? assert.fail(), registrarOf(trust)]
   const start = async (
     meshWide: SettingValues,
     { roots, isRestored = false }: { roots?: RootSettings[]; isRestored?: boolean } = {},
@@ -29,7 +29,7 @@ async function meshOf(t: TestContext) {
     const deps = {
       log: pino({ level: 'silent' }),
       audit: { async add() {} },
-      trustStore,
+      trustState,
       registrar,
     }
     const settings = new MeshSettings(
@@ -43,16 +43,16 @@ async function meshOf(t: TestContext) {
     await settings.start({ meshWide }, { isRestored })
     return settings
   }
-  return { trustStore, registrar, start }
+  return { trustState, registrar, start }
 }
 
 test('mesh settings: a single root lifts a restriction that is removed from its configuration', async (t) => {
-  const { start, trustStore } = await meshOf(t)
+  const { start, trustState } = await meshOf(t)
   await start(STRICT)
   const settings = await start({ 'trust.agree': 2 })
-  assert.deepEqual([settings.values, trustStore.vmPolicy?.members], [{ 'trust.agree': 2 }, []])
+  assert.deepEqual([settings.values, trustState.vmPolicy?.members], [{ 'trust.agree': 2 }, []])
   await settings.reload({ meshWide: {} })
-  assert.deepEqual([settings.values, trustStore.policy?.agree], [{}, 1])
+  assert.deepEqual([settings.values, trustState.policy?.agree], [{}, 1])
 })
 
 test('mesh settings: a restored root keeps the settings that its configuration omits', async (t) => {
@@ -65,23 +65,23 @@ test('mesh settings: a restored root keeps the settings that its configuration o
 
 test('mesh settings: a trust policy from an older version survives a restore, but follows the configuration after an upgrade', async (t) => {
   for (const isRestored of [true, false]) {
-    const { start, registrar, trustStore } = await meshOf(t)
+    const { start, registrar, trustState } = await meshOf(t)
     await registrar.setPolicy(POLICY)
     await start({}, { isRestored })
-    assert.equal(trustStore.policy?.agree, isRestored ? 2 : 1)
+    assert.equal(trustState.policy?.agree, isRestored ? 2 : 1)
   }
 })
 
 test("mesh settings: a newer signed policy applies unless the root's configuration overrides it", async (t) => {
-  const { start, registrar, trustStore } = await meshOf(t)
+  const { start, registrar, trustState } = await meshOf(t)
   const settings = await start({ 'trust.agree': 2 })
   await registrar.setPolicy({ ...POLICY, builders: ['ci'], agree: 1 })
   await settings.update()
-  assert.deepEqual([trustStore.policy?.builders, trustStore.policy?.agree], [['ci'], 2])
+  assert.deepEqual([trustState.policy?.builders, trustState.policy?.agree], [['ci'], 2])
 })
 
 test('mesh settings: a new leader changes a setting only when all roots agree', async (t) => {
-  const { start, trustStore } = await meshOf(t)
+  const { start, trustState } = await meshOf(t)
   await start(STRICT)
   const meshWide = { 'trust.agree': 1 }
   const asking = { 'trust.agree': digestOfValue(1) }
@@ -95,7 +95,7 @@ test('mesh settings: a new leader changes a setting only when all roots agree', 
   )
   roots[0] = { name: 'r1', settings: asking }
   await settings.beat()
-  assert.deepEqual([trustStore.policy?.agree, settings.problems()], [1, []])
+  assert.deepEqual([trustState.policy?.agree, settings.problems()], [1, []])
   await settings.reload({ meshWide: { 'trust.agree': 3 } })
-  assert.equal(trustStore.policy?.agree, 3)
+  assert.equal(trustState.policy?.agree, 3)
 })

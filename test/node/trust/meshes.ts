@@ -66,7 +66,7 @@ export function membersApiOf(
     addresses: () => addresses,
     http: () => http,
     isForOthers,
-    tlsPin: () => '',
+    tlsKeyFingerprint: () => '',
     self: { name: 'root', peerId: signer.peerId },
   })
 }

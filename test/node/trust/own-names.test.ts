@@ -7,7 +7,7 @@ import { FULL_PERMISSIONS } from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signCallerProof } from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, MEMBER, PROOF } from '../../wire/trust/samples.ts'
@@ -17,7 +17,7 @@ const root = new CallerAuthenticator({
   random: systemRandom(),
   signer: signerOf('root'),
   name: 'root',
-  trustStore: new TrustStore(FIRST.peerId),
+  trustState: new TrustState(FIRST.peerId),
   certificate: () => undefined,
   standingOf: () => undefined,
   own: () => FULL_PERMISSIONS,

@@ -11,7 +11,7 @@ import type { Signer } from '../../../src/wire/core/signature.ts'
 import type { Certificate } from '../../../src/wire/trust/certificate.ts'
 import type { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import { signRenewalProof } from '../../../src/wire/trust/renewal-proof.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { WORK_VERSION } from '../../../src/wire/work/work-messages.ts'
 import { log, StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -44,21 +44,21 @@ interface Options {
 /** A node with its own clock and trust store. */
 class Node {
   readonly clock = new StepClock()
-  readonly trustStore: TrustStore
+  readonly trustState: TrustState
   readonly end: RemoteEnd
   readonly keeper: PeerAuthorizer
 
   constructor({ peerId }: Pick<Signer, 'peerId'>, name: string, options: Options = {}) {
     const { certificate, admits = () => false, program = '0.1.0', mesh = FIRST.peerId } = options
-    this.trustStore = new TrustStore(mesh)
+    this.trustState = new TrustState(mesh)
     this.end = { peerId, address: ADDRESS }
     this.keeper = new PeerAuthorizer(
       {
         clock: this.clock,
         log,
-        trustStore: this.trustStore,
+        trustState: this.trustState,
         certificate: () => certificate,
-        take: async (facts) => void this.trustStore.take(facts),
+        take: async (facts) => void this.trustState.take(facts),
         admits,
         renewals: {
           proof: () => undefined,
@@ -130,7 +130,7 @@ test('handshake: a rejected node shows a hint on how to join', async () => {
 test('handshake: a revoked member loses its roles and learns who revoked it', async () => {
   const [root, member] = [rootOf(), memberOf()]
   await root.keeper.answer(member.greeting(), member.end)
-  root.trustStore.take([say(REVOCATION)])
+  root.trustState.take([say(REVOCATION)])
   assert.equal(root.keeper.standingOf(MEMBER.peerId), undefined)
   assert.deepEqual(
     await root.keeper.answer(member.greeting(), member.end),
@@ -142,7 +142,7 @@ test('handshake: a revoked member loses its roles and learns who revoked it', as
   )
   // Omitting the certificate does not help, even at a node that admits unknown peers.
   const open = rootOf({ admits: () => true })
-  open.trustStore.take([say(REVOCATION)])
+  open.trustState.take([say(REVOCATION)])
   const { certificate: _, ...bare } = member.greeting()
   assert.deepEqual(await open.keeper.answer(bare, member.end), SENT_AWAY)
 })
@@ -172,7 +172,7 @@ test('handshake: a peer stays admitted only while its certificate is valid', asy
   )
   assert(root.keeper.isWelcome(MEMBER.peerId))
   // An attacker with the old authority key could have signed a long-lived certificate.
-  root.trustStore.take([say({ ...SUCCESSION, untilWallMs: root.clock.wallMs() + 1 })])
+  root.trustState.take([say({ ...SUCCESSION, untilWallMs: root.clock.wallMs() + 1 })])
   assert(root.keeper.isWelcome(MEMBER.peerId))
   root.clock.step(2)
   assert(!root.keeper.isWelcome(MEMBER.peerId))
@@ -182,7 +182,7 @@ test('handshake: a revoked member is rejected even with a certificate of another
   const root = rootOf({ admits: () => true })
   const elsewhere = memberOf({ mesh: SECOND.peerId }, SECOND)
   assert.equal((await root.keeper.answer(elsewhere.greeting(), elsewhere.end)).type, 'welcome')
-  root.trustStore.take([say(REVOCATION)])
+  root.trustState.take([say(REVOCATION)])
   assert(!root.keeper.isWelcome(MEMBER.peerId))
   const answer = await root.keeper.answer(elsewhere.greeting(), elsewhere.end)
   assert.equal(answer.type === 'refused' && answer.code, 'MESH0113')
@@ -282,15 +282,15 @@ test('handshake: an explicitly allowed peer is trusted with no certificate or a 
 test('handshake: a node that missed an authority rotation learns of it from its peer', async () => {
   const next = certify({ holder: ROOT.peerId, name: 'root' }, SECOND)
   const root = rootOf({ certificate: next })
-  root.trustStore.take([say(SUCCESSION)])
+  root.trustState.take([say(SUCCESSION)])
   const member = memberOf()
   const answer = await root.keeper.answer(member.greeting(), member.end)
   await member.keeper.heard(answer, root.end)
-  assert.equal(member.trustStore.authority, SECOND.peerId)
+  assert.equal(member.trustState.authority, SECOND.peerId)
   // Conversely, an outdated node admits a peer with a renewed certificate.
   const behind = rootOf()
   const renewed = memberOf({}, SECOND)
-  renewed.trustStore.take([say(SUCCESSION)])
+  renewed.trustState.take([say(SUCCESSION)])
   assert.equal((await behind.keeper.answer(renewed.greeting(), renewed.end)).type, 'welcome')
   assert.equal(NOW_MS, behind.clock.wallMs())
 })

@@ -23,7 +23,7 @@ import {
   type CallerProof,
 } from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, MEMBER, PROOF, REVOCATION, say } from '../../wire/trust/samples.ts'
@@ -37,7 +37,7 @@ const OTHER = sha256('POST /api/jobs/j-1/cancel\n')
 /** A node with its trust state. `connected` holds its children. */
 class Node {
   readonly clock = new StepClock()
-  readonly trustStore = new TrustStore(FIRST.peerId)
+  readonly trustState = new TrustState(FIRST.peerId)
   readonly connected = new Map<string, PeerPermissions>()
   readonly authenticator: CallerAuthenticator
   readonly tickets: LogTickets
@@ -51,7 +51,7 @@ class Node {
     const deps = {
       clock: this.clock,
       signer,
-      trustStore: hasJoined ? this.trustStore : undefined,
+      trustState: hasJoined ? this.trustState : undefined,
       certificate: () => certificate,
       standingOf: (peerId: string) => this.connected.get(peerId),
     }
@@ -185,7 +185,7 @@ test('principals: the certificate must belong to the signer and be valid', () =>
   assert.throws(() => root.judge({ proof: signed({ certificate: certify() }, RELAY) }), {
     code: 'MESH0210',
   })
-  root.trustStore.take([say(REVOCATION)])
+  root.trustState.take([say(REVOCATION)])
   assert.throws(() => root.judge({ proof: signed({}) }), { code: 'MESH0113' })
 })
 

@@ -6,7 +6,7 @@ import type { MemberRegistry } from '../../../src/node/trust/member-registry.ts'
 import { Registrar } from '../../../src/node/trust/registrar.ts'
 import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import type { StoredMember, StoredToken } from '../../../src/wire/api/members.ts'
-import { verifyJoinResponse, TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { verifyJoinResponse, TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import {
@@ -42,16 +42,16 @@ class SmallRegister implements MemberRegistry {
 class Desk {
   readonly clock = new StepClock()
   readonly register = new SmallRegister()
-  readonly trustStore = new TrustStore(FIRST.peerId)
+  readonly trustState = new TrustState(FIRST.peerId)
   readonly registrar = new Registrar(
     {
       clock: this.clock,
       random: systemRandom(),
       log,
       register: this.register,
-      trustStore: this.trustStore,
+      trustState: this.trustState,
       authority: () => ({ mesh: FIRST.peerId, signer: FIRST, successions: [] }),
-      proclaim: async (facts) => void this.trustStore.take(facts),
+      proclaim: async (facts) => void this.trustState.take(facts),
     },
     { certificateMs: CERTIFICATE_MS, selfName: () => 'root' },
   )
@@ -195,7 +195,7 @@ test('registrar: a key keeps its name, so two members never hold certificates wi
 test('registrar: a revoked key cannot join, but a new key can', async () => {
   const desk = new Desk()
   const token = await desk.token(2)
-  desk.trustStore.take([say(REVOCATION)])
+  desk.trustState.take([say(REVOCATION)])
   await assert.rejects(desk.join(token), {
     code: 'MESH0113',
     message: 'the key of arm-1 was revoked',
@@ -320,7 +320,7 @@ test('registrar: the name of a revoked member can be reused once the member is f
   await desk.registrar.forget(({ name }) => name === 'w1')
   const { says } = await desk.join(await desk.token(), OTHER.peerId)
   assert.equal(says.name, 'w1')
-  assert(desk.trustStore.revocationOf(MEMBER.peerId) !== undefined)
+  assert(desk.trustState.revocationOf(MEMBER.peerId) !== undefined)
   await assert.rejects(desk.join(await desk.token()), { code: 'MESH0113' })
 })
 

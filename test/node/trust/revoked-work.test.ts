@@ -65,7 +65,7 @@ class Root implements AsyncDisposable {
     const journal = stack.use(await openJournal({ directory: join(path, 'journal') }))
     const { actions } = stack.use(
       await openCacheIndex(
-        { clock, log, signer: OWNER, trustStore: trust.trustStore },
+        { clock, log, signer: OWNER, trustState: trust.trustState },
         { data: path },
       ),
     )
@@ -75,7 +75,7 @@ class Root implements AsyncDisposable {
       log,
       journal,
       actions,
-      isTrusted: (result) => isResultTrusted(trust.trustStore, result),
+      isTrusted: (result) => isResultTrusted(trust.trustState, result),
       mayBuild: () => true,
       signer: OWNER,
       ownBlobBytes: () => 0,

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { secretsFetcher } from '../../../src/node/coordinator/calls/query-secrets.ts'
 import { fileDocument } from '../../../src/node/state/documents.ts'
-import { SecretStore } from '../../../src/node/trust/secret-store.ts'
+import { SecretVault } from '../../../src/node/trust/secret-vault.ts'
 import { SecretsApi } from '../../../src/node/coordinator/routes/secrets-api.ts'
 import type { Principal } from '../../../src/node/trust/principals.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
@@ -32,7 +32,7 @@ const upload = derivation('upload', { run: { credentials: ['npm'] } })
 const requestOf = (user: string) => requestWire('r', [upload, derivation('a')], { user })
 
 async function openStore(directory: string, change: Partial<PutSecretRequest> = {}) {
-  const store = new SecretStore({ clock: new StepClock() }, fileDocument(directory, 'secrets'))
+  const store = new SecretVault({ clock: new StepClock() }, fileDocument(directory, 'secrets'))
   await store.put('npm', order(change), 'ann')
   return store
 }
@@ -45,7 +45,7 @@ test('secrets: the value is stored in one private file and never listed', async 
   assert.deepEqual(await readdir(place.path), ['secrets'])
   const path = join(place.path, 'secrets')
   assert.equal((await stat(path)).mode & 0o777, 0o600)
-  const again = new SecretStore({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
+  const again = new SecretVault({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
   assert.deepEqual(again.list(), store.list())
   await again.remove('npm')
   assert(!(await readFile(path)).includes(VALUE), 'what was removed is gone from the disk')
@@ -78,7 +78,7 @@ test('secrets: a new member does not inherit the rights of a former member with 
   using place = temporaryDirectory()
   const store = await openStore(place.path, { users: ['ben', 'ci/local', 'annie'] })
   for (const member of ['ann', 'ci']) await store.disown(member)
-  const again = new SecretStore({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
+  const again = new SecretVault({ clock: new StepClock() }, fileDocument(place.path, 'secrets'))
   for (const user of ['ann', 'ci/local'])
     assert.throws(() => again.admit(requestOf(user)), { code: 'MESH0603' })
   for (const user of ['ben', 'annie']) again.admit(requestOf(user))

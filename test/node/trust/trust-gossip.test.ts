@@ -6,7 +6,7 @@ import { TrustGossip } from '../../../src/node/trust/trust-gossip.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { isSameSet } from '../../../src/wire/core/set-digest.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { CA_STATEMENT_BATCH_MAX } from '../../../src/wire/trust/trust-fact.ts'
 import { TrustSyncResponse } from '../../../src/wire/work/work-messages.ts'
 import { log, never, StepClock } from '../../store/support.ts'
@@ -19,12 +19,12 @@ const clock = new StepClock()
 
 class Node {
   readonly peerId: string
-  readonly trustStore = new TrustStore(FIRST.peerId)
+  readonly trustState = new TrustState(FIRST.peerId)
   readonly neighbours = new TrustGossip({
     clock,
     log,
-    trustStore: this.trustStore,
-    take: async (facts) => void this.trustStore.take(facts),
+    trustState: this.trustState,
+    take: async (facts) => void this.trustState.take(facts),
   })
   /** Number of statements received in each call. */
   readonly heard: number[] = []
@@ -59,13 +59,13 @@ const revocations = (from: number, count: number): Uint8Array<ArrayBuffer>[] =>
 test('trust-gossip: two linked nodes converge on the same trust statements, in bounded batches @slow', async () => {
   const [child, parent] = [new Node('child'), new Node('parent')]
   const many = 2 * CA_STATEMENT_BATCH_MAX
-  child.trustStore.take(revocations(0, many + 1))
-  parent.trustStore.take([...revocations(many, many), say(POLICY)])
+  child.trustState.take(revocations(0, many + 1))
+  parent.trustState.take([...revocations(many, many), say(POLICY)])
   const channels = memoryChannels({ remotePeers: [parent.peerId, child.peerId] })
   const [link] = await Promise.all([child.link(channels[0]), parent.link(channels[1])])
   child.neighbours.add(link, { isParent: true })
-  await until(() => isSameSet(child.trustStore.fingerprint, parent.trustStore.fingerprint))
-  assert.equal(parent.trustStore.facts.length, 2 * many + 1)
+  await until(() => isSameSet(child.trustState.fingerprint, parent.trustState.fingerprint))
+  assert.equal(parent.trustState.facts.length, 2 * many + 1)
   assert.equal(Math.max(...parent.heard), CA_STATEMENT_BATCH_MAX)
   link.close('the test has ended')
 })

@@ -17,7 +17,7 @@ import {
   type Certificate,
 } from '../../../src/wire/trust/certificate.ts'
 import { shortId } from '../../../src/wire/trust/short-id.ts'
-import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../src/wire/trust/trust-state.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, DAY_MS, HOUR_MS } from '../../wire/trust/samples.ts'
@@ -44,13 +44,13 @@ async function opened<T extends Awaited<ReturnType<typeof rootOf>>>(
 test('trust: a node without parents creates a mesh and keeps it across restarts', async (t) => {
   const clock = new StepClock()
   const first = await opened(t, rootOf({ clock }))
-  const { certificate, trustStore } = first.trust
+  const { certificate, trustState } = first.trust
   assert.deepEqual([certificate?.holder, certificate?.name], [first.signer.peerId, 'root'])
   assert.equal(certificate?.roles.length, 7)
   const { id } = await tokenOf(first)
   await first.trust[Symbol.asyncDispose]()
   const again = await opened(t, rootOf({ clock, directory: first.directory }))
-  assert.equal(again.trust.trustStore?.mesh, trustStore?.mesh)
+  assert.equal(again.trust.trustState?.mesh, trustState?.mesh)
   assert.equal(registrarOf(again.trust).tokens[0]?.id, id)
   const identity = identityDirectory(first.directory)
   assert.equal((await stat(join(identity, 'authority'))).mode & 0o777, 0o600)
@@ -109,9 +109,9 @@ test('trust: after a fast clock is corrected, nodes are still admitted and get c
   clock.aheadMs = 0
   assert.deepEqual([isOfNow(root), isOfNow(member)], [false, false])
   // The future-dated certificate is accepted, so that the member can request a new one.
-  const { trustStore } = root.trust
+  const { trustState } = root.trust
   const shown = member.trust.certificateBytes ?? new Uint8Array()
-  assert.equal(trustStore?.admit(shown, member.signer.peerId, clock.wallMs()).name, 'w1')
+  assert.equal(trustState?.admit(shown, member.signer.peerId, clock.wallMs()).name, 'w1')
   await beats()
   assert.deepEqual([isOfNow(root), isOfNow(member)], [true, true])
   await member.trust.beat(refuse)
@@ -147,13 +147,13 @@ test('trust: signed statements survive a restart and are announced once', async 
   )
   const heard: string[] = []
   member.trust.onFacts((facts) => heard.push(...facts.map(({ fact }) => fact.type)))
-  const facts = root.trust.trustStore?.facts ?? []
+  const facts = root.trust.trustState?.facts ?? []
   await member.trust.take(facts)
   await member.trust.take(facts)
   assert.deepEqual(heard, ['revocation'])
   await member.trust[Symbol.asyncDispose]()
   const again = await opened(t, rootOf({ clock, directory: member.directory }))
-  assert.equal(again.trust.trustStore?.revocationOf(other.signer.peerId)?.reason, 'lost')
+  assert.equal(again.trust.trustState?.revocationOf(other.signer.peerId)?.reason, 'lost')
 })
 
 test('authority: the CA key can be rotated while the root runs, and members adopt the new key', async (t) => {
@@ -166,11 +166,11 @@ test('authority: the CA key can be rotated while the root runs, and members adop
   const when = { wallMs: clock.wallMs(), overlapMs: LIFE_MS }
   const { signer } = await rotateAuthority({ random }, identityDirectory(root.directory), when)
   await root.trust.reload()
-  assert.equal(root.trust.trustStore?.authority, signer.peerId)
+  assert.equal(root.trust.trustState?.authority, signer.peerId)
   // A member that missed the earlier statements receives them all, signed with the new key.
-  await member.trust.take(root.trust.trustStore?.facts ?? [])
-  assert.equal(member.trust.trustStore?.authority, signer.peerId)
-  assert(member.trust.trustStore?.revocationOf(gone.signer.peerId) !== undefined)
+  await member.trust.take(root.trust.trustState?.facts ?? [])
+  assert.equal(member.trust.trustState?.authority, signer.peerId)
+  assert(member.trust.trustState?.revocationOf(gone.signer.peerId) !== undefined)
   await member.trust.beat((certificate) => desk.renew(certificate, member.signer.peerId))
   assert.equal(member.trust.certificate?.issuer, signer.peerId)
   await root.trust.beat(refuse)
@@ -180,14 +180,14 @@ test('authority: the CA key can be rotated while the root runs, and members adop
 test('authority: a CA key rotated in while the root is down is used from the next start', async (t) => {
   const clock = new StepClock()
   const root = await opened(t, rootOf({ clock }))
-  const mesh = root.trust.trustStore?.mesh
+  const mesh = root.trust.trustState?.mesh
   await root.trust[Symbol.asyncDispose]()
   const identity = identityDirectory(root.directory)
   const when = { wallMs: clock.wallMs(), overlapMs: HOUR_MS }
   const { signer } = await rotateAuthority({ random }, identity, when)
   const again = await opened(t, rootOf({ clock, directory: root.directory }))
   assert.deepEqual(
-    [again.trust.trustStore?.mesh, again.trust.trustStore?.authority],
+    [again.trust.trustState?.mesh, again.trust.trustState?.authority],
     [mesh, signer.peerId],
   )
   assert.equal(again.trust.certificate?.issuer, signer.peerId)
@@ -200,23 +200,23 @@ test('authority: rotating the CA key while the root is down keeps all revocation
   const { signer: stolen } = await opened(t, memberOf(root, { clock, name: 'stolen' }))
   const desk = registrarOf(root.trust)
   await desk.revoke(desk.find('stolen'), { reason: '', sinceWallMs: 0, by: 'ann' })
-  await member.trust.take(root.trust.trustStore?.facts ?? [])
+  await member.trust.take(root.trust.trustState?.facts ?? [])
   await root.trust[Symbol.asyncDispose]()
 
   const when = { wallMs: clock.wallMs(), overlapMs: HOUR_MS }
   await rotateAuthority({ random }, identityDirectory(root.directory), when)
   const again = await opened(t, rootOf({ clock, directory: root.directory }))
-  const { trustStore } = again.trust
-  assert(trustStore?.revocationOf(stolen.peerId) !== undefined)
-  const fresh = new TrustStore(trustStore.mesh)
-  fresh.take(trustStore.facts)
+  const { trustState } = again.trust
+  assert(trustState?.revocationOf(stolen.peerId) !== undefined)
+  const fresh = new TrustState(trustState.mesh)
+  fresh.take(trustState.facts)
   assert(fresh.revocationOf(stolen.peerId) !== undefined, 'the new one says it too')
 
   // The member receives only the key rotation, and then restarts.
-  await member.trust.take(trustStore.successions)
+  await member.trust.take(trustState.successions)
   await member.trust[Symbol.asyncDispose]()
   const back = await opened(t, rootOf({ clock, directory: member.directory }))
-  assert(back.trust.trustStore?.revocationOf(stolen.peerId) !== undefined)
+  assert(back.trust.trustState?.revocationOf(stolen.peerId) !== undefined)
 })
 
 test('authority: the root rejects certificates forged with the previous CA key', async (t) => {
@@ -228,12 +228,12 @@ test('authority: the root rejects certificates forged with the previous CA key',
   )
   const identity = identityDirectory(root.directory)
   const stolen = await readAuthority(identity)
-  assert(stolen !== undefined && root.trust.trustStore !== undefined)
-  const { trustStore } = root.trust
+  assert(stolen !== undefined && root.trust.trustState !== undefined)
+  const { trustState } = root.trust
   await rotateAuthority({ random }, identity, { wallMs: clock.wallMs(), overlapMs: HOUR_MS })
   await root.trust.reload()
   const forge = (change: Partial<Certificate>): Uint8Array =>
-    certify({ mesh: trustStore.mesh, ...change }, stolen.signer)
+    certify({ mesh: trustState.mesh, ...change }, stolen.signer)
   const { certificate } = member.trust
   assert(certificate !== undefined)
   for (const forged of [
@@ -244,14 +244,14 @@ test('authority: the root rejects certificates forged with the previous CA key',
     forge({ ...certificate, roles: ['worker', 'operator'], tags: [] }),
   ]) {
     const { holder } = verifyCertificateSignature(forged)
-    assert.throws(() => trustStore.judge(forged, holder, clock.wallMs()), { code: 'MESH0114' })
+    assert.throws(() => trustState.judge(forged, holder, clock.wallMs()), { code: 'MESH0114' })
     await assert.rejects(registrarOf(root.trust).renew(forged, holder), { code: 'MESH0114' })
-    assert.equal(trustStore.endOf(verifyCertificateSignature(forged)), 0)
+    assert.equal(trustState.endOf(verifyCertificateSignature(forged)), 0)
   }
   // Genuine certificates signed with the previous key can still be renewed.
-  await member.trust.take(trustStore.facts)
+  await member.trust.take(trustState.facts)
   await member.trust.beat((shown) => registrarOf(root.trust).renew(shown, member.signer.peerId))
-  assert.equal(member.trust.certificate?.issuer, trustStore.authority)
+  assert.equal(member.trust.certificate?.issuer, trustState.authority)
 })
 
 test('authority: a root with an outdated CA key reports the problem and cannot revoke until it has the new key', async (t) => {
@@ -277,7 +277,7 @@ test('authority: a root with an outdated CA key reports the problem and cannot r
   await checkCaKeyIsCurrent(root.directory)
   await revoke()
   assert.deepEqual(root.trust.problems(), [])
-  assert.notEqual(root.trust.trustStore?.revocationOf(member.signer.peerId), undefined)
+  assert.notEqual(root.trust.trustState?.revocationOf(member.signer.peerId), undefined)
 })
 
 test('authority: importing an exported CA key on another machine restores the same mesh', async (t) => {
@@ -293,7 +293,7 @@ test('authority: importing an exported CA key on another machine restores the sa
   await assert.rejects(importAuthority(there, exported, stay), /^Error: nobody leaves$/)
   assert.deepEqual(await readFile(join(there, 'authority')), before)
   await importAuthority(there, ` ${exported.replaceAll(/.{76}/g, '$&\n')}\n`, async () => {})
-  const kept = `authority.${shortId(fresh.trust.trustStore?.mesh ?? '')}`
+  const kept = `authority.${shortId(fresh.trust.trustState?.mesh ?? '')}`
   assert.deepEqual(await readFile(join(there, kept)), before)
   assert.deepEqual(await readAuthority(there), await readAuthority(identity))
   for (const [text, message] of [
@@ -322,7 +322,7 @@ test('authority: the root does not start if the CA key is corrupt or readable by
   await importAuthority(identityDirectory(root.directory), exported, stay)
   assert.deepEqual(await readFile(`${path}.damaged`), damaged)
   const again = await opened(t, rootOf({ directory: root.directory }))
-  assert.equal(again.trust.trustStore?.mesh, root.trust.trustStore?.mesh)
+  assert.equal(again.trust.trustState?.mesh, root.trust.trustState?.mesh)
 })
 
 test('authority: an import never replaces a newer CA key', async (t) => {

@@ -8,7 +8,7 @@ import { BucketReader } from '../../../src/store/bucket/bucket-reader.ts'
 import { readFromBucket } from '../../../src/store/bucket/bucket-source.ts'
 import { BucketView } from '../../../src/store/bucket/bucket-view.ts'
 import { BucketWriter } from '../../../src/store/bucket/bucket-writer.ts'
-import type { ObjectStore } from '../../../src/store/bucket/object-store.ts'
+import type { BucketClient } from '../../../src/store/bucket/bucket-client.ts'
 import { openPackIndex } from '../../../src/store/bucket/pack-index.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
@@ -19,7 +19,7 @@ import { log, never, temporaryDirectory } from '../support.ts'
 export function memoryObjects(
   all: Map<string, Buffer>,
   before: (operation: string, key: string) => Promise<void> | void = () => undefined,
-): ObjectStore {
+): BucketClient {
   return {
     url: 's3://memory',
     requestCount: 0,
@@ -62,7 +62,7 @@ export interface BucketNode extends AsyncDisposable {
   read(ref: BlobRef): Promise<Buffer | undefined>
 }
 
-export async function openNode(objects: ObjectStore, quotaBytes: number): Promise<BucketNode> {
+export async function openNode(objects: BucketClient, quotaBytes: number): Promise<BucketNode> {
   const directory = temporaryDirectory()
   const index = await openPackIndex({ clock, log }, { directory: join(directory.path, 'index') })
   const store = openMemoryBlobStore()

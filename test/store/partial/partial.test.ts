@@ -24,7 +24,7 @@ import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { mapLimited } from '../../../src/io/async/map-limited.ts'
 import { openChunkIndex, type ChunkIndex } from '../../../src/store/chunks/chunk-index.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { openPartialBlobs } from '../../../src/store/partial/part-directory.ts'
+import { openPartialBlobs } from '../../../src/store/partial/partial-blob-directory.ts'
 import type { PartialBlob, PartialBlobs } from '../../../src/store/partial/partial-blobs.ts'
 import {
   CHUNK_BYTES_MAX,
@@ -370,7 +370,7 @@ import { readFileSync } from 'node:fs'
 import { systemClock } from ${JSON.stringify(import.meta.resolve('../../../src/base/clock.ts'))}
 import { Chunker } from ${JSON.stringify(import.meta.resolve('../../../src/formats/fastcdc.ts'))}
 import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../../src/files/threads/file-workers.ts'))}
-import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../../src/store/partial/part-directory.ts'))}
+import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../../src/store/partial/partial-blob-directory.ts'))}
 import { sha256 } from ${JSON.stringify(import.meta.resolve('../../../src/wire/core/digest.ts'))}
 const [directory, file, count] = process.argv.slice(1)
 const whole = readFileSync(file)

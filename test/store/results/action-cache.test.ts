@@ -61,7 +61,7 @@ function newMesh() {
   const { path } = directory
   const clock = new ManualClock()
   const revocations: Revocation[] = []
-  const trustStore = {
+  const trustState = {
     revocations,
     revocationOf: (id: string) => revocations.find(({ holder }) => holder === id),
   }
@@ -72,7 +72,7 @@ function newMesh() {
     ...{ path, clock, revocations },
     async root(name = 'r1', { isConfirmed = true, state = 'state' } = {}) {
       clock.step(1_000)
-      const deps = { clock, log, trustStore, signer: OWNER, withdrawals: fileDocument(path, state) }
+      const deps = { clock, log, trustState, signer: OWNER, withdrawals: fileDocument(path, state) }
       const index = await openCacheIndex(deps, { data: join(path, name) })
       index.keepers.links = {
         isAlone: () => false,
@@ -83,7 +83,7 @@ function newMesh() {
     },
     keeper: () =>
       openCacheIndex(
-        { clock, log, trustStore, catalog, signer: KEEPER },
+        { clock, log, trustState, catalog, signer: KEEPER },
         { data: join(path, 'keeper') },
       ),
     [Symbol.dispose]: () => directory[Symbol.dispose](),

@@ -48,7 +48,7 @@ test('collect: a dry run reports the same plan and removes nothing', async () =>
   assert.equal(lab.store.space().freeableBytes, 0)
 })
 
-test('collect: pinned, leased and in-use blobs are kept, including the contents of trees', async () => {
+test('collect: pinned, retained and in-use blobs are kept, including the contents of trees', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const names = ['leaf', 'other', 'leased', 'used', 'loose', 'late'] as const
@@ -67,10 +67,14 @@ test('collect: pinned, leased and in-use blobs are kept, including the contents 
   const pinned = await tree('leaf')
   const leased = await tree('leased', 'leaf')
   store.pins.add(pinOf(pinned, 'dir'))
-  store.leases.hold('owner', [{ ...leased, kind: 'dir' }, fileOf(refOf(bytesOf(5)))], 10 * HOUR_MS)
+  store.retainers.hold(
+    'owner',
+    [{ ...leased, kind: 'dir' }, fileOf(refOf(bytesOf(5)))],
+    10 * HOUR_MS,
+  )
   clock.step(2 * HOUR_MS)
   {
-    using _ = store.leases.use([fileOf(get('used'))])
+    using _ = store.retainers.use([fileOf(get('used'))])
     const { classes, evicted } = await store.collect(all)
     assert.equal(evicted.count, 3)
     assert.deepEqual(await lab.has(...names.map(get)), [true, false, true, true, false, false])
@@ -84,7 +88,7 @@ test('collect: pinned, leased and in-use blobs are kept, including the contents 
   assert.deepEqual(store.stats(), { count: 0, bytes: 0 })
 })
 
-test('collect: blobs that are pinned, leased or read during a collection are kept', async () => {
+test('collect: blobs that are pinned, retained or read during a collection are kept', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const refs = await Promise.all(Array.from({ length: 600 }, () => lab.put(10)))
@@ -94,7 +98,7 @@ test('collect: blobs that are pinned, leased or read during a collection are kep
   store.onGone(() => {
     // The mark phase is over, and the first batch is being removed.
     if (told++ > 0) return
-    store.leases.hold('a', late.slice(0, 10).map(fileOf), HOUR_MS)
+    store.retainers.hold('a', late.slice(0, 10).map(fileOf), HOUR_MS)
     for (const ref of late.slice(10, 20)) store.pins.add(pinOf(ref, 'file'))
     for (const { digest } of late.slice(20, 30)) void store.read(digest, 10)
   })
@@ -176,7 +180,7 @@ test('collect: a put that does not fit waits for eviction, or is rejected before
   const big = bytesOf(60 * SIZE, 77)
   await store.put(inPieces(big), refOf(big))
   assert.deepEqual(await lab.has(old), [false])
-  using _ = store.leases.use([fileOf(refOf(big))])
+  using _ = store.retainers.use([fileOf(refOf(big))])
   let isAsked = false
   const never = async function* (): AsyncGenerator<Uint8Array> {
     isAsked = true
@@ -235,18 +239,18 @@ test("collect: reserved disk space counts against the store's quota until it is 
   await lab.put(40 * SIZE)
 })
 
-test('collect: the store is full while leases take more than nine tenths of its quota', async () => {
+test('collect: the store is full while retainers take more than nine tenths of its quota', async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store } = lab
   const states: string[] = []
   using _ = store.onSpace(({ state }) => void states.push(state))
-  store.leases.hold('owner', [fileOf(await lab.put(89 * SIZE))], HOUR_MS)
+  store.retainers.hold('owner', [fileOf(await lab.put(89 * SIZE))], HOUR_MS)
   const bytes = bytesOf(2 * SIZE)
-  store.leases.hold('other', [fileOf(refOf(bytes))], HOUR_MS)
+  store.retainers.hold('other', [fileOf(refOf(bytes))], HOUR_MS)
   await store.put(bytes)
   await lab.checked()
   assert.deepEqual(states, ['full'])
-  store.leases.drop('other')
+  store.retainers.drop('other')
   await lab.checked(5_000)
   assert.deepEqual(states, ['full', 'ok'])
 })
@@ -261,7 +265,7 @@ test('collect: disk usage is broken down by retention class, executables, partia
   const tool = await lab.put(3 * SIZE)
   await store.pathOf(tool.digest, true)
   store.pins.add(pinOf(pinned, 'file'))
-  store.leases.hold('owner', [fileOf(leased)], HOUR_MS)
+  store.retainers.hold('owner', [fileOf(leased)], HOUR_MS)
   const usage = await store.usage()
   assert.deepEqual(usage, {
     classes: {

@@ -44,10 +44,10 @@ test('eviction: an upload that cannot stay on the disk is gone before its client
 test('eviction: a deferred quota limits no work, and bounds what stays afterwards', async () => {
   await using lab = await openStore({ quotaBytes: 10 * SIZE, isQuotaDeferred: true })
   const outputs = [await lab.put(11 * SIZE), ...(await lab.putMany(20))]
-  lab.store.leases.hold('root', outputs.map(fileOf), 2 * HOUR_MS)
+  lab.store.retainers.hold('root', outputs.map(fileOf), 2 * HOUR_MS)
   await lab.checked(HOUR_MS)
   assert.equal(lab.store.space().state, 'ok')
-  lab.store.leases.drop('root')
+  lab.store.retainers.drop('root')
   await lab.checked(HOUR_MS)
   assert.equal(lab.countOf(outputs), 21)
   const newest = await lab.putMany(12)
@@ -77,20 +77,20 @@ test('eviction: a check does not count as a use, and a repeated upload does', as
   assert.deepEqual(await lab.has(uploaded, checked), [true, false])
 })
 
-test('eviction: leases are brought up to date first', async () => {
+test('eviction: retainers are brought up to date first', async () => {
   await using lab = await openStore({ quotaBytes: 10 * SIZE })
   const sources = await lab.putMany(3)
   lab.store.beforeEviction(
-    async () => void lab.store.leases.hold('root', sources.map(fileOf), HOUR_MS),
+    async () => void lab.store.retainers.hold('root', sources.map(fileOf), HOUR_MS),
   )
   await lab.putMany(30)
   assert.equal(lab.countOf(sources), 3)
 })
 
-test('eviction: outputs stay that are acknowledged after the coordinator has sent its leases', async () => {
+test('eviction: outputs stay that are acknowledged after the coordinator has sent its retainers', async () => {
   await using lab = await openStore({ quotaBytes: 10 * SIZE })
   const output = await lab.put()
-  const held = lab.store.leases.use([fileOf(output)])
+  const held = lab.store.retainers.use([fileOf(output)])
   const others = await lab.putMany(9)
   lab.store.beforeEviction(async () => held[Symbol.dispose]())
   await lab.putMany(1)
@@ -98,10 +98,10 @@ test('eviction: outputs stay that are acknowledged after the coordinator has sen
   assert.equal(lab.countOf([output]), 1)
 })
 
-test('eviction: optional leases keep their newest blobs within a tenth of the room, and never fill the store', async () => {
+test('eviction: optional retainers keep their newest blobs within a tenth of the room, and never fill the store', async () => {
   await using lab = await openStore({ quotaBytes: 40 * SIZE })
   const results = await lab.putMany(36)
-  lab.store.leases.hold(
+  lab.store.retainers.hold(
     'root',
     results.map((ref) => ({ ...fileOf(ref), isOptional: true })),
     HOUR_MS,
@@ -173,7 +173,7 @@ test('eviction: after any history, with any other user of the disk, a store that
       'put',
       'pin',
       'unpin',
-      'lease',
+      'retainer',
       'release',
       'tree',
       'others',
@@ -198,11 +198,11 @@ test('eviction: after any history, with any other user of the disk, a store that
       use({})
       await lab.checked()
       store.onShortage(() => use({ trees: 0 }))
-      const leases: (BlobRef & Disposable)[] = []
+      const retainers: (BlobRef & Disposable)[] = []
       for (const { what, amount } of steps) {
         if (what === 'unpin')
           for (const { digest } of store.pins.list().slice(0, 1)) store.pins.remove(digest)
-        else if (what === 'release') leases.pop()?.[Symbol.dispose]()
+        else if (what === 'release') retainers.pop()?.[Symbol.dispose]()
         else if (what === 'tree') use({ trees: used.trees + Math.min(amount * SIZE, freeBytes()) })
         else if (what === 'others')
           use({ others: Math.min(3 * amount * SIZE, used.others + freeBytes()) })
@@ -212,11 +212,11 @@ test('eviction: after any history, with any other user of the disk, a store that
             .catch((error) => assert.equal(error.code, 'MESH0503'))
           if (ref && store.isListed(ref.digest) && what === 'pin')
             store.pins.add(pinOf(ref, 'file'))
-          if (ref && store.isListed(ref.digest) && what === 'lease')
-            leases.push({ ...ref, ...store.leases.use([fileOf(ref)]) })
+          if (ref && store.isListed(ref.digest) && what === 'retainer')
+            retainers.push({ ...ref, ...store.retainers.use([fileOf(ref)]) })
         }
         await lab.checked(what === 'wait' ? amount * 60_000 : 30_000)
-        const needed = [...store.pins.list(), ...leases]
+        const needed = [...store.pins.list(), ...retainers]
         const neededBytes = needed.reduce((sum, { size }) => sum + size, 0)
         assert.equal(lab.countOf(needed), needed.length)
         const canMakeRoom =

@@ -1,10 +1,10 @@
-/** Tests retention: pins on disk, leases in memory, and marking reachable blobs. */
+/** Tests retention: pins on disk, retainers in memory, and marking reachable blobs. */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { BlobLeases } from '../../../src/store/retention/leases.ts'
+import { BlobRetainers } from '../../../src/store/retention/retainers.ts'
 import { SetDigest } from '../../../src/wire/core/set-digest.ts'
 import type { RetainedEntry } from '../../../src/store/retention/retained-entry.ts'
 import { GcTreeMarker, GcMarkSet } from '../../../src/store/retention/marks.ts'
@@ -27,8 +27,8 @@ const file = (name: string | number): RetainedEntry => ({
   size: 1,
   kind: 'file',
 })
-const held = (leases: BlobLeases): Digest[] =>
-  [...leases.entries()].map(({ digest }) => digest).toSorted()
+const held = (retainers: BlobRetainers): Digest[] =>
+  [...retainers.entries()].map(({ digest }) => digest).toSorted()
 const sorted = (...names: (string | number)[]): Digest[] => names.map(digestOf).toSorted()
 
 function setDigestOf(members: Iterable<Digest>): Digest {
@@ -76,7 +76,7 @@ test('pins: a corrupt pin file still pins the digest in its name', () => {
   assert(existsSync(join(directory.path, 'README')))
 })
 
-test('leases: expiry follows the monotonic clock and ignores wall clock jumps', () => {
+test('retainers: expiry follows the monotonic clock and ignores wall clock jumps', () => {
   class JumpingClock extends StepClock {
     jumpMs = 0
     override wallMs(): number {
@@ -84,81 +84,81 @@ test('leases: expiry follows the monotonic clock and ignores wall clock jumps', 
     }
   }
   const clock = new JumpingClock()
-  const leases = new BlobLeases({ clock, onAdded: () => undefined })
-  assert(leases.hold('owner', [file('a')], 10_000))
+  const retainers = new BlobRetainers({ clock, onAdded: () => undefined })
+  assert(retainers.hold('owner', [file('a')], 10_000))
   clock.jumpMs = 10 ** 15
-  assert.deepEqual(held(leases), sorted('a'))
+  assert.deepEqual(held(retainers), sorted('a'))
   clock.jumpMs = -(10 ** 15)
   clock.step(9_999)
-  assert.deepEqual(held(leases), sorted('a'))
+  assert.deepEqual(held(retainers), sorted('a'))
   clock.step(1)
-  assert.deepEqual(held(leases), [])
-  assert.equal(leases.renew('owner', setDigestOf([digestOf('a')]), 1), false)
+  assert.deepEqual(held(retainers), [])
+  assert.equal(retainers.renew('owner', setDigestOf([digestOf('a')]), 1), false)
 })
 
-test('leases: a set of leased blobs can be replaced, updated, renewed by its digest, and dropped', () => {
+test('retainers: a set of retained blobs can be replaced, updated, renewed by its digest, and dropped', () => {
   const clock = new StepClock()
-  const leases = new BlobLeases({ clock, onAdded: () => undefined })
-  leases.hold('owner', [file('a'), file('b'), file('b')], 1_000)
-  leases.hold('other', [file('a')], 5_000)
-  leases.change(
+  const retainers = new BlobRetainers({ clock, onAdded: () => undefined })
+  retainers.hold('owner', [file('a'), file('b'), file('b')], 1_000)
+  retainers.hold('other', [file('a')], 5_000)
+  retainers.change(
     'owner',
     { add: [file('c'), file('a')], remove: [digestOf('b'), digestOf('x')] },
     1_000,
   )
-  assert.equal(leases.renew('owner', setDigestOf([digestOf('c'), digestOf('a')]), 3_000), true)
-  assert.equal(leases.renew('owner', setDigestOf([digestOf('a')]), 9_000), false)
-  assert.deepEqual(held(leases), sorted('a', 'a', 'c'))
+  assert.equal(retainers.renew('owner', setDigestOf([digestOf('c'), digestOf('a')]), 3_000), true)
+  assert.equal(retainers.renew('owner', setDigestOf([digestOf('a')]), 9_000), false)
+  assert.deepEqual(held(retainers), sorted('a', 'a', 'c'))
   clock.step(2_999)
-  assert.deepEqual(leases.stats(), { holderCount: 2, entryCount: 3 })
+  assert.deepEqual(retainers.stats(), { holderCount: 2, entryCount: 3 })
   clock.step(1)
-  assert.deepEqual(held(leases), sorted('a'))
-  leases.drop('other')
-  leases.change('new', { add: [file('n')], remove: [] }, 1_000)
+  assert.deepEqual(held(retainers), sorted('a'))
+  retainers.drop('other')
+  retainers.change('new', { add: [file('n')], remove: [] }, 1_000)
   {
-    using _ = leases.use([file('used')])
+    using _ = retainers.use([file('used')])
     clock.step(10 ** 9)
-    assert.deepEqual(held(leases), sorted('used'))
+    assert.deepEqual(held(retainers), sorted('used'))
   }
-  assert.deepEqual(leases.stats(), { holderCount: 0, entryCount: 0 })
+  assert.deepEqual(retainers.stats(), { holderCount: 0, entryCount: 0 })
 })
 
-test('leases: the digest of a set of leased blobs does not depend on the order of updates', () => {
+test('retainers: the digest of a set of retained blobs does not depend on the order of updates', () => {
   const clock = new StepClock()
   fc.assert(
     fc.property(
       fc.array(fc.tuple(fc.boolean(), fc.nat({ max: 20 })), { maxLength: 50 }),
       (changes) => {
-        const leases = new BlobLeases({ clock, onAdded: () => undefined })
+        const retainers = new BlobRetainers({ clock, onAdded: () => undefined })
         const model = new Set<Digest>()
-        leases.hold('owner', [], 1_000)
+        retainers.hold('owner', [], 1_000)
         for (const [isAdded, at] of changes) {
           if (isAdded) model.add(digestOf(at))
           else model.delete(digestOf(at))
           const change = isAdded
             ? { add: [file(at)], remove: [] }
             : { add: [], remove: [digestOf(at)] }
-          leases.change('owner', change, 1_000)
+          retainers.change('owner', change, 1_000)
         }
-        assert(leases.renew('owner', setDigestOf([...model].toReversed()), 1_000))
-        assert.equal(leases.stats().entryCount, model.size)
-        assert.equal(leases.renew('owner', setDigestOf([...model, digestOf('x')]), 1_000), false)
+        assert(retainers.renew('owner', setDigestOf([...model].toReversed()), 1_000))
+        assert.equal(retainers.stats().entryCount, model.size)
+        assert.equal(retainers.renew('owner', setDigestOf([...model, digestOf('x')]), 1_000), false)
       },
     ),
   )
 })
 
-test('leases: an update beyond the entry limit is rejected, and the previous set is kept', () => {
+test('retainers: an update beyond the entry limit is rejected, and the previous set is kept', () => {
   const clock = new StepClock()
-  const leases = new BlobLeases({ clock, onAdded: () => undefined }, { entriesMax: 3 })
-  assert.equal(leases.hold('a', [file(1), file(2)], 1_000), true)
-  assert.equal(leases.hold('b', [file(3), file(4)], 1_000), false)
-  assert.equal(leases.change('a', { add: [file(3), file(4)], remove: [] }, 1_000), false)
-  assert.equal(leases.hold('b', [file(3)], 1_000), true)
-  assert.equal(leases.hold('a', [file(5), file(6)], 1_000), true)
-  assert.deepEqual(held(leases), sorted(3, 5, 6))
+  const retainers = new BlobRetainers({ clock, onAdded: () => undefined }, { entriesMax: 3 })
+  assert.equal(retainers.hold('a', [file(1), file(2)], 1_000), true)
+  assert.equal(retainers.hold('b', [file(3), file(4)], 1_000), false)
+  assert.equal(retainers.change('a', { add: [file(3), file(4)], remove: [] }, 1_000), false)
+  assert.equal(retainers.hold('b', [file(3)], 1_000), true)
+  assert.equal(retainers.hold('a', [file(5), file(6)], 1_000), true)
+  assert.deepEqual(held(retainers), sorted(3, 5, 6))
   clock.step(1_000)
-  assert.equal(leases.hold('b', [file(7), file(8), file(9)], 1_000), true)
+  assert.equal(retainers.hold('b', [file(7), file(8), file(9)], 1_000), true)
 })
 
 test("marks: the garbage collector's mark set contains exactly the added digests as it grows", () => {

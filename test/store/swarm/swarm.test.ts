@@ -255,14 +255,14 @@ test('swarm: if the only peer sends corrupt data, it is banned and a mirror is u
   assert(node.health.isBanned(liar, 0))
 })
 
-for (const sendsParts of [true, false])
-  test(`swarm: an only source with a corrupt copy is banned and named in the error (ranges: ${sendsParts})`, async () => {
+for (const sendsRanges of [true, false])
+  test(`swarm: an only source with a corrupt copy is banned and named in the error (ranges: ${sendsRanges})`, async () => {
     await using mesh = new SwarmMesh()
     const whole = source('mirror', { kind: 'mirror', bytes: damaged(2 * MIB), list: LIST })
     const mirror: BlobSource = {
       ...whole,
       fetch: (ref, range) =>
-        sendsParts || range.lengthBytes === undefined
+        sendsRanges || range.lengthBytes === undefined
           ? whole.fetch(ref, range)
           : Promise.reject(new RangeUnsupportedError()),
     }
@@ -273,7 +273,7 @@ for (const sendsParts of [true, false])
     })
     assert.equal(node.health.report(mirror, 0).wrong, 1)
     const receivedBytes = node.fetcher.totals.mirror
-    assert(receivedBytes <= (sendsParts ? 2 : 3) * REF.size, `${receivedBytes} bytes came`)
+    assert(receivedBytes <= (sendsRanges ? 2 : 3) * REF.size, `${receivedBytes} bytes came`)
   })
 
 test('swarm: a source that always fails within the first chunk is abandoned', async () => {

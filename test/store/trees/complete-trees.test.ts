@@ -7,7 +7,7 @@ import { BlobIndex } from '../../../src/store/blob-index.ts'
 import { openFetcher } from '../../../src/store/fetcher.ts'
 import { BlobFiles, type BlobRemoval } from '../../../src/store/fs/blob-files.ts'
 import { findIncompleteEntries } from '../../../src/store/incomplete-entries.ts'
-import { UseClock } from '../../../src/store/retention/use-clock.ts'
+import { LastAccessClock } from '../../../src/store/retention/last-access-clock.ts'
 import { CompleteTrees } from '../../../src/store/trees/complete-trees.ts'
 import { WalkedDirectories } from '../../../src/store/trees/walked-directories.ts'
 import { refOfBytes, sha256, type BlobRef, type Digest } from '../../../src/wire/core/digest.ts'
@@ -101,12 +101,12 @@ test('complete trees: a removal costs the directories that contain the blob', as
   assert.equal(isKnown(root), true)
 })
 
-test('complete trees: eviction marks pinned and leased trees from memory', async (t) => {
+test('complete trees: eviction marks pinned and retained trees from memory', async (t) => {
   await using lab = await openStore()
   const [pinned, leased] = [await putToolchain(lab), await putToolchain(lab)]
   for (const { root } of [pinned, leased]) await fetch(lab, root)
   lab.store.pins.add(pinOf(pinned.root, 'dir'))
-  using _ = lab.store.leases.use([leased.root])
+  using _ = lab.store.retainers.use([leased.root])
   const { classes } = await lab.store.usage()
   assert.deepEqual([classes.pinned.count, classes.leased.count], [45, 45])
   const other = await lab.put()
@@ -201,8 +201,8 @@ test('complete trees: under random removals and a small limit, each known direct
     settle: async () => undefined,
     stats: () => ({ count: 0, bytes: 0 }),
   }
-  const useClock = new UseClock(new StepClock(), 0)
-  const trees = new CompleteTrees({ index, useClock, isBelieved: () => true }, 12_000)
+  const accessClock = new LastAccessClock(new StepClock(), 0)
+  const trees = new CompleteTrees({ index, accessClock, isBelieved: () => true }, 12_000)
   const entries = Array.from({ length: 60 }, (_, at) =>
     fileOf({ digest: sha256(`${at}`), size: 1 }),
   )

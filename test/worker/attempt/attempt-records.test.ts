@@ -8,7 +8,7 @@ import { pino } from 'pino'
 import {
   AttemptRecords,
   type AttemptRecord,
-  type BlobPinner,
+  type RecordRetainers,
   type AttemptRecordsOptions,
 } from '../../../src/worker/attempt/attempt-records.ts'
 import { LogArchiver } from '../../../src/worker/attempt/log-archiver.ts'
@@ -19,9 +19,9 @@ import { ManualClock } from '../../node/manual-clock.ts'
 const DAY_MS = 24 * 3600 * 1000
 
 /** Records the blobs that the store is asked to retain. */
-class Held implements BlobPinner {
+class Held implements RecordRetainers {
   readonly digests = new Set<Digest>()
-  change(_holder: string, { add, remove }: Parameters<BlobPinner['change']>[1]): boolean {
+  change(_holder: string, { add, remove }: Parameters<RecordRetainers['change']>[1]): boolean {
     for (const { digest } of add) this.digests.add(digest)
     for (const digest of remove) assert(this.digests.delete(digest), 'it was not held')
     return true
@@ -50,7 +50,7 @@ function test(name: string, body: (context: TestContext) => Promise<void>): void
 
 function open(options: Partial<AttemptRecordsOptions> = {}): Promise<AttemptRecords> {
   return AttemptRecords.open(
-    { clock, log: { warn: () => (warnings += 1) }, leases: held },
+    { clock, log: { warn: () => (warnings += 1) }, retainers: held },
     {
       path: join(directory, 'attempts.ndjson'),
       keepMs: 14 * DAY_MS,

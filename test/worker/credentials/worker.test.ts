@@ -73,7 +73,7 @@ async function open(
     await openMaterializedTrees({ clock, store, log, workers }, { directory: join(data, 'trees') }),
   )
   const records = await AttemptRecords.open(
-    { clock, log, leases: store.leases },
+    { clock, log, retainers: store.retainers },
     { path: join(data, 'attempts.ndjson'), keepMs: 3_600_000, keepBytes: 2 ** 30 },
   )
   stack.defer(() => records.flush())

@@ -122,7 +122,7 @@ class CachesApi implements AsyncDisposable {
       cacheRegistry,
       isSuspended,
       certificate: () => trust.certificateBytes,
-      isRevoked: (peerId) => trust.trustStore?.revocationOf(peerId) !== undefined,
+      isRevoked: (peerId) => trust.trustState?.revocationOf(peerId) !== undefined,
       holderTags: () => this.#settings.cacheTags,
       rulesVersion: () => this.#rulesVersion,
     }))
@@ -143,7 +143,7 @@ class CachesApi implements AsyncDisposable {
   async followRevocations(): Promise<void> {
     const { trust, log } = this.#deps
     await this.tokens
-      .revokeOf(trust.trustStore?.revocations ?? [])
+      .revokeOf(trust.trustState?.revocations ?? [])
       .catch((error: unknown) => log.warn({ err: error }, 'revoked cache tokens were not stored'))
   }
 

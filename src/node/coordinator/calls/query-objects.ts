@@ -1,9 +1,9 @@
 /** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
-import { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
+import { ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
 import { callRoute, type AskJson } from '../../../wire/routes/route-call.ts'
 
-export function storeObjectLocator(
+export function nixObjectLocator(
   ask: AskJson,
 ): (hashes: readonly string[]) => Promise<ObjectLocations> {
   return async (hashes) => {

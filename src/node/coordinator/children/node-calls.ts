@@ -106,8 +106,8 @@ export class DescendantRpcClient {
     keep: Extract<NodeRpcCall, { method: 'keep' }>,
     signal: AbortSignal,
   ): Promise<CallStatus> {
-    if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
-    // Report success for a node too old to support blob leases; it keeps blobs on a best-effort basis.
+    if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.retainers, peerId, keep)
+    // Report success for a node too old to support blob retainers; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
     if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION)) return taken
     return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken

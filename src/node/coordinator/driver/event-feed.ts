@@ -13,7 +13,7 @@ import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
-import { viewAtEnd } from './unpaged-outputs.ts'
+import { viewForEndEvent } from './unpaged-outputs.ts'
 
 /** Time after a message during which changes are coalesced, to one event per job. */
 const GATHER_MS = 100
@@ -141,7 +141,7 @@ class Told {
     this.#notices = request.notices.length
     if (hasEnded && !this.hasBacklog) {
       const view = requestView(this.#driver.scheduler, request, this.#ownerName, eventTime)
-      events.push({ type: 'end', at, request: viewAtEnd(request, view) })
+      events.push({ type: 'end', at, request: viewForEndEvent(request, view) })
     }
     return events
   }

@@ -25,7 +25,7 @@ export function followRevocations(
     const { sinceWall = Infinity } = revoked.get(revocation.holder) ?? {}
     if (revocation.sinceWallMs < sinceWall) driver.apply(revokedEvent(revocation))
   }
-  for (const revocation of trust.trustStore?.revocations ?? []) tell(revocation)
+  for (const revocation of trust.trustState?.revocations ?? []) tell(revocation)
   return trust.onFacts((facts) => {
     for (const { fact } of facts) if (fact.type === 'revocation') tell(fact)
   })

@@ -24,7 +24,7 @@ function outputsIfTheyFit(request: Request): Outputs | undefined {
 }
 
 /** Returns the view for the `end` event. Its `exit` already tells every client about failed jobs. */
-export function viewAtEnd(request: Request, view: RequestView): RequestView {
+export function viewForEndEvent(request: Request, view: RequestView): RequestView {
   if (request.inParts !== undefined) return { ...view, outputs: outputsOf(request) }
   if (view.isAbridged !== true) return view
   return { ...view, outputs: outputsIfTheyFit(request) ?? refusal('The outputs come in pages') }

@@ -162,7 +162,7 @@ export class NodeShutdownTracker {
     if (answer.lacking === undefined || !stays())
       throw new MeshError('MESH0505', 'the node is stopping or offline')
     const lacking = new Set(answer.lacking.blobs)
-    // Only a lease keeps a successor from evicting what requests need, and leases go to the nodes that the index lists.
+    // Only a retainer keeps a successor from evicting what requests need, and retainers go to the nodes that the index lists.
     for (const blob of offer.blobs ?? [])
       if (!lacking.has(blob.digest) && providersOf(blob.digest).includes(node))
         addProvider(blob, to)

@@ -46,7 +46,7 @@ import { revokedEvent } from '../driver/follow-revocations.ts'
 import type { RootCluster } from './roots.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { Registrar } from '../../trust/registrar.ts'
-import type { SecretStore } from '../../trust/secret-store.ts'
+import type { SecretVault } from '../../trust/secret-vault.ts'
 import { joinTokenStateOf } from '../../trust/token-state.ts'
 import type { NodeTrustState } from '../../trust/trust.ts'
 
@@ -57,7 +57,7 @@ const MACHINE_TOKEN_MS = 3600_000
 
 export interface MembersApiDeps {
   readonly trust: NodeTrustState
-  readonly secrets?: Pick<SecretStore, 'disown'> | undefined
+  readonly secrets?: Pick<SecretVault, 'disown'> | undefined
   readonly roots?: Pick<RootCluster, 'list'> | undefined
   readonly wallMs: () => number
   /** This node's multiaddrs and HTTP URL; empty if it is not listening. */
@@ -69,7 +69,7 @@ export interface MembersApiDeps {
   readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
   readonly self: { readonly name: string; readonly peerId: string }
   /** Returns the pin of this node's TLS public key, for curl. See TlsIdentity. */
-  readonly tlsPin: () => string
+  readonly tlsKeyFingerprint: () => string
 }
 
 export class MembersApi {
@@ -81,12 +81,12 @@ export class MembersApi {
 
   whoami({ user, roles, tags }: Principal): WhoAmI {
     const { trust, self } = this.#deps
-    const mesh = trust.trustStore === undefined ? null : shortId(trust.trustStore.mesh)
+    const mesh = trust.trustState === undefined ? null : shortId(trust.trustState.mesh)
     const rights = { roles: [...roles], tags: [...tags], may: permittedOperationsOf(roles) }
     return { user, root: self.name, mesh, ...rights }
   }
 
-  /** Renews the caller's certificate. Throws MESH0603 unless its key has signed the call, and the errors of `TrustStore.admit`. */
+  /** Renews the caller's certificate. Throws MESH0603 unless its key has signed the call, and the errors of `TrustState.admit`. */
   async renew(body: RenewCertificateRequest, call: UserCall): Promise<{ joined: string }> {
     const { trust, self } = this.#deps
     const held = Buffer.from(body.certificate, 'base64')
@@ -109,7 +109,7 @@ export class MembersApi {
     const certificate = await this.#desk.renew(held, holder)
     const joined = {
       certificate,
-      successions: [...(trust.trustStore?.successions ?? [])],
+      successions: [...(trust.trustState?.successions ?? [])],
       root: self.name,
     }
     return { joined: Buffer.from(encodeObject(JoinResponse, joined)).toString('base64') }
@@ -143,7 +143,7 @@ export class MembersApi {
     return {
       ...this.#tokenView(token),
       sealed: Buffer.from(sealed).toString('base64'),
-      mesh: shortId(this.#deps.trust.trustStore?.mesh ?? ''),
+      mesh: shortId(this.#deps.trust.trustState?.mesh ?? ''),
       notices: noticesOf(order.roles, places, {
         isNamed: order.addresses !== undefined,
         isForOthers: this.#deps.isForOthers,
@@ -218,9 +218,9 @@ export class MembersApi {
 
   /** Applies `Registrar.forget` to the members with these names. Returns false if there are none. */
   async forget(names: readonly string[]): Promise<boolean> {
-    const { registrar, trustStore } = this.#deps.trust
+    const { registrar, trustState } = this.#deps.trust
     for (const { holder, name } of registrar?.members ?? [])
-      if (names.includes(name) && trustStore?.revocationOf(holder) !== undefined)
+      if (names.includes(name) && trustState?.revocationOf(holder) !== undefined)
         await this.#deps.secrets?.disown(name)
     return (await registrar?.forget(({ name }) => names.includes(name))) ?? false
   }
@@ -263,7 +263,9 @@ export class MembersApi {
     const [host, , port] = places.find(([, , https]) => https !== 0) ?? []
     if (host === undefined) return {}
     const name = host.includes(':') ? `[${host}]` : host
-    return { install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsPin() } }
+    return {
+      install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsKeyFingerprint() },
+    }
   }
 
   /** Returns the root's addresses, the remotely reachable ones first. */
@@ -319,7 +321,7 @@ export class MembersApi {
 
   #memberView(member: StoredMember): MemberView {
     const { holder, name, roles, tags, joinedAtWallMs, notAfterWallMs } = member
-    const revocation = this.#deps.trust.trustStore?.revocationOf(holder)
+    const revocation = this.#deps.trust.trustState?.revocationOf(holder)
     const view: MemberView = {
       name,
       peerId: holder,

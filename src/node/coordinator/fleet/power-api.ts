@@ -25,7 +25,7 @@ import { stateOfMachine } from '../../power/machine-state.ts'
 import type { DuePowerCommand, MachineRegistry } from '../../power/machine-registry.ts'
 import { GRACEFUL_SHUTDOWN_MS } from '../../power/execute-command.ts'
 import { parsePowerAddress } from '../../power/power-address.ts'
-import type { SecretStore } from '../../trust/secret-store.ts'
+import type { SecretVault } from '../../trust/secret-vault.ts'
 import {
   DISRUPTIVE_POWER_ACTIONS,
   MachineController,
@@ -39,7 +39,7 @@ import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
 
 export interface PowerApiDeps extends MachineControllerDeps {
-  readonly secrets: SecretStore | undefined
+  readonly secrets: SecretVault | undefined
   readonly members: Pick<MembersApi, 'machineToken'>
   /** Throws MESH0601 if the node lacks one of these power control programs. */
   readonly checkPower: (node: string, programs: readonly string[]) => Promise<void>

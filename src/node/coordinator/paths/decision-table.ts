@@ -7,7 +7,7 @@ import {
 } from '../../../gateway/nix/object-index.ts'
 import { uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
 import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
-import type { Closure, StoreObject } from '../../../nix/closure.ts'
+import type { Closure, NixObject } from '../../../nix/closure.ts'
 import { contentAddressOf } from '../../../nix/content-address.ts'
 import { contentIdOf } from '../../../nix/path-agreement.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
@@ -123,7 +123,7 @@ export class PathDecisionTable {
 }
 
 /** Only an upload lacks its references, and a hash proves the object of a download. */
-function mayBeBuiltWrongly(object: StoreObject, closure: Closure): boolean {
+function mayBeBuiltWrongly(object: NixObject, closure: Closure): boolean {
   return object.references.length === 0
     ? contentAddressOf(object) === undefined
     : object.references.every((path) => closure.has(path))

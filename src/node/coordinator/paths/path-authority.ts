@@ -7,7 +7,7 @@ import { BoundedMap } from '../../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
-import type { NixObjectStore } from '../../../gateway/nix/store-objects.ts'
+import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import { encodeClosure, type Closure } from '../../../nix/closure.ts'
 import {
@@ -21,7 +21,7 @@ import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.t
 import type { BlobStore } from '../../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
-import { DECISION_CACHE_MS } from '../../../wire/jobs/store-objects.ts'
+import { DECISION_CACHE_MS } from '../../../wire/jobs/nix-object-messages.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
@@ -33,12 +33,12 @@ const QUESTIONS_AT_ONCE = 64
 const READS_AT_ONCE = 8
 const RETRY_MS = 1_000
 
-interface StorePathAuthorityDeps {
+interface NixPathAuthorityDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
-  readonly storeObjects: Pick<NixObjectStore, 'read' | 'unpackKept' | 'unpackRivalsOf'>
+  readonly nixObjects: Pick<NixObjects, 'read' | 'unpackKept' | 'unpackRivalsOf'>
   readonly store: BlobStore
   readonly blobs: Pick<BlobTransfers, 'obtain'>
   /** Records that this node has the whole tree. */
@@ -50,9 +50,9 @@ interface StorePathAuthorityDeps {
 
 type Decided = Exclude<Agreement, { kind: 'undecided' }>
 
-export class StorePathAuthority {
+export class NixPathAuthority {
   readonly table: PathDecisionTable
-  readonly #deps: StorePathAuthorityDeps
+  readonly #deps: NixPathAuthorityDeps
   /** The value is `#version` at the time of the comparison. */
   readonly #agreed = new BoundedMap<Digest, number>(AGREED_MAX)
   /** At most one question waits for each step. */
@@ -61,7 +61,7 @@ export class StorePathAuthority {
   /** The number of paths whose content was dropped or replaced. */
   #changeCount = 0
 
-  constructor(deps: StorePathAuthorityDeps) {
+  constructor(deps: NixPathAuthorityDeps) {
     this.#deps = deps
     this.table = new PathDecisionTable({ ...deps, read: (closure) => this.#read(closure) })
   }
@@ -119,7 +119,7 @@ export class StorePathAuthority {
    */
   async agree(offer: Offer): Promise<Decided> {
     for (const { objects } of offer.closures)
-      await this.#deps.storeObjects.unpackRivalsOf([...objects.values()])
+      await this.#deps.nixObjects.unpackRivalsOf([...objects.values()])
     const fetched = new Map<Digest, Closure | 'lost'>()
     const wanted = new Set<string>()
     const want = (objects: Closure): void => {
@@ -197,7 +197,7 @@ export class StorePathAuthority {
   }
 
   #read(closure: BlobRef): Promise<Closure | undefined> {
-    return this.#deps.storeObjects.read(closure, this.#deps.signal)
+    return this.#deps.nixObjects.read(closure, this.#deps.signal)
   }
 
   /** Downloads a whole closure. Returns undefined if no online node has it. */
@@ -225,7 +225,7 @@ export class StorePathAuthority {
   /** Drops the paths and the other outputs of their builds, and returns all these. Throws MESH0601 and changes nothing. */
   async drop(paths: readonly string[]): Promise<string[]> {
     const { clock, signal } = this.#deps
-    await this.#deps.storeObjects.unpackKept(paths)
+    await this.#deps.nixObjects.unpackKept(paths)
     const named = await this.table.load(paths.map(hashPartOfPath))
     const unknown = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
     if (unknown !== undefined)

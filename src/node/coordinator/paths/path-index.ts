@@ -6,7 +6,7 @@ import {
 } from '../../../gateway/nix/object-index.ts'
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
-import type { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
+import type { ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { PathDecisionTable } from './decision-table.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
@@ -15,16 +15,16 @@ import type { Submitter } from '../../trust/denied.ts'
 /** Maximum number of users stored with a log. Other users can read the log while their requests are retained. */
 const USERS_MAX = 16
 
-interface StorePathIndexDeps {
+interface NixPathIndexDeps {
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
   readonly decisions: PathDecisionTable
 }
 
-export class StorePathIndex {
-  readonly #deps: StorePathIndexDeps
+export class NixPathIndex {
+  readonly #deps: NixPathIndexDeps
 
-  constructor(deps: StorePathIndexDeps) {
+  constructor(deps: NixPathIndexDeps) {
     this.#deps = deps
   }
 

@@ -4,18 +4,18 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
-import type { NixObjectStore } from '../../../gateway/nix/store-objects.ts'
+import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type {
   RegisterNixObjectsRequest,
   RegisterNixObjectsResponse,
-} from '../../../wire/jobs/store-objects.ts'
+} from '../../../wire/jobs/nix-object-messages.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
 import { downloadCopier } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { StorePathAuthority } from './path-authority.ts'
+import type { NixPathAuthority } from './path-authority.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
@@ -33,8 +33,8 @@ interface UploadedObjectsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly objects: ObjectIndex
-  readonly storeObjects: Pick<NixObjectStore, 'read'>
-  readonly pathAuthority: StorePathAuthority
+  readonly nixObjects: Pick<NixObjects, 'read'>
+  readonly pathAuthority: NixPathAuthority
   readonly locator: Pick<LocalBlobIndex, 'add'>
   readonly blobs: BlobTransfers
   readonly replicator: Replicator
@@ -43,7 +43,7 @@ interface UploadedObjectsDeps {
   readonly signal: AbortSignal
 }
 
-export class UploadedStorePathIndex {
+export class UploadedNixPathIndex {
   readonly #deps: UploadedObjectsDeps
   readonly #uploads = new TokenBuckets(UPLOADS)
   /** Pending decisions, used to serialize uploads of the same path. */
@@ -83,7 +83,7 @@ export class UploadedStorePathIndex {
   }
 
   async #decide(object: IndexedObject, node: string): Promise<boolean> {
-    const { objects, storeObjects, pathAuthority, signal } = this.#deps
+    const { objects, nixObjects, pathAuthority, signal } = this.#deps
     const { path, closure, upload } = object
     const hash = hashPartOfPath(path)
     // A `.drv` path's main index entry is its build log, so the file itself is indexed only under its upload key.
@@ -94,7 +94,7 @@ export class UploadedStorePathIndex {
       return false
     this.#deps.locator.add({ kind: 'dir', ...closure }, node)
     const before = (await pathAuthority.table.load([hash]))(hash)
-    const contents = await storeObjects.read(closure, signal)
+    const contents = await nixObjects.read(closure, signal)
     if (contents?.has(path) !== true) {
       if (before !== undefined && before.isDropped !== true) return false
       throw new MeshError('MESH0501', `the root cannot read ${path} from the node that received it`)

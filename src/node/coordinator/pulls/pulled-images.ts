@@ -30,7 +30,7 @@ export class PulledImages implements Disposable {
   readonly #deps: PulledImagesDeps
   /** Time of each image's last use since startup. */
   readonly #usedAtWallMs = new WeakMap<NamedImage, number>()
-  /** Local leases on the images that no store node has yet. */
+  /** Local retainers on the images that no store node has yet. */
   readonly #held = new Map<Digest, Disposable>()
 
   constructor(deps: PulledImagesDeps) {
@@ -110,14 +110,14 @@ export class PulledImages implements Disposable {
   holdOnlyCopies(): void {
     const { replicationGoal } = this.#deps
     const alone = this.#all().filter(({ digest }) => replicationGoal.of(digest).stores.length === 0)
-    for (const [digest, lease] of this.#held) {
+    for (const [digest, retainer] of this.#held) {
       if (alone.some((image) => image.digest === digest)) continue
-      lease[Symbol.dispose]()
+      retainer[Symbol.dispose]()
       this.#held.delete(digest)
     }
     for (const { digest, size } of alone)
       if (!this.#held.has(digest))
-        this.#held.set(digest, this.#deps.store.leases.use([{ digest, size, kind: 'dir' }]))
+        this.#held.set(digest, this.#deps.store.retainers.use([{ digest, size, kind: 'dir' }]))
   }
 
   #all(): PulledImage[] {
@@ -129,6 +129,6 @@ export class PulledImages implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    for (const lease of this.#held.values()) lease[Symbol.dispose]()
+    for (const retainer of this.#held.values()) retainer[Symbol.dispose]()
   }
 }

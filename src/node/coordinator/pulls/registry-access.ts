@@ -4,13 +4,13 @@ import { formatTruncatedList } from '../../../base/units.ts'
 import type { RepositoryLocation } from '../../../store/registry/repository.ts'
 import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
-import type { SecretStore } from '../../trust/secret-store.ts'
+import type { SecretVault } from '../../trust/secret-vault.ts'
 
 const DOCKER_HUB_API = 'registry-1.docker.io'
 const ALLOWED_SHOWN_MAX = 10
 
 /** The secret store; undefined except at the root. */
-export type RegistrySecretSource = Pick<SecretStore, 'release'> | undefined
+export type RegistrySecretSource = Pick<SecretVault, 'release'> | undefined
 
 export interface RegistryAccess {
   readonly place: RepositoryLocation

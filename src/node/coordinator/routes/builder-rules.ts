@@ -20,19 +20,19 @@ export class WorkerTrustChecker {
   }
 
   get policy(): Policy | undefined {
-    return this.#deps.members.trust.trustStore?.policy
+    return this.#deps.members.trust.trustState?.policy
   }
 
   /** Returns whether the policy lets the node build, based on its own certificate rather than a relay's report. */
   mayBuild(peerId: string): boolean {
     const { clock, members, selfId, recordOf } = this.#deps
-    const { trustStore } = members.trust
-    if (trustStore === undefined || (this.policy?.builders.length ?? 0) === 0) return true
+    const { trustState } = members.trust
+    if (trustState === undefined || (this.policy?.builders.length ?? 0) === 0) return true
     if (peerId === selfId) return true
     const { certificate } = recordOf(peerId) ?? {}
     if (certificate === undefined) return false
     try {
-      const { tags } = trustStore.admit(certificate, peerId, clock.wallMs())
+      const { tags } = trustState.admit(certificate, peerId, clock.wallMs())
       return isTrustedBuilder(this.policy, tags)
     } catch {
       return false // The node's certificate is revoked or expired.

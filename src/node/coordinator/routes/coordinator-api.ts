@@ -30,7 +30,7 @@ import { parseBody } from '../../../wire/routes/route-body.ts'
 import type { BodyOf } from '../../../wire/routes/route-types.ts'
 
 export class CoordinatorApi {
-  readonly #parts: RouteHandlerDeps
+  readonly #handlerDeps: RouteHandlerDeps
   readonly #auditor: CommandAuditor
 
   constructor(deps: CoordinatorApiDeps) {
@@ -39,7 +39,7 @@ export class CoordinatorApi {
     const names = new NameResolver(state, { isCutOff: driver.hasParents })
     const selfName = (): string => deps.self().name
     this.#auditor = new CommandAuditor(deps.audit)
-    this.#parts = {
+    this.#handlerDeps = {
       ...deps,
       names,
       detours: new Detours(),
@@ -56,16 +56,16 @@ export class CoordinatorApi {
   }
 
   get power(): PowerApi {
-    return this.#parts.power
+    return this.#handlerDeps.power
   }
 
   /** The problems and fallbacks that nodes and builds have reported. */
   get reported(): Pick<RouteHandlerDeps, 'health' | 'fallbacks'> {
-    return this.#parts
+    return this.#handlerDeps
   }
 
   get top(): TopSnapshot {
-    return this.#parts.top.view()
+    return this.#handlerDeps.top.view()
   }
 
   /** Handles an API call. Never throws: errors are returned as responses. */
@@ -89,17 +89,17 @@ export class CoordinatorApi {
       throw new MeshError('MESH0601', `the API has no ${name}`)
     // Commands on nodes name their targets in the body, so the path has no target id for the audit log.
     const to = collection === 'nodes' ? '' : id
-    const { nowMs } = this.#parts.driver.moment()
+    const { nowMs } = this.#handlerDeps.driver.moment()
     return this.#auditor.obey({ route, to, call, nowMs }, async () => {
-      this.#parts.authorizer.check({ ...route, name }, id, principal)
+      this.#handlerDeps.authorizer.check({ ...route, name }, id, principal)
       const body = (): BodyOf<typeof name> => parseBody(name, bodyOf(call))
-      return runHandler(name, this.#parts, { call, id, query, body })
+      return runHandler(name, this.#handlerDeps, { call, id, query, body })
     })
   }
 
   /** Throws MESH0603 unless the principal may watch the request's events. */
   checkEvents(id: string, principal: Principal): void {
-    this.#parts.authorizer.check(
+    this.#handlerDeps.authorizer.check(
       { name: 'GET /api/requests/{id}/events', needs: 'read' },
       id,
       principal,
@@ -108,6 +108,6 @@ export class CoordinatorApi {
 
   /** Finds a request by id or unique prefix. Throws MESH0601 and MESH0602. */
   findRequest(id: string): Request {
-    return this.#parts.names.request(id)
+    return this.#handlerDeps.names.request(id)
   }
 }

@@ -3,7 +3,7 @@ import type { FallbackTally } from '../fleet/fallback-tally.ts'
 import type { HealthReports } from '../fleet/health-reports.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hitsOf } from '../../caches/job-hits.ts'
-import type { TrustStore } from '../../../wire/trust/trust-store.ts'
+import type { TrustState } from '../../../wire/trust/trust-state.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { isInPieces, type Request } from '../../../scheduler/state/model.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
@@ -12,13 +12,13 @@ import { ResultsQuery, type RequestView } from '../../../wire/api/api.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { parseStorePath } from '../../../nix/store-path.ts'
+import { parseNixPath } from '../../../nix/store-path.ts'
 import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
-import type { StorePathAuthority } from '../paths/path-authority.ts'
-import type { StorePathIndex } from '../paths/path-index.ts'
-import type { UploadedStorePathIndex } from '../paths/uploaded-objects.ts'
+import type { NixPathAuthority } from '../paths/path-authority.ts'
+import type { NixPathIndex } from '../paths/path-index.ts'
+import type { UploadedNixPathIndex } from '../paths/uploaded-objects.ts'
 import { tokenOwnerOf, updateBuild } from './builds-api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
@@ -27,7 +27,7 @@ import type { MachineRegistry } from '../../power/machine-registry.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
-import type { SecretStore } from '../../trust/secret-store.ts'
+import type { SecretVault } from '../../trust/secret-vault.ts'
 import type { CachesApi } from '../caches/caches-api.ts'
 import type { RootsApi } from '../fleet/roots.ts'
 import type { ApiAuthorizer } from './api-rules.ts'
@@ -94,16 +94,16 @@ export interface CoordinatorApiDeps extends Pick<
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
   readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly storePathIndex: Pick<StorePathIndex, 'find'>
-  readonly pathAuthority: Pick<StorePathAuthority, 'drop'>
-  readonly uploads: Pick<UploadedStorePathIndex, 'take'>
+  readonly nixPathIndex: Pick<NixPathIndex, 'find'>
+  readonly pathAuthority: Pick<NixPathAuthority, 'drop'>
+  readonly uploads: Pick<UploadedNixPathIndex, 'take'>
   readonly submissions: Pick<SubmissionsApi, 'asAccepted'>
   readonly members: MembersApi
-  readonly trustStore: () => TrustStore | undefined
+  readonly trustState: () => TrustState | undefined
   /** Returns the mesh's tokens; absent except at the root. */
   readonly tokens?: (() => IssuedTokens) | undefined
   /** The secret store; undefined except at the root. */
-  readonly secrets: SecretStore | undefined
+  readonly secrets: SecretVault | undefined
   /** Called when a secret was set or removed. */
   readonly onTags: () => void
   readonly machines: MachineRegistry | undefined
@@ -148,7 +148,7 @@ interface RouteCall<Body> {
 }
 
 type Handler<N extends JsonRouteName> = (
-  parts: RouteHandlerDeps,
+  deps: RouteHandlerDeps,
   call: RouteCall<BodyOf<N>>,
 ) => ReplyOf<N> | Promise<ReplyOf<N>>
 
@@ -174,9 +174,9 @@ const withoutLogins = (graph: Graph): Graph => ({
 
 export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
-  async 'GET /api/totals'(parts) {
-    const { driver, self, machines, roots, bucket, copies, dashboard, detours } = parts
-    const { tokens, expiringTokens } = parts
+  async 'GET /api/totals'(deps) {
+    const { driver, self, machines, roots, bucket, copies, dashboard, detours } = deps
+    const { tokens, expiringTokens } = deps
     const { name, peerId } = self()
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -193,9 +193,9 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
         ...detours.notices(driver.scheduler.records(), driver.moment().nowMs),
         ...(tokens ? expiringTokens.notices(tokens(), driver.moment().wallMs) : []),
       ],
-      fullNodes: parts.health.fullNodes(driver.scheduler.nodes),
-      failingTasks: parts.health.failingTasks(),
-      fallbacks: parts.fallbacks.lastHour(),
+      fullNodes: deps.health.fullNodes(driver.scheduler.nodes),
+      failingTasks: deps.health.failingTasks(),
+      fallbacks: deps.fallbacks.lastHour(),
       bucket: await bucket.currentSummary(),
     }
   },
@@ -237,10 +237,10 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     cpuOverrideApi.ofNodes(body(), call),
 
   // Routes for requests.
-  async 'POST /api/builds'(parts, { body, call }) {
+  async 'POST /api/builds'(deps, { body, call }) {
     const update = body()
-    parts.fallbacks.take(update.report?.fallbacks)
-    return viewOf(parts, await updateBuild(parts.driver, update, call.principal))
+    deps.fallbacks.take(update.report?.fallbacks)
+    return viewOf(deps, await updateBuild(deps.driver, update, call.principal))
   },
   async 'POST /api/token-builds'({ driver }, { body }) {
     const told = body()
@@ -271,15 +271,15 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     })
     return {}
   },
-  'GET /api/requests': (parts, { query, call }) =>
-    listRequests(listsOf(parts), query, ({ wire }) =>
-      parts.authorizer.mayRead(call.principal, wire),
-    ).map((view) => parts.authorizer.seen(view, call.principal)),
-  'GET /api/requests/{id}'(parts, { id, query, call }) {
-    const request = parts.names.request(id)
-    const view = viewOf(parts, request)
-    if (query.get('outputs') !== '1') return parts.authorizer.seen(view, call.principal)
-    parts.authorizer.checkRead(request.wire.id, call.principal)
+  'GET /api/requests': (deps, { query, call }) =>
+    listRequests(listsOf(deps), query, ({ wire }) =>
+      deps.authorizer.mayRead(call.principal, wire),
+    ).map((view) => deps.authorizer.seen(view, call.principal)),
+  'GET /api/requests/{id}'(deps, { id, query, call }) {
+    const request = deps.names.request(id)
+    const view = viewOf(deps, request)
+    if (query.get('outputs') !== '1') return deps.authorizer.seen(view, call.principal)
+    deps.authorizer.checkRead(request.wire.id, call.principal)
     return viewForDownload(request, view)
   },
   'GET /api/requests/{id}/results'({ names }, { id, query }) {
@@ -327,16 +327,16 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     if (inParts?.report !== undefined) return inParts.report
     throw new MeshError('MESH0601', `request ${wire.id} has no report`)
   },
-  async 'POST /api/requests/{id}/report'(parts, { id, body, call }) {
-    const request = parts.names.request(id)
+  async 'POST /api/requests/{id}/report'(deps, { id, body, call }) {
+    const request = deps.names.request(id)
     const order = body()
     if (request.inParts === undefined)
       throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
-    parts.fallbacks.take(order.report?.fallbacks)
-    if (order.isLast) await awaitReportedJobLookups(parts.driver, request)
-    parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
-    if (order.isLast) await parts.driver.synced()
-    return parts.authorizer.seen(viewOf(parts, request), call.principal)
+    deps.fallbacks.take(order.report?.fallbacks)
+    if (order.isLast) await awaitReportedJobLookups(deps.driver, request)
+    deps.driver.apply({ type: 'report', request: request.wire.id, ...order })
+    if (order.isLast) await deps.driver.synced()
+    return deps.authorizer.seen(viewOf(deps, request), call.principal)
   },
   async 'POST /api/requests/{id}/return'({ names, driver }, { id, body }) {
     const request = names.request(id).wire.id
@@ -345,17 +345,17 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   },
   'POST /api/slot-reports': ({ driver, self, onWork }, { body, call }) =>
     handleSlotReport(driver, body(), call, { selfId: self().peerId, onWork }),
-  async 'POST /api/requests/{id}/leave'(parts, { id }) {
-    const request = parts.names.request(id)
-    await parts.driver.applyDurably({ type: 'left', request: request.wire.id })
-    parts.onLeft(request)
-    return viewOf(parts, request)
+  async 'POST /api/requests/{id}/leave'(deps, { id }) {
+    const request = deps.names.request(id)
+    await deps.driver.applyDurably({ type: 'left', request: request.wire.id })
+    deps.onLeft(request)
+    return viewOf(deps, request)
   },
-  async 'POST /api/requests/{id}/lost'(parts, { id, query }) {
-    const request = parts.names.request(id)
+  async 'POST /api/requests/{id}/lost'(deps, { id, query }) {
+    const request = deps.names.request(id)
     const derivation = query.get('derivation') ?? ''
-    await parts.driver.applyDurably({ type: 'lost', request: request.wire.id, derivation })
-    return viewOf(parts, request)
+    await deps.driver.applyDurably({ type: 'lost', request: request.wire.id, derivation })
+    return viewOf(deps, request)
   },
   'POST /api/requests/{id}/boost': ({ operator }, { id, body, call }) =>
     operator.ofRequest(id, { kind: 'boost', ...body() }, call),
@@ -369,8 +369,8 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     operator.ofRequest(id, { kind: 'cancel' }, call),
 
   // Routes for jobs.
-  'GET /api/jobs': (parts, { query, call }) =>
-    listJobs(listsOf(parts), query).map((view) => parts.authorizer.seenJob(view, call.principal)),
+  'GET /api/jobs': (deps, { query, call }) =>
+    listJobs(listsOf(deps), query).map((view) => deps.authorizer.seenJob(view, call.principal)),
   'GET /api/jobs/{id}'({ driver, names, authorizer }, { id, call }) {
     return authorizer.seenJob(
       jobView(driver.scheduler, names.step(id), driver.moment()),
@@ -411,10 +411,10 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
       secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
   }),
 
-  async 'POST /api/confirmed-hits'({ actions, secrets, trustStore }, { body, call }) {
+  async 'POST /api/confirmed-hits'({ actions, secrets, trustState }, { body, call }) {
     if (secrets === undefined) return { hits: null }
     const found = await hitsOf(
-      { actions, trustStore: trustStore() },
+      { actions, trustState: trustState() },
       body().derivations,
       call.principal,
     )
@@ -430,16 +430,16 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   },
 
   // Nix and Guix store objects.
-  'POST /api/objects'({ storePathIndex, authorizer }, { body, call }) {
+  'POST /api/objects'({ nixPathIndex, authorizer }, { body, call }) {
     const { hashes } = body()
-    return storePathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
+    return nixPathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
   },
   'POST /api/dropped-paths': async ({ pathAuthority }, { body }) => ({
     dropped: await pathAuthority.drop(body().paths),
   }),
   'POST /api/object-places'({ uploads }, { body, call }) {
     const told = body()
-    const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
+    const wrong = told.objects.find(({ path }) => parseNixPath(path) === undefined)
     if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
     return uploads.take(told, callerNameOf(call))
   },
@@ -532,6 +532,6 @@ export const isHandled = (name: string): name is JsonRouteName => Object.hasOwn(
 
 export const runHandler = <N extends JsonRouteName>(
   name: N,
-  parts: RouteHandlerDeps,
+  deps: RouteHandlerDeps,
   call: RouteCall<BodyOf<N>>,
-): unknown => HANDLERS[name]?.(parts, call)
+): unknown => HANDLERS[name]?.(deps, call)

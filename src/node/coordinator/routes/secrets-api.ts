@@ -11,11 +11,11 @@ import {
   type SecretView,
 } from '../../../wire/trust/secrets.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
-import type { SecretStore } from '../../trust/secret-store.ts'
+import type { SecretVault } from '../../trust/secret-vault.ts'
 
 export interface SecretsApiDeps {
   /** The secret store; undefined except at the root. */
-  readonly secrets: SecretStore | undefined
+  readonly secrets: SecretVault | undefined
   readonly state: Pick<State, 'attempts'>
   readonly selfName: () => string
   /** Called when secrets change, to update the root's own tags: it has every tag that any secret requires. */
@@ -62,7 +62,7 @@ export class SecretsApi {
     return { sealed: encryptSecrets(released, key) }
   }
 
-  get #store(): SecretStore {
+  get #store(): SecretVault {
     if (this.#deps.secrets !== undefined) return this.#deps.secrets
     throw new MeshError('MESH0120', 'secrets are kept by the root, which is unreachable')
   }

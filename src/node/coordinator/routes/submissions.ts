@@ -74,8 +74,8 @@ export class SubmissionsApi {
 
   /** Returns the request with the requirements that it would get if the principal submitted it. Throws MESH0603. */
   asAccepted(wire: RequestWire, { user, tags }: Principal): RequestWire {
-    const { trustStore, registrar } = this.#deps.members.trust
-    const isConfined = requiresVm(trustStore?.vmPolicy, user, () => [
+    const { trustState, registrar } = this.#deps.members.trust
+    const isConfined = requiresVm(trustState?.vmPolicy, user, () => [
       ...(registrar?.tagsOf(memberNamesInUser(user)) ?? []),
       ...tags,
     ])
@@ -91,7 +91,7 @@ export class SubmissionsApi {
     const { driver, members, policy, onAccepted } = this.#deps
     const { audit, trust } = members
     checkVmSettingsPresent(wanted)
-    const isConfined = requiresVm(trust.trustStore?.vmPolicy, wanted.user, () =>
+    const isConfined = requiresVm(trust.trustState?.vmPolicy, wanted.user, () =>
       this.#tagsOf(wanted.user, proof),
     )
     const asked = isConfined ? confineToVms(wanted) : wanted

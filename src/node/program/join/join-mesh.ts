@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { verifyJoinResponse } from '../../../wire/trust/trust-store.ts'
+import { verifyJoinResponse } from '../../../wire/trust/trust-state.ts'
 import type { StandbyRootCredentials } from '../../../wire/trust/roots.ts'
 import type { Certificate } from '../../../wire/trust/certificate.ts'
 import {

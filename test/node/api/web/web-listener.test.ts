@@ -20,7 +20,7 @@ import { Problem } from '../../../../src/wire/api/api.ts'
 import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { verifyCertificateSignature } from '../../../../src/wire/trust/certificate.ts'
 import { BEARER_TOKEN_PREFIX } from '../../../../src/wire/trust/proof.ts'
-import { TrustStore } from '../../../../src/wire/trust/trust-store.ts'
+import { TrustState } from '../../../../src/wire/trust/trust-state.ts'
 import { log, StepClock, temporaryDirectory } from '../../../store/support.ts'
 import { signerOf } from '../../../wire/samples.ts'
 import { certify, FIRST, HOUR_MS, MEMBER, REVOCATION, say } from '../../../wire/trust/samples.ts'
@@ -35,7 +35,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const clock = new StepClock()
   const place = temporaryDirectory()
   const directory = place.path
-  const trustStore = new TrustStore(FIRST.peerId)
+  const trustState = new TrustState(FIRST.peerId)
   const principalsOf = (
     signer = ROOT,
     name = 'root',
@@ -46,7 +46,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
       random,
       signer,
       name,
-      trustStore,
+      trustState,
       certificate: () => certificate,
       standingOf: () => undefined,
       own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
@@ -99,7 +99,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   return {
     ...{
       clock,
-      trustStore,
+      trustState,
       access,
       sessions,
       authenticator,
@@ -158,7 +158,7 @@ test('web-listener: a session ends after twelve hours, at logout, or when its me
   const pass = port.ann.prove({ principal: port.ann.node }, null, 12 * HOUR_MS)
   const ann = await enter({ proof: pass })
   assert.equal(await page(ann), 200)
-  port.trustStore.take([say(REVOCATION)])
+  port.trustState.take([say(REVOCATION)])
   assert.deepEqual([await page(ann), await page(local)], [303, 200])
   port.clock.step(12 * HOUR_MS + 1)
   assert.equal(await page(local), 303)

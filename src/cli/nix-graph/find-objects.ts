@@ -1,0 +1,190 @@
+/**
+ * Finds existing store objects for one plan of `mesh submit`: in the mesh and its upstreams, then at the user's
+ * substituters, then in the local store. That comes last, because workers download faster than a laptop uploads.
+ */
+import { lstatSync } from 'node:fs'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { keepAlive } from '../../base/keep-alive.ts'
+import type { Client } from '../../client/api/client.ts'
+import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
+import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/upstreams.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { parseNarInfo } from '../../nix/narinfo.ts'
+import type { LocateNixObjects, NixObjectLocation } from '../../nix/object-plan.ts'
+import { hashPartOfPath } from '../../nix/store-path.ts'
+import {
+  NixPathQueryResponse,
+  OBJECTS_PER_QUERY_MAX,
+  type NixPathQuery,
+} from '../../wire/jobs/nix-object-messages.ts'
+import type { LocalNixStoreReader } from './local-objects.ts'
+import type { LocalNixStore, Registration, SubstituterSettings } from './local-nix-store.ts'
+import { checkSubstituters, sortSubstituters } from './substituters.ts'
+
+const LOOKUPS_AT_ONCE = 64
+const NO_SUBSTITUTERS: SubstituterSettings = { urls: [], keys: [] }
+const NO_LOG = { warn: (): void => undefined, debug: (): void => undefined }
+
+interface Deps {
+  readonly client: Client
+  readonly nixStore: LocalNixStore
+  readonly reader: LocalNixStoreReader
+  /** Local prefix of store paths; usually empty. */
+  readonly root: string
+  /** Whether to build from source what a failing binary cache may have. */
+  readonly fallback: boolean
+  readonly warn: (text: string) => void
+}
+
+interface Substituters {
+  readonly open: UpstreamCacheClient
+  readonly privateUrls: readonly string[]
+}
+
+export class NixObjectFinder implements AsyncDisposable {
+  readonly unconfirmed = new UnconfirmedPaths()
+  readonly #deps: Deps
+  #nodeFailure: unknown
+  #substituters: Substituters | undefined
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+  }
+
+  /** Without `fallback`, throws MESH0504 if a binary cache fails, and one of the paths is nowhere else. */
+  readonly find: LocateNixObjects = async (paths) => {
+    using _ = keepAlive()
+    const found = new Map<string, NixObjectLocation>()
+    const rest = (): string[] => paths.filter((path) => !found.has(path))
+    const { client, fallback } = this.#deps
+    const failures = new Map<string, unknown>()
+    const remember = (asked: readonly string[], error: unknown): undefined => {
+      if (!hasCode(error, 'MESH0504')) throw error
+      for (const path of asked) if (!failures.has(path)) failures.set(path, error)
+    }
+    // The node reports a failure only without `fallback`. One report is enough: each further one would wait for retries.
+    const fromNode = async (asked: readonly string[]): Promise<NixObjectLocation[]> => {
+      try {
+        if (!fallback || this.#nodeFailure === undefined) return await askNode(client, asked, false)
+      } catch (error) {
+        this.#nodeFailure = error
+      }
+      remember(asked, this.#nodeFailure)
+      return askNode(client, asked, true)
+    }
+    const fromPublic = async (asked: readonly string[]): Promise<NixObjectLocation[]> => {
+      const { open } = await this.#openSubstituters()
+      const infos = await mapLimited(asked, LOOKUPS_AT_ONCE, (path) => {
+        const onFallback = (error: unknown): undefined => remember([path], error)
+        return open
+          .find(hashPartOfPath(path), { fallback, checksArchive: true, onFallback })
+          .catch(onFallback)
+      })
+      return infos.flatMap((info) => (info ? { kind: 'cache', path: info.path, info } : []))
+    }
+    const fromNixStore = (asked: readonly string[]): Promise<NixObjectLocation[]> =>
+      this.#readLocal(asked)
+    const fromPrivate = async (asked: readonly string[]): Promise<NixObjectLocation[]> => {
+      const { privateUrls } = await this.#openSubstituters()
+      if (privateUrls.length === 0) return []
+      await this.#substitute(asked, privateUrls).catch((error: unknown) => remember(asked, error))
+      return fromNixStore(asked)
+    }
+    for (const source of [fromNode, fromPublic, fromNixStore, fromPrivate]) {
+      for (const object of await source(rest())) found.set(object.path, object)
+      if (rest().length === 0) return found
+    }
+    for (const [path, error] of failures) {
+      if (found.has(path)) continue
+      if (!fallback) throw error
+      this.unconfirmed.add(path, error)
+    }
+    return found
+  }
+
+  async #openSubstituters(): Promise<Substituters> {
+    if (this.#substituters !== undefined) return this.#substituters
+    const { client, nixStore, warn } = this.#deps
+    const settings = await nixStore.substituters().catch((error: unknown) => {
+      if (!hasCode(error, 'ENOENT')) warn(`your substituters are not used: ${messageOf(error)}`)
+      return NO_SUBSTITUTERS
+    })
+    const { urls, privateUrls } = await sortSubstituters(settings.urls)
+    const open = new UpstreamCacheClient(
+      {
+        clock: client.context.clock,
+        log: NO_LOG,
+        // Nix has a substituter by default, also on a site without internet access.
+        onUnreachable: ({ message }) => warn(`${message}; this submission goes on without it`),
+      },
+      { urls, keys: settings.keys },
+    )
+    return (this.#substituters = { open, privateUrls })
+  }
+
+  async #substitute(paths: readonly string[], urls: readonly string[]): Promise<void> {
+    try {
+      // Nix would build a `.drv` file instead of downloading it.
+      await this.#deps.nixStore.substitute?.(paths.filter((path) => !path.endsWith('.drv')))
+      await checkSubstituters(urls)
+    } catch (error) {
+      throw new MeshError('MESH0504', `a substituter has failed: ${messageOf(error)}`, {
+        hints: [FALLBACK_HINT],
+      })
+    }
+  }
+
+  async #readLocal(paths: readonly string[]): Promise<NixObjectLocation[]> {
+    const { nixStore, reader, root, warn } = this.#deps
+    const present = paths.filter((path) => lstatSync(root + path, { throwIfNoEntry: false }))
+    if (present.length === 0) return []
+    const valid = await nixStore.registrations(present).catch((error: unknown): Registration[] => {
+      warn(`the outputs in the local store are not used: ${messageOf(error)}`)
+      return []
+    })
+    if (valid.length > 0)
+      warn('some outputs come from the local store; their jobs only import them')
+    return mapLimited(valid, 1, (registration) => reader.registered(root, registration))
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#substituters?.open[Symbol.asyncDispose]()
+  }
+}
+
+async function askNode(
+  client: Client,
+  paths: readonly string[],
+  fallback: boolean,
+): Promise<NixObjectLocation[]> {
+  const found: NixObjectLocation[] = []
+  for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
+    const { objects, isDecided } = await ask(client, {
+      paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX),
+      fallback,
+    })
+    for (const object of objects)
+      if ('closure' in object) {
+        // The root would take a wrong output of 0.5 in this request for the content of its path.
+        if (isDecided) found.push({ kind: 'mesh', ...object })
+      } else {
+        const info = parseNarInfo(object.info)
+        if (info !== undefined) found.push({ kind: 'cache', path: object.path, info })
+      }
+  }
+  return found
+}
+
+async function ask(client: Client, query: NixPathQuery): Promise<NixPathQueryResponse> {
+  try {
+    // The node downloads the objects of a private upstream before it answers.
+    return await client.call('POST /api/nix/objects', NixPathQueryResponse, {
+      body: query,
+      isLong: true,
+    })
+  } catch (error) {
+    // An older daemon lacks this endpoint, so everything is built.
+    if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }
+    throw error
+  }
+}

@@ -1,0 +1,122 @@
+/** The graph source for Nix or Guix derivations passed to `mesh submit`. */
+import { basename } from 'node:path'
+import { MeshError } from '../../base/errors.ts'
+import type { BuildLimits } from '../../nix/build-limits.ts'
+import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
+import { parseDerivation } from '../../nix/derivation-text.ts'
+import {
+  downloadsOf,
+  parseDownloadSecrets,
+  withDownloadOptions,
+} from '../../nix/download-options.ts'
+import { outputVariableOf } from '../../nix/mesh-derivation.ts'
+import type { GraphSource } from '../../client/upload/graph-source.ts'
+import { outputFileName } from '../../client/outputs/output-directory.ts'
+import { readTree } from '../../client/api/read-tree.ts'
+import { userCacheDirectory } from '../../client/invocation/user-cache.ts'
+import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
+import { bootstrapWarningOf } from './bootstrap-warning.ts'
+import { findMirrorUrls } from './download-mirrors.ts'
+import { NixObjectFinder } from './find-objects.ts'
+import { KnownContents } from './known-contents.ts'
+import { openLocalGuix } from './local-guix.ts'
+import { openLocalNix } from './local-nix.ts'
+import { LocalNixStoreReader } from './local-objects.ts'
+import { findDerivation, readDrvFile } from './read-derivations.ts'
+import { graphFromDrvFiles } from './nix-graph.ts'
+import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
+
+interface DrvSourceOptions {
+  /** Whether to build from source what a failing binary cache may have. */
+  readonly fallback: boolean
+  /** Whether to build the given derivations even if their outputs exist. */
+  readonly rebuilds: boolean
+  /** Limits of single derivations, by their file names. */
+  readonly limits?: ReadonlyMap<string, BuildLimits>
+  /** The values of `--netrc` and `--impure-env`. */
+  readonly netrc?: string | undefined
+  readonly impureEnv?: readonly string[]
+}
+
+/** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
+export function openDrvGraphSource(
+  paths: readonly string[],
+  { fallback, rebuilds, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
+    fallback: true,
+    rebuilds: false,
+  },
+  hints: readonly string[] = [],
+): GraphSource {
+  if (paths.length === 0)
+    throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
+  const secrets = parseDownloadSecrets(netrc, impureEnv)
+  const { size } = new Set(paths)
+  if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
+  const files = paths.map(findDerivation)
+  const taken = new Set<string>()
+  const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
+  /** Maps each output's file name to the name of its store object. */
+  const objects = new Map<string, string>()
+  for (const { root, path, copy = root + path } of files)
+    for (const output of parseDerivation(readDrvFile(copy), copy).outputs)
+      objects.set(
+        outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
+        basename(output.path),
+      )
+  const copies = new Map(files.map(({ path, copy }) => [path, copy]))
+  const warned = new Set<string>()
+  return {
+    places: [...objects.keys()],
+    hints,
+    async graph(client, upload, early) {
+      const { context } = client
+      const warn = (text: string | undefined): void => {
+        if (text === undefined || warned.has(text)) return
+        warned.add(text)
+        void context.stderr.write(`! ${text}\n`)
+      }
+      const { root = '', path = '' } = files[0] ?? {}
+      const nixStore = path.startsWith('/gnu/')
+        ? openLocalGuix(context)
+        : openLocalNix(context, root)
+      const known = new KnownContents(context.clock, userCacheDirectory(context.env, 'store-paths'))
+      const reader = new LocalNixStoreReader(upload, known)
+      await using finder = new NixObjectFinder({ client, nixStore, reader, root, fallback, warn })
+      const onPlanned = (toBuild: PlannedBuilds): void => {
+        const failure = finder.unconfirmed.warningFor(toBuild)
+        warn(failure && `${failure} (--no-fallback refuses that)`)
+        warn(bootstrapWarningOf(toBuild))
+        if (wanted.keys().some((target) => !toBuild.has(target)))
+          warn('some targets exist already; their jobs only collect them, and build nothing')
+      }
+      const planned = await graphFromDrvFiles(
+        { upload, early, nixStore, reader, find: finder.find, rebuilds, onPlanned },
+        files,
+        wanted,
+      )
+      const downloads = await downloadsOf(planned, ({ where = '' }) => {
+        const file = copies.get(where) ?? root + where
+        return parseDerivation(readDrvFile(file), file)
+      })
+      const mirrors = await findMirrorUrls({ context, root, warn }, downloads)
+      const graph = withDownloadOptions(planned, downloads, (one) => ({
+        ...secrets,
+        mirrorUrls: mirrors.get(one),
+      }))
+      const derivations = graph.derivations.map((derivation) => ({
+        ...derivation,
+        run: { ...derivation.run, ...limits?.get(basename(derivation.where ?? '')) },
+      }))
+      return { ...graph, derivations }
+    },
+    // Extract the store object itself from the output, which holds its whole closure.
+    async placed({ name, entry }, read) {
+      if (entry.kind !== 'dir') throw new MeshError('MESH0210', `the output ${name} is no closure`)
+      const tree = await readTree(read, entry)
+      const object = tree.find((child) => child.name === objects.get(name))
+      if (object === undefined)
+        throw new MeshError('MESH0210', `the output ${name} is not in its closure`)
+      return { name, entry: object.entry }
+    },
+  }
+}

@@ -1,0 +1,134 @@
+/** Creates the components that keep results and their blobs: the indexes of results, copies on store nodes, and the bucket. */
+import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blobs/copies.ts'
+import { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
+import { RetainerSets } from '../blobs/retainer-sets.ts'
+import { BlobEffectRunner } from '../blobs/blob-effects.ts'
+import { PrefetchRunner } from '../blobs/prefetch-runner.ts'
+import { PromisedEntryTable } from '../blobs/promised-entries.ts'
+import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
+import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
+import { NixPathAuthority } from '../paths/path-authority.ts'
+import { NixPathIndex } from '../paths/path-index.ts'
+import { ActionCacheExchange } from '../blobs/shared-results.ts'
+import { RequestSourceReplicator } from '../blobs/request-sources.ts'
+import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
+import type { SubtreeComponents } from './subtree-components.ts'
+import type { FleetComponents } from './fleet-components.ts'
+
+export interface BlobComponents {
+  readonly results: ActionCacheExchange
+  readonly pathAuthority: NixPathAuthority
+  readonly nixPathIndex: NixPathIndex
+  readonly sources: RequestSourceReplicator
+  readonly bucket: BucketUploadDispatcher
+  readonly effects: BlobEffectRunner
+  readonly prefetches: PrefetchRunner
+  readonly promised: PromisedEntryTable
+  readonly retainerSets: RetainerSets
+  /** Returns this node's replication state, including that of the cache keepers at the root. */
+  readonly copies: () => ReplicationStatus
+}
+
+export function createBlobComponents(
+  deps: LocalCoordinatorDeps,
+  { driver, signal }: DrivenContext,
+  {
+    descendantRpc,
+    trustChecker,
+    locator,
+    copying,
+    shutdownTracker,
+    isImagePinned,
+  }: SubtreeComponents & FleetComponents,
+): BlobComponents {
+  const { clock, random, log, actions, replicator } = deps
+  const results = new ActionCacheExchange({
+    driver,
+    actions,
+    mayBuild: (peerId) => trustChecker.mayBuild(peerId),
+  })
+  const pathAuthority = new NixPathAuthority({
+    ...{ ...deps, driver, signal, log: log.child({ component: 'store-paths' }) },
+    provide: (entry) => locator.add(entry, deps.signer.peerId),
+    onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
+  })
+  const nixPathIndex = new NixPathIndex({ ...deps, driver, decisions: pathAuthority.table })
+  const isStore = (peerId: string): boolean =>
+    descendantRpc.recordOf(peerId)?.roles.includes('store') === true
+  const sources = new RequestSourceReplicator({
+    driver,
+    replicator,
+    // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
+    copier: new RemoteBlobCopier({
+      ...copying,
+      carry: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+    }),
+    isStore,
+    signal,
+  })
+  const bucket = new BucketUploadDispatcher({
+    ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
+    state: driver.scheduler.state,
+    isRoot: !deps.hasParents,
+    currentStateOf: (peerId) => shutdownTracker.bucketOf(peerId),
+    restoration: deps.members.trust.restoration,
+    hasCaches: () => deps.caches().list().length > 0,
+    signal,
+  })
+  const effects = new BlobEffectRunner({
+    ...{ clock, ...copying },
+    log: log.child({ component: 'replicator' }),
+    apply: (event) => driver.apply(event),
+    awaitsOffline: () =>
+      !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
+  })
+  const { state } = driver.scheduler
+  const prefetches = new PrefetchRunner({
+    ...{ signal, copier: copying.copier, log: log.child({ component: 'prefetch' }) },
+    move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+    hasEnded: (request) => (state.requests.get(request)?.state ?? 'active') !== 'active',
+  })
+  const isOnline = (peerId: string): boolean => descendantRpc.recordOf(peerId) !== undefined
+  const promised = new PromisedEntryTable(clock, isOnline)
+  const retainerSets = new RetainerSets({
+    clock,
+    log: log.child({ component: 'lease-sets' }),
+    *needed() {
+      yield* imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))
+      yield* neededBlobs(state)
+      yield* promised.entries()
+    },
+    optional: () => optionalBlobs(state),
+    // Store nodes come first, since the others may go offline at any time.
+    providersOf: (digest) =>
+      locator
+        .providersOf(digest)
+        .filter(isOnline)
+        .toSorted((a, b) => Number(isStore(b)) - Number(isStore(a))),
+    call: (peerId, keep, limit) => descendantRpc.keep(peerId, keep, limit),
+  })
+  const copies = (): ReplicationStatus => replicationStatusOf(deps, bucket)
+  return {
+    results,
+    pathAuthority,
+    nixPathIndex,
+    sources,
+    bucket,
+    effects,
+    prefetches,
+    promised,
+    retainerSets,
+    copies,
+  }
+}
+
+function replicationStatusOf(
+  { replicator, members, caches, signer }: LocalCoordinatorDeps,
+  bucket: BucketUploadDispatcher,
+): ReplicationStatus {
+  const ofRoot = members.trust.registrar === undefined ? undefined : caches()
+  const reported = ofRoot?.copiesExcept(signer.peerId) ?? []
+  const uploads = { waiting: bucket.waitingCount, unavailable: 0, problems: [] }
+  const sum = sumReplicationStatus([replicator.state(), uploads, ...reported])
+  return { ...sum, waiting: Math.max(sum.waiting, ofRoot?.singleCopyCount ?? 0) }
+}

@@ -1,0 +1,222 @@
+/**
+ * In-memory retainers that protect blobs from eviction: one expiring set per holder. A holder sends deltas and renews by
+ * the set's digest; if the set was lost, it resends all of it.
+ *
+ * Retainers are best effort: an evicted blob is fetched or built again.
+ */
+import type { Clock } from '../../base/clock.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import { SetDigest } from '../../wire/core/set-digest.ts'
+import type { RetainedEntry, RetainedRef } from './retained-entry.ts'
+
+const HOLDERS_MAX = 4_096
+/** Maximum number of entries across all holders, at about 100 bytes each. */
+const ENTRIES_MAX = 1_000_000
+
+export interface RetainerEntry extends RetainedEntry {
+  /** Whether the holder can do without the entry. Such a retainer never makes the store full. */
+  readonly isOptional?: boolean | undefined
+}
+
+export interface RetainerChange {
+  readonly add: readonly RetainerEntry[]
+  readonly remove: readonly Digest[]
+}
+
+/** A retainer of this process, which lasts until it is disposed. */
+export interface LocalRetainer extends Disposable {
+  readonly count: number
+  add(entries: Iterable<RetainedRef>): void
+}
+
+type Kinds = Map<Digest, RetainedEntry['kind']>
+
+interface Held {
+  readonly entries: Kinds
+  /** The optional ones among `entries`, oldest first. */
+  readonly optional: Set<Digest>
+  readonly set: SetDigest
+  /** Expiry on the monotonic clock. */
+  endsAtMs: number
+}
+
+/** If a digest is retained as both file and directory, the directory wins, so its contents are kept. */
+function addKind(kinds: Kinds, { digest, kind }: RetainedRef): void {
+  if (kind === 'dir' || !kinds.has(digest)) kinds.set(digest, kind)
+}
+
+export class BlobRetainers {
+  readonly #clock: Clock
+  readonly #onAdded: (entry: RetainedRef) => void
+  readonly #entriesMax: number
+  readonly #held = new Map<string, Held>()
+  readonly #local = new Set<Kinds>()
+  /** Retained digests that have been handed over to other nodes. */
+  readonly #elsewhere = new Set<Digest>()
+  /** The local retainers that have ended since `rememberEnded`. */
+  #ended: Kinds[] | undefined
+  #entryCount = 0
+
+  constructor(
+    deps: { readonly clock: Clock; readonly onAdded: (entry: RetainedRef) => void },
+    options: { readonly entriesMax?: number } = {},
+  ) {
+    this.#clock = deps.clock
+    this.#onAdded = deps.onAdded
+    this.#entriesMax = options.entriesMax ?? ENTRIES_MAX
+  }
+
+  /** Replaces the holder's set. Returns false, changing nothing, if a limit would be exceeded. */
+  hold(holder: string, entries: readonly RetainerEntry[], ttlMs: number): boolean {
+    this.#expire()
+    const held: Held = {
+      entries: new Map(),
+      optional: new Set(),
+      set: new SetDigest(),
+      endsAtMs: Infinity,
+    }
+    const freedCount = this.#held.get(holder)?.entries.size ?? 0
+    if (!this.#hasRoom(holder, entries.length - freedCount)) return false
+    this.drop(holder)
+    this.#held.set(holder, held)
+    this.#add(held, entries)
+    held.endsAtMs = this.#clock.nowMs() + ttlMs
+    return true
+  }
+
+  /** Applies a delta to the holder's set, creating it if needed. Returns false if a limit would be exceeded. */
+  change(holder: string, change: RetainerChange, ttlMs: number): boolean {
+    this.#expire()
+    const held = this.#held.get(holder)
+    if (held === undefined) return this.hold(holder, change.add, ttlMs)
+    if (!this.#hasRoom(holder, change.add.length - change.remove.length)) return false
+    for (const digest of change.remove) {
+      if (!held.entries.delete(digest)) continue
+      held.optional.delete(digest)
+      held.set.exclude(digest)
+      this.#entryCount--
+    }
+    this.#add(held, change.add)
+    held.endsAtMs = this.#clock.nowMs() + ttlMs
+    return true
+  }
+
+  /** Extends a retainer. Returns false if it has expired or does not match `setDigest`. */
+  renew(holder: string, setDigest: Digest, ttlMs: number): boolean {
+    this.#expire()
+    const held = this.#held.get(holder)
+    if (held === undefined || held.set.value.digest !== setDigest) return false
+    held.endsAtMs = this.#clock.nowMs() + ttlMs
+    return true
+  }
+
+  drop(holder: string): void {
+    this.#entryCount -= this.#held.get(holder)?.entries.size ?? 0
+    this.#held.delete(holder)
+  }
+
+  /** Protects the entries of a local fetch or build until disposed. Exempt from expiry and limits. */
+  use(entries: Iterable<RetainedEntry> = []): LocalRetainer {
+    const kinds: Kinds = new Map()
+    this.#local.add(kinds)
+    const add = (more: Iterable<RetainedRef>): void => {
+      for (const entry of more) {
+        addKind(kinds, entry)
+        this.#onAdded(entry)
+      }
+    }
+    add(entries)
+    return {
+      get count() {
+        return kinds.size
+      },
+      add,
+      [Symbol.dispose]: () => {
+        if (this.#local.delete(kinds)) this.#ended?.push(kinds)
+      },
+    }
+  }
+
+  /** Collects the local retainers that end, for `endedEntries`, until the result is disposed. */
+  rememberEnded(): Disposable {
+    this.#ended = []
+    return { [Symbol.dispose]: () => void (this.#ended = undefined) }
+  }
+
+  *endedEntries(): Generator<RetainedRef> {
+    for (const kinds of this.#ended ?? [])
+      for (const [digest, kind] of kinds) yield { digest, kind }
+  }
+
+  /** Yields the entries that are needed here, once per holder. */
+  *entries(): Generator<RetainedRef> {
+    for (const kinds of this.#local) for (const [digest, kind] of kinds) yield { digest, kind }
+    yield* this.#required()
+  }
+
+  *#required(): Generator<RetainedRef> {
+    this.#expire()
+    for (const { entries, optional } of this.#held.values())
+      for (const [digest, kind] of entries)
+        if (!optional.has(digest) && !this.#elsewhere.has(digest)) yield { digest, kind }
+  }
+
+  /** Yields the entries of optional retainers, each holder's newest first. */
+  *optionalEntries(): Generator<RetainedRef> {
+    for (const { entries, optional } of this.#held.values())
+      for (const digest of [...optional].toReversed())
+        if (!this.#elsewhere.has(digest)) yield { digest, kind: entries.get(digest) ?? 'file' }
+  }
+
+  /** Yields the entries that are needed by other nodes but not used by this process. */
+  *forOthers(): Generator<RetainedRef> {
+    const seen = new Set(this.#local.values().flatMap((kinds) => kinds.keys()))
+    for (const entry of this.#required()) {
+      if (seen.has(entry.digest)) continue
+      seen.add(entry.digest)
+      yield entry
+    }
+  }
+
+  /** Records that another node now keeps these entries. The holders' sets do not change. */
+  leaveToOthers(digests: readonly Digest[]): void {
+    for (const digest of this.#elsewhere) if (!this.#isHeld(digest)) this.#elsewhere.delete(digest)
+    for (const digest of digests) this.#elsewhere.add(digest)
+  }
+
+  #isHeld(digest: Digest): boolean {
+    return this.#held.values().some(({ entries }) => entries.has(digest))
+  }
+
+  stats(): { readonly holderCount: number; readonly entryCount: number } {
+    this.#expire()
+    return { holderCount: this.#held.size, entryCount: this.#entryCount }
+  }
+
+  #add({ entries, optional, set }: Held, added: readonly RetainerEntry[]): void {
+    for (const entry of added) {
+      if (!entries.has(entry.digest)) {
+        set.include(entry.digest)
+        this.#entryCount++
+      }
+      addKind(entries, entry)
+      if (entry.isOptional === true) optional.add(entry.digest)
+      else {
+        optional.delete(entry.digest)
+        this.#onAdded(entry)
+      }
+    }
+  }
+
+  #hasRoom(holder: string, moreCount: number): boolean {
+    return (
+      this.#entryCount + moreCount <= this.#entriesMax &&
+      (this.#held.has(holder) || this.#held.size < HOLDERS_MAX)
+    )
+  }
+
+  #expire(): void {
+    const nowMs = this.#clock.nowMs()
+    for (const [holder, { endsAtMs }] of this.#held) if (endsAtMs <= nowMs) this.drop(holder)
+  }
+}

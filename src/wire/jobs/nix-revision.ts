@@ -1,0 +1,20 @@
+/**
+ * Tells the Nix and Guix jobs of this version from those of 0.5 and earlier, whose outputs may differ from the daemons':
+ * their clients guessed the references of sources, and their workers linked equal files.
+ *
+ * Older nodes drop unknown fields of a derivation. So a variable changes the job's key, and a feature keeps the job from
+ * older workers.
+ */
+import { DRV_INPUT_NAME, NIX_STORE_BUILDER, type Derivation } from './derivation.ts'
+
+export const NIX_REVISION_ENV = { mesh_store_revision: '2' } as const
+export const NIX_REVISION_FEATURE = 'store-builds-2'
+
+type Marked = Pick<Derivation, 'builder' | 'env'>
+
+export const isCurrentNixJob = ({ builder, env }: Marked): boolean =>
+  builder === NIX_STORE_BUILDER && env['mesh_store_revision'] !== undefined
+
+/** Whether a client or node of 0.5 or earlier has planned this build. Its result is neither a cache hit nor served. */
+export const isOutdatedNixBuild = (job: Marked & { readonly inputs: object }): boolean =>
+  job.builder === NIX_STORE_BUILDER && DRV_INPUT_NAME in job.inputs && !isCurrentNixJob(job)
