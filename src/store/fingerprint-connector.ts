@@ -1,4 +1,4 @@
-/** An undici connector for TLS to a peer with a pinned certificate. */
+/** An undici connector for TLS to a peer whose certificate has a known fingerprint. */
 import { createSecureContext } from 'node:tls'
 import type { buildConnector } from 'undici'
 import type { Clock } from '../base/clock.ts'

@@ -33,7 +33,7 @@ test(
 )
 
 test(
-  "map-paths: a command with a mapping or a path of its own gives the compiler's object",
+  'map-paths: a command with its own prefix map or absolute path gives the same object as without mesh',
   needs('clang', 'clang-22'),
   async () => {
     using opened = openPlace(CHECKOUT)

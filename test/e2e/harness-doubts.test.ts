@@ -23,58 +23,61 @@ test(
   async (t) => {
     await using farm = await openTestFarm(t)
 
-    await t.test('what a sandbox denies or alters is found, remembered and listed', async () => {
-      const scripts = {
-        setuid: '../calls s',
-        xattr: '../calls x',
-        network: '../calls n',
-        device: 'test -e /dev/pts || true',
-        daemon: 'sleep 4 >/dev/null 2>&1 &',
-        input: 'read line || true',
-        outside: ': >../../outside',
-        // This fails, since the directory is not empty.
-        system: 'rmdir /usr/bin 2>/dev/null || true',
-        coverage: '../counted',
-        leaks: '../checked',
-        setup: 'true',
-        client: 'true',
-        gpu_one: 'true',
-      }
-      const { place, run } = await farm.newCmakeProject(
-        scripts,
-        `set_tests_properties(setup PROPERTIES FIXTURES_SETUP db)
+    await t.test(
+      'a test that the sandbox hinders runs locally from then on, and the summary says why',
+      async () => {
+        const scripts = {
+          setuid: '../calls s',
+          xattr: '../calls x',
+          network: '../calls n',
+          device: 'test -e /dev/pts || true',
+          daemon: 'sleep 4 >/dev/null 2>&1 &',
+          input: 'read line || true',
+          outside: ': >../../outside',
+          // This fails, since the directory is not empty.
+          system: 'rmdir /usr/bin 2>/dev/null || true',
+          coverage: '../counted',
+          leaks: '../checked',
+          setup: 'true',
+          client: 'true',
+          gpu_one: 'true',
+        }
+        const { place, run } = await farm.newCmakeProject(
+          scripts,
+          `set_tests_properties(setup PROPERTIES FIXTURES_SETUP db)
 set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
-        { 'calls.c': CALLS, 'main.c': 'int main(void) {}', 'out/file': '' },
-      )
-      await succeeds(
-        place,
-        'gcc -static calls.c -o calls; gcc --coverage main.c -o counted; gcc -fsanitize=address main.c -o checked',
-      )
-      const denied = (what: string) => `it uses ${what}, which a sandbox denies or alters`
-      const reasons = {
-        setuid: denied('a setuid or setgid bit'),
-        xattr: denied('setxattr'),
-        network: 'it uses the network',
-        device: 'it uses the device /dev/pts',
-        daemon: 'it leaves a process running',
-        input: 'it reads its standard input',
-        outside: `it leaves ${farm.top.path}/outside, which cannot come back`,
-        system: 'it writes /usr/bin, outside the project',
-        coverage: 'it counts coverage',
-        leaks: denied('ptrace or a namespace'),
-        ...allOf(['setup', 'client'], 'it sets up or needs a fixture'),
-        gpu_one: '--local-tests names it',
-      }
-      const command = "echo | mesh with --tests --local-tests '^gpu_' -- ctest --test-dir out"
-      const first = await run(command)
-      assert.deepEqual(first.places, reasons, first.decisions)
-      assert.deepEqual(verdictsIn(first.stdout), allOf(Object.keys(scripts), 'Passed'))
-      const second = await run(command)
-      assert.doesNotMatch(second.decisions, /sending/)
-      const { local } = await lastBuild(place)
-      const listed = local.flatMap(({ reason, files }) => files.map((file) => [file, reason]))
-      assert.deepEqual(Object.fromEntries(listed), reasons)
-    })
+          { 'calls.c': CALLS, 'main.c': 'int main(void) {}', 'out/file': '' },
+        )
+        await succeeds(
+          place,
+          'gcc -static calls.c -o calls; gcc --coverage main.c -o counted; gcc -fsanitize=address main.c -o checked',
+        )
+        const denied = (what: string) => `it uses ${what}, which a sandbox denies or alters`
+        const reasons = {
+          setuid: denied('a setuid or setgid bit'),
+          xattr: denied('setxattr'),
+          network: 'it uses the network',
+          device: 'it uses the device /dev/pts',
+          daemon: 'it leaves a process running',
+          input: 'it reads its standard input',
+          outside: `it leaves ${farm.top.path}/outside, which cannot come back`,
+          system: 'it writes /usr/bin, outside the project',
+          coverage: 'it counts coverage',
+          leaks: denied('ptrace or a namespace'),
+          ...allOf(['setup', 'client'], 'it sets up or needs a fixture'),
+          gpu_one: '--local-tests names it',
+        }
+        const command = "echo | mesh with --tests --local-tests '^gpu_' -- ctest --test-dir out"
+        const first = await run(command)
+        assert.deepEqual(first.places, reasons, first.decisions)
+        assert.deepEqual(verdictsIn(first.stdout), allOf(Object.keys(scripts), 'Passed'))
+        const second = await run(command)
+        assert.doesNotMatch(second.decisions, /sending/)
+        const { local } = await lastBuild(place)
+        const listed = local.flatMap(({ reason, files }) => files.map((file) => [file, reason]))
+        assert.deepEqual(Object.fromEntries(listed), reasons)
+      },
+    )
 
     await t.test('private files and variables reach no worker', async () => {
       const { place, run } = await farm.newCmakeProject(

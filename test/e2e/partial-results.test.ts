@@ -52,7 +52,7 @@ test('partial results', { timeout: 240_000 }, async (t) => {
     )
   })
 
-  await t.test('get keeps its layout, and no download exits with 0', async () => {
+  await t.test('get and mirror export exit with 1 for a partial result', async () => {
     const { request } = submitted(
       await submit({ lib: says('2'), app: BROKEN }, '--json', '-o', 'two'),
     )

@@ -1,5 +1,5 @@
 /**
- * An HTTP agent for one TLS server that pins the first certificate it sees. The mesh handshake then proves which node
+ * An HTTP agent for one TLS server that accepts only the first certificate it sees. The mesh handshake then proves which node
  * owns that certificate.
  */
 import { Agent, type ClientRequestArgs } from 'node:http'
@@ -53,7 +53,7 @@ export class TlsAgent extends Agent {
     return (this.#forLongCalls ??= new TlsAgent({ clock: this.#clock }, this.#url, options))
   }
 
-  /** Returns the sha256 of the server's pinned certificate, connecting if needed. */
+  /** Returns the sha256 of the server's certificate, connecting if needed. */
   async certificate(): Promise<Digest> {
     if (this.#certificate !== undefined) return this.#certificate
     const { socket, certificate } = await this.#open()
@@ -116,7 +116,7 @@ export class TlsAgent extends Agent {
       port: Number(port || 443),
       secureContext: this.#secureContext,
       ALPNProtocols: ['http/1.1'],
-      // The certificate is pinned instead of being verified against a CA.
+      // The certificate is compared with the first one, and not verified against a CA.
       rejectUnauthorized: false,
     })
     socket.setNoDelay(true)

@@ -1,5 +1,5 @@
 /**
- * TLS with certificate pinning: the peer is identified only by the hash of its certificate. No CA is consulted, and the
+ * TLS that identifies the peer only by its fingerprint, the hash of its certificate. No CA is consulted, and the
  * certificate's fields are ignored.
  */
 import { hash } from 'node:crypto'

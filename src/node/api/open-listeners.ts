@@ -75,7 +75,7 @@ export interface HttpListeners extends AsyncDisposable {
   readonly hosts: readonly string[]
   /** Client URLs of this node; undefined if it is not an endpoint. */
   readonly endpoint: EndpointUrls | undefined
-  /** Pin of the TLS public key presented to third-party clients. */
+  /** Fingerprint of the TLS public key presented to third-party clients. */
   readonly keyFingerprint: string
   readonly endpointLinks: EndpointLinks
   open(components: ListenerDeps, socket: string): Promise<void>

@@ -241,7 +241,7 @@ class LocalCoordinator implements Coordinator {
     if (question.promised !== undefined) promised.take(asker, question.promised)
     if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
     if (question.syncLeases === undefined) return locator.locate(question, asker, signal)
-    // Decide first, so that the leases which the node gets are at least as new as this verdict.
+    // Decide first, so that the retainers which the node gets are at least as new as this verdict.
     const areLeasesFinal =
       selfBlockedRequestOf(this.driver.scheduler) !== undefined &&
       promised.entries()[Symbol.iterator]().next().done === true

@@ -1,5 +1,5 @@
 /**
- * Mutual TLS 1.3 inside a channel that a store node passes on, so that the store node can only cut it. The holder pins the
+ * Mutual TLS 1.3 inside a channel that a store node passes on, so that the store node can only cut it. The holder accepts only the
  * certificate in the worker's signed record. Its first frame is its own signed record, which names its certificate.
  */
 import { once } from 'node:events'

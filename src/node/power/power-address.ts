@@ -5,7 +5,7 @@ import { macOf } from '../../wire/machines/machines.ts'
 
 export type PowerAddress =
   | { readonly kind: 'ipmi'; readonly host: string; readonly port: number }
-  /** `pin` is the sha256 of the only accepted certificate. Without it, the system's CAs are used. */
+  /** `fingerprint` is the sha256 of the only accepted certificate. Without it, the system's CAs are used. */
   | { readonly kind: 'redfish'; readonly url: string; readonly fingerprint: Digest | undefined }
   | { readonly kind: 'wol'; readonly mac: string; readonly host: string; readonly port: number }
   | { readonly kind: 'virsh'; readonly uri: string; readonly domain: string }

@@ -104,7 +104,7 @@ const outward = (origin: string): Dispatcher =>
     connections: 1,
   })
 
-/** Returns a dispatcher that trusts only the pinned certificate, regardless of its issuer. */
+/** Returns a dispatcher that trusts only the certificate with this fingerprint, regardless of its issuer. */
 function trustingOnly(fingerprint: Digest): Dispatcher {
   const open = buildConnector({
     ...{ rejectUnauthorized: false, timeout: CONNECT_MS },

@@ -83,7 +83,7 @@ export class Election implements AsyncDisposable {
   #known: readonly KnownRoot[] = []
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
-  #lease: number | undefined
+  #etcdLease: number | undefined
   #etcdLeaseRenewer: EtcdLeaseRenewer | undefined
   #isLive = false
   #renewedAtMs = -Infinity
@@ -143,7 +143,7 @@ export class Election implements AsyncDisposable {
       } catch (error) {
         if (!hasCode(error, 'MESH0117')) throw error
         this.#note('tick', error)
-        // A restored etcd may lack the etcd lease, which only a renewal finds out.
+        // A restored etcd may have lost this etcd lease, which only a renewal finds out.
         this.#renewedAtMs = -Infinity
       }
       await pause.wait(
@@ -177,7 +177,7 @@ export class Election implements AsyncDisposable {
     if (
       this.#term === undefined &&
       leader !== undefined &&
-      leader.lease === this.#lease &&
+      leader.lease === this.#etcdLease &&
       this.#acceptsState()
     )
       this.#win(leader.lease)
@@ -230,7 +230,7 @@ export class Election implements AsyncDisposable {
   }
 
   /** Stands for election. Returns true if this root created the leader key. */
-  async #stand(lease: number): Promise<boolean> {
+  async #stand(etcdLease: number): Promise<boolean> {
     const { name } = this.#options.self
     const { leader, next = name, nextAt, positionAt } = this.state
     if (
@@ -246,7 +246,7 @@ export class Election implements AsyncDisposable {
       [STATE_VERSION_KEY, 'modifiedAt', positionAt],
     ]
     const changes = [
-      { put: LEADER_KEY, value: Buffer.from(name), lease },
+      { put: LEADER_KEY, value: Buffer.from(name), lease: etcdLease },
       { delete: NEXT_LEADER_KEY },
     ]
     return (await this.#deps.keyspace.write(conditions, changes, ETCD_TIMEOUT_MS)) !== undefined
@@ -256,30 +256,34 @@ export class Election implements AsyncDisposable {
     const { clock, keyspace } = this.#deps
     const nowMs = clock.nowMs()
     if (
-      this.#lease === undefined ||
+      this.#etcdLease === undefined ||
       nowMs - this.#renewedAtMs < (this.#options.etcdLeaseSeconds * 1000) / 8
     )
       return
     const answer = await keyspace.client.call(
       'Lease/LeaseKeepAlive',
-      encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, this.#lease)),
+      encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, this.#etcdLease)),
       ETCD_TIMEOUT_MS,
     )
     this.#renewedAtMs = nowMs
     if (answer.get(proto.LEASE_KEEP_ALIVE_RESPONSE.ttl) > 0) return
-    this.#lease = undefined
+    this.#etcdLease = undefined
     this.#isLive = false
   }
 
   async #register(): Promise<number> {
     const { self, etcdLeaseSeconds } = this.#options
-    const lease = (this.#lease ??= await this.#grant(etcdLeaseSeconds))
-    this.#etcdLeaseRenewer?.follow(lease)
-    if (this.#isLive) return lease
-    const live = { put: `${ROOTS_PREFIX}/live/${self.name}`, value: new Uint8Array(), lease }
+    const etcdLease = (this.#etcdLease ??= await this.#grant(etcdLeaseSeconds))
+    this.#etcdLeaseRenewer?.follow(etcdLease)
+    if (this.#isLive) return etcdLease
+    const live = {
+      put: `${ROOTS_PREFIX}/live/${self.name}`,
+      value: new Uint8Array(),
+      lease: etcdLease,
+    }
     await this.#deps.keyspace.write([], [putKnownRoot(self), live], ETCD_TIMEOUT_MS)
     this.#isLive = true
-    return lease
+    return etcdLease
   }
 
   /** Grants an etcd lease with an ID chosen here, since etcd's 64-bit IDs do not fit into a number. */
@@ -294,22 +298,26 @@ export class Election implements AsyncDisposable {
     return id
   }
 
-  /** Revokes an etcd lease. Errors are ignored, since the etcd lease expires anyway. */
-  async #revoke(lease: number): Promise<void> {
+  /** Revokes an etcd lease. Errors are ignored, since it expires anyway. */
+  async #revoke(etcdLease: number): Promise<void> {
     await this.#deps.keyspace.client
-      .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), ETCD_TIMEOUT_MS)
+      .call(
+        'Lease/LeaseRevoke',
+        encode(set(proto.LEASE_REVOKE_REQUEST.id, etcdLease)),
+        ETCD_TIMEOUT_MS,
+      )
       .catch(() => undefined)
   }
 
-  #win(lease: number): void {
+  #win(etcdLease: number): void {
     const { log, keyspace } = this.#deps
     this.#options = { ...this.#options, self: { ...this.#options.self, isStoreEmpty: false } }
-    this.#etcdLeaseRenewer = new EtcdLeaseRenewer(log, keyspace.client, lease)
+    this.#etcdLeaseRenewer = new EtcdLeaseRenewer(log, keyspace.client, etcdLease)
     if (this.isBehind) this.wentBackTo = this.state.position
     this.#term = new Term(
       {
         ...this.#deps,
-        lease: () => this.#lease,
+        etcdLease: () => this.#etcdLease,
         known: () => this.#known,
         onTry: (error) => this.#note('write', error),
       },
@@ -340,8 +348,8 @@ export class Election implements AsyncDisposable {
     this.#lifetime.abort()
     this.#term?.lose()
     await Promise.all([this.#running, this.#etcdLeaseRenewer?.[Symbol.asyncDispose]()])
-    if (this.#lease !== undefined) await this.#revoke(this.#lease)
-    this.#lease = undefined
+    if (this.#etcdLease !== undefined) await this.#revoke(this.#etcdLease)
+    this.#etcdLease = undefined
   }
 }
 

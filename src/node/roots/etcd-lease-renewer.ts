@@ -12,7 +12,7 @@ const LEADER_STALL_MS_MAX = 60_000
 
 export interface EtcdLeaseThreadData extends Pick<EtcdClient, 'urls' | 'access'> {
   /** Shared memory that holds the etcd lease ID. */
-  readonly lease: BigInt64Array
+  readonly etcdLease: BigInt64Array
   /** Shared heartbeat counter, incremented by the main thread. */
   readonly beats: Int32Array
   readonly stallMsMax: number
@@ -20,15 +20,15 @@ export interface EtcdLeaseThreadData extends Pick<EtcdClient, 'urls' | 'access'>
 
 export class EtcdLeaseRenewer implements AsyncDisposable {
   readonly #beats = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
-  readonly #lease = new BigInt64Array(new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT))
+  readonly #etcdLease = new BigInt64Array(new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT))
   readonly #thread: Worker
 
-  constructor(log: Logger, { urls, access }: EtcdClient, lease: number) {
-    this.follow(lease)
+  constructor(log: Logger, { urls, access }: EtcdClient, etcdLease: number) {
+    this.follow(etcdLease)
     const workerData: EtcdLeaseThreadData = {
       urls,
       access,
-      lease: this.#lease,
+      etcdLease: this.#etcdLease,
       beats: this.#beats,
       stallMsMax: LEADER_STALL_MS_MAX,
     }
@@ -40,8 +40,8 @@ export class EtcdLeaseRenewer implements AsyncDisposable {
   }
 
   /** Switches to another etcd lease, which a leader gets if etcd has lost the old one. */
-  follow(lease: number): void {
-    Atomics.store(this.#lease, 0, BigInt(lease))
+  follow(etcdLease: number): void {
+    Atomics.store(this.#etcdLease, 0, BigInt(etcdLease))
   }
 
   /** Signals that the main thread is responsive and can renew the etcd lease itself. */

@@ -10,7 +10,7 @@ import * as proto from './etcd-fields.ts'
 const LOOK_MS = 500
 const RENEW_MS = 1_000
 
-const { urls, access, lease, beats, stallMsMax }: EtcdLeaseThreadData = workerData
+const { urls, access, etcdLease, beats, stallMsMax }: EtcdLeaseThreadData = workerData
 using _ = keepAlive()
 const clock = systemClock()
 const client = new EtcdClient(clock, urls, access)
@@ -22,7 +22,7 @@ for (let seen = 0, seenAtMs = clock.nowMs(); ; await sleep(clock, LOOK_MS)) {
     await client
       .call(
         'Lease/LeaseKeepAlive',
-        encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, Number(Atomics.load(lease, 0)))),
+        encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, Number(Atomics.load(etcdLease, 0)))),
         RENEW_MS,
       )
       .catch(() => undefined)

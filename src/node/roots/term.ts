@@ -51,7 +51,7 @@ interface TermDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly keyspace: EtcdKeyspace
-  readonly lease: () => number | undefined
+  readonly etcdLease: () => number | undefined
   /** Returns the roots as they were listed before etcd was rolled back. */
   readonly known: () => readonly KnownRoot[]
   /** Called with the error of each try to write, or with undefined after a success. */
@@ -243,8 +243,8 @@ export class Term {
   /** Restores the state after an etcd rollback. The version is written last, so no standby adopts a partial repair. */
   async #repair(found: RootsState): Promise<void> {
     const { log, keyspace, known } = this.#deps
-    const lease = this.#deps.lease()
-    if (lease === undefined) throw changedMeanwhile()
+    const etcdLease = this.#deps.etcdLease()
+    if (etcdLease === undefined) throw changedMeanwhile()
     const step = async (
       changes: readonly EtcdMutation[],
       position = found.position,
@@ -252,7 +252,7 @@ export class Term {
       this.lost.throwIfAborted()
       if (!(await this.#commit([...changes, positionChange(position)]))) throw changedMeanwhile()
     }
-    const own = { value: Buffer.from(this.#name), lease }
+    const own = { value: Buffer.from(this.#name), lease: etcdLease }
     this.#leaderAt = found.leader?.createdAt ?? 0
     this.#positionAt = found.positionAt
     // Recreate the leader key, which fences off any root that was elected on the rolled-back state.

@@ -44,7 +44,7 @@ export interface MembershipServices extends AsyncDisposable {
   readonly authenticator: CallerAuthenticator
   readonly tickets: LogTickets
   readonly linkAuthorizer: LinkAuthorizer
-  /** The secret store. Set only on the root, like `machines` and `settings`. */
+  /** The secret vault. Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretVault | undefined
   readonly machines: MachineRegistry | undefined
   readonly settings: MeshSettings | undefined

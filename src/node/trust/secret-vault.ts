@@ -1,4 +1,4 @@
-/** The root's store of secrets, with the users who may use each and the nodes that may receive it. Kept in one private file. */
+/** The root's secrets, with the users who may use each and the nodes that may receive it. Kept in one private file. */
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'

@@ -75,7 +75,7 @@ function asksTheSame(derivation: Derivation, recent: Recent): boolean {
   )
 }
 
-/** Whether the requirement is pinned to exactly these userlands. Always true for a download, which needs none. */
+/** Whether the requirement is bound to exactly these userlands. Always true for a download, which needs none. */
 function hasBindings(requirement: Requirement, bindings: Requirement['bindings']): boolean {
   if (requirement.isFetch) return true
   if (requirement.bindings.size !== bindings.size) return false

@@ -1,4 +1,4 @@
-/** Assigns ("pins") a job's result to the steps that wait for it, and unblocks their dependents. */
+/** Assigns a job's result to the steps that wait for it, and unblocks their dependents. The journal calls this `pinned`. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { buildersWithTimes } from '../state/built-by.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'

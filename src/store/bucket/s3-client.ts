@@ -1,4 +1,4 @@
-/** An `BucketClient` over the S3 API. It talks to its endpoint only, follows no redirects, and retries briefly. */
+/** A `BucketClient` over the S3 API. It talks to its endpoint only, follows no redirects, and retries briefly. */
 import { createHash } from 'node:crypto'
 import { Readable } from 'node:stream'
 import { AwsV4Signer } from 'aws4fetch'

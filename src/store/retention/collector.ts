@@ -20,7 +20,7 @@ const REMOVE_BATCH = 256
 /** By default, `mesh gc` leaves the blobs that were used within this time. */
 const RECENTLY_USED_MS = 60 * 60_000
 
-/** Why `mesh gc` leaves a blob, strongest reason first; it removes the `idle` ones. */
+/** Why `mesh gc` leaves a blob, strongest reason first; it removes the `idle` ones. `leased` means that it has a retainer. */
 export type RetentionClass = 'pinned' | 'leased' | 'recent' | 'idle'
 
 export interface CollectionOptions {

@@ -6,7 +6,7 @@ import type { Clock } from '../../base/clock.ts'
 
 /** Granularity of last-use times, so that most reads cause no write. */
 export const USED_RESOLUTION_MS = 60_000
-/** A store that fills within minutes needs a finer order: a use also counts after this part of it was written. */
+/** A store that fills within minutes needs a finer order: a use is also recorded once this fraction of the store was written. */
 const STEP_SHARE = 1 / 32
 
 export class LastAccessClock {

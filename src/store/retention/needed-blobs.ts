@@ -72,7 +72,7 @@ export class NeededBlobs {
   /** The stored blobs that were pinned or retained at the last `mark`, without optional retainers. */
   totals: StoreStats = { count: 0, bytes: 0 }
   readonly #deps: NeededBlobsDeps
-  /** The last marks of the pins, if all their blobs were stored. Images have many files and rarely change. */
+  /** The blobs reachable from pins, cached from the last complete walk. Images have many files and rarely change. */
   #pinned: { readonly pins: readonly StoredPin[]; readonly marks: CountingMarker } | undefined
   /** Pins and retainers that the current marks lack. */
   #added: RetainedRef[] | undefined

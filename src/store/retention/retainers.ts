@@ -1,6 +1,6 @@
 /**
- * In-memory retainers that protect blobs from eviction: one expiring set per holder. A holder sends deltas and renews by
- * the set's digest; if the set was lost, it resends all of it.
+ * Retainers protect blobs from eviction for a time. They are kept in memory, as one expiring set per holder. A holder
+ * sends deltas and renews by the set's digest; if the set was lost, it resends all of it.
  *
  * Retainers are best effort: an evicted blob is fetched or built again.
  */

@@ -18,14 +18,14 @@ export const DiskUsageView = z.object({
   freeBytes: count,
   /** Disk space that is always kept free. */
   floorBytes: count,
-  /** Bytes that are neither pinned nor leased, as last counted. */
+  /** Bytes that are neither pinned nor retained, as last counted. */
   freeableBytes: count,
   /** Present while the store is full because its file system has too few free inodes. */
   lowInodes: z.object({ free: count, floor: count }).optional(),
 })
 export type DiskUsageView = z.infer<typeof DiskUsageView>
 
-/** Categories of disk usage. A blob belongs to the first that matches. */
+/** Categories of disk usage. A blob belongs to the first that matches. `leased` means that it has a retainer. */
 export const StorageClass = z.enum([
   'pinned',
   'leased',

@@ -30,7 +30,7 @@ export const NIX_CACHE_NAME = 'mesh.nix'
 export const BUILDS_TOKEN_SCOPE = 'mesh.builds'
 /** A token for this name opens no cache: it lets an external autoscaler call `GET /api/autoscale`. */
 export const AUTOSCALE_TOKEN_SCOPE = 'mesh.autoscale'
-/** The names that no new cache may have, each with what its tokens read. */
+/** Reserved cache names. A token for one of them grants the access that is described here. */
 export const TOKEN_SCOPES: ReadonlyMap<string, string> = new Map([
   [NIX_CACHE_NAME, 'the binary cache of Nix'],
   [BUILDS_TOKEN_SCOPE, 'the builds on the dashboard'],

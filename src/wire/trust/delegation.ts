@@ -1,6 +1,6 @@
 /**
  * A node's permission for one of its users to present the node's access token at one other node, for blobs and direct
- * jobs. The client sends it only over TLS to that node's pinned certificate, and no other node accepts it.
+ * jobs. The client sends it only over TLS to that node's known certificate, and no other node accepts it.
  */
 import * as z from 'zod'
 import { PeerId, text } from '../core/names.ts'

@@ -528,11 +528,11 @@ export const LocateBlobsRequest = z.object({
   /** The caller is about to give up on `refs`, so ask the connected nodes first. Older nodes ignore this. */
   isSearch: z.boolean().optional(),
   /**
-   * The caller is about to evict, so send it `keep` before the response. If it `isShort` of space even so, give up a
-   * pulled image too. Older nodes ignore this.
+   * The caller is about to evict, so send it `keep` before the response. `isShort` means that eviction will not free
+   * enough, so the root should also unpin a pulled image. The name means retainers. Older nodes ignore this.
    */
   syncLeases: z.object({ isShort: z.boolean() }).optional(),
-  /** Blobs to lease from their holders. Older nodes ignore this. */
+  /** Blobs that their holders should retain. Older nodes ignore this. */
   promised: PromisedEntries.optional(),
 })
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
@@ -746,7 +746,7 @@ export const BlobLocations = z.object({
     .optional(),
   /** Whether the peer named in `contact` answered the ping or dialled the caller; absent if it could not be asked. */
   isContacted: z.boolean().optional(),
-  /** In response to `syncLeases`: no lease ends before the jobs that wait for space do, so waiting cannot help them. */
+  /** In response to `syncLeases`: no retainer ends before the jobs that wait for space do, so waiting cannot help them. */
   areLeasesFinal: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>

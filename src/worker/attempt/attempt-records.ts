@@ -24,7 +24,7 @@ const GONE_MAX = 10_000
 /** The file is compacted when it exceeds this many lines per live record. */
 const LINES_PER_RECORD = 2
 const LINES_SPARE = 1_000
-/** TTL of the blob pins: effectively infinite, because they are released explicitly. */
+/** Lifetime of the records' retainer. It is effectively infinite, because its blobs are released explicitly. */
 const HOLD_MS = 100 * 365 * 24 * 3600 * 1000
 const KEEP_BYTES_MAX = 10 * 1024 ** 3
 const HOLDER = 'attempt records'

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { ask } from '../../node/nodes-here.ts'
 import { Site } from './site.ts'
 
-test('tokens: the status names those that are in use and expire soon, and an autoscaler needs none for a year', async () => {
+test('tokens: the status names tokens in use that expire soon, and the token of an autoscaler lasts a year', async () => {
   await using site = new Site()
   const root = await site.startRoot()
   const pass = (...flags: string[]): Promise<string> => root.mesh('token', 'pass', ...flags)

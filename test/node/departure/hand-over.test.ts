@@ -160,7 +160,7 @@ for (const stats of [
     assert.equal(b.store.pins.list().length, 1)
   })
 
-test('hand-over: a check, and the stop of an ephemeral node, cover all of a large store', async (t) => {
+test('hand-over: `nodes check` and the stop of an ephemeral node include every blob of a large store', async (t) => {
   for (const isEphemeral of [false, true]) {
     const { clock, a, b, check, leave } = await openTwoStores(t, 'store', { isEphemeral })
     await a.store.put(ONE)

@@ -41,7 +41,7 @@ interface Options {
   readonly mesh?: string
 }
 
-/** A node with its own clock and trust store. */
+/** A node with its own clock and trust state. */
 class Node {
   readonly clock = new StepClock()
   readonly trustState: TrustState

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { numbered, openTreeScene } from './tree-scene.ts'
 
-test('store objects share no inode, and only the first of equal files is a link to the store', async () => {
+test('nix inputs: objects share no inode, and only the first of equal files is a link to the blob store', async () => {
   await using scene = await openTreeScene()
   const large = 'large'.repeat(300_000)
   const tree = { large, twin: large, ...numbered(40, (at) => `#!${at}`) }

@@ -41,7 +41,7 @@ test('no sandbox: the notice names a kernel that is too old', () => {
   )
 })
 
-test('no sandbox: only a refusal gets the remedies, and they fit into a machine fact', () => {
+test('no sandbox: hints appear only if the kernel denied the sandbox, and fit the size limit', () => {
   const noticeOf = (reason: string, isRoot: boolean): string =>
     noSandboxNotice(
       { method: 'none', reasons: [reason] },

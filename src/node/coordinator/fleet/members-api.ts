@@ -68,7 +68,7 @@ export interface MembersApiDeps {
   /** Whether each listener was configured for remote access, regardless of the machine's current addresses. */
   readonly isForOthers?: { readonly nodes: boolean; readonly http: boolean } | undefined
   readonly self: { readonly name: string; readonly peerId: string }
-  /** Returns the pin of this node's TLS public key, for curl. See TlsIdentity. */
+  /** Returns the fingerprint of this node's TLS public key, for curl. See TlsIdentity. */
   readonly tlsKeyFingerprint: () => string
 }
 

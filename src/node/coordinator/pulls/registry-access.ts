@@ -9,7 +9,7 @@ import type { SecretVault } from '../../trust/secret-vault.ts'
 const DOCKER_HUB_API = 'registry-1.docker.io'
 const ALLOWED_SHOWN_MAX = 10
 
-/** The secret store; undefined except at the root. */
+/** The secret vault; undefined except at the root. */
 export type RegistrySecretSource = Pick<SecretVault, 'release'> | undefined
 
 export interface RegistryAccess {

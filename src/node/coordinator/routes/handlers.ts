@@ -102,7 +102,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly trustState: () => TrustState | undefined
   /** Returns the mesh's tokens; absent except at the root. */
   readonly tokens?: (() => IssuedTokens) | undefined
-  /** The secret store; undefined except at the root. */
+  /** The secret vault; undefined except at the root. */
   readonly secrets: SecretVault | undefined
   /** Called when a secret was set or removed. */
   readonly onTags: () => void

@@ -14,7 +14,7 @@ import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { SecretVault } from '../../trust/secret-vault.ts'
 
 export interface SecretsApiDeps {
-  /** The secret store; undefined except at the root. */
+  /** The secret vault; undefined except at the root. */
   readonly secrets: SecretVault | undefined
   readonly state: Pick<State, 'attempts'>
   readonly selfName: () => string

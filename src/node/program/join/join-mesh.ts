@@ -1,4 +1,4 @@
-/** Joins a mesh: dials the root pinned in the token, verifies its key, then exchanges the secret for a certificate. */
+/** Joins a mesh: dials the root that the token names, verifies its key, then exchanges the secret for a certificate. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
@@ -31,7 +31,7 @@ export interface JoinResult {
 
 /**
  * Requests a certificate from the root. Throws MESH0111, MESH0113 or MESH0122 if the root refuses, MESH0112 if the
- * responding node is not the pinned root, and MESH0120 if no node responds.
+ * responding node is not that root, and MESH0120 if no node responds.
  */
 export async function joinMesh(
   deps: { readonly clock: Clock; readonly log: Logger },
@@ -81,7 +81,7 @@ function withAdvice(error: unknown, { places }: JoinToken): unknown {
   })
 }
 
-/** Handshake handler that sends the join request only to the root pinned in the token. */
+/** Handshake handler that sends the join request only to the root that the token names. */
 class Joiner implements HandshakeHandler {
   joined: { readonly joined: JoinResponse; readonly address: string } | undefined
   readonly #clock: Clock
