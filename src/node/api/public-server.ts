@@ -78,7 +78,7 @@ export async function openPublicServer(
   const { clock, log, http2, ownHosts = cachedReachableHosts(endpoint) } = endpoint
   const { listen, tls, publicTls } = options
   const listener = (request: IncomingMessage, response: ServerResponse): void => {
-    answer(endpoint, request, response).catch((error: unknown) => {
+    answerPublicRequest(endpoint, request, response).catch((error: unknown) => {
       log.error({ err: error, url: request.url }, 'request failed')
       response.destroy()
     })
@@ -121,7 +121,7 @@ export async function openPublicServer(
   }
 }
 
-async function answer(
+export async function answerPublicRequest(
   endpoint: PublicServerDeps,
   request: IncomingMessage,
   response: ServerResponse,
