@@ -11,11 +11,8 @@ import { connect, createServer, Socket } from 'node:net'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { TLSSocket } from 'node:tls'
-import { pino } from 'pino'
-import {
-  answerPublicRequest,
-  type PublicServerDeps,
-} from '../../../src/node/api/public-server.ts'
+import type { PublicRouteDeps } from '../../../src/node/api/public-call.ts'
+import { answerPublicRequest } from '../../../src/node/api/public-routes.ts'
 import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
 import { mintToken } from '../../../src/wire/trust/access-token.ts'
 import { DELEGATION_HEADER, signDelegation } from '../../../src/wire/trust/delegation.ts'
@@ -132,7 +129,7 @@ async function openConnections(t: TestContext): Promise<Readonly<Record<string, 
 }
 
 /** Each handler behind the port answers with its name. */
-function depsOf({ isOpen = false, isEndpoint, ...settings }: Settings): PublicServerDeps {
+function depsOf({ isOpen = false, isEndpoint, ...settings }: Settings): PublicRouteDeps {
   const clock = new ManualClock(NOW_MS)
   const tokens = { issuer: ROOT.peerId, first: Promise.resolve() }
   const isMember = ({ headers }: IncomingMessage): boolean => headers.authorization === MEMBER_TOKEN
@@ -140,8 +137,6 @@ function depsOf({ isOpen = false, isEndpoint, ...settings }: Settings): PublicSe
     void response.end(name)
   return {
     ...settings,
-    clock,
-    log: pino({ level: 'silent' }),
     gate: new BlobAccessGate(
       { clock, tokens, isRevoked: () => false },
       { isOpen, peerId: SERVER.peerId },
@@ -165,7 +160,7 @@ function depsOf({ isOpen = false, isEndpoint, ...settings }: Settings): PublicSe
   }
 }
 
-async function letterOf(deps: PublicServerDeps, request: IncomingMessage): Promise<string> {
+async function letterOf(deps: PublicRouteDeps, request: IncomingMessage): Promise<string> {
   let answer = ''
   const response = new ServerResponse(request)
   Object.assign(response, {
@@ -181,7 +176,7 @@ async function letterOf(deps: PublicServerDeps, request: IncomingMessage): Promi
 
 /** A line for each setting, with a word for each connection, and in it a letter for each sender. */
 async function gridOf(
-  nodes: ReadonlyMap<string, PublicServerDeps>,
+  nodes: ReadonlyMap<string, PublicRouteDeps>,
   sockets: readonly Socket[],
   target: { readonly method: string; readonly url: string },
 ): Promise<string> {
