@@ -1,6 +1,7 @@
 /** Parses, prints, signs and verifies `.narinfo` files, a binary cache's metadata for a store object. */
 import { createPrivateKey, createPublicKey, sign, verify } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
+import { COMPRESSIONS } from '../formats/compressions.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
@@ -85,16 +86,13 @@ function fileIn(hash = '', size = ''): NarHashAndSize | undefined {
     : undefined
 }
 
-/** Compression formats, cheapest to decompress first. */
-const COMPRESSIONS = ['none', 'zstd', 'gzip', 'br', 'xz', 'lzip', 'bzip2']
-
-/** Picks the archive that is cheapest to decompress. Guix caches offer several. */
+/** Picks the archive whose compression is preferred. Guix caches offer several. */
 function bestArchive(
   urls: readonly string[],
   compressions: readonly string[],
 ): { readonly url: string | undefined; readonly compression: string } {
   const rank = ({ compression }: { readonly compression: string }): number => {
-    const at = COMPRESSIONS.indexOf(compression)
+    const at = COMPRESSIONS.findIndex(({ name }) => name === compression)
     return at === -1 ? COMPRESSIONS.length : at
   }
   const archives = urls.map((url, at) => ({ url, compression: compressions[at] || 'bzip2' }))

@@ -14,6 +14,7 @@ import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { cliMarkdown } from '../../scripts/cli-reference.ts'
 import { settingsTable } from '../../scripts/settings-reference.ts'
 import { TOPICS } from '../../src/cli/help/topics.ts'
+import { COMPRESSIONS } from '../../src/formats/compressions.ts'
 import { OPERATIONS, ROLES } from '../../src/wire/trust/roles.ts'
 
 const DOCS = join(import.meta.dirname, '../../docs')
@@ -41,7 +42,18 @@ function permissionTable(): string {
   return [line(['', ...ROLES]), rule, ...rows.map(line)].join('\n')
 }
 
+function compressionTable(): string {
+  const line = (name: string, needs: string): string =>
+    `| ${name.padEnd(11)} | ${needs.padEnd(14)} |`
+  return [
+    line('compression', 'Debian package'),
+    line('-'.repeat(11), '-'.repeat(14)),
+    ...COMPRESSIONS.map((row) => line(row.name, row.package ?? '')),
+  ].join('\n')
+}
+
 for (const [name, make, sample] of [
+  ['nix.md', compressionTable, /xz-utils/],
   ['security.md', permissionTable, /read a blob whose digest it knows/],
   ['configuration.md', settingsTable, /`MESH_DATA`/],
 ] as const)

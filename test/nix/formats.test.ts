@@ -139,6 +139,18 @@ test('narinfo parsing handles CRLF, unknown fields, defaults and several signatu
   assert.equal(parseNarInfo(`StorePath: ${path}\nNarHash: ${hash}\nNarSize: 5\n`), undefined)
 })
 
+test('of several archives, a narinfo yields one whose compression is known and preferred', () => {
+  const choose = (...names: string[]): string | undefined =>
+    parseNarInfo(
+      `StorePath: /gnu/store/8ajmb8c7is67rp94r0z0nnsq4y5g77hg-x\nNarHash: sha256:${'0'.repeat(52)}\nNarSize: 5\n` +
+        names.map((name) => `URL: nar/${name}\nCompression: ${name}\n`).join(''),
+    )?.url
+  assert.deepEqual(
+    [choose('lzip', 'zstd', 'gzip'), choose('lz4', 'xz'), choose('future', 'lz4')],
+    ['nar/zstd', 'nar/xz', 'nar/lz4'],
+  )
+})
+
 test('a Guix narinfo signature identifies its key and covers only the preceding lines', () => {
   const text = readFileSync(join(VECTORS, 'guix/narinfo.txt'), 'utf8')
   const key = '8d156f295d24b0d9a86fa5741a840ff2d24f60f7b6c4134814ad55625971b394'

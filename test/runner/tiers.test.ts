@@ -47,7 +47,7 @@ test('shards: each file is in exactly one, and they take about equally long', ()
 
 test('runner: the two tiers of a file add up to all its tests, and the core says what it left out', () => {
   const run = (tier: string) => {
-    const args = ['test/run.ts', '--tier', tier, 'test/store/decompress-archive']
+    const args = ['test/run.ts', '--tier', tier, 'test/nix/decompress-archive']
     const { stdout, status } = spawnSync(process.execPath, args, {
       cwd: ROOT,
       env: { PATH: '/nonexistent' },

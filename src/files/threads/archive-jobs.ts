@@ -1,10 +1,10 @@
 /** File jobs of the binary cache: they assemble a NAR from the store's files, and hash a stream. */
-import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { freeBuffer } from '../../base/scratch-buffer.ts'
 import { narPartsOf, type NarBlob } from '../../formats/nar-writer.ts'
-import { Hasher, sha256, type BlobRef } from '../../wire/core/digest.ts'
+import { Hasher, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import { readIntact } from './read-intact.ts'
 import type { BufferToWrite, RecycledBuffer } from './write-jobs.ts'
 
 const BUFFER_BYTES = 1024 * 1024
@@ -53,7 +53,8 @@ export function* assembleNarJob({ entry, blobs }: AssembleInput): Assembling<voi
       length += size
     } else {
       const place = buffer.subarray(length, length + size)
-      if (size > BUFFER_BYTES || !readIntact(blobs, part, place)) listing = yield* flush(part)
+      const path = `${blobs}/${part.digest.slice(0, 2)}/${part.digest}`
+      if (size > BUFFER_BYTES || !readIntact(path, part, place)) listing = yield* flush(part)
       else if (part.kind === 'dir') listing = new Uint8Array(place)
       else length += size
       if (++blobCount % BLOBS_PER_TURN === 0) yield undefined
@@ -62,22 +63,6 @@ export function* assembleNarJob({ entry, blobs }: AssembleInput): Assembling<voi
   }
   const last = yield { buffer: buffer.buffer, length }
   freeBuffer(last?.buffer)
-}
-
-/** False after any fault. The store then reads the blob itself, and reports or repairs it. */
-function readIntact(blobs: string, { digest, size }: BlobRef, place: Uint8Array): boolean {
-  let file: number | undefined
-  try {
-    file = openSync(
-      `${blobs}/${digest.slice(0, 2)}/${digest}`,
-      constants.O_RDONLY | constants.O_NOFOLLOW,
-    )
-    return readSync(file, place, 0, size, 0) === size && sha256(place) === digest
-  } catch {
-    return false
-  } finally {
-    if (file !== undefined) closeSync(file)
-  }
 }
 
 export interface HashedStream extends BlobRef {

@@ -1,9 +1,9 @@
 /** The file job that reads a few blobs into one piece of a transfer. */
-import { closeSync, constants, fstatSync, openSync, readSync } from 'node:fs'
 import { freeBuffer } from '../../base/scratch-buffer.ts'
 import { compressToFit } from '../../formats/transfer-compression.ts'
 import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
-import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { readIntact } from './read-intact.ts'
 
 /** Beyond this size, other jobs get a turn before the compression. */
 const TURN_BYTES = 256 * 1024
@@ -39,7 +39,8 @@ export function* packJob({ files, format, timeSeconds }: PackInput): Generator<u
   let at = 0
   for (const file of files) {
     const end = at + headBytes + file.size
-    if (readIntact(file, space.subarray(at + headBytes, end), timeSeconds)) {
+    const verifiedMtimeMs = file.isVerified ? timeSeconds * 1000 : undefined
+    if (readIntact(file.path, file, space.subarray(at + headBytes, end), verifiedMtimeMs)) {
       if (headBytes > 0) space.set(encodeBlobHeader(file), at)
       at = end
     } else doubtful.push(file.digest)
@@ -51,27 +52,4 @@ export function* packJob({ files, format, timeSeconds }: PackInput): Generator<u
   const bytes = compressToFit(content)
   freeBuffer(space.buffer)
   return { bytes, contentBytes, doubtful }
-}
-
-function readIntact(
-  { path, digest, size, isVerified }: FileToPack,
-  target: Buffer,
-  timeSeconds: number,
-): boolean {
-  let file: number | undefined
-  try {
-    file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK)
-    for (let at = 0; at < size;) {
-      const count = readSync(file, target, at, size - at, at)
-      if (count === 0) return false
-      at += count
-    }
-    const stat = fstatSync(file)
-    if (stat.size !== size) return false
-    return (isVerified && stat.mtimeMs === timeSeconds * 1000) || sha256(target) === digest
-  } catch {
-    return false
-  } finally {
-    if (file !== undefined) closeSync(file)
-  }
 }

@@ -4,20 +4,10 @@
  * - `nar/PATH-NAR.nar` is uncompressed, and `nar/PATH-NAR.nar.zst` is compressed by a node.
  * - `nar/PATH-NAR-FILE.nar.xz` is an upstream's archive. `FILE` is its hash, or `upstream` if that is not known yet.
  */
+import { COMPRESSIONS, findCompression } from '../../formats/compressions.ts'
 import type { NixObject } from '../../nix/closure.ts'
 import { nixHash, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
-
-const EXTENSIONS = new Map([
-  ['zstd', '.zst'],
-  ['xz', '.xz'],
-  ['gzip', '.gz'],
-  ['bzip2', '.bz2'],
-  ['br', '.br'],
-  ['lzip', '.lzip'],
-  ['lz4', '.lz4'],
-])
-const COMPRESSIONS = new Map([...EXTENSIONS].map(([name, extension]) => [extension, name]))
 
 export interface ArchiveUrl {
   /** The hash of the store path. */
@@ -34,22 +24,21 @@ type Named = Pick<NixObject, 'path' | 'nar'>
 const stemOf = ({ path, nar }: Named): string => `nar/${hashPartOfPath(path)}-${nixHash(nar)}`
 
 export const archiveUrlOf = (object: Named, compression: 'none' | 'zstd'): string =>
-  `${stemOf(object)}.nar${EXTENSIONS.get(compression) ?? ''}`
+  `${stemOf(object)}.nar${findCompression(compression)?.extension ?? ''}`
 
-/** Undefined unless the archive has a known compression. */
+/** Returns undefined if the archive is uncompressed, or its compression is unknown. */
 export function receivedUrlOf(info: NarInfo): string | undefined {
-  const extension = EXTENSIONS.get(info.compression)
-  return (
-    extension && `${stemOf(info)}-${info.file ? nixHash(info.file) : 'upstream'}.nar${extension}`
-  )
+  const extension = findCompression(info.compression)?.extension ?? ''
+  if (extension === '') return undefined
+  return `${stemOf(info)}-${info.file ? nixHash(info.file) : 'upstream'}.nar${extension}`
 }
 
 export function parseArchiveUrl(name: string): ArchiveUrl | undefined {
-  const [, hash, narHash, fileHash = '', extension] =
+  const [, hash, narHash, fileHash = '', extension = ''] =
     /^nar\/([0-9a-z]{32})-([0-9a-z]{52})(?:-([0-9a-z]{52}|upstream))?\.nar(\.[0-9a-z]+)?$/.exec(
       name,
     ) ?? []
-  const compression = extension === undefined ? 'none' : COMPRESSIONS.get(extension)
+  const compression = COMPRESSIONS.find((row) => row.extension === extension)?.name
   if (hash === undefined || narHash === undefined || compression === undefined) return undefined
   const isReceived = fileHash !== ''
   const isKnown = isReceived ? compression !== 'none' : ['none', 'zstd'].includes(compression)

@@ -30,7 +30,9 @@ export const anyone: AccessRule<undefined> = () => undefined
 export const handlerChecksToken: AccessRule<undefined> = () => undefined
 
 /** Like `handlerChecksToken`, and tells the handler whether it may take the caller for a local program instead. */
-export const handlerChecksTokenOrLocalUser: AccessRule<{ readonly mayBeLocal: boolean }> = (call) => {
+export const handlerChecksTokenOrLocalUser: AccessRule<{ readonly mayBeLocal: boolean }> = (
+  call,
+) => {
   const { authorization, origin } = call.request.headers
   const isBare = authorization === undefined && origin === undefined
   return { mayBeLocal: isBare && !isPassedOn(call) && hasOwnHostName(call.request) }

@@ -12,6 +12,7 @@ import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { lacks } from '../../support/needs.ts'
 import { blobPathAt, rot, rotAt } from '../../support/rot.ts'
+import { xzWithDictionary } from '../../support/xz-dictionary.ts'
 import { openMesh, until, type Daemon } from '../meshes.ts'
 import { fileOf, make, openUpstream, upload, type Made } from './archives.ts'
 
@@ -154,6 +155,31 @@ test('archives: a wrong archive of an upstream is neither sent whole nor kept', 
   }
   assert(!existsSync(join(node.directory, 'archives')))
 })
+
+test(
+  'archives: one for which xz needs 4 GiB is refused, from an upstream and in an upload',
+  { skip: lacks('xz') },
+  async (t) => {
+    const makeWith = async (log2Bytes: number): Promise<Made> => {
+      const made = await make('xz', 1_000)
+      const archive = xzWithDictionary(made.nar, log2Bytes)
+      const file = fileOf(archive)
+      return { ...made, archive, info: { ...made.info, file, url: `nar/${nixHash(file)}.nar.xz` } }
+    }
+    const [usual, huge] = [await makeWith(26), await makeWith(32)]
+    await using mesh = await openMesh(t)
+    using upstream = await openUpstream([usual, huge])
+    const node = await mesh.start(upstream.options)
+    assert.equal(await outcomeOf(get(node, await urlAt(node, usual))), sha256(usual.archive))
+    assert.equal(await outcomeOf(get(node, await urlAt(node, huge))), 404)
+    assert(!has(node, huge.archive))
+
+    assert.equal(await upload(node, await makeWith(26)), 201)
+    const uploaded = await makeWith(32)
+    assert.equal(await upload(node, uploaded), 500)
+    assert.equal(await infoAt(node, uploaded), undefined)
+  },
+)
 
 test('archives: another upstream replaces a wrong archive', async (t) => {
   await using mesh = await openMesh(t)

@@ -34,7 +34,8 @@ const DELEGATION = signDelegation(
   CLIENT,
 )
 
-const PATHS = `/job-stream /job-stream/ /metrics /metrics?x /metrics/ /healthz /livez /readyz /install/x86_64 /install
+const PATHS =
+  `/job-stream /job-stream/ /metrics /metrics?x /metrics/ /healthz /livez /readyz /install/x86_64 /install
   /cache/team/key /cache /nix/a.narinfo /guix/a.narinfo /nix/log/a.drv /guix/log/a.drv /nix / /api/status /cas/ab /ac/ab
   //cache/team/key /constructor http://127.0.0.1/metrics`.split(/\s+/)
 const METHODS = ['GET', 'POST', 'PUT']

@@ -7,6 +7,8 @@ import { fetchNar } from '../../../src/worker/inputs/fetch-nar.ts'
 import { blobStreamerOf, streamNar } from '../../../src/nix/nar.ts'
 import { nixHash, printNarInfo, type NarInfo } from '../../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
+import { lacks } from '../../support/needs.ts'
+import { xzWithDictionary } from '../../support/xz-dictionary.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 
 const content = Buffer.alloc(3_000_000, 'some content of a file ')
@@ -67,6 +69,19 @@ for (const knowsRanges of [true, false])
       asked.length >= 3 && asked.slice(1).every((range) => /^bytes=[1-9]\d*-$/.test(range ?? '')),
     )
   })
+
+test(
+  "fetch-nar: an archive for which xz needs 4 GiB is refused with xz's message @tools",
+  { skip: lacks('xz') },
+  async () => {
+    await using cache = await serve((_, response) => response.end(xzWithDictionary(archive, 32)))
+    const info = infoAt(cache.url, { compression: 'xz' })
+    await assert.rejects(fetchNar(openMemoryBlobStore(), info, signal), {
+      code: 'MESH0504',
+      message: /nar\/x\.nar.*xz says .*The limit is 2.?048 MiB/,
+    })
+  },
+)
 
 test('fetch-nar: a corrupt or missing archive is fetched from another cache', async () => {
   await using good = await serve((request, response) => {

@@ -5,9 +5,9 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
-import { decompressArchive } from '../../src/store/decompress-archive.ts'
+import { decompressArchive } from '../../src/nix/decompress-archive.ts'
 import { lacks } from '../support/needs.ts'
-import { turnOver } from './support.ts'
+import { turnOver } from '../store/support.ts'
 
 test(
   "decompress-archive: a failing input stream rejects with its own error, not with the decompressor's @tools",
@@ -23,7 +23,7 @@ test(
     await assert.rejects(collectBytes(decompressArchive(Readable.from(broken()), 'xz'), 100), lost)
     await assert.rejects(collectBytes(decompressArchive(Readable.from([half]), 'xz'), 100), {
       code: 'MESH0504',
-      message: 'xz ended with 1',
+      message: /^the archive cannot be read: xz says "xz: \(stdin\): .+"$/,
     })
   },
 )
@@ -36,7 +36,7 @@ test('decompress-archive: a missing decompressor fails the read, even if reading
   await turnOver()
   await assert.rejects(collectBytes(archive, 100), {
     code: 'MESH0504',
-    message: /lz4 cannot be started/,
+    message: /lz4, which cannot be started here: install the package lz4$/,
   })
 })
 
