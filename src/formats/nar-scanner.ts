@@ -13,7 +13,7 @@ const BUFFER_BYTES = 64 * 1024
 const SECRET_BYTES_MIN = 8
 
 export interface NarScanRequest {
-  /** The hash parts of the store paths that may be referenced. */
+  /** The hash parts of the Nix store paths that may be referenced. */
   readonly candidates: readonly string[]
   /** Another hash to take: of the archive, or only of the contents of its files. */
   readonly alsoHash?: { readonly algorithm: string; readonly isArchive: boolean } | undefined

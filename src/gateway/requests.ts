@@ -19,7 +19,7 @@ export interface GatewayRequestApi {
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   readonly direct?: DirectJobApi
-  /** Reports uploaded store objects, so that all nodes can find them. */
+  /** Reports uploaded Nix objects, so that all nodes can find them. */
   readonly announce: UploadReporter
 }
 

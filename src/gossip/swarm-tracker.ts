@@ -1,5 +1,5 @@
 /**
- * Tracks which peers are downloading each large blob and so have parts of it. A lookup implicitly joins the blob's
+ * Tracks which peers are downloading each large blob and so have chunks of it. A lookup implicitly joins the blob's
  * swarm, and membership expires unless the lookup is repeated.
  *
  * Swarms, peers per swarm and swarms per peer are all bounded; the least recently joined is evicted.

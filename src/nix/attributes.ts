@@ -16,7 +16,7 @@ export class Attributes {
   constructor({ env, outputs }: Described) {
     this.#variables = new Map(env)
     // To Guix, `__json` is an ordinary variable.
-    const isGuix = parseNixPath(outputs[0]?.path ?? '')?.store === '/gnu/store'
+    const isGuix = parseNixPath(outputs[0]?.path ?? '')?.nixStore === '/gnu/store'
     const json = isGuix ? undefined : this.#variables.get('__json')
     this.isStructured = json !== undefined
     if (json !== undefined)

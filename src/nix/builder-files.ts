@@ -26,7 +26,7 @@ export interface BuilderInvocation {
 }
 
 interface Surroundings extends ReferenceGraphInputs {
-  readonly store: NixStoreDirectory
+  readonly nixStore: NixStoreDirectory
   readonly cores: number
   /** The values that `impureEnvVars` can have: proxy settings and secrets. Other variables are empty. */
   readonly impureEnv?: Readonly<Record<string, string>> | undefined
@@ -35,11 +35,11 @@ interface Surroundings extends ReferenceGraphInputs {
 /** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
 export function builderInvocationOf(
   derivation: NixDerivation,
-  { store, cores, impureEnv = {}, ...source }: Surroundings,
+  { nixStore, cores, impureEnv = {}, ...source }: Surroundings,
 ): BuilderInvocation {
-  const directory = directoryOf(derivation, store)
+  const directory = directoryOf(derivation, nixStore)
   // Guix has no placeholders, structured attributes or `passAsFile`, and sets fewer variables.
-  const isNix = store === '/nix/store'
+  const isNix = nixStore === '/nix/store'
   const placeholders = isNix ? placeholdersOf(derivation) : new Map<string, string>()
   const filled = (what: string, value: string): string =>
     decoded(what, value).replaceAll(PLACEHOLDER, (found) => placeholders.get(found) ?? found)
@@ -52,7 +52,7 @@ export function builderInvocationOf(
   const env: Record<string, string> = {
     PATH: '/path-not-set',
     HOME: '/homeless-shelter',
-    NIX_STORE: store,
+    NIX_STORE: nixStore,
     NIX_BUILD_CORES: `${cores}`,
   }
   if (json === undefined) {
@@ -91,8 +91,8 @@ export function builderInvocationOf(
   }
 }
 
-function directoryOf({ outputs }: NixDerivation, store: NixStoreDirectory): string {
-  if (store === '/nix/store') return '/build'
+function directoryOf({ outputs }: NixDerivation, nixStore: NixStoreDirectory): string {
+  if (nixStore === '/nix/store') return '/build'
   // The path of each output but `out` ends with the output's name.
   const { name = 'out', path = '' } = outputs[0] ?? {}
   const whole = nameOf(parseNixPath(path)?.base ?? '')

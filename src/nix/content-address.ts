@@ -6,14 +6,15 @@ import { fixedOutputPath, nameOf, parseNixPath, textFileNixPath } from './store-
 
 /** Infers the object's content address, which closures do not record, by trying each sha256 scheme. */
 export function contentAddressOf({ path, entry, nar, references }: NixObject): string | undefined {
-  const { store = '/nix/store', base = '' } = parseNixPath(path) ?? {}
+  const { nixStore = '/nix/store', base = '' } = parseNixPath(path) ?? {}
   const name = nameOf(base)
-  if (fixedOutputPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
+  if (fixedOutputPath(nixStore, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
     return `fixed:r:sha256:${nixHash(nar)}`
   if (entry.kind !== 'file') return undefined
   const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
-  if (textFileNixPath(store, name, { sha256: entry.digest, references }) === path)
+  if (textFileNixPath(nixStore, name, { sha256: entry.digest, references }) === path)
     return `text:sha256:${hash}`
-  const isFlat = fixedOutputPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
+  const isFlat =
+    fixedOutputPath(nixStore, name, { algorithm: 'sha256', hex: entry.digest }) === path
   return isFlat ? `fixed:sha256:${hash}` : undefined
 }

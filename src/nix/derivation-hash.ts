@@ -33,12 +33,12 @@ export function fixedOutput({
 
 /** Computes the derivation's store path. `name` ends with `.drv`. */
 export function derivationPath(
-  store: NixStoreDirectory,
+  nixStore: NixStoreDirectory,
   name: string,
   derivation: NixDerivation,
   text: string,
 ): string {
-  return textFileNixPath(store, name, {
+  return textFileNixPath(nixStore, name, {
     sha256: sha256(text),
     references: referencesOf(derivation),
   })
@@ -58,7 +58,7 @@ export class DerivationHashes {
     const parsed = parseNixPath(path)
     if (parsed === undefined || !parsed.base.endsWith(SUFFIX))
       throw new MeshError('MESH0203', `${path} is not the path of a derivation in a store`)
-    const own = derivationPath(parsed.store, nameOf(parsed.base), derivation, text)
+    const own = derivationPath(parsed.nixStore, nameOf(parsed.base), derivation, text)
     if (own !== path) throw forged(path, `its text belongs to ${own}`)
     const hashed = this.#withHashes(derivation)
     checkOutputs(path, hashed)
@@ -106,12 +106,12 @@ function checkOutputs(path: string, derivation: NixDerivation): void {
 }
 
 function outputsOf(path: string, derivation: NixDerivation): Map<string, string> {
-  const { store = '/nix/store', base = '' } = parseNixPath(path) ?? {}
+  const { nixStore = '/nix/store', base = '' } = parseNixPath(path) ?? {}
   const name = nameOf(base).slice(0, -SUFFIX.length)
   const fixed = fixedOutput(derivation)
   if (fixed !== undefined) {
     const { algorithm, hash: hex } = fixed
-    return new Map([['out', fixedOutputPath(store, name, { algorithm, hex })]])
+    return new Map([['out', fixedOutputPath(nixStore, name, { algorithm, hex })]])
   }
   if (derivation.outputs.some((output) => output.path === ''))
     throw new MeshError(
@@ -130,7 +130,7 @@ function outputsOf(path: string, derivation: NixDerivation): Map<string, string>
   return new Map(
     derivation.outputs.map(({ name: output }) => [
       output,
-      outputPath(store, name, { output, sha256: inner }),
+      outputPath(nixStore, name, { output, sha256: inner }),
     ]),
   )
 }

@@ -6,7 +6,7 @@ import type { Entry } from '../wire/core/tree.ts'
 import type { NarHashAndSize } from './nar.ts'
 
 /** The part of a blob store that takes archives. */
-export interface NarStore {
+export interface NarReceiver {
   putMany(
     source: AsyncIterable<Uint8Array>,
     options: { readonly format: 'nar'; readonly sizeBytes?: number },
@@ -14,7 +14,10 @@ export interface NarStore {
 }
 
 /** Throws MESH0210 for a non-canonical NAR or trailing bytes. */
-export async function readNar(source: AsyncIterable<Uint8Array>, store: NarStore): Promise<Entry> {
+export async function readNar(
+  source: AsyncIterable<Uint8Array>,
+  store: NarReceiver,
+): Promise<Entry> {
   const unpacked = await store.putMany(source, { format: 'nar' })
   assert(unpacked !== undefined)
   return unpacked.entry
@@ -23,7 +26,7 @@ export async function readNar(source: AsyncIterable<Uint8Array>, store: NarStore
 /** Like `readNar`, but throws MESH0502 if the hash or size differs from `nar`. `where` names the source. */
 export async function readVerifiedNar(
   source: AsyncIterable<Uint8Array>,
-  store: NarStore,
+  store: NarReceiver,
   { nar, where }: { readonly nar: NarHashAndSize; readonly where: string },
 ): Promise<Entry> {
   async function* limited(): AsyncGenerator<Uint8Array> {

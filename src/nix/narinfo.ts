@@ -60,13 +60,13 @@ export function parseNarInfo(text: string): NarInfo | undefined {
     return undefined
   const references = (one('References') ?? '').split(' ').filter(Boolean)
   if (sizeBytes <= 0 || !references.every(isBaseName)) return undefined
-  const { store, base } = parsed
+  const { nixStore, base } = parsed
   const file =
     fields.get('URL')?.length === 1 ? fileIn(one('FileHash'), one('FileSize')) : undefined
   return {
-    path: `${store}/${base}`,
+    path: `${nixStore}/${base}`,
     nar: { sha256, sizeBytes },
-    references: references.map((name) => `${store}/${name}`),
+    references: references.map((name) => `${nixStore}/${name}`),
     url,
     compression,
     ...(file && { file }),
@@ -186,5 +186,5 @@ export function isSigned(
 }
 
 /** Returns the `nix-cache-info` file. Caches with a lower priority are queried first; the public cache has 40. */
-export const printNixCacheInfo = (store: NixStoreDirectory, priority: number): string =>
-  `StoreDir: ${store}\nWantMassQuery: 1\nPriority: ${priority}\n`
+export const printNixCacheInfo = (nixStore: NixStoreDirectory, priority: number): string =>
+  `StoreDir: ${nixStore}\nWantMassQuery: 1\nPriority: ${priority}\n`

@@ -20,7 +20,7 @@ export function findOutputViolation(derivation: NixDerivation, known: Closure): 
 function findReferenceOfFixed(derivation: NixDerivation, known: Closure): string | undefined {
   const path = fixedOutput(derivation)?.path ?? ''
   const [reference] = known.get(path)?.references ?? []
-  if (reference === undefined || parseNixPath(path)?.store !== '/nix/store') return undefined
+  if (reference === undefined || parseNixPath(path)?.nixStore !== '/nix/store') return undefined
   return `${path} refers to ${reference}, but a fixed output of Nix may refer to no store path`
 }
 

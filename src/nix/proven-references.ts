@@ -43,19 +43,19 @@ type Stream = (take: ChunkConsumer) => Promise<void>
 /** Returns undefined for an output of a build, for changed content, and if the references are not found among the candidates. */
 export async function provenReferences(object: UnregisteredObject): Promise<string[] | undefined> {
   const { path, entry, nar, pour } = object
-  const { store, base } = parseNixPath(path) ?? {}
-  if (store === undefined || base === undefined) return undefined
+  const { nixStore, base } = parseNixPath(path) ?? {}
+  if (nixStore === undefined || base === undefined) return undefined
   const name = nameOf(base)
   const archive: Stream = (take) => streamNar(entry, pour, take)
   const plain = entry.kind === 'file' && !entry.executable ? entry : undefined
   const fits = (references: readonly string[]): boolean =>
-    path === sourceNixPath(store, name, { sha256: nar.sha256, references }) ||
+    path === sourceNixPath(nixStore, name, { sha256: nar.sha256, references }) ||
     (plain !== undefined &&
-      path === textFileNixPath(store, name, { sha256: plain.digest, references }))
+      path === textFileNixPath(nixStore, name, { sha256: plain.digest, references }))
   const isFixed = async (prefix: string, stream: Stream): Promise<boolean> =>
     (await digestsOf(stream)).some(
       ([algorithm, hex]) =>
-        path === fixedOutputPath(store, name, { algorithm: prefix + algorithm, hex }),
+        path === fixedOutputPath(nixStore, name, { algorithm: prefix + algorithm, hex }),
     )
 
   if (fits([]) || (plain && (await isFixed('', (take) => pour(plain, take))))) return []
@@ -65,7 +65,7 @@ export async function provenReferences(object: UnregisteredObject): Promise<stri
   for (const references of subsetsOf(others)) {
     if (fits(references)) return references
     for (const sha256 of moduloSelf)
-      if (path === sourceNixPath(store, name, { sha256, references, hasSelf: true }))
+      if (path === sourceNixPath(nixStore, name, { sha256, references, hasSelf: true }))
         return [...references, path]
   }
   return (await isFixed('r:', archive)) ? [] : undefined

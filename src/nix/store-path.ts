@@ -13,17 +13,17 @@ const NAME_CHARS_MAX = 211
 const BASE_NAME = /^[0-9a-df-np-sv-z]{32}-[0-9a-zA-Z+\-._?=]+$/
 
 export interface StorePath {
-  readonly store: NixStoreDirectory
+  readonly nixStore: NixStoreDirectory
   /** The store path's last component, `HASH-NAME`. */
   readonly base: string
 }
 
 /** Parses a top-level store path; undefined for anything else, including subpaths. */
 export function parseNixPath(path: string): StorePath | undefined {
-  const store = NIX_STORE_DIRECTORIES.find((directory) => path.startsWith(`${directory}/`))
-  if (store === undefined) return undefined
-  const base = path.slice(store.length + 1)
-  return isBaseName(base) ? { store, base } : undefined
+  const nixStore = NIX_STORE_DIRECTORIES.find((directory) => path.startsWith(`${directory}/`))
+  if (nixStore === undefined) return undefined
+  const base = path.slice(nixStore.length + 1)
+  return isBaseName(base) ? { nixStore, base } : undefined
 }
 
 export const isBaseName = (base: string): boolean =>
@@ -35,26 +35,26 @@ export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)
 export const hashOf = (base: string): string => base.slice(0, HASH_CHARS)
 export const hashPartOfPath = (path: string): string => hashOf(nixBaseNameOf(path))
 
-function makePath(store: NixStoreDirectory, type: string, inner: string, name: string): string {
-  const digest = hash('sha256', `${type}:sha256:${inner}:${store}:${name}`, 'buffer')
+function makePath(nixStore: NixStoreDirectory, type: string, inner: string, name: string): string {
+  const digest = hash('sha256', `${type}:sha256:${inner}:${nixStore}:${name}`, 'buffer')
   const folded = new Uint8Array(HASH_BYTES)
   for (const [at, byte] of digest.entries())
     folded[at % HASH_BYTES] = (folded[at % HASH_BYTES] ?? 0) ^ byte
-  return `${store}/${encodeNix32(folded)}-${name}`
+  return `${nixStore}/${encodeNix32(folded)}-${name}`
 }
 
 /** Computes the store path of a text file with references, such as a `.drv`. */
 export function textFileNixPath(
-  store: NixStoreDirectory,
+  nixStore: NixStoreDirectory,
   name: string,
   { sha256, references }: { readonly sha256: string; readonly references: readonly string[] },
 ): string {
-  return makePath(store, ['text', ...references.toSorted()].join(':'), sha256, name)
+  return makePath(nixStore, ['text', ...references.toSorted()].join(':'), sha256, name)
 }
 
 /** Computes the store path of an added file or tree, from the hash of its NAR. `references` exclude its own path. */
 export function sourceNixPath(
-  store: NixStoreDirectory,
+  nixStore: NixStoreDirectory,
   name: string,
   {
     sha256,
@@ -67,15 +67,15 @@ export function sourceNixPath(
   },
 ): string {
   const type = ['source', ...references.toSorted(), ...(hasSelf ? ['self'] : [])].join(':')
-  return makePath(store, type, sha256, name)
+  return makePath(nixStore, type, sha256, name)
 }
 
 export function outputPath(
-  store: NixStoreDirectory,
+  nixStore: NixStoreDirectory,
   name: string,
   { output, sha256 }: { readonly output: string; readonly sha256: string },
 ): string {
-  return makePath(store, `output:${output}`, sha256, outputName(name, output))
+  return makePath(nixStore, `output:${output}`, sha256, outputName(name, output))
 }
 
 const outputName = (name: string, output: string): string =>
@@ -83,13 +83,13 @@ const outputName = (name: string, output: string): string =>
 
 /** Computes the store path of a fixed output. An `r:` prefix on `algorithm` means that the NAR is hashed. */
 export function fixedOutputPath(
-  store: NixStoreDirectory,
+  nixStore: NixStoreDirectory,
   name: string,
   { algorithm, hex }: { readonly algorithm: string; readonly hex: string },
 ): string {
-  if (algorithm === 'r:sha256') return makePath(store, 'source', hex, name)
+  if (algorithm === 'r:sha256') return makePath(nixStore, 'source', hex, name)
   const inner = hash('sha256', `fixed:out:${algorithm}:${hex}:`, 'hex')
-  return makePath(store, 'output:out', inner, name)
+  return makePath(nixStore, 'output:out', inner, name)
 }
 
 export const isDerivation = (path: string): boolean => path.endsWith('.drv')

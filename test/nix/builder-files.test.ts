@@ -19,7 +19,7 @@ function variablesOf(hash: string, attributes: Readonly<Record<string, string>>)
   }
   const surroundings = {
     inputs: new Map(),
-    store: '/nix/store',
+    nixStore: '/nix/store',
     cores: 1,
     impureEnv: PROXIES,
   } as const

@@ -22,12 +22,12 @@ export function openLocalNix(context: Context, root: string): LocalNixStore {
     paths: readonly string[],
     isQuiet = true,
   ): Promise<string> => {
-    const store = root === '' ? [] : ['--store', root]
+    const rootOption = root === '' ? [] : ['--store', root]
     let printed = ''
     for (let at = 0; at < paths.length; at += PATHS_PER_COMMAND)
       printed += await runTool(
         context,
-        ['nix-store', ...store, ...args, ...paths.slice(at, at + PATHS_PER_COMMAND)],
+        ['nix-store', ...rootOption, ...args, ...paths.slice(at, at + PATHS_PER_COMMAND)],
         { isQuiet },
       )
     return printed

@@ -19,8 +19,8 @@ export interface DrvFileLocation {
 /** Resolves a `.drv` file to its store path. Throws MESH0205 if the file does not exist. */
 export function findDerivation(file: string): DrvFileLocation {
   const real = existing(file, () => realpathSync(file))
-  for (const store of NIX_STORE_DIRECTORIES) {
-    const at = real.lastIndexOf(`${store}/`)
+  for (const nixStore of NIX_STORE_DIRECTORIES) {
+    const at = real.lastIndexOf(`${nixStore}/`)
     if (at !== -1 && parseNixPath(real.slice(at)) !== undefined)
       return { root: real.slice(0, at), path: real.slice(at) }
   }
@@ -32,11 +32,11 @@ export function findDerivation(file: string): DrvFileLocation {
 /** Computes the store path of a copied `.drv` file, recovering its original name from its outputs. */
 function pathOfCopy(derivation: NixDerivation, text: string): string {
   const [output] = derivation.outputs
-  const { store, base } = parseNixPath(output?.path ?? '') ?? {}
-  if (output === undefined || store === undefined || base === undefined)
+  const { nixStore, base } = parseNixPath(output?.path ?? '') ?? {}
+  if (output === undefined || nixStore === undefined || base === undefined)
     throw new MeshError('MESH0203', 'the derivation has no output in /nix/store or /gnu/store')
   const name = output.name === 'out' ? nameOf(base) : nameOf(base).slice(0, -output.name.length - 1)
-  return derivationPath(store, `${name}.drv`, derivation, text)
+  return derivationPath(nixStore, `${name}.drv`, derivation, text)
 }
 
 /** Reads a `.drv` file. Throws MESH0211 if it is too large. */

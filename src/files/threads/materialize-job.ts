@@ -98,7 +98,7 @@ export function* materializeJob(input: MaterializeInput): Generator<undefined, M
 
 class Linker {
   readonly pooled = { count: 0, bytes: 0 }
-  /** Replacement link sources for store files that reached the hard link limit, by store path. */
+  /** Replacement link sources for store files that reached the hard link limit, by their path in the store. */
   readonly #copies = new Map<string, string>()
   readonly #attributes: TreeAttributes
   readonly #pool: string | undefined

@@ -34,7 +34,7 @@ import type { UploadedNarinfoFields } from '../../wire/jobs/nix-object-messages.
 
 /** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30
-const CACHES: readonly (readonly [prefix: string, store: NixStoreDirectory])[] = [
+const CACHES: readonly (readonly [prefix: string, nixStore: NixStoreDirectory])[] = [
   ['/nix/', '/nix/store'],
   ['/guix/', '/gnu/store'],
 ]
@@ -58,11 +58,11 @@ export function binaryCache(
     const [path = ''] = (request.url ?? '').split('?', 1)
     const cache = CACHES.find(([prefix]) => path.startsWith(prefix))
     if (cache === undefined) return false
-    const [prefix, store] = cache
+    const [prefix, nixStore] = cache
     try {
       await answer(deps, request, response, {
         name: path.slice(prefix.length),
-        store,
+        nixStore,
         signal: abortOnDisconnect(response),
       })
     } catch (error) {
@@ -84,7 +84,7 @@ export function binaryCache(
 
 interface Asked {
   readonly name: string
-  readonly store: NixStoreDirectory
+  readonly nixStore: NixStoreDirectory
   readonly signal: AbortSignal
 }
 
@@ -92,7 +92,7 @@ async function answer(
   deps: Deps,
   request: IncomingMessage,
   response: ServerResponse,
-  { name, store, signal }: Asked,
+  { name, nixStore, signal }: Asked,
 ): Promise<void> {
   if (request.method !== 'GET' && request.method !== 'HEAD') {
     sendTextResponse(response, request, 405, 'this is read, or filled by PUT below /nix/\n', {
@@ -101,13 +101,13 @@ async function answer(
     return
   }
   if (name === 'nix-cache-info') {
-    sendTextResponse(response, request, 200, printNixCacheInfo(store, PRIORITY), {
+    sendTextResponse(response, request, 200, printNixCacheInfo(nixStore, PRIORITY), {
       'content-type': 'text/x-nix-cache-info',
     })
     return
   }
   if (name === 'public-key') {
-    const key = store === '/nix/store' ? deps.keys.nix : await deps.keys.guix()
+    const key = nixStore === '/nix/store' ? deps.keys.nix : await deps.keys.guix()
     sendTextResponse(response, request, 200, `${key.publicKey}\n`)
     return
   }
@@ -121,14 +121,14 @@ async function answer(
   const hash = infoHash ?? url?.hash
   const found = hash && (await find(deps, hash, { checksArchive: kind !== 'narinfo', signal }))
   const isMeant =
-    found && found.path.startsWith(`${store}/`) && (!url || nixHash(found.nar) === url.narHash)
+    found && found.path.startsWith(`${nixStore}/`) && (!url || nixHash(found.nar) === url.narHash)
   if (!isMeant) return sendTextResponse(response, request, 404, 'not here\n')
   if (url !== undefined)
     return sendArchive(response, request, await archiveAt(deps, found, { url, request, signal }))
   if (kind === 'narinfo') {
     const offer = await offerOf(deps, found, request)
     const text =
-      store === '/nix/store'
+      nixStore === '/nix/store'
         ? infoOf(deps.keys, found, offer, await originOf(deps, found))
         : guixInfoOf(await deps.keys.guix(), found, offer)
     return sendTextResponse(response, request, 200, text, { 'content-type': 'text/x-nix-narinfo' })

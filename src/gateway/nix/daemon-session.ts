@@ -66,14 +66,14 @@ class Session {
   readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #messages: DaemonMessages
-  readonly #store: RemoteNixStore
+  readonly #nixStore: RemoteNixStore
 
   constructor(deps: ServeDeps, client: NixClient, reader: CommandReader) {
     this.#deps = deps
     this.#client = client
     this.#reader = reader
     this.#messages = new DaemonMessages(client)
-    this.#store = new RemoteNixStore(deps, this.#messages)
+    this.#nixStore = new RemoteNixStore(deps, this.#messages)
   }
 
   async run(): Promise<void> {
@@ -94,13 +94,13 @@ class Session {
   #answer(operation: string): Promise<void> | undefined {
     switch (operation) {
       case 'IsValidPath':
-        return this.#forPath(async (path) => [(await this.#store.validPaths([path])).length])
+        return this.#forPath(async (path) => [(await this.#nixStore.validPaths([path])).length])
       case 'AddTempRoot':
         // Each path is kept from the moment at which the client learns that it is valid.
         return this.#forPath(async () => [1])
       case 'EnsurePath':
         return this.#forPath((path) =>
-          this.#store.build([{ path, outputs: undefined }]).then(() => [1]),
+          this.#nixStore.build([{ path, outputs: undefined }]).then(() => [1]),
         )
       case 'QueryPathInfo':
         return this.#forPath((path) => this.#pathInfo(path))
@@ -142,7 +142,7 @@ class Session {
   }
 
   async #pathInfo(path: string): Promise<CommandField[]> {
-    const info = await this.#store.describe(path)
+    const info = await this.#nixStore.describe(path)
     if (info === undefined) return [0]
     const { nar, references, upload } = info
     const deriver = upload.deriver === undefined ? '' : `${dirname(path)}/${upload.deriver}`
@@ -161,20 +161,20 @@ class Session {
   }
 
   async #outputMap(path: string): Promise<CommandField[]> {
-    const { outputs } = (await this.#store.readDerivation(path)).derivation
+    const { outputs } = (await this.#nixStore.readDerivation(path)).derivation
     return [outputs.length, ...outputs.flatMap((output) => [output.name, output.path])]
   }
 
   async #queryValidPaths(): Promise<void> {
     const paths = await this.#reader.paths()
     await this.#reader.number() // The `substitute` flag is ignored: paths are substituted on demand.
-    await this.#respond(async () => [await this.#store.validPaths(paths)])
+    await this.#respond(async () => [await this.#nixStore.validPaths(paths)])
   }
 
   async #queryMissing(): Promise<void> {
     const targets = (await this.#reader.texts()).map(parseTarget)
     await this.#respond(async () => {
-      const { toBuild, unknown } = await this.#store.missing(targets)
+      const { toBuild, unknown } = await this.#nixStore.missing(targets)
       // No path is left to substitute, since paths in upstream caches are valid.
       return [toBuild, [], unknown, 0, 0]
     })
@@ -182,7 +182,7 @@ class Session {
 
   async #narFromPath(): Promise<void> {
     const path = await this.#reader.path()
-    const object = await this.#store
+    const object = await this.#nixStore
       .obtain(path)
       .catch((error: unknown) => this.#messages.fail(error))
     if (object === undefined) return
@@ -249,7 +249,7 @@ class Session {
     await this.#respond(async () => {
       checkMode(operation, mode)
       const startedS = wallSeconds(this.#deps)
-      const results = await this.#store.build(targets)
+      const results = await this.#nixStore.build(targets)
       if (operation === 'BuildPaths') return [1]
       const fields: CommandField[] = [results.length]
       for (const { target, wasValid, outputs } of results) {

@@ -318,7 +318,7 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
         body: { ...uploads, node: self().peerId },
       })
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
-      // An older coordinator lacks this route; the uploaded store objects are then known only to this node.
+      // An older coordinator lacks this route; the uploaded Nix objects are then known only to this node.
       return parseWith(
         RegisterNixObjectsResponse,
         answer.status === 404 ? {} : parseApiResponse(answer),

@@ -121,7 +121,7 @@ export interface ApiBackend {
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
   /** Announces blobs, including the contents of trees, to the mesh. Returns the digests that this node has. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
-  /** Reports a client's uploaded store objects to the coordinator. */
+  /** Reports a client's uploaded Nix objects to the coordinator. */
   announce(uploads: UploadReport, by: Caller): Promise<RegisterNixObjectsResponse>
   readonly peekCache: BuildEventRouteDeps['peekCache']
   readonly storage: StorageDeps

@@ -58,10 +58,10 @@ export function addNixRoutes(
       ),
     }
   })
-  for (const [prefix, store] of BUILD_LOG_ROUTES)
+  for (const [prefix, nixStore] of BUILD_LOG_ROUTES)
     for (const method of ['GET', 'HEAD'] as const)
       serveRoute(app, `${method} ${prefix}{name}`, async ({ request, reply, id }) => {
-        const log = await logOf(requestsOf(request), `${store}/${id}`)
+        const log = await logOf(requestsOf(request), `${nixStore}/${id}`)
         const printed = await endpoint().objects.log(log, abortOnDisconnect(reply.raw))
         void reply.header('cache-control', 'no-cache').type('text/plain; charset=utf-8')
         return request.method === 'GET' ? Readable.from(printed, { objectMode: false }) : ''

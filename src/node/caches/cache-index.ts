@@ -1,4 +1,4 @@
-/** Opens a node's index of caches, with the action cache and the index of store paths that live in it. */
+/** Opens a node's index of caches, with the action cache and the index of Nix store paths that live in it. */
 import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'

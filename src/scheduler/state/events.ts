@@ -46,15 +46,15 @@ export interface BlobCheckResponses {
   readonly answered: ReadonlySet<string>
 }
 
-/** Asks whether closures of Nix or Guix have the mesh's content at each store path. */
+/** Asks whether closures of Nix or Guix have the mesh's content at each Nix store path. */
 export interface PathQuestion {
   readonly id: string
-  /** `output` is the store path of a job's output. A job's inputs have none. */
+  /** `output` is the Nix store path of a job's output. A job's inputs have none. */
   readonly closures: readonly (BlobRef & { readonly output?: string | undefined })[]
   readonly built?: BuildProvenance | undefined
   /** Whether the outputs may be older than a drop. */
   readonly isCached?: boolean
-  /** The store paths that the job of these inputs imports. */
+  /** The Nix store paths that the job of these inputs imports. */
   readonly imports?: readonly string[]
   readonly isWanted?: boolean
 }
@@ -177,7 +177,7 @@ export type Effect =
   | { type: 'fact'; fact: JournalRecord }
   /** Look the key up in the cache; answer with `looked-up`. */
   | { type: 'lookup'; job: string; key: Digest }
-  /** Compare the closures with the mesh's store paths; answer with `agreed`. */
+  /** Compare the closures with the mesh's Nix store paths; answer with `agreed`. */
   | { type: 'agree'; question: PathQuestion }
   /** Countersign and store the attempt's result, before this batch's journal records. */
   | { type: 'commit'; peerId: string; result: ActionResult; signed: SignedResult }

@@ -1,5 +1,5 @@
 /**
- * The latest decisions about the contents of store paths. The index of paths has all of them, but its last writes can
+ * The latest decisions about the contents of Nix store paths. The index of paths has all of them, but its last writes can
  * be lost with a leader, so the journal has these too.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'

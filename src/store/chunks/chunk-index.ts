@@ -1,5 +1,5 @@
 /**
- * Indexes the chunks of large blobs. Chunk lists let peers fetch a blob in parts; chunk locations let a new version of
+ * Indexes the chunks of large blobs. Chunk lists let peers fetch a blob chunk by chunk; chunk locations let a new version of
  * a blob be assembled from older ones.
  *
  * Lists are computed on demand, and in the background for new blobs. Evictions are detected lazily, on lookup.

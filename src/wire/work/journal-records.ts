@@ -315,7 +315,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
       .max(STATISTICS_PER_RECORD_MAX),
     /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
-    /** Decisions about store paths, new ones or a snapshot. A new type of record would keep a root of 0.5 from taking over. */
+    /** Decisions about Nix store paths, new ones or a snapshot. A new type of record would keep a root of 0.5 from taking over. */
     paths: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).optional(),
     atWall: wallMs,
   }),

@@ -4,7 +4,7 @@ import { readClosure, type Closure } from '../../nix/closure.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
-/** Maximum number of store objects in all cached closures, at about 500 bytes each. */
+/** Maximum number of Nix objects in all cached closures, at about 500 bytes each. */
 const OBJECTS_MAX = 50_000
 
 export class ClosureCache {

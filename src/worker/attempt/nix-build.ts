@@ -38,7 +38,7 @@ const NAMESPACES_FEATURE = 'nix-namespaces'
 export interface NixBuild extends ReferenceGraphInputs {
   readonly kind: 'build'
   readonly derivation: NixDerivation
-  readonly store: NixStoreDirectory
+  readonly nixStore: NixStoreDirectory
   /** The closures of those outputs that existed before this build. */
   readonly existing: Closure
   /** The files that another job has checked out for `builtin:git-download`. */
@@ -80,8 +80,8 @@ export async function parseNixAction(
     }
   const known = mergeClosures(taken)
   if (infos !== undefined) return { kind: 'fetch', infos, inputs: known }
-  const store = parseNixPath(derivation?.outputs[0]?.path ?? '')?.store
-  if (derivation === undefined || store === undefined)
+  const nixStore = parseNixPath(derivation?.outputs[0]?.path ?? '')?.nixStore
+  if (derivation === undefined || nixStore === undefined)
     throw new MeshError(
       'MESH0210',
       `${NIX_STORE_BUILDER} has no derivation in its input ${DRV_INPUT_NAME}`,
@@ -92,7 +92,7 @@ export async function parseNixAction(
   return {
     kind: 'build',
     derivation,
-    store,
+    nixStore,
     existing: closureOf(
       known,
       derivation.outputs.map(({ path }) => path).filter((path) => known.has(path)),
@@ -138,7 +138,7 @@ export const actionWithNixPaths = (
 
 /** Returns the builder's command for `cores` CPUs. Throws MESH0203 for values that cannot be passed to it. */
 export function nixBuilderCommand(
-  { derivation, inputs, outputsOf, store, download }: NixBuild,
+  { derivation, inputs, outputsOf, nixStore, download }: NixBuild,
   cores: number,
   {
     proxies,
@@ -152,7 +152,7 @@ export function nixBuilderCommand(
   const { argv, env, directory, files } = builderInvocationOf(derivation, {
     inputs,
     outputsOf,
-    store,
+    nixStore,
     cores,
     impureEnv: { ...proxies, ...Object.fromEntries(secretVariablesOf(download, credentials)) },
   })
@@ -161,7 +161,7 @@ export function nixBuilderCommand(
     env,
     cwd: directory,
     store: {
-      directory: store,
+      directory: nixStore,
       files: Object.fromEntries(files),
       allowsNamespaces: features.includes(NAMESPACES_FEATURE),
     },

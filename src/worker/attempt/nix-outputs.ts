@@ -23,7 +23,7 @@ import type { NixBuild } from './nix-build.ts'
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeNixOutputs(
   blobs: BlobStore,
-  { derivation, inputs, existing, store, download }: NixBuild,
+  { derivation, inputs, existing, nixStore, download }: NixBuild,
   { directory, credentials }: Attempt,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
@@ -44,7 +44,7 @@ export async function storeNixOutputs(
   const isBuiltin = hasBuiltinBuilder(derivation)
   // A moved file would keep the ACLs and other attributes of a Guix builder. A builder with the host's network can also
   // pass an open file to a process that outlives it.
-  const move = isBuiltin || (store === '/nix/store' && fixed === undefined)
+  const move = isBuiltin || (nixStore === '/nix/store' && fixed === undefined)
   for (const { name, path } of derivation.outputs) {
     const stat = await lstat(join(directory, 'out', basename(path)))
     if (!isBuiltin && !stat.isSymbolicLink() && (stat.mode & 0o022) !== 0)

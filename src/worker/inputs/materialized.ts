@@ -69,7 +69,7 @@ interface Materialised {
 export interface MaterializedTrees extends AsyncDisposable {
   /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
   acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
-  /** Like `acquire`, for the store object of Nix or Guix with this base name. Equal files of objects are separate files. */
+  /** Like `acquire`, for the object of Nix or Guix with this base name. Equal files of objects are separate files. */
   acquireObject(entry: MountableEntry, name: string): Promise<Materialised>
   /** Like `acquire`, for a layer of the image that a sandbox mounts as its root. */
   acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised>
@@ -138,7 +138,7 @@ class Trees implements MaterializedTrees {
   readonly #needsOwnedLayers: boolean
   readonly #pool: WritableCopyPool
   readonly #cache: TreeCache
-  /** By digest, kind of materialization, and the name of a store object. */
+  /** By digest, kind of materialization, and the name of a Nix object. */
   readonly #shared = new Map<string, SharedTree>()
   readonly #sharedOf = new WeakMap<CachedTree, SharedTree>()
   #pathCount = 0

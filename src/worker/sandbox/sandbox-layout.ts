@@ -319,12 +319,12 @@ const besideImage = (place: SandboxMount): SandboxMount => ({
 
 /** Returns the mounts for NixOS and Guix System: the store, and the system profile at /usr and /bin. */
 function profilePlaces(profile: string): SandboxMount[] {
-  const stores: SandboxMount[] = []
-  for (const path of NIX_STORE_DIRECTORIES) stores.push(...hostPlace(path))
+  const nixStores: SandboxMount[] = []
+  for (const path of NIX_STORE_DIRECTORIES) nixStores.push(...hostPlace(path))
   return [
     { kind: 'dir', from: realpathSync(profile), at: '/usr' },
     { kind: 'link', from: 'usr/bin', at: '/bin' },
-    ...stores,
+    ...nixStores,
   ]
 }
 

@@ -1,5 +1,5 @@
 /**
- * A late-bound handle to this node's coordinator, for the parts that the coordinator depends on and that therefore open
+ * A late-bound handle to this node's coordinator, for the components that the coordinator depends on and that therefore open
  * before it. Calls before `connect` fail with MESH0108.
  */
 import { MeshError } from '../../../base/errors.ts'

@@ -10,7 +10,7 @@ export function nixObjectLocator(
     try {
       return await callRoute(ask, 'POST /api/objects', ObjectLocations, { body: { hashes } })
     } catch (error) {
-      // An older coordinator lacks this route, and builds no store objects.
+      // An older coordinator lacks this route, and builds no Nix objects.
       if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }
       throw error
     }

@@ -112,7 +112,7 @@ export interface SchedulerDriverDeps {
   readonly onCopy: (copy: OutputCopy) => void
   readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
   readonly onPrefetch?: (prefetch: Prefetch) => void
-  /** Called with a question about store paths, which an `agreed` event answers. */
+  /** Called with a question about Nix store paths, which an `agreed` event answers. */
   readonly onAgree: (question: PathQuestion) => void
   /** Whether this node has parents, whose leases it relays. */
   readonly hasParents: boolean

@@ -50,7 +50,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'adopted':
     case 'ended':
       return state.attempts.has(fact.attempt)
-    // Compaction writes a new snapshot of the run statistics and of the decisions about store paths.
+    // Compaction writes a new snapshot of the run statistics and of the decisions about Nix store paths.
     case 'learnt':
       return false
     case 'drained':

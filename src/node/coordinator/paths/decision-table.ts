@@ -1,4 +1,4 @@
-/** Reads and stores the decisions about store paths: first in the journal, and then in the index that keepers replicate. */
+/** Reads and stores the decisions about Nix store paths: first in the journal, and then in the index that keepers replicate. */
 import {
   decisionIn,
   entryOfDecision,

@@ -1,4 +1,4 @@
-/** Indexes the logs of Nix and Guix builds by their `.drv` paths, and answers the nodes' lookups of store paths. */
+/** Indexes the logs of Nix and Guix builds by their `.drv` paths, and answers the nodes' lookups of Nix store paths. */
 import {
   entryOfDecision,
   type IndexedObject,
@@ -28,7 +28,7 @@ export class NixPathIndex {
     this.#deps = deps
   }
 
-  /** Indexes the attempt's log under the derivation's store path. */
+  /** Indexes the attempt's log under the derivation's Nix store path. */
   learnLog(attempt: string, log: BlobRef): void {
     const { job } = this.#deps.driver.scheduler.state.attempts.get(attempt) ?? {}
     const { resolved, shownBy = [] } = job ?? {}
@@ -44,7 +44,7 @@ export class NixPathIndex {
     void this.#deps.objects.add(logs)
   }
 
-  /** Looks up store objects. A log's digest grants access, so it is withheld unless the caller may read the build. */
+  /** Looks up Nix objects. A log's digest grants access, so it is withheld unless the caller may read the build. */
   async find(
     hashes: readonly string[],
     mayRead: (submitter: Submitter) => boolean,

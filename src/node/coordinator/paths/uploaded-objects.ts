@@ -1,4 +1,4 @@
-/** Indexes the store objects that clients upload to any node, unless their paths exist, and audits each upload. */
+/** Indexes the Nix objects that clients upload to any node, unless their paths exist, and audits each upload. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
