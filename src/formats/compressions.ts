@@ -1,6 +1,6 @@
 /** The compressions of archives that mesh reads: those of images, and those of Nix's and Guix's binary caches. */
 
-export interface Compression {
+interface Compression {
   /** The name in a narinfo. Unless Node decodes the format, it is also the name of the program that does. */
   readonly name: string
   /** The ending of a file's name. */
