@@ -212,7 +212,8 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   [/\bconsole\./, /^cli\//, 'log with the logger passed in'],
   [
     /\bprocess\.env\b/,
-    /^(?:cli\/|node\/config\/config-io\.ts$|io\/net\/external-http\.ts$)/,
+    // The runner of decompressors reads no variable. It passes them on to the program, and adds one.
+    /^(?:cli\/|node\/config\/config-io\.ts$|io\/net\/external-http\.ts$|formats\/decompress\.ts$)/,
     'make it a setting, or take the Env of node/config/config-io.ts',
   ],
   [

@@ -43,7 +43,7 @@ function byProgram(
   { program, debianPackage }: { readonly program: string; readonly debianPackage: string },
   code: ErrorCode,
 ): AsyncIterable<Uint8Array> {
-  // The limit is no option, because BusyBox's xz would reject that. It has a lower limit of its own.
+  // The limit goes in a variable, because BusyBox's xz would reject the option. That xz has a lower limit built in.
   const env = { ...process.env, XZ_OPT: `--memlimit-decompress=${XZ_MEMORY_BYTES_MAX}` }
   const child = spawnPiped(program, ['-dc'], { env })
   let message = ''
