@@ -1,6 +1,7 @@
 /** Generates the table of docs/configuration.md from the declarations of the settings. */
 import type { SettingSpec } from '../src/node/config/setting.ts'
 import { SETTINGS } from '../src/node/config/settings.ts'
+import { markdownTable } from './markdown-table.ts'
 
 const HEADINGS = ['in TOML', 'flag', 'environment', 'default', 'meaning']
 
@@ -17,13 +18,5 @@ function cellsOf(spec: SettingSpec): string[] {
   ].map((cell) => cell.replaceAll('|', String.raw`\|`))
 }
 
-/** Returns a Markdown table with a row for each setting, aligned as the formatter aligns it. */
-export function settingsTable(): string {
-  const rows = SETTINGS.map(cellsOf)
-  const widths = HEADINGS.map((heading, at) =>
-    Math.max(heading.length, ...rows.map((cells) => cells[at]?.length ?? 0)),
-  )
-  return [HEADINGS, widths.map((width) => '-'.repeat(width)), ...rows]
-    .map((cells) => `| ${cells.map((cell, at) => cell.padEnd(widths[at] ?? 0)).join(' | ')} |`)
-    .join('\n')
-}
+/** Returns a Markdown table with a row for each setting. */
+export const settingsTable = (): string => markdownTable(HEADINGS, SETTINGS.map(cellsOf))

@@ -12,6 +12,7 @@ import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { cliMarkdown } from '../../scripts/cli-reference.ts'
+import { reasonTables } from '../../scripts/reasons-reference.ts'
 import { settingsTable } from '../../scripts/settings-reference.ts'
 import { TOPICS } from '../../src/cli/help/topics.ts'
 import { COMPRESSIONS } from '../../src/formats/compressions.ts'
@@ -56,6 +57,7 @@ for (const [name, make, sample] of [
   ['nix.md', compressionTable, /xz-utils/],
   ['security.md', permissionTable, /read a blob whose digest it knows/],
   ['configuration.md', settingsTable, /`MESH_DATA`/],
+  ['compile-reference.md', reasonTables, /`it uses __DATE__` +\| yes/],
 ] as const)
   test(`docs: the table in ${name} matches the code (UPDATE_DOCS=1 regenerates it)`, () => {
     const path = join(DOCS, name)

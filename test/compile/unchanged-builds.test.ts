@@ -18,7 +18,7 @@ test('cc: a compile with an unknown option and its value is queued and counted, 
     ['-L dir', undefined],
   ]) {
     const command = parseCompileCommand(`clang ${options} -c a.c`.split(' '), '/p')
-    assert.deepEqual([command?.source, command?.localReason], ['a.c', reason])
+    assert.deepEqual([command?.source, command?.uncachedReason?.text], ['a.c', reason])
   }
 })
 

@@ -2,7 +2,7 @@
 import { basename, resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
+import { BuildLog, latestBuild, loggedReason } from '../../compile/build/build-log.ts'
 import { findEnclosingBuild } from '../../compile/build/identity.ts'
 import { findWrapper, settingsEnvOf } from '../../compile/build/wrapper.ts'
 import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
@@ -14,7 +14,7 @@ import { allowFallback, sourceAmong } from '../../compile/driver/fallback.ts'
 import { compile, runOriginal } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
-import { NAMES_STREAM } from '../../compile/local/local-only.ts'
+import { because } from '../../compile/local/local-reason.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand, type RustCommand } from '../../compile/rust/inputs/command.ts'
@@ -161,7 +161,7 @@ async function recordCompileInCaller(context: Context, words: readonly string[])
   log.add({
     file: command.source,
     outcome: 'local',
-    local: NAMES_STREAM,
+    ...loggedReason(because('namesStream')),
     atWallMs: context.clock.wallMs(),
   })
 }

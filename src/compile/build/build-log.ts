@@ -20,6 +20,7 @@ import {
   type ReasonCounts,
 } from '../../wire/jobs/build-report.ts'
 import { PathMapping } from '../local/path-map.ts'
+import type { LocalReason } from '../local/local-reason.ts'
 import type { OwnCancels } from './cancellation.ts'
 import { BuildCapacity, BuildTimeline, MeshWait } from './timeline.ts'
 
@@ -48,7 +49,9 @@ const CompileLogEntry = z.object({
   node: z.string().optional(),
   cpuMs: z.number().optional(),
   miss: z.string().optional(),
+  /** The sentence and the id of the reason for a local run. */
   local: z.string().optional(),
+  localId: z.string().optional(),
   /** Set if the compile ran locally because the mesh could not run it. */
   fallback: FallbackReason.optional(),
   tie: z.string().optional(),
@@ -62,6 +65,12 @@ const CompileLogEntry = z.object({
   isOptional: z.boolean().optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
+
+export const loggedReason = ({
+  id,
+  text,
+}: LocalReason): Pick<CompileLogEntry, 'local' | 'localId'> => ({ local: text, localId: id })
+
 /** Only the harness judges a test, so its failure follows its entry. */
 const FailedTest = z.object({
   failedTest: z.string(),
@@ -87,7 +96,11 @@ const Line = z.union([
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
 ])
 
+/** A reason for a local run has its id, except in the root's copy of a report and in the log of a version up to 0.5. */
+type CountedReason = ReasonCounts[number] & { readonly id?: string }
+
 export interface BuildStats extends BuildReport {
+  readonly local: CountedReason[]
   readonly name: string
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
@@ -312,7 +325,7 @@ export class BuildLog {
       this.#counts[counted] += 1
       if (line.kind !== undefined) (this.#kinds[`${line.kind}s`] ??= { ...NO_COUNTS })[counted] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)
-      if (local !== undefined) this.#local.add(bounded(local), file)
+      if (local !== undefined) this.#local.add(bounded(local), file, line.localId)
       if (line.fallback !== undefined)
         this.#fallbacks[line.fallback] = (this.#fallbacks[line.fallback] ?? 0) + 1
       if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file)
@@ -326,13 +339,18 @@ export class BuildLog {
 }
 
 class ReasonTally {
-  readonly #reasons = new Map<string, ReasonCounts[number]>()
+  readonly #reasons = new Map<string, CountedReason>()
   #fileCount = 0
 
-  add(given: string, file: string): void {
+  add(given: string, file: string, id?: string): void {
     const hasRoom = this.#reasons.has(given) || this.#reasons.size < REPORT_REASONS_MAX - 1
     const reason = hasRoom ? given : OTHER_REASONS
-    const entry = this.#reasons.get(reason) ?? { reason, count: 0, files: [] }
+    const entry = this.#reasons.get(reason) ?? {
+      reason,
+      count: 0,
+      files: [],
+      ...(hasRoom && id !== undefined && { id }),
+    }
     this.#reasons.set(reason, entry)
     entry.count += 1
     // Reserve list entries so that each further reason for compiling locally can name at least one file.
@@ -342,7 +360,7 @@ class ReasonTally {
     this.#fileCount += 1
   }
 
-  list(): ReasonCounts {
+  list(): CountedReason[] {
     return [...this.#reasons.values()].toSorted((a, b) => b.count - a.count)
   }
 }

@@ -16,6 +16,7 @@ import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
 import { wrap } from '../../client/text/wrap.ts'
 import { CHECKOUT_FILE, MAP_SETTING, MAPPED_TOP, UNMAPPED } from '../local/path-map.ts'
+import { isByChoice, isUsual } from '../local/local-reason.ts'
 import type { BuildStats } from './build-log.ts'
 
 const LABEL_COLUMNS = 20
@@ -26,13 +27,8 @@ const SUMMARY_ROWS_MAX = 3
 const LONG_BUILD_MS = 10_000
 const ALL_STATS = 'mesh cc --stats --json'
 
-/** The reasons that the summary leaves out, because they are normal and ask nothing of the user. */
-export const USUAL_REASONS = {
-  firstCompile: 'first compile of this object here',
-  idleCpu: 'a CPU was idle',
-  wonRace: 'it ended here before the mesh answered',
-  shortTest: 'it is too short for a worker',
-} as const
+/** The one reason for a cache miss that the summary leaves out, because it asks nothing of the user. */
+export const FIRST_COMPILE = 'first compile of this object here'
 
 export const compileCountOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
@@ -86,8 +82,8 @@ export function summaryLines(
   )
   // The user has asked for tests on the mesh, so any reason against that is news.
   const unusual = stats.tests
-    ? (stats.local.find((one) => !isUsual(one)) ?? stats.local[0])
-    : stats.local.find((one) => stats.counts.local > 0 && !isUsual(one))
+    ? (stats.local.find(({ id }) => !isUsual(id)) ?? stats.local[0])
+    : stats.local.find(({ id }) => stats.counts.local > 0 && !isUsual(id))
   const reason =
     unusual &&
     (stats.local.length > 1 && stats.tests
@@ -100,22 +96,27 @@ export function summaryLines(
   return [printableLine([line, ...end, ...link.slice(1)].join('; '))]
 }
 
-const isUsual = ({ reason }: ReasonCounts[number]): boolean =>
-  Object.values<string>(USUAL_REASONS).includes(reason)
-
 /** After a failure, these must not push the compiler's error off the screen. */
 function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerdict): string[] {
   const chart = chartOf(stats, options.style)
-  const unusual = (header: string, reasons: ReasonCounts): string[] =>
-    reasons.every(isUsual) && !stats.tests
+  const unusual = (header: string, reasons: ReasonCounts, areUsual: boolean): string[] =>
+    areUsual && !stats.tests
       ? []
       : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
-  const local = unusual(localTitleOf(stats).toUpperCase(), stats.local)
+  const local = unusual(
+    localTitleOf(stats).toUpperCase(),
+    stats.local,
+    stats.local.every(({ id }) => isUsual(id)),
+  )
   if (verdict.state !== 'done') return joined([chart, local, [...failedLines(stats), verdict.text]])
   // The build has succeeded, so it has expected any compile that failed.
   return joined([
     chart,
-    unusual('CACHE MISS', stats.misses),
+    unusual(
+      'CACHE MISS',
+      stats.misses,
+      stats.misses.every(({ reason }) => reason === FIRST_COMPILE),
+    ),
     local,
     timingLines(stats, options, { showsLimits: false }),
     sharingLines(stats, options),
@@ -193,8 +194,7 @@ function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableO
 
 function sharingNotesOf({ unit, counts, tests, local, tied = [], requests }: BuildStats): string[] {
   if (unit === 'action' || requests.length === 0) return []
-  const optional: readonly string[] = [USUAL_REASONS.idleCpu, USUAL_REASONS.wonRace]
-  const advice = local.some(({ reason }) => optional.includes(reason))
+  const advice = local.some(({ id }) => isByChoice(id))
     ? ' MESH_CC_LOCAL_CPUS=0 uses no idle CPU.'
     : ''
   const { unmapped = [], other = [] } = Object.groupBy(tied, ({ reason }) =>

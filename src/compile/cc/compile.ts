@@ -35,6 +35,7 @@ import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
 import { HeaderHistory, headersLackedBy } from './job/header-history.ts'
 import type { LocalRunTerms } from '../build/placement.ts'
+import type { UncachedReason } from '../local/local-reason.ts'
 
 /** After this many jobs that lacked a header, the next such job makes the local preprocessor find them all. */
 const LEARNING_JOBS_MAX = 2
@@ -165,7 +166,12 @@ export class CcCompile implements Language<Plan> {
     })
   }
 
-  #verify(plan: Plan, result: Result, trace: Trace, isHermetic: boolean): string | undefined {
+  #verify(
+    plan: Plan,
+    result: Result,
+    trace: Trace,
+    isHermetic: boolean,
+  ): UncachedReason | undefined {
     const proof = {
       trace,
       used: new Set<FileNode>(),
@@ -183,7 +189,7 @@ export class CcCompile implements Language<Plan> {
     return mismatch
   }
 
-  async deliver(plan: Plan, result: Result): Promise<string | undefined> {
+  async deliver(plan: Plan, result: Result): Promise<UncachedReason | undefined> {
     const { context } = this.#deps
     const trace = parseTrace(result.trace)
     const mismatch = this.#verify(plan, result, trace, true)

@@ -21,6 +21,9 @@ const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
 const LISTED_MAX = 100_000
 const SYSTEM_HEADERS = '/usr/include'
 
+/** Thrown if the scan cannot list the inputs of a command. */
+class IncompleteScan extends Error {}
+
 /** Finds the project files that compiles read. Each file is read only once, so use one instance per submission. */
 export class ProjectInputFinder {
   readonly #top: string
@@ -42,7 +45,7 @@ export class ProjectInputFinder {
     try {
       return this.#scan(words, resolve(this.#top, directory))
     } catch (error) {
-      if (!(error instanceof LocalOnly)) throw error
+      if (!(error instanceof IncompleteScan || error instanceof LocalOnly)) throw error
       throw new MeshError(
         'MESH0002',
         `the headers of the command cannot be found: ${error.message}`,
@@ -132,7 +135,7 @@ export class ProjectInputFinder {
     for (const directory of directories)
       for (const name of readdirOrEmptySync(directory.path).filter((one) => !one.startsWith('.'))) {
         if ((count += 1) > LISTED_MAX)
-          throw new LocalOnly(
+          throw new IncompleteScan(
             `macros compute their names, and the search path has more than ${LISTED_MAX} files`,
           )
         const node = this.#index.walk(directory, name)?.node
@@ -150,7 +153,7 @@ export class ProjectInputFinder {
       if (path.startsWith('/') || !this.#has(from.path)) continue
       const real = realOf(`${from.path}/${path}`)
       if (real !== undefined && real !== realOf(join(from.path, path)))
-        throw new LocalOnly(`${path} leads out of a symbolic link from ${from.path}`)
+        throw new IncompleteScan(`${path} leads out of a symbolic link from ${from.path}`)
     }
   }
 }

@@ -11,6 +11,7 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { isMeshWideError } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because, type CachedReason, type LocalReason } from '../local/local-reason.ts'
 import type { CompileSettings } from '../local/settings.ts'
 
 /** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
@@ -23,15 +24,15 @@ interface Compile {
 }
 
 /** Returns the reason for compiling locally after `error`, or rethrows the error if the compile must fail. */
-export async function allowFallback(compile: Compile, error: unknown): Promise<string> {
+export async function allowFallback(compile: Compile, error: unknown): Promise<LocalReason> {
   const { context, settings, source } = compile
-  const reason = reasonOf(error)
   // Nothing went wrong: the compile is of a kind that always stays here.
-  if (error instanceof LocalOnly) return reason
+  if (error instanceof LocalOnly) return error.reason
   if (!settings.hasFallback || error instanceof CancelledByUser) throw error
+  const reason = faultReason(error)
   const isShared = isMeshWideError(error) || hasCode(error, 'MESH0406')
-  if (mayWarn(context, source) && (!isShared || context.isDue?.(reason) !== false))
-    await context.stderr.write(`mesh cc: compiled here: ${reason}\n`)
+  if (mayWarn(context, source) && (!isShared || context.isDue?.(reason.text) !== false))
+    await context.stderr.write(`mesh cc: compiled here: ${reason.text}\n`)
   return reason
 }
 
@@ -57,8 +58,8 @@ export function mayWarn(
   return (ifAccessible(() => statSync(resolve(cwd, source)))?.size ?? 0) >= TRIAL_BYTES_MAX
 }
 
-export function reasonOf(error: unknown): string {
-  const [reason = ''] = messageOf(error).split('\n')
+export function faultReason(error: unknown): CachedReason {
+  const [line = ''] = messageOf(error).split('\n')
   const [hint] = error instanceof MeshError ? error.hints : []
-  return hint === undefined ? reason : `${reason} (${hint})`
+  return because('meshFault', hint === undefined ? line : `${line} (${hint})`)
 }

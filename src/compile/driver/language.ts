@@ -17,6 +17,7 @@ import type { Result } from '../job/result.ts'
 import type { PathMapping } from '../local/path-map.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
+import type { CachedReason, LocalReason, UncachedReason } from '../local/local-reason.ts'
 import type { CompileDescription } from './miss-reason.ts'
 
 /** Thrown if a plan no longer holds, for example since an input has changed. The driver then plans again. */
@@ -29,7 +30,9 @@ export interface KeyedCompile extends PlannedCompile {
   /** Snapshot of all files, links and directories covered by the cache key. */
   readonly placed: ReadonlyMap<FileNode, LayerEntry>
   /** Why the compile must run locally, if it must. The result is still cached. */
-  readonly localReason: string | undefined
+  readonly cachedReason: CachedReason | undefined
+  /** Why an earlier result of this plan did not hold here. A local run under the tracer then shows what the plan lacks. */
+  readonly mismatch?: UncachedReason | undefined
   /** The reason why a checkout at another path cannot share the result, if there is one. */
   readonly tie?: string | undefined
 }
@@ -63,7 +66,7 @@ export type RecalledHit = Pick<CachedResult, 'cpuMs'> & Pick<KeyedCompile, 'tie'
 /** A local compile as a cache entry, or the reason why it is not cached if the user should see that. */
 export type CacheableResult =
   | { readonly key: Digest; readonly result: Result }
-  | { readonly mismatch: string | undefined }
+  | { readonly mismatch: LocalReason | undefined }
 
 /** The steps of one compile. Each may throw LocalOnly, which makes the driver run the original command. */
 export interface Language<P extends KeyedCompile> {
@@ -77,7 +80,7 @@ export interface Language<P extends KeyedCompile> {
   /** Lets machines share a result if their compiles differ only in unused inputs. */
   splitKey?(plan: P): SplitKey | undefined
   /** Writes and prints a result if it is valid on this machine, and otherwise returns the reason. Throws OutdatedPlanError. */
-  deliver(plan: P, result: Result): Promise<string | undefined>
+  deliver(plan: P, result: Result): Promise<LocalReason | undefined>
   /** Gives the early output of a running job to the build tool, if it is valid. */
   readonly deliverEarly?: ((plan: P, result: Result) => Promise<void>) | undefined
   /** The plan whose early output the build tool has got. The compile can then neither be planned again nor start afresh. */

@@ -3,7 +3,7 @@ import { relative } from 'node:path'
 import type { Redactor } from '../../base/credentials.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import { USUAL_REASONS } from '../build/stats.ts'
+import { FIRST_COMPILE } from '../build/stats.ts'
 import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
 import type { ObjectRecord } from '../job/object-record.ts'
 
@@ -45,7 +45,7 @@ export function missReason(
   const before =
     record.lastMiss.length === 0 ? undefined : record.lastMiss.toString().split(SEPARATOR)
   record.lastMiss = Buffer.from(now.join(SEPARATOR))
-  return before === undefined ? USUAL_REASONS.firstCompile : differenceOf(before, now, compile)
+  return before === undefined ? FIRST_COMPILE : differenceOf(before, now, compile)
 }
 
 function differenceOf(

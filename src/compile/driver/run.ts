@@ -9,15 +9,15 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { Build, LocalCompileResult, RemoteCompileResult } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
 import type { LocalRunTerms } from '../build/placement.ts'
-import type { CompileLogEntry } from '../build/build-log.ts'
+import { loggedReason, type CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
-import { USUAL_REASONS } from '../build/stats.ts'
 import { UNCHECKED_MS_MAX } from '../inputs/file-index.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because, isByChoice, type LocalReason } from '../local/local-reason.ts'
 import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { ObjectRecord } from '../job/object-record.ts'
-import { allowFallback, fallbackReasonOf, reasonOf } from './fallback.ts'
+import { allowFallback, fallbackReasonOf, faultReason } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
 import { decodeResult, encodeResult } from '../job/result.ts'
@@ -35,8 +35,7 @@ import {
 
 /** A compile that is planned this often, for changed or missing inputs, runs locally. */
 const ATTEMPTS_MAX = 6
-const { idleCpu: IDLE_CPU, wonRace: WON_RACE } = USUAL_REASONS
-const CRASHED = 'its first run here was killed or crashed'
+const IDLE_CPU = because('idleCpu')
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 
 interface RunDeps<P extends KeyedCompile> extends CompilerCall<P> {
@@ -117,7 +116,7 @@ export class Run<P extends KeyedCompile> {
           if (this.#language.announced) break
         }
       }
-      throw new LocalOnly('its inputs keep changing')
+      throw new LocalOnly(because('unstableInputs'))
     } catch (error) {
       signal.throwIfAborted()
       const reason = await allowFallback(this.#deps, error)
@@ -149,7 +148,7 @@ export class Run<P extends KeyedCompile> {
     const miss = this.#explainMiss(plan)
     this.#miss ??= miss
     this.#note(`missed: ${miss}`)
-    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
+    const reason = settings.isLocal ? because('localSetting') : (plan.cachedReason ?? plan.mismatch)
     if (reason !== undefined) return await this.#runHere(plan, reason)
     const endWait = build.measureWait()
     let placement
@@ -168,7 +167,7 @@ export class Run<P extends KeyedCompile> {
       this.#wait = endWait(placement.result)
       return await this.#take(plan, placement.result, await build.firstStamp())
     }
-    if (placement.result.hasCrashed) return await this.#runHere(plan, CRASHED)
+    if (placement.result.hasCrashed) return await this.#runHere(plan, because('crashed'))
     const save = (): void => this.#record?.save()
     this.#storing = this.#store(plan, placement.result).then(save, save)
     // The resident process writes the cache in the background.
@@ -176,7 +175,11 @@ export class Run<P extends KeyedCompile> {
     // An idle CPU was no choice if the mesh turns this build's jobs down.
     const { refusal } = build
     this.#fallback = fallbackReasonOf(refusal)
-    const reasonHere = refusal ? reasonOf(refusal) : placement.wasSent ? WON_RACE : IDLE_CPU
+    const reasonHere = refusal
+      ? faultReason(refusal)
+      : placement.wasSent
+        ? because('takenBack')
+        : IDLE_CPU
     return await this.#finish(plan, placement.result, reasonHere)
   }
 
@@ -257,7 +260,7 @@ export class Run<P extends KeyedCompile> {
       // A header may have been created since the inputs were scanned.
       if (mismatch !== undefined)
         throw (await this.#language.plan()).key === plan.key
-          ? new LocalOnly(mismatch)
+          ? new LocalOnly<LocalReason>(mismatch)
           : new OutdatedPlanError()
       this.#deps.build.share(this.#splitOf(plan), { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
@@ -275,7 +278,7 @@ export class Run<P extends KeyedCompile> {
     this.#fallback = 'failed'
     // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
-      return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
+      return await this.#runHere(plan, because('failedOnMesh', failure.message))
     if (((await this.#language.confirm?.(plan)) ?? plan).key !== plan.key)
       throw new OutdatedPlanError()
     await this.#language.print(plan, {
@@ -286,13 +289,13 @@ export class Run<P extends KeyedCompile> {
     return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
   }
 
-  async #runHere(plan: P, reason: string): Promise<number> {
+  async #runHere(plan: P, reason: LocalReason): Promise<number> {
     const { signal } = this.#deps
     using _ = await this.#deps.localLimiter.acquire(signal)
     let compiled = await this.#compile(plan, reason, signal)
     if (compiled.hasCrashed) {
       // The original command decides, since the tracer may be the cause. It would repeat an announcement, though.
-      if (this.#language.announced === undefined) throw new LocalOnly(CRASHED)
+      if (this.#language.announced === undefined) throw new LocalOnly(because('crashed'))
       compiled = await this.#compile(plan, reason, signal)
     }
     if (compiled.code === 0) this.#recordOf(plan).times.local = Math.max(1, compiled.ms)
@@ -302,7 +305,7 @@ export class Run<P extends KeyedCompile> {
   /** Runs the local compiler and prints nothing. Throws LocalOnly. */
   async #compile(
     plan: P,
-    reason: string,
+    reason: LocalReason,
     signal: AbortSignal,
     terms: LocalRunTerms = { claim: () => true, isBackground: false },
   ): Promise<LocalCompileResult> {
@@ -311,7 +314,8 @@ export class Run<P extends KeyedCompile> {
     const startWallMs = context.clock.wallMs()
     const printed = await this.#language.runLocally(plan, signal, terms)
     signal.throwIfAborted()
-    if (printed === undefined) throw new LocalOnly(reason)
+    // Only the original command can give this output, so the result is not cached whatever the reason.
+    if (printed === undefined) throw new LocalOnly<LocalReason>(reason)
     // A compile in the background also waits for the CPU, which would inflate the time that mesh claims to save.
     const msMax = (terms.isBackground && printed.cpuMs) || Infinity
     const ms = Math.min(context.clock.nowMs() - startMs, Math.ceil(msMax))
@@ -319,18 +323,18 @@ export class Run<P extends KeyedCompile> {
     this.#checkEncoding(trace.variables)
     // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
-    if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
+    if (stream !== undefined) throw new LocalOnly(because('readsStream', stream))
     return { ...printed, code: printed.code ?? 1, hasCrashed: hasCrashed(printed), ms, startWallMs }
   }
 
   /** Node garbles bytes that are not UTF-8, so only the original command gets such a variable. */
   #checkEncoding(variables: readonly string[]): void {
     const name = variables.find((one) => this.#deps.context.env[one]?.includes('\uFFFD'))
-    if (name !== undefined) throw new LocalOnly(`${name} is not UTF-8`)
+    if (name !== undefined) throw new LocalOnly(because('garbledVariable', name))
   }
 
   /** Caches a local compile if it is verified. Resolves to the mismatch, if any. */
-  async #store(plan: P, compiled: LocalCompileResult): Promise<string | undefined> {
+  async #store(plan: P, compiled: LocalCompileResult): Promise<LocalReason | undefined> {
     if (compiled.code !== 0) return undefined
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
@@ -339,18 +343,18 @@ export class Run<P extends KeyedCompile> {
     return undefined
   }
 
-  async #finish(plan: P, compiled: LocalCompileResult, reason: string): Promise<number> {
+  async #finish(plan: P, compiled: LocalCompileResult, reason: LocalReason): Promise<number> {
     await this.#language.print(plan, compiled)
     if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
-    const isOptional = reason === IDLE_CPU || reason === WON_RACE
+    const isOptional = isByChoice(reason.id)
     const { ms, cpuMs } = compiled
-    return this.record({ outcome: 'local', ms, cpuMs, local: reason, isOptional })
+    return this.record({ outcome: 'local', ms, cpuMs, ...loggedReason(reason), isOptional })
   }
 
   /** Runs the original compiler command with the caller's streams and file descriptors. */
-  async #become(reason: string): Promise<number> {
+  async #become(reason: LocalReason): Promise<number> {
     const { context, words, signal } = this.#deps
-    this.record({ outcome: 'local', local: reason })
+    this.record({ outcome: 'local', ...loggedReason(reason) })
     return await this.#deps.originals.run(context, words, signal)
   }
 

@@ -17,6 +17,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { FileSystemTypes, timeScopeOf } from './file-times.ts'
 import { keepContents } from './recent-contents.ts'
 import { splitPath, type SplitPath } from './split-path.ts'
@@ -349,7 +350,8 @@ export class FileIndex {
     let node = directory.children?.get(name)
     if (node !== undefined && (node.epoch === this.#epoch || this.#isPresumed(node))) return node
     const path = node?.path ?? `${directory.path}/${name}`
-    if (node === undefined && OF_PROCESS.test(path)) throw new LocalOnly(`it reads ${path}`)
+    if (node === undefined && OF_PROCESS.test(path))
+      throw new LocalOnly(because('readsStream', path))
     const stat = statOf(path, this.#stat)
     if (stat === undefined) {
       directory.children?.delete(name)
@@ -465,13 +467,13 @@ function statOf(path: string, stat: typeof statSync): Stats | undefined {
   } catch (error) {
     if (hasCode(error, 'ENOTDIR', 'ELOOP', 'ENAMETOOLONG', 'ERR_INVALID_ARG_VALUE'))
       return undefined
-    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+    throw new LocalOnly(because('unreadable', path), { cause: error })
   }
 }
 
 function readTarget({ path }: FileNode): string {
   const target = readlinkSync(path)
-  if (target.includes('\uFFFD')) throw new LocalOnly(`the target of ${path} is not UTF-8`)
+  if (target.includes('\uFFFD')) throw new LocalOnly(because('garbledLink', path))
   return target
 }
 
@@ -487,21 +489,21 @@ function hash(node: FileNode): Digest {
     for (let count; total <= size && (count = readSync(file.fd, piece)) > 0; total += count)
       hasher.update(piece.subarray(0, count))
   } catch (error) {
-    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+    throw new LocalOnly(because('unreadable', path), { cause: error })
   }
-  if (total !== size) throw new LocalOnly(`${path} changed while it was read`)
+  if (total !== size) throw new LocalOnly(because('changedDuringRead', path))
   return hasher.digest()
 }
 
 function read({ path, kind, size }: FileNode, bytesMax = FILE_BYTES_MAX): Buffer {
-  if (kind !== 'file') throw new LocalOnly(`${path} is not a regular file`)
-  if (size > bytesMax) throw new LocalOnly(`${path} has more than ${bytesMax} bytes`)
+  if (kind !== 'file') throw new LocalOnly(because('irregularFile', path))
+  if (size > bytesMax) throw new LocalOnly(because('largeFile', path, bytesMax))
   let bytes: Buffer
   try {
     bytes = readFileSync(path)
   } catch (error) {
-    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+    throw new LocalOnly(because('unreadable', path), { cause: error })
   }
-  if (bytes.byteLength !== size) throw new LocalOnly(`${path} changed while it was read`)
+  if (bytes.byteLength !== size) throw new LocalOnly(because('changedDuringRead', path))
   return bytes
 }

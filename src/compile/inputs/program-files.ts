@@ -5,6 +5,7 @@ import { readElf } from '../../formats/elf.ts'
 import { LibraryResolver } from '../../formats/libraries.ts'
 import { findOnPath, interpreterOf } from '../../io/fs/find-program.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 
 /** Programs that a job's script needs in addition to the compiler. */
 const SCRIPT_PROGRAMS = ['cat', 'cp', 'env', 'sort', 'wc']
@@ -40,7 +41,7 @@ export function findRuntimeDependencies(
         : { elf, rpaths: [...rpaths, ...preferred] }
     for (const needed of libraries.neededBy({ ...searched, path })) {
       if (needed.path === undefined)
-        throw new LocalOnly(`${needed.name}, which ${path} needs, was not found`)
+        throw new LocalOnly(because('missingLibrary', needed.name, path))
       const directory = dirname(needed.path)
       if (preferred.includes(directory) || !libraries.isDefault(directory, elf))
         directories.add(directory)

@@ -16,6 +16,7 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { VariableName } from '../../wire/core/names.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
+import { because, type CachedReason } from '../local/local-reason.ts'
 import {
   TMP_IN_IMAGE,
   treeOfLayer,
@@ -150,9 +151,9 @@ const OF_SANDBOX =
   /(?:^|\n)(\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|(?=\0)))/
 
 /** Returns why a job cannot have its files at their paths, if it cannot. */
-export function sandboxClashOf({ layers }: CompileJob): string | undefined {
+export function sandboxClashOf({ layers }: CompileJob): CachedReason | undefined {
   const clash = layers.map(({ text }) => OF_SANDBOX.exec(text)?.[1]).find(Boolean)
-  return clash && `a sandbox has its own ${clash}`
+  return clash === undefined ? undefined : because('sandboxPath', clash)
 }
 
 const isShellVariable = (name: string): boolean => VariableName.safeParse(name).success

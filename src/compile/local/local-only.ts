@@ -1,4 +1,12 @@
-/** The error that makes a compile fall back to the local compiler, without caching. */
-export class LocalOnly extends Error {}
+/** The error that makes the driver run the original command, without caching. */
+import type { LocalReason, UncachedReason } from './local-reason.ts'
 
-export const NAMES_STREAM = 'it names a stream or a descriptor of its caller'
+/** It takes only reasons that the table marks as not cached, unless the thrower names another type. */
+export class LocalOnly<Reason extends LocalReason = UncachedReason> extends Error {
+  readonly reason: LocalReason
+
+  constructor(reason: NoInfer<Reason>, options?: ErrorOptions) {
+    super(reason.text, options)
+    this.reason = reason
+  }
+}

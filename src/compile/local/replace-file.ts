@@ -4,6 +4,7 @@ import { dirname } from 'node:path'
 import { randomId } from '../../base/random.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { LocalOnly } from './local-only.ts'
+import { because } from './local-reason.ts'
 
 /** Throws LocalOnly. */
 export function replaceFile({ random }: Context, path: string, bytes: Buffer, mode = 0o666): void {
@@ -16,6 +17,6 @@ export function replaceFile({ random }: Context, path: string, bytes: Buffer, mo
   } catch (error) {
     rmSync(draft, { force: true })
     // Fall back to the compiler, which can overwrite a file in a read-only directory or report the error itself.
-    throw new LocalOnly(`${path} cannot be replaced`, { cause: error })
+    throw new LocalOnly(because('irreplaceable', path), { cause: error })
   }
 }

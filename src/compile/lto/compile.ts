@@ -16,8 +16,7 @@ import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import { moduleNameOf, pathFrom, type BackEnd } from './job-file.ts'
 import { JOB_DIRECTORY, JOB_OBJECT, type BackEndPlan, type BackEndPlanner } from './plan.ts'
 import type { LocalRunTerms } from '../build/placement.ts'
-
-const NAMES_FILES = 'its output names a file of the link'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 
 /** The paths of one run, on a worker or here. */
 interface Paths {
@@ -57,7 +56,7 @@ export class BackEndCompile implements Language<BackEndPlan> {
     }
   }
 
-  async deliver(plan: BackEndPlan, result: Result): Promise<string | undefined> {
+  async deliver(plan: BackEndPlan, result: Result): Promise<UncachedReason | undefined> {
     const inputs = new Set(plan.inputs.values().map(({ path }) => path))
     const mismatch = this.#mismatchOf(plan, result.trace, {
       inputs,
@@ -67,11 +66,10 @@ export class BackEndCompile implements Language<BackEndPlan> {
     })
     if (mismatch !== undefined) return mismatch
     const object = result.files.get(JOB_OBJECT)
-    if (object === undefined || result.files.size > 1)
-      return 'it writes other files than its object'
+    if (object === undefined || result.files.size > 1) return because('extraBackEndOutput')
     if ([object, result.stdout, result.stderr].some((bytes) => bytes.includes(JOB_DIRECTORY)))
-      return NAMES_FILES
-    if (object.byteLength === 0) return 'its object is empty'
+      return because('namesLinkFile')
+    if (object.byteLength === 0) return because('emptyObject')
     writeFileSync(this.#objectPath, object)
     await this.print(plan, result)
     return undefined
@@ -105,7 +103,7 @@ export class BackEndCompile implements Language<BackEndPlan> {
       bytes.includes(parse(object).name) ||
       [...inputs, object].some((path) => printed.includes(path))
     )
-      return { mismatch: NAMES_FILES }
+      return { mismatch: because('namesLinkFile') }
     await plan.index.refresh()
     if (
       isOutdated(plan, cache) ||
@@ -137,16 +135,16 @@ export class BackEndCompile implements Language<BackEndPlan> {
     { job, command }: BackEndPlan,
     log: Buffer,
     { inputs, object, cwd, pwd }: Paths,
-  ): string | undefined {
+  ): UncachedReason | undefined {
     const trace = parseTrace(log)
     const [call] = trace.untraceable
-    if (call !== undefined) return `it uses ${call}, which cannot be traced`
-    if (trace.read.length === 0) return `${command.program} cannot be traced`
-    if (trace.dates.length > 0) return 'it reads the clock'
+    if (call !== undefined) return because('untraceableCall', call)
+    if (trace.read.length === 0) return because('incompleteTrace', command.program)
+    if (trace.dates.length > 0) return because('readsClock')
     const variable = cacheKeyVariables(trace).find(
       (name) => this.#deps.context.env[name] !== job.env[name],
     )
-    if (variable !== undefined) return `${variable} is set`
+    if (variable !== undefined) return because('variableSet', variable)
     const known = new Set([
       cwd,
       pwd,
@@ -162,6 +160,6 @@ export class BackEndCompile implements Language<BackEndPlan> {
       ...trace.listed,
       ...trace.loaded,
     ].find((one) => !inputs.has(one) && !known.has(resolve(cwd, one)))
-    return path && `it uses ${path}, which mesh did not foresee`
+    return path ? because('unforeseenInput', path) : undefined
   }
 }

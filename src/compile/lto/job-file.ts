@@ -4,6 +4,7 @@ import { basename } from 'node:path'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 
 const word = z.string()
 const JobFile = z.object({
@@ -38,8 +39,8 @@ export interface BackEnd {
   readonly imports: readonly string[]
   readonly profile: string | undefined
   readonly object: string
-  /** Why the command must run locally and uncached, if it must. */
-  readonly localReason: string | undefined
+  /** Why the original command must run, locally and uncached, if it must. */
+  readonly uncachedReason: UncachedReason | undefined
 }
 
 export const operandsOf = ({
@@ -79,15 +80,13 @@ export function readJobFile(path: string): BackEnd[] {
       others.length === 0 &&
       common.inputs.every((input) => input === profile) &&
       args.join('\0') === operandsOf({ module, index, object }).join('\0')
-    const unusual = isUsual
-      ? undefined
-      : 'the linker asks for files or arguments that mesh does not know'
+    const unusual = isUsual ? undefined : because('unknownLinkerJob')
     return {
       ...{ module, index, imports, profile, object },
       words: [...common.args, ...args],
       common: common.args,
       linkerOutput: common.linker_output,
-      localReason: refused === undefined ? unusual : `it has the option ${refused}`,
+      uncachedReason: refused === undefined ? unusual : because('option', refused),
     }
   })
 }

@@ -1,7 +1,7 @@
 /** Adds mesh as the distributor to a link by clang, where lld can distribute that link without dropping an option. */
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { BuildLog } from '../build/build-log.ts'
+import { BuildLog, loggedReason } from '../build/build-log.ts'
 import { findEnclosingBuild } from '../build/identity.ts'
 import { settingsEnvOf } from '../build/wrapper.ts'
 import { isCompiler } from '../cc/command/compile-command.ts'
@@ -9,6 +9,7 @@ import { expandResponseFiles } from '../cc/command/response-files.ts'
 import { MESH } from '../cc/launcher-files.ts'
 import { runCompiler } from '../local/run-compiler.ts'
 import { settingsOf } from '../local/settings.ts'
+import { because } from '../local/local-reason.ts'
 
 /** Version 21 has the distributor interface, but cannot distribute the members of archives. */
 const LLVM_VERSION_MIN = 22
@@ -63,7 +64,7 @@ export async function distributorOptionsFor(
   log.add({
     file: linker[linker.indexOf('-o') + 1] ?? '',
     outcome: 'local',
-    local: `ThinLTO ran in the linker: ${obstacle}`,
+    ...loggedReason(because('thinLtoInLinker', obstacle)),
     atWallMs: context.clock.wallMs(),
   })
   return []

@@ -10,6 +10,7 @@ import { generatedFile, layerOf, cacheKeyOf, tracedBy, type LayerEntry } from '.
 import { findFileWith, secretValuesOf } from '../inputs/secret-values.ts'
 import { findSecretOutput } from '../job/secret-outputs.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { tracerEnvironment } from '../trace/trace.ts'
 import { moduleNameOf, operandsOf, pathFrom, PROFILE_OPTION, type BackEnd } from './job-file.ts'
 import { normalizeIndex, type NormalizedIndex } from './summary-index.ts'
@@ -43,8 +44,8 @@ export class BackEndPlanner {
       context: { cwd },
       images,
     } = deps
-    const { common, module, localReason } = backEnd
-    if (localReason !== undefined) throw new LocalOnly(localReason)
+    const { common, module, uncachedReason } = backEnd
+    if (uncachedReason !== undefined) throw new LocalOnly(uncachedReason)
     const program = resolve(cwd, common[0] ?? '')
     const options = common.slice(1)
     await this.#index.refresh()
@@ -95,7 +96,7 @@ export class BackEndPlanner {
         layers: [layerOf([]), programs],
         images,
       }),
-      localReason: secret && `it reads ${moduleNameOf(secret)}, which may be a secret`,
+      cachedReason: secret ? because('secret', moduleNameOf(secret)) : undefined,
       key: cacheKeyOf(job, toolchain.check.expected),
     }
   }
@@ -109,11 +110,11 @@ export class BackEndPlanner {
     const command = parseCompileCommand([program, ...target, '-c', 'probe.c'], '/')
     const toolchain = command && (await this.#toolchains.of(context, command, { cache, settings }))
     if (toolchain?.isClang !== true || toolchain.isWrapper)
-      throw new LocalOnly(`${program} is not clang itself`)
+      throw new LocalOnly(because('clangWrapper', program))
     const variable = toolchain.variables.find(
       (name) => STEERING.test(name) && context.env[name] !== undefined,
     )
-    if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+    if (variable !== undefined) throw new LocalOnly(because('variableSet', variable))
     return toolchain
   }
 }
@@ -127,8 +128,7 @@ function inputsOf(
   const inputs = new Map<string, LayerEntry>()
   for (const name of [module, ...imports, ...(profile === undefined ? [] : [profile])]) {
     const path = paths.get(name)
-    if (path === undefined)
-      throw new LocalOnly(`its ThinLTO index does not list ${moduleNameOf(name)}`)
+    if (path === undefined) throw new LocalOnly(because('unlistedModule', moduleNameOf(name)))
     inputs.set(name, { ...files.place(files.find(name)), path })
   }
   return inputs.set(index, generatedFile(JOB_INDEX, bytes))
@@ -139,7 +139,7 @@ function normalizedIndexOf(bytes: Buffer): NormalizedIndex {
     return normalizeIndex(bytes, JOB_DIRECTORY)
   } catch (error) {
     if (!(error instanceof RangeError)) throw error
-    throw new LocalOnly('its ThinLTO index has a format that mesh does not know', { cause: error })
+    throw new LocalOnly(because('unknownIndexFormat'), { cause: error })
   }
 }
 
@@ -158,7 +158,7 @@ class PlacedFiles {
     const way: FileNode[] = []
     const absolute = pathFrom(this.#deps.context.cwd, path)
     const node = this.#index.walk(this.#index.root, absolute, way)?.node
-    if (node?.kind !== 'file') throw new LocalOnly(`${path} is not a regular file`)
+    if (node?.kind !== 'file') throw new LocalOnly(because('irregularFile', path))
     for (const one of way) this.place(one)
     return node
   }

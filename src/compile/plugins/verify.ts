@@ -9,6 +9,7 @@ import { findSystemInstruction } from '../../formats/machine-code.ts'
 import type { FileNode } from '../inputs/file-index.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { Trace } from '../trace/trace.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 import { isPureSymbol, SYSTEM_INTERFACE } from './pure-symbols.ts'
 
 /** The code of these is not inspected. Instead, each function that a plug-in imports from them is judged by its name. */
@@ -54,21 +55,21 @@ function digestOf({ placed }: Plugins, node: FileNode): string {
 }
 
 /** Returns why the result must not be cached. The caller checks the files and variables in the trace. */
-export function findPluginMismatch(plugins: Plugins): string | undefined {
+export function findPluginMismatch(plugins: Plugins): UncachedReason | undefined {
   const { trace, loaded } = plugins
   const [program] = trace.started
-  if (program !== undefined) return `it runs ${program}`
+  if (program !== undefined) return because('runsProgram', program)
   const [call] = [...trace.untraceable, ...trace.symbols.filter((name) => !isPureSymbol(name))]
-  if (call !== undefined) return `it uses ${call}, which cannot be traced`
-  if (trace.dates.length > 0) return 'it reads the clock'
+  if (call !== undefined) return because('untraceableCall', call)
+  if (trace.dates.length > 0) return because('readsClock')
   for (const node of loaded) {
     const use = RUNTIME_LIBRARY.test(node.name) ? '' : findUntracedUse(plugins, node)
-    if (use !== '') return `it loads ${node.name}, whose use of ${use} cannot be traced`
+    if (use !== '') return because('untraceableImport', node.name, use)
   }
   const stack = trace.statusStacks.find((one) => !hidesStatus(plugins, one))
   if (stack === undefined) return undefined
   const user = loaded.find(({ name }) => stack.includes(name)) ?? loaded[0]
-  return `it loads ${user?.name}, which may use the times or permissions of files`
+  return because('readsFileStatus', user?.name)
 }
 
 /** Whether a proc macro contains a call that no trace shows, since rustc answers it. A stripped one may. */

@@ -16,6 +16,7 @@ import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import { layerOf } from '../job/derivation.ts'
 import type { Result } from '../job/result.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because, type CachedReason } from '../local/local-reason.ts'
 import { replaceFile } from '../local/replace-file.ts'
 import { parseTrace, pluginTraceOf } from '../trace/trace.ts'
 import { findTracer, runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
@@ -41,6 +42,9 @@ const REAL_PATHS: ExtraInputs = { ...NO_EXTRA_INPUTS, needsRealPaths: true }
 const METADATA_CHANGED =
   'error: mesh had to compile this crate a second time, and its metadata changed; run cargo again (MESH0406)\n'
 
+/** Once cargo has the metadata, the driver runs the announced plan here instead of the original command, and caches it. */
+class AfterMetadata extends LocalOnly<CachedReason> {}
+
 /** Shared by all compiles of the process, usually the resident client. */
 let sharedIndex: FileIndex | undefined
 
@@ -51,7 +55,7 @@ export class RustCompile implements Language<RustPlan> {
   readonly #unit: Digest
   #extra: ExtraInputs
   #jobCount = 0
-  #localReason: string | undefined
+  #cachedReason: CachedReason | undefined
   /** The digest of the metadata that cargo was told about. */
   #metadata: Digest | undefined
 
@@ -65,7 +69,7 @@ export class RustCompile implements Language<RustPlan> {
 
   async plan(presumedSinceMs = Infinity): Promise<RustPlan> {
     const { context, command, cache, settings } = this.#deps
-    if (command.localReason !== undefined) throw new LocalOnly(command.localReason)
+    if (command.uncachedReason !== undefined) throw new LocalOnly(command.uncachedReason)
     const index = (sharedIndex ??= new FileIndex(context.clock))
     const { directory } = settings
     const [tracer] = await Promise.all([findTracer(directory, PLUGIN_TRACER), index.refresh()])
@@ -84,7 +88,7 @@ export class RustCompile implements Language<RustPlan> {
     )
     // The mark must be there even if the original command runs after all.
     if (plan.inheritedSecret !== undefined) markOutputs(command, plan.inheritedSecret)
-    return { ...plan, localReason: plan.localReason ?? this.#localReason }
+    return { ...plan, cachedReason: plan.cachedReason ?? this.#cachedReason }
   }
 
   describe({ localWords, variables, job, inputs, placed, withheld }: RustPlan): CompileDescription {
@@ -106,28 +110,28 @@ export class RustCompile implements Language<RustPlan> {
     }
   }
 
-  async deliver(plan: RustPlan, shared: Result): Promise<string | undefined> {
+  async deliver(plan: RustPlan, shared: Result): Promise<CachedReason | undefined> {
     const secret = this.#markSecret(plan, shared.trace)
     const { uncacheable, lacking, hasFailed } = verify(plan, shared, this.#deps.context)
     if (uncacheable !== undefined) throw new LocalOnly(uncacheable)
     const result = lacking || hasFailed ? undefined : moved(plan, shared, 'here')
     if (result !== undefined) {
       if (!this.#keepsMetadata(result.files.get(metadataPathOf(plan))))
-        throw new LocalOnly('its metadata changed between two runs')
+        throw new AfterMetadata(because('changedMetadata'))
       this.#write(plan, result)
       if (secret === undefined) unmarkOutputs(plan.command)
       await this.print(plan, result)
       return undefined
     }
-    const reason = lacking?.reason ?? 'it failed on the mesh'
-    if (this.#localReason !== undefined) return reason
+    const unforeseen = lacking && because('unforeseenCrateInput', lacking.first)
+    const reason = unforeseen ?? because('crateFailedOnMesh')
+    if (this.#cachedReason !== undefined) return reason
     // A job misses a file that it has if it looks for the file by its real path.
     const hasLearned = lacking
       ? this.#learn(lacking) || this.#learn(REAL_PATHS)
       : !hasFailed && this.#learn(REAL_PATHS)
-    if (this.announced !== undefined)
-      throw new LocalOnly(lacking?.reason ?? 'it depends on its real paths')
-    if (!hasLearned || (this.#jobCount += 1) === JOBS_MAX) this.#localReason = reason
+    if (this.announced !== undefined) throw new AfterMetadata(unforeseen ?? because('realPaths'))
+    if (!hasLearned || (this.#jobCount += 1) === JOBS_MAX) this.#cachedReason = reason
     throw new OutdatedPlanError()
   }
 
@@ -196,11 +200,12 @@ export class RustCompile implements Language<RustPlan> {
           return { mismatch: undefined }
         const result = lacking ? undefined : moved(plan, local, 'job')
         if (result !== undefined) return { key: plan.key, result }
-        if (!this.#learn(lacking ?? REAL_PATHS)) return { mismatch: lacking?.reason }
+        if (!this.#learn(lacking ?? REAL_PATHS))
+          return { mismatch: lacking && because('unforeseenInput', lacking.first) }
         plan = await this.plan()
       }
     } catch (error) {
-      if (error instanceof LocalOnly) return { mismatch: error.message }
+      if (error instanceof LocalOnly) return { mismatch: error.reason }
       throw error
     }
   }
@@ -272,9 +277,9 @@ export class RustCompile implements Language<RustPlan> {
 
   #write(plan: RustPlan, { files, stderr }: Result): void {
     const foreign = files.keys().find((path) => !isOutput(plan, path))
-    if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
+    if (foreign !== undefined) throw new LocalOnly(because('undeclaredOutput', foreign))
     if (files.size === 0 || !announcedIn(stderr).every((path) => files.has(path)))
-      throw new LocalOnly('the mesh returned no object')
+      throw new LocalOnly(because('noObject'))
     for (const [path, bytes] of files)
       if (this.announced === undefined || path !== metadataPathOf(plan))
         replaceFile(

@@ -8,9 +8,10 @@ import { isPrivateVariable, type SecretValueSet } from '../inputs/secret-values.
 import { generatedFile, layerOf, type CompileJob, type LayerEntry } from '../job/derivation.ts'
 import { TMP_IN_IMAGE } from '../job/layer-tree.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
-import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { JOB_DIRECTORY, type View } from './inputs/layer.ts'
 import { LIST_ENV } from './list.ts'
+import { LocalTest } from './local-test.ts'
 
 export const OBSERVER_IN_IMAGE = `${JOB_DIRECTORY}/mesh-test`
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
@@ -61,13 +62,13 @@ export function environmentOf(
     value === undefined || isOfMesh(name, value) ? [] : [[name, value]],
   )
   const [garbled] = all.find(([name, value]) => (name + value).includes('\uFFFD')) ?? []
-  if (garbled !== undefined) throw new LocalOnly(`${garbled} is not UTF-8`)
+  if (garbled !== undefined) throw new LocalTest(because('garbledVariable', garbled))
   const { sent = [], withheld = [] } = Object.groupBy(all, ([name, value]) =>
     isPrivateVariable(name, value, secrets) ? 'withheld' : 'sent',
   )
   // The project has set it for this test, which therefore reads it.
   const [own] = withheld.find(([name]) => !isInherited(name)) ?? []
-  if (own !== undefined) throw new LocalOnly(`it reads ${own}, which may be a secret`)
+  if (own !== undefined) throw new LocalTest(because('secret', own))
   return { env: Object.fromEntries(sent), withheld: withheld.map(([name]) => name).toSorted() }
 }
 
@@ -98,7 +99,7 @@ export function jobOf(context: Context, test: TestJob): CompileJob {
 
 /** Returns the first two words of the observer's `spec`. Throws LocalOnly. */
 function conditionsOf({ pid, stdout, stderr }: Context, { limitMs }: TestJob): string[] {
-  if (stdout.isTty || stderr.isTty) throw new LocalOnly('it has a terminal')
+  if (stdout.isTty || stderr.isTty) throw new LocalTest(because('terminal'))
   const text = readFileSync(`/proc/${pid}/status`, 'latin1')
   const fieldOf = (name: string): string =>
     new RegExp(`^${name}[ \t]*(.*)`, 'm').exec(text)?.[1]?.trim() ?? ''

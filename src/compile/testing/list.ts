@@ -7,6 +7,7 @@ import * as z from 'zod'
 import type { CProgram } from '../../install/c-program.ts'
 import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 import { quietly } from '../build/build-log.ts'
+import { isLocalReasonId, type LocalReasonId } from '../local/local-reason.ts'
 
 /** The variable with the path of the list. */
 export const LIST_ENV = 'MESH_TESTS'
@@ -29,7 +30,9 @@ export const ListedTest = z.object({
   limitMs: z.number(),
   /** The time of its last run. */
   ms: z.number().optional(),
-  localReason: z.string().optional(),
+  localReason: z
+    .object({ id: z.custom<LocalReasonId>(isLocalReasonId), text: z.string() })
+    .optional(),
   /** Whether the harness starts it only after certain others. */
   isOrdered: z.boolean().optional(),
   /** The positions of the tests that must end first, although the project does not say so. */

@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { isInside } from '../cc/job/relocation.ts'
+import { because, type LocalReason, type UncachedReason } from '../local/local-reason.ts'
 import {
   findItem,
   findListing,
@@ -57,28 +58,28 @@ export interface Observation {
 const OUTPUT_KINDS: Readonly<Record<string, Output['kind']>> = { f: 'file', D: 'dir', l: 'link' }
 
 /** The reasons for the observer's doubts. Those in `PASSING` may not hold for the next run. */
-const DOUBTS: Readonly<Record<string, (detail: string) => string>> = {
-  call: (name) => `it uses ${name}, which a sandbox denies or alters`,
-  denied: (path) => `a sandbox has denied its use of ${path}`,
-  device: (path) => `it uses the device ${path}`,
-  devices: (path) => `it lists ${path}`,
-  other: () => 'it looks for or signals a process that is not its own',
-  lock: (path) => `it locks ${path}`,
-  format: (path) => `it starts ${path}, which has no #! and is no native program`,
-  limit: () => 'it may have reached a resource limit on a worker',
-  network: () => 'it uses the network',
-  write: (path) => `it writes ${path}, outside the project`,
+const DOUBTS: Readonly<Record<string, (detail: string) => UncachedReason>> = {
+  call: (name) => because('deniedCall', name),
+  denied: (path) => because('deniedFile', path),
+  device: (path) => because('device', path),
+  devices: (path) => because('listsDevices', path),
+  other: () => because('foreignProcess'),
+  lock: (path) => because('locksFile', path),
+  format: (path) => because('unknownProgramFormat', path),
+  limit: () => because('resourceLimit'),
+  network: () => because('network'),
+  write: (path) => because('writesOutside', path),
   update: (path) =>
-    /\.(?:gcda|profraw)$/.test(path) ? 'it counts coverage' : `it updates ${path} in place`,
-  output: (path) => `it leaves ${path}, which cannot come back`,
-  process: () => 'it leaves a process running',
-  input: () => 'it reads its standard input',
-  name: () => 'it uses a name that is too long, has a line break or is not UTF-8',
-  size: () => 'it prints, writes or reads too much',
-  time: () => 'it has exceeded its timeout on a worker',
-  space: () => 'it has lacked memory or disk space on a worker',
-  killed: () => 'it has lacked memory or disk space on a worker',
-  debugger: () => 'it has failed after it saw a tracer',
+    /\.(?:gcda|profraw)$/.test(path) ? because('coverage') : because('updatesInPlace', path),
+  output: (path) => because('unreturnableOutput', path),
+  process: () => because('leavesProcess'),
+  input: () => because('readsStdin'),
+  name: () => because('unreportableName'),
+  size: () => because('largeTest'),
+  time: () => because('workerTimeout'),
+  space: () => because('workerExhausted'),
+  killed: () => because('workerExhausted'),
+  debugger: () => because('sawTracer'),
 }
 const PASSING = /^(?:time|space|killed|debugger|limit)$/
 
@@ -116,7 +117,7 @@ export function parseObservation(trace: Buffer): Observation {
 }
 
 export interface Refusal {
-  readonly reason: string
+  readonly reason: LocalReason
   /** Whether later runs of the test would meet it too. */
   readonly isLasting: boolean
 }

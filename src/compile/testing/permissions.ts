@@ -6,6 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { accessSync, constants, lstatSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 import { findItem, statusOf, type View } from './inputs/layer.ts'
 import { findOtherMount, librariesBelowNoexec } from './mounts.ts'
 import type { Observation } from './observation.ts'
@@ -18,22 +19,22 @@ export function findPermissionFault(
   view: View,
   observation: Observation,
   observer: string,
-): string | undefined {
+): UncachedReason | undefined {
   const changed = [...observation.written.union(observation.outputs)]
   const parents = [...new Set(changed.map((path) => dirname(path)))].filter(
     (path) => statusOf(path)?.isDirectory() === true,
   )
   const denied =
     findDeniedUse(view, observation) ?? parents.find((path) => !isPermitted(path, W_OK | X_OK))
-  if (denied !== undefined) return `it uses ${denied}, for which you lack a permission`
+  if (denied !== undefined) return because('lacksPermission', denied)
   const mount = findOtherMount(observation)
-  if (mount !== undefined) return `it moves or links a file between ${mount} and another mount`
+  if (mount !== undefined) return because('crossesMounts', mount)
   const libraries = librariesBelowNoexec(view, observation)
   const unusual =
     changed.find((path) => !isUsual(path)) ??
     parents.find((path) => (statusOf(path)?.mode ?? 0) & SET_GROUP_ID) ??
     findWithAttributes([...changed, ...parents, ...observation.plain, ...libraries], observer)
-  return unusual && `it uses ${unusual}, whose owner or attributes a sandbox cannot repeat`
+  return unusual === undefined ? undefined : because('unusualAttributes', unusual)
 }
 
 function isPermitted(path: string, mode: number): boolean {

@@ -9,17 +9,17 @@ import { REPORT_OUTPUT_MAX } from '../../wire/jobs/build-report.ts'
 import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { RemoteCompileResult } from '../build/build.ts'
-import { USUAL_REASONS } from '../build/stats.ts'
 import { withBuild, type BuildParts } from '../driver/compile.ts'
 import { allowFallback, fallbackReasonOf } from '../driver/fallback.ts'
 import { findValueIn } from '../inputs/secret-values.ts'
 import { derivationOf, sandboxClashOf, type CompileJob } from '../job/derivation.ts'
 import { decodeResult, type Result } from '../job/result.ts'
-import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { recordFileUses, type FileUses } from './file-uses.ts'
 import { identityAt, statusOf, type View } from './inputs/layer.ts'
 import { environmentOf, harnessContextOf, jobOf, type TestEnvironment } from './job.ts'
 import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
+import { LastinglyLocal, LocalTest } from './local-test.ts'
 import {
   differencesOf,
   findMention,
@@ -39,9 +39,6 @@ const ATTEMPTS_MAX = { lacked: 8, changed: 3 }
 /** An idle CPU waits this long for the earlier tests. A suite with longer ones is worth a worker. */
 const TURN_MS_MAX = 2_000
 const TEMPORARY = ['/tmp', '/var/tmp']
-
-/** Thrown if a test stays on this machine in later runs too. */
-class LastinglyLocal extends LocalOnly {}
 
 /** Whether a command is `mesh-test start ID PROGRAM [ARG]...`, which runs the test itself if mesh is gone. */
 export const isWrappedTest = ([program = '', mode, ...rest]: readonly string[]): boolean =>
@@ -142,17 +139,17 @@ class TestRun {
   async #runOnMesh(): Promise<Accepted> {
     const { context, settings, suite, id, test, observer, build, signal } = this.#deps
     const { words, limitMs, localReason } = test
-    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : localReason
-    if (reason !== undefined) throw new LocalOnly(reason)
+    const reason = settings.isLocal ? because('localSetting') : localReason
+    if (reason !== undefined) throw new LocalTest(reason)
     const { inputs, secrets, shortTests } = suite
     if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, signal)
-    if (this.#cpu !== undefined) throw new LocalOnly(USUAL_REASONS.shortTest)
+    if (this.#cpu !== undefined) throw new LocalTest(because('shortTest'))
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
-      throw new LocalOnly('its working directory is outside the project')
+      throw new LocalTest(because('outsideProject'))
     const { env, withheld } = environmentOf(context, this.#deps.harness, secrets)
     const secret =
       findValueIn(secrets, words) ?? withheld.find((name) => words.join().includes(name))
-    if (secret !== undefined) throw new LocalOnly(`it reads ${secret}, which may be a secret`)
+    if (secret !== undefined) throw new LocalTest(because('secret', secret))
     const counts = { lacked: 0, changed: 0 }
     for (;;) {
       const isOrdered = test.isOrdered === true || suite.activeCount === 1
@@ -167,15 +164,15 @@ class TestRun {
         observer: suite.observerAt(observer),
       })
       const clash = sandboxClashOf(job)
-      if (clash !== undefined) throw new LocalOnly(clash)
+      if (clash !== undefined) throw new LocalTest(clash)
       this.#sentAtMs = context.clock.wallMs()
       const endWait = build.measureWait()
       const ended = await this.#placeInOrder(job)
       const result = ended.bytes && decodeResult(ended.bytes)
       if (result === undefined) {
         this.#fallback = 'failed'
-        throw new LocalOnly(
-          `it failed on the mesh: ${ended.failure?.message ?? 'its result cannot be read'}`,
+        throw new LocalTest(
+          because('failedOnMesh', ended.failure?.message ?? 'its result cannot be read'),
         )
       }
       const observation = withoutNamesakes(
@@ -197,10 +194,10 @@ class TestRun {
       }
       this.#note(`${fault.kind}: ${fault.paths.slice(0, 10).join(' ')}`)
       if ((counts[fault.kind] += 1) < ATTEMPTS_MAX[fault.kind]) continue
-      throw new LocalOnly(
+      throw new LocalTest(
         fault.kind === 'changed'
-          ? 'its inputs keep changing'
-          : `it still lacks ${fault.paths[0]} on a worker`,
+          ? because('unstableInputs')
+          : because('stillLacksFile', fault.paths[0]),
       )
     }
   }
@@ -246,10 +243,10 @@ class TestRun {
     const { build, test, localLimiter, context, signal } = this.#deps
     const onIdleCpu = (): never => {
       this.#cpu = localLimiter.take()
-      throw new LocalOnly(USUAL_REASONS.idleCpu)
+      throw new LocalTest(because('idleCpu'))
     }
     const late = new AbortController()
-    const leave = (): void => late.abort(new LocalOnly('it has waited too long for the mesh'))
+    const leave = (): void => late.abort(new LocalTest(because('waitedTooLong')))
     let timer: Timer | undefined
     const onWorker = (isThere: boolean): void => {
       timer?.cancel()
@@ -293,26 +290,25 @@ class TestRun {
       )
       if (refused !== undefined && identityAt(refused) !== undefined) {
         // Another program may only just have had a temporary file of that name.
-        throw new (this.#isTemporary(refused) ? LocalOnly : LastinglyLocal)(
-          `it uses ${refused}, which is not public`,
+        throw new (this.#isTemporary(refused) ? LocalTest : LastinglyLocal)(
+          because('privateFile', refused),
         )
       }
       return paths.length > 0 ? { kind: 'lacked', paths } : { kind: 'changed', paths: changed }
     }
     const refusal = refusalOf(observation)
     if (refusal !== undefined)
-      throw new (refusal.isLasting ? LastinglyLocal : LocalOnly)(refusal.reason)
+      throw new (refusal.isLasting ? LastinglyLocal : LocalTest)(refusal.reason)
     if (observation.doubt !== undefined || observation.end === undefined) {
       this.#note(`no verdict: ${JSON.stringify(observation.doubt)}`)
-      throw new LocalOnly('a worker cannot start or observe it')
+      throw new LocalTest(because('unobservable'))
     }
-    if (foreign.length > 0)
-      throw new LastinglyLocal(`it uses ${foreign[0]}, which only a sandbox has`)
+    if (foreign.length > 0) throw new LastinglyLocal(because('sandboxOnlyFile', foreign[0]))
     const secret = findMention(view, observation, withheld)
-    if (secret !== undefined) throw new LastinglyLocal(`it reads ${secret}, which may be a secret`)
+    if (secret !== undefined) throw new LastinglyLocal(because('secret', secret))
     const isInProject = (path: string): boolean => inputs.project.has(path)
     const path = findForbiddenWrite(observation, { view, isInProject, scratch: this.#scratch })
-    if (path !== undefined) throw new LastinglyLocal(`it leaves ${path}, which cannot come back`)
+    if (path !== undefined) throw new LastinglyLocal(because('unreturnableOutput', path))
     const fault = findPermissionFault(view, observation, this.#deps.observer)
     if (fault !== undefined) throw new LastinglyLocal(fault)
     const write = (): void => {
@@ -324,7 +320,7 @@ class TestRun {
       const isShared = (one: string): boolean => isInProject(one) || this.#isTemporary(one)
       this.#uses = recordFileUses({ view, observation, files: result.files }, isShared, write)
     } catch (error) {
-      throw new LocalOnly('its files cannot be written', { cause: error })
+      throw new LocalTest(because('unwritableOutputs'), { cause: error })
     }
     return undefined
   }
@@ -359,8 +355,8 @@ class TestRun {
         (await this.#within(Infinity, (signal) => localLimiter.acquire(signal))) ??
         localLimiter.take(),
     )
-    const local = build.redactor.text(reason)
-    this.#record({ outcome: 'local', local, fallback: this.#fallback })
+    const local = build.redactor.text(reason.text)
+    this.#record({ outcome: 'local', local, localId: reason.id, fallback: this.#fallback })
     addTestRun(suite.path, { id, outcome: 'local', lastingReason: isLasting ? local : undefined })
     const startMs = context.clock.nowMs()
     const held = taken.move()

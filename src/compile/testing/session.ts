@@ -12,11 +12,11 @@ import type { Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { findProgram } from '../../install/c-program.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
-import { quietly, type BuildLog } from '../build/build-log.ts'
-import { USUAL_REASONS } from '../build/stats.ts'
+import { loggedReason, quietly, type BuildLog } from '../build/build-log.ts'
 import { writeTestLauncher } from '../cc/launchers.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
+import { because } from '../local/local-reason.ts'
 import { versionAt } from './file-uses.ts'
 import { openCtest } from './harness/ctest.ts'
 import {
@@ -43,7 +43,6 @@ import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
 
 /** The files of a run that was killed are removed after this time. */
 const STALE_MS = 24 * 3600_000
-const REPEATED = 'the harness has run all tests again without mesh'
 
 export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
   /^ctest3?$/.test(basename(program)) ||
@@ -145,17 +144,17 @@ class Session {
       const isOrdered = listed.isOrdered === true || follows.has(id)
       const test = { ...listed, ms, isUrgent, isOrdered, follows: follows.get(id) }
       const reasons = [
-        localPattern?.test(test.name) === true ? '--local-tests names it' : undefined,
+        localPattern?.test(test.name) === true ? because('localPattern') : undefined,
         test.localReason,
-        reason,
-        ms !== undefined && ms < SHORT_MS ? USUAL_REASONS.shortTest : undefined,
-        hasTimeForMesh(test) ? undefined : 'its timeout leaves no time for a worker',
-        settings.isLocal ? 'MESH_CC_LOCAL is set' : undefined,
+        reason === undefined ? undefined : because('remembered', reason),
+        ms !== undefined && ms < SHORT_MS ? because('shortTest') : undefined,
+        hasTimeForMesh(test) ? undefined : because('shortTimeout'),
+        settings.isLocal ? because('localSetting') : undefined,
       ]
       return { ...test, localReason: reasons.find((one) => one !== undefined) }
     })
     return settings.idleCpusMax > 0 && isTooShortForMesh(timed)
-      ? timed.map((test) => ({ ...test, localReason: test.localReason ?? USUAL_REASONS.shortTest }))
+      ? timed.map((test) => ({ ...test, localReason: test.localReason ?? because('shortTest') }))
       : timed
   }
 
@@ -283,14 +282,18 @@ class Session {
       const file = this.#nameOf(verdict)
       const { outcome, node, job, outputTail } =
         (!first.isRepeated && own.findLast((one) => one.outcome)) || {}
-      const local = first.isRepeated
-        ? REPEATED
+      const reason = first.isRepeated
+        ? because('suiteRepeated')
         : (test?.localReason ??
-          (timeouts.has(id)
-            ? 'it has exceeded its timeout on a worker'
-            : 'the list of tests lacks it'))
+          (timeouts.has(id) ? because('workerTimeout') : because('unlistedTest')))
       if (outcome === undefined)
-        log.add({ file, kind: 'test', outcome: 'local', local, atWallMs: startWallMs })
+        log.add({
+          file,
+          kind: 'test',
+          outcome: 'local',
+          ...loggedReason(reason),
+          atWallMs: startWallMs,
+        })
       if (hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node, job, outputTail })
       if (test === undefined) continue
       // The harness's time includes waits: for a worker, or beside other tests.

@@ -21,6 +21,7 @@ import { layerOf } from '../job/derivation.ts'
 import type { Result } from '../job/result.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 import { parseTrace, type Trace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import type { TidyCommand } from './command.ts'
@@ -42,7 +43,7 @@ export class TidyCheck implements Language<TidyPlan> {
   readonly #planner: TidyPlanner
   readonly #user: string | undefined
   /** The plan whose result from a cache or a worker does not hold here. */
-  #refused: { readonly key: Digest; readonly reason: string } | undefined
+  #refused: { readonly key: Digest; readonly reason: UncachedReason } | undefined
   #localResult: Result | undefined
 
   constructor(deps: LanguageDeps, command: TidyCommand) {
@@ -61,22 +62,22 @@ export class TidyCheck implements Language<TidyPlan> {
 
   async plan(): Promise<TidyPlan> {
     const plan = await this.#planner.plan(this.#request())
-    const refusal = this.#refused?.key === plan.key ? this.#refused.reason : undefined
-    return { ...plan, localReason: plan.localReason ?? refusal }
+    const mismatch = this.#refused?.key === plan.key ? this.#refused.reason : undefined
+    return { ...plan, mismatch }
   }
 
   #request(): TidyRequest {
     const { context, images } = this.#deps
-    const { program, localReason } = this.#command
-    if (localReason !== undefined) throw new LocalOnly(localReason)
-    if (images.length > 0) throw new LocalOnly('clang-tidy takes no image')
-    if (!PLAIN_USER.test(this.#user ?? '')) throw new LocalOnly('USER is no plain name')
+    const { program, uncachedReason } = this.#command
+    if (uncachedReason !== undefined) throw new LocalOnly(uncachedReason)
+    if (images.length > 0) throw new LocalOnly(because('tidyImage'))
+    if (!PLAIN_USER.test(this.#user ?? '')) throw new LocalOnly(because('unusualUser'))
     try {
       const path = context.env['PATH'] ?? '/usr/bin:/bin'
       const found = resolve(context.cwd, findProgram(program, { path, cwd: context.cwd }))
       return { ...this.#deps, command: { ...this.#command, program: found } }
     } catch (error) {
-      throw new LocalOnly(`${program} cannot be run`, { cause: error })
+      throw new LocalOnly(because('cannotRun', program), { cause: error })
     }
   }
 
@@ -93,7 +94,7 @@ export class TidyCheck implements Language<TidyPlan> {
     }
   }
 
-  async deliver(plan: TidyPlan, result: Result): Promise<string | undefined> {
+  async deliver(plan: TidyPlan, result: Result): Promise<UncachedReason | undefined> {
     const reason = this.#mismatchOf(plan, result, parseTrace(result.trace))
     if (reason === undefined) await this.#write(result)
     else if (this.#refused?.key !== plan.key) {
@@ -104,7 +105,7 @@ export class TidyCheck implements Language<TidyPlan> {
     return reason
   }
 
-  #mismatchOf(plan: TidyPlan, result: Result, trace: Trace): string | undefined {
+  #mismatchOf(plan: TidyPlan, result: Result, trace: Trace): UncachedReason | undefined {
     const used = new Set<FileNode>()
     const observed = { trace, used, outputs: result.files, isHermetic: false }
     const mismatch = findTraceMismatch(plan, observed, this.#deps.context.env)
@@ -112,7 +113,7 @@ export class TidyCheck implements Language<TidyPlan> {
     const isComplete =
       /^[01]$/.test(trace.exitCodes.join()) &&
       plan.index.nodesAt(plan.sources).every((node) => node !== undefined && used.has(node))
-    return isComplete ? findMissingInput(result) : `${plan.command.program} cannot be traced`
+    return isComplete ? findMissingInput(result) : because('incompleteTrace', plan.command.program)
   }
 
   /** Throws LocalOnly before it prints. */
@@ -125,7 +126,7 @@ export class TidyCheck implements Language<TidyPlan> {
     try {
       if (fixes && fixesFile) writeFileSync(absoluteIn(context.cwd, fixesFile), own(fixes))
     } catch (error) {
-      throw new LocalOnly(`${fixesFile} cannot be written`, { cause: error })
+      throw new LocalOnly(because('unwritableFixes', fixesFile), { cause: error })
     }
     const trace = parseTrace(result.trace)
     for (const [stream, bytes] of inPrintedOrder(result, trace))

@@ -1,5 +1,6 @@
 /** Reads a command line of clang-tidy. Pure. */
 import { isClangTidy } from '../tools/tidy-programs.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 
 const WITH_VALUE: ReadonlySet<string> = new Set([
   ...['p', 'export-fixes', 'extra-arg', 'extra-arg-before', 'checks', 'config', 'config-file'],
@@ -30,8 +31,8 @@ export interface TidyCommand {
   readonly settings: readonly string[]
   /** All arguments but `--export-fixes`, whose path is often temporary. */
   readonly words: readonly string[]
-  /** Why this command line must run locally, if it must. */
-  readonly localReason: string | undefined
+  /** Why the original command must run, locally and uncached, if it must. */
+  readonly uncachedReason: UncachedReason | undefined
 }
 
 interface Option {
@@ -73,7 +74,7 @@ export function parseTidyCommand([program = '', ...rest]: readonly string[]):
       ...options.flatMap(({ name, words }) => (name === 'export-fixes' ? [] : words)),
       ...rest.slice(end),
     ],
-    localReason: refused && `it has the option ${refused.words[0]}`,
+    uncachedReason: refused && because('option', refused.words[0]),
   }
 }
 

@@ -7,6 +7,7 @@ import type { FileIndex, FileNode } from '../inputs/file-index.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 import { OutdatedPlanError } from '../driver/language.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { runCompiler } from '../local/run-compiler.ts'
 import type { TidyCommand } from './command.ts'
 import { absoluteIn, withParents } from './database.ts'
@@ -46,7 +47,7 @@ export class Configurations {
     const ask = async (): Promise<string> => {
       const words = [command.program, '--dump-config', ...command.settings, source, '--']
       const printed = await runCompiler({ cwd: context.cwd, env: context.env }, words)
-      if (printed?.code !== 0) throw new LocalOnly('clang-tidy cannot print its configuration')
+      if (printed?.code !== 0) throw new LocalOnly(because('configurationNotPrinted'))
       await this.#index.refresh()
       if (!isCurrent()) throw new OutdatedPlanError()
       const text = printed.stdout.toString().replace(/^CheckOptions:\n(?: .*\n)*/m, '')
@@ -60,8 +61,7 @@ export class Configurations {
       this.#dumps.delete(key)
       throw error
     })
-    if (listIn(dump, 'RemovedArgs').length > 0)
-      throw new LocalOnly('its configuration has RemovedArgs')
+    if (listIn(dump, 'RemovedArgs').length > 0) throw new LocalOnly(because('removedArgs'))
     return {
       extraBefore: listIn(dump, 'ExtraArgsBefore'),
       extraAfter: listIn(dump, 'ExtraArgs'),
@@ -111,7 +111,7 @@ function listIn(dump: string, name: string): string[] {
   const [, inline = '', lines = ''] =
     new RegExp(String.raw`^${name}:(.*)((?:\n .*)*)`, 'm').exec(dump) ?? []
   const unknown = (): never => {
-    throw new LocalOnly(`mesh cannot read the ${name} of its configuration`)
+    throw new LocalOnly(because('unreadableConfiguration', name))
   }
   if (!/^ *(?:\[ *\])?$/.test(inline)) unknown()
   return lines

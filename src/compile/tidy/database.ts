@@ -6,6 +6,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { FactStore, FileIndex, FileNode } from '../inputs/file-index.ts'
 import { generatedFile, type LayerEntry } from '../job/derivation.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import type { TidyCommand } from './command.ts'
 
 export const DATABASE = 'compile_commands.json'
@@ -74,7 +75,8 @@ export class CompilationDatabases {
     const start = buildPath === undefined ? dirname(sources[0] ?? '') : absoluteIn(cwd, buildPath)
     for (const directory of withParents(start)) {
       const [json, flags] = [DATABASE, FLAGS_FILE].map((name) => this.#at(`${directory}/${name}`))
-      if (json && flags) throw new LocalOnly(`${directory} has ${DATABASE} and ${FLAGS_FILE}`)
+      if (json && flags)
+        throw new LocalOnly(because('ambiguousDatabase', directory, DATABASE, FLAGS_FILE))
       if (flags !== undefined) {
         const lines = this.#index.readSource(flags).bytes.toString().split('\n')
         const words = lines.map((line) => line.trim()).filter(Boolean)
@@ -90,7 +92,7 @@ export class CompilationDatabases {
         paths: [...sources, directory, ...entries.map(indexedPathOf)],
       }
     }
-    throw new LocalOnly(`it finds no ${DATABASE}`)
+    throw new LocalOnly(because('noDatabase', DATABASE))
   }
 
   #at(path: string): FileNode | undefined {
@@ -99,17 +101,17 @@ export class CompilationDatabases {
 
   #entriesOf(source: string, json: FileNode, facts: FactStore): Entry[] {
     const wanted = this.#at(source)
-    if (wanted?.kind !== 'file') throw new LocalOnly('the source does not exist')
+    if (wanted?.kind !== 'file') throw new LocalOnly(because('missingSource'))
     const entries = (this.#parse(json, facts).get(basename(source)) ?? []).filter((entry) => {
       const node = this.#at(indexedPathOf(entry))
       return node?.inode === wanted.inode && node.device === wanted.device
     })
     // clang-tidy then borrows the options of a similar file, for which it needs all entries.
-    if (entries.length === 0) throw new LocalOnly(`${DATABASE} has no entry for the source`)
+    if (entries.length === 0) throw new LocalOnly(because('noDatabaseEntry', DATABASE))
     if (new Set(entries.map(indexedPathOf)).size > 1)
-      throw new LocalOnly(`${DATABASE} has several paths for the source`)
+      throw new LocalOnly(because('ambiguousSource', DATABASE))
     if (entries.some(({ directory }) => !directory.startsWith('/')))
-      throw new LocalOnly(`${DATABASE} has a relative directory`)
+      throw new LocalOnly(because('relativeDatabaseDirectory', DATABASE))
     return entries
   }
 
@@ -119,7 +121,7 @@ export class CompilationDatabases {
       const { bytes, digest } = this.#index.readSource(json)
       this.#parsed.setNewest(digest, (parsed = entriesIn(bytes)))
     }
-    if (parsed === null) throw new LocalOnly(`${json.path} is no plain compilation database`)
+    if (parsed === null) throw new LocalOnly(because('unusualDatabase', json.path))
     return parsed
   }
 }
@@ -140,7 +142,7 @@ const indexedPathOf = ({ directory, file }: Entry): string =>
 function wordsOf({ command = '', arguments: words = [command] }: Entry): readonly string[] {
   const [text] = words
   if (text === undefined || words.length > 1) return words
-  if (/[^ ]/.test(text.replaceAll(WORD, ''))) throw new LocalOnly('its command has an open quote')
+  if (/[^ ]/.test(text.replaceAll(WORD, ''))) throw new LocalOnly(because('openQuote'))
   return Array.from(text.match(WORD) ?? [], (word) =>
     word.replaceAll(
       /\\(.)|"((?:\\.|[^"\\])*)"|'([^']*)'/gs,

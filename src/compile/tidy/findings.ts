@@ -1,6 +1,7 @@
 /** What a run of clang-tidy has printed, in the order in which it did. Pure. */
 import type { Result } from '../job/result.ts'
 import type { Trace } from '../trace/trace.ts'
+import { because, type UncachedReason } from '../local/local-reason.ts'
 
 export type Printed = readonly [stream: 'stdout' | 'stderr', bytes: Buffer]
 
@@ -29,10 +30,10 @@ export function inPrintedOrder(
 export function findMissingInput({
   stdout,
   stderr,
-}: Pick<Result, 'stdout' | 'stderr'>): string | undefined {
+}: Pick<Result, 'stdout' | 'stderr'>): UncachedReason | undefined {
   if (/' file not found.*\[clang-diagnostic-error\]/.test(stdout.toString('latin1')))
-    return 'a header is missing'
+    return because('missingHeader')
   return /compilation database|^Skipping /m.test(stderr.toString('latin1'))
-    ? 'a compile command is missing'
+    ? because('missingCompileCommand')
     : undefined
 }

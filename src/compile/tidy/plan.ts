@@ -24,6 +24,7 @@ import {
   type LayerEntry,
 } from '../job/derivation.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import type { TidyCommand } from './command.ts'
 import { configurationPathsOf, Configurations, type Configuration } from './configuration.ts'
 import { absoluteIn, CompilationDatabases, type FoundUnits } from './database.ts'
@@ -98,7 +99,8 @@ export class TidyPlanner {
     const toolchains = new Map<Toolchain, string>()
     for (const unit of found.units) {
       const directory = this.#index.walk(this.#index.root, unit.directory)?.node
-      if (directory?.kind !== 'dir') throw new LocalOnly(`${unit.directory} does not exist`)
+      if (directory?.kind !== 'dir')
+        throw new LocalOnly(because('missingDirectory', unit.directory))
       const source = absoluteIn(directory.path, unit.file)
       const configuration = await this.#configurations.of(request, source)
       const parsed = parseUnit(unit, command, configuration)
@@ -116,8 +118,7 @@ export class TidyPlanner {
       toolchains.set(toolchain, where.cwd)
     }
     const [first, other] = toolchains
-    if (first === undefined || other !== undefined)
-      throw new LocalOnly('its compile commands differ in their language, compiler or target')
+    if (first === undefined || other !== undefined) throw new LocalOnly(because('mixedCommands'))
     return { ...found, cwd, units, configurations, toolchain: first[0], probeCwd: first[1] }
   }
 
@@ -176,7 +177,7 @@ export class TidyPlanner {
     const [unit] = units
     const cwdNode = index.walk(index.root, cwd)?.node
     if (unit === undefined || cwdNode === undefined)
-      throw new LocalOnly('the working directory is gone')
+      throw new LocalOnly(because('workingDirectoryGone'))
     const probeFiles = probeOf(unit, { cwd: probeCwd, place: JOB_DIRECTORY }).files
     const secret =
       findSecret(request, [...words, ...units.flatMap((one) => one.after)], project) ??
@@ -207,11 +208,11 @@ export class TidyPlanner {
         ],
         images: [],
       }),
-      localReason:
+      cachedReason:
         secret !== undefined
-          ? `it reads ${secret}, which may be a secret`
+          ? because('secret', secret)
           : isNative
-            ? 'it targets the CPU of this machine'
+            ? because('nativeCpu')
             : sandboxClashOf(job),
       key: cacheKeyOf(job, toolchain.check.expected),
     }
@@ -225,7 +226,7 @@ export class TidyPlanner {
     const candidates = command.precompiled.flatMap((path) =>
       directories.map((one) => absoluteIn(one, path)),
     )
-    if (index.nodesAt(candidates).some(Boolean)) throw new LocalOnly('it uses a precompiled header')
+    if (index.nodesAt(candidates).some(Boolean)) throw new LocalOnly(because('precompiledHeader'))
     const headers = record().history?.headers ?? []
     const inputs: Inputs = findInputs(index, {
       ...{ command, cwd, sources: [command.source], builtIns: toolchain, facts: cache.facts },
@@ -237,8 +238,7 @@ export class TidyPlanner {
       outputDirectories: [],
       reported: { headers, assemblerInputs: [] },
     })
-    if (inputs.dependsOnTimes)
-      throw new LocalOnly('#pragma GCC dependency compares modification times')
+    if (inputs.dependsOnTimes) throw new LocalOnly(because('dependencyPragma'))
     const files = headers.map((name) => pathOfHeader(name).text)
     return withoutGuesses(index, inputs, { files, assemblerInputs: [] })
   }
@@ -256,6 +256,6 @@ function colourWordsOf(
   const { TERM = 'dumb' } = env
   const isSet = command.setsColour || configurations.at(-1)?.setsColour === true
   if (isSet || !stdout.isTty || TERM === 'dumb') return []
-  if (!COLOUR_TERMINAL.test(TERM)) throw new LocalOnly(`mesh does not know if ${TERM} has colours`)
+  if (!COLOUR_TERMINAL.test(TERM)) throw new LocalOnly(because('unknownTerminal', TERM))
   return ['--use-color']
 }

@@ -10,6 +10,7 @@ import type { ProbedToolchain } from '../cc/inputs/toolchain.ts'
 import type { Prober } from '../cc/inputs/toolchains.ts'
 import { findJobPrograms, loads, SCRIPT_PATH } from '../inputs/program-files.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { cacheKeyVariables, parseTrace } from '../trace/trace.ts'
 import { runTraced } from '../trace/tracer.ts'
 import { DATABASE } from './database.ts'
@@ -63,12 +64,8 @@ async function probeTidy(
   { cwd, env }: Pick<Context, 'cwd' | 'env'>,
   { program, tracer }: { readonly program: string; readonly tracer: string },
 ): Promise<ProbedToolchain> {
-  if (readElf(program) === undefined)
-    throw new LocalOnly(`${program} is a wrapper, which may add options: name clang-tidy itself`)
-  if (!loads(program, tracer))
-    throw new LocalOnly(
-      `${program} cannot be traced: it is linked statically, or for another system`,
-    )
+  if (readElf(program) === undefined) throw new LocalOnly(because('tidyWrapper', program))
+  if (!loads(program, tracer)) throw new LocalOnly(because('untraceableProgram', program))
   using scratch = mkdtempDisposableSync(join(resolve(env['TMPDIR'] || '/tmp'), 'mesh-cc-'))
   const { words, files } = probeOf(unit, { cwd, place: scratch.path })
   for (const [path, text] of files) writeFileSync(path, text)
@@ -80,7 +77,7 @@ async function probeTidy(
   const report = readDriverReport(verbose, cwd)
   const trace = parseTrace(printed?.trace ?? '')
   if (report === undefined || !trace.read.some((path) => files.has(path)))
-    throw new LocalOnly(`${program} does not say where its headers are`)
+    throw new LocalOnly(because('tidyProbeFailed', program))
   const lasting = (paths: readonly string[]): string[] =>
     paths.filter((path) => !path.startsWith(scratch.path))
   const programs = findJobPrograms([program], [], env)

@@ -8,6 +8,7 @@ import {
 } from '../cc/command/compile-command.ts'
 import { expandResponseFiles } from '../cc/command/response-files.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import type { Configuration } from './configuration.ts'
 import type { TidyCommand } from './command.ts'
 import type { Unit } from './database.ts'
@@ -31,14 +32,14 @@ export function parseUnit(unit: Unit, tidy: TidyCommand, configuration: Configur
   const count = isFixed ? 0 : 1 + unit.words.findIndex((word) => !WRAPPER.test(basename(word)))
   const compiler = unit.words.slice(0, count)
   const program = compiler.at(-1) ?? 'clang'
-  if (!isCompiler(program)) throw new LocalOnly(`${program} is neither gcc nor clang`)
+  if (!isCompiler(program)) throw new LocalOnly(because('unknownCompiler', program))
   const given = unit.words.slice(count)
   const expanded = expandResponseFiles([program, ...given], directory)
-  if (expanded === undefined) throw new LocalOnly('a response file cannot be read')
+  if (expanded === undefined) throw new LocalOnly(because('unreadableResponseFile'))
   const own = expanded.words.slice(1)
   // Only newer versions expand these.
   if (isFixed && own.length + expanded.files.length !== given.length)
-    throw new LocalOnly('it has a response file after --')
+    throw new LocalOnly(because('lateResponseFile'))
   const before = [...configuration.extraBefore, ...tidy.extraBefore]
   const after = [
     ...(isFixed ? [...optionWordsOf(own), file] : own),
@@ -46,9 +47,9 @@ export function parseUnit(unit: Unit, tidy: TidyCommand, configuration: Configur
     ...configuration.extraAfter,
   ]
   const command = parseCompileCommand([program, ...before, ...after, '-fsyntax-only'], directory)
-  if (command === undefined) throw new LocalOnly('its compile command is not one of C or C++')
-  if (command.localReason !== undefined) throw new LocalOnly(command.localReason)
+  if (command === undefined) throw new LocalOnly(because('otherLanguage'))
+  if (command.uncachedReason !== undefined) throw new LocalOnly(command.uncachedReason)
   if (command.options.some((option) => /^-fmodules(?:-ts)?$/.test(option)))
-    throw new LocalOnly('it uses modules')
+    throw new LocalOnly(because('modules'))
   return { ...unit, command, compiler, before, after, responseFiles: expanded.files }
 }

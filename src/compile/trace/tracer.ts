@@ -7,6 +7,7 @@ import { TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
+import { because } from '../local/local-reason.ts'
 import { runCompiler, type CompilerOutput, type CompilerProcess } from '../local/run-compiler.ts'
 import { tracerEnvironment } from './trace.ts'
 
@@ -28,7 +29,7 @@ export async function findTracer(cacheDirectory: string, tracer = TRACER): Promi
     ifAccessible(() => writeFileSync(`${path}.sha256`, digestOf()), 'ENOSPC', 'EDQUOT', 'EROFS')
     return path
   } catch (error) {
-    throw new LocalOnly(`${tracer.name} cannot be built: ${messageOf(error)}`, { cause: error })
+    throw new LocalOnly(because('tracerNotBuilt', tracer.name, messageOf(error)), { cause: error })
   }
 }
 
@@ -56,7 +57,7 @@ export async function runTraced(
     // Use a symlink, because LD_PRELOAD cannot contain spaces and the installation path may.
     symlinkSync(tracer, join(directory, TRACER.name))
   } catch (error) {
-    throw new LocalOnly('the temporary directory cannot be written', { cause: error })
+    throw new LocalOnly(because('noTemporaryDirectory'), { cause: error })
   }
   const env = {
     ...where.env,

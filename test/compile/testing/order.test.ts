@@ -1,6 +1,7 @@
 /** Which tests share a file without an order, and what the timeouts allow. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { because } from '../../../src/compile/local/local-reason.ts'
 import { TestsByCommand, type TestRunLine } from '../../../src/compile/testing/list.ts'
 import { findRaces, ranksOf } from '../../../src/compile/testing/order.ts'
 import { fittedJobsOf, waitMsOf } from '../../../src/compile/testing/time-budget.ts'
@@ -87,7 +88,7 @@ test('time budget: the job count leaves no queue that a timeout cannot afford', 
   assert.equal(jobsOf({ limitMs: 30_000, ms: 1_000 }), 68)
   assert.equal(jobsOf({ limitMs: 30_000 }), 36)
   assert.equal(jobsOf({ limitMs: 30_000, ms: 1_000 }, { limitMs: 0, ms: 20_000 }), 36)
-  const local = { limitMs: 30_000, ms: 10_000, localReason: 'it uses the network' }
+  const local = { limitMs: 30_000, ms: 10_000, localReason: because('network') }
   assert.equal(jobsOf({ limitMs: 0 }, local, local), 68)
   assert.equal(jobsOf({ limitMs: 0 }, ...Array.from({ length: 50 }, () => local)), 8)
 })

@@ -1,6 +1,7 @@
 /** Which tests without a time of their own stay on this machine. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { because } from '../../../src/compile/local/local-reason.ts'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { isTooShortForMesh, ShortTests } from '../../../src/compile/testing/short-tests.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
@@ -47,7 +48,9 @@ test('short tests: they go to the mesh while a long test holds the local CPUs', 
 })
 
 test('short tests: a suite stays here if all that could leave is known to be brief', () => {
-  assert(isTooShortForMesh([{ ms: 900 }, { ms: 900 }, { ms: 60_000, localReason: 'a fixture' }]))
+  assert(
+    isTooShortForMesh([{ ms: 900 }, { ms: 900 }, { ms: 60_000, localReason: because('fixture') }]),
+  )
   assert(!isTooShortForMesh([{ ms: 900 }, { ms: 1_200 }]))
   assert(!isTooShortForMesh([{ ms: 200 }, {}]))
 })

@@ -20,15 +20,15 @@ test('clang-tidy: options take one dash or two, and a joined or separate value',
   )
   assert.equal(command?.settings.join(' '), '--checks -* -quiet')
   assert.equal(command?.words.join(' '), '-p out --checks -* a.cc -extra-arg=-DA -quiet -- -p x')
-  assert.equal(command?.localReason, undefined)
+  assert.equal(command?.uncachedReason, undefined)
 })
 
 test('clang-tidy: queries are no checks, and unknown input or output stays local', () => {
   for (const line of ['--version', '-list-checks a.cc', '--dump-config a.cc', '-p out'])
     assert.equal(parse(line), undefined, line)
   for (const word of ['--fix-errors', '-load=x.so', '@words', '--export-fixes=-', '--checks'])
-    assert.equal(parse(`a.cc ${word}`)?.localReason, `it has the option ${word}`)
-  assert.equal(parse('-p a -p b a.cc')?.localReason, 'it has the option -p')
+    assert.equal(parse(`a.cc ${word}`)?.uncachedReason?.text, `it has the option ${word}`)
+  assert.equal(parse('-p a -p b a.cc')?.uncachedReason?.text, 'it has the option -p')
 })
 
 test('clang-tidy: a database is read as LLVM reads it', () => {

@@ -1,6 +1,7 @@
 /** Reads a command line of gcc or clang: what it compiles, where it looks for headers, and what it writes. Pure. */
 import { basename } from 'node:path'
 import type { PathMapping } from '../../local/path-map.ts'
+import { because, type UncachedReason } from '../../local/local-reason.ts'
 import { sourceTypeOf, type SourceType } from './languages.ts'
 import {
   CONFIGURATION_OPTION,
@@ -61,8 +62,8 @@ export interface CompileCommand extends HeaderOptions, SourceType {
   readonly hasDebugInfo: boolean
   /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */
   readonly colour: 'fixed' | 'addable' | 'recorded'
-  /** Why this command line must be compiled locally, if it must. */
-  readonly localReason: string | undefined
+  /** Why the original command must run, locally and uncached, if it must. */
+  readonly uncachedReason: UncachedReason | undefined
 }
 
 export const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
@@ -208,10 +209,10 @@ export function parseCompileCommand(
       : has(COLOUR_INCOMPATIBLE_OPTION)
         ? 'recorded'
         : 'addable',
-    localReason:
+    uncachedReason:
       refused === undefined
-        ? extra && `it has the further operand ${extra.word}`
-        : `it has the option ${refused}`,
+        ? extra && because('furtherOperand', extra.word)
+        : because('option', refused),
   }
 }
 

@@ -9,6 +9,7 @@ import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import type { CompilerDefaults, Inputs } from './find-inputs.ts'
 
@@ -40,7 +41,7 @@ export function findPrecompiledHeaders(
     if (known.get(node)?.digest !== digest)
       known.set(node, { digest, inputs: ifAccessible(() => readPchInputs(headOf(node))) })
     const inputs = known.get(node)?.inputs
-    if (inputs === undefined) throw new LocalOnly(`${path} has an unknown format`)
+    if (inputs === undefined) throw new LocalOnly(because('unknownPrecompiledFormat', path))
     return [{ path, inputs }]
   })
 }

@@ -8,6 +8,7 @@
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FactStore, FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
 import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
@@ -112,7 +113,7 @@ class Finder {
     this.#search = search
     this.#lookups = new HeaderLookups(index, search.builtIns.isClang)
     const cwd = this.#take(index.root, search.cwd)?.node
-    if (cwd?.kind !== 'dir') throw new LocalOnly('the working directory is gone')
+    if (cwd?.kind !== 'dir') throw new LocalOnly(because('workingDirectoryGone'))
     this.#cwd = cwd
   }
 
@@ -126,7 +127,7 @@ class Finder {
     for (const path of data) this.#take(this.#cwd, path)
     for (const source of sources)
       if (this.#include(this.#lookups.in(this.#cwd), splitPath(source)).headers.length === 0)
-        throw new LocalOnly('the source does not exist')
+        throw new LocalOnly(because('missingSource'))
     const definitions = [...builtIns.defines, ...command.defines].map(
       (define) => `#define ${define.includes('=') ? define.replace('=', ' ') : `${define} 1`}\n`,
     )
@@ -171,7 +172,7 @@ class Finder {
   #addDirectory(path: string): FileNode | undefined {
     const node = this.#take(this.#cwd, path)?.node
     if (node === undefined && this.#index.failure === 'ENOENT') return undefined
-    if (node?.kind !== 'dir') throw new LocalOnly(`${path} is not a directory`)
+    if (node?.kind !== 'dir') throw new LocalOnly(because('notDirectory', path))
     this.#directories.add(node)
     return node
   }
@@ -327,7 +328,7 @@ class Finder {
           directives: directivesOf(this.#index, node, this.#search.facts),
         }) > FILES_MAX
       )
-        throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
+        throw new LocalOnly(because('tooManyHeaders', FILES_MAX))
     }
   }
 }

@@ -3,6 +3,7 @@ import { realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 
 const PLUGIN = / "?(?:-f(?:pass-)?plugin=|-load" ")([^\s"]+)/g
@@ -20,7 +21,7 @@ export async function findPlugins(
   for (const name of [...plugins, ...planned.matchAll(PLUGIN).map(([, one = '']) => one)]) {
     if (name.includes('/')) paths.push(name)
     else if (defaultDirectory === undefined || name.includes('.'))
-      throw new LocalOnly(`the plug-in ${name} has no path`)
+      throw new LocalOnly(because('pluginWithoutPath', name))
     else {
       const [, given] = /.* "?-iplugindir=([^\s"]+)/.exec(planned) ?? []
       paths.push(`${given ?? (await defaultDirectory())}/${name}.so`)

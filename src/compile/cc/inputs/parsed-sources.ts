@@ -6,6 +6,7 @@ import { DigestHex, type Digest } from '../../../wire/core/digest.ts'
 import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import { MacroIndex } from './macro-index.ts'
 
@@ -63,7 +64,7 @@ export function pathOfHeader(name: HeaderName): SplitPath {
   let path = headers.get(name)
   if (path === undefined) {
     const text = Buffer.from(name.slice(1, -1), 'latin1').toString()
-    if (text.includes('\uFFFD')) throw new LocalOnly('the name of a header is not UTF-8')
+    if (text.includes('\uFFFD')) throw new LocalOnly(because('garbledHeaderName'))
     headers.setNewest(name, (path = splitPath(text)))
   }
   return path

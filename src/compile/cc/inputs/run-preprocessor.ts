@@ -7,6 +7,7 @@ import * as z from 'zod'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { parseTrace } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
 import { assemblerInputsIn } from './directives.ts'
@@ -48,12 +49,11 @@ export async function runPreprocessor(
     ],
     { tracer, source: command.source },
   )
-  if (printed?.code !== 0) throw new LocalOnly('the preprocessor failed')
+  if (printed?.code !== 0) throw new LocalOnly(because('preprocessorFailed'))
   const text = printed.stdout.toString('latin1')
   const isAssembler = command.language === 'assembler-with-cpp'
   const inputs = assemblerInputsIn(isAssembler ? text : text.replaceAll(ADJACENT_STRINGS, ''))
-  if (inputs.includes(undefined))
-    throw new LocalOnly('the assembler reads a file whose name is computed')
+  if (inputs.includes(undefined)) throw new LocalOnly(because('computedAssemblerInput'))
   const { read, found } = parseTrace(printed.trace)
   return {
     files: [...read, ...found].filter((path) => !/^\/(?:dev(?!\/shm)|proc|sys)\//.test(path)),

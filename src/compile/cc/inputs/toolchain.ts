@@ -10,6 +10,7 @@ import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { runCompiler, type CompilerOutput } from '../../local/run-compiler.ts'
 import { parseTrace, cacheKeyVariables } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
@@ -77,7 +78,7 @@ export async function probeToolchain(
   // Unset NO_COLOR to match remote jobs, because it changes the subcommands that the clang driver runs.
   const plain = { cwd, env: { ...env, LC_ALL: 'C', NO_COLOR: undefined } }
   const textOf = (printed: CompilerOutput | undefined): string => {
-    if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
+    if (printed?.code !== 0) throw new LocalOnly(because('compilerProbeFailed', program))
     return `${printed.stdout.toString()}${printed.stderr.toString()}`
   }
   const ask = async (words: readonly string[]): Promise<string> =>
@@ -97,14 +98,14 @@ export async function probeToolchain(
   const variables = cacheKeyVariables(trace).toSorted()
   const isClang = /clang version \d/.test(verbose)
   const report = readDriverReport(verbose, cwd)
-  if (report === undefined) throw new LocalOnly(`${program} is neither gcc nor clang`)
+  if (report === undefined) throw new LocalOnly(because('unknownCompiler', program))
   const { major, searchList, configuration } = report
   const matches = (pattern: RegExp, text = verbose): string[] => matchesIn(text, pattern)
 
   const path = env['PATH'] ?? SCRIPT_PATH
   const locate = (name: string): string => {
     const located = name.includes('/') ? resolve(cwd, name) : findOnPath(name, path)
-    if (located === undefined) throw new LocalOnly(`${program} runs ${name}, which is not in PATH`)
+    if (located === undefined) throw new LocalOnly(because('missingPass', program, name))
     return located
   }
   const passes = matches(/^ "?([^\s"(]+)"? +-/gm, verbose.replace(searchList, ''))
@@ -118,10 +119,7 @@ export async function probeToolchain(
   const untraceable = trace.read.includes('/dev/null')
     ? compilers.find((one) => !loads(one, tracer))
     : program
-  if (untraceable !== undefined)
-    throw new LocalOnly(
-      `${untraceable} cannot be traced: it is linked statically, or for another system`,
-    )
+  if (untraceable !== undefined) throw new LocalOnly(because('untraceableProgram', untraceable))
   const asGiven = commandLinesOf(planned)
   const plugins = await findPlugins(
     command,

@@ -14,6 +14,7 @@ import type { LocalCache } from '../../job/local-cache.ts'
 import type { CompileSettings } from '../../local/settings.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { findTracer } from '../../trace/tracer.ts'
 import type { FileIndex, FileNode, WalkRecord } from '../../inputs/file-index.ts'
 import { convertsCharsets } from './loaded-libraries.ts'
@@ -199,7 +200,7 @@ function locate(program: string, where: { readonly path: string; readonly cwd: s
   try {
     return findProgram(program, where)
   } catch (error) {
-    throw new LocalOnly(`${program} cannot be run`, { cause: error })
+    throw new LocalOnly(because('cannotRun', program), { cause: error })
   }
 }
 

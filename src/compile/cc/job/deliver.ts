@@ -3,6 +3,7 @@ import { existsSync, lstatSync, readFileSync, realpathSync, rmSync } from 'node:
 import { basename, dirname, resolve } from 'node:path'
 import type { Context } from '../../../client/invocation/context.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
@@ -43,15 +44,15 @@ export async function writeCompileOutputs(
   if (result === undefined) throw new PathDependentResultError()
   const { stdout, stderr, files } = result
   if (stderr.byteLength > 0 && !plan.toolchain.hasSameMessages)
-    throw new LocalOnly('its messages are translated')
+    throw new LocalOnly(because('translatedMessages'))
   if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
-    throw new LocalOnly('its messages need colours, which cannot be added to this command')
+    throw new LocalOnly(because('recordedColours'))
   if (!suitsStyle(context, plan, shared, trace)) throw new StyleDependentResultError()
   const object = files.get(plan.object)
   if (object === undefined && plan.command.output !== 'none')
-    throw new LocalOnly('the mesh returned no object')
+    throw new LocalOnly(because('noObject'))
   if (plan.times.entries().some(([node, atMs]) => node.modifiedAtMs !== atMs))
-    throw new LocalOnly('an input changed during the compile')
+    throw new LocalOnly(because('changedDuringCompile'))
   const others = [...files].filter(([path]) => path !== plan.object)
   const removed = trace.removed
     .map((path) => resolve(plan.cwd, fromRelocatedPath(path, plan.relocation)))
@@ -59,7 +60,7 @@ export async function writeCompileOutputs(
   const foreign = [...others.map(([path]) => path), ...removed].find(
     (path) => !mayWrite(plan, path),
   )
-  if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
+  if (foreign !== undefined) throw new LocalOnly(because('undeclaredOutput', foreign))
   for (const path of removed) rmSync(path, { force: true })
   for (const [path, bytes] of others) replaceFile(context, path, bytes)
   // Write the object last, because make treats the compile as complete once the object exists.

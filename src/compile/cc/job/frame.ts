@@ -10,6 +10,7 @@ import type { CompileSettings } from '../../local/settings.ts'
 import type { PrefixMap } from '../command/prefix-map.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import { readSmallTextFile } from '../command/response-files.ts'
 import { findPrecompiledHeaders, type PrecompiledHeader } from '../inputs/clang-precompiled.ts'
@@ -75,7 +76,7 @@ export function frameOf(index: FileIndex, asked: PlanRequest, toolchain: Toolcha
   const spelledCwd =
     command.hasDebugInfo || !command.isPlain ? spelledCwdOf(index, context) : context.cwd
   const cwdNode = index.walk(index.root, spelledCwd)?.node
-  if (cwdNode?.kind !== 'dir') throw new LocalOnly('the working directory is gone')
+  if (cwdNode?.kind !== 'dir') throw new LocalOnly(because('workingDirectoryGone'))
   const realOf = (path: string): string | undefined => {
     const node = index.walk(cwdNode, path)?.node
     return node?.kind === 'dir' ? node.path : undefined
@@ -83,7 +84,7 @@ export function frameOf(index: FileIndex, asked: PlanRequest, toolchain: Toolcha
   const written = [command.object, command.dependencyFile ?? command.object]
   const [object = '', dependencyFile] = written.map((path) => {
     const directory = realOf(dirname(path))
-    if (directory === undefined) throw new LocalOnly(`the directory of ${path} does not exist`)
+    if (directory === undefined) throw new LocalOnly(because('missingOutputDirectory', path))
     return `${directory}/${path.slice(path.lastIndexOf('/') + 1)}`
   })
   const outputPlaces = [
@@ -138,27 +139,26 @@ export function fixedKeyOf(frame: Frame, compiler: string, { cache }: PlanReques
 
 /** Throws LocalOnly if the command or its environment prevents remote compilation. */
 export function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
-  const { localReason, options, object, dependencyFile = object } = command
-  if (localReason !== undefined) throw new LocalOnly(localReason)
+  const { uncachedReason, options, object, dependencyFile = object } = command
+  if (uncachedReason !== undefined) throw new LocalOnly(uncachedReason)
   checkVariables(env, command)
   if (command.output !== 'scan' && enablesModules(command)) {
     const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
     const text = map === undefined ? undefined : readSmallTextFile(resolve(cwd, map))
-    if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
+    if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly(because('modules'))
   }
   // Run locally if an output path is a symlink or directory: the compiler would write through it or report an error.
   for (const path of [object, dependencyFile])
     if (lstatSync(resolve(cwd, path), { throwIfNoEntry: false })?.isFile() === false)
-      throw new LocalOnly(`${path} is not a regular file`)
-  if (/[\n\uFFFD]/.test(cwd + object + dependencyFile))
-    throw new LocalOnly('a path has a line break or is not UTF-8')
+      throw new LocalOnly(because('irregularFile', path))
+  if (/[\n\uFFFD]/.test(cwd + object + dependencyFile)) throw new LocalOnly(because('garbledPath'))
 }
 
 /** Throws LocalOnly if a variable steers the compiler. */
 export function checkVariables(env: Context['env'], { language }: CompileCommand): void {
   const steering = language.startsWith('objective') ? [...STEERING, ...OBJC_VARIABLES] : STEERING
   const variable = steering.find((name) => (env[name] ?? '') !== '')
-  if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
+  if (variable !== undefined) throw new LocalOnly(because('variableSet', variable))
 }
 
 /** Returns the working directory as a compiler records it: `$PWD`, if that refers to the same directory. */
@@ -167,7 +167,7 @@ export function spelledCwdOf(index: FileIndex, { cwd, env }: PlanRequest['contex
   const isSame = PWD.startsWith('/') && index.walk(index.root, PWD)?.node.path === cwd
   if (!isSame || PWD === cwd) return cwd
   // Compile locally if `$PWD` is not normalized: the worker's shell would normalize it, changing the recorded path.
-  if (PWD !== resolve(PWD)) throw new LocalOnly(`PWD is ${PWD}, which is not a plain path`)
+  if (PWD !== resolve(PWD)) throw new LocalOnly(because('unusualPwd', PWD))
   return PWD
 }
 

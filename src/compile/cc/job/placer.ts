@@ -5,6 +5,7 @@ import type { FileIndex, FileNode, WalkRecord } from '../../inputs/file-index.ts
 import { generatedFile, layerOf, type CompileLayer, type LayerEntry } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { NATIVE_SPECS_IN_IMAGE } from '../inputs/native-cpu.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { toolchainNodesOf } from '../inputs/toolchains.ts'
@@ -77,7 +78,7 @@ export class Placer {
       nodes = toolchainNodesOf(index, toolchain, { cwd, isTied })
       tracerNode = index.walk(index.root, toolchain.tracer)?.node
     })
-    if (tracerNode === undefined) throw new LocalOnly(`${toolchain.tracer} is gone`)
+    if (tracerNode === undefined) throw new LocalOnly(because('tracerGone', toolchain.tracer))
     const { env, nativeCpu, check, program } = toolchain
     const specs = nativeCpu?.specs
     const entries = [

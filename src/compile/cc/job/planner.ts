@@ -19,6 +19,7 @@ import {
 import type { RecordedResult } from '../../job/object-record.ts'
 import { findSecretOutput } from '../../job/secret-outputs.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because, type CachedReason } from '../../local/local-reason.ts'
 import { tracerEnvironment } from '../../trace/trace.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { timedFilesOf } from '../inputs/clang-precompiled.ts'
@@ -115,9 +116,7 @@ export class Planner {
     this.#index.refreshSince(arrival)
     const toolchain = await this.#toolchains.of(context, command, asked)
     if (toolchain.isWrapper && images.length === 0)
-      throw new LocalOnly(
-        `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
-      )
+      throw new LocalOnly(because('compilerWrapper', command.program))
     return toolchain
   }
 
@@ -152,7 +151,7 @@ export class Planner {
       command.form === 'source' &&
       command.hasDebugInfo
     )
-      throw new LocalOnly('clang records its temporary directory in assembled debug information')
+      throw new LocalOnly(because('assembledDebugInfo'))
     const sourceBytes = this.#index.walk(this.#index.root, resolve(context.cwd, command.source))
       ?.node.size
     await this.#turns.take(sourceBytes ?? 0)
@@ -204,9 +203,9 @@ export class Planner {
     remember(answer)
     await this.#index.refresh()
     const sure = planWith(answer)
-    if (hasChangedSince(sure, askedAtMs)) throw new LocalOnly('an input changed during the compile')
+    if (hasChangedSince(sure, askedAtMs)) throw new LocalOnly(because('changedDuringCompile'))
     cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
-    if (isUnsure && sure.localReason === undefined)
+    if (isUnsure && sure.cachedReason === undefined)
       asked.sharedHeaders?.add(scanKeyOf(plan), answer.headers)
     return sure
   }
@@ -249,15 +248,14 @@ export class Planner {
         ? { files: [], assemblerInputs: [Buffer.from(command.source).toString('latin1')] }
         : answer,
     )
-    if (inputs.dependsOnTimes)
-      throw new LocalOnly('#pragma GCC dependency compares modification times')
+    if (inputs.dependsOnTimes) throw new LocalOnly(because('dependencyPragma'))
     const timed = isClang ? timedFilesOf(this.#index, command, { inputs, headers }) : []
     const times = timed
       .map((one) => `${Math.floor(one.modifiedAtMs / 1000)} ${one.path}\n`)
       .join('')
     const outputs = [object, dependencyFile ?? object].map((path) => this.#index.entryAt(path))
     if (outputs.some((node) => node !== undefined && inputs.nodes.has(node)))
-      throw new LocalOnly('an output is also an input')
+      throw new LocalOnly(because('outputIsInput'))
 
     const isTied = toolchainDependsOnCwd(command, toolchain.env)
     const tools = this.#toolsOf(asked, toolchain)
@@ -340,12 +338,12 @@ export class Planner {
       styles,
       relocation,
       tie,
-      localReason:
+      cachedReason:
         secret !== undefined
-          ? `it reads ${secret}, which may be a secret`
+          ? because('secret', secret)
           : clock.date === undefined
             ? (nativeReasonOf(command, toolchain, headers.length > 0) ?? sandboxClashOf(job))
-            : 'it uses __DATE__',
+            : because('dateMacro'),
       key: cacheKeyOf(job, [conditions, styles.own]),
     }
   }
@@ -393,13 +391,13 @@ function nativeReasonOf(
   command: CompileCommand,
   { isClang, nativeCpu, isConfiguredNative }: Toolchain,
   usesPrecompiled: boolean,
-): string | undefined {
+): CachedReason | undefined {
   if (!isConfiguredNative && nativeOptionsOf(command).length === 0) return undefined
   const wouldDiffer =
     nativeCpu === undefined ||
     (isClang && (recordsCommand(command) || command.options.includes('-target-feature'))) ||
     (nativeCpu.repeatsFeatures === true && (usesPrecompiled || command.output === 'header'))
-  return isConfiguredNative || wouldDiffer ? 'it targets the CPU of this machine' : undefined
+  return isConfiguredNative || wouldDiffer ? because('nativeCpu') : undefined
 }
 
 /**
@@ -438,8 +436,8 @@ function clockOf(
   const macros = answer?.clockMacros ?? []
   if (macros.length === 0) return {}
   const epoch = env['SOURCE_DATE_EPOCH']
-  if (macros.includes('__TIMESTAMP__')) throw new LocalOnly('it uses __TIMESTAMP__')
+  if (macros.includes('__TIMESTAMP__')) throw new LocalOnly(because('timestampMacro'))
   if (epoch !== undefined && knowsSourceDateEpoch) return { env: { SOURCE_DATE_EPOCH: epoch } }
-  if (macros.includes('__TIME__')) throw new LocalOnly('it uses __TIME__')
+  if (macros.includes('__TIME__')) throw new LocalOnly(because('timeMacro'))
   return { date: `${new Date(clock.wallMs()).toDateString()} ${epoch}` }
 }

@@ -12,6 +12,7 @@ import { cacheKeyVariables, pluginTraceOf, type Trace } from '../../trace/trace.
 import type { Delivery, Plan } from './plan.ts'
 import { toRelocatedPath, fromRelocatedPath } from './relocation.ts'
 import { directivesOf } from '../inputs/parsed-sources.ts'
+import { because, type UncachedReason } from '../../local/local-reason.ts'
 
 /** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
@@ -42,13 +43,13 @@ export function findTraceMismatch(
   plan: Foreseen,
   observed: TracedCompile,
   env: Context['env'],
-): string | undefined {
+): UncachedReason | undefined {
   const { trace } = observed
   const [call] = trace.untraceable
-  if (call !== undefined) return `it uses ${call}, which cannot be traced`
-  if (trace.dates.length > 0 && !plan.usesDate) return 'it reads the clock'
+  if (call !== undefined) return because('untraceableCall', call)
+  if (trace.dates.length > 0 && !plan.usesDate) return because('readsClock')
   const variable = cacheKeyVariables(trace).find((name) => env[name] !== plan.job.env[name])
-  if (variable !== undefined) return `${variable} is set`
+  if (variable !== undefined) return because('variableSet', variable)
   return trace.loaded.length + trace.pluginLines.length === 0
     ? fileMismatchOf(plan, observed)
     : mismatchWithPlugins(plan, observed, env)
@@ -58,7 +59,7 @@ function mismatchWithPlugins(
   plan: Foreseen,
   observed: TracedCompile,
   env: Context['env'],
-): string | undefined {
+): UncachedReason | undefined {
   const { index, cwdNode, placed, toolchain, job } = plan
   const nodeAt = (path: string): FileNode | undefined =>
     index.walk(cwdNode, fromRelocatedPath(path, plan.relocation))?.node
@@ -66,7 +67,7 @@ function mismatchWithPlugins(
   for (const path of observed.trace.loaded) {
     const node = nodeAt(path)
     if (node === undefined || !placed.has(node) || !toolchain.mayLoadPlugins)
-      return `it uses ${path}, which mesh did not foresee`
+      return because('unforeseenInput', path)
     loaded.push(node)
   }
   const trace = pluginTraceOf(observed.trace)
@@ -76,9 +77,9 @@ function mismatchWithPlugins(
   const variable = trace.variables.find(
     (name) => env[name] !== job.env[name] || SET_IN_JOB.test(name),
   )
-  if (variable !== undefined) return `${variable} is set`
+  if (variable !== undefined) return because('variableSet', variable)
   const [path] = [...trace.listed, ...trace.removed, ...trace.found.filter((one) => !nodeAt(one))]
-  if (path !== undefined) return `it uses ${path}, which mesh did not foresee`
+  if (path !== undefined) return because('unforeseenInput', path)
   const { read, found, missing, writtenDirectories } = observed.trace
   return fileMismatchOf(plan, {
     ...observed,
@@ -95,7 +96,7 @@ function mismatchWithPlugins(
 function fileMismatchOf(
   plan: Foreseen,
   { trace, outputs, isHermetic, used }: TracedCompile,
-): string | undefined {
+): UncachedReason | undefined {
   const { index, cwdNode, relocation, job, command } = plan
   const here = (path: string): string => fromRelocatedPath(path, relocation)
   const nodeAt = (path: string, passed?: FileNode[]): FileNode | undefined =>
@@ -105,7 +106,7 @@ function fileMismatchOf(
     const directory = nodeAt(dirname(path))
     return directory === undefined || !outputs.has(`${inJob(directory)}/${basename(path)}`)
   }
-  const unexpected = (path: string): string => `it uses ${here(path)}, which mesh did not foresee`
+  const unexpected = (path: string): UncachedReason => because('unforeseenInput', here(path))
 
   for (const path of trace.missing) {
     if (NO_INPUTS.has(path)) continue
@@ -137,12 +138,12 @@ function fileMismatchOf(
       else if (!mayUseImage && isInput(path)) return unexpected(path)
     }
   const source = nodeAt(command.source)
-  if (source === undefined || !used.has(source)) return `${command.program} cannot be traced`
+  if (source === undefined || !used.has(source)) return because('incompleteTrace', command.program)
 
   for (const path of trace.writtenDirectories) {
     const directory = nodeAt(path)
     if (directory === undefined || !job.outputDirectories.includes(inJob(directory) || '/'))
-      return `it writes to ${here(path)}`
+      return because('undeclaredDirectory', here(path))
   }
   return identityMismatchOf(plan, used)
 }
@@ -151,7 +152,10 @@ function fileMismatchOf(
  * Checks that files with equal contents are deduplicated the same way locally and in a job. clang compares inodes; gcc
  * compares mtimes for `#pragma once` and `#import`. In a job, such files have separate inodes and equal mtimes.
  */
-export function identityMismatchOf(plan: Identities, used: Iterable<FileNode>): string | undefined {
+export function identityMismatchOf(
+  plan: Identities,
+  used: Iterable<FileNode>,
+): UncachedReason | undefined {
   const groups = [...Map.groupBy(used, ({ digest }) => digest).values()]
   for (const files of groups.filter(({ length }) => length > 1)) {
     const countOf = (valueOf: (file: FileNode) => unknown): number =>
@@ -161,8 +165,7 @@ export function identityMismatchOf(plan: Identities, used: Iterable<FileNode>): 
         haveOwnInodes(plan, files)
       : countOf(({ modifiedAtMs }) => Math.floor(modifiedAtMs / 1000)) === 1 ||
         !mayBeIncludedOnce(plan, files)
-    if (!isAlike)
-      return `${files[0]?.path} and ${files[1]?.path} are equal, and a worker cannot tell them apart as this machine does`
+    if (!isAlike) return because('equalFiles', files[0]?.path, files[1]?.path)
   }
   return undefined
 }

@@ -1,5 +1,6 @@
 /** Parses the command line with which cargo starts rustc or clippy. Pure. */
 import { basename } from 'node:path'
+import { because, type UncachedReason } from '../../local/local-reason.ts'
 
 const RUSTC = /^rustc(?:-[\d.]+)?$/
 const FLAGS = new Set(['--test', '-O', '-g', '-v', '--verbose'])
@@ -40,8 +41,8 @@ export interface RustCommand {
   readonly links: boolean
   /** Whether cargo waits for the metadata, which is ready before the library. */
   readonly isPipelined: boolean
-  /** Why the command runs unchanged and uncached, if it does. */
-  readonly localReason: string | undefined
+  /** Why the original command must run, locally and uncached, if it must. */
+  readonly uncachedReason: UncachedReason | undefined
 }
 
 export const valuesOf = ({ options }: Pick<RustCommand, 'options'>, name: string): string[] =>
@@ -94,12 +95,12 @@ export function parseRustCommand([program = '', ...rest]: readonly string[]):
     ...{ program, isClippy, options, source, outDirectory, links },
     stem: crate + (codegenValuesOf({ options }, /^extra-filename$/).at(-1) ?? ''),
     isPipelined: emit.includes('metadata') && emit.includes('link'),
-    localReason:
+    uncachedReason:
       isWrapped && !isClippy
-        ? `${program} is or runs a wrapper, which may add options: name the compiler itself`
+        ? because('compilerWrapper', program)
         : isIncremental
-          ? 'it is compiled incrementally'
-          : unsupported && `it has the option ${wordsOf([unsupported]).join(' ')}`,
+          ? because('incremental')
+          : unsupported && because('rustcOption', wordsOf([unsupported]).join(' ')),
   }
 }
 

@@ -2,6 +2,7 @@
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 
 export const INPUTS_MAX = 50_000
 
@@ -31,7 +32,7 @@ export class InputSet {
       if (one !== this.index.root)
         (isNameOnly && one.kind === 'file' ? this.names : this.nodes).add(one)
     if (this.nodes.size + this.names.size > INPUTS_MAX)
-      throw new LocalOnly(`it has more than ${INPUTS_MAX} inputs`)
+      throw new LocalOnly(because('tooManyInputs', INPUTS_MAX))
     return node
   }
 

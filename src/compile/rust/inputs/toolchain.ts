@@ -11,6 +11,7 @@ import type { FileIndex } from '../../inputs/file-index.ts'
 import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { runCompiler, type CompilerProcess } from '../../local/run-compiler.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
@@ -71,7 +72,7 @@ export async function findToolchain(probe: Probe): Promise<RustToolchain> {
   )
   const { PATH = SCRIPT_PATH, RUSTUP_TOOLCHAIN, RUSTUP_HOME } = env
   const found = command.program.includes('/') ? command.program : findOnPath(command.program, PATH)
-  if (found?.startsWith('/') !== true) throw new LocalOnly(`${command.program} cannot be run`)
+  if (found?.startsWith('/') !== true) throw new LocalOnly(because('cannotRun', command.program))
   const inodeOf = (path: string): number | undefined => index.walk(index.root, path)?.node.inode
   const isProxy = inodeOf(found) === inodeOf(`${dirname(found)}/rustup`)
   // Unless cargo was started through rustup, a proxy chooses the toolchain by files and settings at each call.
@@ -105,7 +106,7 @@ export async function findToolchain(probe: Probe): Promise<RustToolchain> {
 
 async function sysrootOf(where: CompilerProcess, program: string): Promise<string> {
   const printed = await runCompiler(where, [program, '--print', 'sysroot'])
-  if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
+  if (printed?.code !== 0) throw new LocalOnly(because('compilerProbeFailed', program))
   return printed.stdout.toString().trim()
 }
 
@@ -128,7 +129,7 @@ async function traceEmptyCrate(
     )
     if (printed?.code === 0) return parseTrace(printed.trace)
   }
-  throw new LocalOnly(`${command.program} does not say what it consists of`)
+  throw new LocalOnly(because('compilerProbeFailed', command.program))
 }
 
 function describe(
@@ -150,18 +151,12 @@ function describe(
   const wrapper = trace.programs.find(
     (one, at) => readElf(one) === undefined || (at > 0 && !command.links),
   )
-  if (wrapper !== undefined)
-    throw new LocalOnly(
-      `${wrapper} is or runs a wrapper, which may add options: name the compiler itself`,
-    )
+  if (wrapper !== undefined) throw new LocalOnly(because('compilerWrapper', wrapper))
   const tools = used.filter((one) => /\/(?:bin|libexec)\//.test(one))
   const untraceable = trace.read.includes('probe.rs')
     ? tools.find(isStaticProgram)
     : compiler.program
-  if (untraceable !== undefined)
-    throw new LocalOnly(
-      `${untraceable} cannot be traced: it is linked statically, or for another system`,
-    )
+  if (untraceable !== undefined) throw new LocalOnly(because('untraceableProgram', untraceable))
   const standard = trace.listed.filter((one) => /\/rustlib\/[^/]+\/lib$/.test(one))
   const runtime = findRuntimeDependencies(
     [

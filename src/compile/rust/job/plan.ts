@@ -20,6 +20,7 @@ import {
   type LayerEntry,
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { UNMAPPED } from '../../local/path-map.ts'
 import {
   codegenValuesOf,
@@ -81,8 +82,7 @@ export interface RustPlan extends KeyedCompile {
 export function planRustCompile(asked: RustPlanRequest): RustPlan {
   const { context, command, index, extra, tools, compiler, tracer, images } = asked
   const { cwd, env } = context
-  if (/[\n\uFFFD]/.test(cwd + command.outDirectory))
-    throw new LocalOnly('a path has a line break or is not UTF-8')
+  if (/[\n\uFFFD]/.test(cwd + command.outDirectory)) throw new LocalOnly(because('garbledPath'))
   const inputs = new InputSet(index, cwd)
   const packageDirectory = env['CARGO_MANIFEST_DIR'] ?? cwd
   const roots = [cwd, packageDirectory, buildDirectoryOf(command), tools.sysroot].flatMap(
@@ -143,7 +143,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     return set.nodes
   }
   const tracerFile = inputs.find(tracer)
-  if (tracerFile === undefined) throw new LocalOnly(`${tracer} is gone`)
+  if (tracerFile === undefined) throw new LocalOnly(because('tracerGone', tracer))
   const ownTracer = entryOf(tracerFile, asked)
   const compilerLayer = layerWith(nodesOf(compiler))
   const linkerLayer = layerWith(command.links ? nodesOf(tools) : [])
@@ -217,9 +217,12 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
       layers: [layerOf([]), compilerLayer],
     }),
     toolchain: { check: { expected: '', accepts: (stderr) => stderr === '' } },
-    localReason:
-      (secret && `it reads ${secret}, which may be a secret`) ??
-      (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
+    cachedReason:
+      secret !== undefined
+        ? because('secret', secret)
+        : isNative
+          ? because('rustcNativeCpu')
+          : sandboxClashOf(job),
     key: cacheKeyOf(job, [isNative && cpuModel(), RELOCATION_VERSION]),
   }
 }

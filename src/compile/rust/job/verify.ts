@@ -8,6 +8,7 @@ import { asksForSourcePaths, findPluginMismatch } from '../../plugins/verify.ts'
 import { parseTrace, pluginTraceOf, type Trace } from '../../trace/trace.ts'
 import { searchPathOf } from '../inputs/command.ts'
 import { affectsCompiler, REPLACED } from '../inputs/variables.ts'
+import { because, type UncachedReason } from '../../local/local-reason.ts'
 import { stateOf, type ExtraInputs } from './extra-inputs.ts'
 import { diagnosticsIn, variablesInDepInfo } from './outputs.ts'
 import type { RustPlan } from './plan.ts'
@@ -18,9 +19,9 @@ const NO_INPUTS = /^\/dev\/(?:null|tty|u?random)$/
 
 export interface Verdict {
   /** Why no result of this compile can be used, whatever the key covers. */
-  readonly uncacheable: string | undefined
-  /** The inputs that the key must also cover, with the reason for the user. */
-  readonly lacking: (ExtraInputs & { readonly reason: string }) | undefined
+  readonly uncacheable: UncachedReason | undefined
+  /** The inputs that the key must also cover, with the name of one for the user. */
+  readonly lacking: (ExtraInputs & { readonly first: string }) | undefined
   readonly hasFailed: boolean
 }
 
@@ -83,7 +84,7 @@ export function verify(
       first === undefined
         ? undefined
         : {
-            reason: `it uses ${first}, which mesh did not foresee`,
+            first,
             ...{
               paths: paths.map(portable.toJob),
               tested: tested.map(portable.toJob),
@@ -116,19 +117,18 @@ function findUntraceable(
     macros,
     ofCrate,
   }: { readonly own: Trace; readonly macros: Trace; readonly ofCrate: readonly string[] },
-): string | undefined {
+): UncachedReason | undefined {
   const { command, relocation } = plan
   const [started] = [...macros.started, ...(command.links ? [] : own.started)]
   const program =
     started ?? own.programs.map(relocation.toHere).find((path) => !isCovered(plan, path))
-  if (program !== undefined) return `it runs ${program}`
+  if (program !== undefined) return because('runsProgram', program)
   const call = own.untraceable.find((one) => one !== FAILED)
-  if (call !== undefined) return `it uses ${call}, which cannot be traced`
+  if (call !== undefined) return because('untraceableCall', call)
   const loaded: FileNode[] = []
   for (const path of own.loaded.map(relocation.toHere)) {
     const node = plan.inputs.find(path)
-    if (node === undefined || !plan.placed.has(node))
-      return `it uses ${path}, which mesh did not foresee`
+    if (node === undefined || !plan.placed.has(node)) return because('unforeseenInput', path)
     loaded.push(node)
   }
   const mismatch = findPluginMismatch({
@@ -139,7 +139,7 @@ function findUntraceable(
   })
   if (mismatch !== undefined) return mismatch
   const variable = ofCrate.find((name) => REPLACED.test(name))
-  if (variable !== undefined) return `it reads ${variable}`
+  if (variable !== undefined) return because('readsJobVariable', variable)
   const [written] = [
     ...own.writtenDirectories.filter(
       (path) => !['/dev/', `${command.outDirectory}/`].includes(relocation.toHere(path)),
@@ -147,10 +147,10 @@ function findUntraceable(
     ...macros.writtenDirectories,
     ...macros.removed,
   ]
-  if (written !== undefined) return `it writes to ${relocation.toHere(written)}`
+  if (written !== undefined) return because('undeclaredDirectory', relocation.toHere(written))
   return own.read.some((path) => relocation.toHere(path) === command.source)
     ? undefined
-    : `${command.program} cannot be traced`
+    : because('incompleteTrace', command.program)
 }
 
 /**

@@ -9,15 +9,10 @@ import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
 import { quietly } from '../../build/build-log.ts'
 import { runCompiler } from '../../local/run-compiler.ts'
 import { presetFilesOf } from '../../tools/own-settings.ts'
+import { because } from '../../local/local-reason.ts'
 import { installHook } from './ctest-hook.ts'
 import { COSTS, FAILED_LOG, LOGS, saveFiles, timeoutsAt, verdictsIn } from './ctest-logs.ts'
-import {
-  LOCAL_BY_PROPERTY,
-  splitAtDashes,
-  UnsupportedHarness,
-  type Harness,
-  type HarnessTest,
-} from './harness.ts'
+import { splitAtDashes, UnsupportedHarness, type Harness, type HarnessTest } from './harness.ts'
 
 /** The first version with `cmake_language(EVAL)`. */
 const MINOR_VERSION_MIN = 18
@@ -157,10 +152,10 @@ function testsIn(json: string, directory: string, options: readonly string[]): H
       idsByName.get(name)?.length !== 1 ||
       has(/^TIMEOUT_(?:AFTER|SIGNAL)/)
     const reasons = [
-      isUnwrappable && 'ctest must start it itself',
-      has(/^FIXTURES_/) && LOCAL_BY_PROPERTY.fixture,
-      has(/^RUN_SERIAL$/) && LOCAL_BY_PROPERTY.alone,
-      has(/^(?:PROCESSORS|RESOURCE_GROUPS)$/) && LOCAL_BY_PROPERTY.resources,
+      isUnwrappable && because('startedByCtest'),
+      has(/^FIXTURES_/) && because('fixture'),
+      has(/^RUN_SERIAL$/) && because('runsAlone'),
+      has(/^(?:PROCESSORS|RESOURCE_GROUPS)$/) && because('needsResources'),
     ]
     return {
       ...{ name, words, isUnwrappable, ms: costs.get(name) },

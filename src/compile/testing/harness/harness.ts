@@ -70,12 +70,6 @@ export interface Harness {
   verdictsSince(wallMs: number): Verdict[]
 }
 
-export const LOCAL_BY_PROPERTY = {
-  alone: 'it must run alone',
-  fixture: 'it sets up or needs a fixture',
-  resources: 'it needs several CPUs or a resource',
-} as const
-
 /** Splits a command before its `--`, after which no word is an option. */
 export function splitAtDashes(command: readonly string[]): [options: string[], rest: string[]] {
   const end = command.includes('--') ? command.indexOf('--') : command.length

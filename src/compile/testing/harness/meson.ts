@@ -9,8 +9,8 @@ import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
 import { quietly } from '../../build/build-log.ts'
 import { ANY_WORD, getopt, NO_WORD, optionValuesOf } from '../../tools/getopt.ts'
 import { TestsByCommand } from '../list.ts'
+import { because } from '../../local/local-reason.ts'
 import {
-  LOCAL_BY_PROPERTY,
   splitAtDashes,
   UnsupportedHarness,
   type Harness,
@@ -85,7 +85,7 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
       name: suite?.includes(':') === true ? `${suite} / ${name}` : name,
       words: cmd,
       limitMs: 1000 * factor * Math.max(0, timeout ?? 0),
-      localReason: is_parallel ? undefined : LOCAL_BY_PROPERTY.alone,
+      localReason: is_parallel ? undefined : because('runsAlone'),
       stage: is_parallel ? stage : (stage += 2) - 1,
     }),
   )

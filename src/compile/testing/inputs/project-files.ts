@@ -9,6 +9,7 @@ import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { findFileWith, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { because } from '../../local/local-reason.ts'
 import { IgnoredFiles } from './ignored-files.ts'
 import {
   childrenOf,
@@ -114,8 +115,7 @@ export class ProjectFiles {
     for (const node of nodes) {
       const { path, name, kind, size } = node
       if (items.has(path)) continue
-      if (nodes.length > ENTRIES_MAX)
-        throw new LocalOnly(`its project has more than ${ENTRIES_MAX} files`)
+      if (nodes.length > ENTRIES_MAX) throw new LocalOnly(because('largeProject', ENTRIES_MAX))
       const isWanted = this.#wanted.has(path)
       const isEager =
         kind === 'file' &&
