@@ -19,9 +19,8 @@ import {
   type Lane,
   type WorkerHistory,
 } from './lanes.ts'
+import { MissStreak } from './miss-streak.ts'
 
-/** Consecutive cache misses after which pure jobs start without waiting for their cache lookup. */
-const MISSES_MIN = 8
 /** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
 const SHORT_MS = 3_000
 /** Longer jobs are queued too if the round trip takes this share of a job, and the worker gives queued jobs back. */
@@ -102,7 +101,11 @@ export class JobTable {
   /** The runs that should still be in their workers' queues, oldest first. */
   readonly #queued = new Set<JobRun>()
   #sentCount = 0
-  #missCount = 0
+  /**
+   * The root's verdicts. After a long streak, pure jobs start without waiting for theirs. A hit of the client's own lookup
+   * must not end it, since the jobs are those that have missed there.
+   */
+  readonly #misses = new MissStreak()
   /** A moving average of the time between two jobs of a slot without a queue. */
   #gapMs: number | undefined
   /** A moving average of the jobs' durations. */
@@ -133,7 +136,7 @@ export class JobTable {
   }
 
   get #skipsLookups(): boolean {
-    return this.#areJobsPure && this.#missCount >= MISSES_MIN
+    return this.#areJobsPure && this.#misses.isLong
   }
 
   /** Whether the slots have enough work, and the job count that the root last heard is still roughly right. */
@@ -210,8 +213,8 @@ export class JobTable {
     const record = this.#open.get(name)
     if (record?.session !== session || record.state === 'durable' || !isWanted(record)) return
     const run = runOf(record)
-    if (verdict === 'withheld') this.#missCount = 0
-    else if ((run?.verdict ?? record.state) === 'lookup') this.#missCount += 1
+    if (verdict === 'withheld') this.#misses.hit()
+    else if ((run?.verdict ?? record.state) === 'lookup') this.#misses.missed()
     if (run === undefined) this.#enter(record, verdict)
     else run.verdict = verdict
     if (run !== undefined && verdict === 'withheld' && this.#mayWithdraw(run)) this.#withdraw(run)
@@ -219,13 +222,13 @@ export class JobTable {
 
   /** Stops waiting for the root's cache lookups, to keep the slots busy during a fail-over. */
   rootIsSlow(): void {
-    this.#missCount = MISSES_MIN
+    this.#misses.timedOut()
   }
 
   /** Records a result from the root. */
   reported(name: string, outcome: JobOutcome): void {
     const run = runOf(this.#open.get(name))
-    if (outcome.cached) this.#missCount = 0
+    if (outcome.cached) this.#misses.hit()
     if (run?.lane.pool.name === outcome.node && outcome.outputs) run.reported = outcome
     else this.end(name, outcome)
   }
@@ -246,7 +249,7 @@ export class JobTable {
       this.end(record.name, { ...result, blobs, cpuMs, machine })
       if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
     } else if (run.reported !== undefined) this.end(record.name, run.reported)
-    else if (answer.kind === 'reported') this.#missCount = 0
+    else if (answer.kind === 'reported') this.#misses.hit()
     else if (answer.kind === 'bounced' && run.isWithdrawn) this.#enter(record, run.verdict)
     else {
       if (answer.kind === 'bounced' && run.isQueued) this.#buildMs = undefined

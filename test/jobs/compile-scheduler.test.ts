@@ -11,9 +11,11 @@ import {
   type RemoteRunHooks,
 } from '../../src/compile/build/placement.ts'
 import { nextTurn } from '../../src/io/async/map-limited.ts'
+import { isTooShortForMesh, ShortTestLane, type TimedTest } from '../../src/jobs/short-tests.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
 import { derivation } from '../scheduler/samples.ts'
-import { boundOf, readRecordings, replay } from '../sim/build-replay.ts'
+import { boundOf, readRecordings, replay, type Recording } from '../sim/build-replay.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 
 type Started<T> = PromiseWithResolvers<T> &
@@ -24,11 +26,14 @@ type Started<T> = PromiseWithResolvers<T> &
 type Found = RemoteOutcome | 'likely' | undefined
 
 const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
+const COMPILER = sha256('the check of the compiler')
 const HIT = { ...BUILT, cached: true }
 
 function openBuild(given: Partial<MeshConditions> = {}) {
   const state = {
-    mesh: 'ready',
+    isSilent: false,
+    isCrowded: false,
+    isResident: true,
     meshCpus: 8,
     localCpus: 1,
     machine: 'laptop',
@@ -37,6 +42,7 @@ function openBuild(given: Partial<MeshConditions> = {}) {
   } satisfies Partial<MeshConditions>
   const facts = {
     isIdle: true,
+    freeBytes: Infinity,
     abandonedCount: 0,
     lookupCount: 0,
     found: (): Found | Promise<Found> => undefined,
@@ -50,6 +56,7 @@ function openBuild(given: Partial<MeshConditions> = {}) {
     clock,
     localLimiter: new LocalCompileLimiter({
       total: 4,
+      freeBytes: () => facts.freeBytes,
       idle: { hasOne: () => facts.isIdle, forget() {} },
     }),
     times: new CompileTimeEstimator({ get: () => undefined, set() {} }),
@@ -91,7 +98,7 @@ function openBuild(given: Partial<MeshConditions> = {}) {
     await nextTurn()
     return [sent.length, here.length]
   }
-  return { state, facts, place, after, sent, here, ended, placement }
+  return { state, facts, place, after, sent, here, ended, placement, clock }
 }
 
 const many = (count: number, ms?: number) => Array.from({ length: count }, () => ms)
@@ -184,7 +191,8 @@ test('scheduler: a lookup that hangs delays only the first compiles', async () =
 })
 
 test('scheduler: a short build uploads no compiler, and uses the local CPUs whatever the load is', async () => {
-  const { facts, place, after, here } = openBuild({ mesh: 'cold', localCpus: 2 })
+  const { facts, place, after, here, placement } = openBuild({ localCpus: 2 })
+  placement.scheduler.compilers.lookedUp(COMPILER, false)
   facts.isIdle = false
   place(many(5))
   assert.deepEqual(await after(500), [0, 2])
@@ -195,7 +203,8 @@ test('scheduler: a short build uploads no compiler, and uses the local CPUs what
 })
 
 test('scheduler: a large build uploads its compiler at once, and local CPUs take jobs back meanwhile', async () => {
-  const { place, after, sent, here } = openBuild({ mesh: 'cold', localCpus: 2, meshCpus: 16 })
+  const { place, after, sent, here, placement } = openBuild({ localCpus: 2, meshCpus: 16 })
+  placement.scheduler.compilers.lookedUp(COMPILER, false)
   place(many(20))
   await after()
   const isActive = ({ signal }: { signal: AbortSignal }) => !signal.aborted
@@ -204,6 +213,33 @@ test('scheduler: a large build uploads its compiler at once, and local CPUs take
   await after()
   assert.deepEqual([sent.filter(isActive).length, here.length], [17, 3])
 })
+
+for (const [what, given, count, expected] of [
+  ['a narrow build starts here', {}, 1, [0, 1]],
+  ['a wide build goes to the mesh', {}, 2, [2, 0]],
+  ['a compile without a resident process goes to the mesh', { isResident: false }, 1, [1, 0]],
+] as const)
+  test(`scheduler: on a busy laptop, before the compiler is looked up, ${what}`, async () => {
+    const { facts, place, after, placement } = openBuild(given)
+    facts.isIdle = false
+    placement.scheduler.compilers.add(COMPILER)
+    place(many(count))
+    assert.deepEqual(await after(), expected)
+  })
+
+for (const cause of ['the upload of the compiler', 'another build'])
+  test(`scheduler: an idle CPU takes a job that ${cause} holds up`, async () => {
+    const { state, facts, place, after, sent, placement, clock } = openBuild({ isResident: false })
+    facts.isIdle = false
+    place()
+    await after()
+    sent[0]?.onRunning?.(true)
+    facts.isIdle = true
+    assert.deepEqual(await after(2_000), [1, 0])
+    if (cause === 'another build') Object.assign(state, { isCrowded: true })
+    else placement.scheduler.compilers.submitted(COMPILER, clock.nowMs())
+    assert.deepEqual(await after(1_200), [1, 1])
+  })
 
 test('scheduler: a job that has stalled on its worker moves here, once', async () => {
   const { facts, place, after, sent, here, ended } = openBuild()
@@ -247,7 +283,7 @@ test('scheduler: a silent mesh loses its jobs to this machine, unless one has gi
   facts.isIdle = false
   place(many(2))
   assert.deepEqual([await after(), sent[0]?.claim?.()], [[2, 0], true])
-  Object.assign(state, { mesh: 'silent' })
+  Object.assign(state, { isSilent: true })
   assert.deepEqual([await after(60_000), here[0]?.isBackground], [[2, 1], false])
 })
 
@@ -302,6 +338,27 @@ for (const [machine, localCount] of [
     assert.equal((await after(1_000))[1], localCount)
   })
 
+test("scheduler: between the team's hits, a job that has missed starts without the root's verdict", async () => {
+  const { placement, facts, place, after } = openBuild({ localCpus: 0 })
+  const { slots } = placement.scheduler
+  const session = 's-0123456789abcdef'
+  const join = (name: string) => {
+    const job = { derivation: derivation(name), title: '', signal: new AbortController().signal }
+    slots.join(slots.add(job), 'r-1', () => session)
+  }
+  const cleared = many(8).map((_, at) => `job${at}`)
+  for (const name of cleared) join(name)
+  const shape = slotKindOf(derivation('any')) ?? assert.fail()
+  const pool = { shape, peerId: 'w', name: 'w', record: '', slots: [...cleared, 'free'] }
+  slots.update('r-1', { session, cleared, withheld: [], pools: [pool] })
+  assert.equal(slots.takeEffects().length, 8)
+  facts.found = () => HIT
+  place()
+  await after()
+  join('next')
+  assert.deepEqual([facts.lookupCount, slots.takeEffects().map(({ kind }) => kind)], [1, ['run']])
+})
+
 test('scheduler: the request is cancelled when the last compile is interrupted, not before', async () => {
   const { place, after, facts, sent, here } = openBuild()
   const callers = [new AbortController(), new AbortController()]
@@ -311,6 +368,98 @@ test('scheduler: the request is cancelled when the last compile is interrupted, 
   assert.deepEqual([facts.abandonedCount, here[0]?.signal.aborted], [0, true])
   callers[1]?.abort()
   assert.deepEqual([facts.abandonedCount, sent[0]?.signal.aborted], [1, true])
+})
+
+const NEW_TEST = { words: ['cases', 'new'] }
+
+/** A suite with one local CPU, whose program has tests of these times. */
+function openSuite(times: readonly number[], { cpus = 1, localCpus = 1 } = {}) {
+  const build = openBuild({ localCpus })
+  const lane = new ShortTestLane(
+    cpus,
+    times.map((ms) => ({ words: ['cases', String(ms)], ms })),
+  )
+  const cpuFor = (one: TimedTest = NEW_TEST, signal = new AbortController().signal) =>
+    build.placement.cpuForShortTest({ test: one, lane }, signal)
+  const isKept = async (one?: TimedTest) => {
+    using cpu = await cpuFor(one)
+    return cpu !== undefined
+  }
+  return { ...build, lane, cpuFor, isKept }
+}
+
+test('short tests: three of a program keep its next one here, until a long one raises the mean', async () => {
+  const { lane, isKept } = openSuite([10, 20])
+  assert.equal(await isKept(), false)
+  lane.ended(NEW_TEST, 30, 'remote')
+  assert.equal(await isKept(), true)
+  assert.equal(await isKept({ words: ['other'] }), false)
+  assert.equal(await isKept({ ...NEW_TEST, ms: 500 }), false)
+  lane.ended(NEW_TEST, 400, 'local')
+  assert.equal(await isKept(), false)
+})
+
+test('short tests: none stays here if the build may use no local CPU', async () => {
+  assert.equal(await openSuite([10, 10, 10], { localCpus: 0 }).isKept(), false)
+})
+
+test('short tests: they go to the mesh while a long test holds the local CPUs', async () => {
+  const { lane, cpuFor, isKept, after } = openSuite([10, 10, 10])
+  const held = await cpuFor()
+  const waiting = isKept()
+  await after(1_100)
+  assert.equal(await waiting, false)
+  assert.equal(await isKept(), false)
+  held?.[Symbol.dispose]()
+  lane.ended({ words: ['long'] }, 5_000, 'local')
+  assert.equal(await isKept(), true)
+})
+
+test('short tests: while memory is short they take turns, and an aborted one leaves the queue', async () => {
+  const { facts, cpuFor, after } = openSuite([10, 10, 10], { cpus: 2 })
+  facts.freeBytes = 0
+  const first = await cpuFor()
+  const caller = new AbortController()
+  const second = cpuFor(NEW_TEST, caller.signal)
+  let hasThirdStarted = false
+  const third = cpuFor().then((cpu) => (hasThirdStarted = cpu !== undefined))
+  caller.abort(new Error('interrupted'))
+  await assert.rejects(second, /interrupted/)
+  await after(500)
+  assert.equal(hasThirdStarted, false)
+  first?.[Symbol.dispose]()
+  assert.equal(await third, true)
+})
+
+test('short tests: a suite stays here if all its tests are known to be brief', () => {
+  assert(isTooShortForMesh([{ ms: 900 }, { ms: 900 }]))
+  assert(!isTooShortForMesh([{ ms: 900 }, { ms: 1_200 }]))
+  assert(!isTooShortForMesh([{ ms: 200 }, {}]))
+})
+
+const FARM = { meshCpus: 8, localCpus: 2, isKnown: false }
+const equalRuns = (count: number, ms: number): Recording => [many(count).map(() => [1_000, ms])]
+
+test('scheduler: a replay uploads the compiler for a long build, and not for a short one', () => {
+  const farm = { ...FARM, isKnown: true, uploadMs: 3_000 }
+  assert.equal(replay(equalRuns(8, 300), farm).sentCount, 0)
+  const long = equalRuns(200, 1_000)
+  const { ms, runCount } = replay(long, farm)
+  assert.equal(runCount, 200)
+  assert(ms <= 1.15 * boundOf(long, farm) + farm.uploadMs, `${ms} ms`)
+})
+
+test('scheduler: a replay on a silent mesh keeps the local CPUs busy', () => {
+  const { ms, runCount } = replay(equalRuns(50, 1_000), { ...FARM, isSilent: true })
+  assert.deepEqual([ms, runCount], [25_000, 50])
+})
+
+test('scheduler: a replay of a new suite sends long tests, and only the first of the short ones', () => {
+  const farm = { ...FARM, areTests: true }
+  const [short, long] = [replay(equalRuns(500, 10), farm), replay(equalRuns(500, 1_000), farm)]
+  assert.deepEqual([short.runCount, long.runCount], [500, 500])
+  assert(short.sentCount < 50, `${short.sentCount} short tests were sent`)
+  assert(long.sentCount > 350, `${long.sentCount} long tests were sent`)
 })
 
 for (const [name, stages] of Object.entries(readRecordings()))

@@ -4,8 +4,14 @@ import { readFileSync } from 'node:fs'
 import * as z from 'zod'
 import { CompileTimeEstimator } from '../../src/compile/build/compile-times.ts'
 import { jobCountFor } from '../../src/compile/build/job-count.ts'
-import { CompileScheduler, type ScheduledCompile } from '../../src/jobs/compile-scheduler.ts'
+import {
+  CompileScheduler,
+  type ScheduledCompile,
+  type ScheduledTest,
+} from '../../src/jobs/compile-scheduler.ts'
 import type { JobRecord, JobRun } from '../../src/jobs/job-table.ts'
+import { ShortTestLane } from '../../src/jobs/short-tests.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { SimClock } from './sim-clock.ts'
@@ -24,12 +30,21 @@ const JOB_MS = 20
 const TICK_MS = 100
 const CPUS_PER_WORKER = 8
 const [SESSION, REQUEST] = ['s-0123456789abcdef', 'r-replay']
+const COMPILER = sha256('the check of the compiler')
+/** All tests have one program, and none has a recorded time. */
+const TEST = { words: ['cases'] }
 
 interface Farm {
   readonly meshCpus: number
   readonly localCpus: number
   /** Whether the laptop has built the project before, and so knows the time of each compile. */
   readonly isKnown: boolean
+  /** Set if the mesh lacks the compiler: the time from the first job until the workers have that. */
+  readonly uploadMs?: number
+  /** Set if the mesh answers nothing, and the build knows that. */
+  readonly isSilent?: boolean
+  /** Set if the recording is that of a suite of tests. */
+  readonly areTests?: boolean
 }
 
 interface Compile extends ScheduledCompile {
@@ -37,8 +52,11 @@ interface Compile extends ScheduledCompile {
   readonly ms: number
   readonly sourceBytes: number
   readonly times: { worker?: number | undefined }
-  record?: JobRecord
   stop?: (() => void) | undefined
+}
+
+interface Test extends ScheduledTest {
+  readonly compile: Compile
 }
 
 /** No schedule ends before the longest compile of each stage, or before all CPUs have done the stage's work. */
@@ -48,16 +66,19 @@ export const boundOf = (stages: Recording, { meshCpus, localCpus }: Farm): numbe
     return sum + Math.max(...times, times.reduce((a, b) => a + b) / (meshCpus + localCpus))
   }, 0)
 
-/** Returns the elapsed time, and how often a compiler was started. */
+/** Returns the elapsed time, how often a compiler was started, and how many jobs were sent. */
 export function replay(
   stages: Recording,
   farm: Farm,
-): { readonly ms: number; readonly runCount: number } {
-  const { meshCpus, localCpus, isKnown } = farm
+): { readonly ms: number; readonly runCount: number; readonly sentCount: number } {
+  const { meshCpus, localCpus, isKnown, uploadMs, isSilent = false, areTests = false } = farm
   const clock = new SimClock()
   const startMs = clock.nowMs()
-  const scheduler = new CompileScheduler<Compile>(startMs)
-  const { slots } = scheduler
+  const scheduler = new CompileScheduler<Compile, Test>(startMs)
+  const { slots, compilers } = scheduler
+  compilers.lookedUp(COMPILER, uploadMs === undefined)
+  let uploadedAtMs = uploadMs === undefined ? startMs : undefined
+  const lane = new ShortTestLane(localCpus, [])
   const times = new CompileTimeEstimator({ get: () => undefined, set() {} })
   const shape = slotKindOf(derivation('any')) ?? assert.fail('the sample needs no slot')
   const pools = Array.from({ length: Math.ceil(meshCpus / CPUS_PER_WORKER) }, (_, at) => ({
@@ -72,7 +93,7 @@ export function replay(
   )
   const left = stages.map((stage) => [...stage])
   const open = new Map<string, Compile>()
-  let [runCount, nameCount, localCount] = [0, 0, 0]
+  let [runCount, sentCount, nameCount, localCount] = [0, 0, 0, 0]
   const after = (ms: number, event: () => void) =>
     clock.setTimer(ms, () => {
       event()
@@ -80,6 +101,7 @@ export function replay(
     })
   const end = (compile: Compile, where: 'local' | 'worker') => {
     times.add(compile, where, compile.ms)
+    if (areTests) lane.ended(TEST, compile.ms, where === 'local' ? where : 'remote')
     scheduler.remove(compile)
     open.delete(compile.name)
   }
@@ -88,7 +110,7 @@ export function replay(
     const compile = open.get(record.name)
     const worker = workers.get(run.lane.pool.name)
     if (compile === undefined || worker === undefined) throw new Error(`${record.name} is unknown`)
-    Object.assign(compile, { isAtWorker: true, sinceMs: clock.nowMs() })
+    scheduler.jobMoved(compile, true, clock.nowMs())
     const sentMs = clock.nowMs()
     const start = () => {
       runCount += 1
@@ -113,11 +135,19 @@ export function replay(
     if (record === undefined || workers.get(run.lane.pool.name)?.queue.delete(run) !== true) return
     after(ROUND_TRIP_MS, () => {
       slots.answered(record, run, { kind: 'bounced' })
-      Object.assign(open.get(record.name) ?? {}, { isAtWorker: false })
+      const compile = open.get(record.name)
+      if (compile !== undefined) scheduler.jobMoved(compile, false, clock.nowMs())
     })
   }
 
+  function startUpload(): number {
+    compilers.submitted(COMPILER, clock.nowMs())
+    after(uploadMs ?? 0, () => compilers.ran(COMPILER))
+    return clock.nowMs() + (uploadMs ?? 0)
+  }
+
   function send(compile: Compile) {
+    sentCount += 1
     const job = {
       derivation: derivation(compile.name),
       title: '',
@@ -127,7 +157,11 @@ export function replay(
     compile.stop = () => slots.fail([record], undefined)
     slots.join(record, REQUEST, () => SESSION)
     const update = { session: SESSION, cleared: [compile.name], withheld: [], pools }
-    after(ROUND_TRIP_MS, () => slots.update(REQUEST, update))
+    if (isSilent) return
+    uploadedAtMs ??= startUpload()
+    after(Math.max(ROUND_TRIP_MS, uploadedAtMs - clock.nowMs()), () =>
+      slots.update(REQUEST, update),
+    )
   }
 
   function runHere(compile: Compile) {
@@ -143,6 +177,21 @@ export function replay(
     }
   }
 
+  /** Returns whether a test has left the queue. */
+  function startTest(): boolean {
+    const decision = scheduler.nextTest(clock.nowMs(), true)
+    if (decision === undefined) return false
+    const { compile } = decision.test
+    if (decision.runsHere) {
+      runCount += 1
+      after(compile.ms, () => {
+        lane.release()
+        end(compile, 'local')
+      })
+    } else scheduler.add(compile, clock.nowMs())
+    return true
+  }
+
   function startCompiles() {
     if (left[0]?.length === 0 && open.size === 0) left.shift()
     for (const [sourceBytes, ms] of left[0]?.splice(
@@ -150,22 +199,16 @@ export function replay(
       jobCountFor(meshCpus, localCpus) - open.size,
     ) ?? []) {
       const compile: Compile = {
-        ...{
-          name: `c${++nameCount}`,
-          ms,
-          sourceBytes,
-          times: { worker: isKnown ? ms : undefined },
-        },
-        ...{
-          place: 'held',
-          sinceMs: clock.nowMs(),
-          lookup: 'none',
-          estimate: () => times.of(compile),
-        },
-        ...{ isAtWorker: false, isBackground: false, isPinned: false },
+        name: `c${++nameCount}`,
+        ms,
+        sourceBytes,
+        times: { worker: isKnown ? ms : undefined },
+        estimate: () => times.of(compile),
       }
       open.set(compile.name, compile)
-      scheduler.add(compile)
+      const isShort =
+        areTests && scheduler.addTest({ test: TEST, lane, compile }, clock.nowMs(), farm)
+      if (!isShort) scheduler.add(compile, clock.nowMs())
     }
   }
 
@@ -180,9 +223,17 @@ export function replay(
           if (compile !== undefined) end(compile, 'worker')
         }
       startCompiles()
+      while (startTest());
       const hasRoom = localCount < localCpus
       const decision = scheduler.next(clock.nowMs(), {
-        ...{ mesh: 'ready', meshCpus, localCpus, overheadMs: JOB_MS + 2 * ROUND_TRIP_MS },
+        ...{
+          isSilent,
+          isCrowded: false,
+          isResident: true,
+          meshCpus,
+          localCpus,
+          overheadMs: JOB_MS + 2 * ROUND_TRIP_MS,
+        },
         ...{
           hasRoom,
           hasIdleCpu: hasRoom,
@@ -194,8 +245,9 @@ export function replay(
       isBusy = effects.length > 0 || decision !== undefined
       if (decision === undefined) continue
       const { kind, compile } = decision
-      if (kind === 'lookUp') after(ROUND_TRIP_MS, () => scheduler.answered(compile, 'miss'))
-      else {
+      if (kind === 'lookUp') {
+        if (!isSilent) after(ROUND_TRIP_MS, () => scheduler.answered(compile, 'miss'))
+      } else {
         compile.stop?.()
         if (kind === 'send') send(compile)
         else runHere(compile)
@@ -207,5 +259,5 @@ export function replay(
   tick()
   advance()
   while (left.length > 0) clock.step(Infinity)
-  return { ms: clock.nowMs() - startMs, runCount }
+  return { ms: clock.nowMs() - startMs, runCount, sentCount }
 }

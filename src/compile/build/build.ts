@@ -7,6 +7,8 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { lazyResource } from '../../base/on-demand.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import type { ScheduledTest } from '../../jobs/compile-scheduler.ts'
+import { CHECK_MS } from '../../jobs/compiler-checks.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import { RequestView, Status } from '../../wire/api/api.ts'
 import { machineId } from '../../io/fs/machine-id.ts'
@@ -71,8 +73,6 @@ const TOOL_IDLE_MS = 4 * 60_000
 const KEEPER_MISS_MS = 1_000
 /** How long the end of a build may take. A compile with its own process delays the build tool by that. */
 const CLOSE_MS = { resident: 60_000, own: 5_000, silent: 500 }
-/** If the job that tests the compiler on a worker takes longer than this, the compiler is presumably still uploading. */
-const CHECK_MS = 1_000
 /** Matches mesh-wide error codes: those of the daemon, root, membership and worker pool. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
 /** How long a checked file is assumed unchanged. A longer time would waste more jobs on files edited mid-build. */
@@ -132,12 +132,9 @@ interface Connection {
 
 /** The job that compares a worker's compiler with this machine's. */
 interface CompilerCheck {
+  readonly key: Digest
   /** Whether a cache has the job's result. */
   readonly isCached: Promise<boolean>
-  /** Whether the mesh has the compiler. */
-  state: 'unknown' | 'new' | 'uploaded'
-  /** When the job was submitted, until it has ended. */
-  sinceMs?: number | undefined
   running?: Promise<void> | undefined
 }
 
@@ -337,6 +334,11 @@ export class Build {
     return placed.where === 'mesh' ? placed.result : onIdleCpu()
   }
 
+  /** Resolves to a local CPU if a test should run here because it is probably short. */
+  cpuForShortTest(test: ScheduledTest, signal: AbortSignal): Promise<Disposable | undefined> {
+    return this.#placement.cpuForShortTest(test, signal)
+  }
+
   /** Starts to measure a wait for the mesh. The returned function ends it. */
   measureWait(): (outcome?: JobOutcome) => MeshWait {
     const { clock } = this.#deps.context
@@ -399,30 +401,18 @@ export class Build {
     return undefined
   }
 
-  get #isCheckSlow(): boolean {
-    const nowMs = this.#deps.context.clock.nowMs()
-    return this.#checks.values().some(({ sinceMs = nowMs }) => nowMs - sinceMs > CHECK_MS)
-  }
-
   #conditions(): MeshConditions {
     const { settings, contact, isResident } = this.#deps
     const status = contact?.status
-    // Only the resident process can count the local compiles of a build.
-    const isNarrow = this.#activeCount <= settings.idleCpusMax
-    const isCold =
-      isResident &&
-      this.#checks
-        .values()
-        .some(({ state }) => state === 'new' || (state === 'unknown' && isNarrow))
-    const isStalled = this.#connection?.compileQueue.isCrowded === true || this.#isCheckSlow
-    const unready = isCold ? 'cold' : isStalled ? 'stalled' : 'ready'
     return {
-      mesh: this.#watchdog.isSilent ? 'silent' : unready,
+      isSilent: this.#watchdog.isSilent,
+      isCrowded: this.#connection?.compileQueue.isCrowded === true,
       meshCpus: status?.cpus.total,
       localCpus: this.#cancelled ? 0 : settings.idleCpusMax,
       machine: machineId(),
       isWorker:
         this.#connection?.client.isHere === true && status?.roles.includes('worker') === true,
+      isResident,
       compileCount: this.#activeCount,
     }
   }
@@ -540,6 +530,9 @@ export class Build {
    */
   #checkOf(plan: PlannedCompile): CompilerCheck {
     const key = checkKeyOf(plan)
+    const known = this.#checks.get(key)
+    if (known !== undefined) return known
+    const { compilers } = this.#placement.scheduler
     const find = async (): Promise<boolean> => {
       const stored = await findResult(this.#cache, key, () => this.stamp())
       const ofCheck = { ...plan, job: plan.checkJob, object: checkNameOf(plan) }
@@ -547,14 +540,12 @@ export class Build {
       return stored !== undefined || (typeof found === 'object' && this.#accepts(plan, found))
     }
     const settle = (isCached: boolean): boolean => {
-      if (check.state === 'unknown') check.state = isCached ? 'uploaded' : 'new'
+      compilers.lookedUp(key, isCached)
       this.#placement.advance()
       return isCached
     }
-    const check: CompilerCheck = this.#checks.get(key) ?? {
-      isCached: find().then(settle, () => settle(false)),
-      state: 'unknown',
-    }
+    compilers.add(key)
+    const check = { key, isCached: find().then(settle, () => settle(false)) }
     this.#checks.set(key, check)
     return check
   }
@@ -565,17 +556,17 @@ export class Build {
       const { clock } = this.#deps.context
       if (await withTimeoutFallback(clock, check.isCached, { limitMs: CHECK_MS, late: false }))
         return
-      check.sinceMs = clock.nowMs()
+      const { compilers } = this.#placement.scheduler
+      compilers.submitted(check.key, clock.nowMs())
       // All results wait for this job, so it goes first.
       const ended = await this.#run(plan.checkJob, checkNameOf(plan), {
         costMs: () => Number.MAX_SAFE_INTEGER,
+      }).catch((error: unknown) => {
+        check.running = undefined
+        compilers.failed(check.key)
+        throw error
       })
-        .catch((error: unknown) => {
-          check.running = undefined
-          throw error
-        })
-        .finally(() => (check.sinceMs = undefined))
-      check.state = 'uploaded'
+      compilers.ran(check.key)
       if (this.#accepts(plan, ended)) return
       const { failure } = ended
       const why = failure === undefined ? '' : `: ${failure.message}; see mesh logs ${failure.job}`
@@ -647,7 +638,8 @@ export class Build {
     const known = this.#deps.contact?.status
     const isShort =
       known && (isSharedAndFull(known) || compileQueue.queue.lacksSlots(known.cpus.total))
-    if (this.#isCheckSlow && !compileQueue.isCrowded) this.#uploadMs += TICK_MS
+    const isUploading = this.#placement.scheduler.compilers.isUploading(nowMs)
+    if (isUploading && !compileQueue.isCrowded) this.#uploadMs += TICK_MS
     else if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
       this.#refreshStatus()

@@ -6,7 +6,8 @@ import { IdleCpus } from './idle-cpus.ts'
 /** The memory that a compile or link is assumed to need. */
 const JOB_BYTES = 512 * 1024 ** 2
 
-function capacity(): number {
+/** The number of compiles that this machine's CPUs and memory allow. */
+export function localCapacity(): number {
   const bytes = Math.min(totalmem(), process.constrainedMemory() || Infinity)
   return Math.max(1, Math.min(availableParallelism(), Math.floor(bytes / JOB_BYTES)))
 }
@@ -25,7 +26,7 @@ export class LocalCompileLimiter {
   #used = 0
 
   constructor({
-    total = capacity(),
+    total = localCapacity(),
     idle = new IdleCpus(systemClock()),
     freeBytes = freemem,
   }: Partial<Options> = {}) {
@@ -35,7 +36,7 @@ export class LocalCompileLimiter {
   }
 
   get #hasRoom(): boolean {
-    return this.#used === 0 || (this.#used < this.#total && this.#freeBytes() >= JOB_BYTES)
+    return this.#used === 0 || (this.#used < this.#total && this.hasMemory())
   }
 
   /** Waits for a CPU, for a compile that must run locally. */
@@ -59,6 +60,10 @@ export class LocalCompileLimiter {
   /** Whether fewer than `usedMax` CPUs are taken, and another compile fits, regardless of load. */
   hasRoom(usedMax: number): boolean {
     return this.#used < usedMax && this.#hasRoom
+  }
+
+  hasMemory(): boolean {
+    return this.#freeBytes() >= JOB_BYTES
   }
 
   hasIdleCpu(): boolean {

@@ -5,12 +5,13 @@ import {
   type Conditions,
   type Decision,
   type ScheduledCompile,
+  type ScheduledTest,
 } from '../../jobs/compile-scheduler.ts'
 import type { Job } from '../../jobs/port.ts'
 import type { CompileTimeEstimator, TimedObject } from './compile-times.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
 
-/** No event tells that another program has left a CPU, or that a compile has stalled. */
+/** The poll interval. Idle CPUs and stalled compiles raise no event. */
 const TICK_MS = 100
 const VERBS = { lookUp: 'looking up', runHere: 'compiling here', send: 'sending' }
 const MOVED = new Error('the compile goes on elsewhere')
@@ -44,7 +45,7 @@ export interface RemoteRunHooks extends Required<Pick<Job, 'costMs' | 'onRunning
   readonly claim: Claim
 }
 
-export interface CompileTask<R, L> extends TimedObject {
+export interface CompileTask<R, L> extends TimedObject, Pick<ScheduledCompile, 'isForMesh'> {
   /** Returns the team's result, and calls `onFound` before it downloads that. Never rejects. */
   readonly lookUp: (signal: AbortSignal, onFound: () => void) => Promise<R | 'likely' | undefined>
   /** Runs the compile on the mesh, and keeps the result in memory. */
@@ -52,8 +53,6 @@ export interface CompileTask<R, L> extends TimedObject {
   /** Runs the compile locally. Settles only after all compiler processes have exited. */
   readonly runHere: (signal: AbortSignal, terms: LocalRunTerms) => Promise<L>
   readonly note: (event: string) => void
-  /** Set if it must not take an idle local CPU. */
-  readonly isForMesh?: boolean
 }
 
 export type PlacedResult<R, L> =
@@ -67,7 +66,10 @@ interface Ticket<R, L> extends ScheduledCompile, PromiseWithResolvers<PlacedResu
   run?: AbortController
   /** Resolves when the last local compiler has exited. Until then it may write or remove the outputs. */
   exited?: Promise<void>
-  isClaimed?: true
+}
+
+interface TestTicket extends ScheduledTest {
+  readonly decide: (runsHere: boolean) => void
 }
 
 export type MeshConditions = Omit<Conditions, 'overheadMs' | 'hasRoom' | 'hasIdleCpu'>
@@ -82,7 +84,7 @@ interface Deps {
 }
 
 export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
-  readonly scheduler: CompileScheduler<Ticket<R, L>>
+  readonly scheduler: CompileScheduler<Ticket<R, L>, TestTicket>
   readonly #deps: Deps
   #isTickDue = false
 
@@ -96,22 +98,54 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
     const { clock, times, onAbandoned } = this.#deps
     const ticket: Ticket<R, L> = {
       ...Promise.withResolvers<PlacedResult<R, L>>(),
-      ...{ task, ended: new AbortController(), estimate: () => times.of(task) },
-      ...{ place: 'held', sinceMs: clock.nowMs(), lookup: task.isForMesh ? 'likely' : 'none' },
-      ...{ isAtWorker: false, isBackground: false, isPinned: false },
+      task,
+      ended: new AbortController(),
+      estimate: () => times.of(task),
+      isForMesh: task.isForMesh,
     }
     const leave = (): void => {
       this.#end(ticket, () => ticket.reject(signal.reason))
       if (this.scheduler.size === 0) onAbandoned()
     }
     signal.addEventListener('abort', leave, { once: true })
-    this.scheduler.add(ticket)
+    this.scheduler.add(ticket, clock.nowMs())
     this.advance()
     try {
       return await ticket.promise
     } finally {
       signal.removeEventListener('abort', leave)
       await ticket.exited
+    }
+  }
+
+  /** Resolves to a local CPU if the scheduler keeps the test here as a short one. */
+  async cpuForShortTest(test: ScheduledTest, signal: AbortSignal): Promise<Disposable | undefined> {
+    signal.throwIfAborted()
+    const { clock, conditions } = this.#deps
+    const { promise, resolve, reject } = Promise.withResolvers<boolean>()
+    const ticket = { ...test, decide: resolve }
+    if (!this.scheduler.addTest(ticket, clock.nowMs(), conditions())) return undefined
+    const leave = (): void => {
+      this.scheduler.removeTest(ticket)
+      reject(signal.reason)
+    }
+    signal.addEventListener('abort', leave, { once: true })
+    this.#advanceTests()
+    if (!(await promise.finally(() => signal.removeEventListener('abort', leave)))) return undefined
+    const cpu = new DisposableStack()
+    cpu.defer(() => {
+      test.lane.release()
+      this.#advanceTests()
+    })
+    return cpu
+  }
+
+  #advanceTests(): void {
+    const { clock, localLimiter } = this.#deps
+    while (this.scheduler.hasWaitingTests) {
+      const decision = this.scheduler.nextTest(clock.nowMs(), localLimiter.hasMemory())
+      if (decision === undefined) return this.#tickSoon()
+      decision.test.decide(decision.runsHere)
     }
   }
 
@@ -124,30 +158,38 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
       const hasIdleCpu = now.localCpus > 0 && localLimiter.hasIdleCpu()
       const all = { ...now, hasRoom, hasIdleCpu, overheadMs: times.overheadMs }
       const decision = this.scheduler.next(clock.nowMs(), all)
-      if (decision === undefined) break
+      if (decision === undefined) return this.#tickSoon()
       this.#perform(decision)
     }
-    if (this.scheduler.size === 0 || this.#isTickDue) return
+  }
+
+  #tickSoon(): void {
+    if (this.#isTickDue) return
     this.#isTickDue = true
-    clock.setTimer(TICK_MS, () => {
+    this.#deps.clock.setTimer(TICK_MS, () => {
       this.#isTickDue = false
+      this.#advanceTests()
       this.advance()
     })
   }
 
-  #perform({ kind, compile: ticket, why }: Decision<Ticket<R, L>>): void {
+  #perform({ kind, compile: ticket, why, isBackground = false }: Decision<Ticket<R, L>>): void {
     ticket.task.note(`${VERBS[kind]}: ${why}`)
     if (kind === 'lookUp') return void this.#lookUp(ticket)
     const wasSent = ticket.run !== undefined
     ticket.run?.abort(MOVED)
     const { signal } = (ticket.run = new AbortController())
-    const claim = (): boolean => !signal.aborted && (ticket.isPinned = ticket.isClaimed = true)
+    const claim = (): boolean => {
+      if (signal.aborted) return false
+      this.scheduler.claimed(ticket)
+      return true
+    }
     const fail = (error: unknown): void => {
       if (!signal.aborted) this.#end(ticket, () => ticket.reject(error))
     }
     if (kind === 'send') this.#send(ticket, signal, claim).catch(fail).finally(this.#onChange)
     else
-      ticket.exited = this.#runHere(ticket, signal, { claim, wasSent })
+      ticket.exited = this.#runHere(ticket, signal, { claim, isBackground, wasSent })
         .catch(fail)
         .finally(this.#onChange)
   }
@@ -161,7 +203,7 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
     )
     if (ticket.ended.signal.aborted) return
     if (typeof found !== 'object') scheduler.answered(ticket, found ?? 'miss')
-    else if (!ticket.isClaimed)
+    else if (!scheduler.isClaimed(ticket))
       this.#end(ticket, () => ticket.resolve({ where: 'mesh', result: found }))
     this.advance()
   }
@@ -169,15 +211,17 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
   async #runHere(
     ticket: Ticket<R, L>,
     signal: AbortSignal,
-    { claim, wasSent }: { readonly claim: Claim; readonly wasSent: boolean },
+    { claim, isBackground, wasSent }: LocalRunTerms & { readonly wasSent: boolean },
   ): Promise<void> {
     const { clock, localLimiter, times } = this.#deps
-    const { task, isBackground, sinceMs } = ticket
+    const { task } = ticket
+    const sinceMs = clock.nowMs()
     using _ = localLimiter.take()
     const result = await task.runHere(signal, { claim, isBackground })
     if (signal.aborted) return
-    if (result.hasCrashed === true && !ticket.isClaimed)
-      return this.#perform(this.scheduler.crashed(ticket, clock.nowMs()))
+    const retry =
+      result.hasCrashed === true ? this.scheduler.crashed(ticket, clock.nowMs()) : undefined
+    if (retry !== undefined) return this.#perform(retry)
     // The time of a compile in the background says more about the load than about the source.
     if (!isBackground && result.code === 0) times.add(task, 'local', clock.nowMs() - sinceMs)
     this.#end(ticket, () => ticket.resolve({ where: 'here', result, wasSent }))
@@ -185,12 +229,12 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
 
   async #send(ticket: Ticket<R, L>, signal: AbortSignal, claim: Claim): Promise<void> {
     const { clock, times, conditions } = this.#deps
-    const { task, sinceMs } = ticket
+    const { task } = ticket
+    const sinceMs = clock.nowMs()
     const hasFreeSlot = this.scheduler.size <= (conditions().meshCpus ?? 1)
     const onRunning = (isRunning: boolean): void => {
-      if (signal.aborted || isRunning === ticket.isAtWorker) return
-      task.note(isRunning ? 'at a worker' : 'back in the queue')
-      Object.assign(ticket, { isAtWorker: isRunning, sinceMs: clock.nowMs() })
+      if (!signal.aborted && this.scheduler.jobMoved(ticket, isRunning, clock.nowMs()))
+        task.note(isRunning ? 'at a worker' : 'back in the queue')
     }
     // An early output of the job must not meet the files of a local compiler.
     if (ticket.exited !== undefined) await ticket.exited
@@ -198,8 +242,7 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
     const result = await task.send(signal, { claim, onRunning, costMs })
     if (signal.aborted) return
     const { cached, bytes, buildMs = 0 } = result
-    if (cached || ticket.lookup === 'likely')
-      this.scheduler.answered(ticket, cached ? 'likely' : 'miss')
+    this.scheduler.jobEnded(ticket, cached)
     if (!cached && bytes !== undefined && buildMs > 0) {
       times.add(task, 'worker', buildMs)
       if (hasFreeSlot) times.addOverhead(clock.nowMs() - sinceMs - buildMs)

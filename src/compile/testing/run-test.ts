@@ -142,7 +142,7 @@ class TestRun {
     const reason = settings.isLocal ? because('localSetting') : localReason
     if (reason !== undefined) throw new LocalTest(reason)
     const { inputs, secrets, shortTests } = suite
-    if (settings.idleCpusMax > 0) this.#cpu = await shortTests.cpuFor(test, signal)
+    this.#cpu = await build.cpuForShortTest({ test, lane: shortTests }, signal)
     if (this.#cpu !== undefined) throw new LocalTest(because('shortTest'))
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
       throw new LocalTest(because('outsideProject'))

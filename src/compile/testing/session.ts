@@ -12,6 +12,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { findProgram } from '../../install/c-program.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
+import { isTooShortForMesh, SHORT_MS } from '../../jobs/short-tests.ts'
 import { loggedReason, quietly, type BuildLog } from '../build/build-log.ts'
 import { writeTestLauncher } from '../cc/launchers.ts'
 import { LocalCache } from '../job/local-cache.ts'
@@ -38,7 +39,6 @@ import {
   type TestRunLine,
 } from './list.ts'
 import { findRaces, type Race } from './order.ts'
-import { isTooShortForMesh, SHORT_MS } from './short-tests.ts'
 import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
 
 /** The files of a run that was killed are removed after this time. */
@@ -153,7 +153,8 @@ class Session {
       ]
       return { ...test, localReason: reasons.find((one) => one !== undefined) }
     })
-    return settings.idleCpusMax > 0 && isTooShortForMesh(timed)
+    const forMesh = timed.filter(({ localReason }) => localReason === undefined)
+    return settings.idleCpusMax > 0 && isTooShortForMesh(forMesh)
       ? timed.map((test) => ({ ...test, localReason: test.localReason ?? because('shortTest') }))
       : timed
   }

@@ -4,10 +4,11 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { ShortTestLane } from '../../jobs/short-tests.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import { LocalCompileLimiter } from '../build/local-cpus.ts'
+import { localCapacity } from '../build/local-cpus.ts'
 import { secretValuesOf, type SecretValueSet } from '../inputs/secret-values.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
@@ -15,7 +16,6 @@ import type { CompileSettings } from '../local/settings.ts'
 import { TestInputs } from './inputs/test-inputs.ts'
 import { OBSERVER_IN_IMAGE } from './job.ts'
 import { TestList, TestsByCommand, type ListedTest } from './list.ts'
-import { ShortTests } from './short-tests.ts'
 
 const SUITES_MAX = 4
 /** The files of a suite leave the memory this long after the start of its last test. */
@@ -32,7 +32,7 @@ export class Suite {
   readonly list: TestList
   readonly secrets: SecretValueSet
   readonly inputs: TestInputs
-  readonly shortTests: ShortTests
+  readonly shortTests: ShortTestLane
   readonly startWallMs: number
   /** The tests that are on the mesh, or on their way there. */
   activeCount = 0
@@ -64,8 +64,7 @@ export class Suite {
       env: context.env,
     })
     // Nothing observes these tests, so they run one at a time if they would without mesh.
-    const limiter = new LocalCompileLimiter(this.list.isSerial ? { total: 1 } : {})
-    this.shortTests = new ShortTests(context.clock, this.list.tests, limiter)
+    this.shortTests = new ShortTestLane(this.list.isSerial ? 1 : localCapacity(), this.list.tests)
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 
