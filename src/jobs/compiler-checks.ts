@@ -14,7 +14,7 @@ interface Check {
 }
 
 export class CompilerChecks {
-  /** By the key of the job. The number of compilers in a build bounds it. */
+  /** The check of each compiler in the build, by the key of its job. */
   readonly #checks = new Map<Digest, Check>()
 
   /** Records that a compile needs this compiler. */

@@ -55,7 +55,7 @@ interface EntryNode {
   readonly isHere: boolean
 }
 
-export const isAskable = ({ isHere }: EntryNode): boolean => isHere
+export const canServeInputsOnDemand = ({ isHere }: EntryNode): boolean => isHere
 
 /** The most bytes of a job that may reach the node on demand. A job with more uploads them first. */
 export const onDemandBytesMax = ({ isHere }: EntryNode, takesOffers: boolean): number =>

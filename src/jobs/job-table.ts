@@ -96,7 +96,7 @@ export class JobTable {
   /** The last session takes new jobs; earlier ones belong to requests that are full. */
   readonly #sessions: ClientSession[] = []
   readonly #effects: Effect[] = []
-  /** By peer id. */
+  /** The history of each worker, by its peer id. */
   readonly #workers = new Map<string, WorkerHistory>()
   /** The runs that should still be in their workers' queues, oldest first. */
   readonly #queued = new Set<JobRun>()

@@ -23,7 +23,7 @@ export const isTooShortForMesh = (tests: readonly Pick<TimedTest, 'ms'>[]): bool
  */
 export class ShortTestLane {
   readonly #cpus: number
-  /** By program, so the list of tests bounds it. */
+  /** The times of each program's tests. The list of tests bounds this map. */
   readonly #sums = new Map<string | undefined, { count: number; ms: number }>()
   #runningCount = 0
   /** Set from a wait in vain until the end of a local test. */

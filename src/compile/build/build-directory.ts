@@ -43,9 +43,9 @@ export interface BuildDirectory {
 }
 
 /** A file of ninja may have hundreds of megabytes, and begins with its rules. */
-const readStart = (...parts: string[]): string =>
+const readStart = (...segments: string[]): string =>
   ifAccessible(() => {
-    using file = openFile(join(...parts), 'r')
+    using file = openFile(join(...segments), 'r')
     const piece = Buffer.allocUnsafe(PIECE_BYTES)
     return piece.toString('latin1', 0, readSync(file.fd, piece))
   }, 'ENAMETOOLONG') ?? ''
@@ -121,8 +121,8 @@ function inspectCmakeDirectory(
     `has the launcher ${given[0].launcher}; add mesh to it: ${['cmake', ...options, directory].map(quoteIfNeeded).join(' ')}`
   const ofProject = used && `has its project's launcher ${used}; add mesh cc after it`
   const obstacle = `${directory} ${ofCache ?? ofProject ?? `was configured without mesh; ${setUp}`}`
-  const [major = 0, minor = 0] = ['MAJOR', 'MINOR'].map((part) =>
-    Number(valueIn(`CMAKE_CACHE_${part}_VERSION`)),
+  const [major = 0, minor = 0] = ['MAJOR', 'MINOR'].map((level) =>
+    Number(valueIn(`CMAKE_CACHE_${level}_VERSION`)),
   )
   const canTakeHook =
     (major - CMAKE_HOOK_VERSION[0] || minor - CMAKE_HOOK_VERSION[1]) >= 0 &&

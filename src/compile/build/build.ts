@@ -27,7 +27,7 @@ import {
   type DerivationWithBlobs,
   type CompileJob,
 } from '../job/derivation.ts'
-import { findResult, storeResult } from '../job/cached-results.ts'
+import { findResult, cacheResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { LazySplitKey } from '../job/manifest.ts'
 import { decodeResult, type Result } from '../job/result.ts'
@@ -153,7 +153,7 @@ export class Build {
   readonly #deps: Deps
   readonly #identity: BuildIdentity
   readonly #placement: Placement<RemoteCompileResult, LocalCompileResult>
-  /** By the key of the job. */
+  /** The check of each compiler, by the key of its job. */
   readonly #checks = new Map<Digest, CompilerCheck>()
   #firstStamp: Promise<string | undefined> | undefined
   readonly #tracer = new TracerChoice()
@@ -417,7 +417,7 @@ export class Build {
     }
   }
 
-  /** Ends this process's part in the build. The request is closed unless other processes may still add to it. */
+  /** Ends this process's work on the build. The request is closed unless other processes may still add to it. */
   async end({ isLast }: { readonly isLast: boolean }): Promise<void> {
     this.#timer.cancel()
     this.#ended.abort()
@@ -534,10 +534,10 @@ export class Build {
     if (known !== undefined) return known
     const { compilers } = this.#placement.scheduler
     const find = async (): Promise<boolean> => {
-      const stored = await findResult(this.#cache, key, () => this.stamp())
+      const saved = await findResult(this.#cache, key, () => this.stamp())
       const ofCheck = { ...plan, job: plan.checkJob, object: checkNameOf(plan) }
-      const found = stored ? undefined : await this.#lookUp(ofCheck, undefined, () => undefined)
-      return stored !== undefined || (typeof found === 'object' && this.#accepts(plan, found))
+      const found = saved ? undefined : await this.#lookUp(ofCheck, undefined, () => undefined)
+      return saved !== undefined || (typeof found === 'object' && this.#accepts(plan, found))
     }
     const settle = (isCached: boolean): boolean => {
       compilers.lookedUp(key, isCached)
@@ -582,7 +582,7 @@ export class Build {
     if (bytes === undefined || printed === undefined || !plan.toolchain.check.accepts(printed))
       return false
     void this.firstStamp().then((stamp) => {
-      if (stamp !== undefined) storeResult(this.#cache, checkKeyOf(plan), bytes, { stamp })
+      if (stamp !== undefined) cacheResult(this.#cache, checkKeyOf(plan), bytes, { stamp })
     })
     return true
   }

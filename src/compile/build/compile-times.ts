@@ -11,7 +11,7 @@ const OUTLIER = 4
 /** The headers of a source take about as long as this much of its own text. */
 const HEADER_BYTES = 16 * 1024
 
-export interface TimedObject {
+export interface CompileTimeHistory {
   /** The last run times of the object, in ms. */
   readonly times: { local?: number | undefined; worker?: number | undefined }
   readonly sourceBytes?: number | undefined
@@ -24,7 +24,7 @@ const averaged = (average: number, sample: number): number =>
 export class CompileTimeEstimator {
   /** The latency that compiling remotely adds when a worker is idle. */
   overheadMs: number
-  readonly #store: Pick<LocalCache, 'get' | 'set'>
+  readonly #cache: Pick<LocalCache, 'get' | 'set'>
   #typicalMs: number
   /** Ratio of the run time on a worker to the local run time. */
   #ratio: number
@@ -32,10 +32,10 @@ export class CompileTimeEstimator {
   /** The sizes and the workers' times of this build's compiles, after one typical compile. */
   readonly #sized: { bytes: number; ms: number }
 
-  constructor(store: Pick<LocalCache, 'get' | 'set'>) {
-    this.#store = store
-    const stored = store.get('time', AVERAGES)?.toString().split(' ').map(Number) ?? []
-    const [overheadMs = 100, typicalMs = 500, ratio = 1] = stored.every((n) => n > 0) ? stored : []
+  constructor(cache: Pick<LocalCache, 'get' | 'set'>) {
+    this.#cache = cache
+    const saved = cache.get('time', AVERAGES)?.toString().split(' ').map(Number) ?? []
+    const [overheadMs = 100, typicalMs = 500, ratio = 1] = saved.every((n) => n > 0) ? saved : []
     this.overheadMs = overheadMs
     this.#typicalMs = typicalMs
     this.#ratio = ratio
@@ -47,14 +47,14 @@ export class CompileTimeEstimator {
     times: { local, worker },
     sourceBytes = HEADER_BYTES,
     costFactor = 1,
-  }: TimedObject): CompileEstimate {
+  }: CompileTimeHistory): CompileEstimate {
     const bySize = (costFactor * (sourceBytes + HEADER_BYTES) * this.#sized.ms) / this.#sized.bytes
     const workerMs = worker ?? (local === undefined ? bySize : local * this.#ratio)
     const isMeasured = (local ?? worker) !== undefined
     return { localMs: local ?? workerMs / this.#ratio, workerMs, isMeasured }
   }
 
-  add(object: TimedObject, where: 'local' | 'worker', ms: number): void {
+  add(object: CompileTimeHistory, where: 'local' | 'worker', ms: number): void {
     const { times, sourceBytes = HEADER_BYTES, costFactor = 1 } = object
     const sample = (times[where] = Math.max(1, Math.round(ms)))
     if (times.local !== undefined && times.worker !== undefined)
@@ -74,6 +74,6 @@ export class CompileTimeEstimator {
   /** Stores the averages for later builds. */
   save(): void {
     const text = [this.overheadMs, this.#typicalMs, this.#ratio].join(' ')
-    if (this.#hasChanged) this.#store.set('time', AVERAGES, Buffer.from(text))
+    if (this.#hasChanged) this.#cache.set('time', AVERAGES, Buffer.from(text))
   }
 }

@@ -5,7 +5,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Client } from '../../client/api/client.ts'
 import { NodePort } from '../../client/remote/node-port.ts'
-import { isAskable } from '../../jobs/input-routes.ts'
+import { canServeInputsOnDemand } from '../../jobs/input-routes.ts'
 import type { DirectJobApi, SlotHooks, SlotOutcome } from '../../jobs/port.ts'
 import { WorkerLink } from '../../jobs/stream/worker-link.ts'
 import type { Clock } from '../../base/clock.ts'
@@ -92,7 +92,7 @@ export class DirectPort implements DirectJobApi {
     const { user } = access
     this.#used.set(link, user)
     const blobs = new Map<Digest, Uint8Array>()
-    const suppliesInputs = isAskable(this.#client)
+    const suppliesInputs = canServeInputsOnDemand(this.#client)
     const outgoing = { session, user, derivation, resolved, suppliesInputs, ...hooks }
     const outcome = await link.run(outgoing, signal, {
       ...this.#inputs.readerOf(derivation.name),

@@ -78,7 +78,8 @@ export function withJobCount(
   const { DEB_BUILD_OPTIONS = '', MAKEFLAGS = '' } = env
   // debian/rules passes the count on to the steps that can take it. MAKEFLAGS would run its own targets in parallel.
   const isDebian = words.slice(0, 2).some((word) => DEBIAN_BUILD.test(word))
-  const takesMakeJobs = !isDebian && makeJobsOf(MAKE.test(name) ? rest : [], env) === undefined
+  // Any other command may start a make, which then has only the count of the environment.
+  const takesMakeJobs = !isDebian && isMakeWithoutJobs(MAKE.test(name) ? words : ['make'], env)
   const forMake = `-j${jobs} ${jobserver}`.trim()
   const told = {
     ...(isWaf(words) && { JOBS: String(jobs) }),

@@ -86,7 +86,7 @@ export class JobInputs implements Disposable {
   }
 
   /** Uploads what this build has not uploaded yet. */
-  async store(inputs: OpenInputs): Promise<void> {
+  async uploadRest(inputs: OpenInputs): Promise<void> {
     await this.#uploadAll(inputs)
   }
 

@@ -172,7 +172,8 @@ export class RemoteCompileQueue {
     const stop = AbortSignal.any([signal, inputs.failed.signal])
     const outcome = await start({ derivation, title: this.#owner.name, signal: stop })
     // A worker with the only copy of the inputs could prevent its own audit.
-    if (this.#mayBeAudited && outcome.outputs && !outcome.cached) await this.#inputs.store(inputs)
+    if (this.#mayBeAudited && outcome.outputs && !outcome.cached)
+      await this.#inputs.uploadRest(inputs)
     return { ...outcome, name }
   }
 

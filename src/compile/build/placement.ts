@@ -8,7 +8,7 @@ import {
   type ScheduledTest,
 } from '../../jobs/compile-scheduler.ts'
 import type { Job } from '../../jobs/port.ts'
-import type { CompileTimeEstimator, TimedObject } from './compile-times.ts'
+import type { CompileTimeEstimator, CompileTimeHistory } from './compile-times.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
 
 /** The poll interval. Idle CPUs and stalled compiles raise no event. */
@@ -45,7 +45,7 @@ export interface RemoteRunHooks extends Required<Pick<Job, 'costMs' | 'onRunning
   readonly claim: Claim
 }
 
-export interface CompileTask<R, L> extends TimedObject, Pick<ScheduledCompile, 'isForMesh'> {
+export interface CompileTask<R, L> extends CompileTimeHistory, Pick<ScheduledCompile, 'isForMesh'> {
   /** Returns the team's result, and calls `onFound` before it downloads that. Never rejects. */
   readonly lookUp: (signal: AbortSignal, onFound: () => void) => Promise<R | 'likely' | undefined>
   /** Runs the compile on the mesh, and keeps the result in memory. */

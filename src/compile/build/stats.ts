@@ -77,7 +77,7 @@ export function summaryLines(
   if (stats.fallbacks !== undefined || (stats.timing?.elapsedMs ?? 0) >= LONG_BUILD_MS)
     return ['', ...tableLines(stats, options, verdict), ...link]
   const groups = reportedGroupsOf(stats)
-  const parts = groups.map(
+  const outcomeTexts = groups.map(
     ({ noun, outcomes }) => `${groups.length > 1 ? `${noun}s: ` : ''}${outcomesText(outcomes)}`,
   )
   // The user has asked for tests on the mesh, so any reason against that is news.
@@ -91,7 +91,7 @@ export function summaryLines(
       : unusual.reason)
   const time = stats.timing ? ` in ${formatDuration(stats.timing.elapsedMs)}` : ''
   const total = totalsText(groups, 'total')
-  const line = `${stats.name}: ${total}${time}: ${parts.join('; ')}${reason === undefined ? '' : ` (${reason})`}`
+  const line = `${stats.name}: ${total}${time}: ${outcomeTexts.join('; ')}${reason === undefined ? '' : ` (${reason})`}`
   const end = verdict.state === 'done' ? [] : [...failedLines(stats), verdict.text]
   return [printableLine([line, ...end, ...link.slice(1)].join('; '))]
 }

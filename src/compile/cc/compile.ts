@@ -231,7 +231,7 @@ export class CcCompile implements Language<Plan> {
         source: plan.command.source,
       },
     )
-    if (plan.isTentative && printed?.code === 0 && !this.#hasForeseen(plan, printed)) {
+    if (plan.isTentative && printed?.code === 0 && !this.#hasPredictedInputs(plan, printed)) {
       // The compiler has read files that were neither hashed before it started nor searched for secrets.
       this.#hashedPlan = undefined
       this.#planner.distrust(plan)
@@ -240,12 +240,12 @@ export class CcCompile implements Language<Plan> {
     return printed
   }
 
-  #hasForeseen(plan: Plan, printed: TracedCompilerOutput): boolean {
+  #hasPredictedInputs(plan: Plan, printed: TracedCompilerOutput): boolean {
     const result = packLocalCompileResult(plan, printed)
     return result !== undefined && !this.#verify(plan, result, parseTrace(printed.trace), false)
   }
 
-  /** Call it right after the verification, since the proof's nodes follow later changes of the files. */
+  /** Call it right after the verification, since the proof refers to live entries of the file index, which a refresh changes. */
   #entryOf(plan: Plan, result: Result): RecordedResult | undefined {
     const proof = this.#proofs.get(result)
     return proof && recordOf(plan, result, proof)

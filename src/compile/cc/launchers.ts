@@ -8,7 +8,7 @@ import type { Clock } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { derivedId } from '../../base/random.ts'
-import { findOnPath } from '../../io/fs/find-program.ts'
+import { findOnPath, findProgram } from '../../io/fs/find-program.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
@@ -216,7 +216,9 @@ export function makeLauncherOf(
   const { PATH = '' } = env
   const home = launcherHomeOf(env)
   if (home === undefined || !PATH.includes(TOOLS_MARKER)) return undefined
-  const found = program.includes('/') ? program : findInPathFrom(context.cwd, program, PATH)
+  const found = program.includes('/')
+    ? program
+    : ifAccessible(() => findProgram(program, { path: PATH, cwd: context.cwd }))
   const path = found?.startsWith('/') === false ? `${context.cwd}/${found}` : found
   // A missing make is reported under the name that the user has given.
   if (path === undefined || path.includes(TOOLS_MARKER) || !existsSync(path)) return program
@@ -226,12 +228,6 @@ export function makeLauncherOf(
     return launcher
   }, 'ENOSPC')
 }
-
-const findInPathFrom = (cwd: string, name: string, PATH: string): string | undefined =>
-  PATH.split(':')
-    .values()
-    .map((entry) => findOnPath(name, resolve(cwd, entry)))
-    .find((path) => path !== undefined)
 
 /** Writes a launcher for each compiler in PATH, and returns their directories. */
 function writeForPath(writer: LauncherWriter, home: string, programs: Programs): string[] {

@@ -65,12 +65,12 @@ function inBuild<P extends KeyedCompile>(
   args: Arguments,
   work: (run: RunCall<P>, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
-  return withBuild(context, args, (parts) => {
-    const { build, signal, warning } = parts
+  return withBuild(context, args, (scope) => {
+    const { build, signal, warning } = scope
     const runCall: RunCall<P> = async (call, own) => {
       if (warning !== undefined && mayWarn(own, call.source) && own.isDue?.(warning) !== false)
         await own.stderr.write(`mesh cc: ${warning}\n`)
-      const run = new Run({ ...call, ...parts, context: own })
+      const run = new Run({ ...call, ...scope, context: own })
       try {
         return await run.untilDone(args.all('image'))
       } catch (error) {
@@ -83,7 +83,7 @@ function inBuild<P extends KeyedCompile>(
   })
 }
 
-export interface BuildParts {
+export interface BuildScope {
   readonly build: Build
   readonly settings: CompileSettings
   /** Why the cache is not the one that the user has chosen. */
@@ -98,7 +98,7 @@ export interface BuildParts {
 export async function withBuild(
   context: Context,
   args: Arguments,
-  work: (parts: BuildParts) => Promise<number>,
+  work: (scope: BuildScope) => Promise<number>,
 ): Promise<number> {
   // A wrapper only waits for this compile, which may need its CPU.
   originals.cpuAbove(context.pid)?.[Symbol.dispose]()

@@ -72,11 +72,11 @@ function differenceOf(
               NAMED_MAX,
             )} ${verb}`,
           ]
-    const parts = [
+    const changes = [
       ...named(current.difference(old), 'added'),
       ...named(old.difference(current), 'removed'),
     ]
-    return parts.join(', ') || 'another order'
+    return changes.join(', ') || 'another order'
   }
   if (before[0] !== now[0]) return `options changed: ${changeOfList(0)}`
   if (before[2] !== now[2]) return 'the compiler changed'

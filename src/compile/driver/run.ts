@@ -14,7 +14,7 @@ import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { UNCHECKED_MS_MAX } from '../inputs/file-index.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { because, isByChoice, type LocalReason } from '../local/local-reason.ts'
-import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
+import { findResult, LOCAL_RESULT_STAMP, cacheResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { ObjectRecord } from '../job/object-record.ts'
 import { allowFallback, fallbackReasonOf, faultReason } from './fallback.ts'
@@ -60,7 +60,7 @@ export class Run<P extends KeyedCompile> {
   #record: ObjectRecord | undefined
   #isPlanned = false
   /** Caches the result of an idle CPU, and then saves the record. */
-  #storing: Promise<void> | undefined
+  #caching: Promise<void> | undefined
   readonly #find: FindResult = (key) => findResult(this.#cache, key, () => this.#deps.build.stamp())
 
   constructor(deps: RunDeps<P>) {
@@ -85,7 +85,7 @@ export class Run<P extends KeyedCompile> {
     try {
       return await this.#compileOrFallBack(imageNames)
     } finally {
-      if (this.#isPlanned && this.#storing === undefined) this.#record?.save()
+      if (this.#isPlanned && this.#caching === undefined) this.#record?.save()
     }
   }
 
@@ -169,9 +169,9 @@ export class Run<P extends KeyedCompile> {
     }
     if (placement.result.hasCrashed) return await this.#runHere(plan, because('crashed'))
     const save = (): void => this.#record?.save()
-    this.#storing = this.#store(plan, placement.result).then(save, save)
+    this.#caching = this.#cacheLocalResult(plan, placement.result).then(save, save)
     // The resident process writes the cache in the background.
-    if (context.gone === undefined) await this.#storing
+    if (context.gone === undefined) await this.#caching
     // An idle CPU was no choice if the mesh turns this build's jobs down.
     const { refusal } = build
     this.#fallback = fallbackReasonOf(refusal)
@@ -254,7 +254,7 @@ export class Run<P extends KeyedCompile> {
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
       const workerMs = cached ? cachedMs : cpuMs || buildMs
-      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, { stamp, cpuMs: workerMs })
+      if (stamp !== undefined) cacheResult(this.#cache, plan.key, bytes, { stamp, cpuMs: workerMs })
       await this.#checkUnchanged(plan, workerMs)
       const mismatch = await this.#language.deliver(plan, result)
       // A header may have been created since the inputs were scanned.
@@ -299,7 +299,11 @@ export class Run<P extends KeyedCompile> {
       compiled = await this.#compile(plan, reason, signal)
     }
     if (compiled.code === 0) this.#recordOf(plan).times.local = Math.max(1, compiled.ms)
-    return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
+    return await this.#finish(
+      plan,
+      compiled,
+      (await this.#cacheLocalResult(plan, compiled)) ?? reason,
+    )
   }
 
   /** Runs the local compiler and prints nothing. Throws LocalOnly. */
@@ -334,12 +338,12 @@ export class Run<P extends KeyedCompile> {
   }
 
   /** Caches a local compile if it is verified. Resolves to the mismatch, if any. */
-  async #store(plan: P, compiled: LocalCompileResult): Promise<LocalReason | undefined> {
+  async #cacheLocalResult(plan: P, compiled: LocalCompileResult): Promise<LocalReason | undefined> {
     if (compiled.code !== 0) return undefined
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
     const how = { stamp: LOCAL_RESULT_STAMP, cpuMs: compiled.cpuMs || compiled.ms }
-    storeResult(this.#cache, packed.key, encodeResult(packed.result), how)
+    cacheResult(this.#cache, packed.key, encodeResult(packed.result), how)
     return undefined
   }
 

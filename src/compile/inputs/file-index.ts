@@ -110,7 +110,7 @@ type WalkFailure = 'ENOENT' | 'ENOTDIR' | 'ELOOP'
 const versionOf = (node: FileNode): number => node.absentVersion + node.kindVersion
 
 /** Keeps what was computed from a file between processes, for as long as the file is unchanged. */
-export interface FactStore {
+export interface FactCache {
   get(kind: string, file: FileNode): unknown
   set(kind: string, file: FileNode, value: unknown): void
 }
@@ -399,10 +399,10 @@ export class FileIndex {
   }
 
   /** Returns a file's digest, hashing the file unless the digest is cached. Throws LocalOnly. */
-  digestOf(node: FileNode, facts: FactStore): Digest {
+  digestOf(node: FileNode, facts: FactCache): Digest {
     if (node.digest !== undefined) return node.digest
-    const stored = facts.get('digest', node)
-    if (typeof stored === 'string' && isDigest(stored)) return (node.digest = stored)
+    const saved = facts.get('digest', node)
+    if (typeof saved === 'string' && isDigest(saved)) return (node.digest = saved)
     facts.set('digest', node, (node.digest = hash(node)))
     return node.digest
   }
@@ -416,7 +416,7 @@ export class FileIndex {
   /** Reads a source file, and records the digest of exactly these bytes. Throws LocalOnly. */
   readSource(
     node: FileNode,
-    facts?: FactStore,
+    facts?: FactCache,
   ): { readonly bytes: Buffer; readonly digest: Digest } {
     const bytes = read(node, SOURCE_BYTES_MAX)
     node.digest = sha256(bytes)

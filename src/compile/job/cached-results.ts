@@ -13,7 +13,7 @@ export interface CachedResult extends Result {
   readonly cpuMs: number | undefined
 }
 
-export function storeResult(
+export function cacheResult(
   cache: LocalCache,
   key: Digest,
   bytes: Buffer,

@@ -61,7 +61,7 @@ const SCRIPT = jobScript(`${COMPILE} || { code=$?; ${FAIL}; }`)
 
 /** The untraceable call that marks the trace of a compile which has failed for lack of a header. */
 export const LACKED_HEADER = 'a missing header'
-/** For a compile with computed includes. A missing header gives a result, so that the cache tells every client its name. */
+/** The script for a compile with computed includes. A missing header gives a result, so that the cache tells every client its name. */
 export const TENTATIVE_SCRIPT = jobScript(`${COMPILE} || {
   code=$?
   case $code:$(cat ${STDERR_FILE}) in
@@ -70,7 +70,7 @@ export const TENTATIVE_SCRIPT = jobScript(`${COMPILE} || {
   esac
 }`)
 
-/** For a program that exits with 1 if it has findings. Those are a result, whose trace has the exit code. */
+/** The script for a program that exits with 1 if it has findings. They are a result, whose trace has the exit code. */
 export const CHECKER_SCRIPT = jobScript(`${COMPILE}
 code=$?
 case $code:$(cat ${STDERR_FILE}) in

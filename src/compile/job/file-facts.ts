@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import type { FactStore, FileNode } from '../inputs/file-index.ts'
+import type { FactCache, FileNode } from '../inputs/file-index.ts'
 
 /** The oldest facts of a directory are dropped beyond this. */
 const NAMES_MAX = 4_096
@@ -26,7 +26,7 @@ const identityOf = (file: FileNode): string =>
 const isIdentified = ({ isRacy, timeScope }: FileNode): boolean =>
   !isRacy && timeScope !== undefined
 
-export class FileFacts implements FactStore {
+export class FileFacts implements FactCache {
   readonly #cache: Entries
   /** By kind and directory. */
   readonly #directories = new Map<string, Map<string, Fact>>()

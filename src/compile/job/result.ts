@@ -34,9 +34,9 @@ export function decodeResult(bytes: Buffer): Result | undefined {
     files.set(path, bytes.subarray(at, (at += Number(size))))
   }
   const [stdout, stderr, trace] = [STDOUT_FILE, STDERR_FILE, TRACE_FILE].map((path) => {
-    const part = files.get(path)
+    const contents = files.get(path)
     files.delete(path)
-    return part
+    return contents
   })
   return at === bytes.byteLength
     ? stdout && stderr && trace && { stdout, stderr, trace, files }

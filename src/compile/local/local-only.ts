@@ -1,7 +1,7 @@
 /** The error that makes the driver run the original command, without caching. */
 import type { LocalReason, UncachedReason } from './local-reason.ts'
 
-/** It takes only reasons that the table marks as not cached, unless the thrower names another type. */
+/** The constructor takes only reasons that the table marks as not cached, unless the thrower names another type. */
 export class LocalOnly<Reason extends LocalReason = UncachedReason> extends Error {
   readonly reason: LocalReason
 

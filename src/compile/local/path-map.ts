@@ -37,8 +37,8 @@ export interface Checkout {
 /** The source directory in each of SOURCE_RECORDS, by the file's path and time. */
 const sourceDirectories = new BoundedMap<string, string>(BUILD_DIRECTORIES_MAX)
 
-const statOf = (...parts: string[]): Stats | undefined =>
-  ifAccessible(() => statSync(join(...parts), { throwIfNoEntry: false }), 'ENAMETOOLONG')
+const statOf = (...segments: string[]): Stats | undefined =>
+  ifAccessible(() => statSync(join(...segments), { throwIfNoEntry: false }), 'ENAMETOOLONG')
 
 function* directoriesFrom(start: string): Generator<string> {
   for (let at = start; at !== dirname(at); at = dirname(at)) yield at

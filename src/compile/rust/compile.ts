@@ -27,7 +27,7 @@ import { localEnvironment } from './inputs/variables.ts'
 import {
   loadExtraInputs,
   NO_EXTRA_INPUTS,
-  storeExtraInputs,
+  saveExtraInputs,
   unitKeyOf,
   withMore,
   type ExtraInputs,
@@ -186,7 +186,7 @@ export class RustCompile implements Language<RustPlan> {
       if (plan.key !== first.key) return { mismatch: undefined }
       if (this.#extra !== NO_EXTRA_INPUTS) {
         // Forget the inputs that the crate no longer uses: a secret among them would keep it local.
-        storeExtraInputs(
+        saveExtraInputs(
           this.#deps.cache,
           this.#unit,
           (this.#extra = { ...NO_EXTRA_INPUTS, asked: this.#extra.asked }),
@@ -247,7 +247,7 @@ export class RustCompile implements Language<RustPlan> {
   /** Returns whether anything was new. */
   #learn(more: ExtraInputs): boolean {
     const all = withMore(this.#extra, more)
-    if (all !== undefined) storeExtraInputs(this.#deps.cache, this.#unit, (this.#extra = all))
+    if (all !== undefined) saveExtraInputs(this.#deps.cache, this.#unit, (this.#extra = all))
     return all !== undefined
   }
 

@@ -1,4 +1,4 @@
-/** What the earlier runs in a build directory have shown about its tests. */
+/** Remembers the times, reasons for local runs and order that earlier runs in a build directory found for its tests. */
 import * as z from 'zod'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { LocalCache } from '../job/local-cache.ts'
@@ -14,7 +14,7 @@ const Entry = z.object({
   ms: z.number().optional(),
   reason: z.string().optional(),
   isUrgent: z.boolean().optional(),
-  /** When the two above were found. */
+  /** The time at which `reason` and `isUrgent` were found. */
   atWallMs: z.number(),
 })
 type Entry = z.infer<typeof Entry>

@@ -1,6 +1,6 @@
 /**
- * The files by which `mesh with --tests` and the resident client talk about one run of a harness: the list of its
- * tests, and a line for each run of a test.
+ * `mesh with --tests` and the resident client share two files for one run of a harness: the list of its tests, and a
+ * line for each run of a test.
  */
 import { appendFileSync, existsSync } from 'node:fs'
 import * as z from 'zod'
@@ -17,7 +17,7 @@ export const OBSERVER: CProgram = {
   sources: [
     '../compile/testing/observer/mesh-test.c',
     ...['process', 'paths', 'attributes', 'programs', 'file-calls', 'filter', 'result'].map(
-      (part) => `../compile/testing/observer/${part}.c`,
+      (name) => `../compile/testing/observer/${name}.c`,
     ),
   ],
   mustBeStatic: true,
@@ -37,7 +37,7 @@ export const ListedTest = z.object({
   isOrdered: z.boolean().optional(),
   /** The positions of the tests that must end first, although the project does not say so. */
   follows: z.array(z.int()).optional(),
-  /** Set if it has lately had a timeout under mesh, and none without it. */
+  /** Set if the test has lately had a timeout under mesh, and none without it. */
   isUrgent: z.boolean().optional(),
 })
 export type ListedTest = z.infer<typeof ListedTest>
@@ -113,7 +113,7 @@ export class TestsByCommand {
     return ids.flatMap((one) => this.#tests[one] ?? [])
   }
 
-  /** Of several tests with one command, returns the one with the shortest timeout. */
+  /** Returns the position of the test with this command. If several have it, the one with the shortest timeout is chosen. */
   find(words: readonly string[]): number | undefined {
     const limitOf = (id: number): number => this.#tests[id]?.limitMs || Number.MAX_VALUE
     for (let start = 0; start <= PREFIX_WORDS_MAX; start += 1)

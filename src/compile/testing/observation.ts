@@ -50,7 +50,7 @@ export interface Observation {
   readonly end: { readonly code: number } | { readonly signal: number } | undefined
   readonly ms: number
   readonly cpuMs: number
-  /** By the worker's clock. */
+  /** The start and the end of the test, by the worker's clock. */
   readonly startNs: bigint
   readonly endNs: bigint
 }
@@ -184,7 +184,7 @@ const mentions = new WeakMap<Item, { readonly names: string; readonly found: str
  * No system call shows that a variable is read. So a withheld one counts as read if a file of the test has its name, or
  * if the test has listed all variables.
  */
-export function findMention(
+export function findWithheldVariableUse(
   view: View,
   { found, hasListedVariables }: Observation,
   names: readonly string[],

@@ -9,7 +9,7 @@ import { REPORT_OUTPUT_MAX } from '../../wire/jobs/build-report.ts'
 import type { FallbackReason } from '../../wire/jobs/fallbacks.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { RemoteCompileResult } from '../build/build.ts'
-import { withBuild, type BuildParts } from '../driver/compile.ts'
+import { withBuild, type BuildScope } from '../driver/compile.ts'
 import { allowFallback, fallbackReasonOf } from '../driver/fallback.ts'
 import { findValueIn } from '../inputs/secret-values.ts'
 import { derivationOf, sandboxClashOf, type CompileJob } from '../job/derivation.ts'
@@ -22,7 +22,7 @@ import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
 import { LastinglyLocal, LocalTest } from './local-test.ts'
 import {
   differencesOf,
-  findMention,
+  findWithheldVariableUse,
   parseObservation,
   refusalOf,
   withoutNamesakes,
@@ -51,12 +51,12 @@ export function runTest(
 ): Promise<number> {
   const [observer = '', , wanted = '', ...words] = given
   const harness = harnessContextOf(context)
-  return withBuild(harness, args, async (parts) => {
-    const suite = Suite.at(harness.env[LIST_ENV] ?? '', harness, parts.settings)
+  return withBuild(harness, args, async (scope) => {
+    const suite = Suite.at(harness.env[LIST_ENV] ?? '', harness, scope.settings)
     const found = suite?.find(wanted, words)
-    if (suite === undefined || found === undefined) return await parts.originals.run(context, given)
+    if (suite === undefined || found === undefined) return await scope.originals.run(context, given)
     return await new TestRun({
-      ...parts,
+      ...scope,
       ...found,
       context,
       harness,
@@ -67,7 +67,7 @@ export function runTest(
   })
 }
 
-interface Deps extends BuildParts {
+interface Deps extends BuildScope {
   readonly context: Context
   readonly harness: Context
   readonly suite: Suite
@@ -93,7 +93,7 @@ class TestRun {
   #cpu: Disposable | undefined
   #fallback: FallbackReason | undefined
   #sentAtMs = 0
-  /** Of the result that counts. */
+  /** The files that the accepted run on a worker has read and written. */
   #uses: FileUses | undefined
 
   constructor(deps: Deps) {
@@ -265,7 +265,7 @@ class TestRun {
       .finally(() => timer?.cancel())
   }
 
-  /** Writes the outputs if the result holds here. Returns what another job may mend, and otherwise throws LocalOnly. */
+  /** Writes the outputs if the result holds here. Returns a fault that another job may avoid, and otherwise throws LocalOnly. */
   async #accept(
     view: View,
     { result, observation }: Omit<Accepted, 'entry'>,
@@ -304,7 +304,7 @@ class TestRun {
       throw new LocalTest(because('unobservable'))
     }
     if (foreign.length > 0) throw new LastinglyLocal(because('sandboxOnlyFile', foreign[0]))
-    const secret = findMention(view, observation, withheld)
+    const secret = findWithheldVariableUse(view, observation, withheld)
     if (secret !== undefined) throw new LastinglyLocal(because('secret', secret))
     const isInProject = (path: string): boolean => inputs.project.has(path)
     const path = findForbiddenWrite(observation, { view, isInProject, scratch: this.#scratch })

@@ -1,5 +1,5 @@
 /**
- * The part of `mesh with --tests` around the harness. It decides which tests mesh starts, and has the harness alone
+ * Runs the harness for `mesh with --tests`. It decides which tests mesh starts, and has the harness alone
  * repeat what mesh may have changed (ADR 63).
  */
 import { mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
@@ -237,7 +237,7 @@ class Session {
     return `${this.#nameOf({ id: reader })} reads ${path}, which ${other} writes, but they have no declared order and ran in the wrong one`
   }
 
-  /** With the user's own job count, the order is the project's affair. */
+  /** Returns the tests that mesh's job count has run in the wrong order. The user's own count is not checked. */
   #findRaces(lines: readonly TestRunLine[], verdicts: readonly Verdict[]): Race[] {
     if (this.#jobs === undefined) return []
     const judged = new Set(verdicts.map(({ id }) => id).filter((id) => id >= 0))
@@ -318,7 +318,7 @@ const wasInterrupted = (code: number, verdicts: readonly Verdict[]): boolean =>
   verdicts.some((one) => one.wasInterrupted === true) ||
   (code > 128 && code !== verdicts.filter(({ hasFailed }) => hasFailed).length % 256)
 
-/** A test that was repeated counts by its last run. */
+/** Keeps only the last verdict of a test that was repeated. */
 const lastOfEach = (verdicts: readonly Verdict[]): Verdict[] => [
   ...new Map(verdicts.map((one) => [`${one.id} ${one.name}`, one])).values(),
 ]

@@ -68,7 +68,7 @@ export class Suite {
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 
-  /** `wanted` is a position in the list, or `any`. Of tests with one command, all stay local if one must. */
+  /** `wanted` is a position in the list, or `any`. If tests have the same command, all stay local if one must. */
   find(wanted: string, words: readonly string[]): { id: number; test: ListedTest } | undefined {
     const id = (wanted === 'any' ? this.#byCommand.find(words) : Number(wanted)) ?? -1
     const test = this.list.tests[id]

@@ -36,7 +36,7 @@ export interface TidyCommand {
 }
 
 interface Option {
-  /** Without dashes; empty for an operand. */
+  /** The name has no dashes, and is empty for an operand. */
   readonly name: string
   readonly value: string | undefined
   readonly words: readonly string[]

@@ -3,7 +3,7 @@ import { basename, dirname, normalize } from 'node:path'
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { FactStore, FileIndex, FileNode } from '../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode } from '../inputs/file-index.ts'
 import { generatedFile, type LayerEntry } from '../job/derivation.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { because } from '../local/local-reason.ts'
@@ -66,7 +66,7 @@ export class CompilationDatabases {
   }
 
   /** `cwd` is spelled as `$PWD`. Throws LocalOnly. */
-  unitsOf(command: TidyCommand, cwd: string, facts: FactStore): FoundUnits {
+  unitsOf(command: TidyCommand, cwd: string, facts: FactCache): FoundUnits {
     const { compileWords, buildPath } = command
     const sources = command.sources.map((path) => absoluteIn(cwd, path))
     const fixed = (directory: string, words: readonly string[]): Unit[] =>
@@ -99,7 +99,7 @@ export class CompilationDatabases {
     return this.#index.walk(this.#index.root, path)?.node
   }
 
-  #entriesOf(source: string, json: FileNode, facts: FactStore): Entry[] {
+  #entriesOf(source: string, json: FileNode, facts: FactCache): Entry[] {
     const wanted = this.#at(source)
     if (wanted?.kind !== 'file') throw new LocalOnly(because('missingSource'))
     const entries = (this.#parse(json, facts).get(basename(source)) ?? []).filter((entry) => {
@@ -115,7 +115,7 @@ export class CompilationDatabases {
     return entries
   }
 
-  #parse(json: FileNode, facts: FactStore): ReadonlyMap<string, Entry[]> {
+  #parse(json: FileNode, facts: FactCache): ReadonlyMap<string, Entry[]> {
     let parsed = this.#parsed.get(this.#index.digestOf(json, facts))
     if (parsed === undefined) {
       const { bytes, digest } = this.#index.readSource(json)

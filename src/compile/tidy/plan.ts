@@ -11,7 +11,7 @@ import { ToolchainCache, toolchainDependsOnCwd } from '../cc/inputs/toolchains.t
 import { checkVariables, spelledCwdOf } from '../cc/job/frame.ts'
 import { Placer } from '../cc/job/placer.ts'
 import { findSecret, MEMORY_BYTES_MAX, splitInputs } from '../cc/job/planner.ts'
-import type { Foreseen } from '../cc/job/verify.ts'
+import type { PredictedInputs } from '../cc/job/verify.ts'
 import { OutdatedPlanError, type KeyedCompile, type LanguageDeps } from '../driver/language.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import {
@@ -37,9 +37,9 @@ const COST_FACTOR = 6
 /** The terminals for which each build of LLVM prints colours. */
 const COLOUR_TERMINAL = /^(?:(?:xterm|screen|rxvt).*|linux|ansi|.*color)$/
 
-export interface TidyPlan extends KeyedCompile, Omit<Foreseen, 'command'> {
+export interface TidyPlan extends KeyedCompile, Omit<PredictedInputs, 'command'> {
   readonly toolchain: Toolchain
-  readonly command: Foreseen['command']
+  readonly command: PredictedInputs['command']
   /** The command without `--export-fixes`. */
   readonly words: readonly string[]
   readonly units: readonly ParsedUnit[]

@@ -94,4 +94,4 @@ function adviceOf(
   return `if ${condition}, a parallel build is: ${lines.join(' && ')}`
 }
 
-const isClean = ({ word }: Goal): boolean => CLEAN_WORDS.some((part) => word.includes(part))
+const isClean = ({ word }: Goal): boolean => CLEAN_WORDS.some((clean) => word.includes(clean))

@@ -44,11 +44,11 @@ export class InlineBlobs {
   readonly blobs: Uint8Array<ArrayBuffer>[] = []
   readonly digests: Digest[] = []
   readonly omitted: BlobRef[] = []
-  readonly #store: JobBlobs
+  readonly #jobBlobs: JobBlobs
   readonly #sentBlobs: SentBlobTracker
 
-  constructor(store: JobBlobs, sentBlobs = new SentBlobTracker()) {
-    this.#store = store
+  constructor(jobBlobs: JobBlobs, sentBlobs = new SentBlobTracker()) {
+    this.#jobBlobs = jobBlobs
     this.#sentBlobs = sentBlobs
   }
 
@@ -75,7 +75,7 @@ export class InlineBlobs {
     for (const { ref, path } of directories) {
       const listing = this.#sentBlobs.add(ref.digest) ? await this.#take(ref, budget) : undefined
       const hasOwnFiles = skips?.(path) !== true
-      const tree = listing && (this.#store.treeOf?.(ref.digest) ?? tryDecodeTree(listing))
+      const tree = listing && (this.#jobBlobs.treeOf?.(ref.digest) ?? tryDecodeTree(listing))
       for (const { name, entry } of tree ?? [])
         if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
         else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
@@ -89,7 +89,7 @@ export class InlineBlobs {
   ): Promise<Uint8Array | undefined> {
     const fits = size <= budget.bytes && this.blobs.length < INLINE_JOB_BLOBS_MAX
     // Skip unreadable or wrong-sized blobs; the receiver's fetch reports the error.
-    const bytes = fits ? await this.#store.read(digest, size).catch(() => undefined) : undefined
+    const bytes = fits ? await this.#jobBlobs.read(digest, size).catch(() => undefined) : undefined
     if (bytes !== undefined) {
       budget.bytes -= size
       this.blobs.push(new Uint8Array(bytes))
@@ -101,10 +101,10 @@ export class InlineBlobs {
 
 /** Stores the inline blobs of a message. Throws MESH0503 if the disk is full. */
 export function storeInlineBlobs(
-  store: JobBlobs,
+  jobBlobs: JobBlobs,
   blobs: readonly Uint8Array[],
 ): Promise<BlobRef[]> {
   return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
-    store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }, { isHashed: true }),
+    jobBlobs.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }, { isHashed: true }),
   )
 }

@@ -41,7 +41,7 @@ export interface OutgoingJob extends SlotHooks {
   readonly user: string
   readonly derivation: Derivation
   readonly resolved: ResolvedDerivation
-  /** Lets the worker ask for any blob of the job's store, which must therefore hold only this job's inputs. */
+  /** Lets the worker ask for any blob of the job's `JobBlobs`, which must therefore hold only this job's inputs. */
   readonly suppliesInputs?: boolean
 }
 
@@ -80,10 +80,10 @@ export class WorkerLink {
     this.closed = this.#read()
   }
 
-  /** Sends a job to the worker and returns its outcome. `store` has its inputs and gets its outputs. Throws only on abort. */
-  async run(job: OutgoingJob, signal: AbortSignal, store: JobBlobs): Promise<SlotOutcome> {
-    const inlineBlobs = new InlineBlobs(store, this.#sentBlobs)
-    const sending = this.#turn.then(() => this.#send(job, { store, inlineBlobs }, signal))
+  /** Sends a job to the worker and returns its outcome. `jobBlobs` has its inputs and gets its outputs. Throws only on abort. */
+  async run(job: OutgoingJob, signal: AbortSignal, jobBlobs: JobBlobs): Promise<SlotOutcome> {
+    const inlineBlobs = new InlineBlobs(jobBlobs, this.#sentBlobs)
+    const sending = this.#turn.then(() => this.#send(job, { jobBlobs, inlineBlobs }, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
       const call = await raceWithAbort(sending, signal)
@@ -91,7 +91,7 @@ export class WorkerLink {
       if (answer === undefined) return { kind: 'lost', mayHaveStarted: call !== undefined }
       if (answer.type === 'bounced' && !answer.hasKeptBlobs)
         this.#sentBlobs.forget(inlineBlobs.digests)
-      return await this.#accept(job, answer, store)
+      return await this.#accept(job, answer, jobBlobs)
     } catch (error) {
       void sending.then(
         (call) => this.#tell('cancel', call),
@@ -117,7 +117,7 @@ export class WorkerLink {
 
   async #send(
     { resolved, onEarly, suppliesInputs, withdrawn, ...job }: OutgoingJob,
-    { store, inlineBlobs }: { readonly store: JobBlobs; readonly inlineBlobs: InlineBlobs },
+    { jobBlobs, inlineBlobs }: { readonly jobBlobs: JobBlobs; readonly inlineBlobs: InlineBlobs },
     signal: AbortSignal,
   ): Promise<Call | undefined> {
     if (signal.aborted) return undefined
@@ -136,7 +136,7 @@ export class WorkerLink {
       ...(staysQueued && { staysQueued }),
     })
     if (call === undefined) return undefined
-    if (suppliesInputs) this.#inputs.set(call.id, store)
+    if (suppliesInputs) this.#inputs.set(call.id, jobBlobs)
     if (staysQueued) void withdrawn.then(() => this.#tell('withdraw', call))
     if (onEarly !== undefined)
       this.#early.set(call.id, { sink: onEarly, bytesLeft: EARLY_OUTPUT_BYTES_MAX })
@@ -169,7 +169,7 @@ export class WorkerLink {
   async #accept(
     { derivation: { name }, resolved }: OutgoingJob,
     answer: WorkerResponse,
-    store: JobBlobs,
+    jobBlobs: JobBlobs,
   ): Promise<SlotOutcome> {
     const outcome = outcomeFromWorkerResponse(answer, {
       name,
@@ -178,7 +178,7 @@ export class WorkerLink {
     })
     if (answer.type !== 'built' || outcome.kind !== 'built') return outcome
     // A full disk does not fail the job here; downloading its outputs reports the error.
-    const stored = await storeInlineBlobs(store, answer.blobs).catch(() => [])
+    const stored = await storeInlineBlobs(jobBlobs, answer.blobs).catch(() => [])
     const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
       (entry) => blobOf(entry) ?? [],
     )
@@ -205,11 +205,11 @@ export class WorkerLink {
   }
 
   /** Answers in the order of the requests. Throws MESH0211 if the worker asks without reading the answers. */
-  #supply(store: JobBlobs | undefined, refs: readonly BlobRef[]): void {
+  #supply(jobBlobs: JobBlobs | undefined, refs: readonly BlobRef[]): void {
     if ((this.#wantCount += 1) > JOB_CALLS_MAX)
       throw new MeshError('MESH0211', `${this.#wantCount} requests for inputs are open`)
     this.#turn = this.#turn.then(async () => {
-      const wanted = store && new InlineBlobs(store)
+      const wanted = jobBlobs && new InlineBlobs(jobBlobs)
       await wanted?.addWanted(refs)
       await this.#stream.send(
         encodeObject(SlotHolderMessage, { type: 'inputs', blobs: wanted?.blobs ?? [] }),

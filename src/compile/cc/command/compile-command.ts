@@ -282,7 +282,7 @@ function optionsOf(words: readonly string[]): Option[] {
     else if (word.startsWith('-Xclang='))
       inner.push({ word: word.slice('-Xclang='.length), by: '-Xclang' })
     else if (word.startsWith('-Wp,'))
-      for (const part of word.split(',').slice(1)) inner.push({ word: part, by: '-Xpreprocessor' })
+      for (const item of word.split(',').slice(1)) inner.push({ word: item, by: '-Xpreprocessor' })
     else inner.push({ word, by: undefined })
   }
   const options: Option[] = []

@@ -7,7 +7,7 @@ import { readPchInputs, type PchInput } from '../../../formats/clang-pch.ts'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
@@ -27,7 +27,7 @@ const known = new WeakMap<FileNode, { digest: Digest; inputs: PchInput[] | undef
 export function findPrecompiledHeaders(
   index: FileIndex,
   command: CompileCommand,
-  { cwd, builtIns, facts }: { cwd: string; builtIns: CompilerDefaults; facts: FactStore },
+  { cwd, builtIns, facts }: { cwd: string; builtIns: CompilerDefaults; facts: FactCache },
 ): PrecompiledHeader[] {
   if (!builtIns.isClang) return []
   const paths = [

@@ -10,7 +10,7 @@ import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
 import { Directives, type HeaderName } from './directives.ts'
-import type { FactStore, FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
 import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
 import { Candidates, HeaderLookups, type Escape, type SearchPath } from './header-lookups.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
@@ -79,7 +79,7 @@ export interface InputSearchOptions {
   /** The precompiled header that the compile writes. gcc empties it before looking for one to use. */
   readonly replaced?: string | undefined
   readonly reported: Reported | undefined
-  readonly facts?: FactStore
+  readonly facts?: FactCache
 }
 
 /** Returns the files that a compile may read. Throws LocalOnly. */

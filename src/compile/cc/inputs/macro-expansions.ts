@@ -118,18 +118,18 @@ class Expander {
       if (isOperator(token)) continue
       const [before, after] = [tokens[at - 1]?.text, tokens[at + 1]?.text]
       const value = values[parameters?.indexOf(token.text) ?? -1]
-      let part = value ?? [token]
-      if (before === '#') part = [{ text: JSON.stringify(textOf(part)), origins: [] }]
+      let replacement = value ?? [token]
+      if (before === '#') replacement = [{ text: JSON.stringify(textOf(replacement)), origins: [] }]
       else if (before !== '##' && after !== '##')
-        part = value ? this.expand(value, depth + 1) : part
-      else if (part.length === 0) throw new UnsupportedError()
+        replacement = value ? this.expand(value, depth + 1) : replacement
+      else if (replacement.length === 0) throw new UnsupportedError()
       else if (before === '##')
-        part = part.with(0, {
-          text: textOf([...result.splice(-1), ...part.slice(0, 1)]),
+        replacement = replacement.with(0, {
+          text: textOf([...result.splice(-1), ...replacement.slice(0, 1)]),
           origins: [],
         })
-      this.#spend(part)
-      result.push(...part)
+      this.#spend(replacement)
+      result.push(...replacement)
     }
     return result
   }

@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { packageVersion } from '../../../client/invocation/version.ts'
 import { DigestHex, type Digest } from '../../../wire/core/digest.ts'
-import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
@@ -17,7 +17,7 @@ interface ParsedSource {
   readonly directives: Directives
 }
 
-const StoredSource = z.object({ digest: DigestHex, directives: z.custom<object>() })
+const SavedSource = z.object({ digest: DigestHex, directives: z.custom<object>() })
 
 /** Another version may find other directives. */
 let version: string | undefined
@@ -39,7 +39,7 @@ export function macroIndexOf(index: FileIndex): MacroIndex {
 export const cachedParsedSource = (node: FileNode): ParsedSource | undefined => sources.get(node)
 
 /** Returns a file's directives, parsing it again if it has changed. Throws LocalOnly. */
-export function directivesOf(index: FileIndex, node: FileNode, facts?: FactStore): Directives {
+export function directivesOf(index: FileIndex, node: FileNode, facts?: FactCache): Directives {
   const parsed = sources.get(node)
   if (parsed !== undefined && parsed.digest === node.digest) return parsed.directives
   const keep = (digest: Digest, directives: Directives): Directives => {
@@ -47,9 +47,9 @@ export function directivesOf(index: FileIndex, node: FileNode, facts?: FactStore
     sources.set(node, { digest, directives })
     return directives
   }
-  const stored = facts?.get(factKind(), node)
-  if (facts !== undefined && stored !== undefined) {
-    const { digest, directives } = StoredSource.parse(stored)
+  const saved = facts?.get(factKind(), node)
+  if (facts !== undefined && saved !== undefined) {
+    const { digest, directives } = SavedSource.parse(saved)
     if (digest === index.digestOf(node, facts)) return keep(digest, Directives.restore(directives))
   }
   const { bytes, digest } = index.readSource(node, facts)

@@ -45,7 +45,7 @@ interface Probe<T = Toolchain> {
 }
 
 /** The entry's checksum and the version in its key vouch for its form. */
-const StoredProbe = z.custom<Probe<ProbedToolchain> | null>()
+const SavedProbe = z.custom<Probe<ProbedToolchain> | null>()
 
 interface Known {
   readonly probe: Promise<Probe>
@@ -95,9 +95,9 @@ export class ToolchainCache {
       prober?.key,
     ])
     // The CPU of `-march=native` and the numbers of inodes hold for one boot. The tracer belongs to an installation.
-    const storedKey = (): Digest =>
+    const savedKey = (): Digest =>
       sha256(`probe 1 ${packageVersion()} ${import.meta.dirname} ${bootId()} ${key}`)
-    const known = this.#known.get(key) ?? restored(cache.get('answer', storedKey()))
+    const known = this.#known.get(key) ?? restored(cache.get('answer', savedKey()))
     if (known !== undefined && this.#clock.nowMs() < known.untilMs) {
       this.#known.set(key, known)
       const probe = await known.probe
@@ -123,7 +123,7 @@ export class ToolchainCache {
       const isSettled = this.#index.nodesAt(paths.watched).every((node) => node?.isRacy !== true)
       if (toolchain.isWrapper) return probe
       asked.untilMs = isSettled ? Infinity : this.#clock.nowMs() + UNSETTLED_MS
-      if (isSettled) cache.set('answer', storedKey(), Buffer.from(JSON.stringify(probe)))
+      if (isSettled) cache.set('answer', savedKey(), Buffer.from(JSON.stringify(probe)))
       return probe
     }
     const asked: Known = { probe: run(), untilMs: this.#clock.nowMs() + DOUBTFUL_MS }
@@ -151,9 +151,9 @@ export class ToolchainCache {
 }
 
 function restored(bytes: Buffer | undefined): Known | undefined {
-  const stored = StoredProbe.parse(JSON.parse(bytes?.toString() ?? 'null'))
-  if (stored === null) return undefined
-  const probe = { ...stored, toolchain: withCheck(stored.toolchain) }
+  const saved = SavedProbe.parse(JSON.parse(bytes?.toString() ?? 'null'))
+  if (saved === null) return undefined
+  const probe = { ...saved, toolchain: withCheck(saved.toolchain) }
   return { probe: Promise.resolve(probe), untilMs: Infinity }
 }
 

@@ -58,7 +58,7 @@ export function rewriteDepfilePaths(
   const [targets = [], files = []] = rule
     .replaceAll('\\\n', ' ')
     .split(': ')
-    .map((part) => part.trim().split(/(?<!\\) +/))
+    .map((side) => side.trim().split(/(?<!\\) +/))
   if (/\\[^\n ]/.test(rule) || wrap(targets, files) !== rule) return undefined
   const escaped = (path: string): string => path.replaceAll(' ', '\\ ')
   const move = (name: string): string => name.replaceAll(escaped(from), escaped(to))

@@ -18,7 +18,7 @@ export const STYLE_VARIABLES = ['LC_ALL', 'LANG', 'GCC_COLORS', 'PATH']
 /** The files of a toolchain, which are never relocated. */
 export interface PlacedToolchain {
   readonly nodes: ReadonlySet<FileNode>
-  /** Also has the tracer, which is not in the layer. */
+  /** These entries include the tracer, which is not in the layer. */
   readonly placed: ReadonlyMap<FileNode, LayerEntry>
   readonly layer: CompileLayer
   readonly tracer: LayerEntry

@@ -23,7 +23,7 @@ const SET_IN_JOB = /^(?:HOME|TMPDIR|TZ|(?:OLD)?PWD|LD_PRELOAD|out|MESH_.*|mesh_.
 type Identities = Pick<Delivery, 'toolchain' | 'dependencyFile' | 'inputs' | 'index'>
 
 /** The part of a plan that a trace is compared with. */
-export interface Foreseen
+export interface PredictedInputs
   extends Identities, Pick<Plan, 'cwdNode' | 'relocation' | 'placed' | 'job' | 'usesDate'> {
   readonly command: Pick<Plan['command'], 'program' | 'source'>
 }
@@ -40,7 +40,7 @@ export interface TracedCompile {
 
 /** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
 export function findTraceMismatch(
-  plan: Foreseen,
+  plan: PredictedInputs,
   observed: TracedCompile,
   env: Context['env'],
 ): UncachedReason | undefined {
@@ -56,7 +56,7 @@ export function findTraceMismatch(
 }
 
 function mismatchWithPlugins(
-  plan: Foreseen,
+  plan: PredictedInputs,
   observed: TracedCompile,
   env: Context['env'],
 ): UncachedReason | undefined {
@@ -94,7 +94,7 @@ function mismatchWithPlugins(
 }
 
 function fileMismatchOf(
-  plan: Foreseen,
+  plan: PredictedInputs,
   { trace, outputs, isHermetic, used }: TracedCompile,
 ): UncachedReason | undefined {
   const { index, cwdNode, relocation, job, command } = plan

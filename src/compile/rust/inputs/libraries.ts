@@ -7,7 +7,7 @@ import { readElf } from '../../../formats/elf.ts'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import type { FactStore, FileNode } from '../../inputs/file-index.ts'
+import type { FactCache, FileNode } from '../../inputs/file-index.ts'
 import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 import { codegenValuesOf, searchPathOf, valuesOf, type RustCommand } from './command.ts'
 import type { InputSet } from './input-set.ts'
@@ -32,7 +32,7 @@ const listings = new BoundedMap<string, ReadonlyMap<string, string>>(8_192)
 export function addCrates(
   inputs: InputSet,
   command: RustCommand,
-  { facts, ofSysroot }: { readonly facts: FactStore; readonly ofSysroot: ReadonlySet<string> },
+  { facts, ofSysroot }: { readonly facts: FactCache; readonly ofSysroot: ReadonlySet<string> },
 ): Set<FileNode> {
   const needed = new Set<string>()
   const crates = new Set<FileNode>()
@@ -97,7 +97,7 @@ export function addMacroLibraries(
     env,
     ofCompiler,
   }: {
-    readonly facts: FactStore
+    readonly facts: FactCache
     readonly env: Context['env']
     readonly ofCompiler: readonly string[]
   },

@@ -82,10 +82,10 @@ export async function findToolchain(probe: Probe): Promise<RustToolchain> {
   )
   const isCurrent = (one: RustToolchain): boolean => index.stampOf(one.watched) === one.stamp
   const load = async (): Promise<RustToolchain> => {
-    const stored = RustToolchain.safeParse(
+    const saved = RustToolchain.safeParse(
       JSON.parse(cache.get('answer', key)?.toString() ?? '0'),
     ).data
-    if (stored !== undefined && isCurrent(stored)) return stored
+    if (saved !== undefined && isCurrent(saved)) return saved
     const sysroot = await sysrootOf({ cwd, env }, found)
     const program = isProxy ? join(sysroot, 'bin', basename(found)) : found
     const toolchain = describe(

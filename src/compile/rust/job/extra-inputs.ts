@@ -59,7 +59,7 @@ export const loadExtraInputs = (cache: LocalCache, unit: Digest): ExtraInputs =>
   ExtraInputs.safeParse(JSON.parse(cache.get('answer', unit)?.toString() ?? '0')).data ??
   NO_EXTRA_INPUTS
 
-export const storeExtraInputs = (cache: LocalCache, unit: Digest, extra: ExtraInputs): void =>
+export const saveExtraInputs = (cache: LocalCache, unit: Digest, extra: ExtraInputs): void =>
   cache.set('answer', unit, Buffer.from(JSON.stringify(extra)))
 
 /** Returns the union, or undefined if `more` adds nothing. */

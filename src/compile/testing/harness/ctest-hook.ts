@@ -9,8 +9,8 @@ import { replaceFile } from '../../local/replace-file.ts'
 import { UnsupportedHarness, type HarnessTest, type Launch } from './harness.ts'
 
 const HOOK_ENV = 'MESH_CTEST_HOOK'
-const hookOf = (part: string): string =>
-  `if(DEFINED ENV{${HOOK_ENV}}) # set by mesh with --tests\n  include("$ENV{${HOOK_ENV}}.${part}")\nendif()\n`
+const hookOf = (edge: string): string =>
+  `if(DEFINED ENV{${HOOK_ENV}}) # set by mesh with --tests\n  include("$ENV{${HOOK_ENV}}.${edge}")\nendif()\n`
 
 const quoted = (text: string): string => `"${text.replaceAll(/[\\"$]/g, '\\$&')}"`
 
@@ -73,8 +73,8 @@ ${orders.join('')}unset(ENV{${HOOK_ENV}})
     writeFileSync(`${stem}.begin`, begin)
     writeFileSync(`${stem}.end`, end)
     const text = readFileSync(path)
-    const parts = [Buffer.from(hookOf('begin')), text, Buffer.from(`\n${hookOf('end')}`)]
-    if (!text.includes(hookOf('begin'))) replaceFile(context, path, Buffer.concat(parts))
+    const pieces = [Buffer.from(hookOf('begin')), text, Buffer.from(`\n${hookOf('end')}`)]
+    if (!text.includes(hookOf('begin'))) replaceFile(context, path, Buffer.concat(pieces))
   } catch (error) {
     throw new UnsupportedHarness(`${path} cannot be changed`, { cause: error })
   }

@@ -3,7 +3,7 @@ import { lstatSync, type Stats } from 'node:fs'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
-import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { generatedFile, layerOf, type CompileLayer, type LayerEntry } from '../../job/derivation.ts'
 
 /** The directory of a job with the observer's files. */
@@ -50,7 +50,7 @@ export function childrenOf(index: FileIndex, { path }: FileNode): FileNode[] {
 
 /** Throws LocalOnly if a present file cannot be read. */
 export function itemOf(
-  { index, facts }: { readonly index: FileIndex; readonly facts: FactStore },
+  { index, facts }: { readonly index: FileIndex; readonly facts: FactCache },
   node: FileNode,
   presence: Presence,
 ): Item {

@@ -6,7 +6,7 @@ import { basename, dirname } from 'node:path'
 import type { Context } from '../../../client/invocation/context.ts'
 import { isInside } from '../../cc/job/relocation.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
-import type { FactStore, FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { findFileWith, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
@@ -39,7 +39,7 @@ const READ = { group: 0o040, others: 0o004 }
 
 export interface FileDeps {
   readonly index: FileIndex
-  readonly facts: FactStore
+  readonly facts: FactCache
   readonly secrets: SecretValueSet
   /** The user's variables, for git. */
   readonly env: Context['env']

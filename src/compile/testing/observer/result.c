@@ -89,7 +89,7 @@ static void add_output(char *path, int is_recursive)
 	if (directory != NULL) closedir(directory);
 }
 
-/* The end of this process kills those of the test. */
+/* Writes the result and exits, which kills the test's remaining processes. */
 __attribute__((noreturn)) static void write_result(void)
 {
 	struct rusage usage;
