@@ -7,7 +7,8 @@
  *        └──► withheld           └──► durable
  */
 import type { Digest } from '../wire/core/digest.ts'
-import { slotKindOf, type DirectSessionUpdate, type SlotPool } from '../wire/jobs/direct.ts'
+import type { DirectSessionUpdate, SlotPool } from '../wire/jobs/direct.ts'
+import { slotKindOf } from '../wire/jobs/derivation-fields.ts'
 import type { AssignedRequestRef, Job, JobOutcome, SlotOutcome } from './port.ts'
 import {
   chooseJob,

@@ -30,7 +30,7 @@ import { jobClassIdOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
 import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
-import { exactSandboxFeatures } from '../wire/jobs/sandbox-revision.ts'
+import { exactSandboxFeatures } from '../wire/released/disguises.ts'
 import { sandboxOfAttempt } from './match/sandboxes.ts'
 
 /** Maximum number of nodes in a lease's `avoid` list. */

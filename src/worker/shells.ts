@@ -23,6 +23,7 @@ import { afterRemovals, restoreDirectories } from './attempt/restored-directory.
 import { KEPT_IMAGE } from './attempt/kept-directory.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { BlobStore } from '../store/blob-store.ts'
+import { parseJobExtensions } from '../wire/jobs/job-extensions.ts'
 
 const SHELLS_MAX = 16
 /** Interactive shells have no timeouts. */
@@ -182,6 +183,7 @@ export class DebugShellManager {
       image,
       guest,
       network: action.network,
+      extensions: parseJobExtensions(action),
       limits: NO_LIMITS,
     }
   }

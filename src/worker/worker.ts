@@ -63,6 +63,7 @@ import type { StartedJob } from './slots/slot.ts'
 import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/core/digest.ts'
+import { parseJobExtensions } from '../wire/jobs/job-extensions.ts'
 
 /** If a build fails with less free disk space than this, the failure is blamed on the disk. */
 const DISK_FULL_BYTES = 256 * 1024
@@ -489,6 +490,7 @@ export class Worker {
       ...builder.command({ ...given, jobs }),
       ...(lease.features?.includes('kvm') === true ? { devices: ['/dev/kvm'] } : {}),
       network: builder.action.network,
+      extensions: parseJobExtensions(builder.action),
       limits: attempt.limits,
       jobs,
       isHard: this.#cpuLimit !== undefined,

@@ -36,12 +36,8 @@ import {
   type JobWaitExplanation,
 } from '../../src/wire/api/api.ts'
 import { PutSecretRequest } from '../../src/wire/trust/secrets.ts'
-import {
-  dependenciesOf,
-  jobKey,
-  resolveDerivation,
-  type Derivation,
-} from '../../src/wire/jobs/derivation.ts'
+import { dependenciesOf, jobKey, type Derivation } from '../../src/wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../src/wire/jobs/derivation-fields.ts'
 import {
   EMPTY_DIGEST,
   digestFromBytes,

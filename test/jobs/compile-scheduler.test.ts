@@ -13,7 +13,7 @@ import {
 import { nextTurn } from '../../src/io/async/map-limited.ts'
 import { isTooShortForMesh, ShortTestLane, type TimedTest } from '../../src/jobs/short-tests.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { boundOf, readRecordings, replay, type Recording } from '../sim/build-replay.ts'
 import { SimClock } from '../sim/sim-clock.ts'

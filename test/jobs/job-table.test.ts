@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { JobTable, type JobRecord, type JobRun } from '../../src/jobs/job-table.ts'
 import type { JobOutcome, SlotOutcome } from '../../src/jobs/port.ts'
-import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'
 import { derivation } from '../scheduler/samples.ts'
 
 const id = 's-0123456789abcdef'

@@ -177,6 +177,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/node/power/boot/*': ['e2e/provision'],
   'src/node/power/*': ['e2e/power'],
   'src/node/program/setup/**': ['e2e/init'],
+  'src/wire/{released/*,core/extensions.ts,work/signed-submission.ts}': ['compat/relays'],
   'src/node/{trust,program/join}/*': ['e2e/join', 'e2e/absence/*', 'compat/absence'],
   'src/node/machine/**': ['e2e/{policy,reload,host-files}'],
   'src/node/process/addon.c': ['node/process/trim-heap'],

@@ -5,8 +5,8 @@ import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.
 import { schedulerTotals, waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { TRUSTED_BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
-import { slotKindOf } from '../../src/wire/jobs/direct.ts'
-import { SLOT_TERMS_ENV_VAR } from '../../src/wire/work/slot-leases.ts'
+import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'
+import { SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
 import { FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
 import {
   addPart,
@@ -108,7 +108,7 @@ test("a direct job's result is accepted only from the slot's worker, and only if
 })
 
 test('a submitted derivation cannot set the reserved environment variable that marks a lease as a slot', () => {
-  const { graph } = requestWire('r', [{ ...a, env: { [SLOT_TERMS_ENV_VAR]: '{}' } }])
+  const { graph } = requestWire('r', [{ ...a, env: { [SLOT_TERMS_VARIABLE]: '{}' } }])
   assert.throws(() => checkGraph(graph), /reserved/)
 })
 

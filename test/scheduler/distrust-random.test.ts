@@ -1,7 +1,8 @@
 /** Random histories in which nodes forge results and are revoked later. No forged result may survive. @slow */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'
+import { jobKey } from '../../src/wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../src/wire/jobs/derivation-fields.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, requestId } from './samples.ts'

@@ -12,7 +12,7 @@ import {
 import type { JobRecord, JobRun } from '../../src/jobs/job-table.ts'
 import { ShortTestLane } from '../../src/jobs/short-tests.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { SimClock } from './sim-clock.ts'
 

@@ -25,7 +25,7 @@ import { fileEntry, peerOf, sha, sourceOf, unsigned } from '../scheduler/samples
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
-import { SLOT_TERMS_ENV_VAR } from '../../src/wire/work/slot-leases.ts'
+import { SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
 
 /**
  * ok: outputs depend on the action. constant: fixed outputs. random: different outputs each time. broken: occasional
@@ -337,7 +337,7 @@ export class SimWorker {
       cpus <= this.machine.cpus && memoryBytes <= this.machine.memoryBytes,
       `${this.machine.name} runs ${cpus} cpus and ${memoryBytes} bytes at once, it has ${this.machine.cpus} and ${this.machine.memoryBytes}`,
     )
-    if (SLOT_TERMS_ENV_VAR in lease.action.env) this.#serve(run)
+    if (SLOT_TERMS_VARIABLE in lease.action.env) this.#serve(run)
     else this.#after(run, this.#sim.dice.between(5, 300), () => this.#fetch(run))
     return true
   }

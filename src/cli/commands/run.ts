@@ -14,9 +14,9 @@ import {
   ARGS_MAX,
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
-  inVirtualMachine,
   type Derivation,
 } from '../../wire/jobs/derivation.ts'
+import { inVirtualMachine } from '../../wire/released/disguises.ts'
 import { DerivationName, VariableName } from '../../wire/core/names.ts'
 import { SYSTEM_FORMAT_HINT, normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Entry } from '../../wire/core/tree.ts'

@@ -2,7 +2,8 @@
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
-import { ephemeralTag, verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
+import { verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
+import { ephemeralTag } from '../../wire/released/disguises.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { verifyProofSignature, BEARER_TOKEN_PREFIX } from '../../wire/trust/proof.ts'
 import {

@@ -26,6 +26,7 @@ import { ImageRequirement, IsolationRequirement, Layer } from './image-descripti
 import { spellingSuggestions } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { isPathSegment } from '../../wire/core/tree.ts'
+import { JobExtensions } from '../../wire/jobs/job-extensions.ts'
 
 /** Maps common wrong keys to the correct key, for suggestions. */
 const SYNONYMS: Readonly<Record<string, string>> = {
@@ -235,6 +236,7 @@ const Run = strict({
   /** Runs the build as root inside its virtual machine. */
   root: z.boolean().optional(),
   nice: later,
+  ...JobExtensions.shape,
 })
 
 const common = {

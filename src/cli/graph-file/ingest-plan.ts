@@ -5,12 +5,8 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { matchesAny } from '../../files/path-globs.ts'
 import { FileChangedError } from '../../files/file-errors.ts'
-import {
-  hostSystemsOf,
-  inVirtualMachine,
-  type Graph,
-  type InputRef,
-} from '../../wire/jobs/derivation.ts'
+import { hostSystemsOf, type Graph, type InputRef } from '../../wire/jobs/derivation.ts'
+import { guardExtensions, inVirtualMachine } from '../../wire/released/disguises.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/core/tree.ts'
 import { composeTree } from '../../client/upload/compose-tree.ts'
 import { envOfLayers, withImageEnv } from '../image/image-env.ts'
@@ -131,7 +127,9 @@ export async function ingestPlan(
       variants,
       ...(layers === undefined ? {} : { image: layers }),
     }
-    const whole = withImageEnv(converted, { env: envOfLayers(read), system, variants: variantEnvs })
+    const whole = guardExtensions(
+      withImageEnv(converted, { env: envOfLayers(read), system, variants: variantEnvs }),
+    )
     const [kernel] = vm?.kernel ? await convertLayers([vm.kernel], derivation, hosts) : []
     derivations.push(
       vm ? inVirtualMachine(whole, { isRoot: vm.isRoot, ...(kernel && { kernel }) }) : whole,

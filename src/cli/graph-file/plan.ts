@@ -21,6 +21,7 @@ import { planLayers, resolveIsolation, type PlannedLayer } from './image-plan.ts
 import { errorAt, formatPosition, type ParsedFile, type KeyPath } from './parsed-file.ts'
 import { INTERNAL_INPUT_ENV_PREFIX, withWorkdirInputs, type WorkdirInput } from './placed-inputs.ts'
 import { recordOf } from '../../base/record-of.ts'
+import { pickJobExtensions } from '../../wire/jobs/job-extensions.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
 export type PlannedInput =
@@ -225,6 +226,7 @@ class DerivationPlan {
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
       ...(this.#optional.length === 0 ? {} : { optional: this.#optional }),
+      ...pickJobExtensions(run),
     }
   }
 

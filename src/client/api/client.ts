@@ -65,7 +65,7 @@ export interface RequestOptions {
   /** Set if the command displays the response. A response that covers only part of the mesh is noted on stderr. */
   readonly isShown?: boolean
   /** The digest that this request's signature covers, if it cannot be derived from the path and body. */
-  readonly subject?: OutgoingCall['subject']
+  readonly scope?: OutgoingCall['scope']
   /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
   readonly isFresh?: boolean
   /** Omits job events from a request's event stream. */
@@ -75,7 +75,7 @@ export interface RequestOptions {
   readonly signal?: AbortSignal | undefined
 }
 
-type CallOptions = Pick<RequestOptions, 'subject' | 'isLong' | 'isShown' | 'isTriedOnce' | 'signal'>
+type CallOptions = Pick<RequestOptions, 'scope' | 'isLong' | 'isShown' | 'isTriedOnce' | 'signal'>
 
 export class Client implements Disposable {
   readonly context: Context
@@ -309,8 +309,8 @@ export class Client implements Disposable {
       contentType === 'application/json' && body instanceof Uint8Array
         ? Buffer.from(body).toString()
         : ''
-    const { subject, isLong } = options
-    const aim = await this.#route.aim({ method, path, text, subject, isLong })
+    const { scope, isLong } = options
+    const aim = await this.#route.aim({ method, path, text, scope, isLong })
     const { promise, resolve, reject } = Promise.withResolvers<IncomingMessage>()
     const request = httpRequest({
       ...aim,

@@ -13,6 +13,7 @@ import {
   signCallerProof,
   signingDigestOfCall,
   type CallerProof,
+  type SignedScope,
 } from '../../wire/trust/proof.ts'
 import { httpsUrlOf } from '../../wire/trust/join-token.ts'
 import { verifyJoinResponse } from '../../wire/trust/trust-state.ts'
@@ -169,12 +170,12 @@ export class SignedHttpsTransport implements DaemonTransport {
     return this.#aim(asked)
   }
 
-  #aim({ method, path, text, subject, isLong }: OutgoingCall): HttpTarget {
+  #aim({ method, path, text, scope, isLong }: OutgoingCall): HttpTarget {
     const { agent, url } = this.#nodeConnection
     const isOrder = method !== 'GET'
     const proof = isOrder
       ? this.#prove(
-          subject?.() ?? signingDigestOfCall({ verb: method, path, body: text }),
+          scope?.() ?? { subject: signingDigestOfCall({ verb: method, path, body: text }) },
           CALL_PROOF_TTL_MS,
         )
       : this.#questionProof()
@@ -193,11 +194,11 @@ export class SignedHttpsTransport implements DaemonTransport {
   async lookAgain(): Promise<void> {}
 
   pass(lifeMs: number, subject: CallerProof['subject']): string {
-    return `${BEARER_TOKEN_PREFIX}${this.#prove(subject, lifeMs)}`
+    return `${BEARER_TOKEN_PREFIX}${this.#prove({ subject }, lifeMs)}`
   }
 
   /** Signs a bearer token for this member, limited to the call with digest `subject` unless that is null. */
-  #prove(subject: CallerProof['subject'], lifeMs: number): string {
+  #prove({ subject, nonce }: SignedScope, lifeMs: number): string {
     const { clock, random } = this.#context
     const { login, signer, says } = this.#member
     const proof: CallerProof = {
@@ -206,7 +207,7 @@ export class SignedHttpsTransport implements DaemonTransport {
       certificate: login.certificate,
       user: says.name,
       subject,
-      nonce: new Uint8Array(random.bytes(NONCE_BYTES)),
+      nonce: nonce ?? new Uint8Array(random.bytes(NONCE_BYTES)),
       notAfterWallMs: clock.wallMs() + lifeMs,
     }
     return Buffer.from(signCallerProof(proof, signer)).toString('base64url')
@@ -220,7 +221,7 @@ export class SignedHttpsTransport implements DaemonTransport {
       wallMs - this.#question.madeAtWallMs > CALL_PROOF_TTL_MS / 2
     )
       this.#question = {
-        proof: this.#prove(READ_ONLY_PROOF_SCOPE, CALL_PROOF_TTL_MS),
+        proof: this.#prove({ subject: READ_ONLY_PROOF_SCOPE }, CALL_PROOF_TTL_MS),
         madeAtWallMs: wallMs,
       }
     return this.#question.proof

@@ -4,6 +4,7 @@ import { connect, type Socket } from 'node:net'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DaemonConnection } from './find-socket.ts'
+import type { SignedScope } from '../../wire/trust/proof.ts'
 
 export const SOCKETS_MAX = 8
 /** Maximum number of connections for long calls such as direct jobs, which bounds a resident client's compiles. */
@@ -17,8 +18,8 @@ export interface OutgoingCall {
   /** The JSON body, or an empty string. */
   readonly text: string
   readonly isLong?: boolean | undefined
-  /** Returns the digest to sign, if it cannot be derived from `path` and `text`. */
-  readonly subject?: (() => Digest) | undefined
+  /** Returns what to sign, if it cannot be derived from `path` and `text`. */
+  readonly scope?: (() => SignedScope) | undefined
 }
 
 /** Connection options and headers for a node:http request. */

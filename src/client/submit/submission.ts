@@ -6,7 +6,7 @@ import { EXIT, MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { RequestResults, RequestView, type Event, type Submission } from '../../wire/api/api.ts'
-import { signingDigestOfRequest } from '../../wire/work/journal-records.ts'
+import { signedScopeOfRequest } from '../../wire/released/submission-signature.ts'
 import { normalizeSystemName } from '../../wire/core/systems.ts'
 import { Traceparent } from '../../wire/core/traceparent.ts'
 import type { Client } from '../api/client.ts'
@@ -54,7 +54,7 @@ export async function submitGraph(
     client.call('PUT /api/requests/{id}', RequestView, {
       id: putId,
       body,
-      subject: () => signingDigestOfRequest({ id: putId, ...body }),
+      scope: () => signedScopeOfRequest({ id: putId, ...body }),
     })
   if (!fitsOneCall(submission.graph))
     return await submitLargeGraph({ client, put, onNotice }, id, traced)

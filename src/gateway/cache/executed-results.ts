@@ -7,18 +7,14 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import {
-  inVirtualMachine,
-  jobKey,
-  resolveDerivation,
-  type Derivation,
-} from '../../wire/jobs/derivation.ts'
+import { jobKey, type Derivation } from '../../wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { ClientEncoding } from '../reapi/client-encoding.ts'
 import { findResultBlobs, putResult } from './bazel-results.ts'
 import type { NamedCacheHandle } from './open-cache.ts'
-import { isSandboxFeature } from '../../wire/jobs/sandbox-revision.ts'
+import { inVirtualMachine, isSandboxFeature } from '../../wire/released/disguises.ts'
 
 /** Maximum number of background writes. Beyond it, a client waits for its write. */
 const WRITES_MAX = 256

@@ -6,10 +6,10 @@ import {
   ARG_BYTES_MAX,
   ARGS_MAX,
   DEFAULT_LIMITS,
-  inVirtualMachine,
   type Derivation,
   type InputRef,
 } from '../../wire/jobs/derivation.ts'
+import { inVirtualMachine } from '../../wire/released/disguises.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'

@@ -13,7 +13,10 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { casRoutes } from '../../store/http-routes.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { signingDigestOfRequest } from '../../wire/work/journal-records.ts'
+import {
+  keepSignedFields,
+  signingDigestOfRequest,
+} from '../../wire/released/submission-signature.ts'
 import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -187,7 +190,7 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
       by,
       shown: await coordinator.submit(
         {
-          ...draft,
+          ...(by.proof === undefined ? draft : keepSignedFields(draft, by.proof)),
           user: principal.user,
           ...(principal.holder !== undefined && { holder: principal.holder }),
         },
@@ -276,7 +279,9 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
       await deps
         .renew(ttlMs)
         .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
-      const proof = Buffer.from(authenticator.prove(by, null, ttlMs)).toString('base64url')
+      const proof = Buffer.from(authenticator.prove(by, { subject: null }, ttlMs)).toString(
+        'base64url',
+      )
       return { pass: `${BEARER_TOKEN_PREFIX}${proof}` }
     },
     events: (id, by, signal, isBrief) =>

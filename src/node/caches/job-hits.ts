@@ -8,13 +8,8 @@ import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { CacheLookupRequest, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
-import {
-  jobKey,
-  resolveDerivation,
-  type Derivation,
-  type ResolvedDerivation,
-} from '../../wire/jobs/derivation.ts'
-import { needsRootScheduling } from '../../wire/jobs/direct.ts'
+import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import { resolveDerivation, needsRootScheduling } from '../../wire/jobs/derivation-fields.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'

@@ -13,7 +13,12 @@ import type { TokenHolder } from '../../wire/trust/access-token.ts'
 import { BlobAnnouncementAck, type BlobAnnouncement } from '../../wire/core/announcement.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { signingDigestOfRequest, type RequestWire } from '../../wire/work/journal-records.ts'
+import type { RequestWire } from '../../wire/work/journal-records.ts'
+import {
+  checkSafeForReleasedNode,
+  signedScopeOfRequest,
+  signingDigestOfRequest,
+} from '../../wire/released/submission-signature.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { LocalPowerControl } from '../power/power-controller.ts'
 import { decodeUnverifiedResult, type SignedResult } from '../../wire/jobs/result.ts'
@@ -34,6 +39,7 @@ import {
   CheckEntriesResponse,
   FEATURE_ACCESS_TOKENS,
   FEATURE_BLOB_ANNOUNCEMENTS,
+  FEATURE_EXTENSIONS,
   FEATURE_GRAPH_PIECES,
   FEATURE_LEASE_RELAYING,
   NodeRpcCall,
@@ -83,6 +89,7 @@ import { rootUnreachableError, queuedRequestView } from './uplink/waiting-reques
 import { Uplink } from './uplink/uplink.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 import type { RenewalRequest } from '../trust/peer-authorizer.ts'
+import { toSignedSubmission, withSubmittedBytes } from '../../wire/work/signed-submission.ts'
 
 /** Timeout of a call to the coordinator. */
 const ANSWER_MS = 15_000
@@ -324,6 +331,11 @@ class TreeCoordinator implements Coordinator {
     // If this node coordinates the open request, give the forwarded part its own id, or clients could not follow it.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
     const link = this.#link()
+    if (link.remote.features.includes(FEATURE_EXTENSIONS)) {
+      const submission = toSignedSubmission(request)
+      return link.call({ method: 'submitSigned', submission, hops }, OwnerAnswer, { signal })
+    }
+    checkSafeForReleasedNode(request, link.remote.record.name)
     if (asked.piece !== undefined && !link.remote.features.includes(FEATURE_GRAPH_PIECES))
       throw new MeshError(
         'MESH0121',
@@ -334,9 +346,9 @@ class TreeCoordinator implements Coordinator {
 
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
   async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
-    const subject = signingDigestOfRequest(asked)
-    const proof = this.#deps.authenticator.prove(by, subject, SUBMISSION_SIGNATURE_TTL_MS)
-    const request = { ...asked, proof }
+    const request = withSubmittedBytes(asked)
+    const scope = signedScopeOfRequest(request)
+    request.proof = this.#deps.authenticator.prove(by, scope, SUBMISSION_SIGNATURE_TTL_MS)
     return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
 
@@ -462,7 +474,9 @@ class TreeCoordinator implements Coordinator {
         }),
     )
     try {
-      const proof = this.#deps.authenticator.prove(by, signingDigestOfCall({ verb, path, body }))
+      const proof = this.#deps.authenticator.prove(by, {
+        subject: signingDigestOfCall({ verb, path, body }),
+      })
       const call: NodeRpcCall = { method: 'api', verb, path, body, proof, hops }
       return await this.#link().call(call, ApiResponse, { signal: limit.signal })
     } catch (error) {
@@ -509,7 +523,7 @@ class TreeCoordinator implements Coordinator {
         if (link === undefined) throw rootUnreachableError(this.#uplink.status())
         if (!link.isHeard) throw parentUnresponsiveError(link)
         using heard = abortWhenUnresponsive(clock, link, signal)
-        const proof = authenticator.prove(by, signingDigestOfEventStream(id))
+        const proof = authenticator.prove(by, { subject: signingDigestOfEventStream(id) })
         for await (const { status, body, places } of link.stream(
           { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
           ApiResponse,

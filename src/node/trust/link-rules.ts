@@ -19,6 +19,7 @@ interface CallRule {
 }
 
 const CALLS = {
+  submitSigned: { from: 'child' },
   submit: { from: 'child' },
   api: { from: 'child' },
   events: { from: 'child' },

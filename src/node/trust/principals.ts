@@ -17,10 +17,11 @@ import {
   signCallerProof,
   USER_CHARS_MAX,
   type CallerProof,
+  type SignedScope,
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
 import type { TokenUse } from '../../wire/trust/token-use.ts'
-import { isVisitorOf } from './visitors.ts'
+import { isVisitorOf } from '../../wire/released/disguises.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
@@ -108,7 +109,7 @@ export class CallerAuthenticator {
   /** Returns the caller's signature, or signs on its behalf if it has none. A null `subject` covers any call. */
   prove(
     { principal, proof, via }: Caller,
-    subject: Digest | null,
+    { subject, nonce }: SignedScope,
     lifeMs = CALL_PROOF_TTL_MS,
   ): Uint8Array<ArrayBuffer> {
     if (proof !== undefined) return this.passOn(proof, via)
@@ -122,7 +123,9 @@ export class CallerAuthenticator {
       subject,
       roles: [...principal.roles],
       nonce: new Uint8Array(
-        principal.grant === undefined ? random.bytes(8) : Buffer.from(principal.grant, 'hex'),
+        principal.grant === undefined
+          ? (nonce ?? random.bytes(8))
+          : Buffer.from(principal.grant, 'hex'),
       ),
       notAfterWallMs: clock.wallMs() + lifeMs,
     }

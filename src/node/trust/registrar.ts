@@ -9,11 +9,11 @@ import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import {
-  ephemeralMsOf,
   verifyCertificateSignature,
   signCertificate,
   type Certificate,
 } from '../../wire/trust/certificate.ts'
+import { ephemeralMsOf } from '../../wire/released/disguises.ts'
 import {
   CLOCK_SKEW_MS_MAX,
   type JoinResponse,

@@ -1,16 +1,10 @@
 /** Decides whose jobs run only in virtual machines, and rewrites their requests. Pure. */
-import { MeshError } from '../../base/errors.ts'
 import { matchesGlob } from '../../base/glob.ts'
-import { BUILTIN_FETCH, inVirtualMachine, VM_COMPAT_MARKERS } from '../../wire/jobs/derivation.ts'
+import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import { inVirtualMachine, isVmOnlyUserName } from '../../wire/released/disguises.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
-
-/** Prefix of VM-only user names. It cannot clash, since member names contain no colon. */
-const CONFINED = 'vm:'
-
-/** Returns the VM-only user name that the root signs for an OIDC token, so that nodes need not know the OIDC rule. */
-export const vmOnlyUserName = (user: string): string => `${CONFINED}${user}`
 
 /** Splits a user name such as `relay/ann/local`. Every member that vouches for the user must appear in it. */
 export const memberNamesInUser = (user: string): string[] => user.split('/')
@@ -23,7 +17,7 @@ export function requiresVm(
 ): boolean {
   const { members = [], tags = [] } = policy ?? {}
   const isNamed = (name: string): boolean =>
-    name.startsWith(CONFINED) || members.some((pattern) => matchesGlob(pattern, name))
+    isVmOnlyUserName(name) || members.some((pattern) => matchesGlob(pattern, name))
   if (memberNamesInUser(user).some(isNamed)) return true
   return tags.length > 0 && (tagsOf() ?? tags).some((tag) => tags.includes(tag))
 }
@@ -46,17 +40,4 @@ export function confineToVms(request: RequestWire): RequestWire {
       : inVirtualMachine({ ...derivation, sealed: true }, derivation.vm ?? { isRoot: false }),
   )
   return { ...request, graph: { ...request.graph, derivations } }
-}
-
-/** Throws MESH0210 if the request needs a VM but an older node stripped the VM settings in transit. */
-export function checkVmSettingsPresent({ graph, entry }: RequestWire): void {
-  const lost = graph.derivations.find(
-    ({ vm, env }) => vm === undefined && VM_COMPAT_MARKERS.variable in env,
-  )
-  if (lost !== undefined)
-    throw new MeshError(
-      'MESH0210',
-      `${lost.name} needs a virtual machine, and has passed through a node whose version has none`,
-      { hints: [`upgrade mesh-node on ${entry.name}, and on the relays above it`] },
-    )
 }

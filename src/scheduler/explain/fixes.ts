@@ -3,6 +3,7 @@ import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import type { RequirementVerdict, WaitReasonKind, NodeGroupVerdicts } from '../../wire/api/api.ts'
 import { IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
+import { extensionInFeature } from '../../wire/jobs/job-extensions.ts'
 
 export interface Fix {
   readonly text: string
@@ -164,7 +165,8 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
         text: 'set sealed = false, if the build need not be hermetic',
         how: placeOf(step, 'sealed'),
       }
-    default:
+    default: {
+      const extension = extensionInFeature(requirement.replace(/^feature /, ''))
       // A node gets tags only from its certificate.
       if (requirement.startsWith('feature tag:')) {
         const tag = requirement.slice('feature tag:'.length)
@@ -175,6 +177,11 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
             }
           : { text: `add a machine with the tag ${tag}:`, how: `${ADD_MACHINE.how} --tag ${tag}` }
       }
+      if (extension !== undefined)
+        return {
+          text: `upgrade mesh-node on a worker: the job requires the extension "${extension}", which this one does not implement`,
+          how: 'mesh nodes',
+        }
       if (requirement.startsWith('tool '))
         return {
           text: `install ${requirement.slice('tool '.length)} on such a node, or do without it`,
@@ -186,6 +193,7 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
             how: placeOf(step, 'features'),
           }
         : undefined
+    }
   }
 }
 

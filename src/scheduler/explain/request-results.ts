@@ -1,7 +1,7 @@
 /** Lists the outputs and failures of a request, in pages that fit into one response. */
 import { formatTruncatedList } from '../../base/units.ts'
 import type { Failure, RequestResults } from '../../wire/api/api.ts'
-import { NOTE_WITHOUT_PREFIX } from '../../wire/jobs/derivation.ts'
+import { missingInputNote } from '../../wire/released/disguises.ts'
 import { readSteps } from '../state/archive.ts'
 import { missingInputsOf } from '../state/dependencies.ts'
 import { isSupportingDownload, type Request, type Step } from '../state/model.ts'
@@ -20,8 +20,9 @@ const isListedAsCancelled = ({ phase, request }: Step): boolean =>
 /** Returns a step's notes about the inputs that it lacked, each with the steps that were built from its outputs. */
 function notesOf(step: Step): string[] {
   if (!step.isIncomplete || step.phase !== 'done') return []
-  const { env } = step.derivation
-  const texts = missingInputsOf(step).flatMap((input) => env[NOTE_WITHOUT_PREFIX + input] ?? [])
+  const texts = missingInputsOf(step).flatMap(
+    (input) => missingInputNote(step.derivation, input) ?? [],
+  )
   if (texts.length === 0) return []
   const names = [...(step.isWanted ? [step] : []), ...step.dependents]
     .filter(({ phase }) => phase === 'done')

@@ -50,10 +50,10 @@ export class RequirementCache {
   }
 }
 
-/** Whether the step's requirement is cacheable: no CPU override, variants, VM, verification or out-of-memory retry. */
+/** Whether the step's requirement is cacheable: no CPU override, variants, VM, extensions, verification or out-of-memory retry. */
 function isUsual({ derivation, slots, job }: Step): boolean {
-  if (slots !== undefined || derivation.variants.length > 0 || derivation.vm !== undefined)
-    return false
+  const { variants, vm, extensions } = derivation
+  if (slots !== undefined || variants.length > 0 || (vm ?? extensions) !== undefined) return false
   return job === undefined || (job.votesWanted <= 1 && job.memoryFloorBytes === 0)
 }
 

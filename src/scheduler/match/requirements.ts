@@ -1,7 +1,7 @@
 /** Computes a job's requirement from the steps that wait for it. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.ts'
-import { hostSystemsOf, BUILTIN_FETCH, VM_COMPAT_MARKERS } from '../../wire/jobs/derivation.ts'
+import { hostSystemsOf, BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import { imageUseBySystem } from './job-places.ts'
 import { verificationSystemOf, verificationMachineOf } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'
@@ -10,7 +10,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import { requiredUserlandsOf, isAttemptLive, type Step } from '../state/model.ts'
 import { declaredToolsOf, toolsOf } from './tools.ts'
-import { exactSandboxFeatures } from '../../wire/jobs/sandbox-revision.ts'
+import { isGuardFeature, exactSandboxFeatures } from '../../wire/released/disguises.ts'
 import { verificationSandboxOf } from './sandboxes.ts'
 
 const recent = new RequirementCache((step) => requirementOfAll([step]))
@@ -44,7 +44,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   const { derivation } = first
   const isFetch = derivation.builder === BUILTIN_FETCH
   const machine = first.job === undefined ? undefined : verificationMachineOf(first.job)
-  if (derivation.vm !== undefined) features.delete(VM_COMPAT_MARKERS.feature)
+  for (const feature of features) if (isGuardFeature(derivation, feature)) features.delete(feature)
   for (const feature of exactSandboxFeatures(first.job && verificationSandboxOf(first.job)))
     features.add(feature)
   const vm = isFetch ? undefined : kernelFor(first)

@@ -2,7 +2,7 @@
 import { FEATURE_SLOTS } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { INFERRED_SANDBOX_FEATURE } from '../../wire/jobs/sandbox-revision.ts'
+import { INFERRED_SANDBOX_FEATURE } from '../../wire/released/disguises.ts'
 
 /** Returns the connected workers that lack slot support, and relays with such a descendant. O(nodes). */
 export function nodesWithoutSlotSupport({ nodes, selfId }: SchedulerContext): NodeEntry[] {

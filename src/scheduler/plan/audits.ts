@@ -6,9 +6,8 @@
  * other work needs it. Their outputs are unused; the outcome is journaled and the request is deleted.
  */
 import { derivedId } from '../../base/random.ts'
-import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { standaloneCopy } from '../../wire/jobs/derivation-fields.ts'
 import type { RequestWire, VoteWire } from '../../wire/work/journal-records.ts'
-import type { Entry } from '../../wire/core/tree.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AuditCandidates, AuditCandidate } from '../work/audit-candidates.ts'
 import type { AuditFinisher } from '../work/audit-finisher.ts'
@@ -23,7 +22,8 @@ import { canStart, environmentFor } from '../match/match.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { requirementOf } from '../match/requirements.ts'
-import { dependsOnSandbox, sandboxRevisionOf } from '../../wire/jobs/sandbox-revision.ts'
+import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxRevisionOf } from '../../wire/released/disguises.ts'
 import { sandboxOfVote } from '../match/sandboxes.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 
@@ -161,7 +161,8 @@ export class AuditPlanner {
     // Skip the candidate if it was pruned, its action was already audited, or its builder was revoked.
     if (user === undefined || comparisons.audited.has(vote.action)) return true
     if (this.#context.state.nodeFacts.revoked.has(vote.node.peerId)) return true
-    const derivation = derivationOf(audited, user.derivation)
+    const copy = standaloneCopy(audited.resolved, user.derivation)
+    const derivation = { ...copy, run: { ...copy.run, verify: 2 } }
     const id = derivedId('r', `audit/${audited.id}/${eventTime.wallMs}`)
     const wire: RequestWire = {
       id,
@@ -239,38 +240,4 @@ function isIdle({ state, attempts, relayed, bundle, environments }: NodeEntry): 
     attempts.size === 0 &&
     relayed.size === 0
   )
-}
-
-/** Returns a derivation with the same job key, using the job's resolved inputs. */
-function derivationOf({ resolved }: Job, { name, needs, run }: Derivation): Derivation {
-  const entries = (inputs: Readonly<Record<string, Entry>>): Derivation['inputs'] =>
-    Object.fromEntries(
-      Object.entries(inputs).map(([variable, entry]) => [variable, { kind: 'entry', entry }]),
-    )
-  const layers = (image: readonly Entry[] | undefined): Pick<Derivation, 'image'> =>
-    image === undefined ? {} : { image: image.map((entry) => ({ kind: 'entry', entry })) }
-  const { builder, args, env, outputs, system, hosts, network, sealed, tools, vm } = resolved
-  const kernel = vm?.kernel && ({ kind: 'entry', entry: vm.kernel } as const)
-  return {
-    name,
-    builder,
-    args,
-    env,
-    inputs: entries(resolved.inputs),
-    outputs,
-    system,
-    hosts,
-    ...layers(resolved.image),
-    variants: resolved.variants.map(({ inputs, image, ...variant }) => ({
-      ...variant,
-      inputs: entries(inputs),
-      ...layers(image),
-    })),
-    network,
-    sealed,
-    ...(vm && { vm: { isRoot: vm.isRoot, ...(kernel && { kernel }) } }),
-    tools,
-    needs,
-    run: { ...run, verify: 2 },
-  }
 }

@@ -18,9 +18,9 @@ import { requirementOf, withSandbox } from '../match/requirements.ts'
 import {
   dependsOnSandbox,
   IMAGE_SANDBOX_REVISION,
-  sandboxRevisionOf,
   type SandboxRevision,
 } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxRevisionOf } from '../../wire/released/disguises.ts'
 
 const NAMES_SHOWN_MAX = 5
 

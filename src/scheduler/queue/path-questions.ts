@@ -11,7 +11,7 @@ import {
   isDownload,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
-import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
+import { isCurrentNixJob } from '../../wire/released/disguises.ts'
 import { isStepUnfinished, type ReplacedInputs, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAudit } from '../state/votes.ts'

@@ -8,7 +8,7 @@ import {
   type Graph,
 } from '../../wire/jobs/derivation.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
-import { SLOT_TERMS_ENV_VAR } from '../../wire/work/slot-leases.ts'
+import { SLOT_TERMS_VARIABLE } from '../../wire/released/disguises.ts'
 
 /** Throws MESH0202-0211 for duplicate or unknown names, a cycle, a malformed fetch, or an oversized action. */
 export function checkGraph(graph: Graph): void {
@@ -51,14 +51,14 @@ function derivationsByName(graph: Graph): Map<string, Derivation> {
 function checkDerivation(derivation: Derivation, find: FindDerivation): void {
   checkActionLimits(derivation)
   if (
-    derivation.outputs.includes(SLOT_TERMS_ENV_VAR) ||
+    derivation.outputs.includes(SLOT_TERMS_VARIABLE) ||
     [derivation, ...derivation.variants].some(
-      ({ env, inputs }) => SLOT_TERMS_ENV_VAR in env || SLOT_TERMS_ENV_VAR in inputs,
+      ({ env, inputs }) => SLOT_TERMS_VARIABLE in env || SLOT_TERMS_VARIABLE in inputs,
     )
   )
     throw new MeshError(
       'MESH0203',
-      `derivation "${derivation.name}": the variable ${SLOT_TERMS_ENV_VAR} is reserved; choose another name`,
+      `derivation "${derivation.name}": the variable ${SLOT_TERMS_VARIABLE} is reserved; choose another name`,
     )
   if ((derivation.builder === BUILTIN_FETCH) !== (derivation.fetch !== undefined))
     throw new MeshError(

@@ -15,6 +15,7 @@ import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
 import { graphMemoryWeight } from '../../wire/jobs/graph-weight.ts'
+import { reducedRequestNotice } from '../../wire/released/submission-signature.ts'
 
 /** An empty array shared by all steps to save memory. */
 const NOBODY_YET: readonly never[] = []
@@ -147,7 +148,7 @@ function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts'
     rootBytesBefore: 0,
     endedAtWall: undefined,
     replicasAtEnd: undefined,
-    notices: [],
+    notices: wire.isReduced === true ? [reducedRequestNotice(wire)] : [],
     unmatched: undefined,
   }
 }

@@ -3,15 +3,11 @@
  * count includes it. The job has one attempt, is journaled when granted, and is deleted when it ends.
  */
 import assert from 'node:assert/strict'
-import {
-  DEFAULT_LIMITS,
-  resolveDerivation,
-  type Derivation,
-  TRUSTED_BUILDER_TAG,
-} from '../../wire/jobs/derivation.ts'
+import { DEFAULT_LIMITS, type Derivation, TRUSTED_BUILDER_TAG } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { slotKindOf } from '../../wire/jobs/direct.ts'
-import { SLOT_TERMS_ENV_VAR, type SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
+import { resolveDerivation, slotKindOf } from '../../wire/jobs/derivation-fields.ts'
+import type { SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
+import { slotTermsAsEnv } from '../../wire/released/disguises.ts'
 import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'
@@ -43,7 +39,7 @@ export function slotDerivation(like: Step): Derivation {
     ...derivation,
     name: 'mesh-slot',
     args: [],
-    env: { ...(PATH === undefined ? {} : { PATH }), [SLOT_TERMS_ENV_VAR]: JSON.stringify(terms) },
+    env: { ...(PATH === undefined ? {} : { PATH }), ...slotTermsAsEnv(terms) },
     inputs: {},
     outputs: ['out'],
     run: { ...DEFAULT_LIMITS, cache: false },

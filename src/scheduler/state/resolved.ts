@@ -2,9 +2,9 @@
 import {
   jobKey,
   MISSING_INPUTS_VARIABLE,
-  resolveDerivation,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { ReplacedInputs, Step } from './model.ts'

@@ -3,7 +3,7 @@ import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { CpuClaim, NodeEntry } from '../state/node-entry.ts'
 import type { ParentLinkState } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
-import { isSandboxFeature } from '../../wire/jobs/sandbox-revision.ts'
+import { isSandboxFeature } from '../../wire/released/disguises.ts'
 
 export class RelayDesiredState {
   readonly #table: RelayTable

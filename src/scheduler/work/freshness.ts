@@ -10,7 +10,7 @@
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
-import { VM_COMPAT_MARKERS, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { fingerprintOfUserland } from '../match/userlands.ts'
@@ -18,11 +18,14 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import {
   dependsOnSandbox,
-  exactSandboxFeatures,
   IMAGE_SANDBOX_REVISION,
-  sandboxRevisionOf,
   type SandboxRevision,
 } from '../../wire/jobs/sandbox-revision.ts'
+import {
+  isGuardFeature,
+  exactSandboxFeatures,
+  sandboxRevisionOf,
+} from '../../wire/released/disguises.ts'
 import { hasFeature } from '../match/isolation.ts'
 import { ANY_MACHINE } from '../match/job-places.ts'
 
@@ -119,14 +122,15 @@ export class CacheFreshnessChecker {
 
   /** Returns the revisions of the connected workers that could run a job in an image; without any, the expected ones. */
   sandboxesFor(
-    { vm }: ResolvedDerivation,
+    { vm, extensions: required }: ResolvedDerivation,
     features: readonly string[],
     system: string,
   ): ReadonlySet<SandboxRevision> {
+    const job = { vm, extensions: { required } }
     const matches = (one: Environment): boolean =>
       one.system === system &&
       (one.vm === undefined) === (vm === undefined) &&
-      features.every((name) => name === VM_COMPAT_MARKERS.feature || hasFeature(one, name))
+      features.every((name) => isGuardFeature(job, name) || hasFeature(one, name))
     const { images, offlineImages } = this.#workers()
     const connected = images.filter(matches).map(sandboxRevisionOf)
     if (connected.length > 0) return new Set(connected)

@@ -56,11 +56,19 @@ export class GraphAssembler {
 
   /** Adds a piece that `isNewPiece` has passed. Returns the request if its graph is now whole. */
   add(wire: RequestWire, { of }: GraphPiece): Request | undefined {
-    const { derivations, wanted } = wire.graph
+    const {
+      graph: { derivations, wanted },
+      submitted,
+    } = wire
     this.#context.fact(
       derivations.length === 0
         ? { type: 'announced', request: wire }
-        : { type: 'extended', request: of, graph: { derivations, wanted } },
+        : {
+            type: 'extended',
+            request: of,
+            graph: { derivations, wanted },
+            ...(submitted && { submitted }),
+          },
     )
     const request = this.#context.state.requests.get(of)
     if (request === undefined) return undefined

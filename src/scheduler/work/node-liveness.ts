@@ -1,6 +1,7 @@
 /** Handles nodes connecting, reporting their state and disconnecting. */
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
+import { readCertificate } from '../../wire/trust/certificate.ts'
+import { ephemeralMsOf } from '../../wire/released/disguises.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'

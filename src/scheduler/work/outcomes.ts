@@ -29,6 +29,7 @@ import { voteOf, voteOfAttempt } from '../state/votes.ts'
 import { userlandSuitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
 import type { SlotProvisioner } from './slot-supply.ts'
+import { findReachedLimit, type ReachedLimit } from '../../wire/released/disguises.ts'
 
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
@@ -253,11 +254,10 @@ export class AttemptOutcomeHandler {
       if (isAttemptLive(other))
         this.#deps.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
     for (const step of waiters) {
-      const { limit, exceeded, code } = outcome
+      const { code } = outcome
+      const limit = findReachedLimit(outcome)
       // A step with a more generous limit than the one exceeded waits for another attempt.
-      if (limit !== undefined && ownLimit(step, limit.name) > limit.value) continue
-      if (exceeded?.name === 'output' && ownOutputMax(step) > exceeded.value) continue
-      if (exceeded?.name === 'disk' && ownDiskMax(step, attempt) > exceeded.value) continue
+      if (limit !== undefined && ownLimit(step, attempt, limit.name) > limit.value) continue
       if (code === 'MESH0407' && hasOtherUrl(step, attempt)) continue
       if (code === 'MESH0404' && step.derivation.needs.memoryBytes > attempt.memoryBytes) continue
       this.#deps.requests.fail(step, {
@@ -286,16 +286,24 @@ function causeOfFailure({
   return code === 'MESH0504' ? 'inputs' : 'broken'
 }
 
-function ownLimit(step: Step, name: 'timeout' | 'silent' | 'log'): number {
-  const { run } = step.derivation
-  return name === 'timeout' ? run.timeoutMs : name === 'silent' ? run.maxSilentMs : run.maxLogBytes
+/** Returns the step's own value of a limit, or 0 if the attempt has reached the machine's limit. */
+function ownLimit({ derivation }: Step, attempt: Attempt, name: ReachedLimit['name']): number {
+  const { run, needs } = derivation
+  switch (name) {
+    case 'timeout':
+      return run.timeoutMs
+    case 'silent':
+      return run.maxSilentMs
+    case 'log':
+      return run.maxLogBytes
+    case 'output':
+      return run.maxOutputBytes ?? Infinity
+    case 'disk':
+      return attempt.diskBytes === 0 ? 0 : needs.diskBytes || Infinity
+    case 'processes':
+      return 0
+  }
 }
-
-const ownOutputMax = ({ derivation }: Step): number => derivation.run.maxOutputBytes ?? Infinity
-
-/** Returns the step's disk limit, or 0 if the attempt had none and so hit the machine's own limit. */
-const ownDiskMax = ({ derivation }: Step, attempt: Attempt): number =>
-  attempt.diskBytes === 0 ? 0 : derivation.needs.diskBytes || Infinity
 
 /** Whether the step joined a running fetch and has a URL that the attempt did not try. */
 const hasOtherUrl = ({ derivation }: Step, { urls }: Attempt): boolean =>

@@ -37,7 +37,7 @@ import {
 import { slotKindOfStep } from '../state/make-slot.ts'
 import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
 import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
-import { isOutdatedNixBuild } from '../../wire/jobs/nix-revision.ts'
+import { isOutdatedNixBuild } from '../../wire/released/disguises.ts'
 import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 interface Deps {

@@ -90,7 +90,7 @@ export class Submissions {
   }
 
   #add(request: Request, wire: RequestWire, { derivations, wanted }: RequestWire['graph']): void {
-    const { id: part, entry } = wire
+    const { id: part, entry, submitted } = wire
     const session = sessionOf(wire)
     const graph = derivations.length === 0 ? {} : { graph: { derivations, wanted } }
     this.#context.fact({
@@ -99,6 +99,7 @@ export class Submissions {
       part,
       ...graph,
       ...(session && { session }),
+      ...(submitted && { submitted }),
     })
     this.#deps.openRequests.heard(request, entry.peerId)
     const steps = derivations.flatMap(({ name }) => request.steps.get(name) ?? [])

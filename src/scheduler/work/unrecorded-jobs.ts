@@ -3,7 +3,8 @@
  * cannot refuse those. The root stops them, and names them in the audit log. Volatile.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
+import { jobKey } from '../../wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { executingNodeOf, type Attempt, type Request, type Step } from '../state/model.ts'

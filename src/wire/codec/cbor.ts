@@ -119,12 +119,21 @@ export function decodeCanonical<T>(schema: z.ZodType<T>, bytes: Uint8Array, what
       'MESH0210',
       `${what} has ${bytes.byteLength} bytes, the limit is ${OBJECT_BYTES_MAX}`,
     )
-  const read = readFast(schema, bytes, what)
-  if (read !== undefined && reader.isExact) return read
-  const value = read ?? parseWith(schema, decodeCbor(bytes, what), what)
-  if (Buffer.compare(encodeObject(schema, value), bytes) !== 0)
-    throw new MeshError('MESH0210', `${what} is not in its canonical encoding`)
+  const { value, isWhole } = decodeNotingLoss(schema, bytes, what)
+  if (!isWhole) throw new MeshError('MESH0210', `${what} is not in its canonical encoding`)
   return value
+}
+
+/** Like `decodeObject`. `isWhole` is false if the value does not encode to the same bytes, as when a key was dropped. */
+export function decodeNotingLoss<T>(
+  schema: z.ZodType<T>,
+  bytes: Uint8Array,
+  what: string,
+): { readonly value: T; readonly isWhole: boolean } {
+  const read = readFast(schema, bytes, what)
+  if (read !== undefined && reader.isExact) return { value: read, isWhole: true }
+  const value = read ?? parseWith(schema, decodeCbor(bytes, what), what)
+  return { value, isWhole: Buffer.compare(encodeObject(schema, value), bytes) === 0 }
 }
 
 /** Parses a decoded value; the first problem is named with its path. Throws MESH0210. */

@@ -1,7 +1,8 @@
 /** Rejects derivations whose action would not fit in a lease, before anything is uploaded or scheduled. */
 import { MeshError } from '../../base/errors.ts'
 import { encodeAction, makeAction } from './action.ts'
-import { ARGS_MAX, INPUTS_MAX, resolveDerivation, type Derivation } from './derivation.ts'
+import { ARGS_MAX, INPUTS_MAX, type Derivation } from './derivation.ts'
+import { resolveDerivation } from './derivation-fields.ts'
 import { sha256 } from '../core/digest.ts'
 import type { Entry } from '../core/tree.ts'
 

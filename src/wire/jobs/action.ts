@@ -16,13 +16,15 @@ import {
   imageFor,
   LAYERS_MAX,
   variantFor,
-  VM_COMPAT_MARKERS,
   type ExecutionPlatform,
   type ResolvedDerivation,
 } from './derivation.ts'
+import { withoutGuardVariables } from '../released/disguises.ts'
 import { OutputName, System, text, VariableName } from '../core/names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
 import { dependsOnSandbox, SANDBOX_REVISIONS, type SandboxRevision } from './sandbox-revision.ts'
+import { Extensions } from '../core/extensions.ts'
+import { parseJobExtensions } from './job-extensions.ts'
 
 export const BUILD_ROOT = '/build'
 export const BUILD_PATH = '/usr/bin:/bin'
@@ -68,6 +70,7 @@ const Action = z
       .optional(),
     /** Only for `builtin:fetch`: the digest that the output must have. */
     fetch: DigestBytes.optional(),
+    extensions: Extensions.optional(),
   })
   .refine(
     ({ inputs }) => !overlaps(inputs.map(([path]) => path)),
@@ -90,9 +93,11 @@ function overlaps(paths: readonly string[]): boolean {
 export function encodeAction(action: Action): Uint8Array<ArrayBuffer> {
   return encodeObject(Action, action)
 }
-/** Throws MESH0210 if the bytes are not a valid action. */
+/** Throws MESH0210 if the bytes are not an action that this version can run. */
 export function decodeAction(bytes: Uint8Array): Action {
-  return decodeCanonical(Action, bytes, 'action')
+  const action = decodeCanonical(Action, bytes, 'action')
+  parseJobExtensions(action)
+  return action
 }
 export function actionDigest(action: Action): Digest {
   return sha256(encodePooled(Action, action))
@@ -160,10 +165,9 @@ export function makeAction(
   if (resolved.vm !== undefined) {
     const ownKernel = resolved.vm.kernel === undefined ? place.vm?.kernel : undefined
     action.vm = { ...resolved.vm, ...(ownKernel && { ownKernel }) }
-    action.env = Object.fromEntries(
-      Object.entries(env).filter(([name]) => name !== VM_COMPAT_MARKERS.variable),
-    )
   }
+  if (resolved.extensions !== undefined) action.extensions = { required: resolved.extensions }
+  action.env = withoutGuardVariables(action, env)
   return action
 }
 

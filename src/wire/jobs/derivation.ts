@@ -19,6 +19,7 @@ import {
   ToolName,
   VariableName,
 } from '../core/names.ts'
+import { Extensions, ExtensionValues } from '../core/extensions.ts'
 import { EntryWire, EntryJson, type Entry } from '../core/tree.ts'
 
 /** Maximum number of derivations in one message. A larger graph is sent in pieces; see graph-pieces.ts. */
@@ -51,22 +52,9 @@ export const NARINFO_INPUT_NAME = 'recipe.narinfo'
 export const CHECKOUT_INPUT_NAME = 'recipe.checkout'
 /** Feature advertised by nodes that can run `builtin:store`. */
 export const NIX_BUILDS_FEATURE = 'store-builds'
-/**
- * Guards against older nodes, which drop `vm` from a derivation: the feature keeps the job from running there, and the
- * variable prevents a cache hit. Newer nodes ignore both if `vm` is set.
- */
-export const VM_COMPAT_MARKERS = {
-  feature: 'newer-mesh-for-vm',
-  variable: 'mesh_needs_vm',
-} as const
 
 /** Set to the number of optional inputs that a job lacks, so that its key is never that of a complete job. */
 export const MISSING_INPUTS_VARIABLE = 'MESH_MISSING_INPUTS'
-/**
- * Followed by the name of an optional input, this variable has a text for the summary of a request that lacks the input.
- * The note is no field of the derivation, because an older node would drop that, and then reject the request's signature.
- */
-export const NOTE_WITHOUT_PREFIX = 'MESH_NOTE_WITHOUT_'
 
 /** Marks jobs and trusted nodes when `trust.builders` is set. No certificate can claim it, because of the `+`. */
 export const TRUSTED_BUILDER_TAG = 'trusted-builder+'
@@ -148,6 +136,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
   const inputs = z.record(InputName, input)
   /** Image layers, topmost first. Without any, the host's tools are used. */
   const image = z.array(input).max(LAYERS_MAX).optional()
+  // Each field has a row in derivation-fields.ts.
   return z.object({
     name: DerivationName,
     /** Absolute path, `./NAME` of an input, a bare program name, or `builtin:fetch`. */
@@ -183,6 +172,8 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     run: RunLimits,
     /** The URLs and expected sha256 of a download; only for `builtin:fetch`. */
     fetch: z.object({ urls: z.array(text(4096)).min(1).max(16), sha256: digest }).optional(),
+    /** Required extensions are part of the key, and only a worker that implements them runs the job. Optional ones are neither. */
+    extensions: Extensions.optional(),
     /** `file:line` of the derivation's definition, for messages. */
     where: text(1024).optional(),
     /** Line numbers of the individual requirements in the file named by `where`. */
@@ -239,85 +230,10 @@ const Resolved = z.object({
   vm: z.object({ isRoot: z.boolean(), kernel: EntryWire.optional() }).optional(),
   tools: z.array(ToolName),
   fetch: DigestBytes.optional(),
+  /** The required extensions, if there are any. */
+  extensions: ExtensionValues.optional(),
 })
 export type ResolvedDerivation = z.infer<typeof Resolved>
-
-/** Looks an output up; undefined while it is not known yet. */
-export type OutputLookup = (derivation: string, output: string) => Entry | undefined
-
-/** Resolves a derivation's inputs; returns undefined if any is still unknown. Pure. */
-export function resolveDerivation(
-  derivation: Derivation,
-  lookup: OutputLookup,
-): ResolvedDerivation | undefined {
-  const inputs = resolveInputs(derivation.inputs, lookup)
-  const image = resolveImage(derivation.image, lookup)
-  const { vm } = derivation
-  const kernel = vm?.kernel && entryOf(vm.kernel, lookup)
-  if (inputs === undefined || image === undefined) return undefined
-  if (vm?.kernel !== undefined && kernel === undefined) return undefined
-  const variants: ResolvedDerivation['variants'] = []
-  for (const { host, machine, args, env, ...variant } of derivation.variants) {
-    const resolved = resolveInputs(variant.inputs, lookup)
-    const layers = resolveImage(variant.image, lookup)
-    if (resolved === undefined || layers === undefined) return undefined
-    variants.push({
-      host,
-      ...(machine === undefined ? {} : { machine }),
-      args,
-      env,
-      inputs: resolved,
-      ...(variant.image === undefined ? {} : { image: layers }),
-    })
-  }
-  return {
-    v: 1,
-    builder: derivation.builder,
-    args: derivation.args,
-    env: derivation.env,
-    inputs,
-    outputs: derivation.outputs.toSorted(),
-    system: derivation.system,
-    hosts: derivation.hosts.toSorted(),
-    ...(derivation.image === undefined ? {} : { image }),
-    variants,
-    network: derivation.network,
-    sealed: derivation.sealed,
-    ...(vm && { vm: { isRoot: vm.isRoot, ...(kernel && { kernel }) } }),
-    tools: derivation.tools,
-    ...(derivation.fetch === undefined ? {} : { fetch: derivation.fetch.sha256 }),
-  }
-}
-
-function resolveInputs(
-  inputs: Readonly<Record<string, InputRef>>,
-  lookup: OutputLookup,
-): Record<string, Entry> | undefined {
-  const resolved: Record<string, Entry> = {}
-  for (const [name, input] of Object.entries(inputs)) {
-    const entry = entryOf(input, lookup)
-    if (entry === undefined) return undefined
-    resolved[name] = entry
-  }
-  return resolved
-}
-
-/** Resolves an image's layers; returns undefined if any is still unknown. */
-function resolveImage(
-  image: readonly InputRef[] | undefined,
-  lookup: OutputLookup,
-): Entry[] | undefined {
-  const layers: Entry[] = []
-  for (const input of image ?? []) {
-    const entry = entryOf(input, lookup)
-    if (entry === undefined) return undefined
-    layers.push(entry)
-  }
-  return layers
-}
-
-const entryOf = (input: InputRef, lookup: OutputLookup): Entry | undefined =>
-  input.kind === 'entry' ? input.entry : lookup(input.derivation, input.output)
 
 /** Returns the key for deduplication and cache lookup, which is known before a node is chosen. */
 export function jobKey(resolved: ResolvedDerivation): Digest {
@@ -339,22 +255,6 @@ export const isDownload = ({ builder, inputs }: Derivation): boolean =>
   builder === BUILTIN_FETCH || (builder === NIX_STORE_BUILDER && NARINFO_INPUT_NAME in inputs)
 
 export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
-
-/** Makes a derivation run in a VM, with markers that keep older nodes from running it without one. */
-export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>(
-  derivation: D,
-  vm: V,
-): D & { vm: V } {
-  const { needs, env } = derivation
-  const guarded = [...new Set([...needs.features, VM_COMPAT_MARKERS.feature])]
-  const features = guarded.length > FEATURES_MAX ? needs.features : guarded
-  return {
-    ...derivation,
-    vm,
-    needs: { ...needs, features },
-    env: { ...env, [VM_COMPAT_MARKERS.variable]: '1' },
-  }
-}
 
 /** The properties of an environment that select a variant and kernel. */
 export interface ExecutionPlatform {

@@ -3,31 +3,11 @@
  * session, and the client sends its jobs straight to them (ADR 36).
  */
 import * as z from 'zod'
-import type { Derivation } from './derivation.ts'
-import { DigestHex, sha256, type Digest } from '../core/digest.ts'
+import { DigestHex } from '../core/digest.ts'
 import { DerivationName, NodeName, PeerId } from '../core/names.ts'
 
 /** Random id of one client process within one request. */
 export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
-
-/** Returns whether a job uses a VM, verification or secrets, so that only the root may run it or look it up. */
-export const needsRootScheduling = ({ vm, run }: Derivation): boolean =>
-  vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
-
-/** Hashes a job's requirements; jobs with equal hashes share slots. Undefined if it cannot be a direct job. */
-export function slotKindOf(derivation: Derivation): Digest | undefined {
-  const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
-  const isPlain =
-    !needsRootScheduling(derivation) &&
-    derivation.variants.length === 0 &&
-    !builder.startsWith('builtin:') &&
-    needs.cpus.min === needs.cpus.max &&
-    [...Object.values(derivation.inputs), ...image].every(({ kind }) => kind === 'entry')
-  if (!isPlain) return undefined
-  const resources = [needs.cpus.min, needs.memoryBytes, needs.diskBytes, needs.features]
-  const programs = image.length > 0 ? 'image' : [builder, env['PATH'], tools]
-  return sha256(JSON.stringify([system, hosts, sealed, network, resources, programs]))
-}
 
 /** One worker's slots for jobs with the same requirements. */
 export const SlotPool = z.object({

@@ -10,6 +10,8 @@ import { AttemptId, NodeName, OutputName, PeerId, System } from '../core/names.t
 import { Isolation, userlandSchema } from './environment.ts'
 import { Signature, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
+import { checkExtensionsKnown, Extensions } from '../core/extensions.ts'
+import { joinHostFiles, splitHostFiles } from '../released/disguises.ts'
 
 const usage = {
   wallMs: z.int().min(0),
@@ -56,6 +58,8 @@ const resultSchema = <
     builder: z.object({ peerId: PeerId, name: NodeName, system: System, isolation: Isolation }),
     /** End time in Unix milliseconds by the builder's clock; revocations are compared against it. */
     endedAtWallMs: z.int().min(0),
+    /** Nodes of 0.5 and earlier refuse a result with this field. */
+    extensions: Extensions.optional(),
   })
 
 const ActionResultWire = resultSchema(DigestBytes, EntryWire, BlobRefWire)
@@ -64,9 +68,6 @@ export type ActionResult = z.infer<typeof ActionResultWire> & {
   /** Digest of the host files that the build could read, if known. */
   readonly hostFiles?: Digest | undefined
 }
-
-/** Older nodes refuse a signed result with an unknown field, so `hostFiles` is encoded as a tool of this name. */
-const HOST_FILES = '+host-files'
 
 export const SignedResult = z.object({
   body: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 256 * 1024),
@@ -81,7 +82,7 @@ const OWNER_CONTEXT = Buffer.from('mesh countersigned result v1\0')
 export function signResult({ hostFiles, ...result }: ActionResult, signer: Signer): SignedResult {
   const { userland } = result
   if (userland !== null && hostFiles !== undefined)
-    result.userland = { ...userland, tools: { ...userland.tools, [HOST_FILES]: hostFiles } }
+    result.userland = joinHostFiles(userland, hostFiles)
   const body = encodeObject(ActionResultWire, result)
   return { body, builder: signBytes(signer, Buffer.concat([BUILDER_CONTEXT, body])) }
 }
@@ -99,9 +100,8 @@ export function countersignResult(signed: SignedResult, owner: Signer): SignedRe
 /** Decodes a result without verifying its signatures. Throws MESH0210. */
 export function decodeUnverifiedResult({ body }: Pick<SignedResult, 'body'>): ActionResult {
   const result = decodeCanonical(ActionResultWire, body, 'action result')
-  if (result.userland === null) return result
-  const { [HOST_FILES]: hostFiles, ...tools } = result.userland.tools
-  return hostFiles ? { ...result, userland: { ...result.userland, tools }, hostFiles } : result
+  const split = result.userland && splitHostFiles(result.userland)
+  return split ? { ...result, ...split } : result
 }
 
 /** Decodes a result and verifies its signatures. `countersigned` makes the coordinator's mandatory. Throws MESH0210. */
@@ -114,6 +114,7 @@ export function verifySignedResult(
   },
 ): ActionResult {
   const result = decodeUnverifiedResult(signed)
+  checkExtensionsKnown(result, `the result of ${result.builder.name}`)
   if (signed.builder.peerId !== result.builder.peerId)
     throw new MeshError(
       'MESH0210',

@@ -1,8 +1,6 @@
 /**
  * Revisions of the sandbox. Versions of mesh that show a job different files, modes or devices must not share its
  * results, so a change of what a job sees increments one of these numbers.
- *
- * A worker reports its revision for images as a feature, because nodes of all versions forward and match features.
  */
 import { isCompile } from './compile-action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from './derivation.ts'
@@ -31,32 +29,6 @@ export const SANDBOX_REVISIONS: readonly SandboxRevision[] = [
     ...Array.from({ length: IMAGE_SANDBOX_REVISION + LATER_REVISIONS_MAX }, (_, at) => at + 1),
   ]),
 ]
-
-const PREFIX = 'mesh-sandbox-'
-/** Marks the environments of a worker that knows no revisions, and whose parent has filled them in. */
-export const INFERRED_SANDBOX_FEATURE = `${PREFIX}inferred`
-/** For derivations that change their image's files. Unlike the feature of a revision, later revisions keep it. */
-const WRITABLE_IMAGES_FEATURE = 'writable-images'
-
-/** Returns the features that match exactly this revision; none if it is unknown. */
-export const exactSandboxFeatures = (revision: SandboxRevision): string[] =>
-  revision === undefined ? [] : [`${PREFIX}${revision}`]
-
-/** Returns the features that an image environment of this revision has. */
-export const sandboxFeaturesOf = (revision: number): string[] => [
-  ...exactSandboxFeatures(revision),
-  ...(revision >= 2 ? [WRITABLE_IMAGES_FEATURE] : []),
-]
-
-export const isSandboxFeature = (feature: string): boolean =>
-  feature.startsWith(PREFIX) || feature === WRITABLE_IMAGES_FEATURE
-
-export const sandboxRevisionOf = ({
-  features,
-}: {
-  readonly features: readonly string[]
-}): SandboxRevision =>
-  SANDBOX_REVISIONS.find((one) => one !== undefined && features.includes(`${PREFIX}${one}`))
 
 /**
  * Whether the revisions differ for this job, if it runs in an image. Nix and Guix builds have a layout of their own,

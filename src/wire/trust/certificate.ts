@@ -7,7 +7,7 @@
 import * as z from 'zod'
 import { NodeName, PeerId } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { formatTimeLimit, parseDuration } from '../../base/units.ts'
+import { Extensions } from '../core/extensions.ts'
 import {
   verifySignedObject,
   decodeUnverifiedObject,
@@ -21,20 +21,6 @@ export const TAGS_MAX = 16
 export const Tag = z
   .string()
   .regex(/^[a-z0-9][a-z0-9_.-]{0,31}$/, 'a tag has 1-32 of a-z 0-9 _ . -')
-
-const EPHEMERAL = 'ephemeral-'
-
-/**
- * Returns a tag such as `ephemeral-1h`, whose member is removed that long after it was last seen. It is a tag because
- * older versions reject unknown certificate fields.
- */
-export const ephemeralTag = (forMs: number): string => `${EPHEMERAL}${formatTimeLimit(forMs)}`
-
-/** Returns the duration in a member's ephemeral tag, if it has one. */
-export function ephemeralMsOf(tags: readonly string[]): number | undefined {
-  const tag = tags.find((each) => each.startsWith(EPHEMERAL))
-  return tag === undefined ? undefined : parseDuration(tag.slice(EPHEMERAL.length))
-}
 
 /** Unix milliseconds, up to the largest time that a Date can represent. */
 export const WallMs = z.int().min(0).max(8.64e15)
@@ -54,6 +40,8 @@ export const Certificate = z.object({
   tags: z.array(Tag).max(TAGS_MAX),
   notBeforeWallMs: WallMs,
   notAfterWallMs: WallMs,
+  /** Nodes of 0.5 and earlier refuse a certificate with this field. */
+  extensions: Extensions.optional(),
 })
 export type Certificate = z.infer<typeof Certificate>
 

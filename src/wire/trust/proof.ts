@@ -9,7 +9,12 @@ import * as z from 'zod'
 import { DigestBytes, sha256, type Digest } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { verifySignedObject, signObject, type SignedObjectFormat } from '../core/signed-object.ts'
+import {
+  decodeUnverifiedObject,
+  verifySignedObject,
+  signObject,
+  type SignedObjectFormat,
+} from '../core/signed-object.ts'
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from './certificate.ts'
 import { ROLES, Role } from './roles.ts'
 
@@ -26,11 +31,17 @@ const CallerProof = z.object({
   subject: DigestBytes.nullable(),
   /** Restricts the proof to these of the holder's roles. */
   roles: z.array(Role).max(ROLES.length).optional(),
-  /** Random bytes that distinguish two identical commands. In a visitor's session, the id of its rule or token. */
+  /**
+   * Random bytes that distinguish two identical commands. In a visitor's session, the id of its rule or token. For a
+   * request, a digest of its bytes.
+   */
   nonce: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 16),
   notAfterWallMs: WallMs,
 })
 export type CallerProof = z.infer<typeof CallerProof>
+
+/** The call that a proof is for. Without a `nonce` the signer chooses one. */
+export type SignedScope = Pick<CallerProof, 'subject'> & Partial<Pick<CallerProof, 'nonce'>>
 
 /** Validity period of a signed call. */
 export const CALL_PROOF_TTL_MS = 5 * 60_000
@@ -53,6 +64,9 @@ export const signCallerProof = (proof: CallerProof, holder: Signer): Uint8Array<
 /** Decodes a proof and verifies its signature. Throws MESH0210. */
 export const verifyProofSignature = (bytes: Uint8Array): CallerProof =>
   verifySignedObject(KIND, bytes)
+
+/** Decodes an already verified proof without checking its signature. Throws MESH0210. */
+export const readProof = (bytes: Uint8Array): CallerProof => decodeUnverifiedObject(KIND, bytes)
 
 /** Value of `subject` in a signed authorization that covers any read-only API call. */
 export const READ_ONLY_PROOF_SCOPE = sha256('GET')

@@ -24,6 +24,7 @@ import {
   type CaStatement,
   type VmPolicy,
 } from './trust-fact.ts'
+import { checkExtensionsKnown } from '../core/extensions.ts'
 
 /** Size of the cache of verified certificates; the oldest is evicted. */
 const CERTIFICATES_MAX = 10_000
@@ -261,6 +262,7 @@ export class TrustState {
       )
     if (holder !== peerId)
       throw new MeshError('MESH0210', `the certificate of ${holder} is shown by ${peerId}`)
+    checkExtensionsKnown(certificate, `the certificate of ${name}`)
     return certificate
   }
 

@@ -8,12 +8,11 @@ import * as z from 'zod'
 import { Failure, KnownFailuresMs, Priority, WaitLimitMs } from '../api/api.ts'
 import { BuildDescription } from '../jobs/build-details.ts'
 import { BuildReport } from '../jobs/build-report.ts'
-import { decodeObject, encodeObject } from '../codec/cbor.ts'
-import { BlobRefWire, DigestBytes, sha256, type Digest } from '../core/digest.ts'
+import { decodeObject } from '../codec/cbor.ts'
+import { BlobRefWire, DigestBytes } from '../core/digest.ts'
 import { NamedImage } from '../images/images.ts'
 import {
   DERIVATIONS_MAX,
-  DerivationWire,
   GraphWire,
   INPUTS_MAX,
   VERIFICATION_BUILDS_MAX,
@@ -66,6 +65,7 @@ export const VoteWire = z.object({
 })
 export type VoteWire = z.infer<typeof VoteWire>
 
+/** signed-submission.ts lists the fields that the user does not sign. */
 export const RequestWire = z.object({
   id: RequestId,
   user: text(256),
@@ -81,13 +81,13 @@ export const RequestWire = z.object({
   takesCopy: z.boolean().optional(),
   /** How long a job may wait for a node; QUEUE_WAIT_MS_DEFAULT by default. */
   waitLimitMs: WaitLimitMs.optional(),
-  /** W3C trace context. Informational, so not covered by the user's signature. */
+  /** W3C trace context. */
   traceparent: Traceparent.optional(),
-  /** Whether new results replace cached ones. Unsigned: older nodes drop the field and would reject the signature. */
+  /** Whether new results replace cached ones. */
   replacesCached: z.boolean().optional(),
-  /** A job whose builder has failed within this time fails at once. Unsigned, since older nodes drop the field. */
+  /** A job whose builder has failed within this time fails at once. */
   knownFailuresMs: KnownFailuresMs.optional(),
-  /** The open request that this part is added to. Unsigned, since older nodes drop the field. */
+  /** The open request that this part is added to. */
   partOf: RequestId.optional(),
   /** Set if `graph` is a piece of a large one. Only for nodes with FEATURE_GRAPH_PIECES. */
   piece: GraphPiece.optional(),
@@ -98,36 +98,14 @@ export const RequestWire = z.object({
   submittedAtWall: wallMs,
   /** The user's signature; dropped once the coordinator has verified it. */
   proof: CallerProofBytes.optional(),
+  /** The signed bytes, of which the other fields are a copy. The journal has them only if that copy lacks a field. */
+  submitted: z
+    .object({ bytes: z.instanceof(Uint8Array), hasUnknownFields: z.boolean() })
+    .optional(),
+  /** The request has changed on its way, and has only the fields that its signature still proves. */
+  isReduced: z.boolean().optional(),
 })
 export type RequestWire = z.infer<typeof RequestWire>
-
-/** The fields of a request that its user signs. Older nodes drop `optional`, and would reject a signature of it. */
-const Asked = RequestWire.pick({
-  id: true,
-  priority: true,
-  keepGoing: true,
-  noWait: true,
-  takesCopy: true,
-  waitLimitMs: true,
-}).extend({
-  graph: GraphWire.extend({ derivations: z.array(DerivationWire.omit({ optional: true })) }),
-})
-
-type Asked = z.infer<typeof Asked>
-
-/** Memoizes `signingDigestOfRequest` by graph, which is immutable. */
-const subjects = new WeakMap<Asked['graph'], { readonly rest: string; readonly subject: Digest }>()
-
-/** Returns the digest that a request's user signs; see ../trust/proof.ts. */
-export function signingDigestOfRequest(request: Asked): Digest {
-  const { id, graph, priority, keepGoing, noWait, takesCopy, waitLimitMs } = request
-  const rest = JSON.stringify([id, priority, keepGoing, noWait, takesCopy, waitLimitMs])
-  const known = subjects.get(graph)
-  if (known?.rest === rest) return known.subject
-  const subject = sha256(encodeObject(Asked, request))
-  subjects.set(graph, { rest, subject })
-  return subject
-}
 
 /**
  * Why an attempt was lost. `died`: the node went offline or restarted while running it. `unheard`: the node went
@@ -208,6 +186,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('extended'),
     request: RequestId,
     graph: GraphWire.pick({ derivations: true, wanted: true }),
+    submitted: RequestWire.shape.submitted,
   }),
   /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
   z.object({
@@ -222,6 +201,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
       .optional(),
     request: RequestId,
     part: RequestId,
+    submitted: RequestWire.shape.submitted,
     /** The client session that submitted these jobs, and the node that they were submitted to. */
     session: z.object({ id: SessionId, holder: PeerId }).optional(),
     graph: z

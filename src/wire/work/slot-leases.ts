@@ -5,9 +5,6 @@ import { SessionId } from '../jobs/direct.ts'
 import { AttemptId, DerivationName, PeerId, text } from '../core/names.ts'
 import { FinishedAttempt, RunningAttempt } from './work-messages.ts'
 
-/** Variable that holds `SlotLeaseTerms` as JSON in a slot's action, so that relays of any version forward it. */
-export const SLOT_TERMS_ENV_VAR = 'mesh_slot'
-
 export const SlotLeaseTerms = z.object({
   session: SessionId,
   shape: z.string(),

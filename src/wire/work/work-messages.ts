@@ -16,7 +16,8 @@ import {
   VmKernelRequirement,
   UserlandWire,
 } from '../jobs/environment.ts'
-import { BytesMoved, NodeRef, PhaseDurations, RequestWire } from './journal-records.ts'
+import { BytesMoved, NodeRef, PhaseDurations } from './journal-records.ts'
+import { ParsedSubmission, SignedSubmission } from './signed-submission.ts'
 import {
   AttemptId,
   CredentialName,
@@ -74,6 +75,8 @@ export const FEATURE_GRAPH_PIECES = 'pieces'
 export const FEATURE_SLOTS = 'slots'
 /** Feature flag: the node says on request which blobs it and its descendants announce. */
 export const FEATURE_BLOB_SEARCH = 'search'
+/** Feature flag: the node forwards the signed bytes of a request, and keeps extensions. */
+export const FEATURE_EXTENSIONS = 'extensions'
 
 /** Lease duration from the last exchange, measured on each side's monotonic clock. */
 export const LEASE_MS = 20_000
@@ -262,9 +265,8 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     ]),
     message: text(4096),
     exitCode: z.int().min(0).max(255),
-    /** Set for MESH0402: the limit and the value at which it was enforced. */
+    /** For MESH0402, one of these two has the limit and its value; see `findReachedLimit`. */
     limit: z.object({ name: z.enum(['timeout', 'silent', 'log']), value: count }).optional(),
-    /** Like `limit`, for newer kinds of limits. Separate, so that older peers can still parse the message. */
     exceeded: z.object({ name: z.enum(['output', 'disk', 'processes']), value: count }).optional(),
     log: BlobRefWire.nullable(),
     logTail: text(16 * 1024),
@@ -553,11 +555,17 @@ export type BlobHolders = z.infer<typeof BlobHolders>
 
 /** Calls that a node makes to its parent or to a child. A feature in parentheses must be supported by the receiver. */
 export const NodeRpcCall = z.discriminatedUnion('method', [
-  /** To the parent: hands a request to the coordinator. Returns `SubmitResponse`. */
+  /** To the parent (FEATURE_EXTENSIONS): hands a request to the coordinator. Returns `SubmitResponse`. */
+  z.object({
+    method: z.literal('submitSigned'),
+    submission: SignedSubmission,
+    /** Number of nodes that have forwarded the call. */
+    hops: z.int().min(0).max(64),
+  }),
+  /** The same from or to a node of 0.5 or earlier. */
   z.object({
     method: z.literal('submit'),
-    request: RequestWire,
-    /** Number of nodes that have forwarded the call. */
+    request: ParsedSubmission,
     hops: z.int().min(0).max(64).optional(),
   }),
   /** To the parent: forwards a user's signed API call to the coordinator. Returns `ApiResponse`. */

@@ -6,7 +6,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { decodeAction, type Action } from '../../wire/jobs/action.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import { SLOT_TERMS_ENV_VAR } from '../../wire/work/slot-leases.ts'
+import { findSlotTerms } from '../../wire/released/disguises.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
@@ -67,7 +67,7 @@ export class InputPrefetcher {
   async #bring(lease: Lease): Promise<void> {
     const action = this.actionOf(lease)
     // Skip slot leases: their image only selects the environment, and each direct job names its own image.
-    if (SLOT_TERMS_ENV_VAR in action.env) return
+    if (findSlotTerms(action) !== undefined) return
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })

@@ -15,6 +15,7 @@ import { Usage } from '../../wire/jobs/result.ts'
 import { isPathSegment } from '../../wire/core/tree.ts'
 import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
+import { JobExtensions } from '../../wire/jobs/job-extensions.ts'
 
 /** Maximum concurrent builds per executor. Further builds fail with an infrastructure error. */
 const BUILDS_MAX = 1024
@@ -137,6 +138,7 @@ export interface BuildSpec {
   /** Absolute paths of the host devices that the build may use. */
   readonly devices?: readonly string[] | undefined
   readonly network: boolean
+  readonly extensions?: JobExtensions | undefined
   readonly limits: BuildLimits
   /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as CPU_COUNT_FILE. */
   readonly jobs?: number | undefined
@@ -254,6 +256,7 @@ const Spec: z.ZodType<BuildSpec> = z
     mayRunMake: z.boolean().optional(),
     devices: z.array(HostPath).max(16).optional(),
     network: z.boolean(),
+    extensions: JobExtensions.optional(),
     limits: Limits,
     jobs: z.int().min(1).optional(),
     jobsMost: z.int().min(1).optional(),

@@ -1,11 +1,11 @@
 /** The failure message of a build that exceeded a limit, and the default disk limit of a build. */
 import { formatSize } from '../../base/units.ts'
-import type { AttemptOutcome, Limits } from '../../wire/work/work-messages.ts'
+import type { Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd } from './executor-protocol.ts'
+import { limitAsFields, type LimitFields } from '../../wire/released/disguises.ts'
 
-type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 /** The exceeded limit, with a `message` that is shown after the build's name. */
-interface LimitFailure extends Pick<Failed, 'limit' | 'exceeded'> {
+interface LimitFailure extends LimitFields {
   readonly message: string
 }
 
@@ -25,32 +25,32 @@ export function describeExceededLimit(
     case 'timeout':
       return {
         message: `ran longer than ${names.timeout} (${timeoutMs / 1000} s) and was killed`,
-        limit: { name: limit, value: timeoutMs },
+        ...limitAsFields({ name: limit, value: timeoutMs }),
       }
     case 'silent':
       return {
         message: `printed nothing for ${names.silent} (${maxSilentMs / 1000} s) and was killed`,
-        limit: { name: limit, value: maxSilentMs },
+        ...limitAsFields({ name: limit, value: maxSilentMs }),
       }
     case 'log':
       return {
         message: `printed more than ${names.log} (${formatSize(maxLogBytes)}) and was killed`,
-        limit: { name: limit, value: maxLogBytes },
+        ...limitAsFields({ name: limit, value: maxLogBytes }),
       }
     case 'output':
       return {
         message: `made more outputs than run.max-output (${formatSize(value)}) and was killed`,
-        exceeded: { name: limit, value },
+        ...limitAsFields({ name: limit, value }),
       }
     case 'disk':
       return {
         message: `took more of the disk than needs.disk (${formatSize(value)}) and was killed`,
-        exceeded: { name: limit, value },
+        ...limitAsFields({ name: limit, value }),
       }
     case 'processes':
       return {
         message: `tried to have more than ${value} processes and was killed`,
-        exceeded: { name: limit, value },
+        ...limitAsFields({ name: limit, value }),
       }
     case 'fatal':
       return { message: `printed a line that run.fatal names, and was killed: ${line}` }

@@ -18,6 +18,7 @@ import {
 } from '../host/operator-program.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 import { oneLine } from './machine-property.ts'
+import { extensionInFeature } from '../../wire/jobs/job-extensions.ts'
 
 export const CUSTOM_FACTS_MAX = 32
 const FACT_VALUE_CHARS_MAX = 256
@@ -87,7 +88,8 @@ function unquoted(value: string): string {
 }
 
 export const isReservedFeature = (feature: string): boolean =>
-  PROBED_FEATURES.some((reserved) => reserved === feature)
+  PROBED_FEATURES.some((reserved) => reserved === feature) ||
+  extensionInFeature(feature) !== undefined
 
 /** Runs all facts programs concurrently, so that timeouts do not add up. For duplicate names the first path wins. */
 export async function collectCustomFacts(

@@ -8,10 +8,13 @@ import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
 import { PROBED_FEATURES, isReservedFeature, type CustomFacts } from './custom-facts.ts'
 import type { MachineProperty } from './machine-property.ts'
+import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import type { BuildCapabilities } from './machine-facts.ts'
 import type { RunnableSystem } from './systems.ts'
 import { vmEnvironments, type GuestVmSupport } from './vm-offer.ts'
-import { IMAGE_SANDBOX_REVISION, sandboxFeaturesOf } from '../../wire/jobs/sandbox-revision.ts'
+import { IMAGE_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxFeaturesOf } from '../../wire/released/disguises.ts'
+import { offeredExtensionFeatures } from '../../wire/jobs/job-extensions.ts'
 
 /** The relevant settings of the configuration's [worker] section. */
 export interface DeclaredResources {
@@ -50,12 +53,13 @@ export function offeredResourcesOf(options: {
   readonly environments: readonly Environment[]
   /** Whether hermetic builds get full isolation. */
   readonly isSecure: boolean
+  readonly sandbox: SandboxChoice['method']
   /** The notice that explains a missing sandbox, or missing images. */
   readonly noWalls?: string | undefined
   /** VM support for each guest system, the machine's own system first. */
   readonly vms?: readonly GuestVmSupport[] | undefined
 }): OfferedResources {
-  const { facts, declared, custom, isSecure, noWalls, vms = [] } = options
+  const { facts, declared, custom, noWalls, vms = [] } = options
   const environments = [
     ...(declared.isVmOnly === true ? [] : options.environments),
     ...vmEnvironments(vms, options.environments),
@@ -107,7 +111,7 @@ export function offeredResourcesOf(options: {
     environments: (facts.buildPlace.ok ? environments : [])
       .filter(({ system }) => isWanted(system))
       .map((environment) => {
-        const features = [...probedFeatures(environment, facts, { isSecure }), ...own]
+        const features = [...probedFeatures(environment, facts, options), ...own]
         return {
           ...environment,
           features: [...new Set(features)]
@@ -144,7 +148,7 @@ function capped(
 function probedFeatures(
   { system, isolation, machine, features, vm }: Environment,
   facts: BuildCapabilities,
-  { isSecure }: { readonly isSecure: boolean },
+  { isSecure, sandbox }: { readonly isSecure: boolean; readonly sandbox: SandboxChoice['method'] },
 ): string[] {
   const isEmulated = ({ system: other, how }: RunnableSystem): boolean =>
     other === system && how === 'emulated'
@@ -153,6 +157,7 @@ function probedFeatures(
   return [
     ...features.filter((name) => !isReservedFeature(name)),
     ...(isolation === 'image' ? sandboxFeaturesOf(IMAGE_SANDBOX_REVISION) : []),
+    ...offeredExtensionFeatures({ isolation, isVm: vm !== undefined, sandbox }),
     ...(isNative ? ['native'] : []),
     ...(isNative && kvm.ok && vm === undefined ? ['kvm'] : []),
     ...(isSecure && isolation !== 'host' ? ['secure'] : []),

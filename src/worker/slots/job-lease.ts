@@ -8,10 +8,12 @@ import {
   sandboxOfAction,
   type Action,
 } from '../../wire/jobs/action.ts'
-import { jobKey, resolveDerivation, type Derivation } from '../../wire/jobs/derivation.ts'
+import { jobKey, type Derivation } from '../../wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { SLOT_TERMS_ENV_VAR, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
+import { SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
+import { findSlotTerms } from '../../wire/released/disguises.ts'
 import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
@@ -44,8 +46,8 @@ export interface SlotLease {
 export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): SlotLease | undefined {
   try {
     const action = decode(lease)
-    const { env, vm, fingerprint } = action
-    const json = env[SLOT_TERMS_ENV_VAR]
+    const { vm, fingerprint } = action
+    const json = findSlotTerms(action)
     // An older root lets users set the variable that marks a slot. Ignore it for VM jobs, which could escape their VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
     const sandbox = sandboxOfAction(action, lease.host ?? action.system)

@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { slotKindOf } from '../../wire/jobs/direct.ts'
+import { slotKindOf } from '../../wire/jobs/derivation-fields.ts'
 import type { SlotJob, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'

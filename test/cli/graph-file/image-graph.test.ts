@@ -14,11 +14,8 @@ import { outputsUsedBy, planGraph, type GraphPlan } from '../../../src/cli/graph
 import { parseToml } from '../../../src/cli/graph-file/toml.ts'
 import { Upload } from '../../../src/client/upload/upload.ts'
 import { makeAction } from '../../../src/wire/jobs/action.ts'
-import {
-  resolveDerivation,
-  type Derivation,
-  type ExecutionPlatform,
-} from '../../../src/wire/jobs/derivation.ts'
+import type { Derivation, ExecutionPlatform } from '../../../src/wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../../src/wire/jobs/derivation-fields.ts'
 import { cidOf, sha256 } from '../../../src/wire/core/digest.ts'
 import type { ImageView } from '../../../src/wire/images/images.ts'
 

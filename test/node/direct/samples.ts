@@ -2,15 +2,10 @@
 import assert from 'node:assert/strict'
 import type { OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
 import { encodeAction, makeAction } from '../../../src/wire/jobs/action.ts'
-import {
-  DEFAULT_LIMITS,
-  jobKey,
-  resolveDerivation,
-  type Derivation,
-} from '../../../src/wire/jobs/derivation.ts'
+import { DEFAULT_LIMITS, jobKey, type Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { slotKindOf } from '../../../src/wire/jobs/direct.ts'
-import { SLOT_TERMS_ENV_VAR } from '../../../src/wire/work/slot-leases.ts'
+import { resolveDerivation, slotKindOf } from '../../../src/wire/jobs/derivation-fields.ts'
+import { SLOT_TERMS_VARIABLE } from '../../../src/wire/released/disguises.ts'
 import type { Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { OWNER } from '../../wire/samples.ts'
@@ -38,7 +33,7 @@ export function slotLease(attempt: string, isolation: Lease['isolation']): Lease
     request: 'r-222222',
   }
   const { resolved } = job('slot', 'exit 1', {
-    env: { [SLOT_TERMS_ENV_VAR]: JSON.stringify(terms) },
+    env: { [SLOT_TERMS_VARIABLE]: JSON.stringify(terms) },
   })
   return {
     ...{ attempt, isolation, job: 'j-222222', name: 'slot', jobKey: jobKey(resolved), epoch: 1 },

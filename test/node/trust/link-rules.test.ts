@@ -13,6 +13,7 @@ import {
   type PeerPermissions,
 } from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
+import { toSignedSubmission } from '../../../src/wire/work/signed-submission.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 import { TrustState } from '../../../src/wire/trust/trust-state.ts'
@@ -43,6 +44,14 @@ const bytes = new Uint8Array(8)
 /** Every RPC with the operation that it requires; undefined means that any member may call it. */
 const CALLS: readonly [operation: string | undefined, call: NodeRpcCall][] = [
   [undefined, { method: 'submit', request: requestWire('r', [derivation('a')]) }],
+  [
+    undefined,
+    {
+      method: 'submitSigned',
+      submission: toSignedSubmission(requestWire('r', [derivation('a')])),
+      hops: 0,
+    },
+  ],
   [undefined, { method: 'api', verb: 'GET', path: '/api/top', body: '', proof: bytes, hops: 0 }],
   [undefined, { method: 'events', request: 'r-23456789', proof: bytes, hops: 0 }],
   [undefined, { method: 'certify', holder: MEMBER.peerId, certificate: bytes }],

@@ -109,7 +109,10 @@ test('principals: socket callers are users of the node, and the shared socket gr
 
 test("principals: the root derives the user and roles from the caller's signed credential", () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const proof = ann.authenticator.prove({ principal: ann.authenticator.shared }, SUBJECT)
+  const proof = ann.authenticator.prove(
+    { principal: ann.authenticator.shared },
+    { subject: SUBJECT },
+  )
   assert.deepEqual(root.judge({ proof }), {
     holder: MEMBER.peerId,
     user: 'ann/shared',
@@ -120,7 +123,8 @@ test("principals: the root derives the user and roles from the caller's signed c
 
 test('principals: a signature is valid for one call only, and a command cannot be replayed', () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const sign = () => ann.authenticator.prove({ principal: ann.authenticator.local }, SUBJECT)
+  const sign = () =>
+    ann.authenticator.prove({ principal: ann.authenticator.local }, { subject: SUBJECT })
   const proof = sign()
   assert.throws(
     () => root.judge({ proof }, OTHER),
@@ -139,7 +143,10 @@ test('principals: a signature is valid for one call only, and a command cannot b
 
 test('principals: a replayed signed command is rejected as a duplicate, and later as expired', () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const proof = ann.authenticator.prove({ principal: ann.authenticator.local }, SUBJECT)
+  const proof = ann.authenticator.prove(
+    { principal: ann.authenticator.local },
+    { subject: SUBJECT },
+  )
   root.judge({ proof })
   root.clock.step(CALL_PROOF_TTL_MS + SKEW_MS)
   assert.throws(
@@ -155,7 +162,7 @@ test('principals: a member cannot impersonate another member', () => {
   const ann = memberOf()
   for (const user of ['ben', 'ann-2', 'anna', 'ben/ann', 'root', '']) {
     const principal = { user, roles: [], tags: [] }
-    const proof = ann.authenticator.prove({ principal }, SUBJECT)
+    const proof = ann.authenticator.prove({ principal }, { subject: SUBJECT })
     assert.throws(() => root.judge({ proof }), denied(`ann asks in the name of ${user}`))
   }
 })
@@ -192,10 +199,13 @@ test('principals: the certificate must belong to the signer and be valid', () =>
 test('principals: an unrestricted signature authorizes all calls, and a read-only signature only queries', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const { local } = ann.authenticator
-  const pass = ann.authenticator.prove({ principal: local }, null, 30 * 60_000)
+  const pass = ann.authenticator.prove({ principal: local }, { subject: null }, 30 * 60_000)
   for (const subject of [SUBJECT, OTHER, SUBJECT])
     assert.equal(root.judge({ proof: pass }, subject).user, 'ann/local')
-  const questions = ann.authenticator.prove({ principal: local }, READ_ONLY_PROOF_SCOPE)
+  const questions = ann.authenticator.prove(
+    { principal: local },
+    { subject: READ_ONLY_PROOF_SCOPE },
+  )
   assert.equal(root.judge({ proof: questions }, SUBJECT, 'question').user, 'ann/local')
   for (const purpose of ['order', 'submission'] as const)
     assert.throws(
@@ -209,7 +219,8 @@ test('principals: an unrestricted signature authorizes all calls, and a read-onl
 test('principals: a node without a certificate gets the roles of the child that admitted it', () => {
   const root = rootOf()
   const guest = new Node(MEMBER, 'guest')
-  const prove = () => guest.authenticator.prove({ principal: guest.authenticator.local }, SUBJECT)
+  const prove = () =>
+    guest.authenticator.prove({ principal: guest.authenticator.local }, { subject: SUBJECT })
   const stranger = denied(`guest/local (${MEMBER.peerId}) shows no certificate of this mesh`)
   assert.throws(() => root.judge({ proof: prove() }), stranger)
   assert.throws(() => root.judge({ proof: prove(), via: RELAY.peerId }), stranger)
@@ -240,8 +251,12 @@ test('principals: a node below a relay gains no roles by omitting its certificat
     MEMBER.peerId,
     permissionsOfCertificate(verifyCertificateSignature(certificate(MEMBER, 'w1', 'worker'))),
   )
-  const hidden = worker.authenticator.prove({ principal: worker.authenticator.local }, SUBJECT)
-  const passOn = () => relay.authenticator.prove({ proof: hidden, via: MEMBER.peerId }, SUBJECT)
+  const hidden = worker.authenticator.prove(
+    { principal: worker.authenticator.local },
+    { subject: SUBJECT },
+  )
+  const passOn = () =>
+    relay.authenticator.prove({ proof: hidden, via: MEMBER.peerId }, { subject: SUBJECT })
   const asked = { proof: passOn(), via: RELAY.peerId }
   assert.deepEqual(root.judge(asked), {
     user: 'ci/w1/w1/local',
@@ -254,9 +269,12 @@ test('principals: a node below a relay gains no roles by omitting its certificat
   // A proof with a certificate is forwarded unchanged.
   const shown = memberOf().authenticator.prove(
     { principal: memberOf().authenticator.local },
-    SUBJECT,
+    { subject: SUBJECT },
   )
-  assert.equal(relay.authenticator.prove({ proof: shown, via: MEMBER.peerId }, SUBJECT), shown)
+  assert.equal(
+    relay.authenticator.prove({ proof: shown, via: MEMBER.peerId }, { subject: SUBJECT }),
+    shown,
+  )
 })
 
 test('principals: an unsigned call is rejected', () => {

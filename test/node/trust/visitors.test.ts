@@ -7,7 +7,7 @@ import {
   mergeClaims,
   personOf,
 } from '../../../src/node/coordinator/caches/oidc-rules.ts'
-import { isVisitorOf } from '../../../src/node/trust/visitors.ts'
+import { isVisitorOf } from '../../../src/wire/released/disguises.ts'
 
 test('visitors: only a root can name a visitor, and a CI subject cannot pose as one', () => {
   assert(isVisitorOf({ name: 'r', roles: ['root'] }, 'r/login:team/ann'))

@@ -1,14 +1,10 @@
 /** Tests which users are confined to virtual machines. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import {
-  certifiedTags,
-  checkVmSettingsPresent,
-  vmOnlyUserName,
-  confineToVms,
-  requiresVm,
-} from '../../../src/node/trust/vm-policy.ts'
+import { certifiedTags, confineToVms, requiresVm } from '../../../src/node/trust/vm-policy.ts'
+import { vmOnlyUserName } from '../../../src/wire/released/disguises.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
+import { withGuardedFields } from '../../../src/node/trust/guarded-fields.ts'
 
 test('vm-policy: a member pattern matches any segment of the user name', () => {
   const isConfined = (user: string) =>
@@ -36,12 +32,9 @@ test('vm-policy: while the root is offline, a user whose tags no certificate pro
 
 test('vm-policy: a request whose vm fields were dropped by an older node is rejected', () => {
   const request = confineToVms(requestWire('r', [derivation('a')]))
-  checkVmSettingsPresent(request)
+  withGuardedFields(request)
   const derivations = request.graph.derivations.map((one) => ({ ...one, vm: undefined }))
-  assert.throws(
-    () => checkVmSettingsPresent({ ...request, graph: { ...request.graph, derivations } }),
-    {
-      code: 'MESH0210',
-    },
-  )
+  assert.throws(() => withGuardedFields({ ...request, graph: { ...request.graph, derivations } }), {
+    code: 'MESH0210',
+  })
 })

@@ -1,7 +1,8 @@
 /** Tests the placement of VM jobs, and how the guest kernel affects caching. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { inVirtualMachine, type Derivation } from '../../../src/wire/jobs/derivation.ts'
+import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
+import { inVirtualMachine } from '../../../src/wire/released/disguises.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
 import { derivation, environment, fileEntry, sha } from '../samples.ts'
 import { TreeWorld } from '../tree-world.ts'

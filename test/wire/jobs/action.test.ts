@@ -17,9 +17,9 @@ import {
   GraphWire,
   hostSystemsOf,
   jobKey,
-  resolveDerivation,
   type Derivation,
 } from '../../../src/wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../../src/wire/jobs/derivation-fields.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
 import { anyDerivation } from '../arbitraries.ts'

@@ -41,6 +41,7 @@ function offer(
       ...imageEnvironments(facts.systems),
     ],
     isSecure,
+    sandbox: 'helper',
   })
 }
 

@@ -93,7 +93,7 @@ export class BrowserSessions {
     if (shared !== undefined && (caller.proof ?? caller.principal?.holder) !== undefined)
       return shared.add(
         'link',
-        authenticator.prove(caller, null, CODE_MS + SESSION_MS_MAX),
+        authenticator.prove(caller, { subject: null }, CODE_MS + SESSION_MS_MAX),
         CODE_MS,
       )
     return this.#keep(this.#codes, caller, CODE_MS)

@@ -21,9 +21,8 @@ import type { LoginProvider } from '../../config/login-settings.ts'
 import type { OidcRule } from '../../config/oidc-settings.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
-import { visitorNameOf } from '../../trust/visitors.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
-import { vmOnlyUserName } from '../../trust/vm-policy.ts'
+import { visitorNameOf, vmOnlyUserName } from '../../../wire/released/disguises.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { CacheTokens } from './cache-tokens.ts'
@@ -191,7 +190,11 @@ export class LoginsApi implements AsyncDisposable {
     const user = this.#userOf(name)
     const lifeMs = Math.max(0, Math.floor(Math.min(allowedMs, SESSION_MS_MAX)))
     const principal = { user, roles, tags: [], grant }
-    return { user, lifeMs, proof: this.#deps.authenticator.prove({ principal }, null, lifeMs) }
+    return {
+      user,
+      lifeMs,
+      proof: this.#deps.authenticator.prove({ principal }, { subject: null }, lifeMs),
+    }
   }
 
   #userOf(visitor: string): string {

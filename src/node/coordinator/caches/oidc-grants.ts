@@ -20,7 +20,7 @@ import { BEARER_TOKEN_PREFIX } from '../../../wire/trust/proof.ts'
 import { OIDC_VALIDITY_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
 import type { Document } from '../../state/documents.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
-import { vmOnlyUserName } from '../../trust/vm-policy.ts'
+import { vmOnlyUserName } from '../../../wire/released/disguises.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import {
   isSameIssuer,
@@ -97,7 +97,7 @@ export class OidcGrants {
       tags: [],
     }
     const proof = maySubmit
-      ? authenticator.prove({ principal }, null, notAfterWallMs - nowWallMs)
+      ? authenticator.prove({ principal }, { subject: null }, notAfterWallMs - nowWallMs)
       : undefined
     return {
       ...{ token: digest, user, notAfterWallMs },

@@ -34,6 +34,7 @@ import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
 import type { Caller } from '../../trust/principals.ts'
 import type { RenewalRequest } from '../../trust/peer-authorizer.ts'
+import { parseSignedSubmission } from '../../../wire/work/signed-submission.ts'
 
 /** Maximum hops of a call up the tree. Exceeding it indicates a cycle of parents. */
 const HOPS_MAX = 16
@@ -113,10 +114,14 @@ export type ChildCallHandler = (
 export function childCallHandler(coordinator: Coordinator): ChildCallHandler {
   return (call, { signal, peerId }) => {
     switch (call.method) {
-      case 'submit':
+      case 'submitSigned':
+      case 'submit': {
+        const request =
+          call.method === 'submit' ? call.request : parseSignedSubmission(call.submission)
         return coordinator
-          .handOver(call.request, { via: peerId, hops: nextHop(call.hops ?? 0), signal })
+          .handOver(request, { via: peerId, hops: nextHop(call.hops ?? 0), signal })
           .then((owner) => encodeObject(OwnerSchema, owner))
+      }
       case 'api': {
         const { verb, path, body, proof } = call
         return coordinator

@@ -5,7 +5,7 @@ import {
   INFERRED_SANDBOX_FEATURE,
   isSandboxFeature,
   sandboxFeaturesOf,
-} from '../../../wire/jobs/sandbox-revision.ts'
+} from '../../../wire/released/disguises.ts'
 import { FEATURE_GRAPH_PIECES, type SyncMessage } from '../../../wire/work/work-messages.ts'
 
 const lacksRevision = ({ isolation, features }: Environment): boolean =>

@@ -12,10 +12,10 @@ import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api/api.ts'
 import {
   inputEntriesOf,
   jobKey,
-  resolveDerivation,
   type ResolvedDerivation,
   type Graph,
 } from '../../../wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../../wire/jobs/derivation-fields.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'

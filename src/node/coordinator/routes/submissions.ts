@@ -2,7 +2,11 @@
 import { plural } from '../../../base/units.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
-import { signingDigestOfRequest, type RequestWire } from '../../../wire/work/journal-records.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
+import {
+  keepSignedFields,
+  signingDigestOfRequest,
+} from '../../../wire/released/submission-signature.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
@@ -15,7 +19,6 @@ import { applyResultPolicy } from '../../trust/policy.ts'
 import type { Caller, Principal } from '../../trust/principals.ts'
 import {
   certifiedTags,
-  checkVmSettingsPresent,
   confineToVms,
   memberNamesInUser,
   requiresVm,
@@ -27,6 +30,7 @@ import type { SchedulerDriver } from '../driver/driver.ts'
 import { submitResponseOf } from '../calls/submit-response.ts'
 import { sessionUpdateForPart } from './direct-api.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
+import { withGuardedFields } from '../../trust/guarded-fields.ts'
 
 interface SubmissionsDeps {
   readonly driver: SchedulerDriver
@@ -79,7 +83,8 @@ export class SubmissionsApi {
       ...(registrar?.tagsOf(memberNamesInUser(user)) ?? []),
       ...tags,
     ])
-    return this.#withRequiredTags({ ...(isConfined ? confineToVms(wire) : wire), user })
+    const guarded = withGuardedFields(wire)
+    return this.#withRequiredTags({ ...(isConfined ? confineToVms(guarded) : guarded), user })
   }
 
   #withRequiredTags(wire: RequestWire): RequestWire {
@@ -87,10 +92,13 @@ export class SubmissionsApi {
     return applyResultPolicy(members.secrets?.admit(wire) ?? wire, policy())
   }
 
-  async #accept({ proof, ...wanted }: RequestWire): Promise<Request | undefined> {
+  async #accept({ proof, submitted, ...parsed }: RequestWire): Promise<Request | undefined> {
     const { driver, members, policy, onAccepted } = this.#deps
     const { audit, trust } = members
-    checkVmSettingsPresent(wanted)
+    // Unless the copy lacks a field, it encodes to the submitted bytes, and the journal need not have them twice.
+    const wanted = withGuardedFields(
+      submitted?.hasUnknownFields === true ? { ...parsed, submitted } : parsed,
+    )
     const isConfined = requiresVm(trust.trustState?.vmPolicy, wanted.user, () =>
       this.#tagsOf(wanted.user, proof),
     )
@@ -145,7 +153,8 @@ export class SubmissionsApi {
     await auditDenials(members.audit, deedOf(user, request), async () => {
       if (!isAllowed) throw permissionDeniedError(principal, 'submit')
     })
-    return { ...request, user, ...(holder !== undefined && { holder }) }
+    const signed = proof === undefined ? request : keepSignedFields(request, proof)
+    return { ...signed, user, ...(holder !== undefined && { holder }) }
   }
 
   #isKnown(id: string): boolean {

@@ -7,7 +7,8 @@ import { SerialQueue } from '../../../io/async/serial-queue.ts'
 import { LevelReopener } from '../../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
-import { RequestWire, signingDigestOfRequest } from '../../../wire/work/journal-records.ts'
+import { RequestWire } from '../../../wire/work/journal-records.ts'
+import { submittedBytes } from '../../../wire/work/signed-submission.ts'
 
 /** Maximum number of queued requests; further submissions fail with MESH0303. */
 export const OUTBOX_MAX = 1_000
@@ -83,4 +84,4 @@ export async function openOutbox(options: { readonly directory: string }): Promi
 
 /** Returns whether one request is a client's retry of the other. */
 const isSame = (a: RequestWire, b: RequestWire): boolean =>
-  a.user === b.user && signingDigestOfRequest(a) === signingDigestOfRequest(b)
+  a.user === b.user && Buffer.compare(submittedBytes(a), submittedBytes(b)) === 0

@@ -122,6 +122,7 @@ async function guess(
       custom,
       environments: [...userland.environments, ...images],
       isSecure: executor?.cgroupSupport.isSecure ?? false,
+      sandbox: sandbox.method,
       noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, config.data),
       vms: config.vm.isWanted ? vms : [],
     })

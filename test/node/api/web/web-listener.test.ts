@@ -155,7 +155,7 @@ test('web-listener: a session ends after twelve hours, at logout, or when its me
   const other = await enter({ principal: port.authenticator.local })
   assert.equal((await port.get('/logout', { ...held(other), method: 'POST' })).status, 303)
   assert.deepEqual([await page(local), await page(other)], [200, 303])
-  const pass = port.ann.prove({ principal: port.ann.node }, null, 12 * HOUR_MS)
+  const pass = port.ann.prove({ principal: port.ann.node }, { subject: null }, 12 * HOUR_MS)
   const ann = await enter({ proof: pass })
   assert.equal(await page(ann), 200)
   port.trustState.take([say(REVOCATION)])
@@ -222,7 +222,7 @@ test('web-listener: sessions survive a restart, unless logged out or stored in a
   const enter = async () =>
     port.login(await port.sessions.invite({ principal: port.authenticator.local }))
   const [stays, leaves] = [held(await enter()), held(await enter())]
-  const ann = { proof: port.ann.prove({ principal: port.ann.node }, null, HOUR_MS) }
+  const ann = { proof: port.ann.prove({ principal: port.ann.node }, { subject: null }, HOUR_MS) }
   const member = held(await port.login(await port.sessions.invite(ann)))
   await port.get('/logout', { ...leaves, method: 'POST' })
   await port.sessions.written()
@@ -337,7 +337,7 @@ test('web-listener: the bearer token file authenticates the local user and is re
 
 test('web-listener: a bearer token acts as the member who created it until it expires', async (t) => {
   const port = await openPort(t)
-  const proof = port.ann.prove({ principal: port.ann.node }, null, HOUR_MS)
+  const proof = port.ann.prove({ principal: port.ann.node }, { subject: null }, HOUR_MS)
   const authorization = `Bearer ${BEARER_TOKEN_PREFIX}${Buffer.from(proof).toString('base64url')}`
   const asker = () => port.access.askerOf({ headers: { authorization } }, SUBJECT, 'order')
   assert.deepEqual(asker().principal, {
