@@ -6,7 +6,7 @@ export function addressPrefixOf(address: string): string {
   if (v4 !== null) return v4[0]
   const [head = [], tail = []] = address
     .split('::')
-    .map((part) => part.split(':').filter((group) => group !== ''))
+    .map((half) => half.split(':').filter((group) => group !== ''))
   const zeros = Array.from({ length: 8 - head.length - tail.length }, () => '0')
   return [...head, ...zeros, ...tail].slice(0, 4).join(':')
 }

@@ -21,7 +21,9 @@ export const describeLookalike = (character: string): string | undefined => MIST
 export function findLookalike(
   line: string,
 ): { readonly column: number; readonly what: string } | undefined {
-  const code = line.replaceAll(/"(?:[^"\\]|\\.)*"|'[^']*'|#.*/g, (part) => ' '.repeat(part.length))
+  const code = line.replaceAll(/"(?:[^"\\]|\\.)*"|'[^']*'|#.*/g, (literal) =>
+    ' '.repeat(literal.length),
+  )
   for (const [index, character] of Array.from(code, (one) => one).entries()) {
     const what = describeLookalike(character)
     if (what !== undefined) return { column: index + 1, what }

@@ -5,7 +5,7 @@ const SIZE = /^\s*(\d{1,15}(?:\.\d{1,3})?)\s*([kmgt]?)(?:i?b?|bytes?)\s*$/i
 const SIZE_POWERS = ['', 'k', 'm', 'g', 't']
 /** Smallest size accepted without a unit. A smaller number probably means that the unit was forgotten. */
 const BARE_BYTES_MIN = 1024 ** 2
-const DURATION_PART = /\s*(\d{1,9}(?:\.\d{1,3})?)\s*([a-z]*)\s*/iy
+const DURATION_TERM = /\s*(\d{1,9}(?:\.\d{1,3})?)\s*([a-z]*)\s*/iy
 const SECOND_MS = 1000
 const MINUTE_MS = 60 * SECOND_MS
 const HOUR_MS = 60 * MINUTE_MS
@@ -40,11 +40,11 @@ export function parseDuration(text: string): number | undefined {
   let end = 0
   let beforeMs = 0
   while (end < text.length) {
-    DURATION_PART.lastIndex = end
-    const match = DURATION_PART.exec(text)
+    DURATION_TERM.lastIndex = end
+    const match = DURATION_TERM.exec(text)
     if (match === null) return undefined
-    const [part, number, name = ''] = match
-    const isLast = end + part.length === text.length
+    const [term, number, name = ''] = match
+    const isLast = end + term.length === text.length
     // "1h30" is an hour and a half.
     const unitMs =
       name === '' && isLast && beforeMs === HOUR_MS
@@ -53,7 +53,7 @@ export function parseDuration(text: string): number | undefined {
     if (unitMs === undefined) return undefined
     beforeMs = unitMs
     total += Number(number) * unitMs
-    end += part.length
+    end += term.length
   }
   const rounded = Math.round(total)
   return end > 0 && Number.isSafeInteger(rounded) ? rounded : undefined

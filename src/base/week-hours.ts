@@ -43,11 +43,11 @@ export function localTimeConverter(timeZone?: string): LocalTimeConverter {
     hourCycle: 'h23',
   })
   return (wallMs) => {
-    const parts = new Map(format.formatToParts(wallMs).map(({ type, value }) => [type, value]))
-    const name = parts.get('weekday')?.toLowerCase()
+    const fields = new Map(format.formatToParts(wallMs).map(({ type, value }) => [type, value]))
+    const name = fields.get('weekday')?.toLowerCase()
     return {
       day: weekdayAt(WEEKDAYS.findIndex((day) => day === name)),
-      minute: Number(parts.get('hour')) * 60 + Number(parts.get('minute')),
+      minute: Number(fields.get('hour')) * 60 + Number(fields.get('minute')),
     }
   }
 }

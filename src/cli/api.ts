@@ -15,7 +15,7 @@ export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
 type Sources = NonNullable<GraphDescription['sources']>
 type FileInput = NonNullable<Derivations[string]['inputs']>[string]
-type FilePart = NonNullable<FileInput['files']>[string]
+type FileSource = NonNullable<FileInput['files']>[string]
 
 /** The output of another derivation. */
 export interface OutputRef {
@@ -49,7 +49,7 @@ interface Placement {
 
 /** A directory composed of several files and directories. */
 export interface Files {
-  readonly files: Record<string, FilePart>
+  readonly files: Record<string, FileSource>
 }
 
 /** A file or directory that is already in the store. */

@@ -108,8 +108,8 @@ export class NarScanner {
     this.leaked ??= this.#secrets.find(([, secret]) => bytes.includes(secret))?.[0]
   }
 
-  #add(...parts: readonly Uint8Array[]): void {
-    for (const bytes of parts) {
+  #add(...pieces: readonly Uint8Array[]): void {
+    for (const bytes of pieces) {
       if (this.#filledBytes + bytes.byteLength > BUFFER_BYTES) this.#flush()
       if (bytes.byteLength > BUFFER_BYTES) this.#take(bytes)
       else {

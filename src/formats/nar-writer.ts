@@ -38,18 +38,18 @@ export const NAR_WORDS = {
 } as const
 
 export type NarBlob = Exclude<Entry, { kind: 'symlink' }>
-type NarParts = Generator<Uint8Array | NarBlob, void, Uint8Array | undefined>
+type NarPieces = Generator<Uint8Array | NarBlob, void, Uint8Array | undefined>
 
 /**
  * Yields a NAR in order: its own bytes, and each file that is not empty in the place of its contents. A directory adds
  * no bytes; the caller resumes with its listing.
  */
-export function* narPartsOf(entry: Entry): NarParts {
+export function* narPiecesOf(entry: Entry): NarPieces {
   yield NAR_WORDS.head
-  yield* nodeParts(entry)
+  yield* nodePieces(entry)
 }
 
-function* nodeParts(entry: Entry): NarParts {
+function* nodePieces(entry: Entry): NarPieces {
   if (entry.kind === 'symlink') yield Buffer.concat([NAR_WORDS.link, encodeNarString(entry.target)])
   else if (entry.kind === 'file') {
     yield entry.executable ? NAR_WORDS.executable : NAR_WORDS.file
@@ -62,7 +62,7 @@ function* nodeParts(entry: Entry): NarParts {
     if (listing === undefined) throw new Error('the listing of a directory was not sent')
     for (const { name, entry: child } of decodeTree(listing)) {
       yield Buffer.concat([NAR_WORDS.entry, encodeNarString(name), NAR_WORDS.node])
-      yield* nodeParts(child)
+      yield* nodePieces(child)
       yield NAR_WORDS.end
     }
   }

@@ -95,12 +95,12 @@ export class KeyPositionIndex {
 
   #nearest(path: Path): Place {
     let place = this.#top
-    for (const part of path) {
+    for (const segment of path) {
       if (place.below === undefined && place.valueAt !== -1) {
         this.#at = place.valueAt
         this.#value(place, place.depth, place.depth + 1, true)
       }
-      const next = place.below?.get(String(part))
+      const next = place.below?.get(String(segment))
       if (next === undefined) break
       place = next
     }

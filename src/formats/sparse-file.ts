@@ -6,7 +6,7 @@
  */
 
 export interface SparseMap {
-  readonly parts: readonly { readonly at: number; readonly length: number }[]
+  readonly extents: readonly { readonly at: number; readonly length: number }[]
   readonly size: number
 }
 
@@ -14,23 +14,23 @@ const ZEROS = new Uint8Array(64 * 1024)
 
 /** Streams the full file, filling the holes between the stored regions with zeros. */
 export async function* expandSparse(
-  body: { part(length: number): AsyncIterable<Uint8Array> },
-  { parts, size }: SparseMap,
+  body: { take(length: number): AsyncIterable<Uint8Array> },
+  { extents, size }: SparseMap,
 ): AsyncGenerator<Uint8Array> {
   let at = 0
-  for (const part of [...parts, { at: size, length: 0 }]) {
-    for (; at < part.at; at += Math.min(ZEROS.byteLength, part.at - at))
-      yield ZEROS.subarray(0, part.at - at)
-    yield* body.part(part.length)
-    at += part.length
+  for (const extent of [...extents, { at: size, length: 0 }]) {
+    for (; at < extent.at; at += Math.min(ZEROS.byteLength, extent.at - at))
+      yield ZEROS.subarray(0, extent.at - at)
+    yield* body.take(extent.length)
+    at += extent.length
   }
 }
 
 /** Returns whether the regions are ordered, lie within the file, and add up to `storedBytes`. */
-export function isValidSparseMap({ parts, size }: SparseMap, storedBytes: number): boolean {
+export function isValidSparseMap({ extents, size }: SparseMap, storedBytes: number): boolean {
   let end = 0
   let sum = 0
-  for (const { at, length } of parts) {
+  for (const { at, length } of extents) {
     if (!(at >= end) || !(length >= 0)) return false
     end = at + length
     sum += length

@@ -19,7 +19,7 @@ export interface TarItem {
 const BLOCK = 512
 /** Maximum size of a long name or pax header. */
 const META_BYTES_MAX = 1024 * 1024
-const SPARSE_PARTS_MAX = 1_000_000
+const SPARSE_EXTENTS_MAX = 1_000_000
 /** Maximum amount of data after the end marker. */
 const TRAILER_BYTES_MAX = 1024 ** 3
 const ZEROS = Buffer.alloc(64 * 1024)
@@ -110,39 +110,40 @@ async function sparseMap(
     throw broken('it has sparse files of an old version: make it without tar --sparse')
   const map =
     type === 'S'
-      ? { parts: await headerParts(head, bytes), size: numberAt(head, 483, 12) }
-      : { parts: await leadingParts(body), size: Number(value(SPARSE_KEYS.size)) }
+      ? { extents: await headerExtents(head, bytes), size: numberAt(head, 483, 12) }
+      : { extents: await leadingExtents(body), size: Number(value(SPARSE_KEYS.size)) }
   if (!isValidSparseMap(map, body.left)) throw broken('the map of a sparse file is damaged')
   return map
 }
 
 /** Reads a GNU sparse map: four regions in the header, then extension blocks of 21 each. */
-async function headerParts(head: Buffer, bytes: Bytes): Promise<SparseMap['parts']> {
-  const parts: { at: number; length: number }[] = []
+async function headerExtents(head: Buffer, bytes: Bytes): Promise<SparseMap['extents']> {
+  const extents: { at: number; length: number }[] = []
   const read = (block: Buffer, start: number, count: number): void => {
     for (let at = start; at < start + count * 24; at += 24) {
       const length = numberAt(block, at + 12, 12)
-      if (length > 0) parts.push({ at: numberAt(block, at, 12), length })
+      if (length > 0) extents.push({ at: numberAt(block, at, 12), length })
     }
   }
   read(head, 386, 4)
   for (let isMore = head[482] === 1; isMore;) {
     const block = await bytes.take(BLOCK)
-    if (block === undefined || parts.length > SPARSE_PARTS_MAX) throw broken('it ends too early')
+    if (block === undefined || extents.length > SPARSE_EXTENTS_MAX)
+      throw broken('it ends too early')
     read(block, 0, 21)
     isMore = block[504] === 1
   }
-  return parts
+  return extents
 }
 
 /** Reads a pax sparse map: lines with the count, then each region's offset and length, padded to a block. */
-async function leadingParts(body: Body): Promise<SparseMap['parts']> {
+async function leadingExtents(body: Body): Promise<SparseMap['extents']> {
   const numbers: number[] = []
   let line = ''
   while (numbers.length === 0 || numbers.length < 1 + 2 * (numbers[0] ?? 0)) {
-    if ((numbers[0] ?? 0) > SPARSE_PARTS_MAX) throw broken('the map of a sparse file is damaged')
+    if ((numbers[0] ?? 0) > SPARSE_EXTENTS_MAX) throw broken('the map of a sparse file is damaged')
     const block: Uint8Array[] = []
-    for await (const piece of body.part(BLOCK)) block.push(piece)
+    for await (const piece of body.take(BLOCK)) block.push(piece)
     const lines = (line + Buffer.concat(block).toString('latin1')).split('\n')
     line = lines.pop() ?? ''
     if (lines.length === 0 || !lines.every((text) => /^\d{1,15}$/.test(text)))
@@ -267,7 +268,7 @@ class Body implements AsyncIterable<Uint8Array> {
   }
 
   [Symbol.asyncIterator](): AsyncGenerator<Uint8Array> {
-    return this.part(this.#left)
+    return this.take(this.#left)
   }
 
   get left(): number {
@@ -275,7 +276,7 @@ class Body implements AsyncIterable<Uint8Array> {
   }
 
   /** Yields up to `length` more bytes. */
-  async *part(length: number): AsyncGenerator<Uint8Array> {
+  async *take(length: number): AsyncGenerator<Uint8Array> {
     const end = Math.max(0, this.#left - length)
     while (this.#left > end) {
       const piece = await this.#bytes.some(this.#left - end)

@@ -83,8 +83,8 @@ export class Announcer implements Disposable {
    * Announces a blob. A `root` may be requested directly: an output, a source or a log. Beyond ANNOUNCED_BLOBS_MAX, the
    * oldest blobs are withdrawn.
    */
-  add(digest: Digest, size: number, kind: 'root' | 'part'): void {
-    if (kind === 'part' && size < ANNOUNCE_BYTES_MIN) return
+  add(digest: Digest, size: number, kind: 'root' | 'nested'): void {
+    if (kind === 'nested' && size < ANNOUNCE_BYTES_MIN) return
     this.#isOld.delete(digest)
     while (this.#isFull && !this.#digests.has(digest)) {
       const oldest = this.#old.pop()

@@ -105,19 +105,19 @@ export class BlobLookups implements Disposable {
   ): Promise<BlobLocations> {
     const { within, signal } = options
     const found = new Map<Digest, Found>()
-    const isPart = ({ digest, size }: BlobRef): boolean =>
+    const isUnannounced = ({ digest, size }: BlobRef): boolean =>
       within !== undefined && digest !== within.digest && size < ANNOUNCE_BYTES_MIN
-    const parts = refs.filter(isPart)
+    const unannounced = refs.filter(isUnannounced)
     await this.#searchAll(
       [
-        ...refs.filter((ref) => !isPart(ref)),
-        ...(within !== undefined && parts.length > 0 ? [within] : []),
+        ...refs.filter((ref) => !isUnannounced(ref)),
+        ...(within !== undefined && unannounced.length > 0 ? [within] : []),
       ],
       found,
       signal,
     )
     const root = (within === undefined ? undefined : found.get(within.digest)) ?? NOBODY
-    if (root.providers.length === 0) await this.#searchAll(parts, found, signal)
+    if (root.providers.length === 0) await this.#searchAll(unannounced, found, signal)
     else
       for (const { digest } of refs) {
         const one = found.get(digest) ?? { ...NOBODY, perhaps: root.stores }

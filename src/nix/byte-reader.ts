@@ -42,19 +42,19 @@ export class ByteReader {
       this.#at += count
       return Buffer.from(this.#piece.subarray(this.#at - count, this.#at))
     }
-    const parts: Buffer[] = []
-    for await (const part of this.content(count)) parts.push(Buffer.from(part))
-    return Buffer.concat(parts)
+    const pieces: Buffer[] = []
+    for await (const piece of this.content(count)) pieces.push(Buffer.from(piece))
+    return Buffer.concat(pieces)
   }
 
   /** Streams the next `count` bytes. Each chunk is valid only until the next is read. */
   async *content(count: number): AsyncGenerator<Uint8Array> {
     for (let left = count; left > 0;) {
       if (!(await this.#fill())) throw malformedNarError('it ends early')
-      const part = this.#piece.subarray(this.#at, this.#at + left)
-      this.#at += part.byteLength
-      left -= part.byteLength
-      yield part
+      const piece = this.#piece.subarray(this.#at, this.#at + left)
+      this.#at += piece.byteLength
+      left -= piece.byteLength
+      yield piece
     }
   }
 

@@ -76,9 +76,9 @@ class Reader {
     this.#where = where
   }
 
-  expect(part: string): void {
-    if (!this.#text.startsWith(part, this.#at)) throw this.#error(JSON.stringify(part))
-    this.#at += part.length
+  expect(token: string): void {
+    if (!this.#text.startsWith(token, this.#at)) throw this.#error(JSON.stringify(token))
+    this.#at += token.length
   }
 
   end(): void {

@@ -53,9 +53,9 @@ export function verifyGuixSignature(text: string): string | undefined {
   const [line, , encoded = ''] = SIGNATURE.exec(text) ?? []
   if (line === undefined) return undefined
   const signature = Buffer.from(encoded, 'base64').toString('latin1')
-  const part = (name: string): string =>
+  const field = (name: string): string =>
     new RegExp(String.raw`\(${name}\s+#([0-9A-Fa-f]+)#\s*\)`).exec(signature)?.[1] ?? ''
-  const [digest, r, s, key] = ['hash sha256', 'r', 's', 'q'].map(part)
+  const [digest, r, s, key] = ['hash sha256', 'r', 's', 'q'].map(field)
   if (!digest || !r || !s || !key) return undefined
   if (digest.toLowerCase() !== digestOf(text.slice(0, text.indexOf(line)))) return undefined
   try {

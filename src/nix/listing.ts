@@ -20,8 +20,8 @@ export interface NarListing {
 }
 
 const NUMBER_BYTES = 8
-const sizeOf = (...parts: readonly Uint8Array[]): number =>
-  parts.reduce((sum, part) => sum + part.byteLength, 0)
+const sizeOf = (...buffers: readonly Uint8Array[]): number =>
+  buffers.reduce((sum, piece) => sum + piece.byteLength, 0)
 
 /** Computes the listing from directory blobs only, without reading file contents. */
 export async function narListingOf(entry: Entry, pour: BlobStreamer): Promise<NarListing> {

@@ -1,7 +1,7 @@
 /** Writes NARs (Nix archives), the canonical serialization of a file, symlink or directory. */
 import { Hasher, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
-import { narPartsOf } from '../formats/nar-writer.ts'
+import { narPiecesOf } from '../formats/nar-writer.ts'
 import type { ReadBlob } from '../files/materialize.ts'
 
 export { encodeNarNumber, encodeNarString } from '../formats/nar-writer.ts'
@@ -38,8 +38,8 @@ export async function streamNar(
   }
   // Copy the chunk, since its buffer will be reused.
   const keep = async (bytes: Uint8Array): Promise<void> => add(Buffer.from(bytes))
-  const parts = narPartsOf(entry)
-  for (let step = parts.next(); step.done !== true;) {
+  const narPieces = narPiecesOf(entry)
+  for (let step = narPieces.next(); step.done !== true;) {
     const part = step.value
     const listing: Uint8Array[] = []
     if (part instanceof Uint8Array) add(part)
@@ -48,7 +48,7 @@ export async function streamNar(
       if (part.kind === 'file') await pour(part, part.size >= PIECE_BYTES ? take : keep)
       else await pour(part, async (bytes) => void listing.push(Buffer.from(bytes)))
     }
-    step = parts.next(listing.length > 0 ? Buffer.concat(listing) : undefined)
+    step = narPieces.next(listing.length > 0 ? Buffer.concat(listing) : undefined)
   }
   await flush()
 }

@@ -82,7 +82,7 @@ async function startOn(
     await openApi(startup, { ...components, caches, saver }, opened)
     stack.defer(() => components.listeners.finishWrites())
     keepInStep(startup, components, opened)
-    await takePart(startup, components, opened)
+    await participate(startup, components, opened)
     saver?.start()
     const ready = await publish(startup, components)
     void components.worker?.measure()
@@ -359,7 +359,7 @@ function keepInStep(
 }
 
 /** Starts accepting leases and child nodes. */
-async function takePart(
+async function participate(
   { clock, log, tasks, config, stack }: StartupContext,
   components: NodeComponents,
   { coordinator, links, broadcaster, cachesApi }: OpenedCoordinator,

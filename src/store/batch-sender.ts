@@ -59,9 +59,9 @@ async function* readEach(
     }
   }
   for (let at = 0; at < digests.length; at += READS_AT_ONCE) {
-    const part = digests.slice(at, at + READS_AT_ONCE)
-    const found = await Promise.all(part.map(read))
-    for (const [index, digest] of part.entries()) {
+    const group = digests.slice(at, at + READS_AT_ONCE)
+    const found = await Promise.all(group.map(read))
+    for (const [index, digest] of group.entries()) {
       const bytes = found[index]
       if (bytes !== undefined) yield { ref: { digest, size: bytes.byteLength }, bytes }
     }

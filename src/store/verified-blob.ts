@@ -66,11 +66,11 @@ export async function* sliceVerifiedStream(
   let held: Uint8Array | undefined
   let start = offsetBytes
   for await (const bytes of whole) {
-    const part = bytes.subarray(Math.max(0, start), Math.max(0, start + lengthBytes))
+    const slice = bytes.subarray(Math.max(0, start), Math.max(0, start + lengthBytes))
     start -= bytes.byteLength
-    if (part.byteLength === 0) continue
+    if (slice.byteLength === 0) continue
     if (held !== undefined) yield held
-    held = part
+    held = slice
   }
   if (held !== undefined) yield held
 }

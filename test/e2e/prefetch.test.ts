@@ -5,7 +5,7 @@ import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } fr
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
-import { PART_BYTES } from '../../src/client/upload/early-upload.ts'
+import { EARLY_BATCH_BYTES } from '../../src/client/upload/early-upload.ts'
 import { RELEASE_0_5, releasedPrograms } from '../compat/released.ts'
 import { MESH } from '../support/programs.ts'
 import { blobPathAt } from '../support/rot.ts'
@@ -24,7 +24,7 @@ const untilAt = (nodes: readonly Daemon[], blobs: readonly Uint8Array[]): Promis
 /** Fills more than one part of an upload. Which files that has depends on the order in which they are hashed. */
 function writeToolchain(directory: string): Buffer[] {
   mkdirSync(directory, { recursive: true })
-  const files = Array.from({ length: 5 }, () => randomBytes(PART_BYTES / 4))
+  const files = Array.from({ length: 5 }, () => randomBytes(EARLY_BATCH_BYTES / 4))
   for (const [at, bytes] of files.entries()) writeFileSync(join(directory, `${at}`), bytes)
   return files
 }

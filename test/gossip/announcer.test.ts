@@ -91,8 +91,8 @@ test('announcer: announces tree roots and large blobs, but not the small blobs i
   const [root, big, small] = [sha256('root'), sha256('big'), sha256('small')]
   world.announcer.add(root, 100, 'root')
   world.use(singleIndexResolver('p'))
-  world.announcer.add(big, BIG, 'part')
-  world.announcer.add(small, BIG - 1, 'part')
+  world.announcer.add(big, BIG, 'nested')
+  world.announcer.add(small, BIG - 1, 'nested')
   await world.pass(1_000)
   assert.deepEqual(
     [root, big, small].map((digest) => world.has('p', digest)),
@@ -111,7 +111,7 @@ test('announcer: blobs added close together are announced in one message', async
   world.use(singleIndexResolver('p'))
   await world.pass(1_000)
   for (let at = 0; at < 1_000; at++) {
-    world.announcer.add(numbered(at), BIG, 'part')
+    world.announcer.add(numbered(at), BIG, 'nested')
     if (at % 100 === 0) await turnOver()
   }
   const sent = await world.pass(1_000)
@@ -124,7 +124,7 @@ test('announcer: blobs added close together are announced in one message', async
 test('announcer: with the maximum number of blobs, a reconnect takes one message, and refilling an empty index 16 rate-limited messages @slow', async () => {
   using world = new World()
   const count = ANNOUNCED_BLOBS_MAX + 20_000
-  for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'part')
+  for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'nested')
   world.use(singleIndexResolver('p'))
   const messagesMax = 1 + ANNOUNCED_BLOBS_MAX / ANNOUNCEMENT_ITEMS_MAX
   const first = await world.pass(60_000)
@@ -155,7 +155,7 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
   // The same blobs after a restart, in whatever order they were found.
   world.restart()
   for (let at = count - 1; at >= count - announced; at--)
-    world.announcer.add(numbered(at), BIG, 'part')
+    world.announcer.add(numbered(at), BIG, 'nested')
   world.use(singleIndexResolver('p'))
   assert.deepEqual(
     (await world.pass(60_000)).map(({ what }) => what.added),
@@ -166,9 +166,9 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
 test('announcer: the oldest announcements are withdrawn at the limit', async () => {
   using world = new World()
   world.use(singleIndexResolver('p'))
-  for (let at = 0; at < ANNOUNCED_BLOBS_MAX; at++) world.announcer.add(numbered(at), BIG, 'part')
+  for (let at = 0; at < ANNOUNCED_BLOBS_MAX; at++) world.announcer.add(numbered(at), BIG, 'nested')
   await world.pass(20_000)
-  world.announcer.add(numbered(ANNOUNCED_BLOBS_MAX), BIG, 'part')
+  world.announcer.add(numbered(ANNOUNCED_BLOBS_MAX), BIG, 'nested')
   const [sent] = await world.pass(1_000)
   assert.deepEqual(sent?.what.added, [numbered(ANNOUNCED_BLOBS_MAX)])
   const { gone } = sent.what
@@ -225,7 +225,7 @@ test('announcer: each blob is announced to its three index nodes, and reannounce
   using world = new World()
   const nodes = Array.from({ length: 10 }, (_, at) => `index-${at}`)
   const digests = Array.from({ length: 200 }, (_, at) => sha256(`${at}`))
-  for (const digest of digests) world.announcer.add(digest, BIG, 'part')
+  for (const digest of digests) world.announcer.add(digest, BIG, 'nested')
   const check = (indexResolver: IndexNodeResolver): void => {
     for (const digest of digests)
       assert.deepEqual(

@@ -159,7 +159,7 @@ export class Bench implements AsyncDisposable {
       onLeft: ({ wire }) => void this.left.push(wire.graph.name),
       checkPower: async () => undefined,
       onTags: () => undefined,
-      partFrom: () => undefined,
+      disconnect: () => undefined,
       saveOutputs: async () => this.unsaved,
       secrets: new SecretVault({ clock }, fileDocument(this.#directory, 'secrets')),
       audit: this.#stack.use(

@@ -96,7 +96,7 @@ class World {
     return { peers, providers }
   }
 
-  give(node: Node, { digest, size }: BlobRef, kind: 'root' | 'part' = 'root'): void {
+  give(node: Node, { digest, size }: BlobRef, kind: 'root' | 'nested' = 'root'): void {
     node.blobs.add(digest)
     node.announcer.add(digest, size, kind)
   }
@@ -294,7 +294,7 @@ test(
         size: file % 10 === 0 ? BIG : 4_096,
       }))
       world.give(owner, root)
-      for (const file of files) world.give(owner, file, 'part')
+      for (const file of files) world.give(owner, file, 'nested')
       await world.pass(5_000)
       const { announcements } = world.reset()
       assert(announcements <= 2 * INDEX_NODES, `${announcements} announcements`)

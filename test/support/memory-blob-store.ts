@@ -113,7 +113,7 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
         for (;;) {
           const step = await job.next()
           if (step.kind === 'result') return step.result
-          for (const file of step.part) await put(await readFile(file.path), file.ref)
+          for (const file of step.yielded) await put(await readFile(file.path), file.ref)
         }
       } finally {
         await rm(directory, { recursive: true })

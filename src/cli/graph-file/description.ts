@@ -149,7 +149,7 @@ function checkInput(input: InputShape, context: z.core.$RefinementCtx): void {
     fail('optional belongs to output and source')
 }
 
-const Part = strict({ ...LocalFile, ...StoredObject }).superRefine(checkInput)
+const FileSource = strict({ ...LocalFile, ...StoredObject }).superRefine(checkInput)
 const Input = strict({
   ...LocalFile,
   ...StoredObject,
@@ -157,7 +157,7 @@ const Input = strict({
   output: text(256).min(1).optional(),
   source: text(128).min(1).optional(),
   /** A directory composed of several files and directories, keyed by path. */
-  files: z.record(path, Part).optional(),
+  files: z.record(path, FileSource).optional(),
   /** Also exposes the input at `./NAME` in the working directory. */
   placed: z.boolean().optional(),
   /** Provides a writable copy of the input at `./NAME`. */

@@ -216,10 +216,10 @@ async function ingestInput(context: IngestContext, input: Input): Promise<Entry>
     const entry = await context.entryOfCid(input.cid)
     return entry.kind === 'file' ? { ...entry, executable: input.executable ?? false } : entry
   }
-  const parts = new Map<string, Entry>()
-  for (const [path, part] of Object.entries(input.files ?? {}))
-    parts.set(path, await ingestInput(context, part))
-  return composeTree(context.upload, parts)
+  const placedEntries = new Map<string, Entry>()
+  for (const [path, fileSource] of Object.entries(input.files ?? {}))
+    placedEntries.set(path, await ingestInput(context, fileSource))
+  return composeTree(context.upload, placedEntries)
 }
 
 export interface PathFilter {
@@ -250,15 +250,15 @@ export async function ingestPath(
       'MESH0203',
       `${path} is no directory, so that include has nothing to choose`,
     )
-  const parts = new Map<string, Entry>()
+  const placedEntries = new Map<string, Entry>()
   for (const file of filesBelow(real, { include, exclude, leaveOut }))
-    parts.set(file, await ingest(sink, join(real, file)))
-  if (parts.size === 0)
+    placedEntries.set(file, await ingest(sink, join(real, file)))
+  if (placedEntries.size === 0)
     throw new MeshError(
       'MESH0203',
       `no file in ${path} matches ${include.map((glob) => JSON.stringify(glob)).join(' or ')}`,
     )
-  return composeTree(upload, parts)
+  return composeTree(upload, placedEntries)
 }
 
 /** Lists the non-directories under `root` that match `include` and are not excluded. */

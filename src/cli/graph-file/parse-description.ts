@@ -31,7 +31,7 @@ function problemOf(
   parsedFile: ParsedFile,
   issue: z.core.$ZodIssue,
 ): { error: MeshError; line: number } {
-  const path = issue.path.filter((part) => typeof part !== 'symbol')
+  const path = issue.path.filter((segment) => typeof segment !== 'symbol')
   if (issue.code === 'unrecognized_keys') {
     const key = issue.keys[0] ?? ''
     const position = parsedFile.positions.find('key', [...path, key])
@@ -78,13 +78,15 @@ function shown(value: unknown): string {
 }
 
 const dotted = (path: KeyPath): string =>
-  path.map((part) => (/^[\w-]+$/.test(String(part)) ? part : JSON.stringify(part))).join('.')
+  path
+    .map((segment) => (/^[\w-]+$/.test(String(segment)) ? segment : JSON.stringify(segment)))
+    .join('.')
 
 function valueAt(value: unknown, path: KeyPath): unknown {
   let at = value
-  for (const part of path) {
-    if (typeof at !== 'object' || at === null || !Object.hasOwn(at, part)) return undefined
-    at = Reflect.get(at, part)
+  for (const segment of path) {
+    if (typeof at !== 'object' || at === null || !Object.hasOwn(at, segment)) return undefined
+    at = Reflect.get(at, segment)
   }
   return at
 }

@@ -41,7 +41,7 @@ function excerpt(lines: readonly string[], position: Position | undefined): stri
   // Preserve tabs so that the caret lines up.
   const indent = before
     .split('\t')
-    .map((part) => ' '.repeat(displayWidth(part)))
+    .map((piece) => ' '.repeat(displayWidth(piece)))
     .join('\t')
   return `\n${number} | ${before}${after}\n${' '.repeat(number.length)} | ${indent}^`
 }

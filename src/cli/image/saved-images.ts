@@ -48,11 +48,11 @@ export async function savedImages(
     for (const { Config, RepoTags, Layers } of parseWith(DockerManifest, value, top.what)) {
       const [, hex] = CONFIG_PATH.exec(Config) ?? []
       const config = fileAt(open, Config, 'the config')
-      const parts = {
+      const imageBlobs = {
         config: hex === undefined ? config : { ...config, digest: `sha256:${hex}` },
         layers: Layers.map((path) => fileAt(open, path, 'the layer')),
       }
-      images.push(await imageFromConfigAndLayers(parts, { names: RepoTags, digests: [] }))
+      images.push(await imageFromConfigAndLayers(imageBlobs, { names: RepoTags, digests: [] }))
     }
     if (open('index.json') === undefined) return images
   }

@@ -277,12 +277,12 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
     waiting: 'warn',
     running: 'warn',
   } as const
-  const parts = [`${counts.built} built`, `${counts.cached} cached`, `${counts.failed} failed`]
+  const phrases = [`${counts.built} built`, `${counts.cached} cached`, `${counts.failed} failed`]
   if (shownCountsOf({ ...request, counts }).cancelled > 0)
-    parts.push(`${counts.cancelled} cancelled`)
-  if (downloads?.failed) parts.push(`${plural(downloads.failed, 'download')} failed`)
+    phrases.push(`${counts.cancelled} cancelled`)
+  if (downloads?.failed) phrases.push(`${plural(downloads.failed, 'download')} failed`)
   const lines = [
-    `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
+    `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${phrases.join(', ')}`,
   ]
   // Add a note if the outcome contradicts the counts: a build may succeed despite failed jobs, or fail without any.
   const note = request.state === 'done' || counts.failed === 0 ? failureNote(request) : ''
@@ -312,10 +312,10 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
     // Includes bytes that the root sent for other requests during this one.
     [bytes.root, 'sent by the root meanwhile'],
   ] as const
-  const movedParts = moved.flatMap(([size, how]) =>
+  const movedPhrases = moved.flatMap(([size, how]) =>
     size > 0 ? [`${formatSize(size)} ${how}`] : [],
   )
-  if (movedParts.length > 0) lines.push(`  moved      ${movedParts.join(', ')}`)
+  if (movedPhrases.length > 0) lines.push(`  moved      ${movedPhrases.join(', ')}`)
   if (request.state === 'done' && request.replicas !== null && request.replicas < 2)
     lines.push(
       `  copies     ${request.replicas} of 2; missing copies are made when a store node is available`,

@@ -13,8 +13,8 @@ const OWN = /^MESH_(?:ENVIRON(?:_\d+)?|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE)$/
 function savedCopy(): Buffer | undefined {
   const [pid, length = 0] = (process.env['MESH_ENVIRON'] ?? '').split(' ').map(Number)
   if (pid !== process.pid || !(length > 0)) return undefined
-  const parts = Array.from({ length }, (_, at) => process.env[`MESH_ENVIRON_${at}`])
-  return parts.includes(undefined) ? undefined : Buffer.from(parts.join(''), 'base64')
+  const pieces = Array.from({ length }, (_, at) => process.env[`MESH_ENVIRON_${at}`])
+  return pieces.includes(undefined) ? undefined : Buffer.from(pieces.join(''), 'base64')
 }
 
 export function callerEnvironment(): Context['env'] {

@@ -100,28 +100,28 @@ const indent = (depth: number, title: string, { style }: ViewOptions): string =>
 
 /** Describes why the node is in its state and, if known, until when. */
 function nodeNote(node: NodeView, options: ViewOptions): string {
-  const parts: string[] = []
+  const phrases: string[] = []
   const { drain, quarantine } = node
   if (drain !== undefined) {
     const until =
       drain.deadline === null || node.state !== 'draining'
         ? ''
         : `, running jobs are preempted ${inTime(drain.deadline, options)}`
-    parts.push(
+    phrases.push(
       `${drain.reason === '' ? 'drained' : drain.reason} (${drain.by}, ${formatAge(drain.at, options)} ago${until})`,
     )
   }
   if (quarantine !== undefined)
-    parts.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
+    phrases.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
   if (isLostOrBroken(node) && node.note === '')
-    parts.push(`last seen ${formatAge(node.lastSeenAt, options)} ago`)
+    phrases.push(`last seen ${formatAge(node.lastSeenAt, options)} ago`)
   // An online node's status note may already include the reason for its drain or quarantine.
   const reason = (drain ?? quarantine)?.reason
   const isTwice = reason !== undefined && !isLostOrBroken(node) && node.note.includes(reason)
-  if (node.note !== '' && !isTwice) parts.unshift(node.note)
-  if (!isLostOrBroken(node)) parts.push(...cpuRestrictionNote(node.policy))
-  if (node.forgottenAfterMs !== undefined) parts.push(ephemeralNote(node, options))
-  return parts.join('; ')
+  if (node.note !== '' && !isTwice) phrases.unshift(node.note)
+  if (!isLostOrBroken(node)) phrases.push(...cpuRestrictionNote(node.policy))
+  if (node.forgottenAfterMs !== undefined) phrases.push(ephemeralNote(node, options))
+  return phrases.join('; ')
 }
 
 function ephemeralNote(node: NodeView, { nowWallMs }: ViewOptions): string {

@@ -139,10 +139,10 @@ export class Client implements Disposable {
       )
       const { signal, heard } = limit
       const response = await this.#open(path, { ...options, signal }, heard)
-      const part = response.headers[PARTIAL_VIEW_HEADER]
-      if (options.isShown === true && part !== undefined)
+      const subtree = response.headers[PARTIAL_VIEW_HEADER]
+      if (options.isShown === true && subtree !== undefined)
         await printLines(this.context.stderr, [
-          `note: the root is unreachable: this covers only ${String(part)}`,
+          `note: the root is unreachable: this covers only ${String(subtree)}`,
         ])
       return await readWhole(response, heard)
     }

@@ -2,8 +2,8 @@
 import type { Style } from './style.ts'
 
 /** Draws a bar of `width` characters, filled to `part / whole`. A nonzero share fills at least one character. */
-export function bar(style: Style, part: number, whole: number, width: number): string {
-  const share = whole > 0 ? Math.min(1, Math.max(0, part / whole)) : 0
+export function bar(style: Style, amount: number, whole: number, width: number): string {
+  const share = whole > 0 ? Math.min(1, Math.max(0, amount / whole)) : 0
   const filled = share === 0 ? 0 : Math.max(1, Math.round(share * width))
   const [full, empty] = style.unicode ? ['█', '░'] : ['#', '.']
   return full.repeat(filled) + empty.repeat(width - filled)

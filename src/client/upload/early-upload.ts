@@ -1,5 +1,5 @@
 /**
- * Uploads the inputs that a request's first jobs share in parts, and tells the coordinator about each part, so that idle
+ * Uploads the inputs that a request's first jobs share in batches, and tells the coordinator about each batch, so that idle
  * workers download it while the client hashes and uploads the rest (ADR 70).
  *
  * It only saves time. The ordinary upload follows, sends what is left, and reports any error.
@@ -15,8 +15,8 @@ import type { Client } from '../api/client.ts'
 import { uploadAll, type Upload } from './upload.ts'
 
 /** Smaller inputs cost no additional call. */
-export const PART_BYTES = 16 * 2 ** 20
-/** A small file costs a worker about as much time as this many bytes do. It also bounds the files in a part. */
+export const EARLY_BATCH_BYTES = 16 * 2 ** 20
+/** A small file costs a worker about as much time as this many bytes do. It also bounds the files in a batch. */
 const FILE_BYTES_MIN = 16 * 1024
 
 const weightOf = ({ ref }: IngestedBlob): number => Math.max(ref.size, FILE_BYTES_MIN)
@@ -47,8 +47,8 @@ export class EarlyUpload implements AsyncDisposable {
   readonly #onNotice: (text: string) => void
   readonly #seen = new Set<Digest>()
   #jobs: { readonly count: number; readonly sample: Derivation } | undefined
-  #part: IngestedBlob[] = []
-  #partBytes = 0
+  #batch: IngestedBlob[] = []
+  #batchBytes = 0
   #sending = Promise.resolve()
   #hasTold = false
   #isStopped = false
@@ -64,24 +64,24 @@ export class EarlyUpload implements AsyncDisposable {
     this.#jobs ??= { count, sample }
   }
 
-  /** Takes a blob of a shared input of the sample. A part is sent in the background once it is full. */
+  /** Takes a blob of a shared input of the sample. A batch is sent in the background once it is full. */
   readonly add = (blob: IngestedBlob): void => {
     if (this.#isStopped || this.#seen.has(blob.ref.digest)) return
     this.#seen.add(blob.ref.digest)
-    this.#part.push(blob)
-    this.#partBytes += weightOf(blob)
-    if (this.#partBytes < PART_BYTES) return
-    const part = this.#part
-    ;[this.#part, this.#partBytes] = [[], 0]
+    this.#batch.push(blob)
+    this.#batchBytes += weightOf(blob)
+    if (this.#batchBytes < EARLY_BATCH_BYTES) return
+    const batch = this.#batch
+    ;[this.#batch, this.#batchBytes] = [[], 0]
     // A node of 0.5 lacks the route.
     this.#sending = this.#sending
-      .then(() => (this.#isStopped ? undefined : this.#send(part)))
+      .then(() => (this.#isStopped ? undefined : this.#send(batch)))
       .catch(() => void (this.#isStopped = true))
   }
 
-  /** Sends the graph's shared inputs, unless its source has done so while it hashed them, and waits for all parts. */
+  /** Sends the graph's shared inputs, unless its source has done so while it hashed them, and waits for all batches. */
   async finish(graph: Graph, upload: Upload): Promise<void> {
-    const isLarge = upload.blobs.reduce((sum, blob) => sum + weightOf(blob), 0) >= PART_BYTES
+    const isLarge = upload.blobs.reduce((sum, blob) => sum + weightOf(blob), 0) >= EARLY_BATCH_BYTES
     if (this.#jobs === undefined && isLarge) await this.#addShared(graph, upload)
     await this.#sending
   }
@@ -114,7 +114,7 @@ export class EarlyUpload implements AsyncDisposable {
     const missing = new Set(await client.call('POST /api/blobs/missing', Digests, { body }))
     const lacking = blobs.filter(({ ref }) => missing.has(ref.digest))
     // Inputs that the node has are not new, so their jobs are probably cached, or the workers have them too.
-    if (2 * lacking.reduce((sum, blob) => sum + weightOf(blob), 0) < PART_BYTES) return
+    if (2 * lacking.reduce((sum, blob) => sum + weightOf(blob), 0) < EARLY_BATCH_BYTES) return
     const listing = encodeTree(
       lacking.map(({ ref }, at) => ({
         name: `${at}`,

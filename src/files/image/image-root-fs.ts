@@ -36,7 +36,7 @@ export class ImageRootFs {
       if (next === undefined) return undefined
       if (next.kind === 'symlink') {
         if (++links > LINKS_MAX) return undefined
-        rest = [...next.target.split('/').filter((part) => part !== '' && part !== '.'), ...rest]
+        rest = [...next.target.split('/').filter((one) => one !== '' && one !== '.'), ...rest]
         if (!next.target.startsWith('/')) continue
         above.length = 0
         here = this.#root

@@ -57,7 +57,7 @@ async function labelOf(rootFs: ImageRootFs): Promise<string> {
       values.get('ID') ?? 'linux',
       values.get('VERSION_ID') ?? values.get('VERSION_CODENAME') ?? '',
     ]
-      .filter((part) => part !== '')
+      .filter((segment) => segment !== '')
       .join('-')
     // Strip control characters, since the label is shown in tables.
     return name

@@ -37,13 +37,13 @@ export class SkippedFiles {
 
   /** A one-line summary; undefined if nothing was skipped. */
   get line(): string | undefined {
-    const parts = [...this.#counts].map(([reason, count]) =>
+    const phrases = [...this.#counts].map(([reason, count]) =>
       reason === 'system'
         ? `${count} ${count === 1 ? 'entry' : 'entries'} below /dev, /proc, /run and /sys`
         : plural(count, WORDS[reason]),
     )
-    if (parts.length === 0) return undefined
+    if (phrases.length === 0) return undefined
     const examples = this.#unreadable.length === 0 ? '' : ` (${this.#unreadable.join(', ')} ...)`
-    return `left out: ${parts.join(', ')}${examples}`
+    return `left out: ${phrases.join(', ')}${examples}`
   }
 }

@@ -78,7 +78,7 @@ export interface ContainerImage extends Origin {
 
 /** Formats a platform, e.g. `linux/arm/v7`. */
 export const platformText = ({ os, architecture, variant = '' }: Platform): string =>
-  [os, architecture, variant].filter((part) => part !== '').join('/')
+  [os, architecture, variant].filter((field) => field !== '').join('/')
 
 /** Maps an OCI platform to a system; undefined for non-Linux, or a CPU variant that not all such machines support. */
 export const systemOf = (platform: Platform): string | undefined =>
@@ -86,17 +86,17 @@ export const systemOf = (platform: Platform): string | undefined =>
 
 /** Reads the config. Throws MESH0207, and MESH0210 for a config without the digests of its layers. */
 export async function imageFromConfigAndLayers(
-  parts: { readonly config: OciBlob; readonly layers: readonly OciBlob[] },
+  imageBlobs: { readonly config: OciBlob; readonly layers: readonly OciBlob[] },
   origin: Origin,
 ): Promise<ContainerImage> {
-  const { value, digest } = await readDocument(parts.config)
-  const { config, rootfs, ...platform } = parseWith(Config, value, parts.config.what)
+  const { value, digest } = await readDocument(imageBlobs.config)
+  const { config, rootfs, ...platform } = parseWith(Config, value, imageBlobs.config.what)
   return {
     ...origin,
     id: digest,
     platform: origin.platform ?? platform,
     env: config?.Env ?? [],
-    layers: parts.layers,
+    layers: imageBlobs.layers,
     diffIds: rootfs.diff_ids,
   }
 }
@@ -129,10 +129,10 @@ export function findImagesInManifest(
       const { config, layers } = parseWith(Manifest, value, content.what)
       if (config.mediaType !== undefined && !CONFIG_TYPE.test(config.mediaType)) return []
       if (mayBeMissing(origin) && !source.has(config)) return []
-      const parts = layers.map((layer) => contentOf(layer, 'layer'))
+      const imageBlobs = layers.map((layer) => contentOf(layer, 'layer'))
       return [
         await imageFromConfigAndLayers(
-          { config: contentOf(config, 'config'), layers: parts },
+          { config: contentOf(config, 'config'), layers: imageBlobs },
           origin,
         ),
       ]

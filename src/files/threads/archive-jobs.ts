@@ -1,7 +1,7 @@
 /** File jobs of the binary cache: they assemble a NAR from the store's files, and hash a stream. */
 import { crc32 } from 'node:zlib'
 import { freeBuffer } from '../../base/scratch-buffer.ts'
-import { narPartsOf, type NarBlob } from '../../formats/nar-writer.ts'
+import { narPiecesOf, type NarBlob } from '../../formats/nar-writer.ts'
 import { Hasher, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { readIntact } from './read-intact.ts'
@@ -41,25 +41,26 @@ export function* assembleNarJob({ entry, blobs }: AssembleInput): Assembling<voi
     length = 0
     return answer?.listing
   }
-  const parts = narPartsOf(entry)
+  const narPieces = narPiecesOf(entry)
   let blobCount = 0
-  for (let step = parts.next(); step.done !== true;) {
-    const part = step.value
-    const size = part instanceof Uint8Array ? part.byteLength : part.size
+  for (let step = narPieces.next(); step.done !== true;) {
+    const narPiece = step.value
+    const size = narPiece instanceof Uint8Array ? narPiece.byteLength : narPiece.size
     let listing: Uint8Array | undefined
     if (size <= BUFFER_BYTES && length + size > BUFFER_BYTES) yield* flush()
-    if (part instanceof Uint8Array) {
-      buffer.set(part, length)
+    if (narPiece instanceof Uint8Array) {
+      buffer.set(narPiece, length)
       length += size
     } else {
       const place = buffer.subarray(length, length + size)
-      const path = `${blobs}/${part.digest.slice(0, 2)}/${part.digest}`
-      if (size > BUFFER_BYTES || !readIntact(path, part, place)) listing = yield* flush(part)
-      else if (part.kind === 'dir') listing = new Uint8Array(place)
+      const path = `${blobs}/${narPiece.digest.slice(0, 2)}/${narPiece.digest}`
+      if (size > BUFFER_BYTES || !readIntact(path, narPiece, place))
+        listing = yield* flush(narPiece)
+      else if (narPiece.kind === 'dir') listing = new Uint8Array(place)
       else length += size
       if (++blobCount % BLOBS_PER_TURN === 0) yield undefined
     }
-    step = parts.next(listing)
+    step = narPieces.next(listing)
   }
   const last = yield { buffer: buffer.buffer, length }
   freeBuffer(last?.buffer)

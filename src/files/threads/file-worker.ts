@@ -60,7 +60,7 @@ class ActiveJob<N extends JobName> {
       else if (value === undefined) setImmediate(() => this.#advance(() => this.#job.next()))
       else if (value instanceof Promise) this.#wait(value)
       else {
-        this.#answer({ kind: 'part', part: value })
+        this.#answer({ kind: 'yield', yielded: value })
         this.#isAsking = true
         this.#takeNext()
       }
@@ -93,7 +93,7 @@ const active = new Map<
 function begin<N extends JobName>(order: BeginJobCommand<N>): void {
   const { id } = order
   const job = new ActiveJob<N>(order, (answer) => {
-    if (answer.kind !== 'part') active.delete(id)
+    if (answer.kind !== 'yield') active.delete(id)
     report({ id, answer })
   })
   active.set(id, job)
@@ -108,7 +108,7 @@ async function stop(id: number): Promise<void> {
 
 function report<N extends JobName>(message: FileThreadReply<N>): void {
   const { answer } = message
-  port?.postMessage(message, answer.kind === 'part' ? transferListOf(answer.part) : [])
+  port?.postMessage(message, answer.kind === 'yield' ? transferListOf(answer.yielded) : [])
 }
 
 port.on('message', (order: FileThreadCommand) => {

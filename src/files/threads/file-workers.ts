@@ -65,7 +65,7 @@ export async function runJob<N extends PlainJobName>(
 ): Promise<FileJobResult<N>> {
   const step = await workers.start(name, input, sizeBytes).next()
   if (step.kind === 'result') return step.result
-  throw new Error(`the job ${name} has no parts`)
+  throw new Error(`the job ${name} yields nothing`)
 }
 
 /** Runs jobs on the calling thread, yielding to the event loop between steps. */
@@ -101,7 +101,8 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
         return { kind: 'result', result: step.value }
       }
       const { value } = step
-      if (value !== undefined && !(value instanceof Promise)) return { kind: 'part', part: value }
+      if (value !== undefined && !(value instanceof Promise))
+        return { kind: 'yield', yielded: value }
       const [waited] = await Promise.allSettled([value ?? nextTurn()])
       if (this.#isStopped) throw new Error('the job was stopped')
       step = waited.status === 'rejected' ? this.#job.throw(waited.reason) : this.#job.next()
@@ -315,7 +316,7 @@ class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
 
   settle(answer: FileJobResponse<N>): void {
     switch (answer.kind) {
-      case 'part':
+      case 'yield':
         this.#waiting.shift()?.resolve(answer)
         return
       case 'result':

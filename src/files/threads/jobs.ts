@@ -2,7 +2,7 @@
  * The table of jobs that file threads can run.
  *
  * A job is a generator over blocking calls. It yields undefined about every millisecond to let other jobs run, a
- * promise to await it, or a part to report or ask something; it then waits for the next value. Values are copied
+ * promise to await it, or a value to report or ask something; it then waits for the next value. Values are copied
  * between threads, except for an ArrayBuffer in a field `buffer`, which is transferred.
  */
 import type { NarScanRequest } from '../../formats/nar-scanner.ts'
@@ -51,7 +51,7 @@ import {
 interface JobType<I, R, P = never, S = undefined> {
   readonly input: I
   readonly result: R
-  readonly part: P
+  readonly yielded: P
   readonly sent: S
 }
 
@@ -95,7 +95,7 @@ interface JobTypes {
 export type JobName = keyof JobTypes
 export type FileJobInput<N extends JobName> = JobTypes[N]['input']
 export type FileJobResult<N extends JobName> = JobTypes[N]['result']
-export type FileJobYield<N extends JobName> = JobTypes[N]['part']
+export type FileJobYield<N extends JobName> = JobTypes[N]['yielded']
 export type JobResumeValue<N extends JobName> = JobTypes[N]['sent']
 
 export type FileJob<N extends JobName> = Generator<

@@ -15,7 +15,7 @@ export type FileThreadCommand =
   | { readonly kind: 'stop'; readonly id: number }
 
 export type FileJobStep<N extends JobName> =
-  | { readonly kind: 'part'; readonly part: FileJobYield<N> }
+  | { readonly kind: 'yield'; readonly yielded: FileJobYield<N> }
   | { readonly kind: 'result'; readonly result: FileJobResult<N> }
 export type FileJobResponse<N extends JobName> =
   | FileJobStep<N>

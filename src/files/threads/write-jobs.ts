@@ -36,7 +36,7 @@ import { writeAll, type BlobFileAttributes } from './blob-file-creator.ts'
 import { hashPieces, readPieces } from './read-jobs.ts'
 
 /** Number of files or listings reported per message. */
-const TAKEN_PER_PART = 256
+const TAKEN_PER_YIELD = 256
 /** Number of small files between yields to other jobs. */
 const FILES_PER_TURN = 32
 
@@ -129,12 +129,12 @@ export function* importTreeJob(
         refs.push(file.ref)
         taken.push(file)
         if (taken.length % FILES_PER_TURN === 0) yield undefined
-        if (taken.length >= TAKEN_PER_PART) {
+        if (taken.length >= TAKEN_PER_YIELD) {
           yield taken
           taken = []
         }
       }
-    if (taken.length >= TAKEN_PER_PART) {
+    if (taken.length >= TAKEN_PER_YIELD) {
       yield taken
       taken = []
     }

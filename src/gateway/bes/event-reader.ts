@@ -156,9 +156,9 @@ function parseLine<T>(schema: z.ZodType<T>, line: string): T {
 function withoutErasedLines(text: string): string {
   const lines: string[] = []
   for (const line of text.replaceAll('\r', '').split('\n')) {
-    const parts = line.split(ERASE_LINE)
-    lines.length = Math.max(0, lines.length - parts.length + 1)
-    lines.push(parts.at(-1) ?? '')
+    const redrawn = line.split(ERASE_LINE)
+    lines.length = Math.max(0, lines.length - redrawn.length + 1)
+    lines.push(redrawn.at(-1) ?? '')
   }
   return lines.join('\n')
 }

@@ -34,8 +34,8 @@ export const narAssembler =
     const job = workers.start('assemble-nar', { entry, blobs }, sizeIfSmall(nar.sizeBytes))
     try {
       let answer: AssembleAnswer = {}
-      for (let step = await job.next(); step.kind === 'part';) {
-        const { buffer, length, wanted } = step.part
+      for (let step = await job.next(); step.kind === 'yield';) {
+        const { buffer, length, wanted } = step.yielded
         if (wanted?.kind === 'dir') {
           const listing: Uint8Array[] = []
           await pour(wanted, async (bytes) => void listing.push(Buffer.from(bytes)))
@@ -76,20 +76,20 @@ export class StreamHasher implements AsyncDisposable {
       if (this.#length === PIECE_BYTES) {
         this.#send({ isLast: false })
         const step = this.#steps.length > PIECES_AHEAD ? await this.#steps.shift() : undefined
-        const spare = step?.kind === 'part' ? step.part.buffer : undefined
+        const spare = step?.kind === 'yield' ? step.yielded.buffer : undefined
         this.#buffer = spare ?? Buffer.allocUnsafeSlow(PIECE_BYTES).buffer
       }
-      const part = bytes.subarray(at, at + PIECE_BYTES - this.#length)
-      new Uint8Array(this.#buffer).set(part, this.#length)
-      this.#length += part.byteLength
-      at += part.byteLength
+      const slice = bytes.subarray(at, at + PIECE_BYTES - this.#length)
+      new Uint8Array(this.#buffer).set(slice, this.#length)
+      this.#length += slice.byteLength
+      at += slice.byteLength
     }
   }
 
   async finish(): Promise<HashedStream> {
     this.#send({ isLast: true })
     const steps = await Promise.all(this.#steps)
-    for (const step of steps) if (step.kind === 'part') freeBuffer(step.part.buffer)
+    for (const step of steps) if (step.kind === 'yield') freeBuffer(step.yielded.buffer)
     const last = steps.at(-1)
     if (last?.kind !== 'result') throw new Error('the hash of a stream was not returned')
     return last.result

@@ -36,10 +36,10 @@ export async function compressArchive(
   }
   const add = async (piece: Uint8Array): Promise<void> => {
     for (let at = 0; at < piece.byteLength;) {
-      const part = piece.subarray(at, at + frame.byteLength - filled)
-      frame.set(part, filled)
-      filled += part.byteLength
-      at += part.byteLength
+      const slice = piece.subarray(at, at + frame.byteLength - filled)
+      frame.set(slice, filled)
+      filled += slice.byteLength
+      at += slice.byteLength
       if (filled === frame.byteLength) await flush()
     }
   }

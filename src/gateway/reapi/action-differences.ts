@@ -21,7 +21,7 @@ interface Comparison {
 type Changes = Record<'changed' | 'added' | 'removed', string[]>
 
 /** Splits the arguments of the script in action-script.ts. */
-export function partsOfAction({ args, inputs: { declared } }: Derivation): {
+export function splitAction({ args, inputs: { declared } }: Derivation): {
   outputs: string[]
   variables: Map<string, string>
   command: string[]
@@ -43,8 +43,8 @@ export async function differencesOf(
   now: Derivation,
   how: Comparison,
 ): Promise<string[]> {
-  const differs = (part: (one: Derivation) => unknown): boolean =>
-    JSON.stringify(part(before)) !== JSON.stringify(part(now))
+  const differs = (field: (one: Derivation) => unknown): boolean =>
+    JSON.stringify(field(before)) !== JSON.stringify(field(now))
   const inputs = await inputChanges(before, now, how).then(
     (changes) => describe('input', changes, how),
     () => ['inputs changed, but no reachable node has their list'],
@@ -80,7 +80,7 @@ function describe(
 }
 
 function commandChanges(before: Derivation, now: Derivation, how: Comparison): string[] {
-  const [old, current] = [partsOfAction(before), partsOfAction(now)]
+  const [old, current] = [splitAction(before), splitAction(now)]
   // A word that is removed because it is another user's secret would confirm a guess.
   const redactor = new Redactor().learn(
     how.mayReadEarlier ? [...now.args, ...before.args] : now.args,

@@ -34,10 +34,10 @@ export class PieceReader implements AsyncDisposable {
     let length = 0
     while (length < this.#pieceBytes && (this.#rest.byteLength > 0 || (await this.#read()))) {
       target ??= new Uint8Array(Buffer.allocUnsafeSlow(this.#pieceBytes).buffer)
-      const part = this.#rest.subarray(0, this.#pieceBytes - length)
-      target.set(part, length)
-      length += part.byteLength
-      this.#rest = this.#rest.subarray(part.byteLength)
+      const slice = this.#rest.subarray(0, this.#pieceBytes - length)
+      target.set(slice, length)
+      length += slice.byteLength
+      this.#rest = this.#rest.subarray(slice.byteLength)
     }
     if (length === 0) freeBuffer(target?.buffer)
     return target === undefined || length === 0 ? undefined : { buffer: target.buffer, length }

@@ -7,10 +7,10 @@ let id: string | undefined
 
 /** A container with a CPU quota counts as a machine of its own. */
 export function machineId(): string {
-  const parts = (): unknown[] => [
+  const sources = (): unknown[] => [
     readFileSync('/proc/sys/kernel/random/boot_id', 'utf8'),
     /^Cpus_allowed_list:.*/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[0],
     cpuQuotas().map(({ directory }) => statSync(directory).ino),
   ]
-  return (id ??= hash('sha256', JSON.stringify(parts())).slice(0, 16))
+  return (id ??= hash('sha256', JSON.stringify(sources())).slice(0, 16))
 }

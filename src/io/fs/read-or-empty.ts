@@ -4,5 +4,5 @@ import { join } from 'node:path'
 import { ifAccessible } from './if-accessible.ts'
 
 /** Returns the empty string if the file at the joined path is missing or inaccessible. */
-export const readOrEmptySync = (...parts: readonly string[]): string =>
-  ifAccessible(() => readFileSync(join(...parts), 'utf8'), 'ENAMETOOLONG') ?? ''
+export const readOrEmptySync = (...segments: readonly string[]): string =>
+  ifAccessible(() => readFileSync(join(...segments), 'utf8'), 'ENAMETOOLONG') ?? ''

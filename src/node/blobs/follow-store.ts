@@ -30,7 +30,7 @@ export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
     store.onStored((refs) => {
       for (const { digest, size } of refs) {
         chunks.add({ digest, size })
-        announcer.add(digest, size, 'part')
+        announcer.add(digest, size, 'nested')
       }
     }),
   )

@@ -26,7 +26,7 @@ const LOOKED_AT_MAX = 1_000
 /** Minimum download size for a meaningful speed measurement. */
 const RATED_BYTES_MIN = 64 * 1024
 /** Inclusive byte range used to test Range requests. */
-const PART = { first: 1, last: 4 } as const
+const TEST_RANGE = { first: 1, last: 4 } as const
 
 interface Deps {
   readonly clock: Clock
@@ -53,7 +53,7 @@ async function samplesOf(store: Pick<BlobStore, 'list'>): Promise<Digest[]> {
   let count = 0
   for await (const { digest, size } of store.list()) {
     const samples = size >= RATED_BYTES_MIN && size <= SAMPLE_BYTES_MAX ? rated : others
-    const isFit = size > PART.last && size <= TEST_BLOB_BYTES_MAX
+    const isFit = size > TEST_RANGE.last && size <= TEST_BLOB_BYTES_MAX
     if (isFit && samples.length < SAMPLES_MAX) samples.push(digest)
     if (rated.length >= SAMPLES_MAX || ++count >= LOOKED_AT_MAX) break
   }
@@ -135,7 +135,7 @@ class Trial {
         if (sizeBytes === undefined) continue
         this.outcome.layout = layout
         const beginning = await this.#tryBytes(layout, digest, sizeBytes)
-        if (beginning !== undefined) await this.#tryPart(layout, digest, beginning)
+        if (beginning !== undefined) await this.#tryRange(layout, digest, beginning)
         return
       }
     const { isExpected, samples } = this.#query
@@ -205,7 +205,7 @@ class Trial {
       if (!(piece instanceof Uint8Array)) continue
       hasher.update(piece)
       size += piece.byteLength
-      if (beginning.byteLength <= PART.last) beginning = Buffer.concat([beginning, piece])
+      if (beginning.byteLength <= TEST_RANGE.last) beginning = Buffer.concat([beginning, piece])
       if (isTooBig && size >= SPEED_BYTES) break
       if (size > TEST_BLOB_BYTES_MAX)
         throw new Error(`sends more than ${TEST_BLOB_BYTES_MAX} bytes`)
@@ -220,14 +220,14 @@ class Trial {
     }
     this.outcome.blob = { digest, size }
     const sent = hasher.digest()
-    if (sent === digest) return beginning.byteLength > PART.last ? beginning : undefined
+    if (sent === digest) return beginning.byteLength > TEST_RANGE.last ? beginning : undefined
     this.outcome.wrongBytes = true
     this.outcome.problems.push(`sends ${sent} as ${digest}`)
     return undefined
   }
 
-  async #tryPart(layout: Layout, digest: Digest, beginning: Buffer): Promise<void> {
-    const { first, last } = PART
+  async #tryRange(layout: Layout, digest: Digest, beginning: Buffer): Promise<void> {
+    const { first, last } = TEST_RANGE
     const response = await this.#request('GET', layout, digest, {
       range: `bytes=${first}-${last}`,
     })

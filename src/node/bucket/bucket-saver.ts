@@ -116,9 +116,9 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
       bring: (entries) => this.#workPoller.bring(entries),
     }
     this.#writer = new BucketWriter({ ...deps, ...bucket, obtain: (refs) => this.#obtain(refs) })
-    const parts = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
+    const components = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
     this.#holds = new BucketHoldController({
-      ...parts,
+      ...components,
       pins: store.pins,
       images: () => this.#workPoller.images,
       lost: () => this.#workPoller.lost,
@@ -127,7 +127,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     const ageMsOf = (id: string): number | undefined => caches.index.cacheSet.shared(id)?.ageMs
     caches.index.replica.isLoading = () =>
       !this.#hasRestored && this.#failure === undefined && caches.catalog.self?.hasIndex === true
-    this.#caches = new CacheSaver({ ...parts, ageMsOf })
+    this.#caches = new CacheSaver({ ...components, ageMsOf })
   }
 
   start(): void {

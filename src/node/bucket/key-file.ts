@@ -8,7 +8,7 @@ export async function readKeyFile(path: string): Promise<S3Credentials> {
   const text = await readFile(path, 'utf8').catch((error: unknown) => {
     throw new MeshError('MESH0511', `--bucket-key-file cannot be read: ${messageOf(error)}`)
   })
-  const profile = text.split(/^\s*\[.*\]\s*$/m).find((part) => /^[^#;\n]*=/m.test(part)) ?? ''
+  const profile = text.split(/^\s*\[.*\]\s*$/m).find((section) => /^[^#;\n]*=/m.test(section)) ?? ''
   const valueOf = (name: string): string | undefined =>
     new RegExp(`^[ \\t]*(?:export +)?${name}[ \\t]*=[ \\t]*["']?([!#-&(-~]+)`, 'im').exec(
       profile,

@@ -31,7 +31,7 @@ export const describeSettingIssue = (issue: z.core.$ZodIssue): string =>
 
 /** Returns the TOML table name for a path, omitting array indices. */
 const tableOf = (path: readonly PropertyKey[]): string =>
-  path.filter((part) => typeof part === 'string').join('.')
+  path.filter((segment) => typeof segment === 'string').join('.')
 
 function knownKeys(section: PropertyKey, path: readonly PropertyKey[]): readonly string[] {
   if (section === 'shares')

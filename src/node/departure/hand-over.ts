@@ -237,13 +237,13 @@ export class HandOver {
   async #wholePlan(signal: AbortSignal): Promise<HandOverPlan> {
     const plan = await this.#askPlan('', signal)
     if (!plan.isCut) return plan
-    const parts: HandOverPlan[] = []
-    for (const prefix of '0123456789abcdef') parts.push(await this.#askPlan(prefix, signal))
+    const plans: HandOverPlan[] = []
+    for (const prefix of '0123456789abcdef') plans.push(await this.#askPlan(prefix, signal))
     return {
       ...plan,
-      outputs: parts.flatMap(({ outputs }) => outputs),
-      sources: parts.flatMap(({ sources }) => sources),
-      isCut: parts.some(({ isCut }) => isCut),
+      outputs: plans.flatMap(({ outputs }) => outputs),
+      sources: plans.flatMap(({ sources }) => sources),
+      isCut: plans.some(({ isCut }) => isCut),
     }
   }
 

@@ -170,10 +170,10 @@ class FrameStream implements FrameChannel {
   #parse(chunk: Uint8Array): boolean {
     for (let at = 0; at < chunk.byteLength;) {
       if (this.#headBytes < HEAD_BYTES) {
-        const part = chunk.subarray(at, at + HEAD_BYTES - this.#headBytes)
-        this.#head.set(part, this.#headBytes)
-        this.#headBytes += part.byteLength
-        at += part.byteLength
+        const slice = chunk.subarray(at, at + HEAD_BYTES - this.#headBytes)
+        this.#head.set(slice, this.#headBytes)
+        this.#headBytes += slice.byteLength
+        at += slice.byteLength
         if (this.#headBytes < HEAD_BYTES) return true
         this.#bodyLength = this.#head.readUInt32BE(0)
         if (this.#bodyLength > this.#frameBytesMax) {
@@ -186,19 +186,19 @@ class FrameStream implements FrameChannel {
         this.#bodyBytes = 0
         this.#body = Buffer.allocUnsafe(Math.min(this.#bodyLength, BODY_FIRST_BYTES))
       }
-      const part = chunk.subarray(at, at + this.#bodyLength - this.#bodyBytes)
-      this.#append(part)
-      at += part.byteLength
+      const slice = chunk.subarray(at, at + this.#bodyLength - this.#bodyBytes)
+      this.#append(slice)
+      at += slice.byteLength
       if (this.#bodyBytes === this.#bodyLength) this.#completeFrame()
     }
     return true
   }
 
   /** Appends to the frame body. The buffer grows with the bytes received, not with the announced length. */
-  #append(part: Uint8Array): void {
+  #append(slice: Uint8Array): void {
     let body = this.#body
     assert(body !== undefined)
-    const needed = this.#bodyBytes + part.byteLength
+    const needed = this.#bodyBytes + slice.byteLength
     if (needed > body.byteLength) {
       const grown = Buffer.allocUnsafe(
         Math.min(this.#bodyLength, Math.max(needed, body.byteLength * 2)),
@@ -206,7 +206,7 @@ class FrameStream implements FrameChannel {
       grown.set(body.subarray(0, this.#bodyBytes))
       this.#body = body = grown
     }
-    body.set(part, this.#bodyBytes)
+    body.set(slice, this.#bodyBytes)
     this.#bodyBytes = needed
   }
 
@@ -365,9 +365,9 @@ function* pieces(frames: readonly Uint8Array[]): Generator<Uint8Array> {
     yield Buffer.concat(parts, bytes)
     return
   }
-  for (const part of parts)
-    for (let at = 0; at < part.byteLength; at += SEND_BYTES_MAX)
-      yield part.subarray(at, at + SEND_BYTES_MAX)
+  for (const slice of parts)
+    for (let at = 0; at < slice.byteLength; at += SEND_BYTES_MAX)
+      yield slice.subarray(at, at + SEND_BYTES_MAX)
 }
 
 function head(length: number): Buffer {

@@ -86,8 +86,8 @@ export class LocalLogs {
     const { view, reader } = options
     const readAt = async (from: number, lengthBytes: number): Promise<Buffer> => {
       const pieces: Uint8Array[] = []
-      const part = await store.open(ref.digest, { offsetBytes: from, lengthBytes })
-      if (part !== undefined) for await (const piece of part) pieces.push(piece)
+      const range = await store.open(ref.digest, { offsetBytes: from, lengthBytes })
+      if (range !== undefined) for await (const piece of range) pieces.push(piece)
       return Buffer.concat(pieces)
     }
     const offsetBytes = await findTailOffset(readAt, { ...options, sizeBytes: ref.size })

@@ -100,15 +100,15 @@ export class VirtualMachines implements IsolationBackend, AsyncDisposable {
     const { clock, log, executor, machine } = this.#deps
     const { data, vm } = this.#config
     this.#executor ??= await VmExecutor.open({ executor, capacity: () => machine.capacity }, data)
-    for (const parts of await findVmPrerequisites(vm.kernelRoots)) {
-      const { system } = parts.guest
+    for (const prerequisites of await findVmPrerequisites(vm.kernelRoots)) {
+      const { system } = prerequisites.guest
       const before = this.#tried.get(system)
-      const stamp = `${parts.stamp} ${machine.kvm.ok}`
+      const stamp = `${prerequisites.stamp} ${machine.kvm.ok}`
       const isDue =
         before?.stamp !== stamp ||
         (before.offer.hasFailed === true && clock.nowMs() - before.atMs >= RETRY_MS)
       if (!isDue) continue
-      const offer = await this.#executor.offer(parts, machine.kvm, this.#lifetime.signal)
+      const offer = await this.#executor.offer(prerequisites, machine.kvm, this.#lifetime.signal)
       this.#tried.set(system, { stamp, atMs: clock.nowMs(), offer })
       if (offer.why !== before?.offer.why)
         log.info(

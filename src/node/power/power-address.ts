@@ -108,8 +108,8 @@ function readFence(text: string): PowerAddress | undefined {
     new RegExp(`^([a-z0-9_]+)@(${HOST})(?::(\\d{1,5}))?(?:\\?(.+))?$`).exec(text) ?? []
   if (agent === undefined || host === undefined) return undefined
   const options: Record<string, string> = {}
-  for (const part of query.split('&').filter(Boolean)) {
-    const [, name = '', value = ''] = /^([a-z][a-z0-9_-]*)=([\w.:-]+)$/.exec(part) ?? []
+  for (const parameter of query.split('&').filter(Boolean)) {
+    const [, name = '', value = ''] = /^([a-z][a-z0-9_-]*)=([\w.:-]+)$/.exec(parameter) ?? []
     if (name === '' || OF_THE_NODE.test(name) || OF_THE_MACHINE.test(name)) return undefined
     options[name] = value
   }

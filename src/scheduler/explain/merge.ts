@@ -20,26 +20,32 @@ export interface WaitExplanationContext extends Pick<FixContext, 'step' | 'away'
 /** Merges the relays' responses into `why`. A relay's own row comes from its response and must not be in `why`. */
 export function mergeRelayExplanations(
   why: JobWaitExplanation,
-  parts: readonly SubtreeWaitExplanation[],
+  subtrees: readonly SubtreeWaitExplanation[],
   unknown: readonly string[],
   completion: WaitExplanationContext,
 ): JobWaitExplanation {
   const { onlyNode } = completion
-  const below = parts.flatMap((part) =>
-    part.nodes
+  const below = subtrees.flatMap((subtree) =>
+    subtree.nodes
       .filter(({ node }) => onlyNode === undefined || node === onlyNode)
-      .map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? part.by })),
+      .map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? subtree.by })),
   )
-  const groups = mergeGroups([...(why.groups ?? []), ...parts.flatMap((part) => part.groups)])
-  const allUnknown = [...unknown, ...parts.flatMap((part) => part.unknown)]
+  const groups = mergeGroups([
+    ...(why.groups ?? []),
+    ...subtrees.flatMap((subtree) => subtree.groups),
+  ])
+  const allUnknown = [...unknown, ...subtrees.flatMap((subtree) => subtree.unknown)]
   return completeWaitExplanation(
     {
       ...why,
-      ...judgedAnew(why, parts, allUnknown),
+      ...judgedAnew(why, subtrees, allUnknown),
       nodes: [...why.nodes, ...below],
       groups,
-      nodeCount: (why.nodeCount ?? why.nodes.length) + sumOf(parts),
-      parts: [...(why.parts ?? []), ...parts.map(({ by, asOf, count }) => ({ by, asOf, count }))],
+      nodeCount: (why.nodeCount ?? why.nodes.length) + sumOf(subtrees),
+      parts: [
+        ...(why.parts ?? []),
+        ...subtrees.map(({ by, asOf, count }) => ({ by, asOf, count })),
+      ],
       unknown: allUnknown,
     },
     completion,
@@ -49,10 +55,10 @@ export function mergeRelayExplanations(
 /** Revises the wait reason using the relays' responses, since a matching node may exist in a subtree. */
 function judgedAnew(
   why: JobWaitExplanation,
-  parts: readonly SubtreeWaitExplanation[],
+  subtrees: readonly SubtreeWaitExplanation[],
   unknown: readonly string[],
 ): Partial<Pick<JobWaitExplanation, 'class' | 'summary'>> {
-  const canAny = [...(why.groups ?? []), ...parts.flatMap(({ groups }) => groups)].some(
+  const canAny = [...(why.groups ?? []), ...subtrees.flatMap(({ groups }) => groups)].some(
     ({ verdicts }) => mayMatch(verdicts),
   )
   if (['busy', 'away', 'subtree'].includes(why.class ?? '') && !canAny && unknown.length === 0)
@@ -61,7 +67,9 @@ function judgedAnew(
       summary: `${why.name} waits: no node matches its requirements`,
     }
   if (why.class !== 'unsatisfiable') return {}
-  const matching = parts.filter(({ groups }) => groups.some(({ verdicts }) => mayMatch(verdicts)))
+  const matching = subtrees.filter(({ groups }) =>
+    groups.some(({ verdicts }) => mayMatch(verdicts)),
+  )
   const names = formatTruncatedList(matching.map(({ by }) => by))
   if (matching.some(({ groups }) => groups.some(isThere)))
     return { class: 'busy', summary: `${why.name} waits: the nodes that match are below ${names}` }
@@ -93,20 +101,20 @@ export function mergeSubtreeExplanations(
     ...own,
     nodes: [
       ...own.nodes,
-      ...below.flatMap((part) =>
-        part.nodes.map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? part.by })),
+      ...below.flatMap((subtree) =>
+        subtree.nodes.map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? subtree.by })),
       ),
     ]
       .toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))
       .slice(0, EXPLAINED_NODES_MAX),
-    groups: mergeGroups([...own.groups, ...below.flatMap((part) => part.groups)]),
+    groups: mergeGroups([...own.groups, ...below.flatMap((subtree) => subtree.groups)]),
     count: own.count + sumOf(below),
-    unknown: [...own.unknown, ...unknown, ...below.flatMap((part) => part.unknown)],
+    unknown: [...own.unknown, ...unknown, ...below.flatMap((subtree) => subtree.unknown)],
   }
 }
 
-const sumOf = (parts: readonly SubtreeWaitExplanation[]): number =>
-  parts.reduce((sum, { count }) => sum + count, 0)
+const sumOf = (subtrees: readonly SubtreeWaitExplanation[]): number =>
+  subtrees.reduce((sum, { count }) => sum + count, 0)
 
 /** Fills in the fields derived from the node rows: requirements to show, closest node and suggested fixes. */
 export function completeWaitExplanation(

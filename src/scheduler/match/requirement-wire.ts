@@ -21,25 +21,25 @@ export function requirementToWire({
   bindings,
   places,
   programs: all,
-  ...parts
+  ...fields
 }: Requirement): RequirementWire {
   // Omit programs with a custom PATH, which an older relay would treat as missing. The granting node checks them.
   const programs = all.filter((program) => programNameOf(program) === program)
   return {
-    hosts: [...parts.hosts],
-    isFetch: parts.isFetch,
-    sealed: parts.sealed,
-    features: [...parts.features],
-    tools: [...parts.tools],
-    cpusMin: parts.cpusMin,
-    cpusMax: parts.cpusMax,
-    memoryBytes: parts.memoryBytes,
-    diskBytes: parts.diskBytes,
+    hosts: [...fields.hosts],
+    isFetch: fields.isFetch,
+    sealed: fields.sealed,
+    features: [...fields.features],
+    tools: [...fields.tools],
+    cpusMin: fields.cpusMin,
+    cpusMax: fields.cpusMax,
+    memoryBytes: fields.memoryBytes,
+    diskBytes: fields.diskBytes,
     bindings: [...bindings],
     ...(places.length === 0 ? {} : { places: [...places] }),
     ...(programs.length === 0 ? {} : { programs: [...programs] }),
-    ...(parts.machine === undefined ? {} : { machine: parts.machine }),
-    ...(parts.vm === undefined ? {} : { vm: parts.vm }),
+    ...(fields.machine === undefined ? {} : { machine: fields.machine }),
+    ...(fields.vm === undefined ? {} : { vm: fields.vm }),
   }
 }
 
@@ -47,9 +47,9 @@ export function requirementFromWire({
   bindings,
   places = [],
   programs = [],
-  ...parts
+  ...fields
 }: RequirementWire): Requirement {
-  return makeRequirement({ ...parts, places, programs }, new Map(bindings))
+  return makeRequirement({ ...fields, places, programs }, new Map(bindings))
 }
 
 /** Cache for `requirementOfLease`: a queued lease is rechecked whenever a job ends on the node. */
@@ -62,7 +62,7 @@ export function requirementOfLease(lease: Lease): Requirement {
   const { terms, userland, isolation, cpus, memoryBytes, diskBytes } = lease
   const isImage = isolation === 'image'
   const host = terms?.host ?? 'any'
-  const parts = {
+  const fields = {
     hosts: [host],
     isFetch: userland === null && !isImage,
     sealed: isolation !== 'host',
@@ -79,7 +79,7 @@ export function requirementOfLease(lease: Lease): Requirement {
     ...(lease.vm === undefined ? {} : { vm: lease.vm }),
   }
   const isBound = userland !== null && terms !== undefined
-  const made = makeRequirement(parts, new Map(isBound ? [[terms.host, userland]] : []))
+  const made = makeRequirement(fields, new Map(isBound ? [[terms.host, userland]] : []))
   ofLeases.set(lease, made)
   return made
 }

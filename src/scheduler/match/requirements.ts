@@ -48,7 +48,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   for (const feature of exactSandboxFeatures(first.job && verificationSandboxOf(first.job)))
     features.add(feature)
   const vm = isFetch ? undefined : kernelFor(first)
-  const parts = {
+  const fields = {
     hosts: isFetch ? ['any'] : hostsFor(first),
     isFetch,
     sealed: derivation.sealed && !isFetch,
@@ -63,7 +63,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     ...(machine === undefined ? {} : { machine }),
     ...(vm === undefined ? {} : { vm }),
   }
-  return makeRequirement(parts, bindings)
+  return makeRequirement(fields, bindings)
 }
 
 /** Maximum number of cached memory variants per requirement; the oldest is evicted. */
@@ -75,8 +75,8 @@ export function withMemory(requirement: Requirement, memoryBytes: number): Requi
   if (memoryBytes === requirement.memoryBytes) return requirement
   const known = byMemory.get(requirement)?.get(memoryBytes)
   if (known !== undefined) return known
-  const { bindings, key: _key, ...parts } = requirement
-  const made = makeRequirement({ ...parts, memoryBytes }, bindings)
+  const { bindings, key: _key, ...fields } = requirement
+  const made = makeRequirement({ ...fields, memoryBytes }, bindings)
   const amounts = byMemory.get(requirement) ?? new BoundedMap<number, Requirement>(AMOUNTS_MAX)
   amounts.setNewest(memoryBytes, made)
   byMemory.set(requirement, amounts)
@@ -87,39 +87,39 @@ export function withPrograms(requirement: Requirement, programs: readonly string
   if (requirement.isFetch || programs.every((program) => requirement.programs.includes(program)))
     return requirement
   const all = new Set([...requirement.programs, ...programs])
-  const { bindings, key: _key, ...parts } = requirement
-  return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
+  const { bindings, key: _key, ...fields } = requirement
+  return makeRequirement({ ...fields, programs: [...all].toSorted() }, bindings)
 }
 
 export function withSandbox(
-  { bindings, key: _key, ...parts }: Requirement,
+  { bindings, key: _key, ...fields }: Requirement,
   revision: number,
 ): Requirement {
-  const features = new Set([...parts.features, ...exactSandboxFeatures(revision)])
-  return makeRequirement({ ...parts, features: [...features].toSorted() }, bindings)
+  const features = new Set([...fields.features, ...exactSandboxFeatures(revision)])
+  return makeRequirement({ ...fields, features: [...features].toSorted() }, bindings)
 }
 
 export function withoutBoundUserlands({
   bindings: _bindings,
   key: _key,
-  ...parts
+  ...fields
 }: Requirement): Requirement {
-  return makeRequirement(parts, new Map())
+  return makeRequirement(fields, new Map())
 }
 
 /** Builds a requirement and its key. Empty newer fields are omitted so that older nodes compute the same key. */
 export function makeRequirement(
-  parts: Omit<Requirement, 'bindings' | 'key'>,
+  fields: Omit<Requirement, 'bindings' | 'key'>,
   bindings: Requirement['bindings'],
 ): Requirement {
   const sorted = [...bindings].toSorted(([a], [b]) => (a < b ? -1 : 1))
-  const { places, programs, ...plain } = parts
+  const { places, programs, ...plain } = fields
   const named = {
     ...plain,
     ...(places.length === 0 ? {} : { places }),
     ...(programs.length === 0 ? {} : { programs }),
   }
-  return { ...parts, bindings, key: JSON.stringify([named, sorted]) }
+  return { ...fields, bindings, key: JSON.stringify([named, sorted]) }
 }
 
 /** Returns the VM kernel that the step needs. Verification builds all use the kernel of the first attempt. */

@@ -16,10 +16,10 @@ type Selected = Pick<NodeEntry, 'peerId' | 'record' | 'environments'>
 
 /** Parses a selector. Throws MESH0002 for an invalid term. */
 export function parseSelector(text: string): Selector {
-  return text.split(',').map((part) => {
-    const term = termOf(part.trim())
+  return text.split(',').map((piece) => {
+    const term = termOf(piece.trim())
     if (term !== undefined) return term
-    throw new MeshError('MESH0002', `"${part.trim()}" of "${text}" selects no nodes`, {
+    throw new MeshError('MESH0002', `"${piece.trim()}" of "${text}" selects no nodes`, {
       hints: [`a node's name, a pattern such as "ci-*", or KEY=VALUE with ${KEYS.join(', ')}`],
     })
   })
@@ -27,7 +27,7 @@ export function parseSelector(text: string): Selector {
 
 /** Parses a selector. Returns undefined for unknown keys, which a newer version may have written. */
 export function tryParseSelector(text: string): Selector | undefined {
-  const terms = text.split(',').map((part) => termOf(part.trim()))
+  const terms = text.split(',').map((piece) => termOf(piece.trim()))
   return terms.every((term) => term !== undefined) ? terms : undefined
 }
 

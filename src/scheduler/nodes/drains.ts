@@ -109,7 +109,7 @@ export class Drains {
     if (own.length === 0 && inherited.length === 0) return undefined
     const of = [own, inherited, node.record, node.environments]
     const found = this.#found.get(node)
-    if (found !== undefined && found.of.every((part, at) => part === of[at])) return found.drain
+    if (found !== undefined && found.of.every((value, at) => value === of[at])) return found.drain
     const drain = [...own, ...inherited]
       .filter(({ terms }) => terms !== undefined && isSelected(terms, node))
       .reduce<StoredOverride | undefined>(

@@ -5,7 +5,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { ResourceAmounts } from './capacity-index.ts'
 
 /** Expected remaining time of an attempt that has exceeded its p90 duration, as a fraction of its elapsed time. */
-const OVERDUE_PART = 0.1
+const OVERDUE_FRACTION = 0.1
 /** How long a duration estimate is cached. */
 const FRESH_MS = 5_000
 export interface ResourceUse extends ResourceAmounts {
@@ -57,7 +57,7 @@ export class EndTimeEstimator {
     const forMs = nowMs - begunMs
     if (forMs < usualMs) return begunMs + usualMs
     if (forMs < longMs) return begunMs + longMs
-    return nowMs + forMs * OVERDUE_PART
+    return nowMs + forMs * OVERDUE_FRACTION
   }
 
   /** Returns the resources in use on the node, sorted by when they become free. */

@@ -82,8 +82,8 @@ export class CpuClaims {
     let restMs = 0
     for (const { request } of job.waiters) {
       const { cpuMs, count } = request.ahead
-      const part = count === 0 ? 0 : Math.min(1, request.unsettledCount / count)
-      restMs = Math.max(restMs, (cpuMs * part) / this.#cpus)
+      const fraction = count === 0 ? 0 : Math.min(1, request.unsettledCount / count)
+      restMs = Math.max(restMs, (cpuMs * fraction) / this.#cpus)
     }
     return restMs
   }

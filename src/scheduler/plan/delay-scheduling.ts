@@ -25,9 +25,9 @@ export const FASTER_NODE_WAIT_MS_MAX = 600_000
 const HOLD_STEP_MS = 250
 /** Number of busy nodes checked per kind of machine, in order of when they become free. */
 const BUSY_LOOKED_AT = 16
-/** Maximum wait for a node that has the inputs. Also capped by NEAR_PART of the transfer time. */
+/** Maximum wait for a node that has the inputs. Also capped by NEAR_FRACTION of the transfer time. */
 export const LOCALITY_WAIT_MS_MAX = 2_000
-const NEAR_PART = 0.2
+const NEAR_FRACTION = 0.2
 const NEAR_MS_MIN = 50
 /** A free node that a job may decline in order to wait for a better node. */
 interface Free {
@@ -153,7 +153,10 @@ export class DelayScheduling {
         best = { indexedNode, transferMs: away }
     }
     if (best === undefined) return undefined
-    const forMs = Math.min(LOCALITY_WAIT_MS_MAX, NEAR_PART * (free.transferMs - best.transferMs))
+    const forMs = Math.min(
+      LOCALITY_WAIT_MS_MAX,
+      NEAR_FRACTION * (free.transferMs - best.transferMs),
+    )
     const sinceMs = item.farSinceMs ?? nowMs
     const untilMs = sinceMs + forMs
     const { node } = best.indexedNode

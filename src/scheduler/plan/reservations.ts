@@ -22,7 +22,7 @@ import type { ResourceAmounts } from '../nodes/capacity-index.ts'
 /** How long a class's first job waits before a node is reserved for it. */
 export const RESERVE_AFTER_MS = 30_000
 /** Fraction of the nodes that may be reserved; at least one and at most RESERVATIONS_MAX. */
-const RESERVED_PART = 0.1
+const RESERVED_FRACTION = 0.1
 export const RESERVATIONS_MAX = 64
 /** A reservation is dropped if its node is still not free this long after the expected time. */
 const OVERDUE_MS = 600_000
@@ -118,7 +118,7 @@ export class Reservations {
   get #countMax(): number {
     let nodeCount = 0
     for (const { node } of this.#deps.placementIndex.seats) if (acceptsLeases(node)) nodeCount += 1
-    return Math.min(RESERVATIONS_MAX, Math.max(1, Math.floor(nodeCount * RESERVED_PART)))
+    return Math.min(RESERVATIONS_MAX, Math.max(1, Math.floor(nodeCount * RESERVED_FRACTION)))
   }
 
   #mayEverTake({ requirement, cut }: JobClass, node: NodeEntry): boolean {

@@ -28,7 +28,7 @@ const SAMPLES_MIN = 3
 /** A node this much faster always qualifies for a duplicate; any other must be expected to finish sooner. */
 const FASTER_FACTOR = 1.2
 /** Maximum fraction of all CPUs used by duplicates. One duplicate is always allowed. */
-const DUPLICATES_PART = 0.05
+const DUPLICATES_FRACTION = 0.05
 const LATE_MAX = 64
 
 interface Deps {
@@ -81,7 +81,7 @@ export class Stragglers {
     if (this.#duplicates.size === 0) return true
     let used = cpus
     for (const attempt of this.#duplicates) used += attempt.cpus
-    return used <= totalCpus * DUPLICATES_PART
+    return used <= totalCpus * DUPLICATES_FRACTION
   }
 
   /** Whether the attempt is hermetic, is its job's only live attempt, and is taking much longer than expected. */

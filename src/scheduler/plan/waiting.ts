@@ -169,10 +169,10 @@ export class WaitingJobs {
       return
     }
     this.#delayed.delete(job)
-    if (job.waiters.size > 1) this.#partDiverged(job)
+    if (job.waiters.size > 1) this.#detachDiverged(job)
     // The job's steps may by now be able to share a running job with the same key.
     for (const step of [...job.waiters])
-      if (this.#deps.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
+      if (this.#deps.steps.runningJobFor(step, job.key) !== undefined) this.#detach(step)
     const asked = this.#sift(job)
     if (job.phase !== 'waiting' || job.waiters.size === 0 || this.#deps.poison.stop(job)) return
     // Dequeue a job that a user has put on hold; it is requeued when the hold is released.
@@ -185,17 +185,17 @@ export class WaitingJobs {
   }
 
   /** Moves waiters to another job if their userland is no longer compatible with the other waiters'. */
-  #partDiverged(job: Job): void {
+  #detachDiverged(job: Job): void {
     // The userland is bound per request, so comparing one step of each request suffices.
     const staying = new Map<Step['request'], Step>()
     for (const step of [...job.waiters]) {
       if (staying.values().every((other) => canShareJob(step, other)))
         staying.set(step.request, step)
-      else this.#part(step)
+      else this.#detach(step)
     }
     // Give a step its own job if sharing one would exclude every node with all the programs that its request needs.
     for (const step of this.#deps.steps.shortOfPrograms([...job.waiters]))
-      if (job.waiters.size > 1) this.#part(step)
+      if (job.waiters.size > 1) this.#detach(step)
   }
 
   /**
@@ -214,7 +214,7 @@ export class WaitingJobs {
     for (const step of [...job.waiters]) {
       if (!job.waiters.has(step)) continue
       if (this.#deps.steps.isPossible([step])) {
-        if (job.waiters.size > 1) this.#part(step)
+        if (job.waiters.size > 1) this.#detach(step)
         continue
       }
       if (asked.sealed) step.request.unmatched = asked
@@ -232,7 +232,7 @@ export class WaitingJobs {
   }
 
   /** Moves the step to a compatible job, preserving its time spent waiting. */
-  #part(step: Step): void {
+  #detach(step: Step): void {
     const sinceMs = step.job === undefined ? undefined : waitingSinceOf(step, step.job)
     this.#deps.steps.reopen(step)
     this.#deps.steps.open(step)

@@ -5,7 +5,7 @@
 /** How long the largest CPU count that a queued job needed is remembered. */
 const REMEMBERED_MS = 3_600_000
 /** Fraction of a machine's CPUs at which a job counts as large. */
-const LARGE_PART = 0.5
+const LARGE_FRACTION = 0.5
 
 export class PackingPolicy {
   #cpus = 1
@@ -20,7 +20,7 @@ export class PackingPolicy {
 
   /** Returns whether to pack (`tightest`) or spread (`roomiest`) jobs on machines with `cpus` CPUs. */
   orderOn(cpus: number): 'roomiest' | 'tightest' {
-    return this.#cpus > 1 && this.#cpus >= LARGE_PART * cpus && this.#cpus <= cpus
+    return this.#cpus > 1 && this.#cpus >= LARGE_FRACTION * cpus && this.#cpus <= cpus
       ? 'tightest'
       : 'roomiest'
   }

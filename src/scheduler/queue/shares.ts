@@ -131,16 +131,16 @@ export class FairShares {
   /** Charges the CPUs of the job's live attempts to the users who wait for it. */
   #charge(job: Job): void {
     const before = job.charge
-    if (before !== undefined) for (const user of before.users) this.#add(user, -before.part)
+    if (before !== undefined) for (const user of before.users) this.#add(user, -before.portion)
     job.charge = undefined
     let cpus = 0
     for (const attempt of job.attempts)
       if (isAttemptLive(attempt) && attempt.inSlot === undefined) cpus += attempt.allotted
     if (cpus === 0) return
     const users = usersOf(job)
-    const part = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))
-    for (const user of users) this.#add(user, part)
-    job.charge = { users, part }
+    const portion = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))
+    for (const user of users) this.#add(user, portion)
+    job.charge = { users, portion }
   }
 
   #add(user: string, millionths: number): void {

@@ -88,8 +88,8 @@ export class UserlandChoice {
         isNarrow,
       } = this.#choiceFor(request, system)
       if (best === undefined || !isNarrow) continue
-      const { bindings, key: _key, ...parts } = requirement
-      return makeRequirement(parts, new Map([...bindings, [system, best.userland]]))
+      const { bindings, key: _key, ...fields } = requirement
+      return makeRequirement(fields, new Map([...bindings, [system, best.userland]]))
     }
     return requirement
   }

@@ -259,7 +259,7 @@ export interface Job {
 interface Charge {
   readonly users: readonly string[]
   /** CPU usage charged to each user, in millionths of a CPU. */
-  readonly part: number
+  readonly portion: number
 }
 
 export interface NodeJobRefusal {

@@ -49,12 +49,12 @@ export class UsageTable {
   charge(users: readonly string[], cpuMs: number, wallMs: number): void {
     this.#advance(wallMs)
     if (users.length === 0 || !(cpuMs > 0)) return
-    const partMs = Math.min(cpuMs, CHARGE_MS_MAX) / users.length
+    const portionMs = Math.min(cpuMs, CHARGE_MS_MAX) / users.length
     for (const user of users) {
       const entry = this.#users.get(user)
-      if (entry === undefined) this.#users.set(user, { usedMs: partMs, atMs: this.#clockMs })
+      if (entry === undefined) this.#users.set(user, { usedMs: portionMs, atMs: this.#clockMs })
       else {
-        entry.usedMs = this.#decayed(entry, this.#clockMs) + partMs
+        entry.usedMs = this.#decayed(entry, this.#clockMs) + portionMs
         entry.atMs = this.#clockMs
       }
     }

@@ -24,7 +24,7 @@ export interface BucketClient {
   /** Lists all objects in key order. */
   list(signal: AbortSignal): AsyncIterable<ListedObject>
   /** Writes an object atomically. */
-  put(key: string, parts: readonly Uint8Array[], signal: AbortSignal): Promise<void>
+  put(key: string, buffers: readonly Uint8Array[], signal: AbortSignal): Promise<void>
   /** Returns undefined for a missing object. The bytes are unverified, and end early if the object is too short. */
   read(range: ObjectRange, signal: AbortSignal): Promise<AsyncIterable<Uint8Array> | undefined>
   delete(key: string, signal: AbortSignal): Promise<void>

@@ -161,12 +161,12 @@ export class BucketWriter {
     const packBytes = Math.min(PACK_BYTES, this.#deps.quota.bytes * PACK_SHARE)
     const spared = new Set(how.spared)
     const failed = new Set<Digest>()
-    let pack = { pieces: new Array<BlobPiece>(), parts: new Array<Uint8Array>(), bytes: 0 }
+    let pack = { pieces: new Array<BlobPiece>(), buffers: new Array<Uint8Array>(), bytes: 0 }
     const flush = async (entries: CacheEntry[]): Promise<void> => {
-      const { pieces, parts } = pack
-      pack = { pieces: [], parts: [], bytes: 0 }
+      const { pieces, buffers } = pack
+      pack = { pieces: [], buffers: [], bytes: 0 }
       if (pieces.length + entries.length === 0) return
-      const name = await this.#put({ pieces, entries }, parts, { packClass, spared }, signal)
+      const name = await this.#put({ pieces, entries }, buffers, { packClass, spared }, signal)
       if (packClass === 'held') spared.add(name)
     }
     if (refs.length > 0) await this.#deps.obtain(refs, signal)
@@ -175,7 +175,7 @@ export class BucketWriter {
       failed.add(ref.digest)
       for await (const [piece, bytes] of this.#piecesOf(ref)) {
         pack.pieces.push(piece)
-        pack.parts.push(bytes)
+        pack.buffers.push(bytes)
         pack.bytes += bytes.byteLength
         if (piece[2] === pieceCountOf(ref.size) - 1) failed.delete(ref.digest)
         if (pack.bytes >= packBytes || pack.pieces.length >= PACK_PIECES_MAX) await flush([])
@@ -208,16 +208,16 @@ export class BucketWriter {
 
   async #put(
     head: PackHeader,
-    parts: readonly Uint8Array[],
+    buffers: readonly Uint8Array[],
     { packClass, spared }: { readonly packClass: PackClass; readonly spared: ReadonlySet<string> },
     signal: AbortSignal,
   ): Promise<string> {
     const { objects, view, index } = this.#deps
     const record = encodeRecord(PackHeader, head)
-    const neededBytes = parts.reduce((sum, { byteLength }) => sum + byteLength, record.byteLength)
+    const neededBytes = buffers.reduce((sum, { byteLength }) => sum + byteLength, record.byteLength)
     await freeBucketSpace(this.#deps, { neededBytes, spared }, signal)
     const name = packName(this.#newId(), packClass, record.byteLength)
-    await objects.put(packKey(name), [record, ...parts], signal)
+    await objects.put(packKey(name), [record, ...buffers], signal)
     this.packCount += 1
     this.writtenBytes += neededBytes
     view.packs.set(name, neededBytes)

@@ -144,20 +144,20 @@ async function* cut(
   refs: readonly BlobRef[],
 ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
   let at = 0
-  let parts: Uint8Array[] = []
-  let partBytes = 0
+  let slices: Uint8Array[] = []
+  let slicedBytes = 0
   for await (let bytes of source)
     while (bytes.byteLength > 0) {
       const ref = refs[at]
       if (ref === undefined) throw new Error('the range is longer than its blobs')
-      const part = bytes.subarray(0, ref.size - partBytes)
-      bytes = bytes.subarray(part.byteLength)
-      parts.push(part)
-      partBytes += part.byteLength
-      if (partBytes < ref.size) continue
-      yield { ref, bytes: concatBytes(parts, partBytes) }
+      const slice = bytes.subarray(0, ref.size - slicedBytes)
+      bytes = bytes.subarray(slice.byteLength)
+      slices.push(slice)
+      slicedBytes += slice.byteLength
+      if (slicedBytes < ref.size) continue
+      yield { ref, bytes: concatBytes(slices, slicedBytes) }
       at += 1
-      parts = []
-      partBytes = 0
+      slices = []
+      slicedBytes = 0
     }
 }

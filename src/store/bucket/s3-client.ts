@@ -56,7 +56,7 @@ interface S3Request {
   readonly method: 'GET' | 'PUT' | 'DELETE'
   readonly url: URL
   readonly headers?: Record<string, string>
-  readonly parts?: readonly Uint8Array[]
+  readonly buffers?: readonly Uint8Array[]
   readonly silentMs: number
 }
 
@@ -100,18 +100,18 @@ export class S3Client implements BucketClient, AsyncDisposable {
     }
   }
 
-  async put(key: string, parts: readonly Uint8Array[], signal: AbortSignal): Promise<void> {
+  async put(key: string, buffers: readonly Uint8Array[], signal: AbortSignal): Promise<void> {
     // MD5 is the one checksum that all servers verify.
     const md5 = createHash('md5')
     let sizeBytes = 0
-    for (const slice of slicesOf(parts)) {
+    for (const slice of slicesOf(buffers)) {
       md5.update(slice)
       sizeBytes += slice.byteLength
       await nextTurn()
     }
     const headers = { 'content-length': String(sizeBytes), 'content-md5': md5.digest('base64') }
     const url = this.#urlOf(key)
-    await this.#call({ method: 'PUT', url, headers, parts, silentMs: BACKGROUND_MS }, signal)
+    await this.#call({ method: 'PUT', url, headers, buffers, silentMs: BACKGROUND_MS }, signal)
   }
 
   async delete(key: string, signal: AbortSignal): Promise<void> {
@@ -229,13 +229,13 @@ export class S3Client implements BucketClient, AsyncDisposable {
   }
 
   async #send(request: S3Request, signal: AbortSignal): Promise<Dispatcher.ResponseData> {
-    const { method, url, headers = {}, parts, silentMs } = request
+    const { method, url, headers = {}, buffers, silentMs } = request
     const options = { ...(await this.#signing()), method, url: url.href, headers }
     const signed = await new AwsV4Signer(options).sign()
     const silent = (): Error => new Error(`no answer for ${silentMs / 1000} s`)
     using limit = idleDeadline(this.#deps.clock, silentMs, silent, signal)
     function* body(): Generator<Uint8Array> {
-      for (const slice of slicesOf(parts ?? [])) {
+      for (const slice of slicesOf(buffers ?? [])) {
         limit.heard()
         yield slice
       }
@@ -247,7 +247,7 @@ export class S3Client implements BucketClient, AsyncDisposable {
         path: url.pathname + url.search,
         method,
         headers: Object.fromEntries(signed.headers),
-        body: parts?.length ? Readable.from(body(), { objectMode: false }) : null,
+        body: buffers?.length ? Readable.from(body(), { objectMode: false }) : null,
         signal: limit.signal,
       })
       // Avoid an unhandled error if the body is dropped unread. A reader still gets the error.
@@ -294,12 +294,12 @@ export class S3Client implements BucketClient, AsyncDisposable {
 }
 
 /** Regroups the parts into slices of about SLICE_BYTES. */
-function* slicesOf(parts: readonly Uint8Array[]): Generator<Uint8Array> {
+function* slicesOf(buffers: readonly Uint8Array[]): Generator<Uint8Array> {
   let small: Uint8Array[] = []
   let smallBytes = 0
-  for (const part of parts)
-    for (let at = 0; at < part.byteLength; at += SLICE_BYTES) {
-      const slice = part.subarray(at, at + SLICE_BYTES)
+  for (const buffer of buffers)
+    for (let at = 0; at < buffer.byteLength; at += SLICE_BYTES) {
+      const slice = buffer.subarray(at, at + SLICE_BYTES)
       small.push(slice)
       smallBytes += slice.byteLength
       if (smallBytes < SLICE_BYTES) continue

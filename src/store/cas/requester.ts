@@ -345,7 +345,7 @@ export class CasRequester implements BlobSource {
     { signal }: { readonly signal: AbortSignal },
   ): Promise<ChunkList | undefined> {
     if (!(await raceWithAbort(this.#supports(FEATURE_CHUNKS), signal))) return undefined
-    const parts: Uint8Array[] = []
+    const received: Uint8Array[] = []
     let offset = 0
     for (let sizeBytes = 1; offset < sizeBytes;) {
       const from = offset
@@ -367,9 +367,9 @@ export class CasRequester implements BlobSource {
       offset += reply.bytes.byteLength
       if (reply.bytes.byteLength === 0 || offset > sizeBytes)
         throw new SourceError('wrong', `sent a chunk list of ${offset} of ${sizeBytes} bytes`)
-      parts.push(reply.bytes)
+      received.push(reply.bytes)
     }
-    return parseReceivedChunkList(digest, new Uint8Array(Buffer.concat(parts)))
+    return parseReceivedChunkList(digest, new Uint8Array(Buffer.concat(received)))
   }
 
   async #ask<T>(

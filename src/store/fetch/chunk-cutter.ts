@@ -33,10 +33,10 @@ export class ChunkStreamSplitter {
         for (let at = 0; at < piece.byteLength;) {
           const chunkBytes = this.#chunks[chunk]?.length
           if (chunkBytes === undefined) throw new SourceError('wrong', 'sent more than asked for')
-          const part = piece.subarray(at, at + chunkBytes - filledBytes)
-          buffer.set(part, filledBytes)
-          filledBytes += part.byteLength
-          at += part.byteLength
+          const slice = piece.subarray(at, at + chunkBytes - filledBytes)
+          buffer.set(slice, filledBytes)
+          filledBytes += slice.byteLength
+          at += slice.byteLength
           if (filledBytes < chunkBytes) continue
           const full = buffer.subarray(0, chunkBytes)
           buffer = this.#newBuffer()

@@ -261,7 +261,7 @@ export class ChunkRound implements SwarmDownloader {
     const { clock, log } = this.#download
     try {
       const link = await peer?.link(this.#signal)
-      const takesPart =
+      const participates =
         link !== undefined &&
         (await awaitUnlessStalled(
           clock,
@@ -269,7 +269,7 @@ export class ChunkRound implements SwarmDownloader {
           new DownloadProgress(0, clock.nowMs()),
         ))
       if (this.#signal.aborted) return
-      if (takesPart) {
+      if (participates) {
         void link.bulk()
         return this.#swarm.join(link)
       }

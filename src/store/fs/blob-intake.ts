@@ -59,7 +59,7 @@ export async function takeBlobStream(
   const job = workers.start('unpack', input, costBytes)
   try {
     let step = await job.next()
-    while (step.kind === 'part') step = await job.next(await intake.answer(step.part))
+    while (step.kind === 'yield') step = await job.next(await intake.answer(step.yielded))
     intake.throwIfCutOff()
     await intake.stored()
     return step.result

@@ -148,8 +148,8 @@ export class FileImporter {
         // Let the file worker hash the next files while these are committed.
         next = job.next()
         void Promise.allSettled([next])
-        retainer.add(step.part.map(({ ref }) => ({ ...ref, kind: 'file' })))
-        await this.#commitAll(step.part)
+        retainer.add(step.yielded.map(({ ref }) => ({ ...ref, kind: 'file' })))
+        await this.#commitAll(step.yielded)
       }
     } finally {
       await job.stop()

@@ -86,10 +86,10 @@ class Writing {
     for (let at = 0; at < bytes.byteLength;) {
       if (this.#filled === this.#buffer?.byteLength) await this.#send({ isLast: false })
       this.#buffer ??= this.#takeSpare() ?? this.#newBuffer()
-      const part = bytes.subarray(at, at + this.#buffer.byteLength - this.#filled)
-      this.#buffer.set(part, this.#filled)
-      this.#filled += part.byteLength
-      at += part.byteLength
+      const slice = bytes.subarray(at, at + this.#buffer.byteLength - this.#filled)
+      this.#buffer.set(slice, this.#filled)
+      this.#filled += slice.byteLength
+      at += slice.byteLength
     }
   }
 
@@ -140,8 +140,8 @@ class Writing {
     }
     while (this.#steps.length >= PIECES_AHEAD) {
       const step = await this.#steps.shift()
-      if (step?.kind === 'part' && step.part.buffer?.byteLength === PIECE_BYTES)
-        this.#spare = new Uint8Array(step.part.buffer)
+      if (step?.kind === 'yield' && step.yielded.buffer?.byteLength === PIECE_BYTES)
+        this.#spare = new Uint8Array(step.yielded.buffer)
     }
     const { buffer } = this.#buffer ?? new Uint8Array()
     this.#expect(this.#job.next({ buffer, length: this.#filled, isLast }))

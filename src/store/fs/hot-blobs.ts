@@ -53,10 +53,10 @@ export class HotBlobs implements BlobMemory {
     const sizeBytes = this.#sizeBytes + bytes.byteLength + OVERHEAD_BYTES
     if (bytes.byteLength > SMALL_BLOB_BYTES_MAX || sizeBytes > HOT_BYTES_MAX) return
     if (this.#blobs.has(digest) || this.#files.find(digest) === undefined) return
-    // A part of a larger buffer would keep all of it alive.
-    const isPart = bytes.buffer.byteLength > bytes.byteLength + OVERHEAD_BYTES / 2
+    // A slice of a larger buffer would keep all of it alive.
+    const isSlice = bytes.buffer.byteLength > bytes.byteLength + OVERHEAD_BYTES / 2
     if (this.#blobs.size === 0) this.#clock.setTimer(SWEEP_MS, () => this.#sweep())
-    this.#blobs.set(digest, { bytes: isPart ? new Uint8Array(bytes) : bytes, isUsed: false })
+    this.#blobs.set(digest, { bytes: isSlice ? new Uint8Array(bytes) : bytes, isUsed: false })
     this.#sizeBytes = sizeBytes
   }
 

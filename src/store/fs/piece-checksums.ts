@@ -1,4 +1,4 @@
-/** Takes the checksums that verified reads compare, from a stream that arrives in parts of any size. */
+/** Takes the checksums that verified reads compare, from a stream that arrives in slices of any size. */
 import { crc32 } from 'node:zlib'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 
@@ -10,10 +10,10 @@ export class PieceChecksums {
   add(bytes: Uint8Array): void {
     for (let at = 0; at < bytes.byteLength;) {
       const index = Math.floor(this.#atBytes / PIECE_BYTES)
-      const part = bytes.subarray(at, at + PIECE_BYTES - (this.#atBytes % PIECE_BYTES))
-      this.values[index] = crc32(part, this.values[index] ?? 0)
-      this.#atBytes += part.byteLength
-      at += part.byteLength
+      const slice = bytes.subarray(at, at + PIECE_BYTES - (this.#atBytes % PIECE_BYTES))
+      this.values[index] = crc32(slice, this.values[index] ?? 0)
+      this.#atBytes += slice.byteLength
+      at += slice.byteLength
     }
   }
 }

@@ -13,7 +13,7 @@ const KERNEL_MIN = { major: 5, minor: 8 }
 export async function syncFileSystem(directory: string): Promise<boolean> {
   const [major = 0, minor = 0] = release()
     .split('.')
-    .map((part) => Number.parseInt(part, 10))
+    .map((digits) => Number.parseInt(digits, 10))
   if ((major - KERNEL_MIN.major || minor - KERNEL_MIN.minor) < 0) return false
   try {
     if (!RELIABLE_TYPES.has(fileSystemTypeOf(directory))) return false

@@ -134,11 +134,11 @@ function readerOfBytes(
   bytes: Uint8Array,
   { offsetBytes = 0, lengthBytes = Infinity }: BlobRange,
 ): BlobReader {
-  const part = bytes.subarray(offsetBytes, offsetBytes + lengthBytes)
+  const slice = bytes.subarray(offsetBytes, offsetBytes + lengthBytes)
   return {
     sizeBytes: bytes.byteLength,
     async *[Symbol.asyncIterator]() {
-      if (part.byteLength > 0) yield part
+      if (slice.byteLength > 0) yield slice
     },
     [Symbol.asyncDispose]: async () => undefined,
   }

@@ -44,7 +44,7 @@ export class TreeWalk {
   readonly #stored = new Map<Digest, BlobRef>()
   readonly #entered = new WalkedDirectories()
   readonly #found: Directory[] = []
-  #hasLargePart = false
+  #hasLargeSubtree = false
 
   constructor(entries: readonly Entry[], complete: CompleteTrees | undefined) {
     this.#complete = complete
@@ -64,7 +64,7 @@ export class TreeWalk {
 
   /** Whether the trees are large, or share a directory with a large one. */
   get isLarge(): boolean {
-    return this.#hasLargePart || this.#blobCount >= LARGE_TREE_BLOBS_MIN
+    return this.#hasLargeSubtree || this.#blobCount >= LARGE_TREE_BLOBS_MIN
   }
 
   get #blobCount(): number {
@@ -110,7 +110,7 @@ export class TreeWalk {
     const knownBytes = known?.bytes
     this.#entered.hasSkipped ||= isStored || known !== undefined
     this.bytes += knownBytes ?? size
-    this.#hasLargePart ||= known?.isOfLargeTree === true
+    this.#hasLargeSubtree ||= known?.isOfLargeTree === true
     if (kind === 'dir') this.#directories.add(digest)
     else if (isStored) this.#stored.set(digest, place.ref)
     else this.#files.set(digest, place)

@@ -212,14 +212,16 @@ function optionsOf(
         ...(kind === 'rates' ? { dash: DASHES[at % DASHES.length] ?? [] } : {}),
         // For a stack, show the series' own value rather than the cumulative sum.
         value: (plot, value, _series, index) =>
-          index === null ? '' : valueText(kind, kind === 'stack' ? part(plot, at, index) : value),
+          index === null
+            ? ''
+            : valueText(kind, kind === 'stack' ? ownHeight(plot, at, index) : value),
         ...(kind === 'stack' && bars !== undefined ? { paths: bars } : {}),
       })),
     ],
   }
 }
 
-function part(plot: uPlot, at: number, index: number): number {
+function ownHeight(plot: uPlot, at: number, index: number): number {
   const value = (series: number): number => plot.data[series]?.[index] ?? 0
   return value(at + 1) - (plot.data[at + 2] === undefined ? 0 : value(at + 2))
 }

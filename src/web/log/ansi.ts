@@ -29,8 +29,8 @@ export function parseAnsiStyles(text: string): StyledTextRun[] {
   const pen = plain()
   let from = 0
   const add = (to: number): void => {
-    const part = text.slice(from, to).replace(CONTROLS, '')
-    if (part !== '') runs.push({ text: part, classes: classesOf(pen) })
+    const segment = text.slice(from, to).replace(CONTROLS, '')
+    if (segment !== '') runs.push({ text: segment, classes: classesOf(pen) })
   }
   for (const match of text.matchAll(ESCAPES)) {
     add(match.index)
@@ -92,7 +92,7 @@ const grey = (level: number): [number, number, number] => [level, level, level]
 function nearest(red: number, green: number, blue: number): number {
   const most = Math.max(red, green, blue)
   if (most < 64) return 8
-  const isOn = (part: number): boolean => part > most / 2
+  const isOn = (segment: number): boolean => segment > most / 2
   const hue = (isOn(red) ? 1 : 0) + (isOn(green) ? 2 : 0) + (isOn(blue) ? 4 : 0)
   return most > 192 ? hue + 8 : hue
 }

@@ -9,8 +9,9 @@ const ERRORS = [SURE, /\b(?:error|fatal|failed|exception|cannot|not found|no suc
 
 /** Yields the offsets of case-insensitive matches of `sought` in `text`. */
 export function* findIgnoringCase(text: string, sought: string): Generator<number> {
-  const [all, part] = [text.toLowerCase(), sought.toLowerCase()]
-  for (let at = all.indexOf(part); at !== -1; at = all.indexOf(part, at + part.length)) yield at
+  const [all, needle] = [text.toLowerCase(), sought.toLowerCase()]
+  for (let at = all.indexOf(needle); at !== -1; at = all.indexOf(needle, at + needle.length))
+    yield at
 }
 
 /** Yields batches of error line numbers: definite errors, or likely errors if there are none. */

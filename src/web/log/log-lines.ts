@@ -143,10 +143,10 @@ export class LogLines {
     while (from < bytes.length) {
       const used = this.sizeBytes % BLOCK_BYTES
       if (used === 0) this.#blocks.push(new Uint8Array(BLOCK_BYTES))
-      const part = bytes.subarray(from, from + BLOCK_BYTES - used)
-      this.#blocks.at(-1)?.set(part, used)
-      this.sizeBytes += part.length
-      from += part.length
+      const slice = bytes.subarray(from, from + BLOCK_BYTES - used)
+      this.#blocks.at(-1)?.set(slice, used)
+      this.sizeBytes += slice.length
+      from += slice.length
     }
   }
 
@@ -158,13 +158,13 @@ export class LogLines {
     const joined = new Uint8Array(to - from)
     for (let at = from; at < to;) {
       const block = this.#blocks[Math.floor(at / BLOCK_BYTES)]
-      const part = block?.subarray(
+      const slice = block?.subarray(
         at % BLOCK_BYTES,
         Math.min(BLOCK_BYTES, (at % BLOCK_BYTES) + to - at),
       )
-      if (part === undefined || part.length === 0) break
-      joined.set(part, at - from)
-      at += part.length
+      if (slice === undefined || slice.length === 0) break
+      joined.set(slice, at - from)
+      at += slice.length
     }
     return joined
   }

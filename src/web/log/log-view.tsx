@@ -156,12 +156,12 @@ function Line({
       </a>
       <code>
         {stream === 'mesh' && 'mesh: '}
-        {parseAnsiStyles(text).map(({ text: part, classes }, index) =>
+        {parseAnsiStyles(text).map(({ text: segment, classes }, index) =>
           classes === '' ? (
-            part
+            segment
           ) : (
             <span key={index} class={classes}>
-              {part}
+              {segment}
             </span>
           ),
         )}

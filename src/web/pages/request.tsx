@@ -554,13 +554,13 @@ function Moved({
 }: {
   readonly request: RequestView
 }) {
-  const parts = [
+  const transfers = [
     [bytes.peer, 'from other machines'],
     [bytes.mirror, 'from mirrors'],
     [bytes.local, 'were there already'],
     [bytes.root, 'sent by the root meanwhile'],
   ] as const
-  const moved = parts.flatMap(([size, how]) => (size > 0 ? [`${formatSize(size)} ${how}`] : []))
+  const moved = transfers.flatMap(([size, how]) => (size > 0 ? [`${formatSize(size)} ${how}`] : []))
   return (
     <p class="dim">
       {moved.length > 0 && `Inputs and outputs: ${moved.join(', ')}. `}

@@ -32,7 +32,7 @@ export function encodeCbor(value: unknown): Uint8Array<ArrayBuffer> {
 
 /** Throws MESH0210 for anything but one dag-cbor value without trailing bytes. */
 export function decodeCbor(bytes: Uint8Array, what: string): unknown {
-  if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
+  if (bytes.byteLength > 2 * KEYS_MAX) checkItems(bytes, what)
   try {
     return dagCbor.decode(bytes)
   } catch (error) {
@@ -41,9 +41,9 @@ export function decodeCbor(bytes: Uint8Array, what: string): unknown {
 }
 
 /** Throws MESH0210 for input that would be too costly to decode. Scans only the heads (RFC 8949, 3), and stops at a malformed one. */
-function checkParts(bytes: Uint8Array, what: string): void {
+function checkItems(bytes: Uint8Array, what: string): void {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
-  let parts = 0
+  let itemCount = 0
   for (let at = 0; at < buffer.byteLength;) {
     const [major, minor] = [(buffer[at] ?? 0) >> 5, (buffer[at] ?? 0) & 31]
     at += 1
@@ -58,8 +58,8 @@ function checkParts(bytes: Uint8Array, what: string): void {
         'MESH0210',
         `${what} has a map of ${count} keys, the limit is ${KEYS_MAX}`,
       )
-    if (major === BYTES || (major >= LIST && major <= TAG)) parts += 1
-    if (parts > PARTS_MAX)
+    if (major === BYTES || (major >= LIST && major <= TAG)) itemCount += 1
+    if (itemCount > PARTS_MAX)
       throw new MeshError('MESH0210', `${what} has more than ${PARTS_MAX} parts`)
   }
 }
@@ -104,7 +104,7 @@ export function decodeObject<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: s
 
 /** Decodes on the fast path. Returns undefined for invalid or non-canonical input, or unknown fields. */
 function readFast<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T | undefined {
-  if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
+  if (bytes.byteLength > 2 * KEYS_MAX) checkItems(bytes, what)
   const value = reader.decode(bytes, compiledCodecFor(schema).read)
   return isRead(schema, value) ? value : undefined
 }

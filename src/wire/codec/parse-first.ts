@@ -25,12 +25,13 @@ export function parseUntilFirstError<T>(
   return z.safeParse(schema, value, FIRST)
 }
 
-function lookThrough(part: unknown): void {
-  if (typeof part !== 'object' || part === null || seen.has(part)) return
-  seen.add(part)
-  if (part instanceof z.ZodArray) stopAt(part.def.element)
-  if (part instanceof z.ZodRecord) limitKeys(part)
-  for (const inner of Object.values(part instanceof z.ZodType ? part.def : part)) lookThrough(inner)
+function lookThrough(member: unknown): void {
+  if (typeof member !== 'object' || member === null || seen.has(member)) return
+  seen.add(member)
+  if (member instanceof z.ZodArray) stopAt(member.def.element)
+  if (member instanceof z.ZodRecord) limitKeys(member)
+  for (const inner of Object.values(member instanceof z.ZodType ? member.def : member))
+    lookThrough(inner)
 }
 
 /** Patches an element schema to abort its list at the first issue. Parses without `abortEarly` are unaffected. */

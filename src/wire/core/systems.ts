@@ -44,10 +44,10 @@ export const isKnownSystem = (system: string): boolean =>
 export function normalizeSystemName(text: string): string | undefined {
   const word = text.trim().toLowerCase().replace('x86-64', 'x86_64')
   if (word === 'any') return word
-  const parts = word.split(/[-/]/)
-  const [architecture, ...more] = parts.filter((part) => !BESIDE.test(part))
+  const segments = word.split(/[-/]/)
+  const [architecture, ...more] = segments.filter((segment) => !BESIDE.test(segment))
   const name = NAMES.get(architecture ?? '')
-  const isLinux = parts.length === 1 || parts.includes('linux')
+  const isLinux = segments.length === 1 || segments.includes('linux')
   return name !== undefined && more.length === 0 && isLinux ? `${name}-linux` : undefined
 }
 

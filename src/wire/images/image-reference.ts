@@ -36,8 +36,8 @@ export interface ParsedReference {
 
 /** Parses a reference; unparsable text is treated as a repository name. */
 export function parseReference(reference: string): ParsedReference {
-  const { tag = 'latest', digest, ...parts } = REFERENCE.exec(reference)?.groups ?? {}
-  const repository = parts['repository']?.replace(DOCKER_HUB, '') ?? reference
+  const { tag = 'latest', digest, ...groups } = REFERENCE.exec(reference)?.groups ?? {}
+  const repository = groups['repository']?.replace(DOCKER_HUB, '') ?? reference
   const version = digest === undefined ? (tag === 'latest' ? '' : `:${tag}`) : `@${digest}`
   return { repository, tag, digest, text: repository + version }
 }

@@ -23,12 +23,12 @@ export type JsonRouteName = {
   [N in RouteName]: Rows[N] extends { response: z.ZodType } ? N : never
 }[RouteName]
 
-type Part<N extends RouteName, K extends string> = Rows[N] extends { readonly [P in K]?: infer V }
+type Column<N extends RouteName, K extends string> = Rows[N] extends { readonly [P in K]?: infer V }
   ? NonNullable<V>
   : never
 type SchemaOf<C> = C extends { lines: infer S extends z.ZodType } ? S : Extract<C, z.ZodType>
-type BodySchema<N extends RouteName> = SchemaOf<Part<N, 'body'>>
-type ResponseSchema<N extends RouteName> = SchemaOf<Part<N, 'response'>>
+type BodySchema<N extends RouteName> = SchemaOf<Column<N, 'body'>>
+type ResponseSchema<N extends RouteName> = SchemaOf<Column<N, 'response'>>
 
 /** A value to be serialized, which may be read-only at any depth. */
 type Sent<T> = T extends string | number | boolean | null | undefined
@@ -50,9 +50,9 @@ export type Reader<N extends RouteName, Output, Input> = z.ZodType<Output, Input
 
 /** A path has at most one variable. */
 type Variable<N> = N extends `${string}{${string}}${string}` ? { readonly id: string } : unknown
-export type QueryName<N extends RouteName> = [Part<N, 'query'>] extends [never]
+export type QueryName<N extends RouteName> = [Column<N, 'query'>] extends [never]
   ? never
-  : keyof z.input<Part<N, 'query'>>
+  : keyof z.input<Column<N, 'query'>>
 export type QueryOf<N extends RouteName> = {
   readonly [K in QueryName<N>]?: string | number | undefined
 }
@@ -63,7 +63,7 @@ type Query<N extends RouteName> = [QueryName<N>] extends [never]
 export type SentBody<N extends RouteName> = Sent<z.input<BodySchema<N>>>
 type Body<N extends RouteName> = [BodySchema<N>] extends [never]
   ? unknown
-  : [Part<N, 'isBodyOptional'>] extends [never]
+  : [Column<N, 'isBodyOptional'>] extends [never]
     ? { readonly body: SentBody<N> }
     : { readonly body?: SentBody<N> }
 

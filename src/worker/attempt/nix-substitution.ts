@@ -15,13 +15,13 @@ import { withoutUrlLogins } from '../../base/credentials.ts'
 
 /** Parses narinfo records separated by blank lines. Throws MESH0210. */
 export function parseNarInfoList(text: string): NarInfo[] {
-  return text.split(/\n\n+/).flatMap((part) => {
-    if (part.trim() === '') return []
-    const info = parseNarInfo(part)
+  return text.split(/\n\n+/).flatMap((paragraph) => {
+    if (paragraph.trim() === '') return []
+    const info = parseNarInfo(paragraph)
     if (info !== undefined) return [info]
     throw new MeshError(
       'MESH0210',
-      `an object to be fetched is not described: ${JSON.stringify(part)}`,
+      `an object to be fetched is not described: ${JSON.stringify(paragraph)}`,
     )
   })
 }

@@ -55,9 +55,9 @@ async function outputOf(path: string): Promise<Uint8Array> {
   const { buffer, bytesRead } = await file.read({
     buffer: Buffer.alloc(2 * OPERATOR_OUTPUT_BYTES_MAX),
   })
-  const parts = decoder
+  const pieces = decoder
     .push(buffer.subarray(0, bytesRead))
     .filter(({ stream }) => stream === 'stdout')
     .map(({ bytes }) => bytes)
-  return Buffer.concat(parts)
+  return Buffer.concat(pieces)
 }

@@ -13,7 +13,7 @@ const IN_ETC = [
   /^(?:ld\.so\.conf.*|dpkg|rpm|makepkg\.conf.*)$/,
 ]
 /** Safe entries of directories whose other files may hold passwords, such as Maven's or R's site settings. */
-const PARTS: Readonly<Record<string, RegExp>> = {
+const SAFE_ENTRIES: Readonly<Record<string, RegExp>> = {
   '/etc/maven': /^(?:m2\.conf|logging)$/,
   '/etc/R': /^(?:Makeconf|Renviron|ldpaths|repositories)$/,
   '/etc/ssl': /^openssl\.cnf$/,
@@ -31,7 +31,7 @@ export function toolConfigPaths(): string[] {
   const versions = readdirOrEmptySync(PHP).map((version) => [`${PHP}/${version}`, OF_PHP] as const)
   return [
     ...paths.map((name) => `/etc/${name}`),
-    ...[...Object.entries(PARTS), ...versions].flatMap(([directory, names]) =>
+    ...[...Object.entries(SAFE_ENTRIES), ...versions].flatMap(([directory, names]) =>
       readdirOrEmptySync(directory)
         .filter((name) => names.test(name))
         .map((name) => `${directory}/${name}`),

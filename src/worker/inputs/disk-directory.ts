@@ -17,10 +17,10 @@ export interface Totals {
   bytes: number
 }
 
-export function addTotals(sum: Totals, part: Totals, sign: 1 | -1): void {
-  sum.entryCount += sign * part.entryCount
-  sum.directoryCount += sign * part.directoryCount
-  sum.bytes += sign * part.bytes
+export function addTotals(sum: Totals, addend: Totals, sign: 1 | -1): void {
+  sum.entryCount += sign * addend.entryCount
+  sum.directoryCount += sign * addend.directoryCount
+  sum.bytes += sign * addend.bytes
 }
 
 const NONE: readonly never[] = []

@@ -125,12 +125,12 @@ export class BuildJobservers implements AsyncDisposable {
     await using stack = new AsyncDisposableStack()
     if (!isFit) stack.defer(() => rm(directory, { recursive: true, force: true }))
     const server = stack.use(await this.#openServer({ ...build, directory }))
-    const parts = stack.move()
+    const resources = stack.move()
     return {
       server,
       directory: build.directory,
       seenAt: directory,
-      end: () => parts.disposeAsync(),
+      end: () => resources.disposeAsync(),
     }
   }
 
@@ -190,7 +190,7 @@ export class BuildJobserverHandle {
 
   constructor(
     clock: Clock,
-    parts: {
+    resources: {
       readonly served: Served
       readonly jobs: number
       readonly env: Readonly<Record<string, string>>
@@ -198,11 +198,11 @@ export class BuildJobserverHandle {
     },
   ) {
     this.#clock = clock
-    this.#served = parts.served
-    this.#jobs = parts.jobs
+    this.#served = resources.served
+    this.#jobs = resources.jobs
     // Builders of nixpkgs and Guix read their job count from NIX_BUILD_CORES. It cannot be updated later.
-    this.env = { ...parts.env, NIX_BUILD_CORES: String(parts.jobs) }
-    this.inherited = parts.inherited
+    this.env = { ...resources.env, NIX_BUILD_CORES: String(resources.jobs) }
+    this.inherited = resources.inherited
   }
 
   get directory(): string {

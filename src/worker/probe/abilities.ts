@@ -109,8 +109,8 @@ async function tryOverlay(
 ): Promise<FeatureProbeResult> {
   const base = join(own, `overlay-${name}`)
   // The mount fails if this directory is itself on an overlay, as in many containers.
-  for (const part of ['low', 'up', 'work', 'all'])
-    await mkdir(join(base, part), { recursive: true })
+  for (const layer of ['low', 'up', 'work', 'all'])
+    await mkdir(join(base, layer), { recursive: true })
   await writeFile(join(base, 'low/file'), 'below\n')
   const options = name === 'user' ? ',userxattr' : ''
   const tried = await tryProgram('unshare', [

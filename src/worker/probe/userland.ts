@@ -146,7 +146,7 @@ export function resolveInRootfs(root: string, path: string): string | undefined 
     if (links > LINKS_MAX) return undefined
     const target = readlinkSync(join(root, next))
     if (target.startsWith('/')) done = '/'
-    open = [...target.split('/').filter((part) => part !== '' && part !== '.'), ...open]
+    open = [...target.split('/').filter((segment) => segment !== '' && segment !== '.'), ...open]
   }
   return done
 }

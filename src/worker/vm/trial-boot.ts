@@ -39,10 +39,10 @@ export interface TestBootResult extends Pick<GuestVmSupport, 'why' | 'hasFailed'
 /** Finds the fastest working mode: KVM over emulation, and snapshots over booting each job. Throws only on abort. */
 export async function probeVmSupport(
   deps: TrialDeps,
-  parts: VmPrerequisites,
+  prerequisites: VmPrerequisites,
   signal: AbortSignal,
 ): Promise<TestBootResult> {
-  const { guest, qemu, mke2fs, kernel, lack, stamp } = parts
+  const { guest, qemu, mke2fs, kernel, lack, stamp } = prerequisites
   if (qemu === undefined || mke2fs === undefined || lack !== undefined)
     return { host: undefined, why: lack ?? '' }
   const isNative = guest.arch === process.arch

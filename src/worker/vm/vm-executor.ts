@@ -48,16 +48,16 @@ export class VmExecutor implements IsolationBackend, AsyncDisposable {
 
   /** Tests VMs of one system, and enables them with the configuration that worked. Throws only on abort. */
   async offer(
-    parts: VmPrerequisites,
+    prerequisites: VmPrerequisites,
     kvm: FeatureProbeResult,
     signal: AbortSignal,
   ): Promise<GuestVmSupport> {
-    const { system } = parts.guest
+    const { system } = prerequisites.guest
     const { method, reasons } = this.#executor.sandbox
     if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }
     const directory = sandboxDirectory(this.#data)
     const deps = { vmProvisioner: this.#vmProvisioner, sandbox: this.#executor, directory, kvm }
-    const { host, ...told } = await probeVmSupport(deps, parts, signal)
+    const { host, ...told } = await probeVmSupport(deps, prerequisites, signal)
     this.#forget(system)
     if (host === undefined) return { system, ...told }
     this.#hosts.set(system, host)

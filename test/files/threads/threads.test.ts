@@ -171,7 +171,7 @@ withWorkers(
     const job = workers.start('take-tree', { path: root, temporary, move: true, ...finish })
     const taken: ImportedFile[] = []
     let step = await job.next()
-    for (; step.kind === 'part'; step = await job.next()) taken.push(...step.part)
+    for (; step.kind === 'yield'; step = await job.next()) taken.push(...step.yielded)
     for (const { path: file, ref } of taken) {
       assert.equal(sha256(readFileSync(file)), ref.digest)
       assert.deepEqual([statSync(file).mode & 0o777, statSync(file).mtimeMs], [0o444, 1000])

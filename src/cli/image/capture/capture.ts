@@ -204,17 +204,20 @@ class Capture {
 
   async #compiler(path: string, group: string): Promise<void> {
     this.#aliases(path, group)
-    const parts = await queryCompiler(this.#clock, path, (text) => this.#warn(text))
-    for (const directory of parts.libraryDirectories) this.#libraries.addDirectory(directory)
-    for (const file of parts.files) this.#file(file, group)
-    for (const program of parts.programs) {
+    const compilerFiles = await queryCompiler(this.#clock, path, (text) => this.#warn(text))
+    for (const directory of compilerFiles.libraryDirectories)
+      this.#libraries.addDirectory(directory)
+    for (const file of compilerFiles.files) this.#file(file, group)
+    for (const program of compilerFiles.programs) {
       const found = this.#locate(program)
       if (found !== undefined) await this.#program(found, group)
     }
-    for (const tree of parts.trees) this.#tree(tree, group)
+    for (const tree of compilerFiles.trees) this.#tree(tree, group)
     this.#development([
-      ...parts.libraryDirectories,
-      ...parts.trees.filter((tree) => tree.endsWith('/include')).map((tree) => `${tree}/../lib`),
+      ...compilerFiles.libraryDirectories,
+      ...compilerFiles.trees
+        .filter((tree) => tree.endsWith('/include'))
+        .map((tree) => `${tree}/../lib`),
     ])
   }
 

@@ -43,7 +43,7 @@ export class QueryPoller {
   readonly #pollerDeps: QueryPollerDeps
   readonly #path: string
   /** Response properties to include; empty means all. */
-  readonly #parts: ReadonlySet<string>
+  readonly #sections: ReadonlySet<string>
   #next = ''
   /** Sequence number of the last change that watchers were notified of. */
   #toldSeq = 0
@@ -56,9 +56,9 @@ export class QueryPoller {
   /** `watched` is an API path, optionally followed by `#property,property`. */
   constructor(pollerDeps: QueryPollerDeps, watched: string) {
     this.#pollerDeps = pollerDeps
-    const [path = '', parts = ''] = watched.split('#', 2)
+    const [path = '', sections = ''] = watched.split('#', 2)
     this.#path = path
-    this.#parts = new Set(parts.split(',').filter((part) => part !== ''))
+    this.#sections = new Set(sections.split(',').filter((part) => part !== ''))
   }
 
   get isWatched(): boolean {
@@ -129,7 +129,7 @@ export class QueryPoller {
   }
 
   #isMeant(key: string): boolean {
-    return this.#parts.size === 0 || this.#parts.has(key.split('/', 1)[0] ?? '')
+    return this.#sections.size === 0 || this.#sections.has(key.split('/', 1)[0] ?? '')
   }
 
   /** Follows a request's events. After the request ends, returns only once a retry reopens it. */

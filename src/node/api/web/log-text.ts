@@ -6,10 +6,10 @@ export async function* logAsPlainText(log: AsyncIterable<Uint8Array>): AsyncGene
   const records = new LogDecoder()
   const text = new TextDecoder()
   for await (const bytes of log) {
-    const parts = records.push(bytes).map((record) => {
-      const part = text.decode(record.bytes, { stream: true })
-      return record.stream === 'mesh' ? `mesh: ${part}` : part
+    const texts = records.push(bytes).map((record) => {
+      const decoded = text.decode(record.bytes, { stream: true })
+      return record.stream === 'mesh' ? `mesh: ${decoded}` : decoded
     })
-    yield Buffer.from(stripVTControlCharacters(parts.join('')))
+    yield Buffer.from(stripVTControlCharacters(texts.join('')))
   }
 }

@@ -265,7 +265,7 @@ export class ChildConnections {
   }
 
   /** Closes the link to a node whose machine was powered off, since the node cannot close it. */
-  part(peerId: string, reason: string): void {
+  disconnect(peerId: string, reason: string): void {
     this.#children.get(peerId)?.link.close(reason)
   }
 

@@ -51,7 +51,7 @@ export interface SubtreeQueryContext {
   readonly signal: AbortSignal
 }
 
-interface Part<T> {
+interface SubtreeAnswer<T> {
   readonly peerId: string
   readonly name: string
   /** The child's response; undefined after a timeout or error. */
@@ -73,22 +73,22 @@ export class SubtreeQueries {
     const asked = { depth: depth + 1, signal }
     if (path === NODES_PATH) return { status: 200, body: JSON.stringify(await this.nodes(asked)) }
     if (path === WHY_PATH && requirement !== undefined)
-      return { status: 200, body: JSON.stringify(await this.#part(requirement, asked)) }
+      return { status: 200, body: JSON.stringify(await this.#explainSubtree(requirement, asked)) }
     throw new MeshError('MESH0601', `nobody below is asked for ${path}`)
   }
 
   /** Lists the nodes at all depths. An unresponsive subtree appears as one row with a note. */
   async nodes(asked: SubtreeQueryContext): Promise<NodeView[]> {
     const surveyed = await this.#ask(z.array(NodeView), { path: NODES_PATH }, asked)
-    const parts = new Map(surveyed.map((part) => [part.peerId, part]))
+    const parts = new Map(surveyed.map((answer) => [answer.peerId, answer]))
     const { name } = this.#deps.self()
     return this.#ownNodes().flatMap((row) => {
-      const part = parts.get(row.peerId)
-      if (part === undefined) return [row]
-      if (part.said === undefined)
+      const answer = parts.get(row.peerId)
+      if (answer === undefined) return [row]
+      if (answer.said === undefined)
         return [{ ...row, note: 'what is below it is not known: it did not answer in time' }]
       // Show the relay as it describes itself, since this node's row for it sums up its whole subtree.
-      return part.said.map((node) =>
+      return answer.said.map((node) =>
         node.peerId === row.peerId ? { ...node, parent: name } : node,
       )
     })
@@ -117,22 +117,22 @@ export class SubtreeQueries {
     const why = waitExplanationView(scheduler, step, this.#deps.driver.moment(), onlyNode)
     if (why.unknown.length === 0) return why
     const requirement = requirementToWire(explainer.requirementOf(step))
-    const { parts, unknown } = await this.#parts(requirement, asked)
+    const { parts, unknown } = await this.#askChildren(requirement, asked)
     return explainer.merge(why, step, { parts, unknown, onlyNode })
   }
 
-  async #part(
+  async #explainSubtree(
     requirement: RequirementWire,
     asked: SubtreeQueryContext,
   ): Promise<SubtreeWaitExplanation> {
     const { driver, self } = this.#deps
     const { explainer } = driver.scheduler
     const own = explainer.partOf(requirementFromWire(requirement), self().name, driver.moment())
-    const { parts, unknown } = await this.#parts(requirement, asked)
+    const { parts, unknown } = await this.#askChildren(requirement, asked)
     return mergeSubtreeExplanations(own, parts, unknown)
   }
 
-  async #parts(
+  async #askChildren(
     requirement: RequirementWire,
     asked: SubtreeQueryContext,
   ): Promise<{ readonly parts: SubtreeWaitExplanation[]; readonly unknown: string[] }> {
@@ -147,7 +147,7 @@ export class SubtreeQueries {
     schema: z.ZodType<T>,
     question: { readonly path: string; readonly requirement?: RequirementWire },
     { depth, signal }: SubtreeQueryContext,
-  ): Promise<Part<T>[]> {
+  ): Promise<SubtreeAnswer<T>[]> {
     const { nodes } = this.#deps.driver.scheduler
     const heads = this.#deps
       .subtrees()

@@ -49,7 +49,7 @@ export interface MachineControllerDeps extends Pick<AutoscalerDeps, 'saveOutputs
   /** Notifies a node that commands are pending for the machines it controls. */
   readonly tellPower: (node: string) => void
   readonly clock: Clock
-  readonly partFrom: (peerId: string, reason: string) => void
+  readonly disconnect: (peerId: string, reason: string) => void
   readonly signal: AbortSignal
 }
 
@@ -115,13 +115,14 @@ export class MachineController {
   }
 
   /** Closes the links to nodes whose machines were just powered off, since the nodes cannot close them. */
-  partFrom(ended: PowerReport['ended']): void {
+  disconnect(ended: PowerReport['ended']): void {
     const nodeOn = this.nodesHere()
     const done = new Set(ended.flatMap(({ id, isDone }) => (isDone ? [id] : [])))
     for (const { id, action, machine, state } of this.machineRegistry.commands) {
       if (state !== 'running' || !done.has(id) || !DISRUPTIVE_POWER_ACTIONS.has(action)) continue
       const node = nodeOn(this.machineRegistry.find(machine))
-      if (node?.connected === true) this.#deps.partFrom(node.peerId, 'its machine was switched off')
+      if (node?.connected === true)
+        this.#deps.disconnect(node.peerId, 'its machine was switched off')
     }
   }
 

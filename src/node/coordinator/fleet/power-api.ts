@@ -157,7 +157,7 @@ export class PowerApi {
     { user, tags }: UserCall['principal'],
   ): Promise<PowerPollResponse> {
     const free = await this.#machineController.free()
-    this.#machineController.partFrom(report.ended)
+    this.#machineController.disconnect(report.ended)
     await this.#machineController.hearConsoles(report.consoles, user)
     const { due, againMs } = await this.#machineRegistry.take(
       report,

@@ -182,10 +182,10 @@ export class NixPathAuthority {
     changed: readonly OfferedClosure[],
   ): Promise<void> {
     const { store, blobs, provide, signal } = this.#deps
-    const parts = offered.filter(({ objects }) =>
+    const relevant = offered.filter(({ objects }) =>
       changed.some((one) => objects.values().some((kept) => one.objects.get(kept.path) === kept)),
     )
-    for (const { ref } of parts)
+    for (const { ref } of relevant)
       await blobs.obtain([{ kind: 'dir', ...ref }], { peers: [], signal })
     for (const { objects } of changed) {
       const { entry, blobs: metadata } = encodeClosure(objects)

@@ -1,5 +1,5 @@
 /** Explains the cache misses of a Bazel build: finds the last run of each action, by any user, and compares the two. */
-import { differencesOf, partsOfAction } from '../../../gateway/reapi/action-differences.ts'
+import { differencesOf, splitAction } from '../../../gateway/reapi/action-differences.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import { shortName } from '../../../views/short-name.ts'
@@ -25,7 +25,7 @@ const isAction = ({ derivation, phase }: Step): boolean =>
 
 /** A target has many actions of one kind, which differ in their outputs. */
 const identityOf = ({ derivation }: Step): string =>
-  [shortName(derivation.name), ...partsOfAction(derivation).outputs].join('\0')
+  [shortName(derivation.name), ...splitAction(derivation).outputs].join('\0')
 const inAnyConfiguration = (identity: string): string =>
   identity.replaceAll(/(?<=bazel-out\/)[^/]+/g, '')
 

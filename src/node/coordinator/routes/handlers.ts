@@ -82,7 +82,7 @@ const LISTINGS_MS = 8_000
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
-  'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
+  'checkPower' | 'disconnect' | 'saveOutputs' | 'tellPower'
 > {
   readonly driver: SchedulerDriver
   readonly actions: ActionCache

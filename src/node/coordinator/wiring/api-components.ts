@@ -77,7 +77,7 @@ export function createApiComponents(
     tellPower: (node) => void descendantRpc.tellPower(node),
     onLeft: (request) => sources.want(request),
     checkPower: (node, programs) => descendantRpc.checkPower(node, programs),
-    partFrom: (peerId, reason) => children.part(peerId, reason),
+    disconnect: (peerId, reason) => children.disconnect(peerId, reason),
     saveOutputs: (node, resting) => {
       const { scheduler } = driver
       const lasting = {

@@ -87,8 +87,8 @@ export async function sessionIdleTimes(
   if (sessions.length === 0) return idle
   const ids = sessions.slice(0, ASKED_MAX).map(({ id }) => id)
   const answer = await ask(['show-session', ...ids, '--property=Id,IdleHint,IdleSinceHint'])
-  for (const part of (answer ?? '').split('\n\n')) {
-    const values = parseAssignments(part)
+  for (const paragraph of (answer ?? '').split('\n\n')) {
+    const values = parseAssignments(paragraph)
     const id = values.get('Id')
     const hint = values.get('IdleHint')
     if (id === undefined || hint === undefined) continue

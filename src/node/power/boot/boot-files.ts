@@ -54,9 +54,9 @@ export class BootFileBuilder {
       fileEntry('bin/busybox', busybox, CPIO_FILE_MODES.program),
       fileEntry('init', Buffer.from(INIT_SCRIPT), CPIO_FILE_MODES.program),
     ]
-    const parts: Uint8Array[] = []
-    for await (const part of cpioOf(first)) parts.push(part)
-    const packed = gzipSync(Buffer.concat(parts))
+    const pieces: Uint8Array[] = []
+    for await (const piece of cpioOf(first)) pieces.push(piece)
+    const packed = gzipSync(Buffer.concat(pieces))
     // The kernel expects concatenated archives to be 4-byte aligned.
     const padding = new Uint8Array((4 - (packed.byteLength % 4)) % 4)
     const init = Buffer.concat([packed, padding])

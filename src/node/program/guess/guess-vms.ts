@@ -26,9 +26,9 @@ export async function probeVmSupport(
   const capacity = { cpus: facts.cpus.value, memoryBytes: facts.memoryBytes.value }
   await using vms = await VmExecutor.open({ executor, capacity: () => capacity }, directory)
   const offers: GuestVmSupport[] = []
-  for (const parts of all) {
-    if (parts.lack === undefined) onTrial(parts.guest.system)
-    offers.push(await vms.offer(parts, facts.kvm.sandbox, new AbortController().signal))
+  for (const prerequisites of all) {
+    if (prerequisites.lack === undefined) onTrial(prerequisites.guest.system)
+    offers.push(await vms.offer(prerequisites, facts.kvm.sandbox, new AbortController().signal))
   }
   return offers
 }

@@ -199,7 +199,7 @@ test("blob index: a waiting node is notified of another's announcement and finds
   }
   assert.deepEqual(await find(), [])
   assert.deepEqual(await find(), [])
-  one.announcer.add(PLAIN.digest, PLAIN.size, 'part')
+  one.announcer.add(PLAIN.digest, PLAIN.size, 'nested')
   for (let step = 0; step < 40; step++) {
     mesh.clock.step(50)
     await turnOver()

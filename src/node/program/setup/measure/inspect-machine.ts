@@ -22,7 +22,7 @@ export async function inspectMachine(
   },
 ): Promise<SetupMachine> {
   const [cpus, memory] = [probeCpuCount(), probeMemoryBytes()]
-  const [{ signs, hasBattery }, systems, disk, [vmParts]] = await Promise.all([
+  const [{ signs, hasBattery }, systems, disk, [vmPrerequisites]] = await Promise.all([
     findWorkstationSigns(options.machineRoot),
     probeSystems(),
     inspectDisk(directory, options),
@@ -39,7 +39,7 @@ export async function inspectMachine(
     ...(isLimited(memory.how) ? { memoryLimit: `as ${memory.how} says` } : {}),
     disk,
     walls: { method: options.sandbox.method, reasons: options.sandbox.reasons },
-    vmLack: vmParts?.lack,
+    vmLack: vmPrerequisites?.lack,
     ownerSigns: signs,
     hasBattery,
     systems: systems.map(({ system }) => system),

@@ -12,8 +12,8 @@ const OWNER_FLOOR_SHARE = 0.1
 const OWNER_FLOOR_BYTES = 20 * GIB
 
 /** Fraction of the usable free space that is proposed as the store's quota on a shared disk. */
-const SHARED_PART = 0.8
-const OWNER_PART = 0.4
+const SHARED_FRACTION = 0.8
+const OWNER_FRACTION = 0.4
 
 export const defaultFreeBytesOf = ({ totalBytes }: Disk): number =>
   Math.min(Math.max(totalBytes * FLOOR_SHARE, FLOOR_BYTES), totalBytes * FLOOR_SHARE_MAX)
@@ -43,7 +43,7 @@ export function proposeStore({ disk, ownerSigns }: SetupMachine): ProposedSettin
         }
       : {
           setting: 'store.quota',
-          value: roundSize(above * (hasOwner ? OWNER_PART : SHARED_PART)),
+          value: roundSize(above * (hasOwner ? OWNER_FRACTION : SHARED_FRACTION)),
           reason: `${free}; ${hasOwner ? 'most of it is left for the workstation user' : 'the rest stays for what shares the disk'}`,
         },
     floor === usual
