@@ -114,7 +114,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     })
   else if (compileCountOf(stats) > 0 || code !== 0) {
     const options = { style: stderr.style, width: stderr.columns() }
-    const tied = stats.tied?.filter(({ reason }) => !hasChosen || reason !== UNMAPPED)
+    const tied = stats.tied?.filter((tie) => !hasChosen || tie.id !== UNMAPPED.id)
     await printLines(stderr, summaryLines({ ...stats, tied }, options, { verdict, url }))
   }
   // An unanswered connection would keep the process alive.

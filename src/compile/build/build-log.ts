@@ -49,12 +49,14 @@ const CompileLogEntry = z.object({
   node: z.string().optional(),
   cpuMs: z.number().optional(),
   miss: z.string().optional(),
+  missId: z.string().optional(),
   /** The sentence and the id of the reason for a local run. */
   local: z.string().optional(),
   localId: z.string().optional(),
   /** Set if the compile ran locally because the mesh could not run it. */
   fallback: FallbackReason.optional(),
   tie: z.string().optional(),
+  tieId: z.string().optional(),
   atWallMs: z.number().optional(),
   /** The time from the call of the compiler until `atWallMs`. */
   spanMs: z.number().optional(),
@@ -96,11 +98,13 @@ const Line = z.union([
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
 ])
 
-/** A reason for a local run has its id, except in the root's copy of a report and in the log of a version up to 0.5. */
+/** The root's copy of a report and the log of a version up to 0.5 have no ids. */
 type CountedReason = ReasonCounts[number] & { readonly id?: string }
 
 export interface BuildStats extends BuildReport {
+  readonly misses: CountedReason[]
   readonly local: CountedReason[]
+  readonly tied?: CountedReason[] | undefined
   readonly name: string
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
@@ -324,11 +328,11 @@ export class BuildLog {
       const counted = line.hasFailed ? 'failed' : outcome
       this.#counts[counted] += 1
       if (line.kind !== undefined) (this.#kinds[`${line.kind}s`] ??= { ...NO_COUNTS })[counted] += 1
-      if (miss !== undefined) this.#misses.add(bounded(miss), file)
+      if (miss !== undefined) this.#misses.add(bounded(miss), file, line.missId)
       if (local !== undefined) this.#local.add(bounded(local), file, line.localId)
       if (line.fallback !== undefined)
         this.#fallbacks[line.fallback] = (this.#fallbacks[line.fallback] ?? 0) + 1
-      if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file)
+      if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file, line.tieId)
       if (counted === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
       if (ms !== undefined)
         this.#slowest = [...this.#slowest, { file, ms: Math.round(ms), node: node ?? null }]

@@ -27,9 +27,6 @@ const SUMMARY_ROWS_MAX = 3
 const LONG_BUILD_MS = 10_000
 const ALL_STATS = 'mesh cc --stats --json'
 
-/** The one reason for a cache miss that the summary leaves out, because it asks nothing of the user. */
-export const FIRST_COMPILE = 'first compile of this object here'
-
 export const compileCountOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
 
@@ -115,7 +112,7 @@ function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerd
     unusual(
       'CACHE MISS',
       stats.misses,
-      stats.misses.every(({ reason }) => reason === FIRST_COMPILE),
+      stats.misses.every(({ id }) => id === 'firstCompile'),
     ),
     local,
     timingLines(stats, options, { showsLimits: false }),
@@ -183,7 +180,7 @@ function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableO
   ]
   return [
     ...notes.flatMap((text) => wrap(printableLine(text), Math.min(width, TEXT_COLUMNS))),
-    ...(notes.length > 0 && tied.some(({ reason }) => reason === UNMAPPED)
+    ...(notes.length > 0 && tied.some(({ id }) => id === UNMAPPED.id)
       ? [`  echo '${MAP_SETTING}' >${CHECKOUT_FILE}`]
       : []),
     ...(forGdb.length > 0
@@ -197,8 +194,8 @@ function sharingNotesOf({ unit, counts, tests, local, tied = [], requests }: Bui
   const advice = local.some(({ id }) => isByChoice(id))
     ? ' MESH_CC_LOCAL_CPUS=0 uses no idle CPU.'
     : ''
-  const { unmapped = [], other = [] } = Object.groupBy(tied, ({ reason }) =>
-    reason === UNMAPPED ? 'unmapped' : 'other',
+  const { unmapped = [], other = [] } = Object.groupBy(tied, ({ id }) =>
+    id === UNMAPPED.id ? 'unmapped' : 'other',
   )
   const subjectOf = (reasons: ReasonCounts): string =>
     `Other checkouts cannot use ${plural(

@@ -106,7 +106,8 @@ export class CcCompile implements Language<Plan> {
         ? undefined
         : (entry.secret ?? findSecret(this.#deps, localWords, files))
       this.#listIfSecret({ secret, object })
-      return { cpuMs: result.cpuMs, tie: entry.tie }
+      const tie = entry.tie === undefined ? undefined : { text: entry.tie, id: entry.tieId }
+      return { cpuMs: result.cpuMs, tie }
     }
     return undefined
   }

@@ -18,6 +18,7 @@ import type { PathMapping } from '../local/path-map.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import type { CachedReason, LocalReason, UncachedReason } from '../local/local-reason.ts'
+import type { Tie } from '../local/path-map.ts'
 import type { CompileDescription } from './miss-reason.ts'
 
 /** Thrown if a plan no longer holds, for example since an input has changed. The driver then plans again. */
@@ -34,7 +35,7 @@ export interface KeyedCompile extends PlannedCompile {
   /** Why an earlier result of this plan did not hold here. A local run under the tracer then shows what the plan lacks. */
   readonly mismatch?: UncachedReason | undefined
   /** The reason why a checkout at another path cannot share the result, if there is one. */
-  readonly tie?: string | undefined
+  readonly tie?: Tie | undefined
 }
 
 /** Whether a file or link in the key differs from the disk, as of the index's last refresh. Throws LocalOnly. */

@@ -3,13 +3,20 @@ import { relative } from 'node:path'
 import type { Redactor } from '../../base/credentials.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import { FIRST_COMPILE } from '../build/stats.ts'
 import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
 import type { ObjectRecord } from '../job/object-record.ts'
 
 /** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
 const SEPARATOR = '\0\0\n'
 const NAMED_MAX = 3
+
+/** Only a reason that code acts on has an id. */
+export interface MissReason {
+  readonly text: string
+  readonly id?: 'firstCompile'
+}
+
+const FIRST_COMPILE: MissReason = { id: 'firstCompile', text: 'first compile of this object here' }
 
 export interface CompileDescription {
   readonly words: readonly string[]
@@ -30,7 +37,7 @@ export function missReason(
   record: Pick<ObjectRecord, 'lastMiss'>,
   compile: CompileDescription,
   redactor: Redactor,
-): string {
+): MissReason {
   // The digest after a NUL tells two redacted words apart, and is never shown.
   const words = compile.words.map((word, at) => {
     const shown = redactor.word(word, compile.words[at - 1])
@@ -45,7 +52,7 @@ export function missReason(
   const before =
     record.lastMiss.length === 0 ? undefined : record.lastMiss.toString().split(SEPARATOR)
   record.lastMiss = Buffer.from(now.join(SEPARATOR))
-  return before === undefined ? FIRST_COMPILE : differenceOf(before, now, compile)
+  return before === undefined ? FIRST_COMPILE : { text: differenceOf(before, now, compile) }
 }
 
 function differenceOf(

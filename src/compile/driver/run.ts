@@ -14,12 +14,13 @@ import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { UNCHECKED_MS_MAX } from '../inputs/file-index.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { because, isByChoice, type LocalReason } from '../local/local-reason.ts'
+import type { Tie } from '../local/path-map.ts'
 import { findResult, LOCAL_RESULT_STAMP, cacheResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { ObjectRecord } from '../job/object-record.ts'
 import { allowFallback, fallbackReasonOf, faultReason } from './fallback.ts'
 import type { OriginalCommands } from './original-commands.ts'
-import { missReason } from './miss-reason.ts'
+import { missReason, type MissReason } from './miss-reason.ts'
 import { decodeResult, encodeResult } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
 import { hasCrashed } from '../local/run-compiler.ts'
@@ -54,9 +55,9 @@ export class Run<P extends KeyedCompile> {
   readonly #images: Entry[] = []
   readonly #startMs: number
   #wait: CompileLogEntry['wait']
-  #miss: string | undefined
+  #miss: MissReason | undefined
   #fallback: FallbackReason | undefined
-  #tie: string | undefined
+  #tie: Tie | undefined
   #record: ObjectRecord | undefined
   #isPlanned = false
   /** Caches the result of an idle CPU, and then saves the record. */
@@ -147,7 +148,7 @@ export class Run<P extends KeyedCompile> {
     }
     const miss = this.#explainMiss(plan)
     this.#miss ??= miss
-    this.#note(`missed: ${miss}`)
+    this.#note(`missed: ${miss.text}`)
     const reason = settings.isLocal ? because('localSetting') : (plan.cachedReason ?? plan.mismatch)
     if (reason !== undefined) return await this.#runHere(plan, reason)
     const endWait = build.measureWait()
@@ -183,7 +184,7 @@ export class Run<P extends KeyedCompile> {
     return await this.#finish(plan, placement.result, reasonHere)
   }
 
-  #explainMiss(plan: P): string {
+  #explainMiss(plan: P): MissReason {
     return missReason(
       this.#recordOf(plan),
       this.#language.describe(plan),
@@ -374,8 +375,10 @@ export class Run<P extends KeyedCompile> {
       hasFailed: code !== 0 || undefined,
       local: how.local && build.redactor.text(how.local),
       fallback: how.outcome === 'local' ? this.#fallback : undefined,
-      miss: this.#miss,
-      tie: this.#tie && build.redactor.text(this.#tie),
+      miss: this.#miss?.text,
+      missId: this.#miss?.id,
+      tie: this.#tie && build.redactor.text(this.#tie.text),
+      tieId: this.#tie?.id,
       atWallMs: context.clock.wallMs(),
       spanMs: Math.max(1, context.clock.nowMs() - this.#startMs),
       wait: this.#wait,

@@ -20,6 +20,7 @@ const RecordedResult = z.object({
   isStyleShared: z.boolean(),
   relocation: z.object({ base: z.string(), isAbsolute: z.boolean() }).optional(),
   tie: z.string().optional(),
+  tieId: z.string().optional(),
   secret: z.string().optional(),
   marksOthersOnce: z.boolean(),
   hasEqualFiles: z.boolean(),

@@ -10,8 +10,15 @@ import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 
 export const CHECKOUT_FILE = '.mesh-cc.toml'
 export const MAP_SETTING = 'map-paths = true'
-/** The reason why a compile is tied to its checkout's path, if the setting would end that. */
-export const UNMAPPED = 'paths that are not mapped'
+
+/** Why a checkout at another path cannot share a compile's result. Only a reason that code acts on has an id. */
+export interface Tie {
+  readonly text: string
+  readonly id?: string | undefined
+}
+/** The tie that the setting would end. */
+export const UNMAPPED: Tie = { id: 'unmapped', text: 'paths that are not mapped' }
+
 /** The name that compilers record for the top of the checkout. */
 export const MAPPED_TOP = '.'
 const STICKY = 0o1000

@@ -264,7 +264,7 @@ export class Planner {
       (isTied && 'a relative path in PATH or to the compiler') ||
       (responseFiles.length > 0 && 'a response file')
     const { relocation, tie } = obstacle
-      ? { relocation: undefined, tie: obstacle }
+      ? { relocation: undefined, tie: { text: obstacle } }
       : placementOf(
           { command, words, inputs, toolchainNodes: tools.nodes, toolchain },
           asked.prefixMap,

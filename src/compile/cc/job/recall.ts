@@ -68,7 +68,12 @@ export function recordOf(plan: Plan, result: Result, proof: Proof): RecordedResu
   const hasEqualFiles = new Set(used.values().map(({ digest }) => digest)).size < used.size
   return {
     ...{ fixed: plan.fixed, key: plan.key, files, hasEqualFiles, removed: trace.removed },
-    ...{ relocation: plan.relocation, tie: plan.tie, secret: plan.secret },
+    ...{
+      relocation: plan.relocation,
+      tie: plan.tie?.text,
+      tieId: plan.tie?.id,
+      secret: plan.secret,
+    },
     variables: cacheKeyVariables(trace),
     marksOthersOnce: inputs.marksOthersOnce,
     style: showsStyle(plan, result) ? styleOf(tools, styles) : undefined,

@@ -6,7 +6,7 @@ import { dirname, normalize, resolve } from 'node:path'
 import type { PrefixMap } from '../command/prefix-map.ts'
 import { prefixMapsOf, recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
-import { commonDirectoryOf, MAPPED_TOP, UNMAPPED } from '../../local/path-map.ts'
+import { commonDirectoryOf, MAPPED_TOP, UNMAPPED, type Tie } from '../../local/path-map.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 
@@ -61,7 +61,7 @@ const OUTSIDE = 'a path that leaves the checkout'
 export function placementOf(
   compile: Compile,
   prefixMap: PrefixMap | undefined,
-): { readonly relocation: Relocation | undefined; readonly tie: string | undefined } {
+): { readonly relocation: Relocation | undefined; readonly tie: Tie | undefined } {
   const { command, inputs } = compile
   const found = relocationOf(compile)
   const relocation = 'tie' in found ? undefined : found
@@ -70,11 +70,14 @@ export function placementOf(
   if (relocation !== undefined && isInside(source, relocation.base))
     return { relocation, tie: undefined }
   if (prefixMap !== undefined)
-    return { relocation, tie: prefixMap.obstacle ?? ('tie' in found ? found.tie : OUTSIDE) }
+    return {
+      relocation,
+      tie: { text: prefixMap.obstacle ?? ('tie' in found ? found.tie : OUTSIDE) },
+    }
   const top = commonDirectoryOf(highestOf(inputs) || '/', dirname(source))
   const options = [`-ffile-prefix-map=${top}=${MAPPED_TOP}`, ...command.options]
   const mapped = relocationOf({ ...compile, command: { ...command, options } })
-  return { relocation, tie: 'tie' in mapped ? mapped.tie : UNMAPPED }
+  return { relocation, tie: 'tie' in mapped ? { text: mapped.tie } : UNMAPPED }
 }
 
 function relocationOf(compile: Compile): Relocation | Tied {

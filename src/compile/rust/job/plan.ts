@@ -21,7 +21,7 @@ import {
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
-import { UNMAPPED } from '../../local/path-map.ts'
+import { UNMAPPED, type Tie } from '../../local/path-map.ts'
 import {
   codegenValuesOf,
   searchPathOf,
@@ -227,12 +227,12 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   }
 }
 
-function whyNotShared(command: RustCommand, { roots }: RustRelocation): string | undefined {
-  if (command.isClippy) return 'clippy'
+function whyNotShared(command: RustCommand, { roots }: RustRelocation): Tie | undefined {
+  if (command.isClippy) return { text: 'clippy' }
   const option = findOptionWithRealPaths(command)
   if (valuesOf(command, '--remap-path-prefix').length === 0)
-    return option === undefined ? UNMAPPED : `the option ${option}`
-  return roots.length > 0 ? undefined : "a crate's use of its real paths"
+    return option === undefined ? UNMAPPED : { text: `the option ${option}` }
+  return roots.length > 0 ? undefined : { text: "a crate's use of its real paths" }
 }
 
 function addPredicted(
