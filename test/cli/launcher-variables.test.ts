@@ -80,7 +80,7 @@ test('launcher: the single file changes no variable, when it unpacks and afterwa
   for (const name of PROGRAMS) assert.deepEqual(changedBy(place, file, name, 'make'), [], name)
 })
 
-test("launcher: a generator sees exactly the user's environment @slow", () => {
+test("launcher: a generator sees exactly the user's environment", () => {
   using place = new Workplace()
   place.write(
     'graph.mjs',

@@ -22,7 +22,7 @@ const reasonsOf = async (place: Workplace) =>
   (await lastBuild(place)).local.map(({ reason, count }) => [reason, count])
 
 test(
-  'with: a compile has the settings of its build, whatever its environment is @slow',
+  'with: a compile has the settings of its build, whatever its environment is',
   needs(),
   async () => {
     using opened = openPlace()
@@ -53,7 +53,7 @@ test(
   },
 )
 
-test('with: the tools beside a compiler are beside its launcher @slow', needs(), async () => {
+test('with: the tools beside a compiler are beside its launcher', needs(), async () => {
   using opened = openPlace()
   const script = 'gcc -c a.c && $(dirname $(realpath $(command -v gcc)))/ar rc a.a a.o'
   await succeeds(opened.place, `mesh with -- sh -c '${script}' && test -s a.a`)
@@ -109,7 +109,7 @@ test(
 )
 
 test(
-  'with: a ninja or make below a script gets the job count only if its compiles reach mesh @slow',
+  'with: a ninja or make below a script gets the job count only if its compiles reach mesh',
   needs(),
   async () => {
     using opened = openPlace({
@@ -176,7 +176,7 @@ test('cc: the probes of cgo, waf and scons are no compiles', () => {
     assert.equal(parseCompileCommand(['gcc', '-c', source], cwd), undefined, source)
 })
 
-test('with: a busy command whose compilers only probe gets no advice @slow', needs(), async () => {
+test('with: a busy command whose compilers only probe gets no advice', needs(), async () => {
   using opened = openPlace({
     'conftest.c': 'int a;\n',
     configure: 'gcc -c conftest.c; (ulimit -t 3; while :; do :; done) 2>/dev/null || true\n',
@@ -185,7 +185,7 @@ test('with: a busy command whose compilers only probe gets no advice @slow', nee
 })
 
 test(
-  'cc: a compile is cached at once after the link to its sysroot has changed @slow',
+  'cc: a compile is cached at once after the link to its sysroot has changed',
   needs(),
   async () => {
     using opened = openPlace({
@@ -201,7 +201,7 @@ test(
   },
 )
 
-test('with: the summary names failed compiles only if the build fails @slow', needs(), async () => {
+test('with: the summary names failed compiles only if the build fails', needs(), async () => {
   using opened = openPlace({ 'bad.c': '#error expected\n' })
   const summaryOf = async (script: string) =>
     (await shell(opened.place, `mesh with -- sh -c '${script}'`)).stderr

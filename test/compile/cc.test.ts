@@ -14,7 +14,7 @@ import { Workplace } from '../cli/mesh-process.ts'
 const LONG = `/* ${'a'.repeat(1024)} */\n`
 
 test(
-  'cc: after losing the daemon, it waits 3 s and then compiles locally @slow',
+  'cc: after losing the daemon, it waits 3 s and then compiles locally',
   { skip: lacks('gcc') },
   async () => {
     await using daemon = await FakeDaemon.start()
@@ -35,7 +35,7 @@ test(
 )
 
 test(
-  'cc: a source is compiled locally if all workers are drained @slow',
+  'cc: a source is compiled locally if all workers are drained',
   { skip: lacks('gcc') },
   async () => {
     await using daemon = await FakeDaemon.start()

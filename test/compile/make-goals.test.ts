@@ -46,7 +46,7 @@ const FILES = {
 const NOTICE = /runs one job at a time to keep its goals in order/g
 
 for (const [bin, title, skip] of [
-  ['/nonexistent', 'the make of this machine @slow', lacks('bash', 'make')],
+  ['/nonexistent', 'the make of this machine', lacks('bash', 'make')],
   [`${NEWER_TOOLS}/bin`, 'make 4.4 @tools', lacks('bash', 'a newer make and ninja')],
 ] as const)
   test(
@@ -106,7 +106,7 @@ for (const [bin, title, skip] of [
   )
 
 test(
-  'make: the line for a parallel build works as it is printed @slow',
+  'make: the line for a parallel build works as it is printed',
   { skip: lacks('bash', 'make') },
   async () => {
     using opened = openPlace(FILES)
@@ -128,7 +128,7 @@ test(
 )
 
 test(
-  'make: it is not run again after the resident process is lost @slow',
+  'make: it is not run again after the resident process is lost',
   { skip: lacks('bash', 'make') },
   async () => {
     using opened = openPlace({ Makefile: `${Makefile}depend:; @kill -KILL $(RESIDENT)\n` })

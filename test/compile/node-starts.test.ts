@@ -69,7 +69,7 @@ test(
 )
 
 test(
-  'with: a build keeps its status and summary without its resident process @slow',
+  'with: a build keeps its status and summary without its resident process',
   options,
   async () => {
     using place = new Workplace(LOCAL)
@@ -83,7 +83,7 @@ test(
   },
 )
 
-test('with: a build starts although the resident process is frozen @slow', options, async () => {
+test('with: a build starts although the resident process is frozen', options, async () => {
   using place = new Workplace(LOCAL)
   using warm = withWarmProcess(place)
   place.write('a.c', 'int a;\n')

@@ -22,7 +22,7 @@ test('cc: a compile with an unknown option and its value is queued and counted, 
   }
 })
 
-test('mesh starts through a linked bin directory @slow', { skip: lacks('bash') }, async () => {
+test('mesh starts through a linked bin directory', { skip: lacks('bash') }, async () => {
   using place = new Workplace()
   await succeeds(
     place,
@@ -34,7 +34,7 @@ test('mesh starts through a linked bin directory @slow', { skip: lacks('bash') }
 })
 
 test(
-  'a build and its compilers inherit descriptors @slow',
+  'a build and its compilers inherit descriptors',
   { skip: lacks('bash', 'gcc') },
   async () => {
     using place = new Workplace({ MESH_CC_LOCAL: '1' })

@@ -400,7 +400,7 @@ async function callOperations(client: CheckingClient): Promise<void> {
 }
 
 test(
-  "openapi: each route's responses match the document @slow",
+  "openapi: each route's responses match the document",
   { skip: lacksSandbox(), timeout: 120_000 },
   async (t) => {
     const root = await startNode(t, 'root', {

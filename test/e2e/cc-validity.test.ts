@@ -44,7 +44,7 @@ for (const [name, compiler, source, isCached] of [
   ],
 ] as const)
   test(
-    `cc: the local cache detects a change in a file embedded through ${name}${compiler === 'gcc' ? ' @core' : ''}`,
+    `cc: the local cache detects a change in a file embedded through ${name}`,
     { skip: compiler === 'gcc' ? skip : skipNewer },
     async () => {
       using place = new Workplace({ MESH_CC_LOCAL: '1' })

@@ -51,7 +51,7 @@ async function openFarm(t: TestContext) {
 }
 
 test(
-  'cc: mesh make matches plain make and explains each cache miss @core',
+  'cc: mesh make matches plain make and explains each cache miss',
   { skip: skip || lacksSandbox(), timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)

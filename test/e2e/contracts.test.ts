@@ -1,4 +1,4 @@
-/** Tests the interfaces that scripts rely on: `--json` formats, the lifecycle of node.json, and signals. @core */
+/** Tests the interfaces that scripts rely on: `--json` formats, the lifecycle of node.json, and signals. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** Tests what a sandboxed build on a real node can access of the host, the store and other builds. @core */
+/** Tests what a sandboxed build on a real node can access of the host, the store and other builds. */
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { readdirSync, readFileSync, statSync } from 'node:fs'

@@ -1,4 +1,4 @@
-/** `mesh make` as a new user runs it: with the resident client and local compiles, which other tests turn off. @core */
+/** `mesh make` as a new user runs it: with the resident client and local compiles, which other tests turn off. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { withWarmProcess } from '../support/warm-process.ts'

@@ -29,7 +29,7 @@ function assertToldOnce(text: string): void {
     assert.equal(text.match(part)?.length, 1, `${part.source} in:\n${text}`)
 }
 
-test('no sandbox: a hermetic graph fails without a daemon, with one reason and its remedies @core', async () => {
+test('no sandbox: a hermetic graph fails without a daemon, with one reason and its remedies', async () => {
   using place = new Workplace({ MESH_IGNORE_CHANGES: '/usr,/var/lib/dpkg' })
   const trace = writeGraph(place)
   const filter = compileNoNamespaces(place.directory)

@@ -1,4 +1,4 @@
-/** Calls every route and gRPC method as a non-member, as another member, and as the request's submitter. @core */
+/** Calls every route and gRPC method as a non-member, as another member, and as the request's submitter. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { SignedHttpsTransport } from '../../src/client/remote/member-route.ts'

@@ -1,4 +1,4 @@
-/** Tests bit rot on a node's disk: corrupt blobs are detected, and results built from them are rebuilt. @core */
+/** Tests bit rot on a node's disk: corrupt blobs are detected, and results built from them are rebuilt. */
 import assert from 'node:assert/strict'
 import { chmodSync, readFileSync, utimesSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -24,7 +24,7 @@ async function assertGets(desk: Desk, cid: string): Promise<void> {
   assert.equal(desk.read('got'), TEXT)
 }
 
-test('safe to remove: a damaged copy does not count, and a hand-over replaces it @core', async (t) => {
+test('safe to remove: a damaged copy does not count, and a hand-over replaces it', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const desk = mesh.desk(root)

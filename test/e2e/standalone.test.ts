@@ -94,7 +94,7 @@ function portsOf(pid: number): string[] {
     .filter((line) => open.includes(`socket:[${line.trim().split(/ +/)[9]}]`))
 }
 
-test("standalone: the README's first line builds a program, and nothing the second time @core", async () => {
+test("standalone: the README's first line builds a program, and nothing the second time", async () => {
   using laptop = new Laptop()
   using warm = withWarmProcess(laptop)
   cpSync(join(ROOT, 'examples/primes'), join(laptop.directory, 'examples/primes'), {
@@ -115,7 +115,7 @@ test("standalone: the README's first line builds a program, and nothing the seco
   assert.equal(warm.pid(), undefined)
 })
 
-test('standalone: two commands share a node, and kill -9 of one cancels only its own job @core', async () => {
+test('standalone: two commands share a node, and kill -9 of one cancels only its own job', async () => {
   using laptop = new Laptop({ MESH_HTTP: '127.0.0.1:0', MESH_PARENT: '127.0.0.1:1' })
   laptop.write('.config/mesh/mesh.toml', '[node]\nroles = ["client"]\n')
   const [killed, kept] = await Promise.all([laptop.startJob(), laptop.startJob()])

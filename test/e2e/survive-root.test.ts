@@ -1,4 +1,4 @@
-/** Tests `kill -9` of the root: accepted requests continue, running jobs are adopted, and finished jobs stay finished. @core */
+/** Tests `kill -9` of the root: accepted requests continue, running jobs are adopted, and finished jobs stay finished. */
 import assert from 'node:assert/strict'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -76,7 +76,7 @@ test('fastcdc: chunks cover the bytes, each of a size within bounds', () => {
   )
 })
 
-test('fastcdc: chunk boundaries do not depend on how the input is split @slow', () => {
+test('fastcdc: chunk boundaries do not depend on how the input is split', () => {
   const anyPieces = fc.array(fc.integer({ min: 1, max: 300_000 }), { minLength: 1, maxLength: 20 })
   fc.assert(
     fc.property(anyBytes, anyPieces, (bytes, pieceBytes) => {

@@ -31,7 +31,7 @@ test('machine code: an instruction counts, and its bytes in an operand do not', 
 
 if (process.arch === 'x64')
   test(
-    'machine code: each instruction of the C library has the length that objdump gives @slow',
+    'machine code: each instruction of the C library has the length that objdump gives',
     { skip: lacks('gcc') },
     () => {
       const listing = output(

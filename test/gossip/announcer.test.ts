@@ -121,7 +121,7 @@ test('announcer: blobs added close together are announced in one message', async
   )
 })
 
-test('announcer: with the maximum number of blobs, a reconnect takes one message, and refilling an empty index 16 rate-limited messages @slow', async () => {
+test('announcer: with the maximum number of blobs, a reconnect takes one message, and refilling an empty index 16 rate-limited messages', async () => {
   using world = new World()
   const count = ANNOUNCED_BLOBS_MAX + 20_000
   for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'nested')

@@ -26,7 +26,7 @@ test('C: all sources compile without clang warnings @tools', { skip: lacks('clan
   execFileSync('clang', [...flags, '-fsyntax-only', ...sources], { cwd })
 })
 
-test('C: the helper that a daemon compiles is hardened @slow', { skip: lacks('cc') }, async () => {
+test('C: the helper that a daemon compiles is hardened', { skip: lacks('cc') }, async () => {
   const path = await compileProgram(SANDBOX_HELPER, directoryWith({}))
   const elf = execFileSync('readelf', ['-Wlds', path], { encoding: 'utf8' })
   for (const mark of [/Flags: NOW PIE/, /GNU_RELRO/, /GNU_STACK.* RW /, /__snprintf_chk/])

@@ -72,7 +72,7 @@ test("jobserver: a build's FIFO reflects each change of its token limit at once"
   assert.equal(fifo.count(100), 1)
 })
 
-test("jobserver: a busy build's tokens are reclaimed as its jobs end, without blocking the event loop @slow", async () => {
+test("jobserver: a busy build's tokens are reclaimed as its jobs end, without blocking the event loop", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 7 })
@@ -90,7 +90,7 @@ test("jobserver: a busy build's tokens are reclaimed as its jobs end, without bl
   assert.equal(pools.placed('a'), 7)
 })
 
-test('jobserver: builds that never give back their excess tokens do not block reclaiming tokens from other builds @slow', async () => {
+test('jobserver: builds that never give back their excess tokens do not block reclaiming tokens from other builds', async () => {
   await using pools = await Pools.open()
   const stuck = await Promise.all(['a', 'b', 'c', 'd', 'e'].map((id) => pools.fifo(id)))
   const busy = await pools.fifo('busy')
@@ -111,7 +111,7 @@ test('jobserver: builds that never give back their excess tokens do not block re
   }
 })
 
-test('jobserver: idle tokens are lent, and return when the lender needs them @slow', async () => {
+test('jobserver: idle tokens are lent, and return when the lender needs them', async () => {
   await using pools = await Pools.open()
   const [lender, borrower] = [await pools.fifo('lender'), await pools.fifo('borrower')]
   pools.pool.open('lender', lender, { tokens: 6 })
@@ -124,7 +124,7 @@ test('jobserver: idle tokens are lent, and return when the lender needs them @sl
   assert.equal(pools.placed('borrower'), 1)
 })
 
-test('jobserver: extra tokens that a client writes to the FIFO are dropped @slow', async () => {
+test('jobserver: extra tokens that a client writes to the FIFO are dropped', async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })

@@ -399,7 +399,7 @@ test('main: JSON log lines have a level name and a timestamp', async () => {
   assert(!Number.isNaN(Date.parse(time)))
 })
 
-test('main: logging to a full disk does not crash the process @slow', () => {
+test('main: logging to a full disk does not crash the process', () => {
   const logging = new URL('../../src/node/process/logging.ts', import.meta.url).href
   const script = (format: string): string => `
     import { createLogger } from '${logging}'
@@ -426,7 +426,7 @@ test('main: logging to a full disk does not crash the process @slow', () => {
   }
 })
 
-test('main: the real executable prints its output and returns its exit codes @slow', async () => {
+test('main: the real executable prints its output and returns its exit codes', async () => {
   const directory = await mkdtemp(join(tmpdir(), 'mesh-main-'))
   const command = (...argv: string[]) =>
     new Promise<{ code: unknown; out: string; err: string }>((resolve) => {

@@ -72,7 +72,7 @@ test('quick: the leading short files run before all others', () => {
   )
 })
 
-test('runner: a prefix that matches nothing, or a file without tests, fails the run @slow', () => {
+test('runner: a prefix that matches nothing, or a file without tests, fails the run', () => {
   for (const [args, message] of [
     [['test/base/glob', 'test/typo'], /No test file has a path that begins with test\/typo/],
     [['--quick', 'LICENSE'], /No test ran for LICENSE/],

@@ -8,7 +8,7 @@ import { test } from 'node:test'
 import { compileNoNamespaces } from '../support/namespaces.ts'
 import { ROOT } from './checkout.ts'
 
-test('runner: without namespaces the core names its skipped tests and passes, unless one lacks something else @slow', () => {
+test('runner: without namespaces the core names its skipped tests and passes, unless one lacks something else', () => {
   using scratch = mkdtempDisposableSync(join(tmpdir(), 'mesh-skips-'))
   const filter = compileNoNamespaces(scratch.path)
   const args = ['docker', process.execPath, 'test/run.ts', '--tier', 'core', 'test/e2e/isolation']

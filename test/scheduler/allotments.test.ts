@@ -132,7 +132,7 @@ test('allotments: after a coordinator restart, allotments shrink again to fit th
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('allotments: under random load, each job stays within its CPU range and the node within its capacity @slow', () => {
+test('allotments: under random load, each job stays within its CPU range and the node within its capacity', () => {
   const jobs = fc.record({
     min: fc.integer({ min: 1, max: 4 }),
     more: fc.integer({ min: 0, max: 8 }),

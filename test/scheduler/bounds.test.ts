@@ -55,7 +55,7 @@ test('scheduler: cancelled jobs leave the queue, even behind a job that still wa
   assert.equal(world.scheduler.state.openJobs.size, 1)
 })
 
-test('scheduler: finished requests are evicted in order of completion, with their steps and jobs @slow', () => {
+test('scheduler: finished requests are evicted in order of completion, with their steps and jobs', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = (name: string) =>
@@ -116,7 +116,7 @@ test('scheduler: at the node limit, the node that has been offline longest is ev
   )
 })
 
-test('bounds: nodes that have left are forgotten, revoked ones first @slow', () => {
+test('bounds: nodes that have left are forgotten, revoked ones first', () => {
   const world = new World()
   const [away, revoked, there] = ['away', 'revoked', 'there'].map((name) => world.node(name))
   const known = (): string[] => [...world.scheduler.nodes.values()].map(({ record }) => record.name)

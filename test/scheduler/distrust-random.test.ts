@@ -1,4 +1,4 @@
-/** Random histories in which nodes forge results and are revoked later. No forged result may survive. @slow */
+/** Random histories in which nodes forge results and are revoked later. No forged result may survive. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobKey } from '../../src/wire/jobs/derivation.ts'

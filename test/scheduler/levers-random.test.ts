@@ -1,4 +1,4 @@
-/** Random operator actions mixed with builds, failures, refusals and restarts. Checks counters, replay and completion. @slow */
+/** Random operator actions mixed with builds, failures, refusals and restarts. Checks counters, replay and completion. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { isAttemptLive, type Request } from '../../src/scheduler/state/model.ts'

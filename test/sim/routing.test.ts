@@ -1,6 +1,6 @@
 /**
  * Counts the messages needed to locate blobs among 300 nodes, 60 of which hold a rendezvous-hashed index. Uses the
- * production finder, announcer and tables. @slow
+ * production finder, announcer and tables.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'

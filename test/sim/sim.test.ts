@@ -21,7 +21,7 @@ function runSeeds(first: number, count: number, options: Omit<SimOptions, 'seed'
   )
 }
 
-test('simulation: all invariants hold for 30 seeds with 8 nodes @slow', () => {
+test('simulation: all invariants hold for 30 seeds with 8 nodes', () => {
   const reports = runSeeds(1, 30, { nodeCount: 8 })
   // Guard against a vacuous pass.
   const total = (of: (report: SimReport) => number): number =>
@@ -33,31 +33,31 @@ test('simulation: all invariants hold for 30 seeds with 8 nodes @slow', () => {
   assert(total(({ unreached }) => unreached) > 0)
 })
 
-test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes @slow', () => {
+test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes', () => {
   for (const nodeCount of [1, 2, 20]) runSeeds(1_000, 4, { nodeCount })
 })
 
-test('simulation: all invariants hold when journal records and messages are serialized @slow', () => {
+test('simulation: all invariants hold when journal records and messages are serialized', () => {
   runSeeds(2_000, 3, { nodeCount: 4, isEncoded: true })
 })
 
-test('simulation: all invariants hold with verified jobs @slow', () => {
+test('simulation: all invariants hold with verified jobs', () => {
   runSeeds(3_000, 5, { nodeCount: 8, isCompared: true })
   runSeeds(3_100, 3, { nodeCount: 4, isCompared: true, isEncoded: true })
 })
 
-test("simulation: no job waits for a node beyond its request's limit @slow", () => {
+test("simulation: no job waits for a node beyond its request's limit", () => {
   runSeeds(4_000, 30, { nodeCount: 6, isHasty: true })
   // Regression: splitting a shared job reset the wait times of its waiters.
   new Simulation({ seed: 85, nodeCount: 6, isHasty: true }).run()
 })
 
-test('simulation: all invariants hold where requests are submitted in parts @slow', () => {
+test('simulation: all invariants hold where requests are submitted in parts', () => {
   runSeeds(5_000, 12, { nodeCount: 6, isInParts: true })
   runSeeds(5_100, 3, { nodeCount: 4, isInParts: true, isCompared: true, isEncoded: true })
 })
 
-test('simulation: all invariants hold where builds send their jobs to slots @slow', () => {
+test('simulation: all invariants hold where builds send their jobs to slots', () => {
   const reports = runSeeds(6_000, 8, { nodeCount: 4, isDirect: true })
   assert(reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
   runSeeds(6_100, 2, { nodeCount: 2, isDirect: true, isEncoded: true })
@@ -65,7 +65,7 @@ test('simulation: all invariants hold where builds send their jobs to slots @slo
   runSeeds(6_119, 1, { nodeCount: 4, isDirect: true })
 })
 
-test('simulation: a store path has one content among builds, imports and uploads @slow', () => {
+test('simulation: a store path has one content among builds, imports and uploads', () => {
   const reports = runSeeds(8_000, 10, { nodeCount: 5, isNix: true })
   assert(reports.reduce((sum, { replacedClosures }) => sum + replacedClosures, 0) > 50)
   runSeeds(8_100, 2, { nodeCount: 4, isNix: true, isCompared: true, isEncoded: true })

@@ -1,4 +1,4 @@
-/** Tests automatic machine sleep under random loads: every job is built, and no machine flaps. @slow */
+/** Tests automatic machine sleep under random loads: every job is built, and no machine flaps. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { independentTasks, submitAt } from '../../bench/scheduler/farm/job-stream.ts'

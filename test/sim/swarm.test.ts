@@ -52,11 +52,11 @@ for (const [nodes, seeds] of [
   [2, [1, 2]],
   [64, [1]],
 ] as const)
-  test(`swarm: with ${nodes} downloaders, the origin sends about one copy and all finish in near-ideal time @slow`, () => {
+  test(`swarm: with ${nodes} downloaders, the origin sends about one copy and all finish in near-ideal time`, () => {
     for (const seed of seeds) check({ seed, nodes }, { egress: 1.1, slowest: 1.5 })
   })
 
-test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time @slow', () => {
+test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time', () => {
   for (const seed of [1, 2])
     check({ seed, nodes: 16 }, { egress: 1.1, slowest: 1.5 }, crowdOf(seed))
 })
@@ -66,7 +66,7 @@ test('swarm: late arrivals download from their peers', () => {
     check({ seed, nodes: 16, arrivalMs: 8_000 }, { egress: 1.1, slowest: 3 })
 })
 
-test('swarm: if a quarter of the nodes die midway, the rest finish with little overhead @slow', () => {
+test('swarm: if a quarter of the nodes die midway, the rest finish with little overhead', () => {
   for (const seed of [1, 2]) {
     const dice = new Dice(seed)
     const nodes = 16
@@ -91,7 +91,7 @@ test('swarm: if a quarter of the nodes die midway, the rest finish with little o
   }
 })
 
-test('swarm: the origin may leave when it has sent each chunk once @slow', () => {
+test('swarm: the origin may leave when it has sent each chunk once', () => {
   for (const seed of [1, 2]) {
     const { world } = check(
       {

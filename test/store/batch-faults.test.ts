@@ -151,7 +151,7 @@ for (const [route, connect] of [
   ['HTTP', faultyHttp],
   ['a link', faultyLink],
 ] as const)
-  test(`batch over ${route}: a cut, corrupt or truncated stream keeps the blobs before the fault @slow`, async (t) => {
+  test(`batch over ${route}: a cut, corrupt or truncated stream keeps the blobs before the fault`, async (t) => {
     for (const seed of SEEDS) {
       await using holder = await openHolder(seed, 600)
       const totalBytes = holder.files.reduce((sum, { size }) => sum + size, 0)
@@ -209,7 +209,7 @@ test('batch: a disk that fills in the middle fails the download, which resumes o
   }
 })
 
-test('batch: a receiver that is killed in the middle keeps all blobs that it has reported @slow', async (t) => {
+test('batch: a receiver that is killed in the middle keeps all blobs that it has reported', async (t) => {
   for (const seed of SEEDS) {
     await using holder = await openHolder(seed, 3000)
     using directory = temporaryDirectory()

@@ -1,4 +1,4 @@
-/** Tests that a store killed at any step keeps all acknowledged blobs and serves no corrupt data. @slow */
+/** Tests that a store killed at any step keeps all acknowledged blobs and serves no corrupt data. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'

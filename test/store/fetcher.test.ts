@@ -392,7 +392,7 @@ test('fetcher: a peer gets 32 requests for mid-sized blobs at a time, and no mor
   assert.equal(most, 32)
 })
 
-test('fetcher: small blobs are fetched in batches, and missing or corrupt blobs from other sources @slow', async () => {
+test('fetcher: small blobs are fetched in batches, and missing or corrupt blobs from other sources', async () => {
   const mirror = new FakeSource(
     'mirror',
     (ref) => pieces(contents.get(ref.digest) ?? assert.fail()),
@@ -501,7 +501,7 @@ async function ingestInto(store: BlobStore, path: string): Promise<Entry> {
   )
 }
 
-test('fetcher: a tree of 3,000 files takes few messages, and a refetch requests only missing blobs @slow', async () => {
+test('fetcher: a tree of 3,000 files takes few messages, and a refetch requests only missing blobs', async () => {
   using directory = temporaryDirectory()
   for (let dir = 0; dir < 30; dir++) {
     mkdirSync(join(directory.path, `d${dir}`))

@@ -198,7 +198,7 @@ test('fs-blob-store: a moved file is renamed into the store, or copied if it has
 /** Number of hard links made per `pathOf` call. */
 const ASKED_EVERY = 100
 
-test('fs-blob-store: a blob can be hard-linked any number of times @slow', async () => {
+test('fs-blob-store: a blob can be hard-linked any number of times', async () => {
   using directory = temporaryDirectory()
   await using store = await open(join(directory.path, 'store'))
   const { digest } = await store.put(text('popular'))
@@ -304,7 +304,7 @@ async function listWhole(store: FsBlobStore): Promise<BlobRef[]> {
 }
 
 test(
-  'fs-blob-store: a process killed at any moment leaves whole blobs only @slow',
+  'fs-blob-store: a process killed at any moment leaves whole blobs only',
   { timeout: 60_000 },
   async () => {
     using directory = temporaryDirectory()

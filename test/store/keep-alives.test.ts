@@ -18,7 +18,7 @@ const REF = refOf(BLOB)
 const hangs = <T>(): Promise<T> => new Promise(() => undefined)
 
 test(
-  'keep-alives: a download leaves a bulk connection that sends nothing else @slow',
+  'keep-alives: a download leaves a bulk connection that sends nothing else',
   { timeout: 60_000 },
   async () => {
     await using mesh = new SwarmMesh()

@@ -169,7 +169,7 @@ for (const transport of TRANSPORTS) {
 
   for (const unit of ['whole blob', 'chunks'] as const) {
     test(
-      `stall rule, ${unit} over ${transport}: keep-alives excuse a holder that hashes @slow`,
+      `stall rule, ${unit} over ${transport}: keep-alives excuse a holder that hashes`,
       OPTIONS,
       async (t) => {
         const download = await startHeld(t, transport, UNITS[unit])
@@ -180,7 +180,7 @@ for (const transport of TRANSPORTS) {
     )
 
     test(
-      `stall rule, ${unit} over ${transport}: 16 s of keep-alives are a stall @slow`,
+      `stall rule, ${unit} over ${transport}: 16 s of keep-alives are a stall`,
       OPTIONS,
       async (t) => {
         const download = await startHeld(t, transport, UNITS[unit])

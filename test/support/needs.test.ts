@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { installCommand, lacks } from './needs.ts'
 
-test('needs: a run skips tests with missing programs, and ends with the install command @slow', () => {
+test('needs: a run skips tests with missing programs, and ends with the install command', () => {
   const files = ['test/nix/decompress-archive.test.ts', 'test/node/api/alerts.test.ts']
   const { status, stdout } = spawnSync(process.execPath, ['test/run.ts', ...files], {
     cwd: join(import.meta.dirname, '../..'),

@@ -77,7 +77,7 @@ test('cache go: requests are parsed for any chunk size, even after an unread bod
   })
 })
 
-test('cache go: lookups overlap, and a download that is damaged or cut off is a miss @slow', async () => {
+test('cache go: lookups overlap, and a download that is damaged or cut off is a miss', async () => {
   const value = Buffer.from('an object')
   const held: ServerResponse[] = []
   await using server = await serve((request, response) => {
@@ -143,7 +143,7 @@ test('cache go: objects go to a temporary directory when the disk is full @root'
   assert.deepEqual(server.asked, ['PUT'])
 })
 
-test("cache go: eviction bounds the directory but keeps recent entries and a running build's files @slow", async () => {
+test("cache go: eviction bounds the directory but keeps recent entries and a running build's files", async () => {
   await using server = await serve(forget)
   using place = new Workplace({ MESH_CACHE_URL: server.url, MESH_GO_CACHE_SIZE: '1M' })
   const directory = join(place.directory, '.cache/mesh/go')

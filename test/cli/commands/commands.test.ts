@@ -48,7 +48,7 @@ function helloPlace(): Workplace {
   return place
 }
 
-test('submit: builds the graph, writes the outputs and prints a summary @slow', async () => {
+test('submit: builds the graph, writes the outputs and prints a summary', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   const ended = await place.mesh('submit', 'hello.mesh.toml', ...here(daemon))
@@ -342,7 +342,7 @@ test('submit: an input with a file-like name is rejected with a hint unless it i
   assert.match(ended.stderr, /any file name with placed = true/)
 })
 
-test('wait: follows a detached request to its outputs and exit status; ^C does not cancel it @slow', async () => {
+test('wait: follows a detached request to its outputs and exit status; ^C does not cancel it', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -653,7 +653,7 @@ for (const hold of [
   { class: 'unsatisfiable', text: 'no node matches' },
   { class: 'drain', text: 'all nodes are drained' },
 ] as const)
-  test(`run: the reason for waiting is printed even without a terminal (${hold.class}) @slow`, async () => {
+  test(`run: the reason for waiting is printed even without a terminal (${hold.class})`, async () => {
     await using daemon = await FakeDaemon.start()
     using place = new Workplace()
     daemon.hold = hold

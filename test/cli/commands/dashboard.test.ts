@@ -1,4 +1,4 @@
-/** `mesh dashboard` with a fake browser. @slow */
+/** `mesh dashboard` with a fake browser. */
 import assert from 'node:assert/strict'
 import { chmod, mkdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'

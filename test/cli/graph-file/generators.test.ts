@@ -75,7 +75,7 @@ test("generators: an error's stack shows only frames in the generator", async ()
     })
 })
 
-test('generators: console output and leftover timers affect neither --json nor exit @slow', async () => {
+test('generators: console output and leftover timers affect neither --json nor exit', async () => {
   using place = new Workplace()
   const noisy = `(console.log('hello'), setInterval(() => {}, 1000), ${JSON.stringify(GRAPH)})`
   place.write('graph.ts', exporting(noisy)['graph.ts'])
@@ -94,7 +94,7 @@ test('generators: adding a derivation after defineGraph has returned is an error
   assert.equal(code, 2)
 })
 
-test('generators: output to a slow reader is flushed before exit @slow', () => {
+test('generators: output to a slow reader is flushed before exit', () => {
   // The pipe is full before mesh writes to it.
   const line = '(head -c 65536 /dev/zero; "$0" version) | (sleep 3; tail -c +65537)'
   assert.match(

@@ -503,7 +503,7 @@ inputs.i = { output = "a" }
   })
 })
 
-test('graph-file: a chain of 20,000 derivations is planned without a deep stack @slow', () => {
+test('graph-file: a chain of 20,000 derivations is planned without a deep stack', () => {
   const derivation = Object.fromEntries(
     Array.from({ length: 20_000 }, (_, at) => [
       `d${at}`,
@@ -717,7 +717,7 @@ for (const [text, where, message] of JSON_BAD)
     )
   })
 
-test('graph-file: the JSON parser agrees with JSON.parse @slow', () => {
+test('graph-file: the JSON parser agrees with JSON.parse', () => {
   fc.assert(
     fc.property(fc.jsonValue({ noUnicodeString: false }), fc.nat(3), (value, indent) => {
       const text = JSON.stringify(value, null, indent)

@@ -35,7 +35,7 @@ const generated = (value: unknown): ParsedFile => ({
 })
 const TOO_MANY = { code: 'MESH0210', message: /more than 250000 derivations, the limit is 250000/ }
 
-test('limits: a file with as many derivations as one message holds is parsed with their line numbers @slow', () => {
+test('limits: a file with as many derivations as one message holds is parsed with their line numbers', () => {
   const parsedFile = parseToml('f', toml(DERIVATIONS_MAX))
   const plan = planGraph(parsedFile, parseDescription(parsedFile), {
     attributes: [],
@@ -45,7 +45,7 @@ test('limits: a file with as many derivations as one message holds is parsed wit
   assert.equal(plan.derivations.at(-1)?.where, 'f:40000:13')
 })
 
-test('limits: parsing stops at the first derivation over the limit @slow', () => {
+test('limits: parsing stops at the first derivation over the limit', () => {
   const rest = '[sources.one]\nthis is no TOML'
   assert.throws(() => parseToml('f', toml(GRAPH_DERIVATIONS_MAX) + rest), {
     ...TOO_MANY,
@@ -68,7 +68,7 @@ test('limits: a generator is stopped at the first derivation over the limit', ()
   assert.equal(count, GRAPH_DERIVATIONS_MAX)
 })
 
-test("limits: a generated graph's size is checked before any of its derivations is read @slow", () => {
+test("limits: a generated graph's size is checked before any of its derivations is read", () => {
   const unread = (count: number): object => {
     const entry = { enumerable: true, get: (): never => assert.fail('an entry was read') }
     return Object.defineProperties({}, Object.fromEntries(names(count).map((one) => [one, entry])))
@@ -105,7 +105,7 @@ test('limits: too many or oversized Nix derivations are rejected without being r
   assert.throws(() => openDrvGraphSource([file]), { code: 'MESH0211', message: /671088640 bytes/ })
 })
 
-test('limits: a directory whose listing is too long is refused before a file is read @slow', () => {
+test('limits: a directory whose listing is too long is refused before a file is read', () => {
   using place = temporaryDirectory()
   const [empty, directory] = [join(place.path, 'empty'), join(place.path, 'wide')]
   writeFileSync(empty, '')

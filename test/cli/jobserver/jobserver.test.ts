@@ -63,7 +63,7 @@ class Bench implements Disposable {
 }
 
 test(
-  'jobserver: make runs as many jobs as it was given @slow',
+  'jobserver: make runs as many jobs as it was given',
   { skip: lacks('make') },
   async () => {
     using bench = new Bench()
@@ -96,7 +96,7 @@ test('jobserver: the command gets the default open file limit and all variables'
   assert.match(stdout, /^BASH_FUNC_x%%=\(\) \{ :; \}$/m)
 })
 
-test("jobserver: exits with the command's status and removes its files @slow", async () => {
+test("jobserver: exits with the command's status and removes its files", async () => {
   using bench = new Bench()
   assert.equal((await bench.run(['--', 'sh', '-c', 'exit 7'])).code, 7)
   assert.equal((await bench.run(['--', 'sh', '-c', 'kill -KILL $$'])).code, 137)
@@ -125,7 +125,7 @@ test('jobserver: signals are forwarded to the command', async () => {
   assert.equal(output.stdout, 'ready\nasked\n')
 })
 
-test('jobserver: invalid job counts and a missing --socket daemon are errors @slow', async () => {
+test('jobserver: invalid job counts and a missing --socket daemon are errors', async () => {
   using bench = new Bench()
   const none = await bench.run(['-j', '0', '--', 'true'])
   assert.equal(none.code, 2)

@@ -1,4 +1,4 @@
-/** Writing the outputs of `mesh run` into a directory that is a mount point. @slow */
+/** Writing the outputs of `mesh run` into a directory that is a mount point. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'

@@ -85,7 +85,7 @@ test('cache: a hit rate is 100 only without a miss, and 0 only without a hit', (
   assert.deepEqual(rates, [null, 99, 1, 100, 0])
 })
 
-test('cache: invalid or dangerously ambiguous arguments are rejected @slow', async () => {
+test('cache: invalid or dangerously ambiguous arguments are rejected', async () => {
   using place = new Workplace()
   for (const [line, message] of Object.entries({
     'cache rm main --by ci': /takes no --by/,

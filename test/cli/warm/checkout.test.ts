@@ -1,4 +1,4 @@
-/** The commands of a checkout use the native client and a resident process. @slow */
+/** The commands of a checkout use the native client and a resident process. */
 import assert from 'node:assert/strict'
 import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -45,7 +45,7 @@ test('resident process: it pauses once, and ends after a working day without a c
 })
 
 test(
-  'resident process: it ends with its runtime directory or its installation @slow',
+  'resident process: it ends with its runtime directory or its installation',
   { skip },
   async () => {
     using opened = openPlace()
@@ -70,7 +70,7 @@ test(
 )
 
 test(
-  'resident process: few pause at once, and a large one gives its memory back @slow',
+  'resident process: few pause at once, and a large one gives its memory back',
   { skip },
   async () => {
     using opened = openPlace({ 'stepped.cjs': STEPPED })

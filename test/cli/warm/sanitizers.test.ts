@@ -1,5 +1,5 @@
 /**
- * Runs the tests of mesh-client and mesh-serve again, with both built with AddressSanitizer and UBSan. @slow
+ * Runs the tests of mesh-client and mesh-serve again, with both built with AddressSanitizer and UBSan.
  *
  * Tests give the programs their own environment, and often ignore their stderr and status. So the programs have a
  * directory for reports compiled in, and any file in it is a failure.

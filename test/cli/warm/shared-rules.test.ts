@@ -186,7 +186,7 @@ test("C and TypeScript: only the user's own runtime directory is used", options,
   )
 })
 
-test("C and TypeScript: both restore the caller's environment @slow", options, async () => {
+test("C and TypeScript: both restore the caller's environment", options, async () => {
   using client = new BareClient()
   const module = join(import.meta.dirname, '../../../src/cli/terminal/caller-environment.ts')
   const print = `for (const pair of Object.entries(require(${JSON.stringify(module)}).callerEnvironment())) console.log(pair.join('='))`
@@ -201,7 +201,7 @@ test("C and TypeScript: both restore the caller's environment @slow", options, a
   })
 })
 
-test('C and TypeScript: a command ends with the same status @slow', options, async () => {
+test('C and TypeScript: a command ends with the same status', options, async () => {
   using place = new Workplace({ MESH_CC_LOCAL: '1', MESH_DATA: 'missing' })
   using _ = withWarmProcess(place)
   await agree(rules.EXITS, {
@@ -250,7 +250,7 @@ test('C and TypeScript: mesh-serve finds the same daemon as mesh', options, asyn
   })
 })
 
-test('C and TypeScript: Nix gets the same from a response @slow', options, async () => {
+test('C and TypeScript: Nix gets the same from a response', options, async () => {
   using place = new Workplace({ MESH_SOCKET: 'node.sock' })
   const relayedBy = async (program: string, status: number, frames: readonly Frame[]) => {
     await using server = createServer((connection) => {

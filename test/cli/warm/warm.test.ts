@@ -70,7 +70,7 @@ after(async () => {
 })
 
 test(
-  'resident client: output, errors and exit codes match those of a standalone process @slow',
+  'resident client: output, errors and exit codes match those of a standalone process',
   { skip },
   async () => {
     for (const args of [
@@ -140,7 +140,7 @@ test(
 )
 
 test(
-  'resident client: a compile waits for a resident process that is starting @slow',
+  'resident client: a compile waits for a resident process that is starting',
   { skip },
   async () => {
     const home = join(runtime(), 'other')
@@ -188,7 +188,7 @@ test('resident client: ^C is forwarded to the command', { skip }, async () => {
   }
 })
 
-test('resident client: a signal terminates an unresponsive command @slow', { skip }, async () => {
+test('resident client: a signal terminates an unresponsive command', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child } = place.start('nodes')
   // Wait until the client blocks in ppoll, so that its signal handlers are installed.
@@ -261,7 +261,7 @@ syncBuiltinESMExports()
 `
 
 test(
-  'resident client: an uncaught error ends only the command that caused it @slow',
+  'resident client: an uncaught error ends only the command that caused it',
   { skip },
   async () => {
     const fault = place.write('fault.mjs', FAULT)
@@ -297,7 +297,7 @@ test(
 )
 
 test(
-  'resident client: a build-wide reason for compiling locally is printed once, a per-source reason each time @slow',
+  'resident client: a build-wide reason for compiling locally is printed once, a per-source reason each time',
   { skip },
   async () => {
     daemon.hold = { class: 'drain', text: 'w1: a new disk' }

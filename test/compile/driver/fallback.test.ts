@@ -33,7 +33,7 @@ function writeSources(place: Workplace, count: number): void {
 const noticesIn = (stderr: string) => stderr.match(/^mesh\b(?: cc)?: .*/gm) ?? []
 
 test(
-  'with: a build starts although the node never answers, and says so once @slow',
+  'with: a build starts although the node never answers, and says so once',
   needs(),
   async (t) => {
     using place = new Workplace({ MESH_SOCKET: 'node.sock' })
@@ -54,7 +54,7 @@ for (const [problem, setUp] of [
   ['cannot be written', 'touch .cache .local'],
   ['has not answered for 3 s', 'mkdir -p .cache/mesh/cc; mkfifo .cache/mesh/cc/writable'],
 ] as const)
-  test(`with: a cache directory that ${problem} costs one warning @slow`, needs(), async () => {
+  test(`with: a cache directory that ${problem} costs one warning`, needs(), async () => {
     using place = new Workplace(LOCAL)
     using _ = withWarmProcess(place)
     writeSources(place, 3)
@@ -82,7 +82,7 @@ test('cc: a build goes on if Node does not start', needs(), async () => {
 })
 
 test(
-  "mesh starts programs with its caller's environment, byte for byte @slow",
+  "mesh starts programs with its caller's environment, byte for byte",
   needs(),
   async () => {
     using place = new Workplace({ ...LOCAL, BIG: 'x'.repeat(120_000) })
@@ -201,7 +201,7 @@ const COUNTING =
   '#!/bin/sh\nmkdir -p now; touch now/$$; sleep 0.3; ls now | wc -l >>counts; rm now/$$\n'
 
 test(
-  'with: links, and builds that bypass mesh, stay within the local CPUs @slow',
+  'with: links, and builds that bypass mesh, stay within the local CPUs',
   needs(),
   async () => {
     await using daemon = await FakeDaemon.start()

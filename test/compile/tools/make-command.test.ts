@@ -62,7 +62,7 @@ function argumentsFor(make: string): fc.Arbitrary<string[]> {
 }
 
 for (const [make, title, skip] of [
-  ['make', 'the make of this machine @slow', lacks('make')],
+  ['make', 'the make of this machine', lacks('make')],
   [join(NEWER_TOOLS, 'bin/make'), 'make 4.4 @tools', lacks('a newer make and ninja')],
 ] as const)
   test(

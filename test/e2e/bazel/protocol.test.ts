@@ -60,7 +60,7 @@ test(
   },
 )
 
-test('reapi: salt, timeout and skip_cache_lookup affect cache hits @core', options, async (t) => {
+test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, async (t) => {
   const { root, client } = await start(t)
   const action = await client.action(RANDOM, { outputs: ['o'] })
   const first = await client.execute(action)
@@ -90,7 +90,7 @@ test('reapi: salt, timeout and skip_cache_lookup affect cache hits @core', optio
 })
 
 test(
-  'reapi: request fields such as digest_function are either honoured or rejected with an error that names them @core',
+  'reapi: request fields such as digest_function are either honoured or rejected with an error that names them',
   options,
   async (t) => {
     const { client } = await start(t)

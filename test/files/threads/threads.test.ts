@@ -312,7 +312,7 @@ test('files/threads: a thread is started only once there is enough work', async 
   process.off('worker', count)
 })
 
-test('files/threads: idle threads do not keep the process alive @slow', () => {
+test('files/threads: idle threads do not keep the process alive', () => {
   const module = join(import.meta.dirname, '../../../src/files/threads/file-workers.ts')
   const clockModule = join(import.meta.dirname, '../../../src/base/clock.ts')
   const program = `

@@ -141,7 +141,7 @@ test('api-access: the private socket allows every route, and the shared socket t
   }
 })
 
-test('api-access: over TCP, each role can call exactly the routes that its permissions allow @slow', async (t) => {
+test('api-access: over TCP, each role can call exactly the routes that its permissions allow', async (t) => {
   const root = await startNode(t, 'root')
   for (const role of ROLES) {
     const headers = await passOf(t, root, role)

@@ -306,7 +306,7 @@ test('login: mesh shell reports that it needs a local daemon', async (t) => {
   })
 })
 
-test("login: mesh report needs no access to other users' requests of the same name @slow", async (t) => {
+test("login: mesh report needs no access to other users' requests of the same name", async (t) => {
   const root = await startNode(t, 'root')
   const submit = async (name: string) => {
     const env = homeOf(t)

@@ -1,4 +1,4 @@
-/** Logins and bearer tokens over more time than one certificate lasts. @slow */
+/** Logins and bearer tokens over more time than one certificate lasts. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'

@@ -8,7 +8,7 @@ import { startNode } from '../nodes-here.ts'
 
 const MIB = 1024 ** 2
 
-test('caches: eviction frees disk space at once, and a store that is too small is reported @slow', async (t) => {
+test('caches: eviction frees disk space at once, and a store that is too small is reported', async (t) => {
   const root = { file: (await startNode(t, 'root', { flags: ['--quota', '64M'] })).ready }
   await order(root, 'caches/main', { quotaBytes: 8 * MIB })
   const client = new CacheClient(root.file.http)
@@ -23,7 +23,7 @@ test('caches: eviction frees disk space at once, and a store that is too small i
   )
 })
 
-test('caches: a keeper recovers all entries after its clock was temporarily ahead @slow', async (t) => {
+test('caches: a keeper recovers all entries after its clock was temporarily ahead', async (t) => {
   const root = { file: (await startNode(t, 'root')).ready }
   const system = systemClock()
   let aheadMs = 0

@@ -104,7 +104,7 @@ for (const [kind, open] of [
       left.close()
     })
 
-    test(`frame-channel ${kind}: a stalled reader applies backpressure to the sender @slow`, async () => {
+    test(`frame-channel ${kind}: a stalled reader applies backpressure to the sender`, async () => {
       const [left, right] = await open()
       const count = 520
       let sentCount = 0
@@ -242,7 +242,7 @@ test('frame-stream: closing a channel after its connection has ended discards bu
   assert.equal(await channel.receive(), undefined)
 })
 
-test('frame-stream: backpressure also applies to a flood of empty frames @slow', async () => {
+test('frame-stream: backpressure also applies to a flood of empty frames', async () => {
   const [stream, channel] = await rawStream()
   const flood = Buffer.alloc(64 * 1024)
   for (let round = 0; round < 2; round++) {
@@ -286,7 +286,7 @@ test('frame-stream: a sender that ignores backpressure is closed at the buffer l
   await channel.closed
 })
 
-test('frame-stream: a peer killed in the middle of a frame ends the channel without that frame @slow', async () => {
+test('frame-stream: a peer killed in the middle of a frame ends the channel without that frame', async () => {
   const theirs = nextAccepted()
   const child = fork(
     join(import.meta.dirname, 'half-frame-sender.ts'),

@@ -220,7 +220,7 @@ test("libp2p-host: a stream beyond the peer's limit is closed, and earlier ones 
   await dialer.hangUp(listener.peerId)
 })
 
-test('libp2p-host: 40 nodes of one address connect at once @slow', async () => {
+test('libp2p-host: 40 nodes of one address connect at once', async () => {
   const nodes = await Promise.all(
     Array.from({ length: 40 }, (_, index) => host(100 + index, { listen: [] })),
   )
@@ -249,7 +249,7 @@ test('libp2p-host: opening a channel rejects with the abort reason when aborted'
   )
 })
 
-test('libp2p-host: a connection to a hung process times out and is redialed @slow', async () => {
+test('libp2p-host: a connection to a hung process times out and is redialed', async () => {
   const clock = new StepClock()
   await using node = await host(17, { listen: [], clock })
   const { child, address } = await startHost(18)
@@ -268,7 +268,7 @@ test('libp2p-host: a connection to a hung process times out and is redialed @slo
   await until(() => !node.isConnected(channel.remotePeer))
 })
 
-test('libp2p-host: connections from a lost local address are closed and can be redialed @slow', async () => {
+test('libp2p-host: connections from a lost local address are closed and can be redialed', async () => {
   let own = ['127.0.0.1', '192.0.2.7']
   await using laptop = await host(21, { listen: [], ownAddresses: () => own })
   const addresses = listener.listenAddresses()

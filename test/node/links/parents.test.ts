@@ -184,7 +184,7 @@ async function startParent(
   return { child, address }
 }
 
-test('parents: the link comes back after the parent was killed and started again @slow', async () => {
+test('parents: the link comes back after the parent was killed and started again', async () => {
   // The parent echoes each frame, so this node receives its own hello.
   await using node = await host(31, { listen: [] })
   // No other test uses this address, so the port is still free for the restart.

@@ -200,7 +200,7 @@ test('peer-link: waiting for a hello times out after 10 s and can be aborted', a
   await other.closed
 })
 
-test('peer-link: of the sync messages requested in one tick, only the last is built and sent @slow', async () => {
+test('peer-link: of the sync messages requested in one tick, only the last is built and sent', async () => {
   const got: string[] = []
   const { child, parent } = await links({
     parent: { ...REFUSE, onSync: ({ seq }) => got.push(`sync ${seq}`) },

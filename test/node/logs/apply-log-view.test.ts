@@ -112,7 +112,7 @@ test('apply-log-view: records are filtered by stream and by time', async () => {
   assert.deepEqual((await see(LOG, { streams: ['mesh'], sinceMs: 51 })).records, [])
 })
 
-test('apply-log-view: grep matches whole lines across chunks and colour codes @slow', async () => {
+test('apply-log-view: grep matches whole lines across chunks and colour codes', async () => {
   for (const pieceBytes of [1, 7, 64 * 1024]) {
     const options = { pieceBytes }
     assert.deepEqual((await see(LOG, { grep: '^two$' }, options)).records, ['stdout: two\n'])
@@ -167,7 +167,7 @@ test('apply-log-view: a catastrophically backtracking pattern times out without 
   )
 })
 
-test('apply-log-view: a search with too many matches stops with an offset to resume from @slow', async () => {
+test('apply-log-view: a search with too many matches stops with an offset to resume from', async () => {
   const many = record('stdout', 'x\n'.repeat(30_000))
   const log = encoded(Array.from({ length: 6 }, () => many))
   const first = await see(log, { grep: 'x' })
@@ -179,7 +179,7 @@ test('apply-log-view: a search with too many matches stops with an offset to res
   assert.deepEqual((await see(log, { grep: 'x', tail: 1 })).records, ['stdout: x\n'])
 })
 
-test('apply-log-view: searches queue for a thread, and are rejected when the queue is full @slow', async () => {
+test('apply-log-view: searches queue for a thread, and are rejected when the queue is full', async () => {
   const few = new LineSearchPool({ clock })
   const begin = (reader: string): Promise<LineSearch> =>
     few.open({ source: 'x', flags: '' }, reader)

@@ -1,4 +1,4 @@
-/** Packaged programs must start regardless of the state of their compile cache. @slow */
+/** Packaged programs must start regardless of the state of their compile cache. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'

@@ -45,7 +45,7 @@ test('trim heap: the addon releases the pages of freed buffers that lie between 
   assert(givenBytes(import.meta.dirname) < 10 * MIB)
 })
 
-test('trim heap: garbage from a burst of work is released @slow', () => {
+test('trim heap: garbage from a burst of work is released', () => {
   // In a process of its own: with other test files in it, the heap may be too large to be collected.
   const script = `const heap = require(process.argv[1]).${processHeapControls.name}()
     const mebibytes = () => require('node:v8').getHeapStatistics().total_physical_size / 2 ** 20

@@ -145,7 +145,7 @@ test('audit-log: records commands with their user, and omits the values of secre
   )
 })
 
-test("audit-log: a user who floods the log is rate-limited before other users' entries are evicted @slow", async () => {
+test("audit-log: a user who floods the log is rate-limited before other users' entries are evicted", async () => {
   await using bench = await Bench.open()
   const bob: Principal = { user: 'bob/local', roles: ['client'], tags: [] }
   const drain = async (who: Principal) =>

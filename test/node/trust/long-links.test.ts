@@ -1,4 +1,4 @@
-/** Tests of links that outlive the certificates presented in their handshake. @slow */
+/** Tests of links that outlive the certificates presented in their handshake. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'

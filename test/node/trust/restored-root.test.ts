@@ -47,7 +47,7 @@ test('restored-root: importing a key is refused on a member, and on a root that 
   assert.equal(await exportAuthority(identityDirectory(root.directory)), own)
 })
 
-test('restored-root: members admitted by the old root are recognized and can be revoked by name @slow', async (t) => {
+test('restored-root: members admitted by the old root are recognized and can be revoked by name', async (t) => {
   const lost = await startNode(t, 'lost')
   const [vm, ann] = [machine(t), machine(t)]
   await vm.join(await tokenFrom(t, lost, ['store']), '--name', 'vm-2')

@@ -97,7 +97,7 @@ test("secrets: a derivation that uses a secret runs only on nodes with the secre
   )
 })
 
-test('secrets: at most 256 secrets can be stored @slow', async () => {
+test('secrets: at most 256 secrets can be stored', async () => {
   using place = temporaryDirectory()
   const store = await openStore(place.path)
   for (let n = 1; n < SECRETS_MAX; n++) await store.put(`s${n}`, order(), 'ann')

@@ -56,7 +56,7 @@ const revocations = (from: number, count: number): Uint8Array<ArrayBuffer>[] =>
     say({ ...REVOCATION, holder: signerOf(`gone ${from + n}`).peerId }),
   )
 
-test('trust-gossip: two linked nodes converge on the same trust statements, in bounded batches @slow', async () => {
+test('trust-gossip: two linked nodes converge on the same trust statements, in bounded batches', async () => {
   const [child, parent] = [new Node('child'), new Node('parent')]
   const many = 2 * CA_STATEMENT_BATCH_MAX
   child.trustState.take(revocations(0, many + 1))

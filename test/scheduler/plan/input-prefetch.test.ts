@@ -91,7 +91,7 @@ test('prefetch: nothing goes to a node that has it or cannot run the job, and no
   }
 })
 
-test('prefetch: the outputs for a job with many dependencies go to one node, once each, up to a limit @slow', () => {
+test('prefetch: the outputs for a job with many dependencies go to one node, once each, up to a limit', () => {
   const names = Array.from({ length: 200 }, (_, at) => `o${at}`)
   const world = farmOf(4, 50)
   world.submit('r', [

@@ -57,7 +57,7 @@ function costOf(world: World, count: number): { nodes: number; classes: number; 
   }
 }
 
-test('matcher: the cost of a grant depends on the number of classes, and barely on nodes or jobs @slow', () => {
+test('matcher: the cost of a grant depends on the number of classes, and barely on nodes or jobs', () => {
   const few = costOf(crowd(16, 200, 8), 16)
   const manyJobs = costOf(crowd(16, 9_000, 8), 16)
   const manyNodes = costOf(crowd(512, 200, 8), 16)

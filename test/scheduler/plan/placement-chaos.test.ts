@@ -1,6 +1,6 @@
 /**
  * Random farms with node churn and mispredicted durations. All jobs must finish, only speculative runs may duplicate a
- * job, no node may be overcommitted, and no runnable job may wait. @slow
+ * job, no node may be overcommitted, and no runnable job may wait.
  */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'

@@ -346,7 +346,7 @@ function assertNothingLeft(world: World): void {
   }
 }
 
-test('placement: the node index agrees with a linear scan, and leaves no runnable job waiting @slow', () => {
+test('placement: the node index agrees with a linear scan, and leaves no runnable job waiting', () => {
   let started = 0
   let held = 0
   fc.assert(

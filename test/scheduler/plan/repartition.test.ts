@@ -259,7 +259,7 @@ test('repartition: under random load, the node stays within capacity and all job
   )
 })
 
-test('repartition: with extra CPUs, a 40-minute parallel job finishes sooner and barely delays 500 small jobs @slow', () => {
+test('repartition: with extra CPUs, a 40-minute parallel job finishes sooner and barely delays 500 small jobs', () => {
   const run = (isBig: boolean): { wide: number; small: number } => {
     const farm = new MalleableWorld()
     for (let at = 0; at < 4; at += 1) farm.world.node(`n${at}`, { cpus: 8 })

@@ -326,7 +326,7 @@ test('scheduler: an old journal without replica counts replays and triggers no c
   assert.deepEqual([world.request('r').state, world.copies], ['done', []])
 })
 
-test('scheduler: at the repair queue limit, the oldest requests are dropped @slow', () => {
+test('scheduler: at the repair queue limit, the oldest requests are dropped', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
   for (let at = 0; at <= REPLICA_REPAIRS_MAX; at += 1) build(world, node, `r${at}`)

@@ -112,7 +112,7 @@ test("open request: jobs added to a closed, non-open or other user's request sta
   assert.equal(world.request('build').steps.size, 1)
 })
 
-test('open request: a part starts a new request if its target is full @slow', () => {
+test('open request: a part starts a new request if its target is full', () => {
   const world = new World()
   world.isAnswering = false
   const many = Array.from({ length: DERIVATIONS_MAX - 1 }, (_, at) => job(`j${at}`))

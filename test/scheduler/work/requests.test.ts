@@ -533,7 +533,7 @@ test('scheduler: running out of memory does not fail waiters that requested more
   )
 })
 
-test('scheduler: the jobs of an evicted request are garbage collected @slow', async () => {
+test('scheduler: the jobs of an evicted request are garbage collected', async () => {
   const world = new World()
   world.node('n1', { cpus: 1 })
   const submitAndCancel = (name: string, size: number): WeakRef<object> => {

@@ -107,7 +107,7 @@ const total = (reports: readonly TreeReport[], of: (report: TreeReport) => numbe
   reports.reduce((sum, report) => sum + of(report), 0)
 
 for (const shape of ['flat', 'tree', 'ring'] as const) {
-  test(`tree: all invariants hold under faults for 8 seeds with topology ${shape} @slow`, () => {
+  test(`tree: all invariants hold under faults for 8 seeds with topology ${shape}`, () => {
     const reports = runSeeds(1, 8, { shape, mood: 'rough', workerCount: 5 })
     // Guard against a vacuous pass.
     assert(total(reports, ({ crashes }) => crashes) > 26)
@@ -118,7 +118,7 @@ for (const shape of ['flat', 'tree', 'ring'] as const) {
 
   // A restart can change a ring's head, so that two nodes coordinate the same request.
   for (const mood of shape === 'ring' ? (['none'] as const) : (['none', 'gentle'] as const)) {
-    test(`tree: nothing is built twice for 5 seeds with topology ${shape} and fault profile ${mood} @slow`, () => {
+    test(`tree: nothing is built twice for 5 seeds with topology ${shape} and fault profile ${mood}`, () => {
       const reports = runSeeds(1, 5, { shape, mood, workerCount: 4 })
       assert(total(reports, ({ builds }) => builds) > 20)
       assert.equal(
@@ -129,19 +129,19 @@ for (const shape of ['flat', 'tree', 'ring'] as const) {
   }
 }
 
-test('tree: all invariants hold when journal records and messages are serialized @slow', () => {
+test('tree: all invariants hold when journal records and messages are serialized', () => {
   runSeeds(2_000, 3, { workerCount: 3, isEncoded: true })
 })
 
-test('tree: all invariants hold in trees of one and of twelve workers @slow', () => {
+test('tree: all invariants hold in trees of one and of twelve workers', () => {
   for (const workerCount of [1, 12]) runSeeds(3_000, 3, { shape: 'tree', workerCount })
 })
 
-test("tree: no job waits for a node beyond its request's limit @slow", () => {
+test("tree: no job waits for a node beyond its request's limit", () => {
   runSeeds(4_000, 12, { workerCount: 5, isHasty: true })
 })
 
-test('tree: all invariants hold when nodes are restored from backups @slow', () => {
+test('tree: all invariants hold when nodes are restored from backups', () => {
   const lines: string[] = []
   const onTrace = (line: string): void => void lines.push(line)
   const reports = runSeeds(5_000, 8, { mood: 'rough', workerCount: 4, hasRestores: true, onTrace })
@@ -149,7 +149,7 @@ test('tree: all invariants hold when nodes are restored from backups @slow', () 
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
-test('tree: all invariants hold when another root takes over @slow', () => {
+test('tree: all invariants hold when another root takes over', () => {
   const lines: string[] = []
   const onTrace = (line: string): void => void lines.push(line)
   const reports = runSeeds(6_000, 8, { mood: 'rough', workerCount: 4, hasFailovers: true, onTrace })
@@ -157,7 +157,7 @@ test('tree: all invariants hold when another root takes over @slow', () => {
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
-test('tree: all invariants hold for the regression seeds @slow', () => {
+test('tree: all invariants hold for the regression seeds', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS)
     new TreeSimulation({ seed, shape, mood, workerCount }).run()
   for (const seed of SWEPT) new TreeSimulation({ seed, workerCount: 6 }).run()
@@ -197,13 +197,13 @@ function passedIn(seed: number): number {
   return lines.slice(accepted, granted).filter((line) => line.includes(' granted ')).length
 }
 
-test('tree: a user who floods the queue does not starve a user with one job @slow', () => {
+test('tree: a user who floods the queue does not starve a user with one job', () => {
   // Other jobs are granted during the single job's cache lookup. A slow journal write can delay the lookup, so take the median.
   const passed = [1, 2, 3].map(passedIn).toSorted((a, b) => a - b)
   assert(passed[1] !== undefined && passed[1] <= PASSED_MAX, `granted before it: ${passed.join()}`)
 })
 
-test('tree: 300 workers below 36 relays finish 600 jobs @slow', () => {
+test('tree: 300 workers below 36 relays finish 600 jobs', () => {
   const report = runFarm({ seed: 1, nodeCount: 300, height: 3, jobCount: 600 })
   assert.equal(report.requests.done, 10)
   assert.equal(report.rebuilds, 0)

@@ -66,7 +66,7 @@ test('bucket GC: pinned blobs are kept even if the object that records their pin
   assert.notEqual(await collector.read(ref), undefined)
 })
 
-test('collector: no pin is lost while three nodes write, collect and fail at random @slow', async () => {
+test('collector: no pin is lost while three nodes write, collect and fail at random', async () => {
   for (let seed = 0; seed < 4; seed++) {
     const all = new Map<string, Buffer>()
     let count = 0

@@ -55,7 +55,7 @@ for (const [title, bulk] of [
   ['shows another certificate than its record has', 'impostor'],
   ['and the reader run on a Node without socket handles', 'without handles'],
 ] as const)
-  test(`bulk: falls back to the libp2p link when the origin ${title} @slow`, async () => {
+  test(`bulk: falls back to the libp2p link when the origin ${title}`, async () => {
     await using mesh = new SwarmMesh()
     const origin = await mesh.add('origin', bulk === undefined ? {} : { bulk })
     await origin.store.put(WHOLE)
@@ -68,7 +68,7 @@ for (const [title, bulk] of [
     assert(origin.sentBytes() > 8 * MIB)
   })
 
-test('bulk: nodes serve the verified ranges of partial blobs to each other @slow', async () => {
+test('bulk: nodes serve the verified ranges of partial blobs to each other', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin', { bulk: 'reachable' })
   await origin.store.put(WHOLE)
@@ -81,7 +81,7 @@ test('bulk: nodes serve the verified ranges of partial blobs to each other @slow
   assert(readers.some((reader) => reader.servedBytes > 0))
 })
 
-test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched elsewhere @slow', async () => {
+test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched elsewhere', async () => {
   await using mesh = new SwarmMesh()
   const clock = new StepClock()
   const liar = await mesh.add('liar', { bulk: 'reachable' })
@@ -101,7 +101,7 @@ test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched
   assert(!reader.health.isBanned(mirror, clock.nowMs()))
 })
 
-test('bulk: a download continues when its thread dies @slow', async () => {
+test('bulk: a download continues when its thread dies', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin', { bulk: 'reachable' })
   const reader = await mesh.add('reader', { bulk: 'reachable' })
@@ -113,7 +113,7 @@ test('bulk: a download continues when its thread dies @slow', async () => {
   await fetchFrom(reader, origin)
 })
 
-test('bulk: requests to an unresponsive peer fail long before the idle timeout @slow', async () => {
+test('bulk: requests to an unresponsive peer fail long before the idle timeout', async () => {
   using directory = temporaryDirectory()
   const clock = systemClock()
   const tls = await openTlsIdentity(

@@ -390,7 +390,7 @@ for (const [at, [chunk, { offset, length }]] of missing.entries()) {
 `
 
 test(
-  'partial-blobs: a process killed while writing loses only its most recent chunks @slow',
+  'partial-blobs: a process killed while writing loses only its most recent chunks',
   { timeout: 120_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -623,7 +623,7 @@ test('partial-blobs: finishing a blob while its chunk bitmap is being saved leav
   for (let look = 0; look < 20; look++) assert.deepEqual(await readdir(lab.path), [])
 })
 
-test('partial-blobs: a large blob is correct for sequential, swapped and reversed chunk order @slow', async () => {
+test('partial-blobs: a large blob is correct for sequential, swapped and reversed chunk order', async () => {
   using directory = temporaryDirectory()
   await using lab = await openLab(directory.path)
   const whole = bytesOf(24 * MIB, 12)

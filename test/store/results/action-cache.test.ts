@@ -227,7 +227,7 @@ test('action cache: replacements that no keeper confirms cost no other result, a
   for (const { actions } of [first, second]) assert.equal(actions.invalidations, invalidations)
 })
 
-test('action cache: more replacements than the root can list cost other results only in a fail-over before a keeper has them @slow', async () => {
+test('action cache: more replacements than the root can list cost other results only in a fail-over before a keeper has them', async () => {
   using mesh = newMesh()
   await using keeper = await mesh.keeper()
   const all = series(1_010, 'old')
@@ -348,7 +348,7 @@ test('action cache: evicts the least recently used results', async () => {
   assert.deepEqual(await hits(root), ['young', 'used'])
 })
 
-test('action cache: databases of version 0.1 give hits at once, migrate, and are deleted @slow', async () => {
+test('action cache: databases of version 0.1 give hits at once, migrate, and are deleted', async () => {
   using mesh = newMesh()
   const [actions, objects] = [join(mesh.path, 'r1/actions'), join(mesh.path, 'r1/objects')]
   const names = Array.from({ length: 600 }, (_, at) => `${at}`)

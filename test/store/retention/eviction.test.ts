@@ -148,7 +148,7 @@ test('eviction: a file system that frees space late does not lose its cache', as
   assert.equal(lab.store.stats().count, 80)
 })
 
-test('eviction: it looks only at the blobs that it evicts @slow', async (t) => {
+test('eviction: it looks only at the blobs that it evicts', async (t) => {
   await using lab = await openStore({ floorBytes: 100_000 })
   await Promise.all(Array.from({ length: 3_000 }, () => lab.put(100)))
   await lab.store.usage()
@@ -166,7 +166,7 @@ test('eviction: it looks only at the blobs that it evicts @slow', async (t) => {
   )
 })
 
-test('eviction: after any history, with any other user of the disk, a store that can make room is not full @slow', async () => {
+test('eviction: after any history, with any other user of the disk, a store that can make room is not full', async () => {
   const step = fc.record({
     what: fc.constantFrom(
       'put',

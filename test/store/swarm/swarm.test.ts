@@ -63,7 +63,7 @@ const damaged = (at: number): Uint8Array => {
   return bytes
 }
 
-test('swarm: eight concurrent downloaders get the blob, and the origin sends it once @slow', async () => {
+test('swarm: eight concurrent downloaders get the blob, and the origin sends it once', async () => {
   // On a real clock, a slow disk looks like isolated peers, to which the origin rightly sends more.
   const clock = new StepClock()
   await using mesh = new SwarmMesh()
@@ -86,7 +86,7 @@ test('swarm: eight concurrent downloaders get the blob, and the origin sends it 
   await clock.run(until(() => [origin, ...nodes].every(({ swarms }) => swarms.count === 0)))
 })
 
-test('swarm: the origin may leave once every chunk is on some peer @slow', async () => {
+test('swarm: the origin may leave once every chunk is on some peer', async () => {
   await using mesh = new SwarmMesh()
   const origin = await withOrigin(mesh)
   const nodes = await Promise.all(Array.from({ length: 4 }, (_, at) => mesh.add(`node ${at}`)))
@@ -194,7 +194,7 @@ test('swarm: an aborted download is resumed', async () => {
   assert(askedBytes <= peer + 2 * MIB, `${askedBytes} asked for ${peer}`)
 })
 
-test('swarm: when the only source fails midway and recovers, only the remainder is fetched @slow', async () => {
+test('swarm: when the only source fails midway and recovers, only the remainder is fetched', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const whole = source('laptop', { list: LIST })
@@ -365,7 +365,7 @@ test('swarm: requests to an unresponsive source are hedged', async () => {
   assert(mirror.asked.length > 4 && clock.nowMs() < 30_000, `${clock.nowMs()} ms`)
 })
 
-test('swarm: a source without range support sends the remainder when other sources are unresponsive @slow', async () => {
+test('swarm: a source without range support sends the remainder when other sources are unresponsive', async () => {
   // A source that sends from the start needs time to reach the missing bytes.
   for (const [givenBytes, skippingMs] of [
     [0, 0],

@@ -60,7 +60,7 @@ test('chunk-list: any list survives encoding and decoding', () => {
   assert.deepEqual(decodeChunkList(encodeChunkList(listOf([]))).chunks, [])
 })
 
-test('chunk-list: the longest valid list fits the object size limit @slow', () => {
+test('chunk-list: the longest valid list fits the object size limit', () => {
   assert(isChunked(CHUNKED_BYTES_MAX) && !isChunked(CHUNKED_BYTES_MAX + 1))
   assert(isChunked(CHUNKED_BYTES_MIN + 1) && !isChunked(CHUNKED_BYTES_MIN))
   const longest = listOf(Array.from({ length: CHUNKS_MAX }, () => CHUNK_BYTES_MIN))

@@ -74,7 +74,7 @@ test('cbor: a map with too many keys is rejected before it is allocated or valid
   assert.throws(() => decodeCbor(encodeCbor(value), 'map'), /a map of 65537 keys/)
 })
 
-test('cbor: the largest legitimate messages are within the limits @slow', () => {
+test('cbor: the largest legitimate messages are within the limits', () => {
   const entry = { kind: 'file', digest: new Uint8Array(32), size: 1, executable: false }
   const entries = Array.from({ length: 100_000 }, (_, at) => [String(at), entry])
   assert.deepEqual(decodeCbor(encodeCbor({ v: 1, entries }), 'tree'), { v: 1, entries })

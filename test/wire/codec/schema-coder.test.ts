@@ -89,16 +89,16 @@ function writesAlike<T>(schema: z.ZodType<T>, values: readonly T[]): void {
 const hex = (bytes: Uint8Array | undefined): string | undefined =>
   bytes === undefined ? undefined : Buffer.from(bytes).toString('hex')
 
-test('schema-coder: decodes mutated messages like dag-cbor and zod @slow', () =>
+test('schema-coder: decodes mutated messages like dag-cbor and zod', () =>
   readsAlike(WorkMessage, MESSAGES))
 
-test('schema-coder: encodes mutated messages like dag-cbor and zod @slow', () =>
+test('schema-coder: encodes mutated messages like dag-cbor and zod', () =>
   writesAlike(WorkMessage, MESSAGES))
 
-test('schema-coder: decodes mutated journal records like dag-cbor and zod @slow', () =>
+test('schema-coder: decodes mutated journal records like dag-cbor and zod', () =>
   readsAlike(JournalRecord, FACTS))
 
-test('schema-coder: encodes mutated journal records like dag-cbor and zod @slow', () =>
+test('schema-coder: encodes mutated journal records like dag-cbor and zod', () =>
   writesAlike(JournalRecord, FACTS))
 
 test('schema-coder: handles schema types that no message uses', () => {

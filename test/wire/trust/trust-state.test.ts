@@ -203,7 +203,7 @@ test('trust state: a certificate is valid only for its holder and its mesh', () 
   })
 })
 
-test('trust state: at the revocation limit, new revocations are dropped but key rotations still apply @slow', () => {
+test('trust state: at the revocation limit, new revocations are dropped but key rotations still apply', () => {
   const trustState = new TrustState(FIRST.peerId)
   // Well-formed ids suffice, because their keys are never used.
   const revoke = (n: number) =>

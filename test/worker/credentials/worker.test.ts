@@ -239,7 +239,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
   )
 }
 
-test('worker: a build does not start if any of its credentials is unavailable @slow', async () => {
+test('worker: a build does not start if any of its credentials is unavailable', async () => {
   const others: readonly [CredentialProvider | undefined, RegExp][] = [
     [undefined, /^upload uses credentials \(npm-token\), and n1 has no way to get any$/],
     [async () => [], /^n1 was not given the credential npm-token for upload$/],

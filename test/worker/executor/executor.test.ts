@@ -154,7 +154,7 @@ test('executor: killing the spawner while it starts sandboxed builds leaves no p
   assert.deepEqual(await processesWith(mark), [])
 })
 
-test('executor: a killed executor process is replaced, and its unsandboxed builds die @slow', async () => {
+test('executor: a killed executor process is replaced, and its unsandboxed builds die', async () => {
   await using builds = await Builds.open(SEALED_METHODS, 'process')
   const mark = uniqueSleep()
   const { build } = await builds.start(`(setsid sleep ${mark} &); echo begin; sleep ${mark}`)
@@ -179,7 +179,7 @@ for (const [victim, by] of [
   ['daemon and its executor', 'process'],
 ] as const) {
   test(
-    `executor: kill -9 of the ${victim} leaves no build running (${by}) @slow`,
+    `executor: kill -9 of the ${victim} leaves no build running (${by})`,
     { skip: by === 'spawner' && lacks('cc') },
     async () => {
       const directory = await mkdtemp(join(tmpdir(), 'mesh-doomed-'))

@@ -41,7 +41,7 @@ test('sandbox: each rejected method has a reason, and the probe leaves no files'
     assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|sys|certificates|(?:nix-|guix-|network-)?etc)$/)
 })
 
-test('sandbox: concurrent runs of sandbox detection choose the same helper program @slow', async () => {
+test('sandbox: concurrent runs of sandbox detection choose the same helper program', async () => {
   const fresh = join(directory, 'fresh')
   const [one, two] = await Promise.all([probe(fresh), probe(fresh)])
   assert.deepEqual(one, two)

@@ -41,7 +41,7 @@ const file = (name: string, size: number) => record(KIND.file, name, { position:
 const data = (rest: string, position = 0) => record(KIND.data, '', { rest, position })
 
 describe(
-  'vm: the launcher withstands malicious data from a guest @slow',
+  'vm: the launcher withstands malicious data from a guest',
   { skip: lacks('cc') },
   () => {
     const top = directoryWith({

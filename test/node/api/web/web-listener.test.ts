@@ -354,7 +354,7 @@ test('web-listener: a bearer token acts as the member who created it until it ex
   )
 })
 
-test('web-listener: too many login attempts get 429 with Retry-After @slow', async (t) => {
+test('web-listener: too many login attempts get 429 with Retry-After', async (t) => {
   const port = await openPort(t)
   const guess = () => port.login('guess')
   for (let n = 0; n < 200; n++) assert.equal((await guess()).status, 403)
@@ -367,7 +367,7 @@ test('web-listener: too many login attempts get 429 with Retry-After @slow', asy
   assert.equal((await guess()).status, 403)
 })
 
-test('web-listener: remote plain HTTP is rejected with a hint to use https @slow', async (t) => {
+test('web-listener: remote plain HTTP is rejected with a hint to use https', async (t) => {
   const outer = Object.values(networkInterfaces())
     .flatMap((list) => list ?? [])
     .find(({ internal, family }) => !internal && family === 'IPv4')?.address

@@ -24,7 +24,7 @@ test('outbox: a queued request survives a restart, and a different one with its 
   )
 })
 
-test('outbox: concurrent puts are checked for conflicts and against the limit before they are written @slow', async () => {
+test('outbox: concurrent puts are checked for conflicts and against the limit before they are written', async () => {
   using place = temporaryDirectory()
   await using outbox = await openOutbox({ directory: place.path })
   const both = await Promise.allSettled([outbox.put(request('ann')), outbox.put(request('ben'))])

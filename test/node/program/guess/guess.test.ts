@@ -69,7 +69,7 @@ const Guess = z.object({
   }),
 })
 
-test('guess-env: the JSON output includes the values printed by the --facts script @slow', async () => {
+test('guess-env: the JSON output includes the values printed by the --facts script', async () => {
   await using root = await makeRoot()
   const script = join(root.path, 'facts.sh')
   await writeFile(script, '#!/bin/sh\necho gpu=none\n')
@@ -83,7 +83,7 @@ test('guess-env: the JSON output includes the values printed by the --facts scri
   assert.match(found.offered.notices.join(), /worker\.cpus is 4096, but there are only/)
 })
 
-test('guess-env: the TOML output is a valid configuration with the detected values @slow', async () => {
+test('guess-env: the TOML output is a valid configuration with the detected values', async () => {
   const text = await guess('--toml', '--feature', '-native', '--feature', 'big')
   const { config, problems } = resolveConfig(
     { words: [], flags: new Map([['config', ['/worker.toml']]]) },
@@ -98,7 +98,7 @@ test('guess-env: the TOML output is a valid configuration with the detected valu
   assert((config.memoryBytes ?? 0) > 2 ** 20)
 })
 
-test('guess-env: the text output has all sections @slow', async () => {
+test('guess-env: the text output has all sections', async () => {
   const text = await guess()
   for (const title of ['machine', 'programs that run here', 'what works', 'what it offers'])
     assert.match(text, new RegExp(`^${title}$`, 'm'))

@@ -217,7 +217,7 @@ function wordsOf(command: string): string[] {
   return printed.toString().split('\0').slice(0, -1)
 }
 
-test('init: the command it prints gives the same configuration @slow', async () => {
+test('init: the command it prints gives the same configuration', async () => {
   const path = fc.stringMatching(/^\/[ -~äß]{1,20}$/).filter((text) => !text.endsWith(' '))
   const one = fc.record({
     place: fc.constantFrom('alone', 'new', PARENT, `${PARENT} /dns4/b.example/tcp/7421`),

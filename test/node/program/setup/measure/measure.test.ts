@@ -23,7 +23,7 @@ const optionsFor = (directory: string, signal: AbortSignal) => ({
 })
 
 test(
-  'measure: measures this machine and leaves no files behind @slow',
+  'measure: measures this machine and leaves no files behind',
   { timeout: 60_000 },
   async () => {
     using place = emptyDirectory()
@@ -56,7 +56,7 @@ test(
 )
 
 test(
-  'measure: aborting at any step leaves no files behind @slow',
+  'measure: aborting at any step leaves no files behind',
   { timeout: 60_000 },
   async () => {
     for (const at of ['the load', 'the disk']) {

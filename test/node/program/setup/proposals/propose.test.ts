@@ -247,7 +247,7 @@ const io = {
   readFile: () => undefined,
 }
 
-test("propose: the proposed settings are valid and never exceed the machine's resources @slow", () => {
+test("propose: the proposed settings are valid and never exceed the machine's resources", () => {
   fc.assert(
     fc.property(
       anyMachine,
