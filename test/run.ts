@@ -1,13 +1,13 @@
 /**
- * Runs the core (runner/tiers.ts), another `--tier`, or all tests under the given paths. With `--quick` it runs the
- * tests of the given or changed source files.
+ * Runs the core (runner/tiers.ts), another `--tier`, a `--kind` (runner/kinds.ts), or all tests under the given paths.
+ * `--title` keeps the tests whose title contains a text. With `--quick` it runs the tests of the given or changed
+ * source files.
  *
- * Test files share processes, because a process takes half a second to start and warm code runs faster. Slow files get
- * their own process and start first.
+ * Test files share processes, because a process takes half a second to start and warm code runs faster.
  */
 import { globSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, cpus, tmpdir } from 'node:os'
-import { join, relative } from 'node:path'
+import { basename, join, relative } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
 import { spec, type TestEvent } from 'node:test/reporters'
@@ -15,32 +15,34 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { parseArgs } from 'node:util'
 import { quoteIfNeeded } from '../src/base/quote.ts'
-import { changedFiles, checkoutFiles, importsIn, ROOT } from './runner/checkout.ts'
+import { changedFiles, checkoutFiles, ROOT } from './runner/checkout.ts'
 import { saveDurations } from './runner/durations.ts'
 import { eventsOf } from './runner/events-of-runs.ts'
-import { ALL, groupsOf, parseShard, shardOf, type Group } from './runner/groups.ts'
+import { groupsOf, parseShard, shardOf, type Group } from './runner/groups.ts'
+import { KINDS, startsPrograms } from './runner/kinds.ts'
+import { MAIN_JOBS } from './runner/main-jobs.ts'
 import { describePlan, planQuickRun, stagesOf } from './runner/quick-plan.ts'
 import { TestFinder } from './runner/test-finder.ts'
-import { describeLeftOut, tierOf, TIERS } from './runner/tiers.ts'
+import { LEFT_OUT, literally, tierOf, TIERS, type Scope } from './runner/tiers.ts'
 import { CPU_FILE_ENV, cpuSecondsIn } from './support/cpu-time.ts'
 import { lacksSandbox } from './support/namespaces.ts'
-import { CORE_ENV, installCommand } from './support/needs.ts'
+import { BASIC_ONLY_ENV, installCommand } from './support/needs.ts'
+import { SAMPLE_ENV } from './support/sample.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
 const { values: options, positionals: prefixes } = parseArgs({
   options: {
     quick: { type: 'boolean', default: false },
     tier: { type: 'string' },
+    kind: { type: 'string' },
+    title: { type: 'string' },
     shard: { type: 'string' },
   },
   allowPositionals: true,
 })
 const isQuick = options.quick
-const tierName = options.tier ?? (isQuick || prefixes.length > 0 ? 'all' : 'core')
-/** Undefined stands for all tests. */
-const tier = TIERS.find((one) => one === tierName)
-if (tier === undefined && tierName !== 'all')
-  fail(`--tier ${tierName}: expected core, extended or all`)
+const scope = chosenScope()
+const hasNoSystemTest = scope === 'core' || scope === 'unit' || scope === 'mesh'
 const shard =
   parseShard(options.shard ?? '1/1') ?? fail(`--shard ${options.shard}: expected I/N, such as 2/3`)
 const CACHE = join(ROOT, 'node_modules/.cache')
@@ -56,18 +58,22 @@ const EXTRA_PROCESSES = 2
 const COSTLIEST_SHOWN = 5
 const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
 
-/** A test file that imports one of these modules starts mesh processes or builds. */
-const STARTS_PROGRAMS = new Set([
-  'test/support/programs.ts',
-  'test/cli/mesh-process.ts',
-  'test/e2e/meshes.ts',
-  'test/worker/builds.ts',
-])
 /** Folders with CPU-bound tests. Other tests mostly wait for daemons, builds and timeouts. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//
 
-const startsPrograms = (imports: readonly string[]): boolean =>
-  imports.some((path) => STARTS_PROGRAMS.has(path))
+function chosenScope(): Scope {
+  const { tier, kind, title } = options
+  if ([tier, kind, title].filter((one) => one !== undefined).length > 1)
+    fail('Give only one of --tier, --kind and --title.')
+  if (kind !== undefined)
+    return (
+      KINDS.find((one) => one === kind) ?? fail(`--kind ${kind}: expected unit, mesh or system`)
+    )
+  if (tier === undefined)
+    return isQuick || prefixes.length > 0 || title !== undefined ? 'all' : 'core'
+  if (tier === 'all') return tier
+  return TIERS.find((one) => one === tier) ?? fail(`--tier ${tier}: expected core, extended or all`)
+}
 
 /** Returns the path of a temporary file that belongs to the group. */
 const scratchOf = ({ files: [first = ''] }: Group, suffix: string): string =>
@@ -80,6 +86,7 @@ function moduleOf(group: Group): string {
   const lines = [
     `import { recordCpuTime } from ${urlOf('test/support/cpu-time.ts')}`,
     `import { failIfLingering } from ${urlOf('test/runner/lingering.ts')}`,
+    ...(group.isUnit ? [`import ${urlOf('test/runner/unit-guard.ts')}`] : []),
     ...group.files.map((file) => `import ${urlOf(file)}`),
     'recordCpuTime()',
     'failIfLingering()',
@@ -89,32 +96,42 @@ function moduleOf(group: Group): string {
 }
 
 const failedGroups = new Set<Group>()
+/** The titles of the top-level tests that have passed, failed or been skipped. */
+const titles: string[] = []
 /** The time of each file's passed tests. A file whose tests were all skipped has no entry. */
 const passedMs = { core: new Map<string, number>(), extended: new Map<string, number>() }
 
 async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
   const { files, selection } = group
+  const only = options.title === undefined ? selection.only : new RegExp(literally(options.title))
+  const module = moduleOf(group)
   const events: AsyncIterable<TestEvent> = run({
-    files: [moduleOf(group)],
+    files: [module],
     execArgv: V8_FLAGS,
     env: {
       ...process.env,
-      [CORE_ENV]: tier === 'core' ? '1' : undefined,
+      [BASIC_ONLY_ENV]: hasNoSystemTest ? '1' : undefined,
+      [SAMPLE_ENV]: scope === 'core' ? '1' : undefined,
       [CPU_FILE_ENV]: scratchOf(group, '.cpu'),
     },
-    ...(selection.kind === 'with' && { testNamePatterns: [selection.tag] }),
-    ...(selection.kind === 'without' && { testSkipPatterns: [selection.tag] }),
+    ...(only !== undefined && { testNamePatterns: [only] }),
+    ...(selection.except !== undefined && { testSkipPatterns: [selection.except] }),
     timeout: TEST_MS_MAX,
     signal: AbortSignal.timeout(PROCESS_MS_MAX),
   })
   for await (const event of events) {
     if (event.type === 'test:fail') failedGroups.add(group)
+    const isResult = event.type === 'test:pass' || event.type === 'test:fail'
+    // A process without a test reports its module as one.
+    if (isResult && event.data.nesting === 0 && !event.data.name.endsWith(basename(module)))
+      titles.push(event.data.name)
     if (event.type === 'test:pass' && event.data.nesting === 0 && event.data.skip === undefined) {
       const origin = relative(ROOT, event.data.file ?? '')
       // A shared suite defines its tests in another file.
       const file = files.length === 1 ? files[0] : files.find((one) => one === origin)
       if (file !== undefined) {
-        const times = passedMs[tier ?? tierOf(file, event.data.name)]
+        const times =
+          passedMs[scope === 'core' || scope === 'extended' ? scope : tierOf(file, event.data.name)]
         times.set(file, (times.get(file) ?? 0) + event.data.details.duration_ms)
       }
     }
@@ -158,7 +175,7 @@ async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<Te
   }
 }
 
-/** A core test that did not run fails the run, unless it needs a sandbox and the machine allows none. */
+/** Outside the system tests, a test that did not run fails the run, unless it needs a sandbox and the machine allows none. */
 function judgeSkipped(): void {
   const { excused, refused } = Object.groupBy(skipped, ({ reason }) =>
     reason === lacksSandbox() ? 'excused' : 'refused',
@@ -172,9 +189,20 @@ function judgeSkipped(): void {
     )
   }
   if (refused === undefined) return
-  console.log('\nThe core must not skip these tests:')
+  console.log('\nThis run must not skip these tests:')
   for (const { title, reason } of refused) console.log(`  ${title}\n    ${reason}`)
   process.exitCode = 1
+}
+
+/** A test that was renamed must not leave the core unnoticed. */
+function judgeMainJobs(files: readonly string[]): void {
+  const missing = files
+    .flatMap((file) => MAIN_JOBS[file] ?? [])
+    .filter((start) => !titles.some((title) => title.startsWith(start)))
+  for (const start of missing) {
+    console.log(`\nNo test has run for this row of test/runner/main-jobs.ts: ${start}`)
+    process.exitCode = 1
+  }
 }
 
 function sayCpuTimes(groups: readonly Group[]): void {
@@ -203,11 +231,7 @@ async function runGroups(waiting: Group[], computing: Group[] = []): Promise<voi
   process.env['PATH'] += ':/usr/sbin:/sbin'
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
   // Bundle the programs once here, or each of the first test processes would do so.
-  if (
-    [...waiting, ...computing]
-      .flatMap(({ files }) => files)
-      .some((file) => startsPrograms(importsIn(file)))
-  )
+  if ([...waiting, ...computing].some(({ files }) => files.some(startsPrograms)))
     await import('./support/programs.ts')
   // Daemons have real deadlines, so only one process computes beside them.
   const runs = [
@@ -245,20 +269,26 @@ function namedAmong(files: readonly string[], kind: string): string[] {
 }
 
 async function runNamed(): Promise<void> {
+  if (options.title !== undefined && prefixes.length === 0)
+    fail('--title needs the file or folder of the test.')
   const all = globSync('test/**/*.test.ts', { cwd: ROOT })
   const chosen = (prefixes.length === 0 ? all : namedAmong(all, 'test file')).toSorted()
-  const groups = shardOf(groupsOf(chosen, tier), shard, tier)
-  if (groups.length === 0) fail('No test is in that tier and shard.')
-  const isComputing = ({ files: [first = ''] }: Group): boolean => COMPUTING.test(first)
+  const groups = shardOf(groupsOf(chosen, scope), shard)
+  if (groups.length === 0) fail(`No test of these files is in that shard and in ${scope}.`)
+  const isComputing = ({ files: [first = ''], isUnit }: Group): boolean =>
+    isUnit || COMPUTING.test(first)
   await runGroups(
     groups.filter((group) => !isComputing(group)),
     groups.filter(isComputing),
   )
   if (process.env['UPDATE_DURATIONS'] === '1') saveDurations(passedMs)
   if (groups.length > COSTLIEST_SHOWN) sayCpuTimes(groups)
-  if (tier !== 'core') return
-  judgeSkipped()
-  console.log(`\n${describeLeftOut(all)}`)
+  if (options.title !== undefined && titles.length === 0)
+    fail(`No test of these files has a title that contains: ${options.title}`)
+  if (hasNoSystemTest) judgeSkipped()
+  if (scope !== 'core') return
+  judgeMainJobs(groups.flatMap(({ files }) => files))
+  console.log(`\n${LEFT_OUT}`)
 }
 
 async function runQuick(): Promise<void> {
@@ -273,7 +303,7 @@ async function runQuick(): Promise<void> {
   const plan = planQuickRun([...testsByFile.values()])
   for (const stage of stagesOf(plan)) {
     console.log(`Running ${stage.join(' ')}\n`)
-    await runGroups(stage.map((file) => ({ files: [file], selection: ALL })))
+    await runGroups(stage.flatMap((file) => groupsOf([file], 'all')))
     if (failedGroups.size > 0)
       return console.log('No test file was started after the first failure.')
   }

@@ -33,19 +33,15 @@ test('mesh starts through a linked bin directory', { skip: lacks('bash') }, asyn
   )
 })
 
-test(
-  'a build and its compilers inherit descriptors',
-  { skip: lacks('bash', 'gcc') },
-  async () => {
-    using place = new Workplace({ MESH_CC_LOCAL: '1' })
-    place.write('a.c', 'int inherited;\n')
-    const { stdout } = await succeeds(
-      place,
-      'mesh with -- gcc -x c -c /proc/self/fd/7 -o a.o 7< <(cat a.c) && nm a.o',
-    )
-    assert.match(stdout, /inherited/)
-  },
-)
+test('a build and its compilers inherit descriptors', { skip: lacks('bash', 'gcc') }, async () => {
+  using place = new Workplace({ MESH_CC_LOCAL: '1' })
+  place.write('a.c', 'int inherited;\n')
+  const { stdout } = await succeeds(
+    place,
+    'mesh with -- gcc -x c -c /proc/self/fd/7 -o a.o 7< <(cat a.c) && nm a.o',
+  )
+  assert.match(stdout, /inherited/)
+})
 
 test(
   'each session of fakeroot gets a resident process that works @tools',

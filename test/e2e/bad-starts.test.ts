@@ -25,7 +25,8 @@ const argvOf = (directory: string, ...more: readonly string[]): string[] => [
 /** Starts a daemon that is expected to fail, and returns its exit code and stderr. */
 async function refuse(directory: string, ...more: readonly string[]): Promise<Refusal> {
   const log = `${directory}.refusal-${randomUUID()}`
-  const ended = await startNode({ argv: argvOf(directory, ...more), env: cleanEnv(), log })
+  const argv = argvOf(directory, ...more)
+  const ended = await startNode({ argv, env: cleanEnv(), log, mesh: directory })
   assert('code' in ended, 'it started')
   return { code: ended.code, stderr: Buffer.from(ended.stderr).toString() }
 }

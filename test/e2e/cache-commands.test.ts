@@ -11,7 +11,7 @@ import { GoCommand } from '../cli/go-command.ts'
 import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { joinRoot } from './join-root.ts'
-import { openMesh, problem, until, type Desk } from './meshes.ts'
+import { openMesh, problem, until, type Desk, type Mesh } from './meshes.ts'
 
 const Pass = CacheTokenView.extend({ v: z.literal(1), pass: z.string() })
 
@@ -21,16 +21,21 @@ async function printed(desk: Desk, line: string): Promise<string> {
   return stdout
 }
 
+async function startRootAndDeveloper(mesh: Mesh) {
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  await joinRoot(mesh, root, { name: 'dev', role: 'client' })
+  const dev = await mesh.start({ name: 'dev' })
+  const [operator, developer] = [mesh.desk(root), mesh.desk(dev)]
+  await operator.untilReady('dev')
+  return { root, dev, operator, developer }
+}
+
 test(
   'cache commands: a cache is created, used by Go and removed',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    await joinRoot(mesh, root, { name: 'dev', role: 'client' })
-    const dev = await mesh.start({ name: 'dev' })
-    const [operator, developer] = [mesh.desk(root), mesh.desk(dev)]
-    await operator.untilReady('dev')
+    const { root, dev, operator, developer } = await startRootAndDeveloper(mesh)
     const url = root.file.http
     let machines = 0
     /** Starts a Go client with an empty local cache. */
@@ -128,32 +133,6 @@ test(
     })
 
     await t.test(
-      'ccache hits with the printed settings',
-      { skip: lacks('ccache', 'gcc') },
-      async () => {
-        await printed(operator, 'cache create c')
-        const token = (await printed(operator, 'token pass --cache c --write')).trim()
-        const settings = await printed(developer, 'cache setup ccache c --write')
-        developer.write('a.c', 'int a;\n')
-        const statistics = async (local: string): Promise<string> => {
-          const { code, stdout, stderr } = await run(
-            'sh',
-            ['-ec', `${settings}ccache gcc -c a.c; ccache --print-stats`],
-            {
-              cwd: developer.directory,
-              env: { MESH_CACHE_TOKEN: token, CCACHE_DIR: join(mesh.directory, local) },
-            },
-          )
-          assert.equal(code, 0, stderr)
-          return stdout
-        }
-        assert.match(await statistics('first'), /^cache_miss\t1$/m)
-        assert.match(await statistics('second'), /^cache_miss\t0$/m)
-        await printed(operator, 'cache rm c')
-      },
-    )
-
-    await t.test(
       'token ls shows an operator all tokens and a developer only their own',
       async () => {
         assert.match(
@@ -200,6 +179,34 @@ test(
       assert.equal(await late.get('lib'), undefined)
       assert.match(await late.close(), /^mesh cache go main: the cache is not used: .*main.*\n$/)
     })
+  },
+)
+
+test(
+  'cache commands: ccache hits with the printed settings',
+  { timeout: 120_000, skip: lacks('ccache', 'gcc') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const { operator, developer } = await startRootAndDeveloper(mesh)
+    await printed(operator, 'cache create c')
+    const token = (await printed(operator, 'token pass --cache c --write')).trim()
+    const settings = await printed(developer, 'cache setup ccache c --write')
+    developer.write('a.c', 'int a;\n')
+    const statistics = async (local: string): Promise<string> => {
+      const { code, stdout, stderr } = await run(
+        'sh',
+        ['-ec', `${settings}ccache gcc -c a.c; ccache --print-stats`],
+        {
+          cwd: developer.directory,
+          env: { MESH_CACHE_TOKEN: token, CCACHE_DIR: join(mesh.directory, local) },
+        },
+      )
+      assert.equal(code, 0, stderr)
+      return stdout
+    }
+    assert.match(await statistics('first'), /^cache_miss\t1$/m)
+    assert.match(await statistics('second'), /^cache_miss\t0$/m)
+    await printed(operator, 'cache rm c')
   },
 )
 

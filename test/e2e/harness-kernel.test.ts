@@ -1,4 +1,4 @@
-/** What the kernel does beyond the paths that a test names is observed, or keeps the test local. */
+/** What the kernel does beyond the paths that a test names is observed, or keeps the test local. @root */
 import assert from 'node:assert/strict'
 import { chmodSync, chownSync } from 'node:fs'
 import { dirname } from 'node:path'

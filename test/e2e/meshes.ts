@@ -1,10 +1,11 @@
 /** Helpers for end-to-end tests: meshes of real daemons, and users who run the CLI against them. */
 import assert from 'node:assert/strict'
 import { spawnSync, type ChildProcess } from 'node:child_process'
-import { mkdirSync, readFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { get } from 'node:http'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
+import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
 import {
   argumentsOf,
@@ -28,7 +29,7 @@ import {
   type AttemptView,
 } from '../../src/wire/api/api.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
-import { startNode, stopNode } from '../support/hosted-programs.ts'
+import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
 export { freePort, until, type Daemon }
@@ -232,6 +233,24 @@ interface NodeOptions extends DaemonOptions {
 export interface Mesh extends Cluster {
   start(options: NodeOptions): Promise<Daemon>
   desk(daemon: Pick<Daemon, 'file'>): Desk
+  /**
+   * Advances the clock of the daemons until `waiting` settles, for a wait that only their timers can end. A daemon in
+   * its own process keeps the real clock, so none may be running.
+   */
+  advanceUntil<T>(waiting: Promise<T>): Promise<T>
+}
+
+/**
+ * A step is far shorter than a heartbeat, and the daemons run between two steps. So nodes that are alive keep their
+ * links and leases, and a busy machine slows the clock down.
+ */
+const STEP = { ms: 250, pauseMs: 20 }
+
+async function stepUntil<T>(mesh: string, waiting: Promise<T>): Promise<T> {
+  const settled = Promise.allSettled([waiting])
+  while ((await Promise.race([settled, delay(STEP.pauseMs)])) === undefined)
+    await advanceClock(mesh, STEP.ms)
+  return waiting
 }
 
 /** Starts a daemon in the process shared by all daemons of the test file. */
@@ -239,7 +258,12 @@ async function startHosted(base: string, options: DaemonOptions): Promise<Daemon
   const { name } = options
   const directory = join(base, name)
   const log = `${directory}.log`
-  const file = await startNode({ argv: argumentsOf(directory, options), env: cleanEnv(), log })
+  const file = await startNode({
+    argv: argumentsOf(directory, options),
+    env: cleanEnv(),
+    log,
+    mesh: base,
+  })
   if ('code' in file)
     throw new Error(
       `node ${name} ended before it was ready:\n${Buffer.from(file.stderr).toString()}`,
@@ -262,6 +286,7 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
   })
   const desks: Desk[] = []
   const hosted: Daemon[] = []
+  const processes: Daemon[] = []
   const dispose = async (): Promise<void> => {
     for (const desk of desks) desk[Symbol.dispose]()
     await Promise.all(hosted.map((daemon) => daemon.stop()))
@@ -275,7 +300,11 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       const all = { ...options, args: [...systems, ...args] }
       // Programs of another version cannot run in the process of the test.
       const isOwn = (options.programs ?? PROGRAMS) === PROGRAMS
-      if (isProcess || !isOwn || options.within !== undefined) return cluster.start(all)
+      if (isProcess || !isOwn || options.within !== undefined) {
+        const daemon = await cluster.start(all)
+        processes.push(daemon)
+        return daemon
+      }
       const daemon = await startHosted(cluster.directory, all)
       hosted.push(daemon)
       return daemon
@@ -284,6 +313,11 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       const desk = new Desk(daemon)
       desks.push(desk)
       return desk
+    },
+    advanceUntil(waiting) {
+      const running = processes.find(({ pid }) => existsSync(`/proc/${pid}`))
+      assert(running === undefined, `${running?.name} is a process, whose clock cannot be advanced`)
+      return stepUntil(cluster.directory, waiting)
     },
     [Symbol.asyncDispose]: dispose,
   }

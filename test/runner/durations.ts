@@ -1,23 +1,25 @@
-/** The duration of each test file's tests in each tier, in seconds, during a whole run on two cores. */
+/** The seconds that each test file took in each tier, during a whole run on two cores. They only order and plan runs. */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ROOT } from './checkout.ts'
 import { TIERS, type Tier } from './tiers.ts'
 
 const PATH = join(import.meta.dirname, 'durations.json')
-const START_SECONDS = 2
+export const START_SECONDS = 2
 const NEW_END_TO_END_SECONDS = 30
 
-export const RECORDED: Readonly<Record<Tier, Readonly<Record<string, number>>>> = JSON.parse(
+const RECORDED: Readonly<Record<Tier, Readonly<Record<string, number>>>> = JSON.parse(
   readFileSync(PATH, 'utf8'),
 )
 
-/** Estimates the time of a test file in a process of its own. */
-export function secondsOf(test: string, tiers: readonly Tier[] = TIERS): number {
+export function recordedSecondsOf(test: string, tiers: readonly Tier[]): number {
   const isNew = test.startsWith('test/e2e/') && TIERS.every((tier) => !RECORDED[tier][test])
-  const seconds = tiers.reduce((sum, tier) => sum + (RECORDED[tier][test] ?? 0), 0)
-  return START_SECONDS + (isNew ? NEW_END_TO_END_SECONDS : seconds)
+  if (isNew) return NEW_END_TO_END_SECONDS
+  return tiers.reduce((sum, tier) => sum + (RECORDED[tier][test] ?? 0), 0)
 }
+
+/** Estimates the time of a test file in a process of its own. */
+export const secondsOf = (test: string): number => START_SECONDS + recordedSecondsOf(test, TIERS)
 
 /** Replaces the durations of these files. It drops those of deleted files, and those that round to zero. */
 export function saveDurations(

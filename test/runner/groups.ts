@@ -1,14 +1,15 @@
 /** Divides test files into processes, and processes into shards. */
 import { dirname } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { secondsOf } from './durations.ts'
-import { selectionOf, type Selection, type Tier } from './tiers.ts'
+import { recordedSecondsOf, START_SECONDS } from './durations.ts'
+import { kindOf } from './kinds.ts'
+import { selectionOf, TIERS, type Scope, type Selection } from './tiers.ts'
 
 /**
- * The order in which files start, by path prefix, and the number of processes that they share. Other files come last,
- * in one process for each folder.
+ * The number of processes that files share, by the first path prefix that matches. Other files share one process for
+ * each folder.
  */
-const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] = [
+const SHARING: readonly (readonly [start: string, processes: number | 'each'])[] = [
   // The slowest files: they wait for leases and timeouts, or build and install a lot.
   ['test/e2e/rust', 'each'],
   ['test/e2e/storage', 'each'],
@@ -59,37 +60,35 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
 export interface Group {
   readonly files: readonly string[]
   readonly selection: Selection
+  /** Whether the process checks that its tests without a tag need nothing. */
+  readonly isUnit: boolean
+  /** The recorded time. */
+  readonly seconds: number
 }
 
-export const ALL: Selection = { kind: 'all' }
+function processOf(file: string): string {
+  const [start, processes] = SHARING.find(([prefix]) => file.startsWith(prefix)) ?? []
+  if (processes === undefined) return dirname(file).split('/')[1] ?? ''
+  return processes === 'each' ? file : `${start} ${crc32(file) % processes}`
+}
 
 /**
- * Returns the groups in the order of their start; without `tier` they run all tests. A file's group depends only on its
- * path and its tags, so a new file moves no other.
+ * Returns the groups of a scope, the longest first, so that no CPU idles at the end of a run. A file's group depends
+ * only on its path and its kind, so a new file moves no other.
  */
-export function groupsOf(files: readonly string[], tier?: Tier): Group[] {
-  const left = new Set(files)
-  const ordered = ORDER.flatMap(([start, processes]) => {
-    const own = [...left].filter((file) => file.startsWith(start))
-    for (const file of own) left.delete(file)
-    return [
-      ...Map.groupBy(own, (file) =>
-        processes === 'each' ? file : crc32(file) % processes,
-      ).values(),
-    ]
-  })
-  const others = Map.groupBy(left, (file) => dirname(file).split('/')[1]).values()
-  // A filter of titles applies to a whole process.
-  return [...ordered, ...others].flatMap((together) => {
-    const groups = new Map<Selection['kind'], Group>()
-    for (const file of together) {
-      const selection = tier === undefined ? ALL : selectionOf(file, tier)
-      const before = groups.get(selection.kind)?.files ?? []
-      groups.set(selection.kind, { files: [...before, file], selection })
-    }
-    groups.delete('none')
-    return [...groups.values()]
-  })
+export function groupsOf(files: readonly string[], scope: Scope): Group[] {
+  const tiers = TIERS.filter((tier) => tier === scope)
+  const groups = new Map<string, Group>()
+  for (const file of files) {
+    const selection = selectionOf(file, scope)
+    if (selection === undefined) continue
+    const isUnit = kindOf(file) === 'unit'
+    const key = [processOf(file), isUnit, selection.only, selection.except].join('\n')
+    const before = groups.get(key) ?? { files: [], seconds: START_SECONDS }
+    const seconds = before.seconds + recordedSecondsOf(file, tiers.length > 0 ? tiers : TIERS)
+    groups.set(key, { files: [...before.files, file], selection, isUnit, seconds })
+  }
+  return [...groups.values()].toSorted((a, b) => b.seconds - a.seconds)
 }
 
 export interface Shard {
@@ -104,19 +103,13 @@ export function parseShard(text: string): Shard | undefined {
   return index >= 1 && index <= count ? { index, count } : undefined
 }
 
-export const secondsOfGroup = ({ files }: Group, tier?: Tier): number =>
-  files.reduce((sum, file) => sum + secondsOf(file, tier && [tier]), 0)
-
-/** Returns the groups of one shard. Each group, the longest first, goes to the shard that has the least so far. */
-export function shardOf(groups: readonly Group[], { index, count }: Shard, tier?: Tier): Group[] {
+/** Returns the groups of one shard. Each group in turn goes to the shard that has the least so far. */
+export function shardOf(groups: readonly Group[], { index, count }: Shard): Group[] {
   const loads = Array.from({ length: count }, () => 0)
-  const own = new Set<Group>()
-  const costOf = (group: Group): number => secondsOfGroup(group, tier)
-  for (const group of groups.toSorted((a, b) => costOf(b) - costOf(a))) {
+  return groups.filter(({ seconds }) => {
     const least = Math.min(...loads)
     const at = loads.indexOf(least)
-    loads[at] = least + costOf(group)
-    if (at === index - 1) own.add(group)
-  }
-  return groups.filter((group) => own.has(group))
+    loads[at] = least + seconds
+    return at === index - 1
+  })
 }

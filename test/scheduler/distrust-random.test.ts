@@ -8,8 +8,9 @@ import { Dice } from '../sim/dice.ts'
 import { derivation, requestId } from './samples.ts'
 import { revoke } from './revocations.ts'
 import { broken, missing, World, type WorldNode } from './world.ts'
+import { sampleOf } from '../support/sample.ts'
 
-const SEEDS = 20
+const SEEDS = sampleOf(20)
 const STEPS = 90
 const REQUESTS_MAX = 8
 

@@ -5,8 +5,9 @@ import { isAttemptLive, type Request } from '../../src/scheduler/state/model.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, requestId, type DerivationOptions } from './samples.ts'
 import { broken, World, type WorldNode } from './world.ts'
+import { sampleOf } from '../support/sample.ts'
 
-const SEEDS = 12
+const SEEDS = sampleOf(12)
 const STEPS = 120
 const NODES = ['ci-1', 'ci-2', 'dev-1']
 const REQUESTS = ['r', 's', 't']

@@ -1,6 +1,7 @@
 /** Runs a few seeds of the simulation. `npm run sim` runs more. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { IS_SAMPLE, sampleOf } from '../support/sample.ts'
 import { Simulation, type SimOptions, type SimReport } from './simulation.ts'
 
 /** Regression seeds for six nodes. */
@@ -16,13 +17,14 @@ const REGRESSIONS: readonly number[] = [
 ]
 
 function runSeeds(first: number, count: number, options: Omit<SimOptions, 'seed'>): SimReport[] {
-  return Array.from({ length: count }, (_, at) =>
+  return Array.from({ length: sampleOf(count) }, (_, at) =>
     new Simulation({ seed: first + at, ...options }).run(),
   )
 }
 
-test('simulation: all invariants hold for 30 seeds with 8 nodes', () => {
+test('simulation: all invariants hold with 8 nodes', () => {
   const reports = runSeeds(1, 30, { nodeCount: 8 })
+  if (IS_SAMPLE) return
   // Guard against a vacuous pass.
   const total = (of: (report: SimReport) => number): number =>
     reports.reduce((sum, report) => sum + of(report), 0)
@@ -59,7 +61,7 @@ test('simulation: all invariants hold where requests are submitted in parts', ()
 
 test('simulation: all invariants hold where builds send their jobs to slots', () => {
   const reports = runSeeds(6_000, 8, { nodeCount: 4, isDirect: true })
-  assert(reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
+  assert(IS_SAMPLE || reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
   runSeeds(6_100, 2, { nodeCount: 2, isDirect: true, isEncoded: true })
   // A worker came back with a slot that the root had given up, and its CPU was granted again.
   runSeeds(6_119, 1, { nodeCount: 4, isDirect: true })
@@ -67,7 +69,7 @@ test('simulation: all invariants hold where builds send their jobs to slots', ()
 
 test('simulation: a store path has one content among builds, imports and uploads', () => {
   const reports = runSeeds(8_000, 10, { nodeCount: 5, isNix: true })
-  assert(reports.reduce((sum, { replacedClosures }) => sum + replacedClosures, 0) > 50)
+  assert(IS_SAMPLE || reports.reduce((sum, { replacedClosures }) => sum + replacedClosures, 0) > 50)
   runSeeds(8_100, 2, { nodeCount: 4, isNix: true, isCompared: true, isEncoded: true })
 })
 

@@ -5,10 +5,11 @@ import { independentTasks, submitAt } from '../../bench/scheduler/farm/job-strea
 import { BOOT_MS, POLICY, SleepingFarm } from '../../bench/scheduler/farm/sleeping-farm.ts'
 import { breathe } from '../../bench/subject.ts'
 import { Dice } from './dice.ts'
+import { sampleOf } from '../support/sample.ts'
 
 const MINUTE_MS = 60_000
 const WORK_MS_MAX = 12 * 60 * MINUTE_MS
-const SEEDS = Number(process.env['MESH_SLEEP_SEEDS'] ?? 4)
+const SEEDS = Number(process.env['MESH_SLEEP_SEEDS'] ?? sampleOf(4))
 
 /** Simulates random or periodic builds on a random farm. */
 async function run(seed: number): Promise<void> {

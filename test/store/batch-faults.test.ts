@@ -24,7 +24,8 @@ import { decodeCasFrame, encodeCasMessage } from '../../src/wire/blobs/cas-messa
 import { isDigest, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf } from '../contract/blob-store.ts'
-import { log, memoryChannels, never, random, serve, temporaryDirectory } from './support.ts'
+import { serve } from './serve.ts'
+import { log, memoryChannels, never, random, temporaryDirectory } from './support.ts'
 
 const SEEDS = Array.from(
   { length: Number(process.env['MESH_BATCH_SEEDS'] ?? 2) },

@@ -13,7 +13,8 @@ import { openPullThrough } from '../../src/store/mirror/pull-through.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { rot } from '../support/rot.ts'
-import { log, random, serve, StepClock, temporaryDirectory } from './support.ts'
+import { serve } from './serve.ts'
+import { log, random, StepClock, temporaryDirectory } from './support.ts'
 
 /** Starts a mirror on a disk store, in front of an origin with these blobs. */
 async function openLab(context: TestContext, contents: readonly Uint8Array[], isGzip = false) {

@@ -12,7 +12,8 @@ import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { encodeBatchRequest } from '../../src/wire/blobs/cas-messages.ts'
 import { digestBytes, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, readAll, refOf, text, toArray } from '../contract/blob-store.ts'
-import { log, never, serve, StepClock } from './support.ts'
+import { serve } from './serve.ts'
+import { log, never, StepClock } from './support.ts'
 import { blobsIn } from '../support/batches.ts'
 
 function serveStore(context: TestContext, store: BlobStore): Promise<string> {

@@ -10,7 +10,8 @@ import { FileReader } from '../../src/store/fs/file-reader.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { until } from './chunk-support.ts'
-import { never, serve, StepClock, temporaryDirectory } from './support.ts'
+import { serve } from './serve.ts'
+import { never, StepClock, temporaryDirectory } from './support.ts'
 import { bytesIn, SwarmMesh } from './swarm-mesh.ts'
 
 const BLOB = bytesOf(9 * 1024 * 1024, 1)

@@ -15,7 +15,8 @@ import { sliceVerifiedStream } from '../../src/store/verified-blob.ts'
 import { CLIENT_VERIFIES_HEADER, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf, readAll, refOf, text } from '../contract/blob-store.ts'
-import { log, never, random, serve, StepClock, temporaryDirectory } from './support.ts'
+import { serve } from './serve.ts'
+import { log, never, random, StepClock, temporaryDirectory } from './support.ts'
 import { rot } from '../support/rot.ts'
 
 const DAY_MS = 24 * 60 * 60_000

@@ -9,7 +9,8 @@ import { openHttpSource } from '../../src/store/http-source.ts'
 import { encodeChunkList } from '../../src/wire/blobs/chunk-list.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { chunkListOf } from './chunk-support.ts'
-import { log, never, serve, StepClock } from './support.ts'
+import { serve } from './serve.ts'
+import { log, never, StepClock } from './support.ts'
 import { SwarmMesh, type MeshNode } from './swarm-mesh.ts'
 
 const LARGE = bytesOf(5_000_000, 1)

@@ -246,15 +246,16 @@ const PREFIX = 'not installed: '
 
 const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need)
 
-/** The runner sets this variable for the core, whose result must not depend on what else is installed. */
-export const CORE_ENV = 'MESH_TEST_CORE'
-const OF_CORE: ReadonlySet<Need> = new Set(['bash', 'cc', 'gcc', 'make'])
+/** The runner sets this variable where it runs no system test, so that the result does not depend on what is installed. */
+export const BASIC_ONLY_ENV = 'MESH_TEST_BASIC_ONLY'
+/** What a test of any kind may need. */
+export const BASIC_TOOLS: ReadonlySet<string> = new Set<Need>(['bash', 'cc', 'gcc', 'make'])
 
 /** Returns a skip reason that lists the missing dependencies, or false if none are missing. */
 export function lacks(...needs: readonly Need[]): string | false {
-  const foreign = needs.filter((need) => !OF_CORE.has(need))
-  if (process.env[CORE_ENV] === '1' && foreign.length > 0)
-    return `it needs ${foreign.join(', ')}, so its title needs the tag for tools (test/runner/tiers.ts)`
+  const foreign = needs.filter((need) => !BASIC_TOOLS.has(need))
+  if (process.env[BASIC_ONLY_ENV] === '1' && foreign.length > 0)
+    return `it needs ${foreign.join(', ')}, so its title needs the tag for tools (test/runner/kinds.ts)`
   const lacking = [...new Set(needs)].filter((need) => !isThere(need))
   return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
 }

@@ -21,7 +21,7 @@ const SOURCES = [
   'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
   HOST,
-  'test/support/cpu-time.ts',
+  'test/support/{advancing-clock,cpu-time}.ts',
   'test/cli/silent-output.ts',
   'package.json',
   'package-lock.json',

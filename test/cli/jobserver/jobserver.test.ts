@@ -62,14 +62,10 @@ class Bench implements Disposable {
   }
 }
 
-test(
-  'jobserver: make runs as many jobs as it was given',
-  { skip: lacks('make') },
-  async () => {
-    using bench = new Bench()
-    assert.equal(await bench.widthOf(['-j', '3', '--', 'make']), 3)
-  },
-)
+test('jobserver: make runs as many jobs as it was given', { skip: lacks('make') }, async () => {
+  using bench = new Bench()
+  assert.equal(await bench.widthOf(['-j', '3', '--', 'make']), 3)
+})
 
 test(
   'jobserver: a make that uses a FIFO jobserver runs the requested number of jobs @tools',

@@ -1,4 +1,4 @@
-/** The directory of outputs: what may be replaced, also after a submit that was killed half-way. */
+/** The directory of outputs: what may be replaced, also after a submit that was killed half-way. @mesh */
 import assert from 'node:assert/strict'
 import {
   chmodSync,

@@ -81,47 +81,43 @@ test('cc: a build goes on if Node does not start', needs(), async () => {
   assert.equal((await shell(place, 'make -sB CC="mesh cc gcc"', strict)).code, 2)
 })
 
-test(
-  "mesh starts programs with its caller's environment, byte for byte",
-  needs(),
-  async () => {
-    using place = new Workplace({ ...LOCAL, BIG: 'x'.repeat(120_000) })
-    using _ = withWarmProcess(place)
-    delete place.env['NODE_COMPILE_CACHE']
-    await succeeds(
-      place,
-      `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*
+test("mesh starts programs with its caller's environment, byte for byte", needs(), async () => {
+  using place = new Workplace({ ...LOCAL, BIG: 'x'.repeat(120_000) })
+  using _ = withWarmProcess(place)
+  delete place.env['NODE_COMPILE_CACHE']
+  await succeeds(
+    place,
+    `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*
     cp -a ${PROGRAMS}/.. @ID@; install plain/dist/install/single-file.sh single`,
+  )
+  const seenBy = async (command: string) => {
+    const { stdout } = await succeeds(
+      place,
+      String.raw`PATH=$PWD/tools:$PATH; env -u PWD a-b=1 c.d= name=n IFS=i latin=$'\344\'\n' ${command} -0 | tr '\0\n' '\n~' | cat -v`,
     )
-    const seenBy = async (command: string) => {
-      const { stdout } = await succeeds(
-        place,
-        String.raw`PATH=$PWD/tools:$PATH; env -u PWD a-b=1 c.d= name=n IFS=i latin=$'\344\'\n' ${command} -0 | tr '\0\n' '\n~' | cat -v`,
+    return stdout
+      .split('\n')
+      .filter(
+        (line) =>
+          !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|MAKE_JOBS|MAKE_LEVEL|WARM|PROGRAMS)|PATH|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+            line,
+          ),
       )
-      return stdout
-        .split('\n')
-        .filter(
-          (line) =>
-            !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|MAKE_JOBS|MAKE_LEVEL|WARM|PROGRAMS)|PATH|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
-              line,
-            ),
-        )
-        .toSorted()
-    }
-    const expected = await seenBy('x-gcc')
-    assert(expected.includes("latin=M-d'~"))
-    for (const prefix of [
-      'mesh with --',
-      'mesh cc',
-      'MESH_WARM=0 mesh with --',
-      'plain/bin/mesh with --',
-      'MESH_PROGRAMS=$PWD ./single with --',
-    ])
-      assert.deepEqual(await seenBy(`${prefix} x-gcc`), expected, prefix)
-    const { stdout } = await succeeds(place, 'ulimit -Sn 777; mesh with -- sh -c "ulimit -Sn"')
-    assert.equal(stdout, '777\n')
-  },
-)
+      .toSorted()
+  }
+  const expected = await seenBy('x-gcc')
+  assert(expected.includes("latin=M-d'~"))
+  for (const prefix of [
+    'mesh with --',
+    'mesh cc',
+    'MESH_WARM=0 mesh with --',
+    'plain/bin/mesh with --',
+    'MESH_PROGRAMS=$PWD ./single with --',
+  ])
+    assert.deepEqual(await seenBy(`${prefix} x-gcc`), expected, prefix)
+  const { stdout } = await succeeds(place, 'ulimit -Sn 777; mesh with -- sh -c "ulimit -Sn"')
+  assert.equal(stdout, '777\n')
+})
 
 test(
   "with: cargo keeps its variables and its configuration's job count @tools",
@@ -200,24 +196,20 @@ test('with: a compiler may be a script around gcc', needs(), async () => {
 const COUNTING =
   '#!/bin/sh\nmkdir -p now; touch now/$$; sleep 0.3; ls now | wc -l >>counts; rm now/$$\n'
 
-test(
-  'with: links, and builds that bypass mesh, stay within the local CPUs',
-  needs(),
-  async () => {
-    await using daemon = await FakeDaemon.start()
-    using place = new Workplace({ MESH_SOCKET: daemon.socket })
-    using _ = withWarmProcess(place)
-    place.write('tools/x-gcc', COUNTING, 0o755)
-    place.write('Makefile', `all: $(addprefix t,$(shell seq ${CPUS + 3}))\nt%:\n\t$(CC) a.o\n`)
-    for (const options of ['-j CC=x-gcc', 'CC=tools/x-gcc']) {
-      const { stdout } = await succeeds(
-        place,
-        `PATH=$PWD/tools:$PATH mesh make -s ${options} && sort -n counts | tail -1`,
-      )
-      assert(Number(stdout) >= 1 && Number(stdout) <= CPUS, `${options}: ${stdout}`)
-    }
-  },
-)
+test('with: links, and builds that bypass mesh, stay within the local CPUs', needs(), async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  using _ = withWarmProcess(place)
+  place.write('tools/x-gcc', COUNTING, 0o755)
+  place.write('Makefile', `all: $(addprefix t,$(shell seq ${CPUS + 3}))\nt%:\n\t$(CC) a.o\n`)
+  for (const options of ['-j CC=x-gcc', 'CC=tools/x-gcc']) {
+    const { stdout } = await succeeds(
+      place,
+      `PATH=$PWD/tools:$PATH mesh make -s ${options} && sort -n counts | tail -1`,
+    )
+    assert(Number(stdout) >= 1 && Number(stdout) <= CPUS, `${options}: ${stdout}`)
+  }
+})
 
 test('cc: while memory is short, one local job runs at a time', async () => {
   const localLimiter = new LocalCompileLimiter({ total: 4, freeBytes: () => 0 })

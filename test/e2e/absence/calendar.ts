@@ -1,61 +1,41 @@
 /** A clock that runs in real time, and that a test can advance by days. */
-import { systemClock, type Clock, type Timer } from '../../../src/base/clock.ts'
+import type { Timer } from '../../../src/base/clock.ts'
 import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
+import { AdvancingClock } from '../../support/advancing-clock.ts'
 
 export const DAY_MS = 24 * 3600_000
 /** Heartbeats renew certificates and switch machines, so they run faster than other timers. */
 const HEARTBEAT_SPEEDUP = 10
 
-export class Calendar implements Clock {
-  readonly #clock = systemClock()
-  /** For each pending timer, a function that sets it again for the time that remains. */
-  readonly #pending = new Set<() => void>()
-  #day: number
-  #passedMs = 0
+export class Calendar extends AdvancingClock {
+  #passedDays = 0
+  /** The days that only the wall clock has counted. */
+  #suspendedDays: number
 
   /** Starts `day` days from now. */
   constructor(day = 0) {
-    this.#day = day
+    super()
+    this.#suspendedDays = day
   }
 
   get day(): number {
-    return this.#day
+    return this.#passedDays + this.#suspendedDays
   }
-  nowMs(): number {
-    return this.#clock.nowMs() + this.#passedMs
-  }
-  wallMs(): number {
-    return this.#clock.wallMs() + this.#day * DAY_MS
+  override wallMs(): number {
+    return super.wallMs() + this.#suspendedDays * DAY_MS
   }
 
-  setTimer(delayMs: number, fire: () => void): Timer {
-    const atMs = this.nowMs() + (delayMs === HEARTBEAT_MS ? delayMs / HEARTBEAT_SPEEDUP : delayMs)
-    let timer: Timer | undefined
-    const cancel = (): void => {
-      timer?.cancel()
-      this.#pending.delete(set)
-    }
-    const set = (): void => {
-      timer?.cancel()
-      timer = this.#clock.setTimer(atMs - this.nowMs(), () => {
-        cancel()
-        fire()
-      })
-    }
-    this.#pending.add(set)
-    set()
-    return { cancel }
+  override setTimer(delayMs: number, fire: () => void): Timer {
+    return super.setTimer(delayMs === HEARTBEAT_MS ? delayMs / HEARTBEAT_SPEEDUP : delayMs, fire)
   }
 
-  /** Advances both the wall clock and the monotonic one. Each timer that has become due fires once. */
   pass(days: number): void {
-    this.#day += days
-    this.#passedMs += days * DAY_MS
-    for (const set of this.#pending) set()
+    this.#passedDays += days
+    this.advance(days * DAY_MS)
   }
 
   /** Advances only the wall clock, as when all machines are suspended. */
   suspend(days: number): void {
-    this.#day += days
+    this.#suspendedDays += days
   }
 }

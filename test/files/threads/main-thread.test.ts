@@ -1,4 +1,4 @@
-/** With worker threads, no large file operation blocks the main thread. */
+/** With worker threads, no large file operation blocks the main thread. @mesh */
 import assert from 'node:assert/strict'
 import crypto from 'node:crypto'
 import fs, { mkdirSync, mkdtempSync, rmSync, truncateSync, writeFileSync } from 'node:fs'

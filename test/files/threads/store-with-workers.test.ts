@@ -1,4 +1,4 @@
-/** The file store behaves the same with worker threads as without. */
+/** The file store behaves the same with worker threads as without. @mesh */
 import assert from 'node:assert/strict'
 import { mkdirSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -11,7 +11,8 @@ import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import type { MirrorTest } from '../../../src/wire/blobs/mirrors.ts'
 import { bytesOf, text } from '../../contract/blob-store.ts'
-import { log, never, serve } from '../../store/support.ts'
+import { serve } from '../../store/serve.ts'
+import { log, never } from '../../store/support.ts'
 
 const BYTES = bytesOf(100_000)
 const DIGEST = sha256(BYTES)

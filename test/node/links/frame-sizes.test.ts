@@ -1,4 +1,4 @@
-/** Frames cross an encrypted connection whole, whichever cipher Noise chooses for their size. */
+/** Frames cross an encrypted connection whole, whichever cipher Noise chooses for their size. @mesh */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'

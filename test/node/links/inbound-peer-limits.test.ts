@@ -1,4 +1,4 @@
-/** Limits on inbound peers, over real connections. */
+/** Limits on inbound peers, over real connections. @mesh */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { StreamMessageEvent, type Connection, type MessageStream } from '@libp2p/interface'

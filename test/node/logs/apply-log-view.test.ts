@@ -1,4 +1,4 @@
-/** Filtered views of logs: correct for any chunking, and safe against malicious regular expressions. */
+/** Filtered views of logs: correct for any chunking, and safe against malicious regular expressions. @mesh */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'

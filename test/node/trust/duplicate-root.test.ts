@@ -1,4 +1,4 @@
-/** A root detects another root with the same identity at its previous addresses. */
+/** A root detects another root with the same identity at its previous addresses. @mesh */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'

@@ -4,6 +4,7 @@ import { test } from 'node:test'
 import { derivedId } from '../../../src/base/random.ts'
 import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { derivation, requestId, requestWire } from '../../scheduler/samples.ts'
+import { IS_SAMPLE, sampleOf } from '../../support/sample.ts'
 import type { Plan } from '../workload.ts'
 import { runFarm } from './farm.ts'
 import { makeFarm, type Shape } from './topology.ts'
@@ -98,7 +99,7 @@ function plan(name: string, derivations: Derivation[], user: string, atMs: numbe
 }
 
 function runSeeds(first: number, count: number, options: Omit<TreeOptions, 'seed'>): TreeReport[] {
-  return Array.from({ length: count }, (_, at) =>
+  return Array.from({ length: sampleOf(count) }, (_, at) =>
     new TreeSimulation({ seed: first + at, ...options }).run(),
   )
 }
@@ -107,8 +108,9 @@ const total = (reports: readonly TreeReport[], of: (report: TreeReport) => numbe
   reports.reduce((sum, report) => sum + of(report), 0)
 
 for (const shape of ['flat', 'tree', 'ring'] as const) {
-  test(`tree: all invariants hold under faults for 8 seeds with topology ${shape}`, () => {
+  test(`tree: all invariants hold under faults with topology ${shape}`, () => {
     const reports = runSeeds(1, 8, { shape, mood: 'rough', workerCount: 5 })
+    if (IS_SAMPLE) return
     // Guard against a vacuous pass.
     assert(total(reports, ({ crashes }) => crashes) > 26)
     assert(total(reports, ({ requests }) => requests.done) > 8)
@@ -118,9 +120,9 @@ for (const shape of ['flat', 'tree', 'ring'] as const) {
 
   // A restart can change a ring's head, so that two nodes coordinate the same request.
   for (const mood of shape === 'ring' ? (['none'] as const) : (['none', 'gentle'] as const)) {
-    test(`tree: nothing is built twice for 5 seeds with topology ${shape} and fault profile ${mood}`, () => {
+    test(`tree: nothing is built twice with topology ${shape} and fault profile ${mood}`, () => {
       const reports = runSeeds(1, 5, { shape, mood, workerCount: 4 })
-      assert(total(reports, ({ builds }) => builds) > 20)
+      assert(IS_SAMPLE || total(reports, ({ builds }) => builds) > 20)
       assert.equal(
         total(reports, ({ rebuilds }) => rebuilds),
         0,
@@ -145,6 +147,7 @@ test('tree: all invariants hold when nodes are restored from backups', () => {
   const lines: string[] = []
   const onTrace = (line: string): void => void lines.push(line)
   const reports = runSeeds(5_000, 8, { mood: 'rough', workerCount: 4, hasRestores: true, onTrace })
+  if (IS_SAMPLE) return
   assert(lines.filter((line) => line.endsWith('is restored from a backup')).length > 8)
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
@@ -153,14 +156,16 @@ test('tree: all invariants hold when another root takes over', () => {
   const lines: string[] = []
   const onTrace = (line: string): void => void lines.push(line)
   const reports = runSeeds(6_000, 8, { mood: 'rough', workerCount: 4, hasFailovers: true, onTrace })
+  if (IS_SAMPLE) return
   assert(lines.filter((line) => line.endsWith('fails over')).length > 8)
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
 test('tree: all invariants hold for the regression seeds', () => {
-  for (const [seed, shape, mood, workerCount] of REGRESSIONS)
+  for (const [seed, shape, mood, workerCount] of REGRESSIONS.slice(-sampleOf(REGRESSIONS.length)))
     new TreeSimulation({ seed, shape, mood, workerCount }).run()
-  for (const seed of SWEPT) new TreeSimulation({ seed, workerCount: 6 }).run()
+  for (const seed of SWEPT.slice(-sampleOf(SWEPT.length)))
+    new TreeSimulation({ seed, workerCount: 6 }).run()
 })
 
 test('tree: a run is determined by its seed', () => {

@@ -19,7 +19,8 @@ import { openPullThrough } from '../../../src/store/mirror/pull-through.ts'
 import { encodeBatchRequest } from '../../../src/wire/blobs/cas-messages.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { bytesOf, refOf, text } from '../../contract/blob-store.ts'
-import { log, never, random, serve, StepClock, temporaryDirectory } from '../support.ts'
+import { serve } from '../serve.ts'
+import { log, never, random, StepClock, temporaryDirectory } from '../support.ts'
 
 /** Starts a mirror whose upstreams are the given sources or URLs. */
 async function openMirror(

@@ -21,7 +21,8 @@ import {
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type Tree } from '../../../src/wire/core/tree.ts'
 import { refOf, text } from '../../contract/blob-store.ts'
-import { log, memoryChannels, never, random, serve, StepClock } from '../support.ts'
+import { serve } from '../serve.ts'
+import { log, memoryChannels, never, random, StepClock } from '../support.ts'
 
 const clock = systemClock()
 

@@ -18,9 +18,10 @@ import { WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { mutateCbor } from '../../fuzz/mutate-cbor.ts'
 import { FACTS, MESSAGES } from '../../fuzz/samples.ts'
 import { Dice } from '../../sim/dice.ts'
+import { sampleOf } from '../../support/sample.ts'
 
 const SEED = 20_261_222
-const CHANGES = 6_000
+const CHANGES = sampleOf(6_000)
 
 const reader = new CborReader()
 /** Decodes on the fast path. Returns undefined if the slow path is needed. */

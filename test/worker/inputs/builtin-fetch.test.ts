@@ -8,7 +8,8 @@ import { brotliCompressSync, gzipSync } from 'node:zlib'
 import { systemClock } from '../../../src/base/clock.ts'
 import { fetchSource, type SourceFetchResult } from '../../../src/worker/inputs/builtin-fetch.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
-import { never, serve, StepClock, temporaryDirectory } from '../../store/support.ts'
+import { serve } from '../../store/serve.ts'
+import { never, StepClock, temporaryDirectory } from '../../store/support.ts'
 
 async function fetched(
   url: string,

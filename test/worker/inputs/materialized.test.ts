@@ -1,4 +1,4 @@
-/** Materializing trees on disk: linked to the store, unable to modify it, and bounded in size. */
+/** Materializing trees on disk: linked to the store, unable to modify it, and bounded in size. @mesh */
 import assert from 'node:assert/strict'
 import fs, {
   lstatSync,

@@ -1,4 +1,4 @@
-/** Running probe programs that have just been written. */
+/** Running probe programs that have just been written. @mesh */
 import assert from 'node:assert/strict'
 import { chmodSync, closeSync, copyFileSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

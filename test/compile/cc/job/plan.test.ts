@@ -1,4 +1,4 @@
-/** A speculative plan based on earlier compiles must be detected as stale after any change. */
+/** A speculative plan based on earlier compiles must be detected as stale after any change. @mesh */
 import assert from 'node:assert/strict'
 import { realpathSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

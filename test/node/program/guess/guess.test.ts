@@ -1,4 +1,4 @@
-/** `mesh-node guess-env`, as its users call it. */
+/** `mesh-node guess-env`, as its users call it. @mesh */
 import assert from 'node:assert/strict'
 import { chmod, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'

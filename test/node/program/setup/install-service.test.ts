@@ -1,4 +1,4 @@
-/** Tests of `mesh-node install-service` for a non-root user, with fake systemd tools that record their arguments. */
+/** Tests of `mesh-node install-service` for a non-root user, with fake systemd tools that record their arguments. @mesh */
 import assert from 'node:assert/strict'
 import {
   chmodSync,

@@ -1,4 +1,4 @@
-/** Measurements of this machine are plausible and bounded, and leave no files behind even when aborted. */
+/** Measurements of this machine are plausible and bounded, and leave no files behind even when aborted. @mesh */
 import assert from 'node:assert/strict'
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, tmpdir } from 'node:os'
@@ -22,59 +22,51 @@ const optionsFor = (directory: string, signal: AbortSignal) => ({
   signal,
 })
 
-test(
-  'measure: measures this machine and leaves no files behind',
-  { timeout: 60_000 },
-  async () => {
+test('measure: measures this machine and leaves no files behind', { timeout: 60_000 }, async () => {
+  using place = emptyDirectory()
+  const steps: string[] = []
+  const { machine, measured } = await takeMeasurements(
+    { clock },
+    {
+      ...optionsFor(place.directory, new AbortController().signal),
+      onStep: (step) => {
+        steps.push(step)
+        assert.equal(readdirSync(place.directory).length, 1, 'all is in one directory')
+      },
+    },
+  )
+  assert.deepEqual(readdirSync(place.directory), [])
+  assert(steps.length >= 6, steps.join())
+  assert(machine.cpus >= 1 && machine.cpus <= availableParallelism())
+  assert(machine.disk.freeBytes <= machine.disk.totalBytes)
+  assert.deepEqual(measured.scaling[0], { threads: 1, times: 1 })
+  assert.equal(measured.scaling.at(-1)?.threads, machine.cpus)
+  assert(measured.speed > 0 && measured.busyCpus >= 0)
+  const { writeBytesPerS, readBytesPerS, filesPerS, syncMs } = measured.disk
+  for (const figure of [writeBytesPerS, readBytesPerS, filesPerS]) assert(figure > 0)
+  assert(syncMs >= 0)
+  const isolations = measured.starts.map(({ isolation }) => isolation)
+  assert.deepEqual(isolations, machine.walls.method === 'none' ? ['host'] : ['host', 'namespace'])
+  for (const { error, ms } of measured.starts)
+    assert(error === undefined && ms !== undefined, error)
+})
+
+test('measure: aborting at any step leaves no files behind', { timeout: 60_000 }, async () => {
+  for (const at of ['the load', 'the disk']) {
     using place = emptyDirectory()
-    const steps: string[] = []
-    const { machine, measured } = await takeMeasurements(
+    const ending = new AbortController()
+    const reason = new Error('enough')
+    const measuring = takeMeasurements(
       { clock },
       {
-        ...optionsFor(place.directory, new AbortController().signal),
-        onStep: (step) => {
-          steps.push(step)
-          assert.equal(readdirSync(place.directory).length, 1, 'all is in one directory')
-        },
+        ...optionsFor(place.directory, ending.signal),
+        onStep: (step) => (step.includes(at) ? ending.abort(reason) : undefined),
       },
     )
-    assert.deepEqual(readdirSync(place.directory), [])
-    assert(steps.length >= 6, steps.join())
-    assert(machine.cpus >= 1 && machine.cpus <= availableParallelism())
-    assert(machine.disk.freeBytes <= machine.disk.totalBytes)
-    assert.deepEqual(measured.scaling[0], { threads: 1, times: 1 })
-    assert.equal(measured.scaling.at(-1)?.threads, machine.cpus)
-    assert(measured.speed > 0 && measured.busyCpus >= 0)
-    const { writeBytesPerS, readBytesPerS, filesPerS, syncMs } = measured.disk
-    for (const figure of [writeBytesPerS, readBytesPerS, filesPerS]) assert(figure > 0)
-    assert(syncMs >= 0)
-    const isolations = measured.starts.map(({ isolation }) => isolation)
-    assert.deepEqual(isolations, machine.walls.method === 'none' ? ['host'] : ['host', 'namespace'])
-    for (const { error, ms } of measured.starts)
-      assert(error === undefined && ms !== undefined, error)
-  },
-)
-
-test(
-  'measure: aborting at any step leaves no files behind',
-  { timeout: 60_000 },
-  async () => {
-    for (const at of ['the load', 'the disk']) {
-      using place = emptyDirectory()
-      const ending = new AbortController()
-      const reason = new Error('enough')
-      const measuring = takeMeasurements(
-        { clock },
-        {
-          ...optionsFor(place.directory, ending.signal),
-          onStep: (step) => (step.includes(at) ? ending.abort(reason) : undefined),
-        },
-      )
-      await assert.rejects(measuring, reason, at)
-      assert.deepEqual(readdirSync(place.directory), [], at)
-    }
-  },
-)
+    await assert.rejects(measuring, reason, at)
+    assert.deepEqual(readdirSync(place.directory), [], at)
+  }
+})
 
 test('measure: aborting stops running threads', { timeout: 60_000 }, async () => {
   const ending = new AbortController()
