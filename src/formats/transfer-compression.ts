@@ -25,7 +25,7 @@ const compressSync = (bytes: Uint8Array): Uint8Array =>
   })
 
 /** The result has no spare capacity, which would be cloned between threads or kept in a cache. */
-export function compressToFit(bytes: Uint8Array): Uint8Array {
+export function compressToFit(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
   // The output has room for data that does not shrink, so zlib allocates only this buffer, outside the shared pool.
   const chunkSize = bytes.byteLength + (bytes.byteLength >> 7) + Buffer.poolSize
   const output = zstdCompressSync(bytes, { ...FASTEST, chunkSize })
@@ -75,6 +75,18 @@ export class PieceCompressor {
     this.#savedTries = TRIES_SAVED
     return undefined
   }
+}
+
+/** Like `decompressPiece`, but the result is freed on disposal. No view of it may outlive that. */
+export function decompressToScratch(
+  bytes: Uint8Array,
+  bytesMax: number,
+): Disposable & { readonly bytes: Buffer } {
+  // With room to spare, zlib allocates only this buffer, outside the shared pool.
+  const chunkSize = bytesMax + Buffer.poolSize
+  const output = zstdDecompressSync(bytes, { maxOutputLength: bytesMax, chunkSize })
+  const own = output.buffer.byteLength === chunkSize ? output.buffer : undefined
+  return { bytes: output, [Symbol.dispose]: () => freeBuffer(own) }
 }
 
 /** Decompresses a piece. Throws if it is corrupt or exceeds `bytesMax`. */

@@ -1,9 +1,9 @@
 /** One bulk connection within the bulk thread: its TLS socket, and the frames in both directions. */
 import { Socket } from 'node:net'
 import { TLSSocket, type SecureContext } from 'node:tls'
-import { zstdDecompressSync } from 'node:zlib'
 import { preciseNowMs, type Clock, type Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
+import { decompressToScratch } from '../../formats/transfer-compression.ts'
 import { fingerprintMismatch, connectByFingerprint } from '../../io/net/fingerprint-tls.ts'
 import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
 import { ChunkReceiver } from './chunk-receiver.ts'
@@ -167,13 +167,20 @@ export class BulkSocket {
       case FRAME_TYPE.compressed:
         this.#rate.add(body.byteLength, this.#activeAtMs - this.#measuredAtMs)
         this.#measuredAtMs = this.#activeAtMs
-        return this.#receiver.take(request, type === FRAME_TYPE.data ? body : decompressed(body))
+        return type === FRAME_TYPE.data
+          ? this.#receiver.take(request, body)
+          : this.#takeCompressed(request, body)
       case FRAME_TYPE.message:
         if ((this.#unconsumedCount += 1) === UNCONSUMED_MAX) this.#socket.pause()
         return this.#deps.emit({ type: 'message', frame: new Uint8Array(body) })
       default:
       // A `wait` frame is only a keep-alive. Unknown frame types come from newer versions, and are ignored.
     }
+  }
+
+  #takeCompressed(request: number, body: Buffer): void {
+    using piece = decompressToScratch(body, DATA_BYTES_MAX)
+    this.#receiver.take(request, piece.bytes)
   }
 
   /** One frame is written at a time. The kernel's buffer keeps the link busy meanwhile. */
@@ -209,6 +216,3 @@ export class BulkSocket {
     this.#deps.emit({ type: 'closed', reason })
   }
 }
-
-const decompressed = (body: Buffer): Buffer =>
-  zstdDecompressSync(body, { maxOutputLength: DATA_BYTES_MAX, chunkSize: DATA_BYTES_MAX + 1 })

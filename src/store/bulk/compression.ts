@@ -1,6 +1,7 @@
 /** Compresses the pieces of large blobs for receivers whose link is slower than the compressor. */
-import { constants, zstdCompressSync } from 'node:zlib'
 import { preciseNowMs } from '../../base/clock.ts'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
+import { compressToFit } from '../../formats/transfer-compression.ts'
 
 /**
  * The compressor's output must be this many times faster than the link. A receiver that waits for the compressor measures
@@ -13,7 +14,6 @@ const COUNTED_SHARE_MIN = 1 / 3
 const PIECES_SKIPPED_MAX = 32
 /** Window for measuring the compressor's rate; short, so that one slow piece does not disable it for long. */
 const WINDOW_MS = 20
-const FASTEST = { [constants.ZSTD_c_compressionLevel]: 1 }
 
 /** Measures throughput as a moving average over busy time. */
 export class RateMeter {
@@ -47,21 +47,21 @@ export class Compressor {
     this.#nowMs = nowMs
   }
 
-  /** Returns the compressed piece, or undefined if it should be sent uncompressed. */
-  compress(piece: Uint8Array, linkBytesPerS: number): Uint8Array | undefined {
+  /** Returns the compressed piece in a buffer of its own, or undefined if it should be sent uncompressed. */
+  compress(piece: Uint8Array, linkBytesPerS: number): Uint8Array<ArrayBuffer> | undefined {
     const { bytesPerS } = this.#output
     const isLinkFast = bytesPerS > 0 && bytesPerS < HEADROOM * linkBytesPerS
     // Skip compression while it does not pay off, but retry occasionally, since the data and the load change.
     if ((this.#skipCount -= 1) >= (isLinkFast ? -PIECES_SKIPPED_MAX : 0)) return undefined
     const startMs = this.#nowMs()
-    const result = zstdCompressSync(piece, {
-      params: FASTEST,
-      chunkSize: Math.max(piece.byteLength >> 1, 1024),
-    })
+    const result = compressToFit(piece)
     const shrinks = result.byteLength < piece.byteLength * SHARE_MAX
     this.#skipCount = shrinks ? 0 : this.#nextSkipCount
     this.#nextSkipCount = shrinks ? 1 : Math.min(2 * this.#nextSkipCount, PIECES_SKIPPED_MAX)
-    if (!shrinks) return undefined
+    if (!shrinks) {
+      freeBuffer(result.buffer)
+      return undefined
+    }
     // Apply a floor: highly compressible data has a low output rate, but is still worth compressing.
     this.#output.add(
       Math.max(result.byteLength, piece.byteLength * COUNTED_SHARE_MIN),

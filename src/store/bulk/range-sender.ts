@@ -1,6 +1,7 @@
 /** The half of a bulk connection that answers requests, from files that the main thread names. */
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
+import { freeBuffer } from '../../base/scratch-buffer.ts'
 import { Compressor } from './compression.ts'
 import {
   DATA_BYTES_MAX,
@@ -96,11 +97,9 @@ export class RangeSender {
     )
     if (compressed === undefined) return writeFrameHeader(frame, FRAME_TYPE.data, request)
     frame.set(compressed, FRAME_HEADER_BYTES)
-    return writeFrameHeader(
-      frame.subarray(0, FRAME_HEADER_BYTES + compressed.byteLength),
-      FRAME_TYPE.compressed,
-      request,
-    )
+    const shortened = frame.subarray(0, FRAME_HEADER_BYTES + compressed.byteLength)
+    freeBuffer(compressed.buffer)
+    return writeFrameHeader(shortened, FRAME_TYPE.compressed, request)
   }
 
   close(): void {
