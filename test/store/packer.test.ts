@@ -1,5 +1,6 @@
 /** A holder reads and compresses a set of files once for all its readers. */
 import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
 import { chmodSync, writeFileSync } from 'node:fs'
 import { test } from 'node:test'
 import { inlineFileWorkers, type FileWorkers } from '../../src/files/threads/file-workers.ts'
@@ -57,6 +58,15 @@ test('packer: readers of nearly the same files share the packs, for a minute', a
   assert((await read(refs.toSpliced(100, 1).slice(3))) <= 3)
   clock.step(90_000)
   assert.equal(await read(refs), count)
+})
+
+test('packer: the kept packs take at most 24 MiB, and the oldest go first', async () => {
+  await using holder = await openHolder()
+  const { store, read } = holder
+  const refs = await Promise.all(Array.from({ length: 25 }, () => store.put(randomBytes(2 ** 20))))
+  assert.equal(await read(refs), 25)
+  assert.equal(await read(refs.slice(2)), 0)
+  assert.equal(await read(refs.slice(0, 2)), 2)
 })
 
 test('packer: a deleted or damaged blob is left out, and the damaged one is dropped', async () => {

@@ -108,7 +108,8 @@ async function stop(id: number): Promise<void> {
 
 function report<N extends JobName>(message: FileThreadReply<N>): void {
   const { answer } = message
-  port?.postMessage(message, answer.kind === 'yield' ? transferListOf(answer.yielded) : [])
+  if (answer.kind === 'yield') port?.postMessage(message, transferListOf(answer.yielded))
+  else port?.postMessage(message, answer.kind === 'result' ? transferListOf(answer.result) : [])
 }
 
 port.on('message', (order: FileThreadCommand) => {

@@ -26,6 +26,8 @@ export interface PackInput {
 
 export interface Pack {
   readonly bytes: Uint8Array
+  /** The memory of `bytes`. As a field of this name it moves between threads, and leaves no copy behind. */
+  readonly buffer: ArrayBuffer
   /** The total size of the blobs in `bytes`. */
   readonly contentBytes: number
   /** Blobs that are left out, because their files are missing, unreadable or damaged. */
@@ -47,9 +49,9 @@ export function* packJob({ files, format, timeSeconds }: PackInput): Generator<u
   }
   const contentBytes = at - headBytes * (files.length - doubtful.length)
   const content = space.subarray(0, at)
-  if (format === 'batch') return { bytes: content, contentBytes, doubtful }
+  if (format === 'batch') return { bytes: content, buffer: space.buffer, contentBytes, doubtful }
   if (at > TURN_BYTES) yield undefined
   const bytes = compressToFit(content)
   freeBuffer(space.buffer)
-  return { bytes, contentBytes, doubtful }
+  return { bytes, buffer: bytes.buffer, contentBytes, doubtful }
 }

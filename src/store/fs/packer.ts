@@ -17,7 +17,8 @@ const GROUP_BYTES = 512 * 1024
 const GROUP_BYTES_MAX = 2 * GROUP_BYTES
 /** What a blob adds to its group besides its size, so that tiny blobs form groups too. */
 const BLOB_WEIGHT_BYTES = 2048
-const KEPT_BYTES_MAX = 64 * 1024 * 1024
+/** Workers download the same parts at about the same time, so a larger cache would get few more hits. */
+const KEPT_BYTES_MAX = 24 * 1024 * 1024
 const KEPT_MS = 60_000
 /** Smaller requests, such as those of compiles, are cheap and seldom repeated. */
 const KEPT_REQUEST_BYTES_MIN = 256 * 1024

@@ -19,6 +19,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
+import { decompressPiece } from '../../../src/formats/transfer-compression.ts'
 import { Chunker } from '../../../src/formats/fastcdc.ts'
 import {
   inlineFileWorkers,
@@ -76,6 +77,19 @@ withWorkers('hashing a file returns the digest of its bytes', async ({ path, wor
     writeFileSync(join(path, 'f'), bytes)
     const { ref } = await runJob(workers, 'hash-file', join(path, 'f'))
     assert.deepEqual(ref, { digest: sha256(bytes), size })
+  }
+})
+
+withWorkers('a pack arrives whole, whatever its size', async ({ path, workers }) => {
+  for (const size of [0, 1, 3_000_000]) {
+    const content = Buffer.alloc(size, 'pack')
+    const file = { path: join(path, `${size}`), digest: sha256(content), size, isVerified: false }
+    writeFileSync(file.path, content)
+    const input = { files: [file], timeSeconds: 1 }
+    const frame = await runJob(workers, 'pack', { ...input, format: 'zstd' })
+    assert.deepEqual(decompressPiece(frame.bytes, size + 1), content)
+    const batch = await runJob(workers, 'pack', { ...input, format: 'batch' })
+    assert(content.equals(batch.bytes.subarray(batch.bytes.byteLength - size)))
   }
 })
 
