@@ -5,7 +5,7 @@ import { systemRandom } from '../base/random.ts'
 import { decodeTextOrThrow } from '../base/text.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { systemConfigIo, captureEnvironment } from './config/config-io.ts'
-import { trimHeapWhenIdle } from './process/trim-heap.ts'
+import { keepHeapTrimmed } from './process/trim-heap.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
 import { runNode } from './program/run-node.ts'
@@ -19,7 +19,7 @@ process.stdout.on('error', (error) => {
 process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
-trimHeapWhenIdle(clock)
+keepHeapTrimmed(clock)
 const env = captureEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()
 // If the event loop drains before `runNode` settles, exit with an internal error.

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { processHeapControls, trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
+import { keepHeapTrimmed, processHeapControls } from '../../../src/node/process/trim-heap.ts'
 import { StepClock } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
 import { DIST } from '../../support/programs.ts'
@@ -14,13 +14,36 @@ const MIB = 1024 * 1024
 test('trim heap: the heap is trimmed while the node is idle, and not while it is busy', () => {
   const clock = new StepClock()
   let [busyShare, trims] = [0, 0]
-  trimHeapWhenIdle(clock, { busyShare: () => busyShare, trim: () => void trims++ })
+  keepHeapTrimmed(clock, {
+    busyShare: () => busyShare,
+    residentBytes: () => 100 * MIB,
+    collectGarbage: () => undefined,
+    trim: () => void trims++,
+  })
   const trimsAfter = (share: number): number => {
     busyShare = share
     clock.step(10_000)
     return trims
   }
   assert.deepEqual([0, 0.5, 0.02, 0.01].map(trimsAfter), [1, 1, 1, 2])
+})
+
+test('trim heap: a busy node is trimmed only while it is large and grows, and without a GC', () => {
+  const clock = new StepClock()
+  let [mebibytes, trims] = [100, 0]
+  keepHeapTrimmed(clock, {
+    busyShare: () => 0.5,
+    residentBytes: () => mebibytes * MIB,
+    collectGarbage: () => assert.fail('a GC would pause a busy node'),
+    trim: () => void trims++,
+  })
+  clock.step(10_000)
+  const trimsAt = (size: number): number => {
+    mebibytes = size
+    clock.step(1_000)
+    return trims
+  }
+  assert.deepEqual([299, 300, 300, 331, 332, 200, 290, 310].map(trimsAt), [0, 1, 1, 1, 2, 2, 2, 3])
 })
 
 test('trim heap: the addon releases the pages of freed buffers that lie between live buffers', (context) => {
@@ -52,7 +75,7 @@ test('trim heap: garbage from a burst of work is released', () => {
     const burst = Array.from({ length: 250_000 }, (_, at) => new Map([[at, [at]]]))
     const peak = mebibytes()
     burst.length = 0
-    heap.trim()
+    heap.collectGarbage()
     console.log(peak - mebibytes())`
   const module = join(import.meta.dirname, '../../../src/node/process/trim-heap.ts')
   const given = Number.parseFloat(execFileSync(process.execPath, ['-e', script, module]).toString())
