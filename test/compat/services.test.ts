@@ -54,10 +54,11 @@ for (const release of releasesWith('services')) {
       unpackServices(release, mesh.directory)
       const desk = mesh.desk(await mesh.start({ name: 'pr-1', cpus: 1 }))
       desk.start('submit', join(mesh.directory, 'graph.mesh.toml'))
-      await until('the job to wait for a virtual machine', async () => {
+      const waiting = until('the job to wait for a virtual machine', async () => {
         const { stdout, stderr } = await desk.mesh('why', 'saved')
         return /isolation vm/.test(stdout + stderr) || undefined
       })
+      await mesh.advanceUntil(waiting)
     },
   )
 

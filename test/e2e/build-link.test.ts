@@ -81,8 +81,8 @@ test(
   { skip: lacks('bash', 'gcc'), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()), isProcess: true }
-    const root = await mesh.start(ofRoot)
+    const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }
+    const root = await mesh.start({ ...ofRoot, isProcess: true })
     const dev = await mesh.start({ name: 'dev', role: 'worker', parents: [root] })
     const desk = mesh.desk(dev)
     await desk.untilReady('dev')
@@ -93,7 +93,9 @@ test(
     )
     await desk.untilRequest('opened', ({ build }) => build !== undefined)
     await root.kill()
-    await until('the node to coordinate itself', () => desk.ask(z.unknown(), '/api/totals'))
+    await mesh.advanceUntil(
+      until('the node to coordinate itself', () => desk.ask(z.unknown(), '/api/totals')),
+    )
     desk.write('gate', '')
     assert.equal((await building).code, 0)
     const local = await desk.untilRequest('done here', ({ build }) => build?.verdict?.exit === 0)

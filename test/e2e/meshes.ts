@@ -245,11 +245,15 @@ export interface Mesh extends Cluster {
  * links and leases, and a busy machine slows the clock down.
  */
 const STEP = { ms: 250, pauseMs: 20 }
+/** The rest of a wait passes in real time, so that a slow client or build meets none of the longer timeouts. */
+const ADVANCE_MS_MAX = 30_000
 
 async function stepUntil<T>(mesh: string, waiting: Promise<T>): Promise<T> {
   const settled = Promise.allSettled([waiting])
-  while ((await Promise.race([settled, delay(STEP.pauseMs)])) === undefined)
+  for (let ms = 0; ms < ADVANCE_MS_MAX; ms += STEP.ms) {
+    if ((await Promise.race([settled, delay(STEP.pauseMs)])) !== undefined) break
     await advanceClock(mesh, STEP.ms)
+  }
   return waiting
 }
 

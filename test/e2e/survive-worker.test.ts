@@ -99,12 +99,11 @@ for (const isolation of ['auto', 'host'])
       await using mesh = await openMesh(t)
       const options = {
         name: 'alone',
-        isProcess: true,
         role: 'root,worker,store',
         listen: tcp(await freePort()),
         args: ['--isolation', isolation],
       }
-      const alone = await mesh.start(options)
+      const alone = await mesh.start({ ...options, isProcess: true })
       const desk = mesh.desk(alone)
       const mark = `6.${isolation.length}${process.pid}`
       desk.write(
@@ -131,6 +130,12 @@ sealed = ${isolation === 'auto'}
       process.kill(spawnerOf(alone), 'SIGKILL')
       await alone.kill()
       await mesh.start(options)
+      await mesh.advanceUntil(
+        until('the second attempt to be lost', async () => {
+          const [nap] = await desk.jobs()
+          return nap?.attempts[1]?.state === 'lost' || undefined
+        }),
+      )
       const ended = await following.ended
       assert.equal(ended.code, 0, ended.stderr)
       assert.equal(desk.read('result/nap'), 'slept\n')

@@ -175,10 +175,8 @@ test(
     writeFileSync(join(place, 'go-leased'), '')
     const other = mesh.desk(dev)
     writeFileSync(join(place, 'go-here'), '')
-    const ended = await other.mesh(
-      'submit',
-      other.write('here.mesh.toml', HELD(place, ['here'])),
-      '--json',
+    const ended = await mesh.advanceUntil(
+      other.mesh('submit', other.write('here.mesh.toml', HELD(place, ['here'])), '--json'),
     )
     assert.equal(ended.code, 0, ended.stderr)
     assert.equal(other.read('result/all'), 'here\n')
@@ -215,10 +213,8 @@ test(
     writeFileSync(join(mesh.directory, 'go-one'), '')
     for (const node of [left, right]) {
       const desk = mesh.desk(node)
-      const ended = await desk.mesh(
-        'submit',
-        desk.write('graph.mesh.toml', HELD(mesh.directory, ['one'])),
-        '--json',
+      const ended = await mesh.advanceUntil(
+        desk.mesh('submit', desk.write('graph.mesh.toml', HELD(mesh.directory, ['one'])), '--json'),
       )
       assert.equal(ended.code, 0, `${node.name}: ${ended.stderr}`)
       assert.equal(desk.read('result/all'), 'one\n')
