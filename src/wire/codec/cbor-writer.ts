@@ -174,12 +174,12 @@ export class CborWriter {
   }
 
   number(value: number): void {
-    if (Number.isSafeInteger(value) && !Object.is(value, -0)) {
+    if (Number.isSafeInteger(value)) {
       if (value >= 0) this.#head(UNSIGNED, value)
       else this.#head(NEGATIVE, -1 - value)
       return
     }
-    // Leave non-finite numbers, unsafe integers and -0 to the slow path.
+    // Leave non-finite numbers and unsafe integers to the slow path.
     if (!Number.isFinite(value) || Number.isInteger(value)) throw USE_SLOW_PATH
     this.#reserve(9)
     this.#buffer[this.#at++] = 0xfb

@@ -40,7 +40,7 @@ test('cbor-writer: an unsupported value is declined and does not affect later ca
       assert.equal(hex(writer.encode({ b: 1, a: 'x' })), 'a261616178616201')
     }),
   )
-  for (const value of [undefined, { a: undefined }, -0, 2 ** 60, NaN, 1n, new Date(0), new Map()])
+  for (const value of [undefined, { a: undefined }, 2 ** 60, NaN, 1n, new Date(0), new Map()])
     assert.equal(writer.encode(value), undefined)
 })
 

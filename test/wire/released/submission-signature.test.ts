@@ -77,6 +77,16 @@ test('signed request: it arrives whole in both forms', () => {
     }
 })
 
+test('signed request: the -0 that JSON allows is signed and forwarded as 0', () => {
+  const withZero = (zero: number): RequestWire => ({
+    ...PLAIN,
+    graph: graphOf({ ...DIRECT, needs: { ...DIRECT.needs, diskBytes: zero } }),
+    sessionJobs: zero,
+  })
+  assert.deepEqual(signedScopeOfRequest(withZero(-0)), signedScopeOfRequest(withZero(0)))
+  assert.deepEqual(forward(withZero(-0)), forward(withZero(0)))
+})
+
 test('signed request: a field that a relay adds has no effect, and one that it drops is reported', () => {
   for (const meaning of MEANINGS)
     for (const pass of [forward, forwardParsed]) {
