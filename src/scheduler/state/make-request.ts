@@ -124,7 +124,9 @@ export function graphOf(request: Request): Graph {
   return graph
 }
 
-function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts']): Request {
+function withoutSteps(given: RequestWire, seq: number, inParts: Request['inParts']): Request {
+  // Only the journal keeps the submitted bytes, since a request's weight does not count them.
+  const { submitted: _bytes, ...wire } = given
   return {
     wire,
     inParts,

@@ -22,8 +22,8 @@ const weightOfOne = (derivation: Derivation): number =>
   1 + Math.floor(bytesOfOne(derivation) / USUAL_BYTES)
 
 function bytesOfOne(derivation: Derivation): number {
-  const { fetch, variants, tools } = derivation
-  let bytes = 0
+  const { fetch, variants, tools, extensions } = derivation
+  let bytes = extensions === undefined ? 0 : JSON.stringify(extensions).length
   for (const { kind } of inputsOf(derivation)) bytes += INPUT_BYTES[kind]
   for (const { args, env } of [derivation, ...variants])
     for (const text of [...args, ...Object.keys(env), ...Object.values(env)]) bytes += text.length

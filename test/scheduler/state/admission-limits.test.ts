@@ -6,6 +6,11 @@ import {
   UNFINISHED_REQUESTS_MAX,
   UNFINISHED_WEIGHT_MAX,
 } from '../../../src/scheduler/state/admission-limits.ts'
+import {
+  makeOpenRequest,
+  makeRequest,
+  makeRequestInPieces,
+} from '../../../src/scheduler/state/make-request.ts'
 import { derivation, requestWire } from '../samples.ts'
 import { World } from '../world.ts'
 import { FINISHED_STEPS_MAX } from '../../../src/scheduler/state/request-history.ts'
@@ -49,7 +54,7 @@ test('admission-limits: a member may use half of the job limit, across all its r
   )
 })
 
-test("admission-limits: arguments, variables, inputs and variants count towards a request's size", () => {
+test("admission-limits: arguments, variables, inputs, variants and extensions count towards a request's size", () => {
   const text = 'x'.repeat(40 * 1024)
   const plain = derivation('a')
   const heavy = [
@@ -59,6 +64,7 @@ test("admission-limits: arguments, variables, inputs and variants count towards 
     derivation('a', { variants: [{ host: 'any', args: [text] }] }),
     derivation('a', { tools: [text] }),
     derivation('a', { urls: [text] }),
+    { ...plain, extensions: { optional: { later: text } } },
   ]
   for (const each of heavy)
     assert.equal(
@@ -66,6 +72,12 @@ test("admission-limits: arguments, variables, inputs and variants count towards 
       1 + 11,
       JSON.stringify(each),
     )
+})
+
+test('admission-limits: the bytes of unknown fields have no weight, so they stay out of memory', () => {
+  const submitted = { bytes: new Uint8Array(1), hasUnknownFields: true }
+  for (const make of [makeRequest, makeOpenRequest, makeRequestInPieces])
+    assert.equal(make({ ...one('ann'), submitted }, 1).wire.submitted, undefined)
 })
 
 test('admission-limits: finished requests are evicted when their total size exceeds the limit', () => {

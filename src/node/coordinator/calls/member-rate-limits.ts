@@ -6,7 +6,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
-import type { Graph } from '../../../wire/jobs/derivation.ts'
+import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/time-shares.ts'
 import { estimateGraphBytes } from '../../../wire/jobs/graph-weight.ts'
@@ -44,12 +44,13 @@ export class MemberRateLimits {
     return new Promise((resolve) => this.#time.next(accountOf(asking), resolve))
   }
 
-  /** Charges the graph's size to the member. Throws MESH0605 if the member exceeds the rate limit. */
-  submits({ user }: Asking, graph: Graph): void {
+  /** Charges the request's size in the journal to the member. Throws MESH0605 if the member exceeds the rate limit. */
+  submits({ user }: Asking, { graph, submitted }: RequestWire): void {
     const member = memberOfUser(user)
     const nowMs = this.#clock.nowMs()
     throwIfRateLimited(this.#submitted.waitMs(member, nowMs), `${member} submits too much`)
-    this.#submitted.spend(member, estimateGraphBytes(graph), nowMs)
+    const keptBytes = submitted?.hasUnknownFields === true ? submitted.bytes.byteLength : 0
+    this.#submitted.spend(member, estimateGraphBytes(graph) + keptBytes, nowMs)
   }
 }
 

@@ -149,7 +149,7 @@ export class SubmissionsApi {
     const principal = members.authenticator.judge(by, signingDigestOfRequest(request), 'submission')
     const { user, holder, roles } = principal
     const isAllowed = hasPermission(roles, 'submit')
-    if (!isAllowed || !this.#isKnown(request.id)) rateLimits.submits(principal, request.graph)
+    if (!isAllowed || !this.#isKnown(request.id)) rateLimits.submits(principal, request)
     await auditDenials(members.audit, deedOf(user, request), async () => {
       if (!isAllowed) throw permissionDeniedError(principal, 'submit')
     })

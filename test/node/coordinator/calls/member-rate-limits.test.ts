@@ -63,19 +63,33 @@ test('member-rate-limits: submissions are rate-limited by size', () => {
   const { clock, rateLimits } = open()
   const text = 'x'.repeat(100 * 1024)
   const big = Array.from({ length: 160 }, (_, at) => derivation(`d${at}`, { args: [text] }))
-  const { graph } = requestWire('big', big)
+  const request = requestWire('big', big)
   const mallory = { user: 'mallory' }
   let count = 0
   const submitAll = (): void => {
     for (;;) {
-      rateLimits.submits(mallory, graph)
+      rateLimits.submits(mallory, request)
       count += 1
     }
   }
   assert.throws(submitAll, refusal('ask again in 83 s', /^mallory submits too much$/))
   assert.equal(count, 66)
-  rateLimits.submits({ user: 'ann' }, graph)
+  rateLimits.submits({ user: 'ann' }, request)
   clock.step(83_000)
   assert.throws(submitAll, refusal('ask again in 125 s', /mallory/))
   assert.equal(count, 67)
+})
+
+test('member-rate-limits: a small graph is charged for the unknown fields that go into the journal', () => {
+  const bytes = new Uint8Array(16 * 1024 ** 2)
+  const submitMany = (hasUnknownFields: boolean): void => {
+    const { rateLimits } = open()
+    const request = {
+      ...requestWire('r', [derivation('a')]),
+      submitted: { bytes, hasUnknownFields },
+    }
+    for (let count = 0; count < 65; count++) rateLimits.submits({ user: 'mallory' }, request)
+  }
+  submitMany(false)
+  assert.throws(() => submitMany(true), { code: 'MESH0605', message: 'mallory submits too much' })
 })
