@@ -131,9 +131,9 @@ sealed = ${isolation === 'auto'}
       await alone.kill()
       await mesh.start(options)
       await mesh.advanceUntil(
-        until('the second attempt to be lost', async () => {
+        until('the third attempt', async () => {
           const [nap] = await desk.jobs()
-          return nap?.attempts[1]?.state === 'lost' || undefined
+          return nap?.attempts[2]
         }),
       )
       const ended = await following.ended
