@@ -10,8 +10,8 @@ export interface Lan extends Disposable {
   at(host: number): readonly string[]
   /** Command prefix for the switch, which has the devices `bridge`, `port0`, `port1` and so on. */
   readonly atSwitch: readonly [string, string]
-  /** Blocks inbound connections to the host, as NAT would. */
-  hide(host: number): void
+  /** Blocks inbound connections to the host, as NAT would, except from the hosts of its own site. */
+  hide(host: number, site?: readonly number[]): void
   unhide(host: number): void
   /** Partitions two groups of hosts, silently dropping their packets. */
   part(some: readonly number[], others: readonly number[]): void
@@ -66,13 +66,14 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
   const parted = new Set<number>()
   return {
     address: addressOf,
-    hide: (host) =>
+    hide: (host, site = []) =>
       rules(
         name(host),
         `table inet meshnat {
           chain in {
             type filter hook input priority 0; policy drop;
             iif lo accept
+            ${site.map((other) => `ip saddr ${addressOf(other)} accept`).join('\n')}
             ct state established,related accept
           }
         }`,

@@ -20,7 +20,7 @@ const SHARING: readonly (readonly [start: string, processes: number | 'each'])[]
   ['test/e2e/install', 'each'],
   ['test/e2e/packages', 'each'],
   ['test/e2e/provision', 'each'],
-  ['test/e2e/tutorial', 'each'],
+  ['test/e2e/guides', 'each'],
   ['test/e2e/printed-lines', 'each'],
   ['test/e2e/cross', 'each'],
   ['test/e2e/images', 'each'],

@@ -1,21 +1,24 @@
 /**
- * Runs the commands of docs/tutorial.md on two network namespaces, and compares their output with the page.
- *
- * The test starts where `npm ci` ends, with the bundled programs in `bin`. install.test.ts covers npm.
+ * Runs the `console` blocks of a guide on network namespaces, and compares their output with the page. A checkout is as
+ * `npm ci` leaves it, with the bundled programs in `bin`. install.test.ts covers npm.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
-import { test } from 'node:test'
 import { cleanEnv } from '../../scripts/cluster.ts'
-import { lacks } from '../support/needs.ts'
-import { starFor } from '../support/netns.ts'
 import { MESH, MESH_NODE } from '../support/programs.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
+
+export interface Machine {
+  /** The command prefix that enters the machine's namespaces. */
+  readonly within: readonly string[]
+  readonly hasCheckout?: boolean
+  /** The checkout's programs are in PATH. */
+  readonly isInstalled?: boolean
+}
 
 interface Step {
   /** The name in the prompt. */
@@ -48,12 +51,17 @@ function firstMissing(shown: readonly string[], output: string): string | undefi
   return undefined
 }
 
-/** A command with `…` is pasted from the previous output, up to the flags that the reader adds to `join`. */
-function pasted(command: string, previous: string): string {
-  const [, head, flags = ''] = /^(.*….* join)( .*)$/.exec(command) ?? []
-  if (head === undefined) return command
-  const [line] = new RegExp(patternOf(head)).exec(previous) ?? assert.fail(`no line ${head}`)
-  return line + flags
+/** What a reader copies from an earlier output: the line to join, its download, or its token. */
+const PASTED = [
+  [/curl … -o mesh && echo .* join/, /curl .* -o mesh && echo .* join/g],
+  [/curl … -o mesh/, /curl .* -o mesh/g],
+  [/meshjoin1_…/, /meshjoin1_\S+/g],
+] as const
+
+function pasted(command: string, earlier: string): string {
+  const [shown, printed] = PASTED.find(([one]) => one.test(command)) ?? []
+  if (shown === undefined || printed === undefined) return command
+  return command.replace(shown, () => earlier.match(printed)?.at(-1) ?? assert.fail(command))
 }
 
 /** A shell in a process group of its own, with stdout and stderr together as in a terminal. */
@@ -63,10 +71,10 @@ class Terminal implements AsyncDisposable {
   readonly #shell
   #hasExited = false
 
-  constructor(within: readonly string[], home: string, script: string) {
+  constructor({ within, isInstalled }: Machine, home: string, script: string) {
     const [program, ...args] = [...within, 'sh', '-c', `exec 2>&1\n${script}`]
     const env = cleanEnv({
-      PATH: '/usr/bin:/bin',
+      PATH: `${isInstalled === true ? `${home}/bin:` : ''}/usr/bin:/bin`,
       HOME: home,
       XDG_CONFIG_HOME: join(home, 'config'),
       XDG_DATA_HOME: join(home, 'data'),
@@ -105,38 +113,44 @@ function makeCheckout(directory: string): void {
     symlinkSync(join(ROOT, name), join(directory, name))
 }
 
-test(
-  'tutorial: each command works and prints what the page shows',
-  { skip: lacks('curl', 'gcc', 'g++'), timeout: 600_000 },
-  async (t) => {
-    const star = starFor(t, 1)
-    if (star === undefined) return
-    await using opened = new AsyncDisposableStack()
-    const directory = mkdtempSync(join(tmpdir(), 'mesh-tutorial-'))
-    opened.defer(() => rmSync(directory, { recursive: true, force: true, maxRetries: 5 }))
-    makeCheckout(join(directory, 'one'))
-    mkdirSync(join(directory, 'two'))
-    const machines = new Map([
-      ['one', { within: star.atHub, exports: '' }],
-      ['two', { within: star.at(0), exports: '' }],
-    ])
-    const page = readFileSync(join(ROOT, 'docs/tutorial.md'), 'utf8')
-    const steps = stepsOf(page.replaceAll('/tmp/', `${directory}/`))
-    assert.equal(steps.length, page.match(/^\w+\$ /gm)?.length)
-
-    let previous = ''
-    for (const { machine: name, command, shown } of steps) {
-      const machine = machines.get(name) ?? assert.fail(`no machine ${name}`)
-      const script = machine.exports + pasted(command, previous)
-      const terminal = opened.use(new Terminal(machine.within, join(directory, name), script))
-      const report = (): string => `${name}$ ${command}\n${terminal.output}`
-      // A node is left running.
-      if (/\bmesh-node /.test(command)) await terminal.untilShown(shown, t.signal)
-      else assert.deepEqual(await terminal.exited, [0, null], report())
-      const missing = firstMissing(shown, terminal.output)
-      assert(missing === undefined, `${report()}\nhas no line: ${missing}`)
-      if (command.startsWith('export ')) machine.exports += `${command}\n`
-      previous = terminal.output
-    }
+/** Each machine's home is below `directory`. `hosts` has the address of each host name in the page. */
+export async function followGuide(
+  name: string,
+  {
+    directory,
+    machines,
+    hosts = {},
+    signal,
+  }: {
+    readonly directory: string
+    readonly machines: Readonly<Record<string, Machine>>
+    readonly hosts?: Readonly<Record<string, string>>
+    readonly signal: AbortSignal
   },
-)
+): Promise<void> {
+  await using opened = new AsyncDisposableStack()
+  for (const [prompt, { hasCheckout }] of Object.entries(machines)) {
+    mkdirSync(join(directory, prompt), { recursive: true })
+    if (hasCheckout === true) makeCheckout(join(directory, prompt))
+  }
+  let page = readFileSync(join(ROOT, 'docs', name), 'utf8').replaceAll('/tmp/', `${directory}/`)
+  for (const [host, address] of Object.entries(hosts)) page = page.replaceAll(host, address)
+  const steps = stepsOf(page)
+  assert.equal(steps.length, page.match(/^\w+\$ /gm)?.length)
+
+  const exported = new Map<string, string>()
+  let earlier = ''
+  for (const { machine: prompt, command, shown } of steps) {
+    const machine = machines[prompt] ?? assert.fail(`no machine ${prompt}`)
+    const script = `${exported.get(prompt) ?? ''}${pasted(command, earlier)}\n`
+    const terminal = opened.use(new Terminal(machine, join(directory, prompt), script))
+    const report = (): string => `${prompt}$ ${command}\n${terminal.output}`
+    // A server is left running.
+    if (/\b(?:mesh-node|http\.server) /.test(command)) await terminal.untilShown(shown, signal)
+    else assert.deepEqual(await terminal.exited, [0, null], report())
+    const missing = firstMissing(shown, terminal.output)
+    assert(missing === undefined, `${report()}\nhas no line: ${missing}`)
+    if (command.startsWith('export ')) exported.set(prompt, script)
+    earlier += terminal.output
+  }
+}
