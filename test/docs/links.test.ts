@@ -35,3 +35,13 @@ test('docs: each relative link points to an existing file and heading', () => {
   assert.deepEqual(wrong, [])
   assert(count > 100, `${count} links`)
 })
+
+for (const folder of ['docs', 'docs/adr'])
+  test(`docs: the index of ${folder} links to each of its pages`, () => {
+    const index = proseOf(`${folder}/README.md`)
+    const pages = globSync('*.md', { cwd: join(root, folder) })
+    assert.deepEqual(
+      pages.filter((page) => !index.includes(`](${page})`)),
+      ['README.md'],
+    )
+  })

@@ -101,12 +101,14 @@ test("standalone: the README's first line builds a program, and nothing the seco
     recursive: true,
   })
   symlinkSync(PROGRAMS, join(laptop.directory, 'bin'))
-  const [, line = ''] =
-    /```sh\nnpm ci && (.*)/.exec(readFileSync(join(ROOT, 'README.md'), 'utf8')) ?? []
+  const readme = readFileSync(join(ROOT, 'README.md'), 'utf8')
+  const [, line = '', shown = ''] = /```sh\nnpm ci && (.*)\n```\n\n```\n([^`]*)/.exec(readme) ?? []
+  assert.match(shown, /^r-\w+ done in \S+: 3 built, 0 cached, 0 failed\n {2}built on /)
   const notes: string[] = []
   for (const counts of [/: 3 built, 0 cached/, /: 0 built, 3 cached/]) {
     const { stdout, stderr } = await succeeds(laptop, line)
     assert.equal(stdout, 'result/primes\nThere are 78498 primes below one million.\n')
+    assert(shown.endsWith(stdout), shown)
     assert.match(stderr, counts)
     notes.push(...(stderr.match(/\d+ jobs ran without a sandbox/g) ?? []))
     assert.deepEqual(await laptop.nodes(), [])
