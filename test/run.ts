@@ -274,7 +274,8 @@ async function runNamed(): Promise<void> {
   const all = globSync('test/**/*.test.ts', { cwd: ROOT })
   const chosen = (prefixes.length === 0 ? all : namedAmong(all, 'test file')).toSorted()
   const groups = shardOf(groupsOf(chosen, scope), shard)
-  if (groups.length === 0) fail(`No test of these files is in that shard and in ${scope}.`)
+  if (groups.length === 0)
+    fail(`These files have no ${scope} test${options.shard === undefined ? '' : ' in that shard'}.`)
   const isComputing = ({ files: [first = ''], isUnit }: Group): boolean =>
     isUnit || COMPUTING.test(first)
   await runGroups(

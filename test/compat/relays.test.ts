@@ -121,9 +121,10 @@ for (const released of [[], ['w1']])
       await tree.untilState('r-required', 'waiting')
       const why = await until('the reason', async () => {
         const { stdout } = await tree.desk.mesh('why', 'r-required/job')
-        return stdout.includes('mesh-extension-later') ? stdout : undefined
+        return stdout.includes('requires the extension') ? stdout : undefined
       })
-      assert.match(why, /upgrade mesh-node on a worker: the job requires the extension "later"/)
+      assert.match(why, /the job requires the extension "later": upgrade mesh-node on a worker/)
+      assert.match(why, /its version or its sandbox lacks the job's extension "later"/)
       assert.doesNotMatch(why, /newer-mesh-for/)
 
       const desk = await tree.restartRoot()

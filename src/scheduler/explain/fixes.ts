@@ -179,7 +179,7 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
       }
       if (extension !== undefined)
         return {
-          text: `upgrade mesh-node on a worker: the job requires the extension "${extension}", which this one does not implement`,
+          text: `the job requires the extension "${extension}": upgrade mesh-node on a worker, or allow its sandbox if it has none`,
           how: 'mesh nodes',
         }
       if (requirement.startsWith('tool '))

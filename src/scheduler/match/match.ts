@@ -1,4 +1,5 @@
 /** Compares the requirement of a job with a node. Granting and explaining use the same list of checks, so they cannot disagree. */
+import { extensionInFeature } from '../../wire/jobs/job-extensions.ts'
 import { formatSize } from '../../base/units.ts'
 import {
   toolDigestWithFallback,
@@ -463,6 +464,9 @@ export function describeNodeMismatch(
   }
   if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [], hints: [] }
   const values = best.failing.map(({ requirement: name, want, have }) => {
+    const extension = extensionInFeature(name.replace(/^feature /, ''))
+    if (extension !== undefined)
+      return `its version or its sandbox lacks the job's extension "${extension}"`
     if (want === 'yes') return `${name} ${have === 'no' ? 'missing' : have}`
     if (name === 'isolation' && have === 'host') return 'it has no sandbox'
     return `${name} ${want} asked, ${have}`
