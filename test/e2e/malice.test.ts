@@ -434,11 +434,15 @@ test('malice: the mesh withstands a malicious mirror', { timeout: 120_000 }, asy
   )
 
   await t.test('malice: a fetch fails and writes nothing when all mirrors are bad', async () => {
-    const { desk, got, views } = await get('alone', ['boaster', 'liar', 'endless'])
-    // The order varies, because the mirror that seems fastest is tried first.
-    for (const said of [/"MESH0501"/, /liar\/: sent wrong bytes/, /endless\/: sent more than 16/])
-      assert.match(got.stdout, said)
-    assert(!existsSync(join(desk.directory, 'got')))
-    assert.equal(views[1]?.state, 'suspended')
+    for (const from of [
+      ['boaster', 'liar', 'endless'],
+      ['endless', 'liar', 'boaster'],
+    ]) {
+      const { desk, got, views } = await get(`${from[0]}-first`, from)
+      for (const said of [/"MESH0501"/, /liar\/: sent wrong bytes/, /endless\/: sent more than 16/])
+        assert.match(got.stdout, said)
+      assert(!existsSync(join(desk.directory, 'got')))
+      assert.equal(views[1]?.state, 'suspended')
+    }
   })
 })

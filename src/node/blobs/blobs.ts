@@ -356,27 +356,28 @@ export class BlobTransfers implements AsyncDisposable {
       return this.#obtainSized({ digest, size: known }, { isTree, within, signal })
     const wrong = new Map<number, BlobSource>()
     const results = new Map<string, string>()
-    let last: Promise<BlobRef> | undefined
+    // If all sizes fail, report the smallest: a source that claims a huge one must not make the disk look full.
+    let smallest: { readonly size: number; readonly error: unknown } | undefined
     for await (const [told, source] of this.#toldSizesOrSearch(digest, results, signal)) {
       if (wrong.has(told)) continue
-      last = this.#obtainSized({ digest, size: told }, { isTree, signal })
       try {
-        const ref = await last
+        const ref = await this.#obtainSized({ digest, size: told }, { isTree, signal })
         for (const liar of wrong.values()) this.#noteWrongSize(liar, digest)
         return ref
-      } catch {
+      } catch (error) {
         signal.throwIfAborted()
         wrong.set(told, source)
+        if (smallest === undefined || told < smallest.size) smallest = { size: told, error }
       }
     }
+    if (smallest !== undefined) throw smallest.error
     // Ignore failed mirrors: whether the mesh itself has the blob does not depend on them.
     const mirrors = new Set(this.mirrors.map(({ name }) => name))
     const isDoubtful = [...results].some(
       ([name, result]) => result !== SOURCE_LACKS_BLOB && !mirrors.has(name),
     )
-    if (last === undefined && isDoubtful)
-      throw new BlobUnavailableError(digest, cidOf(digest), results)
-    return last
+    if (isDoubtful) throw new BlobUnavailableError(digest, cidOf(digest), results)
+    return undefined
   }
 
   /** Returns a reader as soon as `download` fetches the blob in chunks; undefined if it ends without that. */
