@@ -34,7 +34,7 @@ async function openTree(t: TestContext, ...released: readonly string[]) {
   const [dev] = await Promise.all([start('dev', 'client', relay), start('w1', 'worker', relay)])
   const desk = mesh.desk(dev)
   await desk.untilReady('w1')
-  const put = (id: string, extensions: object) =>
+  const put = (id: string, extensions: object, options = {}) =>
     send(
       `http://mesh/api/requests/${id}`,
       {
@@ -42,7 +42,7 @@ async function openTree(t: TestContext, ...released: readonly string[]) {
         method: 'PUT',
         headers: { 'content-type': 'application/json' },
       },
-      JSON.stringify({ graph: graphWith(extensions) }),
+      JSON.stringify({ graph: graphWith(extensions), ...options }),
     )
   const untilState = (id: string, state: string) =>
     until(`${id} to be ${state}`, async () => {
@@ -124,8 +124,13 @@ for (const released of [[], ['w1']])
         return stdout.includes('requires the extension') ? stdout : undefined
       })
       assert.match(why, /the job requires the extension "later": upgrade mesh-node on a worker/)
-      assert.match(why, /its version or its sandbox lacks the job's extension "later"/)
       assert.doesNotMatch(why, /newer-mesh-for/)
+
+      await tree.put('r-at-once', { required: { other: true } }, { noWait: true })
+      assert.match(
+        JSON.stringify(await tree.untilState('r-at-once', 'failed')),
+        /its version or its sandbox lacks the job's extension/,
+      )
 
       const desk = await tree.restartRoot()
       for (const [id, extensions] of Object.entries({ optional, required })) {
