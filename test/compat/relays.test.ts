@@ -126,9 +126,9 @@ for (const released of [[], ['w1']])
       assert.match(why, /the job requires the extension "later": upgrade mesh-node on a worker/)
       assert.doesNotMatch(why, /newer-mesh-for/)
 
-      await tree.put('r-at-once', { required: { other: true } }, { noWait: true })
+      await tree.put('r-unqueued', { required: { other: true } }, { noWait: true })
       assert.match(
-        JSON.stringify(await tree.untilState('r-at-once', 'failed')),
+        JSON.stringify(await tree.untilState('r-unqueued', 'failed')),
         /its version or its sandbox lacks the job's extension/,
       )
 
