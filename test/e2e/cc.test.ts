@@ -145,23 +145,90 @@ test(
   },
 )
 
-test(
-  'cc: with any -j, excess compiles queue instead of falling back to the local machine',
-  { skip, timeout: 300_000 },
-  async (t) => {
-    await using farm = await openFarm(t)
-    const { desk } = farm
-    const names = Array.from({ length: 300 }, (_, at) => `s${at}`)
-    for (const name of names) desk.write(`p/${name}.c`, `int ${name};\n`)
-    desk.write('p/Makefile', `all: ${names.map((name) => `${name}.o`).join(' ')}\n`)
-    await succeeds(desk, 'mesh version; mesh version')
-    await until('the resident process', async () => farm.warm.pid())
-    const { stderr } = await succeeds(desk, `cd p; make -s -j500 CC='mesh cc gcc'`)
-    assert.equal(stderr, '')
-    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 300 })
-    assert.equal(readdirSync(join(desk.directory, 'p')).length, 601)
-  },
-)
+test('cc: builds on one mesh', { skip, timeout: 600_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const { dev } = await startPair(mesh, root, { isSealed: true })
+
+  await t.test(
+    'cc: with any -j, excess compiles queue instead of falling back to the local machine',
+    async () => {
+      const desk = mesh.desk(dev)
+      using warm = withWarmProcess(desk)
+      const names = Array.from({ length: 300 }, (_, at) => `s${at}`)
+      for (const name of names) desk.write(`p/${name}.c`, `int ${name};\n`)
+      desk.write('p/Makefile', `all: ${names.map((name) => `${name}.o`).join(' ')}\n`)
+      await succeeds(desk, 'mesh version; mesh version')
+      await until('the resident process', async () => warm.pid())
+      const { stderr } = await succeeds(desk, `cd p; make -s -j500 CC='mesh cc gcc'`)
+      assert.equal(stderr, '')
+      assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 300 })
+      assert.equal(readdirSync(join(desk.directory, 'p')).length, 601)
+    },
+  )
+
+  await t.test(
+    'cc: outputs are identical whether local CPUs or the mesh compile them',
+    async () => {
+      const desk = mesh.desk(dev)
+      using _ = withWarmProcess(desk)
+      writeProject(desk, 'p')
+      const build = (make: string, env = {}) =>
+        succeeds(desk, `cd p; ${make} -s -j2; ${MADE}; ls -A . out; make -s clean`, env)
+      const here = await build('make')
+      // The second build fills the shared cache, so the third one meets hits.
+      for (const [user, cpus] of ['', '0', ''].entries()) {
+        const env = {
+          MESH_CC_LOCAL_CPUS: cpus,
+          MESH_CC_CACHE: join(desk.directory, `cache${user}`),
+        }
+        assert.deepEqual(await build(`make CC='mesh cc cc'`, env), here)
+        const { local, remote, remoteHit } = (await lastBuild(desk, env)).counts
+        assert.equal((cpus === '0' ? 0 : local) + remote + remoteHit, 2)
+      }
+    },
+  )
+
+  await t.test(
+    'cc: a header that changes between two compiles of a build is in the second object',
+    async () => {
+      const desk = mesh.desk(dev)
+      using _ = withWarmProcess(desk)
+      // With the old header, the second compile would be a cache hit, a job, a failed job, or a local compile.
+      const cases = [
+        ['hit', 'inc/hit.h', 'mesh cc gcc', ''],
+        ['job', 'inc/job.h', 'mesh cc gcc', '-DOTHER'],
+        ['failure', 'inc/failure.h', 'mesh cc gcc', '-DV=NEW'],
+        ['hidden', 'hidden.h', 'mesh cc gcc', ''],
+        ['local', 'inc/local.h', 'MESH_CC_LOCAL=1 mesh cc gcc', '-DOTHER'],
+      ] as const
+      const old = '#define V0 "BEFORE"\n'
+      desk.write('old', old)
+      desk.write('new', '#define V0 "EDITED"\n#define NEW V0\n')
+      const lines = cases.flatMap(([name, edited, compiler, option]) => {
+        desk.write(`${name}.c`, `#include "${name}.h"\nchar v[] = V;\n`)
+        desk.write(`inc/${name}.h`, old)
+        const compile = `${compiler} -w -DV=V0 -Iinc -c ${name}.c`
+        const show = `grep -aoE 'BEFORE|EDITED' ${name}.o`
+        const again = name === 'failure' ? compile : `${compile} ${option}`
+        return [
+          compile,
+          `cat new >${edited}; ${compile} ${option}`,
+          show,
+          `cat old >${edited}; ${again}`,
+          show,
+        ]
+      })
+      const { ctimeMs } = statSync(desk.write('Makefile', `all:\n\t${lines.join('\n\t')}\n`))
+      await until(
+        'the headers to be old enough to be remembered',
+        async () => Date.now() - ctimeMs > 2_100 || undefined,
+      )
+      const { stdout } = await succeeds(desk, 'make -s', { MESH_CC_FALLBACK: '0' })
+      assert.equal(stdout, 'EDITED\nBEFORE\n'.repeat(cases.length))
+    },
+  )
+})
 
 test(
   'cc: a failing source and a lost root respect MESH_CC_FALLBACK and MESH_CC_LOCAL',
@@ -201,67 +268,6 @@ test(
       (await succeeds(desk, 'mesh cc gcc -DN=2 -c a.c', { MESH_CC_FALLBACK: '0' })).stderr,
       '',
     )
-  },
-)
-
-test(
-  'cc: outputs are identical whether local CPUs or the mesh compile them',
-  { skip, timeout: 180_000 },
-  async (t) => {
-    await using farm = await openFarm(t)
-    const { desk } = farm
-    writeProject(desk, 'p')
-    const build = (make: string, env = {}) =>
-      succeeds(desk, `cd p; ${make} -s -j2; ${MADE}; ls -A . out; make -s clean`, env)
-    const here = await build('make')
-    // The second build fills the shared cache, so the third one meets hits.
-    for (const [user, cpus] of ['', '0', ''].entries()) {
-      const env = { MESH_CC_LOCAL_CPUS: cpus, MESH_CC_CACHE: join(desk.directory, `cache${user}`) }
-      assert.deepEqual(await build(`make CC='mesh cc cc'`, env), here)
-      const { local, remote, remoteHit } = (await lastBuild(desk, env)).counts
-      assert.equal((cpus === '0' ? 0 : local) + remote + remoteHit, 2)
-    }
-  },
-)
-
-test(
-  'cc: a header that changes between two compiles of a build is in the second object',
-  { skip, timeout: 180_000 },
-  async (t) => {
-    await using farm = await openFarm(t)
-    const { desk } = farm
-    // With the old header, the second compile would be a cache hit, a job, a failed job, or a local compile.
-    const cases = [
-      ['hit', 'inc/hit.h', 'mesh cc gcc', ''],
-      ['job', 'inc/job.h', 'mesh cc gcc', '-DOTHER'],
-      ['failure', 'inc/failure.h', 'mesh cc gcc', '-DV=NEW'],
-      ['hidden', 'hidden.h', 'mesh cc gcc', ''],
-      ['local', 'inc/local.h', 'MESH_CC_LOCAL=1 mesh cc gcc', '-DOTHER'],
-    ] as const
-    const old = '#define V0 "BEFORE"\n'
-    desk.write('old', old)
-    desk.write('new', '#define V0 "EDITED"\n#define NEW V0\n')
-    const lines = cases.flatMap(([name, edited, compiler, option]) => {
-      desk.write(`${name}.c`, `#include "${name}.h"\nchar v[] = V;\n`)
-      desk.write(`inc/${name}.h`, old)
-      const compile = `${compiler} -w -DV=V0 -Iinc -c ${name}.c`
-      const show = `grep -aoE 'BEFORE|EDITED' ${name}.o`
-      const again = name === 'failure' ? compile : `${compile} ${option}`
-      return [
-        compile,
-        `cat new >${edited}; ${compile} ${option}`,
-        show,
-        `cat old >${edited}; ${again}`,
-        show,
-      ]
-    })
-    const { ctimeMs } = statSync(desk.write('Makefile', `all:\n\t${lines.join('\n\t')}\n`))
-    await until(
-      'the headers to be old enough to be remembered',
-      async () => Date.now() - ctimeMs > 2_100 || undefined,
-    )
-    const { stdout } = await succeeds(desk, 'make -s', { MESH_CC_FALLBACK: '0' })
-    assert.equal(stdout, 'EDITED\nBEFORE\n'.repeat(cases.length))
   },
 )
 
