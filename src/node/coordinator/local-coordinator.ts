@@ -237,14 +237,14 @@ class LocalCoordinator implements Coordinator {
     asker: string,
     signal: AbortSignal,
   ): Promise<BlobLocations> {
-    const { retainerSets, promised, dropPulledImage, locator } = this.#components
+    const { retainerSets, promised, brieflyNeeded, dropPulledImage, locator } = this.#components
     if (question.promised !== undefined) promised.take(asker, question.promised)
     if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
     if (question.syncLeases === undefined) return locator.locate(question, asker, signal)
     // Decide first, so that the retainers which the node gets are at least as new as this verdict.
     const areLeasesFinal =
       selfBlockedRequestOf(this.driver.scheduler) !== undefined &&
-      promised.entries()[Symbol.iterator]().next().done === true
+      brieflyNeeded().next().done === true
     await retainerSets.sync(asker, this.#lifetime.signal)
     const located = await locator.locate(question, asker, signal)
     return areLeasesFinal ? { ...located, areLeasesFinal } : located

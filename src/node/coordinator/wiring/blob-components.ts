@@ -4,8 +4,14 @@ import { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import { RetainerSets } from '../blobs/retainer-sets.ts'
 import { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import { PrefetchRunner } from '../blobs/prefetch-runner.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import { PromisedEntryTable } from '../blobs/promised-entries.ts'
-import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
+import {
+  imageEntriesOf,
+  neededBlobs,
+  optionalBlobs,
+  outputsOfFreshFailures,
+} from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { NixPathAuthority } from '../paths/path-authority.ts'
 import { NixPathIndex } from '../paths/path-index.ts'
@@ -24,6 +30,8 @@ export interface BlobComponents {
   readonly effects: BlobEffectRunner
   readonly prefetches: PrefetchRunner
   readonly promised: PromisedEntryTable
+  /** Yields the needed blobs that are released without the end of a job. */
+  readonly brieflyNeeded: () => Generator<Entry>
   readonly retainerSets: RetainerSets
   /** Returns this node's replication state, including that of the cache keepers at the root. */
   readonly copies: () => ReplicationStatus
@@ -90,13 +98,17 @@ export function createBlobComponents(
   })
   const isOnline = (peerId: string): boolean => descendantRpc.recordOf(peerId) !== undefined
   const promised = new PromisedEntryTable(clock, isOnline)
+  function* brieflyNeeded(): Generator<Entry> {
+    yield* promised.entries()
+    yield* outputsOfFreshFailures(state, clock.wallMs())
+  }
   const retainerSets = new RetainerSets({
     clock,
     log: log.child({ component: 'lease-sets' }),
     *needed() {
       yield* imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))
       yield* neededBlobs(state)
-      yield* promised.entries()
+      yield* brieflyNeeded()
     },
     optional: () => optionalBlobs(state),
     // Store nodes come first, since the others may go offline at any time.
@@ -117,6 +129,7 @@ export function createBlobComponents(
     effects,
     prefetches,
     promised,
+    brieflyNeeded,
     retainerSets,
     copies,
   }
