@@ -152,16 +152,17 @@ test('nix: the client shows why its build is waiting, and reports a lost daemon'
   const desk = mesh.desk(node)
   const odd =
     'with import ./prelude.nix; mk "odd" { requiredSystemFeatures = [ "odd" ]; } "echo > $out"'
-  const waiting = buildBy(
-    nix,
-    node.file.socket,
-    ...['--builders', `${builders(MESH_SERVE)},odd`, '-E', odd],
+  const waiting = nix.start(
+    'nix-build',
+    ['--no-out-link', '-j0', '--builders', `${builders(MESH_SERVE)},odd`, '-E', odd],
+    { MESH_SOCKET: node.file.socket },
   )
-  await until('a job that waits', async () =>
-    (await desk.jobs()).find(({ why }) => why?.class === 'unsatisfiable'),
-  )
+  await until('the reason', async () => waiting.output.stderr.includes('odd waits') || undefined)
   await desk.mesh('cancel', 'odd')
-  assert.match((await waiting).stderr, /^mesh: odd waits: .*feature odd missing: mesh why j-\w+$/m)
+  assert.match(
+    (await waiting.ended).stderr,
+    /^mesh: odd waits: .*feature odd missing: mesh why j-\w+$/m,
+  )
   const building = buildBy(nix, node.file.socket, 'slow.nix')
   await desk.untilJob('slow', 'building')
   await node.kill()
