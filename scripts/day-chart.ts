@@ -3,11 +3,14 @@ import type { Figure } from '../bench/subject.ts'
 
 export interface ChartRow {
   readonly label: string
+  readonly peerName: string
   readonly figure: Figure
 }
 
 const WIDTH = 760
-const PLOT = { left: 290, right: 590, top: 100 }
+const PLOT = { left: 220, right: 500, top: 82 }
+/** The right edges of the times. */
+const COLUMNS = { own: 550, peer: 605 }
 const ROW = { height: 28, bar: 16 }
 const TICKS = [1 / 8, 1 / 4, 1 / 2, 1, 2, 4]
 const [LEAST, MOST] = [1 / 10, 5]
@@ -53,7 +56,10 @@ function xOf(ratio: number): number {
 const secondsText = (seconds: number): string =>
   `${Number(seconds.toPrecision(seconds < 100 ? 2 : 3))} s`
 
-function rowOf({ label, figure: { value, peer, ratio, range } }: ChartRow, at: number): string[] {
+function rowOf(
+  { label, peerName, figure: { value, peer, ratio, range } }: ChartRow,
+  at: number,
+): string[] {
   if (typeof peer !== 'number' || ratio === undefined || range === undefined)
     throw new Error(`${label} was not measured in paired rounds`)
   const y = PLOT.top + (at + 0.5) * ROW.height
@@ -68,8 +74,9 @@ function rowOf({ label, figure: { value, peer, ratio, range } }: ChartRow, at: n
       ...{ width: Math.abs(xOf(ratio) - xOf(1)), height: ROW.bar },
     }),
     element('path', { class: 'range', d: `M${from} ${y - 4}v8m0 -4H${to}m0 -4v8` }),
-    onRight(WIDTH - 100, secondsText(value)),
-    onRight(WIDTH - 20, secondsText(peer)),
+    onRight(COLUMNS.own, secondsText(value)),
+    onRight(COLUMNS.peer, secondsText(peer)),
+    note(COLUMNS.peer + 10, y + 4, peerName),
   ]
 }
 
@@ -87,17 +94,12 @@ export function dayChart(rows: readonly ChartRow[]): string {
   const parts = [
     element('style', {}, STYLE),
     element('rect', { class: 'page', ...size, rx: 6 }),
-    element('text', { class: 'title', x: 20, y: 28 }, "A team's day on an emulated farm"),
-    note(
-      20,
-      48,
-      'A laptop and eight workers, each with one CPU. The peer is ccache with icecream,',
-    ),
-    note(20, 66, 'which leave clang-tidy and tests on the laptop.'),
+    element('text', { class: 'title', x: 20, y: 28 }, 'Elapsed time on an emulated farm'),
+    note(20, 48, 'Six workers build the Nix graphs, and eight the rest. All share one machine.'),
     note(xOf(1) - 8, PLOT.top - 8, 'mesh is faster', 'end'),
     note(xOf(1) + 8, PLOT.top - 8, 'slower'),
-    note(WIDTH - 100, PLOT.top - 8, 'mesh', 'end'),
-    note(WIDTH - 20, PLOT.top - 8, 'peer', 'end'),
+    note(COLUMNS.own, PLOT.top - 8, 'mesh', 'end'),
+    note(COLUMNS.peer, PLOT.top - 8, 'peer', 'end'),
     ...grid,
     ...rows.flatMap(rowOf),
     note(

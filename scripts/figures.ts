@@ -7,21 +7,23 @@ import { dayChart } from './day-chart.ts'
 
 export const CHART_FILE = 'docs/images/day.svg'
 
+const COMPILERS = 'ccache with icecream'
+const LAPTOP = 'the laptop alone'
 const CHART_ROWS = [
-  ['TagLib: a clean build', 'farm.long', 'a day, clean'],
-  ['a short source is edited', 'farm.long', 'a day, a short source edited'],
-  ['a long source is edited', 'farm.long', 'a day, a long source edited'],
-  ['a change of branch', 'farm.long', 'a day, back to the old branch'],
-  ['nothing to do', 'farm.long', 'a day, nothing to do'],
-  ['ninja: clang-tidy, first run', 'pipeline.long', 'ninja, clang-tidy'],
-  ['libjpeg-turbo: all tests, first run', 'pipeline.long', 'libjpeg-turbo, long tests, first run'],
-  ['only its tiny tests, first run', 'pipeline.long', 'libjpeg-turbo, tiny tests, first run'],
+  ['a Nix graph on new machines', "Nix's offloading", 'offload.long', 'new machines'],
+  ['the next graph', "Nix's offloading", 'offload.long', 'the next graph'],
+  ['TagLib: a clean build', COMPILERS, 'farm.long', 'a day, clean'],
+  ['a source is edited', COMPILERS, 'farm.long', 'a day, a long source edited'],
+  ['ninja: clang-tidy', LAPTOP, 'pipeline.long', 'ninja, clang-tidy'],
+  ['libjpeg-turbo: all tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, long tests, first run'],
+  ['only its tiny tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, tiny tests, first run'],
 ] as const
 
 export const currentChart = (): string =>
   dayChart(
-    CHART_ROWS.map(([label, subject, name]) => ({
+    CHART_ROWS.map(([label, peerName, subject, name]) => ({
       label,
+      peerName,
       figure: figureOf(subject, `${name}: elapsed`),
     })),
   )

@@ -48,6 +48,7 @@ test("docs: the README's chart matches bench/results (npm run figures updates it
 test('docs: the chart draws a win to the left and a loss to the right, and needs a range', () => {
   const rowOf = (ratio: number) => ({
     label: 'a build',
+    peerName: 'make',
     figure: { value: ratio, unit: 's', peer: 1, ratio, range: [ratio, ratio] as const },
   })
   const bars = dayChart([rowOf(0.5), rowOf(2)]).matchAll(
@@ -57,6 +58,10 @@ test('docs: the chart draws a win to the left and a loss to the right, and needs
   assert(win && loss)
   assert.deepEqual([win.kind, loss.kind, win.width], ['faster', 'slower', loss.width])
   assert.equal(Math.round(loss.x - win.x), Math.round(Number(win.width)))
-  const single = { label: 'once', figure: { value: 1, unit: 's', peer: 1, ratio: 1 } }
+  const single = {
+    label: 'once',
+    peerName: 'make',
+    figure: { value: 1, unit: 's', peer: 1, ratio: 1 },
+  }
   assert.throws(() => dayChart([single]), /once was not measured in paired rounds/)
 })
