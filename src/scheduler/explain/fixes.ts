@@ -1,9 +1,8 @@
 /** Suggests fixes for a waiting job, each with a graph file location or a command. */
 import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import type { RequirementVerdict, WaitReasonKind, NodeGroupVerdicts } from '../../wire/api/api.ts'
-import { IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
+import { extensionInRequirement, IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
-import { extensionInFeature } from '../../wire/jobs/job-extensions.ts'
 
 export interface Fix {
   readonly text: string
@@ -166,7 +165,6 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
         how: placeOf(step, 'sealed'),
       }
     default: {
-      const extension = extensionInFeature(requirement.replace(/^feature /, ''))
       // A node gets tags only from its certificate.
       if (requirement.startsWith('feature tag:')) {
         const tag = requirement.slice('feature tag:'.length)
@@ -177,6 +175,7 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
             }
           : { text: `add a machine with the tag ${tag}:`, how: `${ADD_MACHINE.how} --tag ${tag}` }
       }
+      const extension = extensionInRequirement(requirement)
       if (extension !== undefined)
         return {
           text: `the job requires the extension "${extension}": upgrade mesh-node on a worker, or allow its sandbox if it has none`,

@@ -464,7 +464,7 @@ export function describeNodeMismatch(
   }
   if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [], hints: [] }
   const values = best.failing.map(({ requirement: name, want, have }) => {
-    const extension = extensionInFeature(name.replace(/^feature /, ''))
+    const extension = extensionInRequirement(name)
     if (extension !== undefined)
       return `its version or its sandbox lacks the job's extension "${extension}"`
     if (want === 'yes') return `${name} ${have === 'no' ? 'missing' : have}`
@@ -498,3 +498,7 @@ export function passesAllChecksExcept(
 ): boolean {
   return passes(requirement, node, (name, ok) => ok || name === what)
 }
+
+/** Returns the extension that a verdict's requirement asks for, if it asks for one. */
+export const extensionInRequirement = (requirement: string): string | undefined =>
+  extensionInFeature(requirement.replace(/^feature /, ''))
