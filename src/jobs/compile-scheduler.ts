@@ -54,7 +54,7 @@ export interface ScheduledTest {
   readonly lane: ShortTestLane
 }
 
-/** What the caller observes. The scheduler draws the conclusions. */
+/** The facts that a build reports to its scheduler, which places the compiles by them. */
 export interface Conditions {
   /** Whether the build has stopped waiting for the mesh. */
   readonly isSilent: boolean

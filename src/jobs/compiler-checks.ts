@@ -1,5 +1,5 @@
 /**
- * What a build knows about its compilers on the mesh, without I/O or a clock. One job checks each compiler on a worker.
+ * Tracks the checks of a build's compilers on the mesh, without I/O or a clock. One job checks each compiler on a worker.
  * That job uploads the compiler, and a cached result of it shows that the mesh has the compiler already.
  */
 import type { Digest } from '../wire/core/digest.ts'

@@ -415,11 +415,11 @@ export class BlobTransfers implements AsyncDisposable {
 
   /** Fetches some blobs of a tree, and nothing below them. The tree is not announced. Throws MESH0501. */
   async obtainFromTree(
-    chunking: readonly BlobRef[],
+    blobs: readonly BlobRef[],
     tree: BlobRef | undefined,
     signal: AbortSignal,
   ): Promise<void> {
-    const refs = chunking.map(({ digest, size }) => ({ digest, size }))
+    const refs = blobs.map(({ digest, size }) => ({ digest, size }))
     const { sources: hints } = await this.#holdersOf(tree?.digest, signal)
     const entries: Entry[] =
       tree === undefined

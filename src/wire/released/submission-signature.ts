@@ -1,7 +1,7 @@
 /**
  * The signature of a request, in a form that released nodes verify too (ADR 71). Pure.
  *
- * Those nodes compare the proof's subject with a digest of the fields that they all know. They ignore the proof's nonce,
+ * Released nodes compare the proof's subject with a digest of the fields that they all know. They ignore the proof's nonce,
  * so it carries a digest of all submitted bytes. The nonce is signed: a relay can neither remove that digest, nor make
  * the request look like that of a released client, whose nonce is shorter.
  */
