@@ -2,11 +2,11 @@
 import { deadline, type Clock } from '../../base/clock.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import { cidOf, type Digest } from '../../wire/core/digest.ts'
 import { SIZE_QUERY_TIMEOUT_MS, SourceError, type BlobSource } from '../blob-source.ts'
 import { hedgedFetch, onlyItem } from '../fetch/hedge.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
-import type { SourceQueue } from '../fetch/source-queue.ts'
+import { BlobUnavailableError, type SourceQueue } from '../fetch/source-queue.ts'
 
 /** A blob up to this size arrives with its headers, so no second source could finish it sooner. */
 const AT_ONCE_BYTES_MAX = 64 * 1024
@@ -36,22 +36,31 @@ export interface Upstream extends Omit<Answer, 'body'> {
   readonly close?: () => void
 }
 
-/** Returns undefined if no source has the blob. Throws only the reason of the signal. */
+/**
+ * Returns undefined if no source has the blob. Throws MESH0501 if that is unknown because all origins have failed, and
+ * otherwise only the reason of the signal.
+ */
 export async function findUpstream(
   deps: Deps,
   sourceQueue: SourceQueue,
   question: Question,
 ): Promise<Upstream | undefined> {
+  const origins = { askedCount: 0, answeredCount: 0 }
   const winning = await hedgedFetch(
     deps,
     sourceQueue,
     async (source, signal) => {
+      if (source.kind === 'mirror') origins.askedCount++
       const answer = await ask(deps, source, { ...question, signal })
+      if (source.kind === 'mirror') origins.answeredCount++
       return answer && onlyItem(answer)
     },
     { signal: question.signal, isBlob: false },
   )
-  if (winning === undefined) return undefined
+  if (winning === undefined) {
+    if (origins.askedCount === 0 || origins.answeredCount > 0) return undefined
+    throw new BlobUnavailableError(question.digest, cidOf(question.digest), sourceQueue.results)
+  }
   const { source } = winning
   deps.health.noteGood(source)
   for await (const { body, ...answer } of winning.items) {

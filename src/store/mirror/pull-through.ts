@@ -68,7 +68,7 @@ export interface ReadableStore extends Pick<BlobStore, 'open' | 'read' | 'pack'>
   sizeOf(digest: Digest, how?: { readonly willRead: boolean }): Promise<number | undefined>
 }
 
-/** Reads throw MESH0501 if a blob exists upstream but cannot be fetched now. */
+/** Reads throw MESH0501 if a blob exists upstream but cannot be fetched now, or if no origin answers. */
 export interface PullThrough extends ReadableStore, AsyncDisposable {
   stats(): PullStats
   /** Counts a read that the store's memory cache has served. */

@@ -406,6 +406,25 @@ for (const fault of ['a 503', 'a reset'])
     })
   })
 
+test('pull-through: no blob is reported as absent while all origins are down', async (context) => {
+  const bytes = text('later')
+  const upstream = origin(bytes)
+  let isDown = true
+  const { url } = await openMirror(context, [
+    await serve(context, (incoming, response) =>
+      isDown ? void response.destroy() : upstream.listener(incoming, response),
+    ),
+  ])
+  for (const method of ['GET', 'HEAD'] as const) {
+    const { statusCode, body } = await request(`${url}/cas/${sha256(bytes)}`, { method })
+    await body.dump()
+    assert.equal(statusCode, 503, method)
+  }
+  isDown = false
+  assert.deepEqual((await get(`${url}/cas/${sha256(bytes)}`)).bytes, Buffer.from(bytes))
+  assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
+})
+
 test('pull-through: a 404 and a size do not wait for a download slot', async (context) => {
   const blobs = Array.from({ length: 65 }, (_, at) => bytesOf(100_000, at + 1))
   const released = Promise.withResolvers<void>()
