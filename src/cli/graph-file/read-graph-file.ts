@@ -23,14 +23,18 @@ export interface GraphFile {
 export const readStdin = async ({ stdin }: Pick<Context, 'stdin'>): Promise<string> =>
   decodeTextOrThrow(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
 
-export const graphOfStdin = async (
+/** Throws MESH0203 for an empty input, and the errors of the parsers. */
+export async function graphOfStdin(
   { cwd }: Pick<Context, 'cwd'>,
   text: string,
-): Promise<GraphFile> => ({
-  parsedFile: await parseText('stdin', text),
-  name: 'stdin',
-  directory: cwd,
-})
+): Promise<GraphFile> {
+  if (text.trim() === '')
+    throw new MeshError('MESH0203', 'the input is empty', {
+      where: 'stdin',
+      hints: ['check whether the command before the pipe has failed'],
+    })
+  return { parsedFile: await parseText('stdin', text), name: 'stdin', directory: cwd }
+}
 
 /** Reads a derivation file, or stdin for `-`. Throws MESH0201, MESH0203, MESH0205, MESH0210 or MESH0211. */
 export async function readGraphFile(

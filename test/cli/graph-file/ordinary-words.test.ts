@@ -4,7 +4,7 @@ import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { parseJsonText } from '../../../src/cli/graph-file/json.ts'
 import { parseDescription } from '../../../src/cli/graph-file/parse-description.ts'
-import { readGraphFile } from '../../../src/cli/graph-file/read-graph-file.ts'
+import { graphOfStdin, readGraphFile } from '../../../src/cli/graph-file/read-graph-file.ts'
 import type { GraphDescription } from '../../../src/cli/graph-file/description.ts'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
 import type { Config } from '../../../src/node/config/config.ts'
@@ -93,4 +93,12 @@ test('configuration: alternative spellings of a value parse to the same result a
   assert.deepEqual(configured('', ['--http-open', 'true']).http, open)
   assert.deepEqual(configured('', [], { MESH_HTTP_OPEN: 'Yes' }).http, open)
   assert.deepEqual(configured('', ['--http-open', 'off']).http, configured('').http)
+})
+
+test('derivation files: an empty standard input, as after a failed evaluator, is called empty', async () => {
+  for (const text of ['', '\n'])
+    await assert.rejects(graphOfStdin({ cwd: '/' }, text), {
+      code: 'MESH0203',
+      message: 'the input is empty',
+    })
 })
