@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson } from '../../scripts/cluster.ts'
-import { DryRun } from '../../src/wire/api/api.ts'
+import { DryRun, Status } from '../../src/wire/api/api.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
 /** A graph of unsandboxed jobs, each of which waits for a file that the test creates. */
@@ -104,6 +104,37 @@ test(
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.deepEqual(runsOf(place), ['all', 'one', 'two'], 'nothing was run twice')
+  },
+)
+
+test(
+  'tree: a worker that has moved below a relay is listed once, and is not lost',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const middle = await mesh.start({ name: 'middle', role: 'client', parents: [root] })
+    const desk = mesh.desk(root)
+    let leaf: Daemon | undefined
+    for (const parent of [root, middle, root]) {
+      await leaf?.stop()
+      leaf = await mesh.start({ ...WORKER, name: 'leaf', parents: [parent] })
+      const below = parent === middle ? 1 : 0
+      const nodes = await desk.untilReady('leaf', 'middle')
+      assert.deepEqual(
+        nodes.filter(({ name }) => name === 'leaf').map((node) => [node.parent, node.state]),
+        [[parent.name, 'ready']],
+      )
+      const status = await until('the report of the relay', async () => {
+        const now = Status.parse(lastJson(await desk.mesh('status', '--json')))
+        return now.nodesBelowRelays === below ? now : undefined
+      })
+      assert.deepEqual([status.nodes.ready, status.nodes.lost], [3 - below, 0])
+      assert.match(
+        (await desk.mesh('status')).stdout,
+        below === 1 ? /nodes +3: 2 ready, 1 below a relay / : /nodes +3: 3 ready /,
+      )
+    }
   },
 )
 

@@ -175,7 +175,10 @@ function requestNote(request: RequestView): string {
 /** Formats `mesh status`: this node, the mesh, the queue, the store, and any problems. */
 export function statusLines(status: Status, style: Style): string[] {
   const { root } = status
-  const nodes = Object.entries(status.nodes).filter(([, count]) => count > 0)
+  const nodes = Object.entries({
+    ...status.nodes,
+    'below a relay': status.nodesBelowRelays ?? 0,
+  }).filter(([, count]) => count > 0)
   const total = nodes.reduce((sum, [, count]) => sum + count, 0)
   const isLinked = status.parents.some(({ connected }) => connected)
   // A node that has lost its parents reports itself as the root of its subtree.
@@ -203,8 +206,10 @@ export function statusLines(status: Status, style: Style): string[] {
   ]
   for (const { address, connected, error, hints } of status.parents) {
     const reason = error === null ? '' : `: ${printableLine(withoutAddress(error, address))}`
-    // An unused address is normal: most parents have both an IPv4 and an IPv6 address.
-    const unused = isLinked && error === null ? 'in reserve' : `not connected${reason}`
+    // A node with a parent tries no other address, so an error may be old.
+    const unused = isLinked
+      ? `in reserve${reason && `; when last tried${reason}`}`
+      : `not connected${reason}`
     lines.push(
       `  parent   ${printableLine(address)}  ${connected ? 'connected' : unused}`,
       ...hints.map((hint) => `           ${printableLine(hint)}`),

@@ -93,6 +93,7 @@ export async function statusOf(
     },
     parents: [...coordinator.parents()],
     nodes,
+    nodesBelowRelays: totals?.nodesBelowRelays ?? 0,
     cpus,
     jobs,
     requests: { active: activeRequests, local: coordinator.waiting.size },

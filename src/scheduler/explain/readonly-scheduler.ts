@@ -3,6 +3,7 @@ import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { FairShares } from '../queue/shares.ts'
+import type { DescendantNodes } from '../state/members.ts'
 import type { Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { State } from '../state/state.ts'
@@ -11,6 +12,7 @@ import type { Explainer } from './explainer.ts'
 export interface ReadonlyScheduler {
   readonly state: State
   readonly nodes: ReadonlyMap<string, NodeEntry>
+  readonly members: Pick<DescendantNodes, 'of' | 'size'>
   readonly drains: Drains
   readonly quarantine: Quarantine
   readonly cpuOverrides: NodeCpuOverrides

@@ -13,7 +13,7 @@ import {
 } from '../state/model.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { runningCountOf } from './node-status-view.ts'
-import { policyView, isOfflineClient, schedulerTotals, waitReasonOf } from './views.ts'
+import { policyView, isCounted, schedulerTotals, waitReasonOf } from './views.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf } from '../match/requirements.ts'
 
@@ -61,7 +61,7 @@ export function topView(
 /** Lists the nodes: those that are not ready first, then the busiest. */
 function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
   return [...scheduler.nodes.values()]
-    .filter((node) => !isOfflineClient(node))
+    .filter((node) => isCounted(scheduler, node))
     .map((node) => ({
       name: node.record.name,
       peerId: node.peerId,

@@ -214,7 +214,7 @@ export function schedulerTotals(scheduler: ReadonlyScheduler): {
   }
   const cpus = { total: 0, busy: 0 }
   for (const node of scheduler.nodes.values()) {
-    if (isOfflineClient(node)) continue
+    if (!isCounted(scheduler, node)) continue
     nodes[node.state] += 1
     if (!node.connected) continue
     const { total, busy } = subtreeCpuCounts(node)
@@ -238,6 +238,11 @@ export function waitReasonOf(
   return scheduler.explainer.reasonOf(step, nowMs)
 }
 
-/** Laptops come and go, and nothing of others depends on them. So one that is offline is no fault of the mesh. */
-export const isOfflineClient = ({ state, record }: NodeEntry): boolean =>
-  state === 'lost' && !servesOthers(record.roles)
+/**
+ * Whether totals include a direct child. An offline laptop is no fault of the mesh, since nothing of others depends on
+ * it. A former child that is now connected below a relay is not lost.
+ */
+export const isCounted = ({ members }: ReadonlyScheduler, node: NodeEntry): boolean =>
+  node.connected ||
+  (members.of(node.peerId) === undefined &&
+    (node.state !== 'lost' || servesOthers(node.record.roles)))

@@ -40,6 +40,10 @@ export class DescendantNodes {
     return this.#members.values()
   }
 
+  get size(): number {
+    return this.#members.size
+  }
+
   get stores(): ReadonlySet<DescendantNode> {
     return this.#stores
   }

@@ -390,6 +390,12 @@ const NODE_STATES = [
 ] as const
 export const NodeState = z.enum(NODE_STATES)
 export type NodeState = z.infer<typeof NodeState>
+export const OFFLINE_NODE_STATES: ReadonlySet<NodeState> = new Set([
+  'lost',
+  'sleeping',
+  'waking',
+  'broken',
+])
 
 const DrainMark = z.object({
   by: z.string(),
@@ -454,7 +460,10 @@ export const Status = z.object({
       hints: z.array(z.string()).readonly().default([]),
     }),
   ),
+  /** The root and its direct children, by state. */
   nodes: z.partialRecord(NodeState, count),
+  /** Connected nodes further down the tree, whose states only their relays know. Older versions omit this. */
+  nodesBelowRelays: count.optional(),
   cpus: z.object({ total: count, busy: count }),
   jobs: z.object({ waiting: count, running: count }),
   requests: z.object({ active: count, local: count }),

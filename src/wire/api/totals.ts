@@ -7,6 +7,7 @@ export type FullNode = z.infer<typeof FullNode>
 
 export const CoordinatorTotals = z.object({
   nodes: Status.shape.nodes,
+  nodesBelowRelays: Status.shape.nodesBelowRelays,
   cpus: Status.shape.cpus,
   jobs: Status.shape.jobs,
   activeRequests: z.int(),

@@ -68,7 +68,7 @@ test('status: an unused address of a connected parent is shown as in reserve', (
   assert.deepEqual(parentsOf(four, six), ['not connected', 'not connected'])
   assert.deepEqual(parentsOf({ ...four, connected: true }, six), ['connected', 'in reserve'])
   assert.deepEqual(parentsOf({ ...four, error: 'no answer' }, { ...six, connected: true }), [
-    'not connected: no answer',
+    'in reserve; when last tried: no answer',
     'connected',
   ])
 })

@@ -14,7 +14,12 @@ import {
 } from '../../../scheduler/match/requirement-wire.ts'
 import { nodeStatusView } from '../../../scheduler/explain/node-status-view.ts'
 import { nodeView, waitExplanationView } from '../../../scheduler/explain/views.ts'
-import { NodeView, SubtreeWaitExplanation, type JobWaitExplanation } from '../../../wire/api/api.ts'
+import {
+  NodeView,
+  OFFLINE_NODE_STATES,
+  SubtreeWaitExplanation,
+  type JobWaitExplanation,
+} from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
@@ -82,7 +87,7 @@ export class SubtreeQueries {
     const surveyed = await this.#ask(z.array(NodeView), { path: NODES_PATH }, asked)
     const parts = new Map(surveyed.map((answer) => [answer.peerId, answer]))
     const { name } = this.#deps.self()
-    return this.#ownNodes().flatMap((row) => {
+    const rows = this.#ownNodes().flatMap((row) => {
       const answer = parts.get(row.peerId)
       if (answer === undefined) return [row]
       if (answer.said === undefined)
@@ -92,6 +97,7 @@ export class SubtreeQueries {
         node.peerId === row.peerId ? { ...node, parent: name } : node,
       )
     })
+    return withoutFormerPlaces(rows)
   }
 
   /** Lists this node and its direct children. */
@@ -175,4 +181,21 @@ export class SubtreeQueries {
       }
     })
   }
+}
+
+/** A node that has changed its parent is still listed as offline by the former one. Keeps the row that saw it last. */
+function withoutFormerPlaces(rows: readonly NodeView[]): NodeView[] {
+  const current = new Map<string, NodeView>()
+  for (const row of rows) {
+    const other = current.get(row.peerId)
+    if (other === undefined || isMoreRecent(row, other)) current.set(row.peerId, row)
+  }
+  return rows.filter((row) => current.get(row.peerId) === row)
+}
+
+/** The state comes first, because the times are from the clocks of two machines. */
+function isMoreRecent(row: NodeView, other: NodeView): boolean {
+  const isOnline = !OFFLINE_NODE_STATES.has(row.state)
+  if (isOnline === OFFLINE_NODE_STATES.has(other.state)) return isOnline
+  return row.lastSeenAt > other.lastSeenAt
 }

@@ -6,7 +6,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { sameLists } from '../../../base/same-lists.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
-import type { NodeState } from '../../../wire/api/api.ts'
+import { OFFLINE_NODE_STATES } from '../../../wire/api/api.ts'
 import type {
   PowerAction,
   PowerRequest,
@@ -30,7 +30,6 @@ const ECHO_MS = 10_000
 export const AUTOSCALE_USER = 'autoscale'
 /** Delay that batches newly waiting jobs into one scaling decision. */
 const GATHER_MS = 250
-const AWAY: ReadonlySet<NodeState> = new Set(['lost', 'sleeping', 'waking', 'broken'])
 
 /** Power actions that kill everything running on a machine. */
 export const DISRUPTIVE_POWER_ACTIONS: ReadonlySet<PowerAction> = new Set(['off', 'provision'])
@@ -208,12 +207,12 @@ export class MachineController {
       await subtreeQueries.nodes({ depth: 0, signal }),
       (node) => ({
         ...node,
-        isThere: !AWAY.has(node.state),
+        isThere: !OFFLINE_NODE_STATES.has(node.state),
       }),
     )
     for (const { machine, by } of leaving) {
       const node = nodeOn(machine)
-      if (node === undefined || AWAY.has(node.state) || node.state === 'drained')
+      if (node === undefined || OFFLINE_NODE_STATES.has(node.state) || node.state === 'drained')
         free.add(machine.name)
       else if (machine.drain !== null && !drains.has(machine.drain)) {
         await this.machineRegistry.change(machine.name, { drain: null })

@@ -182,6 +182,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
     return {
       ...schedulerTotals(driver.scheduler),
+      nodesBelowRelays: driver.scheduler.members.size,
       root: { name, peerId },
       isRecovering,
       brokenMachines,
