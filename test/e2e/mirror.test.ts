@@ -502,7 +502,7 @@ test(
         assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
         await origin.kill()
         await fetch('second')
-        assert.equal((await metric(mirror, 'mesh_mirror_reads{result="absent"}')) >= 0, true)
+        assert((await metric(mirror, 'mesh_mirror_reads{result="hit"}')) > 0)
       },
     )
 
@@ -515,8 +515,8 @@ test(
         args: ['--mirror', origin.file.http],
       })
       assert((await get(`${again.file.http}/cas/${BIG_DIGEST}`)).bytes.equals(BIG))
-      // The upstream is offline, so a miss returns immediately and the upstream is suspended.
-      assert.equal((await get(`${again.file.http}/cas/${sha256('absent')}`)).status, 404)
+      // The upstream is offline, so the mirror cannot know that a blob is absent, and the upstream is suspended.
+      assert.equal((await get(`${again.file.http}/cas/${sha256('absent')}`)).status, 503)
       const [view] = (await mesh.desk(again).ask(MirrorView.array(), '/api/mirrors')) ?? []
       assert.equal(view?.state, 'suspended')
       assert.match(view.reason ?? '', /ECONNREFUSED/)
