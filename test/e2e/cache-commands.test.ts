@@ -171,6 +171,11 @@ test(
         await printed(operator, `cache clear main --by ${writer.id}`),
         /^removed 2 entries .* that token:ci wrote/,
       )
+      // The root counts the entries by the keepers' reports.
+      await until('the report of the cleared entries', async () => {
+        const shown = await printed(operator, 'cache show main --json')
+        return CacheDetail.parse(JSON.parse(shown)).entries === 0 || undefined
+      })
       assert.match(
         await printed(operator, 'cache rm main'),
         /^removed the cache main with 0 entries/,
