@@ -1,6 +1,6 @@
 /**
- * This table says what each field of a derivation means for the job's key, for the kind of slot that can run the job, and for the copy
- * that an audit builds. The compiler rejects a field that has no row. Pure.
+ * This table says what each field of a derivation means for the job's key, for the kind of slot that can run the job,
+ * and for the copy that an audit builds. The compiler rejects a field that has no row. Pure.
  */
 import { sha256, type Digest } from '../core/digest.ts'
 import { requiredExtensionNames } from '../core/extensions.ts'

@@ -195,7 +195,7 @@ function withoutFormerPlaces(rows: readonly NodeView[]): NodeView[] {
 
 /** The state comes first, because the times are from the clocks of two machines. */
 function isMoreRecent(row: NodeView, other: NodeView): boolean {
-  const isOnline = !OFFLINE_NODE_STATES.has(row.state)
-  if (isOnline === OFFLINE_NODE_STATES.has(other.state)) return isOnline
+  const isOnline = ({ state }: NodeView): boolean => !OFFLINE_NODE_STATES.has(state)
+  if (isOnline(row) !== isOnline(other)) return isOnline(row)
   return row.lastSeenAt > other.lastSeenAt
 }
