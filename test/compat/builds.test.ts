@@ -9,7 +9,11 @@ import { openMesh, submitted } from '../e2e/meshes.ts'
 import { finished, printed, publish, started, streamOf } from '../gateway/bes/events.ts'
 import { RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { lacks } from '../support/needs.ts'
+import { RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5 } from './released.ts'
 import { releasedPrograms, SUPPORTED_RELEASES } from './released.ts'
+
+/** The traces of these releases missed some calls, so their compiles are no hits. */
+const WITH_INCOMPLETE_TRACES = new Set([RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5])
 
 const GRAPH = `mesh = 1
 [derivation.drawn]
@@ -62,8 +66,8 @@ for (const release of SUPPORTED_RELEASES)
       assert.equal(submitted(await desk.mesh('submit', 'graph.mesh.toml', '--json')).jobs.cached, 1)
       assert.equal(desk.read('result/drawn'), drawn)
       assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 1 })
-      // Earlier traces missed some calls, so their results are no hits.
-      for (const outcomes of [{ remote: 1 }, { localHit: 1 }]) {
+      const first = WITH_INCOMPLETE_TRACES.has(release) ? { remote: 1 } : { localHit: 1 }
+      for (const outcomes of [first, { localHit: 1 }]) {
         await succeeds(desk, 'mesh make a.o && cmp a.o old.o && rm a.o')
         assert.deepEqual(outcomesOf(await lastBuild(desk)), outcomes)
       }

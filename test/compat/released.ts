@@ -1,4 +1,4 @@
-/** Fixtures made by `scripts/released.ts`: the programs of six releases, and each release's data directories. */
+/** Fixtures made by `scripts/released.ts`: the programs of seven releases, and each release's data directories. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -36,6 +36,8 @@ function unpack(packed: Buffer, directory: string): void {
 }
 
 const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+/** The builders of this release keep the job count of their start, and its workers pause no compilers. */
+export const RELEASE_0_6 = '66434d9'
 /** This release guesses the references of Nix's sources, links equal inputs, and allows two contents of a store path. */
 export const RELEASE_0_5 = '6e52ce0'
 /** The workers of this release do not report their sandbox's revision, and its client sends no User-Agent. */
@@ -49,6 +51,7 @@ export const SUPPORTED_RELEASES: readonly string[] = [
   RELEASE_0_2,
   RELEASE_0_3,
   RELEASE_0_4,
+  RELEASE_0_5,
   LAST_RELEASE,
 ]
 /** This release has no slots, hand-over, replicated results or build events. */
