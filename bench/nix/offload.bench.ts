@@ -22,7 +22,6 @@
  */
 import { hash } from 'node:crypto'
 import { existsSync, mkdtempDisposableSync, readFileSync } from 'node:fs'
-import { setTimeout as delay } from 'node:timers/promises'
 import { openLan } from '../../scripts/lan.ts'
 import { compared, figure, isChosen, mean, pairedMediansOf, timed } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
@@ -37,24 +36,11 @@ const MBIT_PER_S = 200
 const SHAPE = { layers: setting('BENCH_LAYERS', 5), width: setting('BENCH_WORKERS', 6) }
 const GRAPHS = ['new machines', 'the next graph'].slice(0, setting('BENCH_GRAPHS', 2))
 const SIDES = { mesh: startMesh, nix: startNix }
-/** The hosts count as idle below this share of a core each. */
-const IDLE_CPUS = 0.04
-const IDLE_SAMPLE_MS = 500
-const IDLE_SAMPLES_MAX = 12
 
 interface Cost {
   readonly figures: Figures
   /** A digest of the NAR hashes of the last layer. */
   readonly outputs: string
-}
-
-/** Waits for work that follows a start or a build, such as the copying of results, so that its CPU time counts there. */
-async function untilIdle(cpuSeconds: () => number[]): Promise<void> {
-  for (let left = IDLE_SAMPLES_MAX; left > 0; left--) {
-    const before = mean(cpuSeconds())
-    await delay(IDLE_SAMPLE_MS)
-    if (mean(cpuSeconds()) - before < (IDLE_CPUS * IDLE_SAMPLE_MS) / 1000) return
-  }
 }
 
 /** Returns a function that gives the figures of the daemons since this call. */
@@ -106,12 +92,12 @@ async function runSide(
   const costs: Cost[] = []
   for (const graph of GRAPHS.keys()) {
     const derivations = await store.instantiate(sources, SHAPE, graph)
-    await untilIdle(cpuSeconds)
+    await accounts.untilIdle()
     const [before, sentBytes] = [cpuSeconds(), lan.sentBytes(0)]
     const ofDaemons = watchDaemons(side, directory)
     let outputs: string[] = []
     const elapsedMs = await timed(async () => (outputs = await side.build(derivations)))
-    await untilIdle(cpuSeconds)
+    await accounts.untilIdle()
     const used = cpuSeconds().map((seconds, at) => seconds - (before[at] ?? 0))
     const figures = {
       elapsed: figure(elapsedMs / 1000, 's'),

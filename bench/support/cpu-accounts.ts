@@ -9,13 +9,19 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
 import { hasCode } from '../../src/base/errors.ts'
+import { mean } from '../subject.ts'
 
 const TOP = '/sys/fs/cgroup'
 const IS_V1 = existsSync(`${TOP}/cpuacct`)
 const USAGE = IS_V1 ? realpathSync(`${TOP}/cpuacct`) : TOP
 const QUOTA = IS_V1 ? realpathSync(`${TOP}/cpu`) : TOP
 const PERIOD_US = 20_000
+/** The accounts count as idle below this share of a core each. */
+const IDLE_CPUS = 0.04
+const IDLE_SAMPLE_MS = 500
+const IDLE_SAMPLES_MAX = 12
 
 let madeCount = 0
 
@@ -61,6 +67,21 @@ export class CpuAccounts<Name extends string> implements Disposable {
     return Number(/^usage_usec (\d+)$/m.exec(read('cpu.stat'))?.[1]) / 1e6
   }
 
+  /** Waits for work that follows a start or a build, such as the copying of results, so that its CPU time counts there. */
+  async untilIdle(): Promise<void> {
+    const seconds = (): number => mean(this.#names.map((name) => this.seconds(name)))
+    for (let left = IDLE_SAMPLES_MAX; left > 0; left--) {
+      const before = seconds()
+      await delay(IDLE_SAMPLE_MS)
+      if (seconds() - before < (IDLE_CPUS * IDLE_SAMPLE_MS) / 1000) return
+    }
+  }
+
+  /** Returns the processes of an account, with those in cgroups below it. */
+  pids(name: Name): number[] {
+    return pidsBelow(this.#pathOf(USAGE, name))
+  }
+
   #pathOf(top: string, name: Name): string {
     return join(top, `${this.#prefix}-${name}`)
   }
@@ -74,6 +95,17 @@ export class CpuAccounts<Name extends string> implements Disposable {
 function ownGroupOf(controller: string): string {
   const line = IS_V1 ? new RegExp(`^\\d+:[^:]*\\b${controller}\\b[^:]*:(.*)$`, 'm') : /^0::(.*)$/m
   return line.exec(readFileSync('/proc/self/cgroup', 'utf8'))?.[1] ?? ''
+}
+
+function pidsBelow(path: string): number[] {
+  try {
+    const own = readFileSync(join(path, 'cgroup.procs'), 'utf8').split('\n').filter(Boolean)
+    const groups = readdirSync(path, { withFileTypes: true }).filter((entry) => entry.isDirectory())
+    return [...own.map(Number), ...groups.flatMap(({ name }) => pidsBelow(join(path, name)))]
+  } catch (error) {
+    if (hasCode(error, 'ENOENT', 'ENODEV')) return [] // the cgroup was removed
+    throw error
+  }
 }
 
 /** Removes a cgroup with those below it, and moves their processes to `home`. */
