@@ -182,7 +182,11 @@ export default defineGraph(
           rebuilt: rebuilt.join(' '),
           suffix: suffixOf(word, patch),
         },
-        needs: { features, image: imageOf(root, !early.has(name)), cpus: { min: 1, max: 16 } },
+        needs: {
+          features,
+          image: imageOf(root, !early.has(name)),
+          cpus: { min: 1, max: 64, jobs: 'max' },
+        },
         run: { timeout: '24h', 'max-silent': '150m' },
       })
     }

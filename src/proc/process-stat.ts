@@ -1,5 +1,5 @@
 /** Reads /proc/PID/stat: see proc_pid_stat(5). */
-import { readdirSync, readFileSync } from 'node:fs'
+import { closeSync, openSync, readdirSync, readFileSync, readSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
 
 /** USER_HZ, the unit of the times in /proc; 100 on all systems that Node runs on. */
@@ -16,6 +16,11 @@ export interface ProcessStat {
   readonly session: number
   /** CPU time of the process and its reaped children. */
   readonly cpuTicks: number
+  /** CPU time of the process alone. */
+  readonly ownTicks: number
+  readonly threadCount: number
+  /** A bit for each of the first 31 signals that has a handler; the lowest is for signal 1. */
+  readonly caughtSignals: number
   /** Start time since boot. Together with the pid, it identifies a process despite pid reuse. */
   readonly startTicks: number
   readonly residentPages: number
@@ -23,8 +28,22 @@ export interface ProcessStat {
 
 /** Returns undefined if the process has exited or is hidden from this user. */
 export function statOf(pid: number, proc = '/proc'): ProcessStat | undefined {
-  const text = readUnlessExited(() => readFileSync(`${proc}/${pid}/stat`, 'latin1'))
+  const text = readShortFile(`${proc}/${pid}/stat`)
   return text === undefined ? undefined : parseStat(pid, text)
+}
+
+const shortFile = Buffer.allocUnsafeSlow(4096)
+
+/** Reads the first 4 KiB of a file of /proc, twice as fast as `readFileSync`. Undefined if its process has exited. */
+export function readShortFile(path: string): string | undefined {
+  return readUnlessExited(() => {
+    const fd = openSync(path, 'r')
+    try {
+      return shortFile.toString('latin1', 0, readSync(fd, shortFile))
+    } finally {
+      closeSync(fd)
+    }
+  })
 }
 
 /** Like `statOf`, but returns undefined for zombies too. */
@@ -64,6 +83,9 @@ function parseStat(pid: number, text: string): ProcessStat {
     group: at(5),
     session: at(6),
     cpuTicks: at(14) + at(15) + at(16) + at(17),
+    ownTicks: at(14) + at(15),
+    threadCount: at(20),
+    caughtSignals: at(34),
     startTicks: at(22),
     residentPages: at(24),
   }

@@ -83,6 +83,7 @@ import { PathQuestions } from './queue/path-questions.ts'
 import { PathAnswers } from './work/path-answers.ts'
 import { KnownFailures } from './work/known-failures.ts'
 import { GraphAssembler } from './work/graph-assembler.ts'
+import { FarmMeter } from './nodes/farm-meter.ts'
 
 export interface SchedulerOptions {
   readonly selfId: string
@@ -165,13 +166,15 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     divergences,
     steps,
   })
-  const requests = new RequestFinisher(context, stores)
+  const farmMeter = new FarmMeter(context)
+  const requests = new RequestFinisher(context, stores, farmMeter)
   const pathAnswers = new PathAnswers(context, { pathQuestions, steps, requests })
   const knownFailures = new KnownFailures(context, steps, freshness)
   const openRequests = new OpenRequests(context, requests)
   const poison = new PoisonJobs(context, requests)
   const runMeasurements = new RunMeasurements(context, criticalPaths)
   const attempts = new AttemptFinisher(context, {
+    farmMeter,
     runMeasurements,
     poison,
     quarantine,
@@ -246,6 +249,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   const restarter = new StepRestarter(context, { criticalPaths, steps, attempts })
   const goneNodes = new OfflineNodeReaper(context)
   const liveness = new NodeLiveness(context, {
+    farmMeter,
     goneNodes,
     refusals,
     stores,
@@ -275,6 +279,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   const grants = new LeaseGranter(context, resourceTracker)
   const assembler = new GraphAssembler(context, requests)
   const submissions = new Submissions(context, {
+    farmMeter,
     assembler,
     sessions,
     programSearch,
@@ -396,7 +401,14 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     queues,
     resourceTracker,
   })
-  const sweep = new PeriodicSweep(context, { reach, waiting, unbinding, matcher, stragglers })
+  const sweep = new PeriodicSweep(context, {
+    farmMeter,
+    reach,
+    waiting,
+    unbinding,
+    matcher,
+    stragglers,
+  })
 
   const matchCache = new ClassNodeMatchCache(context, placementIndex)
   const order = new QueueOrder(context, {
@@ -474,6 +486,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     requests,
     openRequests,
     poison,
+    farmMeter,
     runMeasurements,
     attempts,
     sessions,

@@ -32,6 +32,7 @@ import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
 import { exactSandboxFeatures } from '../wire/released/disguises.ts'
 import { sandboxOfAttempt } from './match/sandboxes.ts'
+import { jobCountsOf } from './work/job-counts.ts'
 
 /** Maximum number of nodes in a lease's `avoid` list. */
 const AVOID_MAX = 64
@@ -92,6 +93,7 @@ export class DesiredStates {
         terms: node.bundle === undefined ? undefined : this.#termsOf(attempt, action),
         features: this.#featuresOf(attempt),
         cpusMax: cpusMaxOf(attempt),
+        jobs: jobCountsOf(attempt.job, this.#context.state.estimates),
       })
     }
     const withTools = node.environments.filter(hasTools)

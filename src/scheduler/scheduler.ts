@@ -195,6 +195,7 @@ export class Scheduler {
     for (const request of this.state.requests.values()) {
       if (request.state !== 'active') continue
       request.rootBytesBefore = eventTime.ownBlobBytes
+      request.farmBefore = components.farmMeter.read()
       for (const step of request.steps.values()) components.steps.open(step)
       const isMade = !hasWorkLeft(request) && request.failedCount + request.cancelledCount === 0
       if (isMade && request.inParts?.isOpen !== true && !lacksPieces(request))

@@ -50,7 +50,7 @@ import { LogArchiver, type LogArchiverDeps } from './attempt/log-archiver.ts'
 import { signedResult } from './attempt/results.ts'
 import { withTracer } from './attempt/tracer-input.ts'
 import { InputDownloadMeter } from './attempt/input-meter.ts'
-import type { BuildEnd, BuildSpec, IsolationBackend } from './executor/executor.ts'
+import type { BuildEnd, BuildSpec, IsolationBackend, ThrottleControl } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/output-redactor.ts'
 import { diskLimitOf, LIMIT_NAMES, type BuildDiskSpace } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/local-share.ts'
@@ -64,6 +64,10 @@ import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { parseJobExtensions } from '../wire/jobs/job-extensions.ts'
+import { WorkerLoadReporter } from './throttle/load-reporter.ts'
+import { jobCountOf, parallelMeasurementsOf } from './throttle/job-count.ts'
+import type { BuildCapacity } from './throttle/compiler-plan.ts'
+import type { WorkerLoad } from '../wire/work/build-load.ts'
 
 /** If a build fails with less free disk space than this, the failure is blamed on the disk. */
 const DISK_FULL_BYTES = 256 * 1024
@@ -78,6 +82,8 @@ const FINISHED_MAX = 2048
 export interface WorkerDeps extends LogArchiverDeps {
   readonly trees: MaterializedTrees
   readonly executor: IsolationBackend
+  /** If absent, no builder gets a job count above its allotment. */
+  readonly throttle?: ThrottleControl
   /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: InputDownloader
@@ -145,6 +151,9 @@ export class Worker {
   readonly #tasks = new Set<Promise<void>>()
   /** Outputs of recent jobs, oldest first. */
   readonly #made: { readonly atMs: number; readonly entries: readonly Entry[] }[] = []
+  readonly #loads = new WorkerLoadReporter()
+  /** The machine's resources without the limits of its policy. */
+  #whole: BuildCapacity | undefined
   #cpuLimit: number | undefined
   #telling: Timer | undefined
 
@@ -187,6 +196,16 @@ export class Worker {
     this.#share()
   }
 
+  /** Sets the machine's resources, and the part of them that builds may use now. */
+  setCapacity(whole: BuildCapacity, offered: BuildCapacity): void {
+    this.#whole = whole
+    if (this.#loads.setCapacity(offered)) this.#deps.throttle?.setCapacity(offered)
+  }
+
+  get load(): WorkerLoad | undefined {
+    return this.#loads.of(this.#running.values())
+  }
+
   /** Number of running or paused builds. A slot counts as one, even between its jobs. */
   get buildCount(): number {
     return this.#builds.filter((attempt) => !this.#inSlots.has(attempt)).length + this.leased.count
@@ -209,7 +228,7 @@ export class Worker {
     const builds = newcomer === undefined ? this.#builds : [...this.#builds, newcomer]
     return divideCpus(
       this.#cpuLimit,
-      builds.map(({ id, cpus }) => ({ attempt: id, allotted: cpus })),
+      builds.map(({ id, usableCpus }) => ({ attempt: id, allotted: usableCpus })),
     )
   }
 
@@ -452,7 +471,11 @@ export class Worker {
     const given = { inputs, image, overlay, guest, credentials }
     watches.use(watchEarlyOutput(attempt, this.#deps.log))
     const { usage, ...done } = await this.#execute(attempt, builder, given)
-    attempt.measured = resourceUsageOf(done, usage, speed?.())
+    attempt.measured = {
+      ...resourceUsageOf(done, usage, speed?.()),
+      ...parallelMeasurementsOf(done.parallel, attempt),
+    }
+    attempt.load = undefined
     attempt.enter('uploading')
     this.#share()
     await this.#checkRoom(attempt, done)
@@ -481,20 +504,26 @@ export class Worker {
     given: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'guest' | 'credentials'>,
   ): ReturnType<IsolationBackend['start']>['outcome'] {
     const { lease, signal } = attempt
-    const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.cpus
+    this.#chooseJobCount(attempt, given)
+    const { jobCount, fixedJobs } = attempt
+    const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.usableCpus
+    const command = builder.command({ ...given, jobs: fixedJobs ?? jobs })
+    attempt.hasJobserver = command.store === undefined
     const build = this.#deps.executor.start({
       ...given,
       attempt: attempt.id,
       isolation: lease.isolation,
       directory: attempt.directory,
-      ...builder.command({ ...given, jobs }),
+      ...command,
       ...(lease.features?.includes('kvm') === true ? { devices: ['/dev/kvm'] } : {}),
       network: builder.action.network,
       extensions: parseJobExtensions(builder.action),
       limits: attempt.limits,
       jobs,
       isHard: this.#cpuLimit !== undefined,
-      jobsMost: lease.terms?.cpusMax ?? lease.cpusMax,
+      fixedJobs,
+      jobsMost:
+        jobCount?.isLowered === true ? jobCount.most : (lease.terms?.cpusMax ?? lease.cpusMax),
       memoryLimitBytes: lease.memoryLimitBytes,
       diskLimitBytes: diskLimitOf(
         lease.diskBytes,
@@ -506,9 +535,23 @@ export class Worker {
     this.#share()
     attempt.startedAtMs = this.#deps.clock.nowMs()
     build.onLog((sizeBytes) => attempt.logGrew(sizeBytes))
+    build.onLoad?.((load) => {
+      attempt.load = load
+      if (this.#loads.isNews(this.#running.values(), attempt)) this.#changedSoon()
+    })
     const onAbort = (): void => build.cancel()
     signal.addEventListener('abort', onAbort, { once: true })
     return build.outcome.finally(() => signal.removeEventListener('abort', onAbort))
+  }
+
+  #chooseJobCount(attempt: Attempt, { guest }: Pick<BuildSpec, 'guest'>): void {
+    const { jobs: counts, memoryLimitBytes } = attempt.lease
+    if (counts === undefined || this.#whole === undefined) return
+    const { cpus, memoryBytes } = this.#whole
+    attempt.jobCount = jobCountOf(counts, { cpus, memoryBytes: memoryLimitBytes ?? memoryBytes })
+    // The compilers in a virtual machine cannot be paused, and its CPUs are fixed at its start.
+    const canPause = guest === undefined && this.#deps.throttle?.canPause === true
+    if (counts.readsOnce && canPause) attempt.fixedJobs = attempt.jobCount.most
   }
 
   /** Throws MESH0503 if the build failed while the disk was full, which is not the build's fault. */

@@ -1,7 +1,7 @@
 /** Tests each step's critical path length, computed from learned durations. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DEFAULT_JOB_DURATION_MS } from '../../src/scheduler/state/estimates.ts'
+import { DEFAULT_JOB_DURATION_MS } from '../../src/scheduler/state/run-summary.ts'
 import { derivation, type DerivationOptions } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
 

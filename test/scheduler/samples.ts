@@ -3,6 +3,7 @@ import { digestBytes, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import {
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
+  MAX_JOBS_EXTENSION,
   type Derivation,
   type InputRef,
   type RunLimits,
@@ -120,6 +121,12 @@ export function derivation(name: string, options: DerivationOptions = {}): Deriv
       : { fetch: { urls: [...options.urls], sha256: sha256(options.urls.join()) } }),
   }
 }
+
+/** Returns a derivation whose builder reads its job count once, as those of Nix and Guix do. */
+export const wholePackage = (name: string, options: DerivationOptions = {}): Derivation => ({
+  ...derivation(name, { cpusMax: 64, ...options }),
+  extensions: { optional: { [MAX_JOBS_EXTENSION]: true } },
+})
 
 export interface RequestOptions {
   readonly keepGoing?: boolean

@@ -45,6 +45,7 @@ import {
   type RequestOptions,
 } from './samples.ts'
 import { certify } from '../wire/trust/samples.ts'
+import type { BuildLoad } from '../../src/wire/work/build-load.ts'
 
 export class World {
   /** Providers of each blob, in addition to the nodes named in requests. */
@@ -268,6 +269,9 @@ export class WorldNode {
   /** Wait reason that is reported for every running attempt. */
   waitsFor: string | undefined
   ahead: SyncMessage['ahead']
+  load: SyncMessage['load']
+  /** The load that is reported for each running attempt. */
+  readonly loads = new Map<string, BuildLoad>()
   hostFiles: SyncMessage['hostFiles']
   /** Last received CPU allotment of each attempt. */
   readonly allotments = new Map<string, number>()
@@ -375,12 +379,14 @@ export class WorldNode {
         phase: 'building',
         phases: {},
         ...(this.waitsFor === undefined ? {} : { waitsFor: this.waitsFor }),
+        load: this.loads.get(attempt),
         held: { cpus: this.allotments.get(attempt) ?? 1, memoryBytes: 0, diskBytes: 0 },
       })),
       finished: [...this.finished.values()],
       ...(this.speed === undefined ? {} : { speed: this.speed }),
       ...(this.policy === undefined ? {} : { policy: this.policy }),
       ...(this.ahead === undefined ? {} : { ahead: this.ahead }),
+      load: this.load,
       hostFiles: this.hostFiles,
     }
     this.world.apply({

@@ -193,9 +193,16 @@ const inputs = z.record(PlacedName, Input).superRefine((all, context) => {
 const cpus = z.int().min(1).max(4096)
 const Needs = strict({
   cpus: z
-    .union([cpus, strict({ min: cpus.optional(), max: cpus })], {
-      error: 'expected a whole number from 1 on, or {min, max}',
-    })
+    .union(
+      [
+        cpus,
+        strict({ min: cpus.optional(), max: cpus, jobs: z.enum(['current', 'max']).optional() }),
+      ],
+      {
+        error:
+          'expected a whole number from 1 on, or {min, max, jobs}, where jobs is "current" or "max"',
+      },
+    )
     .refine(
       (value) => typeof value === 'number' || (value.min ?? 1) <= value.max,
       'min is greater than max',

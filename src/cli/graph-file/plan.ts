@@ -4,7 +4,12 @@
  */
 import type { MeshError } from '../../base/errors.ts'
 import { inputsOf, type DerivationWithInputs } from '../../wire/jobs/derivation-inputs.ts'
-import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
+import {
+  DEFAULT_LIMITS,
+  DEFAULT_NEEDS,
+  MAX_JOBS_EXTENSION,
+  type Derivation,
+} from '../../wire/jobs/derivation.ts'
 import { isDigest } from '../../wire/core/digest.ts'
 import { InputName } from '../../wire/core/names.ts'
 import { makeDownloadDerivation } from '../../wire/jobs/source-derivation.ts'
@@ -22,6 +27,7 @@ import { errorAt, formatPosition, type ParsedFile, type KeyPath } from './parsed
 import { INTERNAL_INPUT_ENV_PREFIX, withWorkdirInputs, type WorkdirInput } from './placed-inputs.ts'
 import { recordOf } from '../../base/record-of.ts'
 import { pickJobExtensions } from '../../wire/jobs/job-extensions.ts'
+import type { Extensible } from '../../wire/core/extensions.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
 export type PlannedInput =
@@ -226,7 +232,7 @@ class DerivationPlan {
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
       ...(this.#optional.length === 0 ? {} : { optional: this.#optional }),
-      ...pickJobExtensions(run),
+      ...extensionsOf(run, needs.cpus),
     }
   }
 
@@ -396,6 +402,15 @@ class DerivationPlan {
       `[derivation.${this.#name}]: ${message}`,
     )
   }
+}
+
+function extensionsOf(
+  run: object,
+  cpus: NonNullable<DerivationDescription['needs']>['cpus'],
+): Extensible {
+  const required = pickJobExtensions(run)
+  if (typeof cpus !== 'object' || cpus.jobs !== 'max') return required
+  return { extensions: { ...required.extensions, optional: { [MAX_JOBS_EXTENSION]: true } } }
 }
 
 function cpusOf(cpus: number | { min?: number | undefined; max: number } | undefined): {

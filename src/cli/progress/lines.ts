@@ -29,6 +29,7 @@ import {
 import { bar } from '../../client/text/bars.ts'
 import { formatDuration, formatSize, formatTruncatedList, plural } from '../../base/units.ts'
 import type { ProgressState, Transition } from './state.ts'
+import { busyText, limitText } from '../../views/load.ts'
 
 const NAME_WIDTH = 24
 /** Minimum width of the name column. Longer names are truncated. */
@@ -36,6 +37,7 @@ const NAME_WIDTH_MIN = 12
 /** Width reserved next to a running job's name for its symbol, phase, time and most of its node's name. */
 const BESIDE_NAME_WIDTH = 40
 const FETCHED_WIDTH = 8
+const BUSY_BAR_WIDTH = 10
 const DOWNLOADS_WIDTH = 20
 export const LIVE_DISPLAY_LINES_MAX = 8
 const FAILURES_SHOWN_MAX = 20
@@ -323,6 +325,12 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   if (request.wallMs > 0 && request.serialMs >= SPEED_UP_MIN * request.wallMs)
     lines.push(
       `  time       ${formatDuration(request.wallMs)}; serial ${formatDuration(request.serialMs)}: speed-up ${(request.serialMs / request.wallMs).toFixed(1)}x`,
+    )
+  const { utilization } = request
+  if (utilization !== undefined)
+    lines.push(
+      `  farm       ${bar(style, utilization.busy, 1, BUSY_BAR_WIDTH)} ${busyText(utilization)}`,
+      `  limited by ${printableLine(limitText(utilization))}`,
     )
   return lines
 }

@@ -328,6 +328,7 @@ export function resultJson(request: RequestView): Record<string, unknown> {
     bytes,
     wallMs,
     serialMs,
+    ...(request.utilization && { utilization: request.utilization }),
     ranLocally,
     failures,
     ...(request.hints && { hints: request.hints }),

@@ -7,6 +7,7 @@ import { table } from '../../client/text/table.ts'
 import { wrap } from '../../client/text/wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
 import { requirementTableLines } from './why-matrix.ts'
+import { loadText } from '../../views/load.ts'
 
 export interface WhyViewOptions {
   readonly style: Style
@@ -27,6 +28,7 @@ export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): stri
   const sentence = (text: string, indent = ''): string[] =>
     width === undefined ? [text] : wrap(text, width, indent)
   const lines = sentence(headline(why))
+  if (why.load !== undefined) lines.push(...sentence(`It ${loadText(why.load)}.`))
   const isWaiting = why.state === 'waiting'
   if (onlyNode !== undefined) {
     lines.push('', ...why.nodes.flatMap((node) => nodeLines(node, options)))

@@ -14,7 +14,7 @@ export interface WorkerCpuDividerDeps {
   readonly policyController: Pick<PolicyController, 'decision' | 'note'>
   readonly cpuPool: LocalBuildCpuPool
   readonly capacity: () => Resources
-  readonly worker: Pick<Worker, 'setCpuLimit' | 'buildCount'>
+  readonly worker: Pick<Worker, 'setCpuLimit' | 'setCapacity' | 'buildCount'>
   readonly onChange: () => void
 }
 
@@ -73,8 +73,8 @@ export class WorkerCpuDivider {
     // If all CPUs are available, set no limit, so that only the scheduler's allotments apply.
     worker.setCpuLimit(cpus >= capacity().cpus ? undefined : cpus)
     const before = this.#limit
-    if (before?.cpus === cpus && before.memoryBytes === memoryBytes) return
     this.#limit = { cpus, memoryBytes }
-    onChange()
+    worker.setCapacity(capacity(), this.offered)
+    if (before?.cpus !== cpus || before.memoryBytes !== memoryBytes) onChange()
   }
 }

@@ -210,6 +210,7 @@ export class NodeWorker implements AsyncDisposable {
         trees,
         workers,
         executor: vms,
+        throttle: executor.throttle,
         obtain,
         announce: (tree) => deps.blobs.index.announcer.publish([tree]),
         get systems() {
@@ -287,9 +288,9 @@ export class NodeWorker implements AsyncDisposable {
   /** The worker's part of a sync message. */
   get report(): Pick<
     SyncMessage,
-    'environments' | 'capacity' | 'running' | 'finished' | 'speed' | 'policy' | 'hostFiles'
+    'environments' | 'capacity' | 'running' | 'finished' | 'speed' | 'policy' | 'hostFiles' | 'load'
   > {
-    const { running, finished } = this.builds
+    const { running, finished, load } = this.builds
     const hostFiles = this.#hostFiles.report
     return {
       environments: this.environments,
@@ -297,6 +298,7 @@ export class NodeWorker implements AsyncDisposable {
       running,
       finished,
       ...(this.#speed === undefined ? {} : { speed: this.#speed }),
+      ...(load === undefined ? {} : { load }),
       policy: this.#cpuDivider.note,
       ...(hostFiles === undefined ? {} : { hostFiles }),
     }

@@ -44,7 +44,7 @@ import {
   type WaitExplanationContext,
 } from './merge.ts'
 import { nodeMatchRow } from './rows.ts'
-import { pauseReasonOf } from './pause.ts'
+import { loadView, pauseReasonOf } from './pause.ts'
 import { classBacklogsOf, type ClassBacklog } from './pressures.ts'
 import { estimateStart, type StartEstimate } from './start.ts'
 import { formatRoughDuration } from './duration-text.ts'
@@ -183,6 +183,7 @@ export class Explainer {
         groups: groupNodesByMismatch(rows),
         nodeCount: rows.length,
         position: place === undefined ? null : { n: place.n, of: place.of },
+        ...loadView(step.phase === 'open' ? step.job?.attempts.find(isAttemptLive) : undefined),
         etaMs: start?.inMs ?? null,
         eta: start?.inMs === undefined ? null : new Date(wallMs + start.inMs).toISOString(),
         etaSamples: start?.sampleCount ?? 0,

@@ -1,6 +1,7 @@
 /** A node pauses its newest builds when it has more builds than available CPUs. Finished builds wait while the node's store is full. */
 import { executingNodeOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
+import type { AttemptView } from '../../wire/api/api.ts'
 
 /** Returns why the node has paused the attempt, or undefined if it has not. */
 export function pauseReasonOf(
@@ -15,3 +16,6 @@ export function pauseReasonOf(
   )
   return building.indexOf(attempt) >= policy.cpus ? policy.reason : undefined
 }
+
+export const loadView = (attempt: Attempt | undefined): Pick<AttemptView, 'load'> =>
+  attempt?.state === 'building' && attempt.load !== undefined ? { load: attempt.load } : {}

@@ -260,6 +260,7 @@ export function requestView(
         request.wire.submittedAtWall,
     ),
     serialMs,
+    ...(!isActive && request.utilization && { utilization: request.utilization }),
     ranLocally,
     failures,
     exit: exitOf(request),

@@ -4,7 +4,7 @@
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
 import type { RequirementVerdict as VerdictWire, NodeMatchVerdicts } from '../../wire/api/api.ts'
-import { runMatchChecks, type MatchCheckResult } from '../match/match.ts'
+import { freeCapacityOf, runMatchChecks, type MatchCheckResult } from '../match/match.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -106,7 +106,7 @@ function amountBrief({ requirement, permanent }: MatchCheckResult, node: NodeEnt
   if (requirement === 'cpus')
     return String(permanent ? capacity.cpus : Math.max(0, capacity.cpus - allocated.cpus))
   const what = requirement === 'memory' ? 'memoryBytes' : 'diskBytes'
-  const bytes = permanent ? capacity[what] : Math.max(0, capacity[what] - allocated[what])
+  const bytes = permanent ? capacity[what] : Math.max(0, freeCapacityOf(node)[what])
   return formatSize(bytes)
 }
 

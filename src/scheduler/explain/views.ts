@@ -28,7 +28,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import { firstDifferingVote, votesWantedBy } from '../state/votes.ts'
 import type { EventTime } from '../state/events.ts'
 import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
-import { pauseReasonOf } from './pause.ts'
+import { loadView, pauseReasonOf } from './pause.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { isoTimestamp, cpuOverrideView } from './cpu-override-view.ts'
 import type { NodeStatusView } from './node-status-view.ts'
@@ -53,6 +53,7 @@ function attemptView(attempt: Attempt): AttemptView {
     phases: attempt.phases,
     ...(attempt.fetched === undefined ? {} : { fetched: attempt.fetched }),
     cpus: attempt.allotted,
+    ...loadView(attempt),
     usage: attempt.usage,
     ...(attempt.measured === undefined ? {} : { measured: attempt.measured }),
     error: attempt.error,

@@ -33,6 +33,8 @@ export const IMAGES_ONLY_LABEL = 'only images'
 /** The isolation shown for a node that runs jobs only in virtual machines. */
 export const VM_ONLY_LABEL = 'only vm'
 
+const EXHAUSTED = { cpus: 'overloaded', memory: 'memory full' } as const
+
 /** The result of one check, with the observed value. */
 export interface MatchCheckResult {
   readonly requirement: string
@@ -145,6 +147,15 @@ function checkRoom(requirement: Requirement, node: NodeEntry, check: Check): voi
     { capacity: node.capacity.cpus, whole: whole.cpus, free: free.cpus, policy: node.policy?.name },
     String,
   )
+  const exhausted = node.load?.exhausted
+  if (exhausted !== undefined)
+    check(
+      'load',
+      false,
+      false,
+      () => 'not full',
+      () => EXHAUSTED[exhausted],
+    )
   if (requirement.memoryBytes > 0)
     checkAmount(
       check,
@@ -361,9 +372,15 @@ export function freeCapacityOf(node: NodeEntry): {
 } {
   return {
     cpus: node.capacity.cpus - node.allocated.cpus,
-    memoryBytes: node.capacity.memoryBytes - node.allocated.memoryBytes,
+    memoryBytes: freeMemoryOf(node),
     diskBytes: node.capacity.diskBytes - node.allocated.diskBytes,
   }
+}
+
+/** Builds that use more than they reserved can fill the memory, but a job that needs none still fits. */
+function freeMemoryOf({ capacity, allocated, load }: NodeEntry): number {
+  const unreserved = capacity.memoryBytes - allocated.memoryBytes
+  return Math.max(Math.min(0, unreserved), unreserved - (load?.unreservedBytes ?? 0))
 }
 
 /** Returns the node's free capacity, excluding CPUs reserved for running jobs. */

@@ -79,7 +79,12 @@ export class EndTimeEstimator {
           : this.#endMs(sinceMs, estimateMs, estimateMs)
       uses.push({ endMs, ...reserved })
     }
-    return uses.toSorted((a, b) => a.endMs - b.endMs)
+    uses.sort((a, b) => a.endMs - b.endMs)
+    // It is not known which builds exceed their reservations, so that memory counts as used until all have ended.
+    const [last, memoryBytes] = [uses.at(-1), node.load?.unreservedBytes ?? 0]
+    if (last !== undefined && memoryBytes > 0)
+      uses.push({ endMs: last.endMs, cpus: 0, memoryBytes, diskBytes: 0 })
+    return uses
   }
 
   /** Returns the earliest expected end of any attempt on the node, or infinity if unknown. */

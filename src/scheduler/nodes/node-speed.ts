@@ -2,7 +2,7 @@
  * Tracks node speeds: each node's own benchmark, corrected by actual against expected job durations. Not persisted;
  * nodes report their speed on every connection.
  */
-import type { Estimate } from '../state/estimates.ts'
+import type { Estimate } from '../state/run-summary.ts'
 import { clampSpeed } from '../state/run-statistics.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 

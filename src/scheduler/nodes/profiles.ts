@@ -169,6 +169,7 @@ export class NodePlacementIndex {
   /** Returns the node's grantable capacity; undefined if it accepts no jobs or is fully reserved for a big job. */
   #freeOf({ node }: IndexedNode): ResourceAmounts | undefined {
     if (node.bundle !== undefined || !acceptsLeases(node)) return undefined
+    if (node.load?.exhausted !== undefined) return undefined
     const free = capacityForWaitingJobs(node)
     const need = node.keptRoom
     if (need === undefined) return free

@@ -1,6 +1,6 @@
 /** Finds the waiting job classes, local or at an ancestor, that compete with running attempts for CPUs. */
 import { freeCapacityOf, passesAllChecksExcept } from '../match/match.ts'
-import type { QueueItem } from '../queue/classes.ts'
+import type { JobDeferral, QueueItem } from '../queue/classes.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -19,6 +19,8 @@ export interface ContendingClass {
   readonly requirement: Requirement
   readonly avoid?: ReadonlySet<string>
   readonly cut?: ReadonlySet<string>
+  /** The jobs that wait for a particular node. */
+  readonly aside?: ReadonlyMap<QueueItem, JobDeferral>
   /** Whether the class is queued at an ancestor, or was within the last minute. */
   readonly isAbove: boolean
   /** The first job of the class; undefined if the class is queued at an ancestor. */
@@ -47,8 +49,15 @@ export class CpuContenders {
   /** Yields the locally queued classes, then those queued at ancestors. */
   *#waiting(): Generator<ContendingClass> {
     for (const jobClass of this.#deps.queues.all) {
-      const { requirement, avoid, cut } = jobClass
-      yield { requirement, avoid, cut, isAbove: false, first: this.#deps.queues.first(jobClass) }
+      const { requirement, avoid, cut, aside } = jobClass
+      yield {
+        requirement,
+        avoid,
+        cut,
+        aside,
+        isAbove: false,
+        first: this.#deps.queues.first(jobClass),
+      }
     }
     for (const requirement of this.#deps.parent.classes.values())
       yield { requirement, isAbove: true, first: undefined }
@@ -86,6 +95,7 @@ export class CpuContenders {
       const { requirement, avoid, cut, isAbove } = waits
       if (requirement.cpusMin <= cpus || requirement.cpusMin > node.capacity.cpus) continue
       if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
+      if (waitsElsewhere(waits, node)) continue
       if ((left -= 1) < 0) return
       if (!passesAllChecksExcept('cpus', requirement, node)) continue
       // An ancestor's class may not need CPUs freed here: another node of this subtree may already have capacity.
@@ -93,3 +103,10 @@ export class CpuContenders {
     }
   }
 }
+
+/** Whether all jobs of the class are held for other nodes, so that a CPU of this one would stay unused. */
+const waitsElsewhere = ({ first, aside }: ContendingClass, node: NodeEntry): boolean =>
+  first === undefined &&
+  aside !== undefined &&
+  aside.size > 0 &&
+  aside.values().every((why) => why.kind === 'held-for' && why.node !== node)

@@ -15,7 +15,9 @@ import {
 import type { NodeEntry } from '../state/node-entry.ts'
 import { bestRelayOfferFor, speedOfOffer } from '../nodes/offers.ts'
 import { NO_INPUTS, estimateTransferMs } from '../queue/transfer.ts'
-import { estimateRunMs } from '../queue/run-time.ts'
+import { estimateRunMs, getsWholeWorker, lastingCpusOn } from '../queue/run-time.ts'
+import { cpuRangeOf } from '../state/cpu-range.ts'
+import { passesAllChecksExcept } from '../match/match.ts'
 
 /** A job waits for a busy node only if it would finish there within this fraction of the free node's time. */
 const HOLD_FACTOR = 0.98
@@ -29,8 +31,14 @@ const BUSY_LOOKED_AT = 16
 export const LOCALITY_WAIT_MS_MAX = 2_000
 const NEAR_FRACTION = 0.2
 const NEAR_MS_MIN = 50
+/** A job waits for a larger node only if it would finish there within this fraction of the free node's time. */
+const LARGER_FACTOR = 0.8
+/** The time in which the builds of a node give up a CPU, and the longest that a job waits for that. */
+const SHRINK_MS = 1_000
+const SHRINK_MS_MAX = 3_000
 /** A free node that a job may decline in order to wait for a better node. */
 interface Free {
+  readonly node: NodeEntry
   readonly speed: number
   readonly transferMs: number
   /** Expected time until the job would finish on this node. */
@@ -53,9 +61,40 @@ export class DelayScheduling {
 
   /** Returns the node that the job should wait for, or undefined if it should take the free node. */
   decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
+    const larger = getsWholeWorker(item.job) ? this.#holdForLarger(item, free, barred) : undefined
+    if (larger !== undefined) return larger
     // Without a measured duration, take the free node: by waiting, the job could end up on a worse one.
     if (item.estimate.sampleCount === 0) return undefined
     return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
+  }
+
+  /** Defers a job that can use a whole worker for a larger one, whose builds have all its CPUs but can give some up. */
+  #holdForLarger(
+    item: QueueItem,
+    free: Free,
+    barred: ReadonlySet<string>,
+  ): JobDeferral | undefined {
+    const { requirement } = item.jobClass
+    const { nowMs } = this.#context.eventTime
+    const sinceMs = item.heldSinceMs ?? nowMs
+    if (nowMs >= sinceMs + SHRINK_MS_MAX || free.node.bundle !== undefined) return undefined
+    const need = { ...requiredResourcesOf(requirement), cpus: free.node.capacity.cpus + 1 }
+    const accepts = ({ node }: IndexedNode): boolean =>
+      !barred.has(node.peerId) && acceptsLeases(node)
+    let best = { node: free.node, forMs: free.forMs * LARGER_FACTOR }
+    for (const kind of this.#deps.placementIndex.kindsFor(requirement))
+      for (const { node } of kind.capacityIndex.some(need, BUSY_LOOKED_AT, accepts)) {
+        const cpus = lastingCpusOn(node, item, this.#context.state.estimates)
+        const forMs =
+          SHRINK_MS +
+          estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId) +
+          estimateRunMs(item, this.#speedOn(kind, item), cpus)
+        if (forMs < best.forMs && canMakeRoom(node, item)) best = { node, forMs }
+      }
+    if (best.node === free.node) return undefined
+    item.heldSinceMs = sinceMs
+    const [atMs, finishAtMs] = [nowMs + SHRINK_MS, nowMs + best.forMs]
+    return { kind: 'held-for', node: best.node, untilMs: sinceMs + SHRINK_MS_MAX, atMs, finishAtMs }
   }
 
   /** Defers the job for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
@@ -166,4 +205,11 @@ export class DelayScheduling {
     item.farSinceMs = sinceMs
     return { kind: 'near-inputs', node, untilMs, atMs, finishAtMs: Number.POSITIVE_INFINITY }
   }
+}
+
+/** Whether the job would fit the node if the builds there had only their minimum CPUs. */
+function canMakeRoom(node: NodeEntry, { jobClass: { requirement } }: QueueItem): boolean {
+  let cpus = node.capacity.cpus
+  for (const { job } of node.attempts) cpus -= cpuRangeOf(job).min
+  return cpus >= requirement.cpusMin && passesAllChecksExcept('cpus', requirement, node)
 }

@@ -4,7 +4,7 @@
  */
 import { CRITICAL_JOB_CPU_FRACTION, type CriticalPathJob, type CpuClaims } from './claims.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import { cpuRangeOf } from '../state/cpu-range.ts'
+import { cpuRangeOf, type CpuRange } from '../state/cpu-range.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import { hasNoChildWorkers } from '../tree/subtree-offer.ts'
@@ -67,7 +67,8 @@ export class CpuHolders {
       if (max <= min && cpus === min && asked === undefined) continue
       const big = asked === undefined ? this.#claims.bigOf(attempt, node) : undefined
       const claim = asked !== undefined ? 'person' : big === undefined ? undefined : 'big'
-      yield { of: attempt, min, max, cpus, floor: min, claim, big }
+      const most = asked === undefined ? usableOf({ min, max }, attempt) : max
+      yield { of: attempt, min, max: most, cpus, floor: min, claim, big }
     }
     if (node.relayed.size === 0 || hasNoChildWorkers(this.#context)) return
     for (const relayed of node.relayed.values()) {
@@ -79,10 +80,15 @@ export class CpuHolders {
       const max = isAsked ? claim.cpus : terms.cpusMax
       if ((max <= min && reserved.cpus === min && !isAsked) || reserved.cpus === 0) continue
       const { cpus } = reserved
-      yield { of: relayed, min, max, cpus, floor: min, claim: claim?.why, big: undefined }
+      const most = isAsked ? max : usableOf({ min, max }, relayed)
+      yield { of: relayed, min, max: most, cpus, floor: min, claim: claim?.why, big: undefined }
     }
   }
 }
+
+/** A build with the largest job count is allotted only what it uses, since its worker lends it idle CPUs anyway. */
+const usableOf = ({ min, max }: CpuRange, { load }: Attempt | RelayedLease): number =>
+  Math.max(min, Math.min(max, load?.wantedCpus ?? max))
 
 /** Orders attempts by CPU priority: user-set CPU counts, then critical-path jobs (longest first), then all others. */
 export function compareCpuPrecedence(a: CpuHolder, b: CpuHolder): number {

@@ -42,7 +42,7 @@ import {
 import { freeCpuFractionOf } from '../nodes/capacity-index.ts'
 import { fitsCapacity } from '../queue/forecast.ts'
 import { largestJobInputsOf, NO_INPUTS, estimateTransferMs } from '../queue/transfer.ts'
-import { estimateRunMs } from '../queue/run-time.ts'
+import { estimateRunMs, getsWholeWorker, lastingCpusOn } from '../queue/run-time.ts'
 import { SPEED_NOISE } from '../nodes/node-speed.ts'
 
 /** Expected finish times within this factor count as a tie. */
@@ -331,12 +331,17 @@ export class Placement {
       environment: undefined,
       speed,
       transferMs: away,
-      forMs: away + estimateRunMs(item, speed, cpus),
+      forMs: away + estimateRunMs(item, speed, this.#cpusOn(item, node, cpus)),
       strength: kind.strength,
       share,
       kindId: kind.id,
       place,
     }
+  }
+
+  #cpusOn(item: QueueItem, node: NodeEntry, freeCpus: number): number {
+    if (!getsWholeWorker(item.job)) return freeCpus
+    return Math.max(freeCpus, lastingCpusOn(node, item, this.#context.state.estimates))
   }
 
   #orderOn({ capacityIndex }: NodeKind): 'roomiest' | 'tightest' {
@@ -379,7 +384,7 @@ export class Placement {
       case 'held-for': {
         const speed = this.#deps.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
         const away = estimateTransferMs(inputs ?? NO_INPUTS, node.peerId)
-        const forMs = away + estimateRunMs(item, speed, free?.cpus ?? 0)
+        const forMs = away + estimateRunMs(item, speed, this.#cpusOn(item, node, free?.cpus ?? 0))
         return this.#context.eventTime.nowMs + forMs <= why.finishAtMs
       }
       case 'near-inputs':

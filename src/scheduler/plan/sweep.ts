@@ -5,10 +5,12 @@ import type { WaitingJobs } from './waiting.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
 import type { Matcher } from './matcher.ts'
 import type { Stragglers } from './stragglers.ts'
+import type { FarmMeter } from '../nodes/farm-meter.ts'
 
 export const SWEEP_INTERVAL_MS = 5_000
 
 interface Deps {
+  readonly farmMeter: FarmMeter
   readonly reach: InputReachability
   readonly waiting: WaitingJobs
   readonly unbinding: UserlandUnbinder
@@ -35,6 +37,7 @@ export class PeriodicSweep {
     const { nowMs } = this.#context.eventTime
     if (nowMs - this.#lastMs < SWEEP_INTERVAL_MS) return
     this.#lastMs = nowMs
+    this.#deps.farmMeter.read()
     this.#deps.reach.refresh()
     this.#deps.waiting.sweep()
     this.#deps.unbinding.sweep()

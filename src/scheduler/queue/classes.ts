@@ -6,7 +6,7 @@
  * next job can be considered.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
-import type { Estimate } from '../state/estimates.ts'
+import type { Estimate } from '../state/run-summary.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank, type Rank } from './rank.ts'

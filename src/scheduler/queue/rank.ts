@@ -2,7 +2,7 @@
  * Orders one user's waiting jobs. Ageing adds one priority point per minute. It is expressed by subtracting the
  * submission minute, so a rank stays constant while the job is queued.
  */
-import type { Estimate } from '../state/estimates.ts'
+import type { Estimate } from '../state/run-summary.ts'
 import { priorityOf, type Job } from '../state/model.ts'
 
 const MINUTE_MS = 60_000

@@ -1,8 +1,9 @@
 /**
  * Estimates a job's duration, memory, disk and CPU use from past runs. Durations are normalized to speed 1.
  *
- * Outcomes are kept by exact key (name and recipe, without input contents) and by name. An unknown job gets the median
- * of all jobs, or a fixed default. Emulated runs are tracked separately, because the slowdown varies widely by program;
+ * Recent outcomes are kept by exact key (name and recipe, without input contents) and by name. The jobs of graphs are
+ * also in the much larger package history, and those of Nix and Guix only there, since their recipes never repeat. An
+ * unknown job gets the median of all jobs, or a fixed default. Emulated runs are tracked separately, because the slowdown varies widely by program;
  * it is assumed only until both kinds were measured.
  *
  * This is durable state: `State.evolve` builds it from journal records, and compaction writes a snapshot.
@@ -10,8 +11,23 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { SortedSlidingWindow } from '../../base/recent-numbers.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { RUNS_PER_ESTIMATE_MAX, type OutcomeKind } from '../../wire/work/journal-records.ts'
+import {
+  NIX_STORE_BUILDER,
+  readsJobCountOnce,
+  type Derivation,
+} from '../../wire/jobs/derivation.ts'
+import { RUNS_PER_ESTIMATE_MAX } from '../../wire/work/journal-records.ts'
+import { PackageHistory, packageKeysOf, type PackageKeys } from './package-history.ts'
+import {
+  CLAMP_COUNT_MIN,
+  clamped,
+  DEFAULT_JOB_DURATION_MS,
+  quantile,
+  sanitised,
+  summarise,
+  type Estimate,
+  type RunMeasurement,
+} from './run-summary.ts'
 
 /** Assumed speed of emulation relative to native, until measured. QEMU runs compilers 10 to 30 times slower. */
 export const EMULATION_SPEED = 0.05
@@ -22,48 +38,11 @@ export const ESTIMATE_KEYS_MAX = 10_000
 const KEYS_PER_RUN_MAX = 8
 /** Number of recent durations, across all jobs, used to estimate an unknown job. */
 const ALL_OUTCOMES_MAX = 256
-/** Assumed job duration when there are no measurements at all. */
-export const DEFAULT_JOB_DURATION_MS = 10_000
-/** Cap on recorded durations, equal to the longest timeout. */
-const DURATION_MS_MAX = 30 * 24 * 3600 * 1000
-/** Cap on recorded memory and disk use. */
-const BYTES_MAX = 2 ** 46
-const CPU_SHARE_MAX = 4096
-/** Once a key has this many samples, new ones are clamped to within CLAMP_FACTOR of its estimate. */
-const CLAMP_COUNT_MIN = 3
-const CLAMP_FACTOR = 8
-/** Reserved memory and disk are the 90th percentile times this factor. */
-const RESERVE_FACTOR = 1.2
 /** Maximum number of recipe characters hashed into a key; recipes that differ only later share estimates. */
 const RECIPE_CHARS_MAX = 64 * 1024
 const NAME_CHARS_MAX = 128
 /** The suffix that `derivedId` adds to make names unique in an open request. It changes with every source edit. */
 const UNIQUE_ENDING = /-[2-9a-hjkmnp-tv-z]{10}$/
-
-export interface RunMeasurement {
-  readonly kind: OutcomeKind
-  /** Duration, scaled to a node of relative speed 1. */
-  readonly durationMs: number
-  /** Peak memory, or 0 if not measured. For a `memory` outcome, the amount that proved insufficient. */
-  readonly memoryBytes: number
-  readonly diskBytes: number
-  /** Average number of CPUs used; 0 if unknown. */
-  readonly cpuShare: number
-}
-
-export interface Estimate {
-  /** Median duration on a node of relative speed 1; at least 1 ms. */
-  readonly durationMs: number
-  /** 90th percentile of the duration on a node of relative speed 1. */
-  readonly durationP90Ms: number
-  /** Memory to reserve; 0 if unknown. */
-  readonly memoryBytes: number
-  readonly diskBytes: number
-  /** Average number of CPUs used. */
-  readonly cpuShare: number
-  /** Number of runs that the durations are based on; 0 for a default estimate. */
-  readonly sampleCount: number
-}
 
 interface Ring {
   /** Outcomes of recent runs, oldest first. */
@@ -74,8 +53,11 @@ interface Ring {
 
 /** The keys of a derivation's run history, and its cached estimate, which is read several times per grant. */
 interface Keys {
-  readonly exact: string
+  /** Undefined for a job that is recorded only in the package history. */
+  readonly exact: string | undefined
   readonly name: string
+  /** Undefined for a job of an open request, such as a compile. */
+  readonly package: PackageKeys | undefined
   learnt: Estimate
   /** Version of the run history from which the cached estimate was computed. */
   version: number
@@ -88,6 +70,7 @@ interface KeysOfRuns {
 }
 
 export class Estimates {
+  readonly #packages = new PackageHistory()
   /** Recent outcomes by key, least recently updated first. */
   readonly #rings = new BoundedMap<string, Ring>(ESTIMATE_KEYS_MAX)
   readonly #all = new SortedSlidingWindow(ALL_OUTCOMES_MAX)
@@ -109,10 +92,13 @@ export class Estimates {
       other.sampleCount > 0 && !isEmulated ? EMULATION_SPEED : isEmulated ? 1 / EMULATION_SPEED : 1
     // Out-of-memory failures provide a memory estimate even without duration samples.
     const memoryBytes = Math.max(known.memoryBytes, own.memoryBytes, other.memoryBytes)
-    if (factor === 1 && memoryBytes === known.memoryBytes) return known
+    const bytesPerJob = own.bytesPerJob ?? other.bytesPerJob
+    if (factor === 1 && memoryBytes === known.memoryBytes && bytesPerJob === undefined) return known
+    const { scaling: _ofOtherKind, ...rest } = known
     return {
-      ...known,
+      ...rest,
       memoryBytes,
+      ...(bytesPerJob !== undefined && { bytesPerJob }),
       durationMs: Math.max(1, known.durationMs * factor),
       durationP90Ms: Math.max(1, known.durationP90Ms * factor),
     }
@@ -132,9 +118,23 @@ export class Estimates {
     return keys.learnt
   }
 
-  /** Looks up the estimate by recipe hash, then by derivation name. With no samples, only `memoryBytes` is meaningful. */
-  #learntUnder({ exact, name }: Keys): Estimate {
-    const own = this.#estimateOf(exact)
+  /** With no samples, only the memory is meaningful. */
+  #learntUnder(keys: Keys): Estimate {
+    const ofPackage = keys.package && this.#packages.find(keys.package)
+    // Versions up to 0.6 recorded all jobs among the recent ones.
+    if (keys.exact === undefined && ofPackage !== undefined && ofPackage.sampleCount > 0)
+      return ofPackage
+    const recent = this.#recentUnder(keys)
+    if (ofPackage === undefined) return recent
+    const { bytesPerJob, memoryBytes } = ofPackage
+    if (recent.sampleCount === 0)
+      return { ...ofPackage, memoryBytes: Math.max(memoryBytes, recent.memoryBytes) }
+    return bytesPerJob === undefined ? recent : { ...recent, bytesPerJob }
+  }
+
+  /** Looks up the estimate by recipe hash, then by derivation name. */
+  #recentUnder({ exact, name }: Keys): Estimate {
+    const own = exact === undefined ? undefined : this.#estimateOf(exact)
     if (own !== undefined && own.sampleCount > 0) return own
     const named = this.#estimateOf(name)
     const memoryBytes = Math.max(own?.memoryBytes ?? 0, named?.memoryBytes ?? 0)
@@ -150,15 +150,22 @@ export class Estimates {
   /** Records a run's outcome under the keys of all derivations that shared it. */
   learn(derivations: Iterable<Derivation>, outcome: RunMeasurement, isEmulated = false): void {
     const sane = sanitised(outcome)
-    const keys: string[] = []
+    const keys = new Set<string>()
+    const packages = new Map<string, PackageKeys>()
     for (const derivation of derivations) {
-      const { exact, name } = this.#keysOf(derivation, isEmulated)
-      if (!keys.includes(exact)) keys.push(exact)
-      // An out-of-memory failure says nothing about other recipes with the same name, such as run-sh.
-      if (sane.kind !== 'memory' && !keys.includes(name)) keys.push(name)
-      if (keys.length >= KEYS_PER_RUN_MAX) break
+      const { exact, name, package: ofPackage } = this.#keysOf(derivation, isEmulated)
+      // A lack of memory says nothing about other recipes with the same name, such as run-sh. It does about a package.
+      const isOfName = sane.kind !== 'memory'
+      if (exact !== undefined) keys.add(exact)
+      if (exact !== undefined && isOfName) keys.add(name)
+      if (ofPackage && (isOfName || exact === undefined || sane.bytesPerJob !== undefined))
+        packages.set(ofPackage.any, ofPackage)
+      if (Math.max(keys.size, packages.size) >= KEYS_PER_RUN_MAX) break
     }
-    for (const key of keys) this.#add(key, sane)
+    for (const key of keys) this.#add(key, ofRecentRun(sane))
+    for (const each of packages.values()) this.#packages.add(each, sane)
+    this.#version += 1
+    this.#hasEmulated ||= isEmulated
     if (sane.kind === 'done' && !isEmulated) this.#addToAll([sane.durationMs])
   }
 
@@ -170,8 +177,20 @@ export class Estimates {
     for (const [key, { outcomes }] of this.#rings) yield [key, outcomes]
   }
 
+  /** Like `snapshot`, for the package history. */
+  snapshotPackages(): Iterable<[key: string, runs: readonly number[]]> {
+    return this.#packages.snapshot()
+  }
+
+  restorePackage(key: string, runs: readonly number[]): void {
+    this.#version += 1
+    this.#hasEmulated ||= key[1] === EMULATED
+    this.#packages.restore(key, runs)
+  }
+
   clear(): void {
     this.#version += 1
+    this.#packages.clear()
     this.#rings.clear()
     this.#all.clear()
     this.#fallback = undefined
@@ -194,13 +213,11 @@ export class Estimates {
   #keysOf(derivation: Derivation, isEmulated: boolean): Keys {
     let keys = this.#keys.get(derivation)
     if (keys === undefined) {
-      const name = `n ${derivation.name.replace(UNIQUE_ENDING, '').slice(0, NAME_CHARS_MAX)}`
-      const exact = `x ${reducedKey(derivation)} ${name}`
-      keys = { native: unasked(exact, name), emulated: undefined }
+      keys = { native: keysOf(derivation, false), emulated: undefined }
       this.#keys.set(derivation, keys)
     }
     if (!isEmulated) return keys.native
-    keys.emulated ??= unasked(EMULATED + keys.native.exact, EMULATED + keys.native.name)
+    keys.emulated ??= keysOf(derivation, true)
     return keys.emulated
   }
 
@@ -256,11 +273,36 @@ const NOTHING_LEARNT: Estimate = {
   sampleCount: 0,
 }
 
-const unasked = (exact: string, name: string): Keys => ({
-  exact,
-  name,
-  learnt: NOTHING_LEARNT,
-  version: -1,
+function keysOf(derivation: Derivation, isEmulated: boolean): Keys {
+  const prefix = isEmulated ? EMULATED : ''
+  const bare = derivation.name.replace(UNIQUE_ENDING, '')
+  const isOfStore = derivation.builder === NIX_STORE_BUILDER
+  const shown = (isOfStore ? storeNameOf(derivation) : bare).slice(0, NAME_CHARS_MAX)
+  const isPackage = isOfStore || readsJobCountOnce(derivation)
+  return {
+    exact: isPackage ? undefined : `${prefix}x ${reducedKey(derivation)} n ${shown}`,
+    name: `${prefix}n ${shown}`,
+    package: isPackage || bare === derivation.name ? packageKeysOf(shown, isEmulated) : undefined,
+    learnt: NOTHING_LEARNT,
+    version: -1,
+  }
+}
+
+/** A graph of Nix or Guix tells equal names apart by the first letters of the hash in the path of their `.drv` file. */
+function storeNameOf({ name, where = '' }: Derivation): string {
+  const [, bare, hash] = /^(.*)-([0-9a-z]{8})$/.exec(name) ?? []
+  return bare !== undefined && where.includes(`/${hash}`) ? bare : name
+}
+
+/** Leaves out what the snapshot of recent runs cannot hold, so that a restart changes no estimate. */
+const ofRecentRun = ({
+  kind,
+  durationMs,
+  memoryBytes,
+  diskBytes,
+  cpuShare,
+}: RunMeasurement): RunMeasurement => ({
+  ...{ kind, durationMs, memoryBytes, diskBytes, cpuShare },
 })
 
 /** The prefix that distinguishes the keys of emulated runs. */
@@ -292,83 +334,4 @@ function reducedKey(derivation: Derivation): string {
     args.slice(0, 1024).map((arg) => arg.slice(0, 4096)),
   ])
   return sha256(recipe.slice(0, RECIPE_CHARS_MAX)).slice(0, 24)
-}
-
-function summarise(outcomes: readonly RunMeasurement[]): Estimate {
-  const durations: number[] = []
-  const peaks: number[] = []
-  const disks: number[] = []
-  const shares: number[] = []
-  // A timeout is only a lower bound: it is not a sample, but raises the p90 until a run succeeds.
-  let cutMs = 0
-  // The memory of the last out-of-memory failure, unless a run has succeeded since.
-  let shortBytes = 0
-  for (const { kind, durationMs, memoryBytes, diskBytes, cpuShare } of outcomes) {
-    if (kind === 'limit') cutMs = durationMs
-    if (kind === 'memory') shortBytes = memoryBytes
-    if (kind !== 'done') continue
-    cutMs = 0
-    shortBytes = 0
-    insert(durations, durationMs)
-    insert(disks, diskBytes)
-    if (memoryBytes > 0) insert(peaks, memoryBytes)
-    if (cpuShare > 0) insert(shares, cpuShare)
-  }
-  const durationMs = durations.length === 0 ? DEFAULT_JOB_DURATION_MS : quantile(durations, 0.5)
-  return {
-    durationMs,
-    durationP90Ms: Math.max(durationMs, cutMs, quantile(durations, 0.9)),
-    memoryBytes: Math.min(BYTES_MAX, Math.max(reserved(peaks), 2 * shortBytes)),
-    diskBytes: reserved(disks),
-    cpuShare: shares.length === 0 ? 1 : quantile(shares, 0.5),
-    sampleCount: durations.length,
-  }
-}
-
-/** Returns the 90th percentile plus a safety margin. */
-const reserved = (sorted: readonly number[]): number =>
-  sorted.length === 0 ? 0 : Math.ceil(quantile(sorted, 0.9) * RESERVE_FACTOR)
-
-/** Inserts into a sorted list. Faster than `toSorted` for lists this short. */
-function insert(sorted: number[], value: number): void {
-  let at = sorted.length
-  for (; at > 0 && (sorted[at - 1] ?? 0) > value; at -= 1) sorted[at] = sorted[at - 1] ?? 0
-  sorted[at] = value
-}
-
-/** Returns the `q` quantile of the sorted values, by the nearest-rank method. */
-function quantile(sorted: readonly number[], q: number): number {
-  return sorted[Math.min(sorted.length - 1, Math.max(0, Math.ceil(sorted.length * q) - 1))] ?? 0
-}
-
-/** Limits the effect of an outlier on the estimate. A lasting change still takes effect over several runs. */
-function clamped(outcome: RunMeasurement, usual: Estimate): RunMeasurement {
-  if (usual.sampleCount < CLAMP_COUNT_MIN) return outcome
-  const { durationMs } = usual
-  return {
-    ...outcome,
-    durationMs: Math.round(
-      Math.min(durationMs * CLAMP_FACTOR, Math.max(durationMs / CLAMP_FACTOR, outcome.durationMs)),
-    ),
-    memoryBytes:
-      usual.memoryBytes === 0
-        ? outcome.memoryBytes
-        : Math.min(usual.memoryBytes * CLAMP_FACTOR, outcome.memoryBytes),
-  }
-}
-
-function sanitised(outcome: RunMeasurement): RunMeasurement {
-  return {
-    kind: outcome.kind,
-    durationMs: Math.max(1, amount(outcome.durationMs, DURATION_MS_MAX)),
-    memoryBytes: amount(outcome.memoryBytes, BYTES_MAX),
-    diskBytes: amount(outcome.diskBytes, BYTES_MAX),
-    cpuShare: Number.isFinite(outcome.cpuShare)
-      ? Math.min(CPU_SHARE_MAX, Math.max(0, outcome.cpuShare))
-      : 0,
-  }
-}
-
-function amount(value: number, max: number): number {
-  return Number.isNaN(value) ? 0 : Math.round(Math.min(max, Math.max(0, value)))
 }

@@ -239,6 +239,7 @@ export interface Grant extends EncodedAction {
   readonly features: readonly string[]
   /** Maximum CPUs that the job can use; undefined if it has no waiters any more. */
   readonly cpusMax?: number | undefined
+  readonly jobs?: Lease['jobs']
 }
 
 export interface AnnouncedJobClass {

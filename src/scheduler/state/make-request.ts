@@ -148,6 +148,8 @@ function withoutSteps(given: RequestWire, seq: number, inParts: Request['inParts
     ahead: { cpuMs: 0, count: 0 },
     rootBytes: 0,
     rootBytesBefore: 0,
+    farmBefore: undefined,
+    utilization: undefined,
     endedAtWall: undefined,
     replicasAtEnd: undefined,
     notices: wire.isReduced === true ? [reducedRequestNotice(wire)] : [],

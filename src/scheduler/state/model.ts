@@ -21,9 +21,11 @@ import type {
 import type { ActionResult, AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import { sameEntry, type Entry } from '../../wire/core/tree.ts'
 import type { InputFetchProgress, FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Estimate } from './estimates.ts'
+import type { Estimate } from './run-summary.ts'
 import type { Requirement } from './requirement.ts'
 import type { PagedMap } from './paged-map.ts'
+import type { BuildLoad } from '../../wire/work/build-load.ts'
+import type { RequestUtilization } from '../../wire/api/utilization.ts'
 
 /** Maximum number of times that a step is rebuilt within one request because its output was lost. */
 export const REWINDS_MAX = 3
@@ -163,6 +165,13 @@ export interface OpenRequestState {
   readonly sums: Record<StepOutcome['kind'] | 'serialMs' | 'ranLocally', number>
 }
 
+/** The CPU time that workers had offered, and that jobs had used, up to a moment. */
+export interface FarmTime {
+  readonly atMs: number
+  readonly offeredMs: number
+  readonly usedMs: number
+}
+
 export interface Request {
   /**
    * The request as submitted. Its graph grows with each piece, and is empty for an open request; use `graphOf`. The
@@ -200,6 +209,10 @@ export interface Request {
   rootBytesBefore: number
   /** Blob bytes that passed through the coordinator while the request ran; set at its end. */
   rootBytes: number
+  /** Volatile: the farm's CPU time when the request was accepted or recovered. */
+  farmBefore: FarmTime | undefined
+  /** Set at the request's end. */
+  utilization: RequestUtilization | undefined
   endedAtWall: number | undefined
   /** Replica count at completion; undefined until then, and in older journals. */
   replicasAtEnd: number | undefined
@@ -241,6 +254,8 @@ export interface Job {
   passedOver: readonly ActionResult[]
   /** Minimum memory for a retry after an out-of-memory failure; 0 if there was none. */
   memoryFloorBytes: number
+  /** Maximum job count for such a retry. */
+  jobsMax: number | undefined
   /** Volatile: earliest time at which the job may be granted to a node. */
   notBeforeMs: number
   /** Volatile: when the job began waiting. */
@@ -306,6 +321,8 @@ export interface Attempt {
   waitsFor: string | undefined
   /** Input download progress; reported only for slow downloads. */
   fetched: InputFetchProgress | undefined
+  /** Volatile: what the build uses, as its worker has last reported. */
+  load: BuildLoad | undefined
   usage: Usage | null
   measured: AttemptMeasurements | undefined
   bytes: BytesMoved

@@ -15,6 +15,7 @@ import type {
 } from '../../wire/work/work-messages.ts'
 import type { Attempt } from './model.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
+import type { WorkerLoad } from '../../wire/work/build-load.ts'
 
 /** A child with its own worker, or the worker of this daemon itself. */
 export interface NodeEntry {
@@ -60,6 +61,8 @@ export interface NodeEntry {
   hostFiles?: HostFilesWire | undefined
   /** Resources reserved by the node's live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
+  /** What the worker's builds use beyond their reservations, if anything. */
+  load?: WorkerLoad | undefined
   /** Free CPUs reserved for running attempts that have CPU priority and fewer CPUs than they are entitled to. */
   keptCpus: number
   /** Capacity reserved for a large waiting job. */
@@ -116,6 +119,7 @@ export interface RelayedLease {
   phases: PhaseDurations
   waitsFor: RunningAttempt['waitsFor']
   fetched: RunningAttempt['fetched']
+  load: RunningAttempt['load']
   reserved: Resources
   /** When this scheduler last changed the attempt's CPU count. */
   allottedAtMs: number

@@ -6,9 +6,10 @@ import {
   NODE_SPEED_MIN,
   type JournalRecord,
 } from '../../wire/work/journal-records.ts'
-import type { Usage } from '../../wire/jobs/result.ts'
+import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import { cpuRangeOf } from './cpu-range.ts'
-import type { Estimates, RunMeasurement } from './estimates.ts'
+import type { Estimates } from './estimates.ts'
+import { RESERVE_FACTOR, type RunMeasurement } from './run-summary.ts'
 import { usersOf, type Attempt } from './model.ts'
 import type { UsageTable } from './usage.ts'
 
@@ -69,14 +70,30 @@ function outcomeOf(attempt: Attempt, fact: Ended): RunMeasurement | undefined {
   const isFetch = attempt.job.resolved.builder === BUILTIN_FETCH
   const speed = isFetch ? 1 : clampSpeed(fact.speed ?? 1)
   const peakBytes = measured?.memoryBytes ?? usage.maxRssBytes
+  const { jobs, width = 1, isLowered, neededBytes = peakBytes } = measured?.parallel ?? {}
+  const shortBytes = memoryAtOomBytes(attempt, peakBytes)
+  // The next run gets half as many jobs in the same memory. Runs with a lowered count then show what each job needs.
+  const allBytes = kind === 'memory' ? 2 * shortBytes : RESERVE_FACTOR * peakBytes
+  const isPerJob = kind === 'memory' ? width > 1 : isLowered === true
   return {
     kind,
     durationMs: usage.wallMs * speed,
-    memoryBytes: kind === 'memory' ? memoryAtOomBytes(attempt, peakBytes) : peakBytes,
+    waitedMs: waitedMsOf(measured) * speed,
+    jobs,
+    bytesPerJob: isPerJob ? allBytes / width : undefined,
+    // The worker admits further compilers by its free memory, so only that of the largest one is reserved.
+    memoryBytes:
+      kind === 'memory'
+        ? shortBytes
+        : Math.min(peakBytes, Math.max(neededBytes, usage.maxRssBytes)),
     diskBytes: measured?.diskBytes ?? 0,
     cpuShare: usage.wallMs < SHARE_MS_MIN ? 0 : usage.cpuMs / usage.wallMs,
   }
 }
+
+/** Returns the part of a run's duration that its paused compilers have cost. */
+export const waitedMsOf = (measured: AttemptMeasurements | undefined): number =>
+  (measured?.parallel?.cpuWaitMs ?? 0) + (measured?.parallel?.memoryWaitMs ?? 0)
 
 function kindOf(attempt: Attempt, fact: Ended, usage: Usage): RunMeasurement['kind'] | undefined {
   if (fact.state === 'done') return 'done'
@@ -128,6 +145,7 @@ export function restoreRunStatistics({ estimates, usage }: RunStatistics, fact: 
         cpuShare,
       })),
     )
+  for (const [key, runs] of fact.packages ?? []) estimates.restorePackage(key, runs)
   for (const [user, usedMs] of fact.usage) usage.restore(user, usedMs, fact.atWall)
 }
 
@@ -157,9 +175,12 @@ export function* snapshotRunStatistics(
     ])
     if (part.estimates.length === STATISTICS_PER_RECORD_MAX) yield next()
   }
+  for (const entry of estimates.snapshotPackages())
+    if ((part.packages ??= []).push(entry) === STATISTICS_PER_RECORD_MAX) yield next()
   for (const line of usage.snapshot(atWall)) {
     part.usage.push([...line])
     if (part.usage.length === STATISTICS_PER_RECORD_MAX) yield next()
   }
-  if (part.isFirst || part.estimates.length + part.usage.length > 0) yield part
+  if (part.isFirst || part.packages !== undefined || part.estimates.length + part.usage.length > 0)
+    yield part
 }

@@ -163,7 +163,9 @@ export class State implements RunStatistics {
         return
       case 'raised': {
         const job = this.jobs.get(fact.job)
-        if (job !== undefined) job.memoryFloorBytes = fact.memoryBytes
+        if (job === undefined) return
+        job.memoryFloorBytes = fact.memoryBytes
+        job.jobsMax = fact.jobsMax ?? job.jobsMax
         return
       }
       case 'learnt':
@@ -310,6 +312,7 @@ export class State implements RunStatistics {
         request.state = fact.state
         request.endedAtWall = fact.atWall
         request.rootBytes = fact.rootBytes
+        request.utilization = fact.utilization
         request.replicasAtEnd = fact.replicas
         if (request.inParts?.isOpen === true) {
           request.inParts.isOpen = false

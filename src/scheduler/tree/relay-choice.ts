@@ -4,20 +4,24 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { canStart, environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { remainingOffersOf } from './subtree-offer.ts'
+import { hasNoChildWorkers, remainingOffersOf } from './subtree-offer.ts'
 
 /** Returns the fastest node that can start the job now; ties go to the least loaded. */
 export function chooseNode(
-  { nodes, eventTime }: SchedulerContext,
+  context: SchedulerContext,
   lease: Lease,
   requirement: Requirement,
 ): NodeEntry | undefined {
   let best: { readonly node: NodeEntry; readonly score: number } | undefined
+  const { nodes, eventTime } = context
   for (const node of nodes.values()) {
     const freeCpus = capacityForWaitingJobs(node).cpus
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
     // Skip unresponsive nodes: they may still be running attempts whose leases have expired.
-    if (eventTime.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
+    if (eventTime.nowMs - node.lastSyncMs > LEASE_MS) continue
+    // The parent of a single machine has judged its load, or is of 0.6 or earlier and would only grant the job again.
+    const isJudged = node.load !== undefined && hasNoChildWorkers(context)
+    if (!mayTake(isJudged ? { ...node, load: undefined } : node, lease, requirement)) continue
     const share = freeCpus / Math.max(1, node.capacity.cpus)
     const isAvoided = lease.terms?.avoid.includes(node.peerId) === true
     // A job with a CPU range finishes sooner on a node with more free CPUs.

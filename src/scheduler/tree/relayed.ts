@@ -60,6 +60,7 @@ export function newRelayedLease(id: string, nowMs: number, lease?: Lease): Relay
     phases: {},
     waitsFor: undefined,
     fetched: undefined,
+    load: undefined,
     reserved: NO_RESERVED_RESOURCES,
     allottedAtMs: Number.NEGATIVE_INFINITY,
     finished: undefined,

@@ -253,6 +253,7 @@ export class LeaseForwarder {
     relayed.phases = running.phases
     relayed.waitsFor = running.waitsFor
     relayed.fetched = running.fetched
+    relayed.load = running.load
     relayed.confirmed = true
     return true
   }

@@ -91,13 +91,14 @@ export class ParentReporter {
   }
 
   #running(relayed: RelayedLease): RunningAttempt {
-    const { id, phase, phases, waitsFor, fetched, node, reserved } = relayed
+    const { id, phase, phases, waitsFor, fetched, load, node, reserved } = relayed
     return {
       attempt: id,
       phase,
       phases,
       ...(waitsFor === undefined ? {} : { waitsFor }),
       ...(fetched === undefined ? {} : { fetched }),
+      ...(load === undefined ? {} : { load }),
       ...this.#runnerOf(relayed),
       ...(reserved === NO_RESERVED_RESOURCES ? {} : { held: reserved }),
       ...(node?.connected === false

@@ -36,6 +36,7 @@ type Offered = Pick<
   | 'environments'
   | 'capacity'
   | 'ahead'
+  | 'load'
   | 'bundle'
   | 'speed'
   | 'policy'
@@ -127,6 +128,7 @@ function ownOffer(context: SchedulerContext, drains: Drains, { leasesAhead }: Ab
       diskBytes: Math.max(0, self.capacity.diskBytes - own.diskBytes),
     },
     speed: self.speed,
+    ...(self.load === undefined ? {} : { load: self.load }),
     ...(self.policy === undefined ? {} : { policy: self.policy }),
     ...(self.facts === undefined ? {} : { facts: [...self.facts] }),
     ...(self.hostFiles === undefined ? {} : { hostFiles: self.hostFiles }),

@@ -19,6 +19,7 @@ import {
   type Attempt,
   type Job,
 } from '../state/model.ts'
+import type { FarmMeter } from '../nodes/farm-meter.ts'
 
 /**
  * Retry delays after successive infrastructure failures. The first may involve only one node; repeated failures suggest
@@ -34,6 +35,7 @@ const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 const LAG_MS_MAX = 5_000
 
 interface Deps {
+  readonly farmMeter: FarmMeter
   readonly runMeasurements: RunMeasurements
   readonly poison: PoisonJobs
   readonly quarantine: Quarantine
@@ -75,6 +77,7 @@ export class AttemptFinisher {
     if (cause !== undefined) fact.cause = cause
     if (attempt.inSlot !== undefined && finished !== undefined) fact.lagMs = lagOf(attempt, fact)
     if (job.slot !== undefined) fact.isSlot = true
+    if (fact.usage !== null) this.#deps.farmMeter.ended(attempt, fact.usage)
     this.#context.fact(fact)
     if (job.slot === undefined) this.#deps.poison.ended(attempt, cause)
     this.#deps.quarantine.ended(attempt, cause, finished?.outcome)

@@ -29,6 +29,7 @@ import { bindUserland } from './bind.ts'
 import { classifyLostAttempt } from './poison.ts'
 import type { SubtreeMembersReport } from '../state/members.ts'
 import { buildersOf } from '../state/votes.ts'
+import type { FarmMeter } from '../nodes/farm-meter.ts'
 
 /** Cap on the restart grace period that a relay may report. */
 const RECOVERING_MS_MAX = 30_000
@@ -36,6 +37,7 @@ const RECOVERING_MS_MAX = 30_000
 const IGNORED_MS = 15_000
 
 interface Deps {
+  readonly farmMeter: FarmMeter
   readonly goneNodes: OfflineNodeReaper
   readonly refusals: JobRefusalTracker
   readonly stores: StoreNodes
@@ -245,6 +247,7 @@ export class NodeLiveness {
     if (!sameHostFiles(node.hostFiles, message.hostFiles))
       this.#setHostFiles(node, message.hostFiles)
     node.capacity = message.capacity
+    node.load = message.bundle === undefined ? message.load : undefined
     node.policy = message.policy
     node.facts = message.facts ?? node.facts
     node.bundle = message.bundle === undefined ? undefined : offerOf(message, message.bundle)
@@ -365,6 +368,10 @@ export class NodeLiveness {
     attempt.phases = running.phases
     attempt.waitsFor = running.waitsFor
     attempt.fetched = running.fetched
+    if (running.load !== undefined) {
+      this.#deps.farmMeter.progressed(attempt, running.load)
+      attempt.load = running.load
+    }
     attempt.confirmed = true
     if (isChanged) for (const step of job.waiters) this.#context.show(step)
   }

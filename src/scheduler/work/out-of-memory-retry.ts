@@ -1,4 +1,7 @@
-/** Retries jobs that ran out of memory with twice as much, up to the size of the largest matching node. */
+/**
+ * Retries jobs that ran out of memory: with twice as much, up to the size of the largest matching node, and with half
+ * as many parallel jobs, down to their minimum.
+ */
 import { formatSize } from '../../base/units.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -7,6 +10,7 @@ import { isOutOfMemory, memoryAtOomBytes } from '../state/run-statistics.ts'
 import { mayEverStart } from '../match/match.ts'
 import type { Attempt } from '../state/model.ts'
 import { requirementOf } from '../match/requirements.ts'
+import { cpuRangeOf } from '../state/cpu-range.ts'
 
 /** Maximum number of times that a job's memory is doubled. */
 const DOUBLINGS_MAX = 4
@@ -28,9 +32,9 @@ export class OutOfMemoryRetry {
   }
 
   /**
-   * To be called when a live attempt has failed. If it ran out of memory and a node has more, this ends the attempt,
-   * raises the memory of the job and returns undefined. Otherwise it returns the failure, with the sizes that were
-   * tried.
+   * To be called when a live attempt has failed. If it ran out of memory, and a node has more or it can run fewer
+   * jobs, this ends the attempt, changes the job and returns undefined. Otherwise it returns the failure, with the sizes
+   * that were tried.
    */
   failed(attempt: Attempt, finished: FinishedAttempt, outcome: Failed): Failed | undefined {
     const { job } = attempt
@@ -39,17 +43,28 @@ export class OutOfMemoryRetry {
     const short = job.attempts.filter((other) => other !== attempt && isOutOfMemory(other))
     const largestBytes = this.#largestMemory(attempt)
     const nextBytes = Math.min(2 * hadBytes, largestBytes)
-    if (nextBytes > hadBytes && short.length < DOUBLINGS_MAX) {
-      const said = `ran out of memory with ${formatSize(hadBytes)}, and is tried again with ${formatSize(nextBytes)}`
+    const isRaised = nextBytes > hadBytes && short.length < DOUBLINGS_MAX
+    const jobsMax = fewerJobsOf(attempt, finished)
+    if (isRaised || jobsMax !== undefined) {
+      const next = [
+        ...(isRaised ? [formatSize(nextBytes)] : []),
+        ...(jobsMax === undefined ? [] : [`a job count of ${jobsMax}`]),
+      ].join(' and ')
+      const said = `ran out of memory with ${formatSize(hadBytes)}, and is tried again with ${next}`
       for (const { request, derivation } of job.waiters)
         this.#context.notice(request, `${derivation.name} ${said}`)
       this.#attempts.end(
         attempt,
         'failed',
-        `${outcome.code}: ${outcome.message}; tried again with ${formatSize(nextBytes)}`,
+        `${outcome.code}: ${outcome.message}; tried again with ${next}`,
         finished,
       )
-      this.#context.fact({ type: 'raised', job: job.id, memoryBytes: nextBytes })
+      this.#context.fact({
+        type: 'raised',
+        job: job.id,
+        memoryBytes: isRaised ? nextBytes : job.memoryFloorBytes,
+        ...(jobsMax === undefined ? {} : { jobsMax }),
+      })
       return undefined
     }
     const sizes = [...short.map((other) => shortOf(other, other)), hadBytes].map(formatSize)
@@ -75,4 +90,12 @@ export class OutOfMemoryRetry {
 
 function shortOf(attempt: Attempt, { measured, usage }: Told): number {
   return memoryAtOomBytes(attempt, measured?.memoryBytes ?? usage?.maxRssBytes ?? 0)
+}
+
+/** Returns half the parallel jobs that the attempt ran; undefined if it ran its minimum, or its worker did not tell. */
+function fewerJobsOf({ job }: Attempt, { measured }: FinishedAttempt): number | undefined {
+  const { min, max } = cpuRangeOf(job)
+  // A worker's report cannot raise the count, so the retries end.
+  const had = Math.min(measured?.parallel?.width ?? 0, job.jobsMax ?? max)
+  return had > min ? Math.max(min, Math.floor(had / 2)) : undefined
 }

@@ -9,6 +9,8 @@ import {
   type HistoryKind,
   type HistoryLimits,
 } from '../state/request-history.ts'
+import type { FarmMeter } from '../nodes/farm-meter.ts'
+import { utilizationOf } from './request-utilization.ts'
 
 export const FINISHED_OPEN_REQUESTS_MAX = 1_000
 const FINISHED_BUILDS_MAX = 4_000
@@ -27,8 +29,10 @@ const HISTORY_LIMITS = {
 export class RequestFinisher {
   readonly #context: SchedulerContext
   readonly #stores: StoreNodes
+  readonly #farmMeter: FarmMeter
 
-  constructor(context: SchedulerContext, stores: StoreNodes) {
+  constructor(context: SchedulerContext, stores: StoreNodes, farmMeter: FarmMeter) {
+    this.#farmMeter = farmMeter
     this.#context = context
     this.#stores = stores
   }
@@ -38,6 +42,10 @@ export class RequestFinisher {
     // Outputs of open requests are not replicated, since the client has already downloaded them.
     const replicas = state === 'done' && !isOpen ? this.#stores.fewestCopiesOf(request) : undefined
     const report = isOpen ? request.inParts?.report : undefined
+    const utilization =
+      state === 'done' ? utilizationOf(request, this.#farmMeter.read()) : undefined
+    // The time before a retry is no part of the next utilization, so a retried request has none.
+    request.farmBefore = undefined
     this.#context.fact({
       type: 'closed',
       request: request.wire.id,
@@ -45,6 +53,7 @@ export class RequestFinisher {
       rootBytes: Math.max(0, this.#context.eventTime.ownBlobBytes - request.rootBytesBefore),
       ...(replicas === undefined ? {} : { replicas }),
       ...(report === undefined ? {} : { report }),
+      ...(utilization === undefined ? {} : { utilization }),
       atWall: this.#context.eventTime.wallMs,
     })
     this.#evict(request)

@@ -3,7 +3,7 @@ import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
-import { clampSpeed } from '../state/run-statistics.ts'
+import { clampSpeed, waitedMsOf } from '../state/run-statistics.ts'
 import type { Attempt } from '../state/model.ts'
 import { NodeSpeeds } from '../nodes/node-speed.ts'
 
@@ -35,10 +35,12 @@ export class RunMeasurements {
       if (step !== undefined) {
         const isEmulated = attempt.machine !== undefined
         const expected = this.#context.state.estimates.of(step.derivation, isEmulated)
-        // Emulated runs do not reflect the machine's speed.
-        if (isDirect && !isEmulated) this.speeds.observed(node, usage.wallMs, expected)
+        // Emulated runs do not reflect the speed of a CPU, and neither do those that may use the whole machine.
+        if (isDirect && !isEmulated && measured?.parallel?.jobs === undefined)
+          this.speeds.observed(node, usage.wallMs, expected)
+        const ranMs = usage.wallMs - waitedMsOf(measured)
         for (const waiter of attempt.job.waiters)
-          this.#criticalPaths.ended(waiter, usage.wallMs * speed, expected.durationMs)
+          this.#criticalPaths.ended(waiter, ranMs * speed, expected.durationMs)
       }
     }
     return measured === undefined ? { speed } : { measured, speed }

@@ -14,8 +14,10 @@ import type { Request } from '../state/model.ts'
 import type { OpenRequests } from './open-requests.ts'
 import type { Sessions } from './sessions.ts'
 import type { GraphAssembler } from './graph-assembler.ts'
+import type { FarmMeter } from '../nodes/farm-meter.ts'
 
 interface Deps {
+  readonly farmMeter: FarmMeter
   readonly sessions: Sessions
   readonly programSearch: ProgramSearch
   readonly steps: StepJobLinker
@@ -85,6 +87,7 @@ export class Submissions {
 
   #begin(request: Request): void {
     request.rootBytesBefore = this.#context.eventTime.ownBlobBytes
+    request.farmBefore = this.#deps.farmMeter.read()
     this.#deps.criticalPaths.begun(request)
     this.#deps.programSearch.prepare([...request.steps.values()])
   }

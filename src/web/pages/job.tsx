@@ -23,6 +23,7 @@ import { stateOfJob } from '../components/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { loadText } from '../../views/load.ts'
 
 /** Renders a job's page. `run` selects the attempt whose log is shown; empty for the one that decided the job. */
 export function JobPage({ id, run }: { readonly id: string; readonly run: string }) {
@@ -187,11 +188,14 @@ function Attempt({
     ['start', waitedMs] as const,
     ...ATTEMPT_PHASES.map((phase) => [phase, phases[phase] ?? 0] as const),
   ]
+  const { cpuWaitMs = 0, memoryWaitMs = 0 } = attempt.measured?.parallel ?? {}
   const facts = [
     environment,
     cpus === undefined ? '' : `${cpus} ${cpus === 1 ? 'CPU' : 'CPUs'}`,
     usage === null ? '' : `${formatDuration(usage.cpuMs)} of CPU time`,
     usage === null ? '' : `${formatSize(usage.maxRssBytes)} memory`,
+    cpuWaitMs < 1000 ? '' : `${formatDuration(cpuWaitMs)} lost waiting for CPUs`,
+    memoryWaitMs < 1000 ? '' : `${formatDuration(memoryWaitMs)} lost waiting for memory`,
   ]
   return (
     <li class={isChosen ? 'is-chosen' : ''}>
@@ -226,6 +230,7 @@ function Attempt({
             .join(', ')}
         </small>
       )}
+      {attempt.load !== undefined && <p>It {loadText(attempt.load)}.</p>}
       {error !== null && <p class="bad">{error}</p>}
       <small class="dim">{facts.filter((fact) => fact !== '').join(', ')}</small>
     </li>

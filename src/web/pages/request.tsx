@@ -50,6 +50,7 @@ import { now } from '../time.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { JobSearch } from '../components/job-search.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { busyText, limitText } from '../../views/load.ts'
 
 interface Answers {
   readonly told: {
@@ -550,7 +551,7 @@ const rank = (job: JobView): number =>
 const groupOf = (job: JobView): string => (job.isDownload ? 'downloads' : stateOfJob(job))
 
 function Moved({
-  request: { bytes, serialMs, wallMs, replicas },
+  request: { bytes, serialMs, wallMs, replicas, utilization },
 }: {
   readonly request: RequestView
 }) {
@@ -566,6 +567,8 @@ function Moved({
       {moved.length > 0 && `Inputs and outputs: ${moved.join(', ')}. `}
       {serialMs > 1.2 * wallMs &&
         `One after the other its jobs would have taken ${formatDuration(serialMs)}, ${(serialMs / wallMs).toFixed(1)} times as long. `}
+      {utilization !== undefined &&
+        `The farm had ${busyText(utilization)}. The request was limited by ${limitText(utilization)}. `}
       {replicas !== null &&
         `Its outputs were sent to ${plural(replicas, 'place')}, counting store nodes and the client.`}
     </p>

@@ -18,6 +18,8 @@ import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
 import { GraphPiece } from '../jobs/graph-pieces.ts'
+import { BuildLoad } from '../work/build-load.ts'
+import { RequestUtilization } from './utilization.ts'
 
 /** Media type of a blob batch (../blobs/blob-batch.ts). */
 export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
@@ -156,6 +158,8 @@ export const AttemptView = z.object({
   fetched: z.object({ bytes: count, ofBytes: count }).optional(),
   /** CPUs currently or last assigned to the attempt. Older nodes omit it. */
   cpus: count.optional(),
+  /** What a running build uses. Workers up to 0.6, compiles and virtual machines do not report it. */
+  load: BuildLoad.optional(),
   usage: Usage.nullable(),
   measured: AttemptMeasurements.optional(),
   /** Why the attempt ended without a result. */
@@ -262,6 +266,8 @@ export const RequestView = z.object({
   wallMs: count,
   /** Sum of the durations of all built jobs. */
   serialMs: count,
+  /** Set once a graph has ended that was built for at least five seconds. */
+  utilization: RequestUtilization.optional(),
   /** Number of jobs that ran on the entry node. */
   ranLocally: count,
   /** Failed downloads come last. */
@@ -568,6 +574,8 @@ export const JobWaitExplanation = z.object({
   closest: z.string().nullable().optional(),
   /** Queue position among jobs that wait for the same nodes. */
   position: z.object({ n: count, of: count }).nullable().optional(),
+  /** What the job uses, if it is running. */
+  load: BuildLoad.optional(),
   etaMs: count.nullable(),
   /** Expected start time; null without enough history. */
   eta: iso.nullable().optional(),

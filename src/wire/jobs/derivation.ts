@@ -254,6 +254,14 @@ export function dependenciesOf(derivation: Derivation): string[] {
 export const isDownload = ({ builder, inputs }: Derivation): boolean =>
   builder === BUILTIN_FETCH || (builder === NIX_STORE_BUILDER && NARINFO_INPUT_NAME in inputs)
 
+/** The optional extension by which a graph asks for the largest job count, as Nix and Guix builders get it. */
+export const MAX_JOBS_EXTENSION = 'max-jobs'
+
+/** Whether the builder is parallel, but reads its job count only at its start. */
+export const readsJobCountOnce = ({ builder, needs, extensions }: Derivation): boolean =>
+  needs.cpus.max > needs.cpus.min &&
+  (builder === NIX_STORE_BUILDER || extensions?.optional?.[MAX_JOBS_EXTENSION] === true)
+
 export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
 
 /** The properties of an environment that select a variant and kernel. */

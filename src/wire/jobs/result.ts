@@ -32,6 +32,22 @@ export const AttemptMeasurements = z.object({
   /** Size of the attempt's directories when it ended. */
   diskBytes: z.int().min(0),
   speed: z.number().optional(),
+  /** Set for a build with a range of CPUs, or with several compilers at once. Nodes up to 0.6 drop it. */
+  parallel: z
+    .object({
+      /** The job count of a builder that has read it once. */
+      jobs: z.int().min(1).optional(),
+      /** The most processes or threads that it had at once, up to the largest job count that it could get. */
+      width: z.int().min(1).optional(),
+      /** Whether that count was lowered, because the package had run out of memory. */
+      isLowered: z.boolean().optional(),
+      /** Its peak memory, had its compilers run one at a time. */
+      neededBytes: z.int().min(0).optional(),
+      /** How much sooner it would have ended if no compiler had waited for a CPU, and for memory. */
+      cpuWaitMs: z.int().min(0),
+      memoryWaitMs: z.int().min(0),
+    })
+    .optional(),
 })
 export type AttemptMeasurements = z.infer<typeof AttemptMeasurements>
 

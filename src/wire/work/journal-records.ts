@@ -38,6 +38,7 @@ import { EntryWire } from '../core/tree.ts'
 import { PathDecision } from '../jobs/path-decisions.ts'
 import { CallerProofBytes } from '../trust/proof.ts'
 import { GRAPH_DERIVATIONS_MAX, GraphPiece } from '../jobs/graph-pieces.ts'
+import { RequestUtilization } from '../api/utilization.ts'
 
 const wallMs = z.int().min(0)
 const count = z.int().min(0)
@@ -150,11 +151,21 @@ export const NODE_SPEED_MIN = 0.05
 export const NODE_SPEED_MAX = 20
 
 /** Outcomes that feed the estimates: success, out of memory, and timeout. */
-const OUTCOME_KINDS = ['done', 'memory', 'limit'] as const
+export const OUTCOME_KINDS = ['done', 'memory', 'limit'] as const
 export type OutcomeKind = (typeof OUTCOME_KINDS)[number]
 /** One run's statistics: outcome, ms on the reference machine, memory, disk, average CPUs used. */
 const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.number().min(0)])
 export const RUNS_PER_ESTIMATE_MAX = 32
+/**
+ * A package's runs are one list of numbers. Each run has those of `OutcomeWire`, with the index of its outcome, and then
+ * the ms that its compilers waited, its job count and the memory per job. 0 means unknown.
+ */
+export const PACKAGE_RUN_NUMBERS = 8
+export const PACKAGE_RUNS_MAX = 4
+const PackageRuns = z
+  .array(z.number().min(0))
+  .max(PACKAGE_RUN_NUMBERS * PACKAGE_RUNS_MAX)
+  .readonly()
 /** Maximum list length in a statistics snapshot record, to keep records small. */
 export const STATISTICS_PER_RECORD_MAX = 256
 
@@ -283,8 +294,13 @@ export const JournalRecord = z.discriminatedUnion('type', [
     isSlot: z.boolean().optional(),
     atWall: wallMs,
   }),
-  /** The job ran out of memory, so its requirement was raised to `memoryBytes`. */
-  z.object({ type: z.literal('raised'), job: JobId, memoryBytes: count }),
+  /** The job ran out of memory, so its requirement was raised to `memoryBytes`, and its job count lowered to `jobsMax`. */
+  z.object({
+    type: z.literal('raised'),
+    job: JobId,
+    memoryBytes: count,
+    jobsMax: z.int().min(1).optional(),
+  }),
   /** Snapshot of the statistics from records that compaction dropped. A record with `isFirst` resets them. */
   z.object({
     type: z.literal('learnt'),
@@ -293,6 +309,11 @@ export const JournalRecord = z.discriminatedUnion('type', [
     estimates: z
       .array(z.tuple([text(200), z.array(OutcomeWire).max(RUNS_PER_ESTIMATE_MAX)]))
       .max(STATISTICS_PER_RECORD_MAX),
+    /** The package history. Versions up to 0.6 drop it. */
+    packages: z
+      .array(z.tuple([text(200), PackageRuns]))
+      .max(STATISTICS_PER_RECORD_MAX)
+      .optional(),
     /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
     /** Decisions about Nix store paths, new ones or a snapshot. A new type of record would keep a root of 0.5 from taking over. */
@@ -348,6 +369,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     replicas: count.optional(),
     /** The client's last report, if the request was open. */
     report: BuildReport.optional(),
+    utilization: RequestUtilization.optional(),
     atWall: wallMs,
   }),
   z.object({ type: z.literal('evicted'), request: RequestId }),

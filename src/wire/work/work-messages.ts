@@ -46,6 +46,7 @@ import { CA_STATEMENT_BATCH_MAX, CA_STATEMENTS_MAX, CaStatementBytes } from '../
 import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 import { RenewalProofBytes } from '../trust/renewal-proof.ts'
+import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
@@ -195,6 +196,8 @@ export const Lease = z.object({
   cpus: count,
   /** Maximum number of CPUs that the job can use, if more than `cpus`. */
   cpusMax: count.optional(),
+  /** Set for a job with a range of CPUs. */
+  jobs: JobCounts.optional(),
   memoryBytes: count,
   diskBytes: count,
   /** Memory limit; set only if the user declared the job's memory. */
@@ -339,6 +342,8 @@ export const RunningAttempt = z.object({
   awayMs: count.optional(),
   /** Resources allocated to the attempt on its worker. */
   held: Resources.optional(),
+  /** Measured once the build has run for a second. */
+  load: BuildLoad.optional(),
 })
 export type RunningAttempt = z.infer<typeof RunningAttempt>
 
@@ -421,6 +426,8 @@ const Sync = z.object({
   speed: z.number().optional(),
   /** How many CPUs' worth of short jobs the machine queues beyond its capacity, and how long they wait in that queue. */
   ahead: LeasePrefetchOffer.optional(),
+  /** Omitted for a subtree, and if the reservations cover what the worker's builds use. */
+  load: WorkerLoad.optional(),
   /** The policy that determines the worker's capacity. */
   policy: SharingPolicyWire.optional(),
   /** Machine properties for display; omitted once the receiver has them. */

@@ -10,6 +10,8 @@ import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputDownloadMeter } from './input-meter.ts'
 import type { ClientInputs } from './inputs.ts'
+import { buildLoadOf, type JobCount } from '../throttle/job-count.ts'
+import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 /** A live log: the spool file and how much of it is written. */
 export interface LiveLog {
@@ -45,6 +47,12 @@ export class Attempt {
   credentials: BuildSpec['credentials']
   limits: Limits
   cpus: number
+  /** Set when a build with a range of CPUs starts. */
+  jobCount: JobCount | undefined
+  /** The job count of a builder that has read it once. */
+  fixedJobs: number | undefined
+  hasJobserver = false
+  load: MeasuredLoad | undefined
   measured: AttemptMeasurements | undefined
   /** Start time of the build. Log timestamps are relative to it. */
   startedAtMs: number | undefined
@@ -86,6 +94,11 @@ export class Attempt {
     return this.startedAtMs === undefined ? 0 : this.#clock.nowMs() - this.startedAtMs
   }
 
+  /** The allotment, unless the build ran out of memory with so many jobs. */
+  get usableCpus(): number {
+    return this.jobCount?.isLowered === true ? Math.min(this.cpus, this.jobCount.most) : this.cpus
+  }
+
   /** The status that is reported to the node that granted the lease. */
   get told(): RunningAttempt {
     const { attempt, memoryBytes, diskBytes } = this.lease
@@ -93,7 +106,8 @@ export class Attempt {
     const waits = this.#waitsFor === undefined ? {} : { waitsFor: this.#waitsFor }
     const fetched = this.inputMeter?.told
     const inputs = fetched === undefined ? {} : { fetched }
-    return { attempt, phase: this.#phase, phases: this.#phases, held, ...waits, ...inputs }
+    const load = this.load === undefined ? {} : { load: buildLoadOf(this.load, this) }
+    return { attempt, phase: this.#phase, phases: this.#phases, held, ...waits, ...inputs, ...load }
   }
 
   /** Sets the reason for waiting that is shown to users; undefined clears it. */

@@ -32,6 +32,8 @@ const WATCHED_RESERVE_BYTES = 2 ** 30
 export interface ExecutorCgroups {
   readonly parentCgroups: ParentCgroups
   readonly processesMax: number
+  /** The memory of all builds together at which one is killed. */
+  readonly memoryBytesMax: number
   /** Enforces memory limits for builds whose cgroup cannot. */
   readonly memoryWatch: MemoryWatchdog
   open(options: {
@@ -66,13 +68,16 @@ export function openExecutorCgroups(
     Math.max(64, Math.floor(machineMax / 4)),
   )
   const { memory, processes } = parentCgroups.of
-  if (memory !== undefined) limitMemory(files, memory, memoryBut(reserveOf))
+  const watchedBytes = memoryBut(() => WATCHED_RESERVE_BYTES)
+  const memoryBytesMax = memory === undefined ? watchedBytes : memoryBut(reserveOf)
+  if (memory !== undefined) limitMemory(files, memory, memoryBytesMax)
   if (processes !== undefined && Number.isFinite(machineMax))
     limitProcesses(files, processes, Math.floor((machineMax * 3) / 4))
   return {
     parentCgroups,
     processesMax,
-    memoryWatch: new MemoryWatchdog(memoryBut(() => WATCHED_RESERVE_BYTES)),
+    memoryBytesMax,
+    memoryWatch: new MemoryWatchdog(watchedBytes),
     open: ({ attempt, memoryBytes, processesMax: own }) =>
       BuildCgroup.open(files, parentCgroups, {
         attempt,

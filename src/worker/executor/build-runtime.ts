@@ -14,9 +14,11 @@ import { readHostLayout } from '../sandbox/sandbox-layout.ts'
 import { probeSandbox, removeStaleSandboxFiles, sandboxDirectory } from '../sandbox/sandbox.ts'
 import { ReusableResourcePool } from './spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
+import { CompilerThrottle } from '../throttle/compiler-throttle.ts'
+import { LazySpawner } from '../throttle/lazy-spawner.ts'
 
 export interface BuildRuntime extends AsyncDisposable {
-  readonly deps: BuildDeps
+  readonly deps: BuildDeps & { readonly throttle: CompilerThrottle }
   readonly cgroupSupport: CgroupSupport
 }
 
@@ -57,6 +59,11 @@ export async function openBuildRuntime(
     directory: pipes.directory,
     onError,
   })
+  const lazySpawner = new LazySpawner(directory)
+  const throttle = new CompilerThrottle(
+    { clock, spawner: spawner ?? (() => lazySpawner.get()), onError },
+    executorCgroups.memoryBytesMax,
+  )
   const of: Partial<Record<CgroupControl, 1 | 2>> = {}
   for (const control of CGROUP_CONTROLS) {
     const place = executorCgroups.parentCgroups.of[control]
@@ -66,10 +73,11 @@ export async function openBuildRuntime(
   const isSomebodyElse = layout.uid !== process.geteuid?.()
   const isSecure = sandbox.isFiltered === true && isSomebodyElse && isLimited
   return {
-    deps: { ...walls, executorCgroups, spareGroups, jobs, dataDirectory: data },
+    deps: { ...walls, executorCgroups, spareGroups, jobs, throttle, dataDirectory: data },
     cgroupSupport: { of, reasons: executorCgroups.parentCgroups.reasons, isSecure },
     async [Symbol.asyncDispose]() {
       await jobs[Symbol.asyncDispose]()
+      await lazySpawner[Symbol.asyncDispose]()
       await pipes[Symbol.asyncDispose]()
       await spareGroups[Symbol.asyncDispose]()
       executorCgroups.close()

@@ -9,7 +9,7 @@ import { systemClock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { openBuildRuntime } from './build-runtime.ts'
+import { openBuildRuntime, type BuildRuntime } from './build-runtime.ts'
 import {
   decodeExecutorCommand,
   encodeLine,
@@ -19,7 +19,7 @@ import {
   type BuildOutcome,
   type ExecutorReport,
 } from './executor-protocol.ts'
-import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
+import { RunningBuild } from '../running/running-build.ts'
 
 /** Minimum interval between reports of one build's log growth. */
 const LOG_REPORT_MS = 20
@@ -39,7 +39,7 @@ const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'o
 }
 
 /** Handles commands until the daemon closes stdin, then kills all builds and waits for them. */
-async function serve(deps: BuildDeps): Promise<void> {
+async function serve(deps: BuildRuntime['deps']): Promise<void> {
   const builds = new Map<string, RunningBuild>()
   const lines = new LineDecoder()
   process.stdout.on('error', () => {
@@ -58,7 +58,7 @@ async function serve(deps: BuildDeps): Promise<void> {
   await Promise.all([...builds.values()].map((build) => build.outcome))
 }
 
-function handle(deps: BuildDeps, builds: Map<string, RunningBuild>, line: string): void {
+function handle(deps: BuildRuntime['deps'], builds: Map<string, RunningBuild>, line: string): void {
   const order = decodeExecutorCommand(line)
   switch (order.type) {
     case 'cancel':
@@ -73,6 +73,9 @@ function handle(deps: BuildDeps, builds: Map<string, RunningBuild>, line: string
     case 'freeze':
       builds.get(order.attempt)?.freeze(order.isFrozen)
       return
+    case 'capacity':
+      deps.throttle.setCapacity(order)
+      return
     case 'start': {
       const { attempt } = order.spec
       const refusal = whyCannotIsolate(order.spec, deps.sandbox)
@@ -85,6 +88,9 @@ function handle(deps: BuildDeps, builds: Map<string, RunningBuild>, line: string
         return
       }
       const build = new RunningBuild(deps, order.spec, growthReporter(attempt))
+      build.onLoad((load) =>
+        tell({ type: 'load', attempt, load, canPause: deps.throttle.canPause }),
+      )
       builds.set(attempt, build)
       void finish(builds, attempt, build)
     }

@@ -16,6 +16,8 @@ import { isPathSegment } from '../../wire/core/tree.ts'
 import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
 import { JobExtensions } from '../../wire/jobs/job-extensions.ts'
+import { CompilerWait } from '../../wire/work/build-load.ts'
+import type { ParallelWork } from '../throttle/load-meter.ts'
 
 /** Maximum concurrent builds per executor. Further builds fail with an infrastructure error. */
 const BUILDS_MAX = 1024
@@ -142,7 +144,9 @@ export interface BuildSpec {
   readonly limits: BuildLimits
   /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as CPU_COUNT_FILE. */
   readonly jobs?: number | undefined
-  /** Whether the build may run make. If false, the probe for make's version is skipped. */
+  /** The job count in the builder's variables, if that is the largest that it could get and not `jobs`. */
+  readonly fixedJobs?: number | undefined
+  /** Whether the build may run make. If false, make's version is not probed, and its compilers are not throttled. */
   readonly mayRunMake?: boolean | undefined
   /** Upper bound on the build's CPUs when it borrows idle ones from other builds. Absent: no borrowing. */
   readonly jobsMost?: number | undefined
@@ -201,6 +205,8 @@ export interface BuildOutcome {
   readonly diskBytes?: number | undefined
   /** The size of the outputs alone. */
   readonly outputBytes?: number | undefined
+  /** Absent if the build was never scanned for compilers. */
+  readonly parallel?: ParallelWork | undefined
 }
 
 const text = z.string().refine((value) => !value.includes('\0'), 'NUL is not allowed')
@@ -259,6 +265,7 @@ const Spec: z.ZodType<BuildSpec> = z
     extensions: JobExtensions.optional(),
     limits: Limits,
     jobs: z.int().min(1).optional(),
+    fixedJobs: z.int().min(1).optional(),
     jobsMost: z.int().min(1).optional(),
     memoryLimitBytes: z.int().min(1).optional(),
     diskLimitBytes: z.int().min(0).optional(),
@@ -362,6 +369,7 @@ const ExecutorCommand = z.discriminatedUnion('type', [
     isHard: z.boolean().optional(),
   }),
   z.object({ type: z.literal('freeze'), attempt: z.string(), isFrozen: z.boolean() }),
+  z.object({ type: z.literal('capacity'), cpus: z.int(), memoryBytes: z.number() }),
 ])
 export type ExecutorCommand = z.infer<typeof ExecutorCommand>
 
@@ -386,6 +394,22 @@ const ExecutorReport = z.discriminatedUnion('type', [
   }),
   z.object({ type: z.literal('log'), attempt: z.string(), sizeBytes: z.int() }),
   z.object({
+    type: z.literal('load'),
+    attempt: z.string(),
+    canPause: z.boolean(),
+    load: z.object({
+      cpus: z.number(),
+      cpuMs: z.int(),
+      wantedCpus: z.number(),
+      otherCpus: z.number(),
+      memoryBytes: z.int(),
+      neededBytes: z.int(),
+      running: z.int(),
+      paused: z.int(),
+      waitsFor: CompilerWait.optional(),
+    }),
+  }),
+  z.object({
     type: z.literal('end'),
     attempt: z.string(),
     outcome: z.object({
@@ -397,6 +421,15 @@ const ExecutorReport = z.discriminatedUnion('type', [
         .optional(),
       diskBytes: z.int().optional(),
       outputBytes: z.int().optional(),
+      parallel: z
+        .object({
+          cpuMs: z.int(),
+          width: z.int(),
+          neededBytes: z.int().optional(),
+          cpuWaitMs: z.int(),
+          memoryWaitMs: z.int(),
+        })
+        .optional(),
     }),
   }),
 ])

@@ -15,6 +15,8 @@ export type {
   BuildSpec,
   SandboxChoice,
 } from './executor-protocol.ts'
+import type { BuildCapacity } from '../throttle/compiler-plan.ts'
+import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 /** The subset of the daemon's pino logger that the executor uses. */
 export interface ExecutorLog {
@@ -38,6 +40,8 @@ export interface Build {
   freeze(isFrozen: boolean): void
   /** Registers a listener that is called with the new size whenever the log file grows. */
   onLog(listener: (sizeBytes: number) => void): void
+  /** Sets the listener that gets the build's load each second. A build in a virtual machine has none. */
+  onLoad?(listener: (load: MeasuredLoad) => void): void
 }
 
 /** Isolates builds in one way or several: as plain processes, in a sandbox, or in virtual machines. */
@@ -45,7 +49,16 @@ export interface IsolationBackend {
   start(spec: BuildSpec): Build
 }
 
+/** Pauses the surplus compilers of an executor's builds. */
+export interface ThrottleControl {
+  /** False once this machine has turned out to forbid pauses. */
+  readonly canPause: boolean
+  /** Sets what all builds may use together. No compiler is paused before the first call. */
+  setCapacity(capacity: BuildCapacity): void
+}
+
 export interface Executor extends IsolationBackend, AsyncDisposable {
+  readonly throttle: ThrottleControl
   readonly sandbox: SandboxChoice
   readonly cgroupSupport: CgroupSupport
 }

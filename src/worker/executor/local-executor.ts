@@ -13,7 +13,7 @@ import {
   type SandboxChoice,
   type ForbiddenSandboxMethods,
 } from './executor-protocol.ts'
-import type { Build, Executor, ExecutorDeps } from './executor.ts'
+import type { Build, Executor, ExecutorDeps, ThrottleControl } from './executor.ts'
 import { RefusedBuild } from './refused-build.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { RunningBuild } from '../running/running-build.ts'
@@ -78,6 +78,10 @@ class LocalExecutor implements Executor {
     return this.#runtime.cgroupSupport
   }
 
+  get throttle(): ThrottleControl {
+    return this.#runtime.deps.throttle
+  }
+
   start(spec: BuildSpec): Build {
     const refusal =
       whyCannotStartBuild(spec, { isClosing: this.#isClosing, running: this.#builds }) ??
@@ -96,6 +100,7 @@ class LocalExecutor implements Executor {
       setJobs: (jobs, options) => running.setJobs(jobs, options?.isHard),
       freeze: (isFrozen) => running.freeze(isFrozen),
       onLog: (listener) => void listeners.push(listener),
+      onLoad: (listener) => running.onLoad(listener),
     }
   }
 

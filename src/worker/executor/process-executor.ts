@@ -28,6 +28,8 @@ import {
 import type { Build, Executor, ExecutorDeps, ExecutorLog } from './executor.ts'
 import { killAttemptOrphans } from './orphans.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
+import type { BuildCapacity } from '../throttle/compiler-plan.ts'
+import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 const RESTART_FIRST_MS = 100
 const RESTART_MAX_MS = 10_000
@@ -68,6 +70,7 @@ class ActiveBuild implements Build {
   isHard: boolean | undefined
   isFrozen = false
   logBytes = 0
+  loadListener: ((load: MeasuredLoad) => void) | undefined
 
   constructor(spec: BuildSpec, order: (order: ExecutorCommand) => void) {
     const { promise, resolve } = Promise.withResolvers<BuildOutcome>()
@@ -111,6 +114,10 @@ class ActiveBuild implements Build {
     this.#listeners.push(listener)
   }
 
+  onLoad(listener: (load: MeasuredLoad) => void): void {
+    this.loadListener = listener
+  }
+
   grew(sizeBytes: number): void {
     this.logBytes = sizeBytes
     for (const listener of this.#listeners) listener(sizeBytes)
@@ -119,6 +126,14 @@ class ActiveBuild implements Build {
 
 class ProcessExecutor implements Executor {
   readonly ready: Promise<void>
+  readonly throttle = {
+    canPause: true,
+    setCapacity: (capacity: BuildCapacity): void => {
+      this.#capacity = capacity
+      if (this.#isReady) this.#send({ type: 'capacity', ...capacity })
+    },
+  }
+  #capacity: BuildCapacity | undefined
   readonly #clock: Clock
   readonly #log: ExecutorLog
   readonly #program: string
@@ -237,7 +252,12 @@ class ProcessExecutor implements Executor {
         this.#isReady = true
         this.#failures = 0
         this.#firstReady.resolve()
+        if (this.#capacity !== undefined) this.throttle.setCapacity(this.#capacity)
         for (const build of this.#builds.values()) this.#sendStart(build)
+        return
+      case 'load':
+        this.throttle.canPause = report.canPause
+        this.#builds.get(report.attempt)?.loadListener?.(report.load)
         return
       case 'log':
         this.#builds.get(report.attempt)?.grew(report.sizeBytes)

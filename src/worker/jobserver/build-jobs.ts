@@ -101,6 +101,7 @@ export class BuildJobservers implements AsyncDisposable {
     control = new BuildJobserverHandle(this.#deps.clock, {
       served,
       jobs,
+      fixedJobs: spec.fixedJobs,
       env: server.variables(style, { directory: seenAt, descriptors }),
       inherited: style === 'descriptors' ? `${seenAt}/${FIFO_NAME}` : undefined,
     })
@@ -184,6 +185,7 @@ export class BuildJobserverHandle {
   readonly #clock: Clock
   readonly #served: Served
   readonly #overuse = new CpuOveruseDetector()
+  readonly #fixedJobs: number | undefined
   #jobs: number
   #usageSampler: CpuUsageSampler | undefined
   #timer: Timer | undefined
@@ -193,6 +195,7 @@ export class BuildJobserverHandle {
     resources: {
       readonly served: Served
       readonly jobs: number
+      readonly fixedJobs: number | undefined
       readonly env: Readonly<Record<string, string>>
       readonly inherited: string | undefined
     },
@@ -200,8 +203,9 @@ export class BuildJobserverHandle {
     this.#clock = clock
     this.#served = resources.served
     this.#jobs = resources.jobs
+    this.#fixedJobs = resources.fixedJobs
     // Builders of nixpkgs and Guix read their job count from NIX_BUILD_CORES. It cannot be updated later.
-    this.env = { ...resources.env, NIX_BUILD_CORES: String(resources.jobs) }
+    this.env = { ...resources.env, NIX_BUILD_CORES: String(resources.fixedJobs ?? resources.jobs) }
     this.inherited = resources.inherited
   }
 
@@ -224,10 +228,11 @@ export class BuildJobserverHandle {
     usageSampler.begin()
     const look = (): void => {
       const busy = this.busy()
-      const much = busy === undefined ? undefined : this.#overuse.look(busy, this.#jobs)
+      const jobs = this.#fixedJobs ?? this.#jobs
+      const much = busy === undefined ? undefined : this.#overuse.look(busy, jobs)
       // Report overuse only once.
       if (much === undefined) this.#timer = this.#clock.setTimer(LOOK_MS, look)
-      else note(overuseNote(much, this.#jobs))
+      else note(overuseNote(much, jobs))
     }
     this.#timer = this.#clock.setTimer(LOOK_MS, look)
   }

@@ -37,6 +37,8 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { ReusableResourcePool } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
+import type { CompilerThrottle } from '../throttle/compiler-throttle.ts'
+import type { MeasuredLoad, ParallelWork } from '../throttle/load-meter.ts'
 
 /** Grace period after which a VM launcher that was asked to stop is killed. */
 const STOP_MS = 30_000
@@ -53,6 +55,7 @@ export interface BuildDeps {
   /** Returns the running spawner. Absent if this process starts builds itself. */
   readonly spawner?: (() => Spawner) | undefined
   readonly jobs?: BuildJobservers
+  readonly throttle?: CompilerThrottle
   /** Absent if builds need no measuring or limits. */
   readonly executorCgroups?: ExecutorCgroups
   readonly spareGroups?: ReusableResourcePool<BuildCgroup>
@@ -80,6 +83,9 @@ export class RunningBuild {
   #killedBy: BuildEnd | undefined
   #stopping: Timer | undefined
   #isOver = false
+  #onLoad: ((load: MeasuredLoad) => void) | undefined
+  #leaveThrottle: (() => ParallelWork | undefined) | undefined
+  #parallel: ParallelWork | undefined
 
   constructor(deps: BuildDeps, spec: BuildSpec, onLog: (sizeBytes: number) => void) {
     this.#deps = deps
@@ -115,6 +121,10 @@ export class RunningBuild {
     if (this.#signals !== undefined) this.#tellJobs()
   }
 
+  onLoad(listener: (load: MeasuredLoad) => void): void {
+    this.#onLoad = listener
+  }
+
   /** Pauses or resumes the build, together with its timeouts. */
   freeze(isFrozen: boolean): void {
     this.#isFrozen = isFrozen
@@ -144,11 +154,13 @@ export class RunningBuild {
       (await this.#resourceMonitor?.end({ hasEndedItself: false })) ?? {}
     return {
       end: ran.end,
-      usage: { wallMs, ...ran.usage },
+      // Only a sandbox reports the CPU time.
+      usage: { wallMs, ...ran.usage, cpuMs: ran.usage.cpuMs || (this.#parallel?.cpuMs ?? 0) },
       logBytes: this.#launcher?.sizeBytes ?? 0,
       memory,
       diskBytes,
       outputBytes,
+      ...(this.#parallel && { parallel: this.#parallel }),
     }
   }
 
@@ -259,9 +271,23 @@ export class RunningBuild {
     })
     this.#cpuAllocation?.begin(pid, (line) => launcher.note(line))
     this.#tellJobs()
+    this.#joinThrottle(pid)
     if (this.#isFrozen) this.freeze(true)
     this.#time.start()
     if (this.#killedBy !== undefined) this.#signals.kill()
+  }
+
+  #joinThrottle(pid: number): void {
+    const allocation = this.#cpuAllocation
+    if (allocation === undefined) return
+    const { mayRunMake, isLauncher, memoryLimitBytes } = this.#spec
+    this.#leaveThrottle = this.#deps.throttle?.add({
+      pid: mayRunMake === false || isLauncher === true ? undefined : pid,
+      memoryLimitBytes,
+      share: () => ({ ...allocation.share, isFrozen: this.#isFrozen }),
+      onLoad: (load) => this.#onLoad?.(load),
+      onPaused: (hasPaused) => this.#time.excuseSilence(hasPaused),
+    })
   }
 
   /** Kills the rest of the build after its first process has exited. */
@@ -271,6 +297,7 @@ export class RunningBuild {
     this.#stopping?.cancel()
     const signals = this.#signals
     this.#signals = undefined
+    this.#parallel = this.#leaveThrottle?.()
     const left = (await signals?.killLeft(end)) ?? 0
     if (left > 0)
       this.#killedBy ??= {

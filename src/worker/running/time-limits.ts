@@ -1,4 +1,7 @@
-/** Enforces a build's total timeout and its silence timeout with one timer. Neither advances while it is paused. */
+/**
+ * Enforces a build's total timeout and its silence timeout with one timer. Neither advances while it is paused,
+ * and silence does not count while one of its compilers is.
+ */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildEnd, BuildLimits } from '../executor/executor-protocol.ts'
 
@@ -12,6 +15,7 @@ export class TimeLimits {
   #beganAtMs: number
   #heardAtMs: number
   #stoppedAtMs: number | undefined
+  #excusedAtMs: number | undefined
   #state: 'before' | 'watched' | 'over' = 'before'
   #timer: Timer | undefined
 
@@ -48,6 +52,14 @@ export class TimeLimits {
     this.#heardAtMs = this.#clock.nowMs()
   }
 
+  excuseSilence(isExcused: boolean): void {
+    const nowMs = this.#clock.nowMs()
+    if (this.#excusedAtMs !== undefined)
+      this.#heardAtMs = Math.min(nowMs, this.#heardAtMs + nowMs - this.#excusedAtMs)
+    this.#excusedAtMs = isExcused ? nowMs : undefined
+    this.#watch()
+  }
+
   stop(): void {
     const nowMs = this.#clock.nowMs()
     this.#stoppedAtMs ??= nowMs
@@ -73,7 +85,10 @@ export class TimeLimits {
     if (this.#state !== 'watched' || this.#stoppedAtMs !== undefined) return
     const nowMs = this.#clock.nowMs()
     const timeoutInMs = this.#beganAtMs + this.#limits.timeoutMs - nowMs
-    const silentInMs = this.#heardAtMs + this.#limits.maxSilentMs - nowMs
+    const silentInMs =
+      this.#excusedAtMs === undefined
+        ? this.#heardAtMs + this.#limits.maxSilentMs - nowMs
+        : Infinity
     if (timeoutInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'timeout' })
     if (silentInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'silent' })
     this.#timer = this.#clock.setTimer(Math.min(timeoutInMs, silentInMs), () => this.#watch())

@@ -25,6 +25,7 @@ export const SANDBOX_HELPER: CProgram = {
       'spare-namespaces.c',
       'sweeper.c',
       'build-log.c',
+      'pauses.c',
       'spawner.c',
       'file-watcher.c',
     ].map((name) => `sandbox/${name}`),

@@ -262,6 +262,7 @@ static int wall_in(struct spec *spec)
 	return 0;
 }
 
+#include "pauses.c"
 #include "spawner.c"
 #include "file-watcher.c"
 

@@ -14,6 +14,8 @@
  *                              a hermetic build without layers that runs as another user
  *   close BUILD                stops reading its output: an escaped process may hold the pipes
  *   fifo - PATH ...            makes FIFOs
+ *   pause - PID                pauses a process of a build (pauses.c)
+ *   resume - PID               resumes it
  *
  * A response is a line:
  *
@@ -25,6 +27,8 @@
  *   ended BUILD exited|signalled|failed NUMBER   its first process ended; `failed` has the errno of the start
  *   closed BUILD BYTES         its log is complete; this is the last response
  *   made ERRNO                 the result of `fifo`
+ *   unpaused PID               `pause` has failed, and the process still runs
+ *   exited PID                 a process that was resumed has exited
  *
  * The spawner is a subreaper, so it adopts the orphaned processes of builds.
  */
@@ -41,6 +45,8 @@
 /* Maximum number of consecutive reads of a build's output. */
 #define GATHER_ROUNDS_MAX 1000
 #define ANSWER_BYTES_MAX (64u * 1024)
+/* Maximum number of resumed processes whose exit is reported. Each takes a descriptor. */
+#define RESUMED_MAX 256
 
 struct build;
 /* The epoll user data: a build and one of its descriptors. */
@@ -48,7 +54,13 @@ struct source {
 	struct build *build;
 	int at;
 };
-enum { REPORT = STREAMS, ORDERS, CHILDREN, WRITES };
+enum { REPORT = STREAMS, ORDERS, CHILDREN, WRITES, RESUMED };
+
+struct resumed {
+	struct source source; /* first, so that epoll's pointer is that of the whole */
+	pid_t pid; /* 0 if the entry is free */
+	int fd;
+};
 
 struct build {
 	struct build *next;
@@ -71,6 +83,7 @@ static struct {
 	int children;
 	int self; /* a pidfd, by which an init sees that this process is dead */
 	struct build *builds;
+	struct resumed resumed[RESUMED_MAX];
 	char answers[ANSWER_BYTES_MAX];
 	size_t answer_size;
 	int has_news; /* a buffered response needs the daemon's attention */
@@ -257,6 +270,29 @@ static void make_fifos(const char *paths, const char *end)
 	answer("made %d", error);
 }
 
+/* Resumes a process, and reports its exit, so that the daemon can give its CPU to another one at once. */
+static void resume_and_watch(pid_t pid)
+{
+	resume_process(pid);
+	struct resumed *entry = NULL;
+	for (int i = 0; i < RESUMED_MAX; i++) {
+		if (spawner.resumed[i].pid == pid) return;
+		if (spawner.resumed[i].pid == 0) entry = &spawner.resumed[i];
+	}
+	int fd = entry == NULL ? -1 : (int)syscall(NR_PIDFD_OPEN, pid, 0u);
+	if (fd < 0) return;
+	struct epoll_event event = {.events = EPOLLIN, .data.ptr = &entry->source};
+	if (epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0) *entry = (struct resumed){{NULL, RESUMED}, pid, fd};
+	else close(fd);
+}
+
+static void hear_exit(struct resumed *entry)
+{
+	answer("exited %d", entry->pid);
+	stop_reading(&entry->fd);
+	entry->pid = 0;
+}
+
 /* Executes one command. `words` has `size` bytes and ends in NUL. */
 static void obey(char *words, size_t size)
 {
@@ -268,7 +304,10 @@ static void obey(char *words, size_t size)
 	}
 	if (name >= end || (rest >= end && strcmp(words, "close") != 0)) fail("the order %s is not complete", words);
 	struct build *build = build_named(name);
-	if (!strcmp(words, "log")) {
+	if (!strcmp(words, "pause")) {
+		if (!pause_process((pid_t)strtol(rest, NULL, 10))) answer("unpaused %s", rest);
+	} else if (!strcmp(words, "resume")) resume_and_watch((pid_t)strtol(rest, NULL, 10));
+	else if (!strcmp(words, "log")) {
 		char *most = rest + strlen(rest) + 1;
 		if (build != NULL || strlen(name) >= NAME_BYTES_MAX || most >= end) fail("the log of %s cannot be made", name);
 		build = calloc(1, sizeof *build);
@@ -336,7 +375,8 @@ static void wait_for_children(void)
 	while (read(spawner.children, signals, sizeof signals) > 0) continue;
 	int status;
 	struct rusage usage;
-	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG, &usage)) > 0;)
+	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG | __WALL, &usage)) > 0;) {
+		if (hear_of_thread(pid, status)) continue;
 		for (struct build *build = spawner.builds; build != NULL; build = build->next)
 			if (build->pid == pid) {
 				if (build->is_init)
@@ -345,6 +385,7 @@ static void wait_for_children(void)
 				build->how = WIFSIGNALED(status) ? "signalled" : "exited";
 				build->number = WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status);
 			}
+	}
 }
 
 /* Reads inotify's write events. Returns whether there were any. */
@@ -467,6 +508,7 @@ __attribute__((noreturn)) static void end_all(void)
 {
 	char path[64], text[4096];
 	snprintf(path, sizeof path, "/proc/self/task/%d/children", getpid());
+	for (int i = 0; i < paused_count; i++) kill(paused[i].process, SIGKILL);
 	for (int round = 0; round < 2000; round++) {
 		for (struct build *build = spawner.builds; build != NULL; build = build->next)
 			if (build->pid > 0) {
@@ -517,11 +559,12 @@ __attribute__((noreturn)) static void serve(void)
 		struct epoll_event events[EVENTS_MAX];
 		int count = epoll_wait(loop, events, EVENTS_MAX, due_in);
 		for (int i = 0; i < count; i++) {
-			const struct source *source = events[i].data.ptr;
+			struct source *source = events[i].data.ptr;
 			if (source->at == ORDERS) {
 				if (!take_orders()) end_all();
 			} else if (source->at == CHILDREN) wait_for_children();
 			else if (source->at == WRITES) hear_writes();
+			else if (source->at == RESUMED) hear_exit((struct resumed *)source);
 			else if (source->at == REPORT) hear_report(source->build);
 			else source->build->log.has_news = 1;
 		}

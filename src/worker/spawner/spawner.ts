@@ -139,12 +139,20 @@ export class SpawnedBuild {
   }
 }
 
+export interface PauseListener {
+  /** The process could not be paused, and still runs. */
+  onUnpaused(pid: number): void
+  /** A process that was resumed has exited. */
+  onExited(): void
+}
+
 export class Spawner implements AsyncDisposable {
   readonly #ended: Promise<void>
   /** The command channel to the spawner; undefined if the spawner could not be started. */
   readonly #channel: Duplex | undefined
   readonly #builds = new Map<string, SpawnedBuild>()
   readonly #fifos: ((errno: number) => void)[] = []
+  #pauseListener: PauseListener | undefined
   #orders: Buffer[] = []
   #rest = ''
   #last = ''
@@ -203,6 +211,16 @@ export class Spawner implements AsyncDisposable {
     if (errno !== 0) throw new Error(`making FIFOs: ${getSystemErrorName(-errno)}`)
   }
 
+  /** Pauses a process of a build, unseen by its parent. The kernel resumes it if the spawner dies. */
+  pause(pid: number, listener: PauseListener): void {
+    this.#pauseListener = listener
+    this.#send(['pause', '-', `${pid}`])
+  }
+
+  resume(pid: number): void {
+    this.#send(['resume', '-', `${pid}`])
+  }
+
   /** Stops the spawner, which kills any remaining builds. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#channel?.end()
@@ -234,6 +252,8 @@ export class Spawner implements AsyncDisposable {
     const [kind = '', name = '', ...words] = line.split(' ')
     const build = this.#builds.get(name)
     if (kind === 'made') this.#fifos.shift()?.(Number(name))
+    else if (kind === 'unpaused') this.#pauseListener?.onUnpaused(Number(name))
+    else if (kind === 'exited') this.#pauseListener?.onExited()
     // A line that names no build is the spawner's own fatal error.
     else if (build === undefined) this.#last = line
     else if (!build.hear(kind, words)) this.#builds.delete(name)

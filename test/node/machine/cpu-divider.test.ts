@@ -36,6 +36,8 @@ class Machine {
     return { name, cpus, of: 8, wholeMemoryBytes: 1024, reason }
   }
 
+  setCapacity(): void {}
+
   setCpuLimit(slots: number | undefined): void {
     this.told = slots
   }

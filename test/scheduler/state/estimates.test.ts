@@ -4,16 +4,15 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
+import { ESTIMATE_KEYS_MAX, Estimates } from '../../../src/scheduler/state/estimates.ts'
 import {
   DEFAULT_JOB_DURATION_MS,
-  ESTIMATE_KEYS_MAX,
-  Estimates,
   type Estimate,
   type RunMeasurement,
-} from '../../../src/scheduler/state/estimates.ts'
+} from '../../../src/scheduler/state/run-summary.ts'
 import { snapshotRunStatistics } from '../../../src/scheduler/state/run-statistics.ts'
 import { State } from '../../../src/scheduler/state/state.ts'
-import { derivation, GIB } from '../samples.ts'
+import { derivation, GIB, wholePackage } from '../samples.ts'
 import { World } from '../world.ts'
 
 const MIB = 2 ** 20
@@ -33,10 +32,14 @@ const outcomes: fc.Arbitrary<RunMeasurement> = fc.record({
   memoryBytes: numbers,
   diskBytes: numbers,
   cpuShare: numbers,
+  waitedMs: numbers,
+  jobs: numbers,
+  bytesPerJob: numbers,
 })
 
 function assertSane(estimate: Estimate): void {
-  for (const [name, value] of Object.entries(estimate))
+  const { scaling, ...plain } = estimate
+  for (const [name, value] of Object.entries({ ...plain, ...scaling }))
     assert(Number.isFinite(value) && value >= 0, `${name} is ${value}`)
   assert(estimate.durationMs >= 1)
   assert(estimate.durationP90Ms >= estimate.durationMs)
@@ -48,8 +51,11 @@ test('estimates: estimates stay finite and in range whatever nodes report', () =
     fc.property(fc.array(fc.tuple(fc.constantFrom('a', 'b'), outcomes)), (runs) => {
       const estimates = new Estimates()
       for (const [name, outcome] of runs) {
-        estimates.learn([derivation(name)], outcome)
-        for (const each of ['a', 'b', 'c']) assertSane(estimates.of(derivation(each)))
+        estimates.learn([derivation(name), wholePackage(`${name}-1.0`)], outcome)
+        for (const each of ['a', 'b', 'c']) {
+          assertSane(estimates.of(derivation(each)))
+          assertSane(estimates.of(wholePackage(`${each}-1.1`)))
+        }
       }
     }),
   )
@@ -139,18 +145,20 @@ test('estimates: running out of memory doubles the memory estimate until a run s
 })
 
 test('estimates: at the key limit, the least recently updated key is evicted', () => {
+  // The jobs of open requests are not in the package history.
+  const compile = (name: string) => derivation(`${name}-abcdefghjk`)
   const estimates = new Estimates()
   for (let at = 0; at <= ESTIMATE_KEYS_MAX / 2; at += 1)
-    estimates.learn([derivation(`d${at}`)], ran(50_000 + at))
+    estimates.learn([compile(`d${at}`)], ran(50_000 + at))
   assert.equal([...estimates.snapshot()].filter(([key]) => key !== 'all').length, ESTIMATE_KEYS_MAX)
-  assert.equal(estimates.of(derivation('d0')).sampleCount, 0)
-  assert.equal(estimates.of(derivation('d1')).durationMs, 50_001)
+  assert.equal(estimates.of(compile('d0')).sampleCount, 0)
+  assert.equal(estimates.of(compile('d1')).durationMs, 50_001)
   // Updating the oldest key saves it from eviction.
-  estimates.learn([derivation('d1')], ran(50_001))
-  estimates.learn([derivation('new')], ran(1))
-  assert.equal(estimates.of(derivation('d1')).sampleCount, 2)
-  assert.equal(estimates.of(derivation('d2')).sampleCount, 0)
-  assert.equal(estimates.of(derivation('d3')).sampleCount, 1)
+  estimates.learn([compile('d1')], ran(50_001))
+  estimates.learn([compile('new')], ran(1))
+  assert.equal(estimates.of(compile('d1')).sampleCount, 2)
+  assert.equal(estimates.of(compile('d2')).sampleCount, 0)
+  assert.equal(estimates.of(compile('d3')).sampleCount, 1)
 })
 
 /** Returns a world with a history of successes, failures and out-of-memory kills. */

@@ -23,6 +23,7 @@ const ATTEMPT = `a-${process.pid}`
 const noGroups: ExecutorCgroups = {
   parentCgroups: { of: {}, reasons: [] },
   processesMax: 100,
+  memoryBytesMax: Infinity,
   memoryWatch: new MemoryWatchdog(Infinity),
   open: () => new BuildCgroup(kernelControlFiles, {}),
   endLeft: () => Promise.resolve(0),

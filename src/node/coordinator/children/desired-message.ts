@@ -57,7 +57,7 @@ export function desiredStateMessage(
 }
 
 function leaseOf(
-  { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0 }: Grant,
+  { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0, jobs }: Grant,
   epoch: number,
   hintsFor: InputHintsLookup,
 ): Lease {
@@ -83,6 +83,7 @@ function leaseOf(
     ...(action.vm && { vm: action.vm.ownKernel ?? 'brought' }),
     ...(features.length === 0 ? {} : { features: [...features] }),
     ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
+    ...(jobs === undefined ? {} : { jobs }),
     ...memoryLimitOf(attempt),
     ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
     ...(terms === undefined ? {} : { terms }),

@@ -1,0 +1,49 @@
+/** Adds up the CPU time that the workers have offered and that jobs have used. Volatile. */
+import { acceptsLeases } from './kinds.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
+import type { Attempt, FarmTime } from '../state/model.ts'
+import type { BuildLoad } from '../../wire/work/build-load.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
+
+/** How long a count of the workers' CPUs is used, unless a node comes or goes. */
+const COUNT_MS = 1_000
+
+export class FarmMeter {
+  readonly #context: SchedulerContext
+  #counted = { cpus: 0, atMs: -Infinity, fleetVersion: -1 }
+  #readAtMs = 0
+  #offeredMs = 0
+  #usedMs = 0
+
+  constructor(context: SchedulerContext) {
+    this.#context = context
+  }
+
+  /** Returns the sums so far. Call it every few seconds while jobs run, since the workers' CPUs change. */
+  read(): FarmTime {
+    const { eventTime, marks, nodes } = this.#context
+    const { nowMs } = eventTime
+    this.#offeredMs += this.#counted.cpus * (nowMs - this.#readAtMs)
+    this.#readAtMs = nowMs
+    const { fleetVersion } = marks
+    if (fleetVersion !== this.#counted.fleetVersion || nowMs - this.#counted.atMs >= COUNT_MS) {
+      let cpus = 0
+      for (const node of nodes.values())
+        if (acceptsLeases(node) || (node.connected && node.attempts.size > 0))
+          cpus += node.bundle?.cpus.total ?? node.capacity.cpus
+      this.#counted = { cpus, atMs: nowMs, fleetVersion }
+    }
+    return { atMs: nowMs, offeredMs: this.#offeredMs, usedMs: this.#usedMs }
+  }
+
+  /** Call before the attempt gets its new load. */
+  progressed(attempt: Attempt, { cpuMs }: BuildLoad): void {
+    this.#usedMs += Math.max(0, cpuMs - (attempt.load?.cpuMs ?? 0))
+  }
+
+  ended({ load, isolation }: Attempt, { cpuMs, wallMs }: Usage): void {
+    // The CPU time of a short build without a sandbox is not measured.
+    const usedMs = cpuMs === 0 && isolation === 'host' && load === undefined ? wallMs : cpuMs
+    this.#usedMs += Math.max(0, usedMs - (load?.cpuMs ?? 0))
+  }
+}

@@ -1,0 +1,27 @@
+/** How busy the farm was during a request, and what limited the request. */
+import * as z from 'zod'
+
+const count = z.int().min(0)
+
+/**
+ * `dependencies`: jobs that must run one after the other. `cpus` and `memory`: those of the workers. `workers`: jobs
+ * waited for a matching worker while others were idle. `transfers`: downloading inputs and storing outputs.
+ */
+export const RequestLimit = z.enum(['dependencies', 'cpus', 'memory', 'workers', 'transfers'])
+export type RequestLimit = z.infer<typeof RequestLimit>
+
+export const RequestUtilization = z.object({
+  /** The average number of CPUs that the workers offered. */
+  cpus: count,
+  /** The fraction of those that jobs used, including the jobs of other requests. */
+  busy: z.number().min(0).max(1),
+  limit: RequestLimit,
+  /** The jobs that ended the request, each of which waited for the one before, and where their time went. */
+  chain: z.object({
+    jobs: count,
+    longest: z.string().max(256),
+    longestMs: count,
+    spentMs: z.record(RequestLimit, count),
+  }),
+})
+export type RequestUtilization = z.infer<typeof RequestUtilization>

@@ -1,0 +1,188 @@
+/**
+ * Pauses the surplus compilers and linkers of all builds of one executor (ADR 73). It scans the builds' processes,
+ * asks `planCompilers` which ones run, and has the spawner pause and resume them.
+ */
+import { messageOf } from '../../base/errors.ts'
+import { threadCpuMs, type Clock, type Timer } from '../../base/clock.ts'
+import { readShortFile } from '../../proc/process-stat.ts'
+import type { PauseListener, Spawner } from '../spawner/spawner.ts'
+import { MEMORY_FILL, planCompilers, type BuildCapacity } from './compiler-plan.ts'
+import type { ParallelWork } from './load-meter.ts'
+import { ProcessTable, type BuildProcess } from './process-table.ts'
+import { ThrottledBuild, type ThrottleTarget } from './throttled-build.ts'
+
+/** Interval between scans while some build has several compilers, and for `BUSY_FOR_MS` afterwards. */
+const BUSY_SCAN_MS = 50
+const BUSY_FOR_MS = 2_000
+/** Interval between scans otherwise. A shorter build is rarely scanned. */
+const CALM_SCAN_MS = 200
+/** Maximum fraction of the time that this thread spends on scans. */
+const SCAN_SHARE = 0.1
+const SCAN_GAP_MS_MAX = 2_000
+/** Compilers leave this much of the machine's available memory to other programs. */
+const RESERVE_BYTES = 256 * 2 ** 20
+
+interface Deps {
+  readonly clock: Clock
+  /** Returns undefined while the spawner starts, and throws if there can be none. */
+  readonly spawner: () => Pick<Spawner, 'pause' | 'resume'> | undefined
+  readonly onError: (error: unknown) => void
+}
+
+export class CompilerThrottle {
+  readonly #deps: Deps
+  readonly #table = new ProcessTable()
+  /** The scanned builds, oldest first. */
+  readonly #builds = new Set<ThrottledBuild>()
+  readonly #unscanned = new Set<ThrottleTarget>()
+  readonly #memoryBytesMax: number
+  readonly #listener: PauseListener = {
+    onUnpaused: (pid) => this.#unpaused(pid),
+    onExited: () => this.#scanSoon(),
+  }
+  #capacity: BuildCapacity | undefined
+  #timer: Timer | undefined
+  #busyUntilMs = 0
+  /** The earliest time of the next scan. */
+  #restUntilMs = 0
+  #isForbidden = false
+  #hasFailed = false
+
+  /** `memoryBytesMax` is the limit at which builds are killed, whatever capacity is set. */
+  constructor(deps: Deps, memoryBytesMax: number) {
+    this.#deps = deps
+    this.#memoryBytesMax = memoryBytesMax
+  }
+
+  /** False once this machine has refused to pause a process that nothing else traces. */
+  get canPause(): boolean {
+    return !this.#isForbidden
+  }
+
+  /** Nothing is scanned or paused before the first call. */
+  setCapacity(capacity: BuildCapacity): void {
+    this.#capacity = capacity
+  }
+
+  /** Adds a build. Call the result once its processes have exited. */
+  add(target: ThrottleTarget): () => ParallelWork | undefined {
+    const { clock } = this.#deps
+    if (target.pid === undefined || this.#capacity === undefined) {
+      this.#unscanned.add(target)
+      return () => void this.#unscanned.delete(target)
+    }
+    const build = new ThrottledBuild(target, target.pid, {
+      nowMs: clock.nowMs(),
+      // The process is usually gone. If it has only left the table, it must not stay paused.
+      onLost: (process) => this.#setPaused(process, false),
+    })
+    this.#builds.add(build)
+    this.#timer ??= clock.setTimer(CALM_SCAN_MS, () => this.#scan())
+    return () => {
+      this.#builds.delete(build)
+      for (const process of build.tree.processes) this.#setPaused(process, false)
+      this.#table.forget(build.tree)
+      if (this.#builds.size === 0) this.#arm(undefined)
+      return build.meter.total
+    }
+  }
+
+  #arm(delayMs: number | undefined): void {
+    this.#timer?.cancel()
+    this.#timer =
+      delayMs === undefined ? undefined : this.#deps.clock.setTimer(delayMs, () => this.#scan())
+  }
+
+  #scanSoon(): void {
+    if (this.#builds.size > 0) this.#arm(Math.max(0, this.#restUntilMs - this.#deps.clock.nowMs()))
+  }
+
+  #scan(): void {
+    const nowMs = this.#deps.clock.nowMs()
+    const beganAtCpuMs = threadCpuMs()
+    try {
+      this.#throttle(nowMs)
+    } catch (error) {
+      // A scan fails if this process is out of descriptors, for example. No build may wait for that to end.
+      for (const { tree } of this.#builds)
+        for (const process of tree.processes) this.#setPaused(process, false)
+      if (!this.#hasFailed) this.#deps.onError(error)
+      this.#hasFailed = true
+    }
+    const restMs = Math.min(SCAN_GAP_MS_MAX, (threadCpuMs() - beganAtCpuMs) / SCAN_SHARE)
+    this.#restUntilMs = nowMs + restMs
+    this.#arm(Math.max(restMs, nowMs < this.#busyUntilMs ? BUSY_SCAN_MS : CALM_SCAN_MS))
+  }
+
+  #throttle(nowMs: number): void {
+    const { cpus = 0, memoryBytes = 0 } = this.#capacity ?? {}
+    this.#table.scan(
+      this.#builds.values().map(({ tree }) => tree),
+      nowMs,
+    )
+    const builds = [...this.#builds]
+    const scanned = builds.map((build) => build.read(nowMs))
+    const hasSeveral = scanned.some(({ compilers }) => compilers.length > 1)
+    if (hasSeveral) this.#busyUntilMs = nowMs + BUSY_FOR_MS
+    const usedBytes = scanned.reduce((sum, build) => sum + build.memoryBytes, 0)
+    const freeBytes = Math.min(
+      Math.min(memoryBytes, this.#memoryBytesMax) * MEMORY_FILL - usedBytes,
+      hasSeveral ? readAvailableBytes() - RESERVE_BYTES : Infinity,
+    )
+    let takenCpus = 0
+    for (const target of this.#unscanned) takenCpus += target.share().allotted
+    const plans = planCompilers({ cpus: cpus - takenCpus, freeBytes }, scanned)
+    for (const [at, build] of builds.entries()) {
+      const [read, plan] = [scanned[at], plans[at]]
+      if (read === undefined || plan === undefined) continue
+      if (build.target.share().isFrozen) build.meter.skip(nowMs)
+      for (const [n, { process }] of read.compilers.entries())
+        this.#setPaused(process, n >= plan.runningCount)
+      build.measure(read, plan, nowMs)
+    }
+  }
+
+  #setPaused(process: BuildProcess, isPaused: boolean): void {
+    if (process.isPaused === isPaused) return
+    const spawner = this.#spawner()
+    if (spawner === undefined) return
+    process.isPaused = isPaused
+    process.dueAtMs = 0
+    if (isPaused) spawner.pause(process.stat.pid, this.#listener)
+    else spawner.resume(process.stat.pid)
+  }
+
+  #spawner(): ReturnType<Deps['spawner']> {
+    try {
+      return this.#deps.spawner()
+    } catch (error) {
+      this.#giveUp(messageOf(error))
+      return undefined
+    }
+  }
+
+  #giveUp(reason: string): void {
+    if (this.#isForbidden) return
+    this.#isForbidden = true
+    const effect = 'builds now get only the CPUs that are free at their start'
+    this.#deps.onError(new Error(`compilers cannot be paused, so ${effect}: ${reason}`))
+  }
+
+  #unpaused(pid: number): void {
+    const process = this.#table.find(pid)
+    if (process === undefined) return
+    process.isPaused = false
+    for (const build of this.#builds)
+      if (build.tree === process.tree) build.compilers.exempt(process)
+    const status = readShortFile(`/proc/${pid}/status`) ?? ''
+    if (/^State:\s+R/m.test(status) && /^TracerPid:\s+0$/m.test(status))
+      this.#giveUp(
+        `ptrace was refused for ${process.stat.name}; see kernel.yama.ptrace_scope, or a container's capability SYS_PTRACE`,
+      )
+  }
+}
+
+function readAvailableBytes(): number {
+  const kib = /^MemAvailable: +(\d+) kB$/m.exec(readShortFile('/proc/meminfo') ?? '')?.[1]
+  return kib === undefined ? Infinity : 1024 * Number(kib)
+}

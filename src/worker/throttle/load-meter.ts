@@ -1,0 +1,117 @@
+/** Averages the samples of a build's load, and sums them up for its history. Pure; the simulated workers use it too. */
+import type { CompilerPlan, PlannedBuild } from './compiler-plan.ts'
+import type { CompilerWait } from '../../wire/work/build-load.ts'
+
+/** Interval between the loads that a build reports. */
+const WINDOW_MS = 1_000
+
+/** The load of a running build during one interval. */
+export interface MeasuredLoad {
+  readonly cpus: number
+  readonly cpuMs: number
+  /** The CPUs that it would use if none of its compilers were paused for lack of one. */
+  readonly wantedCpus: number
+  /** The CPUs that its processes other than compilers use or wait for. */
+  readonly otherCpus: number
+  readonly memoryBytes: number
+  /** The memory that it needs if only one of its compilers runs. */
+  readonly neededBytes: number
+  readonly running: number
+  readonly paused: number
+  readonly waitsFor?: CompilerWait | undefined
+}
+
+/** The parallel work of a build that has ended. */
+export interface ParallelWork {
+  readonly cpuMs: number
+  /** The most processes or threads that it had at once. */
+  readonly width: number
+  /** The peak of its memory with only its largest compiler. Absent if it never had two compilers at once. */
+  readonly neededBytes?: number | undefined
+  /** How much sooner it would have ended if no compiler had waited for a CPU, and for memory. */
+  readonly cpuWaitMs: number
+  readonly memoryWaitMs: number
+}
+
+export interface LoadSample {
+  readonly build: PlannedBuild
+  readonly plan: CompilerPlan
+  /** The build's CPU time so far. */
+  readonly cpuMs: number
+  readonly width: number
+}
+
+export class BuildLoadMeter {
+  #sampledAtMs: number
+  #window: { atMs: number; cpuMs: number; wantedMs: number; otherMs: number }
+  #cpuMs = 0
+  #width = 0
+  #neededBytes = 0
+  #hadTwoCompilers = false
+  readonly #waitMs = { cpu: 0, memory: 0 }
+
+  constructor(nowMs: number) {
+    this.#sampledAtMs = nowMs
+    this.#window = { atMs: nowMs, cpuMs: 0, wantedMs: 0, otherMs: 0 }
+  }
+
+  /** Undefined if the build has ended before its first sample. */
+  get total(): ParallelWork | undefined {
+    if (this.#width === 0) return undefined
+    return {
+      cpuMs: Math.round(this.#cpuMs),
+      width: this.#width,
+      ...(this.#hadTwoCompilers && { neededBytes: Math.round(this.#neededBytes) }),
+      cpuWaitMs: Math.round(this.#waitMs.cpu),
+      memoryWaitMs: Math.round(this.#waitMs.memory),
+    }
+  }
+
+  /** Leaves out the time since the last sample, in which the whole build was paused. */
+  skip(nowMs: number): void {
+    this.#sampledAtMs = nowMs
+  }
+
+  /** Adds a sample for the time since the last one. Returns the load once per interval. */
+  add({ build, plan, cpuMs, width }: LoadSample, nowMs: number): MeasuredLoad | undefined {
+    const { compilers, otherCpus, memoryBytes } = build
+    const { runningCount: running, waitsFor } = plan
+    const forMs = nowMs - this.#sampledAtMs
+    const paused = compilers.length - running
+    let [busyCpus, compilerBytes, largestBytes] = [otherCpus, 0, 0]
+    for (const [at, compiler] of compilers.entries()) {
+      if (at < running) {
+        busyCpus += compiler.cpus
+        compilerBytes += compiler.memoryBytes
+      }
+      largestBytes = Math.max(largestBytes, compiler.memoryBytes)
+    }
+    const pausedBytes = compilers.slice(running).reduce((sum, each) => sum + each.memoryBytes, 0)
+    const otherBytes = memoryBytes - compilerBytes - pausedBytes
+    const lacksMemory = waitsFor === 'memory' || waitsFor === 'memory-limit'
+    if (paused > 0)
+      this.#waitMs[lacksMemory ? 'memory' : 'cpu'] += (forMs * paused) / (paused + busyCpus)
+    this.#sampledAtMs = nowMs
+    this.#cpuMs = Math.max(this.#cpuMs, cpuMs)
+    this.#width = Math.max(this.#width, width, 1)
+    this.#neededBytes = Math.max(this.#neededBytes, otherBytes + largestBytes)
+    this.#hadTwoCompilers ||= compilers.length > 1
+
+    const window = this.#window
+    window.wantedMs += forMs * (busyCpus + (lacksMemory ? 0 : paused))
+    window.otherMs += forMs * otherCpus
+    const windowMs = nowMs - window.atMs
+    if (windowMs < WINDOW_MS) return undefined
+    this.#window = { atMs: nowMs, cpuMs: this.#cpuMs, wantedMs: 0, otherMs: 0 }
+    const oneCompilerBytes = running === 0 ? 0 : Math.max(largestBytes, build.compilerBytes)
+    return {
+      cpus: (this.#cpuMs - window.cpuMs) / windowMs,
+      cpuMs: Math.round(this.#cpuMs),
+      wantedCpus: window.wantedMs / windowMs,
+      otherCpus: window.otherMs / windowMs,
+      memoryBytes: Math.round(memoryBytes),
+      neededBytes: Math.round(otherBytes + pausedBytes + oneCompilerBytes),
+      ...{ running, paused, waitsFor },
+    }
+  }
+}
