@@ -112,7 +112,10 @@ export function salted(graph: TaskGraph, salt: string): TaskGraph {
 }
 
 /** Returns each task's critical path length under `weights`. */
-export function criticalPaths(graph: TaskGraph, weights: readonly number[]): number[] {
+export function criticalPaths(
+  graph: { readonly tasks: readonly Pick<Task, 'after'>[] },
+  weights: readonly number[],
+): number[] {
   const paths = Array.from(graph.tasks, (): number => 0)
   for (let at = graph.tasks.length - 1; at >= 0; at--) {
     const path = (paths[at] ?? 0) + (weights[at] ?? 0)
