@@ -28,6 +28,7 @@ import {
   Status,
   type AttemptView,
 } from '../../src/wire/api/api.ts'
+import { RequestUtilization } from '../../src/wire/api/utilization.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
 import { PROGRAMS } from '../support/programs.ts'
@@ -67,6 +68,7 @@ const Submitted = z.strictObject({
   bytes: BytesByOrigin,
   wallMs: z.number(),
   serialMs: z.number(),
+  utilization: RequestUtilization.optional(),
   ranLocally: z.number(),
   failures: z.array(
     z.looseObject({ name: z.string(), code: z.string(), message: z.string(), logTail: z.string() }),

@@ -53,6 +53,7 @@ const PACKAGES = {
   ip: 'iproute2',
   ipmi_sim: 'openipmi',
   ipmitool: 'ipmitool',
+  'ld.gold': 'binutils',
   'ld.lld-22': 'lld-22',
   lcov: 'lcov',
   libvirtd: 'libvirt-daemon',

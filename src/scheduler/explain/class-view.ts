@@ -141,6 +141,13 @@ function busyTextOf(present: readonly NodeEntry[]): string {
   )
   if (closed.length > 0 && closed.length === present.length)
     return `no matching node offers CPUs to builds now (${formatTruncatedList(closed)})`
+  const full = present.flatMap(({ record, load }) =>
+    load?.exhausted === undefined
+      ? []
+      : [`the ${load.exhausted === 'cpus' ? 'CPUs' : 'memory'} of ${record.name}`],
+  )
+  if (full.length > 0 && full.length === present.length)
+    return `running builds use up ${formatTruncatedList(full)}`
   const subtrees = present.filter(({ bundle }) => bundle !== undefined)
   const nodeCount = present.length - subtrees.length
   const nodes =

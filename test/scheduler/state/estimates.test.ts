@@ -40,7 +40,7 @@ const outcomes: fc.Arbitrary<RunMeasurement> = fc.record({
 function assertSane(estimate: Estimate): void {
   const { scaling, ...plain } = estimate
   for (const [name, value] of Object.entries({ ...plain, ...scaling }))
-    assert(Number.isFinite(value) && value >= 0, `${name} is ${value}`)
+    assert(value !== undefined && Number.isFinite(value) && value >= 0, `${name} is ${value}`)
   assert(estimate.durationMs >= 1)
   assert(estimate.durationP90Ms >= estimate.durationMs)
   assert(Number.isInteger(estimate.memoryBytes) && estimate.memoryBytes <= 2 ** 46)

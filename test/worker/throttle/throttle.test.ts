@@ -1,0 +1,280 @@
+/** Tests that real executors pause and resume the compilers of builds, and that builders notice only the time. */
+import assert from 'node:assert/strict'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, test } from 'node:test'
+import type { BuildSpec } from '../../../src/worker/executor/executor.ts'
+import type { MeasuredLoad } from '../../../src/worker/throttle/load-meter.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
+import { lacks } from '../../support/needs.ts'
+import { placeHelper } from '../../support/programs.ts'
+import { Builds, readRun, spawnerOf, until } from '../builds.ts'
+import {
+  compilersOf,
+  makeFakeCompiler,
+  startAll,
+  uniqueMark,
+  untilCompilers,
+} from './fake-compilers.ts'
+
+const [MIB, GIB] = [2 ** 20, 2 ** 30]
+const skip = lacks('cc') || lacksSandbox()
+
+/** Opens an executor for a machine of this size. */
+async function openMachine(
+  cpus: number,
+  { memoryBytes = 4 * GIB, by = 'spawner' as 'spawner' | 'process' } = {},
+) {
+  const builds = await Builds.open([], by)
+  const hostPath = makeFakeCompiler(builds.directory)
+  const mark = uniqueMark()
+  if (by === 'process') placeHelper(builds.directory)
+  builds.executor.throttle.setCapacity({ cpus, memoryBytes })
+  const start = async (script: string | readonly string[], more: Partial<BuildSpec> = {}) => {
+    const { build, directory } = await builds.start(script, {
+      jobs: 1,
+      env: { PATH: '/usr/bin:/bin', CC1: '/build/in/cc1' },
+      inputs: [{ path: '/build/in/cc1', source: { kind: 'file', hostPath } }],
+      ...more,
+    })
+    const loads: MeasuredLoad[] = []
+    build.onLoad?.((load) => loads.push(load))
+    const release = (name?: string): void =>
+      writeFileSync(join(directory, 'work', name === undefined ? 'go' : `go-${mark}${name}`), '')
+    return {
+      ...{ build, release },
+      /** Waits for a load that was measured after this call, and that satisfies `is`. */
+      async untilLoad(is: (load: MeasuredLoad) => boolean): Promise<void> {
+        const from = loads.length + 1
+        await until(`the load is ${String(is)}`, () => loads.slice(from).some(is))
+      },
+      async succeed() {
+        release()
+        const ran = await readRun(await build.outcome, directory)
+        assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stdout + ran.stderr)
+        return ran
+      },
+    }
+  }
+  return {
+    ...{ builds, mark, start },
+    until: (expected: string) => untilCompilers(mark, expected),
+    [Symbol.asyncDispose]: () => builds[Symbol.asyncDispose](),
+  }
+}
+
+for (const by of ['spawner', 'process'] as const)
+  for (const isolation of ['namespace', 'host'] as const)
+    test(`throttle: the oldest compilers run (${by}, ${isolation})`, { skip }, async () => {
+      await using machine = await openMachine(2, { by })
+      const one = await machine.start(startAll(machine.mark, 'a b c d'), { isolation })
+      await machine.until('a b (c) (d)')
+      await one.untilLoad(
+        ({ running, paused, waitsFor }) => running === 2 && paused === 2 && waitsFor === 'cpus',
+      )
+      one.release('b')
+      await machine.until('a c (d)')
+      const { outcome, stdout, stderr } = await one.succeed()
+      assert.equal(stdout + stderr, '')
+      assert.equal(outcome.parallel?.width, 4)
+      assert(outcome.parallel.cpuWaitMs > 0 && outcome.usage.cpuMs > 0)
+      assert.equal(machine.builds.executor.throttle.canPause, true)
+    })
+
+test('throttle: builds get their allotments, and idle CPUs are lent', { skip }, async () => {
+  await using machine = await openMachine(4)
+  const one = await machine.start(startAll(machine.mark, 'a b c d e'))
+  await machine.until('a b c d (e)')
+  const two = await machine.start(startAll(machine.mark, 'w x y z'), { jobs: 3 })
+  await machine.until('a (b) (c) (d) (e) w x y (z)')
+  one.build.setJobs(3)
+  two.build.setJobs(1)
+  await machine.until('a b c (d) (e) w (x) (y) (z)')
+  await two.succeed()
+  await machine.until('a b c d (e)')
+  one.build.setJobs(2, { isHard: true })
+  await machine.until('a b (c) (d) (e)')
+  await one.untilLoad(({ waitsFor }) => waitsFor === 'policy')
+  await one.succeed()
+})
+
+test('throttle: all threads of a compiler are paused', { skip }, async () => {
+  await using machine = await openMachine(1)
+  const one = await machine.start(startAll(machine.mark, 'a b c', { args: '0 3' }))
+  await machine.until('a (b) (c)')
+  one.release('a')
+  await machine.until('b (c)')
+  await one.succeed()
+})
+
+describe('throttle: a compiler waits for memory', { skip }, () => {
+  for (const [waitsFor, memoryBytes, memoryLimitBytes] of [
+    ['memory', 280 * MIB, undefined],
+    ['memory-limit', 4 * GIB, 280 * MIB],
+  ] as const)
+    test(waitsFor, async () => {
+      await using machine = await openMachine(4, { memoryBytes })
+      // Both fit, but each is expected to double.
+      const one = await machine.start(startAll(machine.mark, 'a b', { args: '100' }), {
+        jobs: 4,
+        memoryLimitBytes,
+      })
+      await machine.until('a (b)')
+      await one.untilLoad((load) => load.waitsFor === waitsFor)
+      const { outcome } = await one.succeed()
+      assert(outcome.parallel !== undefined && outcome.parallel.memoryWaitMs > 0)
+      assert.equal(Math.floor((outcome.parallel.neededBytes ?? 0) / (100 * MIB)), 1)
+    })
+})
+
+test('throttle: a compiler that waits for another one does not block it', { skip }, async () => {
+  await using machine = await openMachine(1)
+  // This `ld` is the oldest, and ends only after its children.
+  const script = `cp /bin/sh ld; ./ld -c '${startAll(machine.mark, 'a b')}'`
+  const one = await machine.start(script)
+  await machine.until('a (b)')
+  one.release('a')
+  await machine.until('b')
+  await one.succeed()
+})
+
+test(
+  'throttle: a shell with job control does not see the pause',
+  { skip: skip || lacks('bash') },
+  async () => {
+    await using machine = await openMachine(1)
+    // After SIGSTOP, bash would go on with the status 147.
+    const script = `set -m; $CC1 ${machine.mark}a & sleep 0.03; $CC1 ${machine.mark}b; echo $?; wait`
+    const one = await machine.start(['/bin/bash', '-c', script])
+    await machine.until('a (b)')
+    assert.equal((await one.succeed()).stdout, '0\n')
+  },
+)
+
+test('throttle: a signal reaches a paused compiler', { skip }, async () => {
+  await using machine = await openMachine(1)
+  const script = `$CC1 ${machine.mark}a & sleep 0.03; $CC1 ${machine.mark}b & b=$!; $CC1 ${machine.mark}c & c=$!
+    mkfifo fifo; touch ready; read word < fifo; kill -9 $b; wait $b; echo $?; kill $c; touch go; wait $c; echo $?; wait`
+  const one = await machine.start(script)
+  await machine.until('a (b) (c)')
+  const work = join(machine.builds.directory, `a-${process.pid}x0`, 'work')
+  writeFileSync(join(work, 'fifo'), 'now\n')
+  await machine.until('')
+  assert.equal((await one.succeed()).stdout, '137\n143\n')
+})
+
+const inPython = (mark: string, options: string): string[] => [
+  ...['python3', '-c'],
+  `import os, subprocess, threading, time
+for name in 'abc':
+    threading.Thread(target=lambda name=name: subprocess.run([os.environ['CC1'], '${mark}' + name], check=True${options})).start()
+    time.sleep(0.03)`,
+]
+
+describe('throttle: a compiler under a timeout is not paused for a CPU', { skip }, () => {
+  const cases = {
+    timeout: (mark: string) => startAll(mark, 'a b c', { prefix: 'timeout 100' }),
+    'a script that sleeps': (mark: string) =>
+      `(sleep 100; kill 0) > /dev/null 2>&1 & ${startAll(mark, 'a b c')}`,
+    'Python @tools': (mark: string) => inPython(mark, ', timeout=100'),
+    'Python with pipes @tools': (mark: string) =>
+      inPython(mark, ', timeout=100, capture_output=True'),
+  }
+  for (const [name, scriptOf] of Object.entries(cases))
+    test(name, { skip: name.includes('Python') && lacks('python3') }, async () => {
+      await using machine = await openMachine(1)
+      const one = await machine.start(scriptOf(machine.mark))
+      await one.untilLoad(({ running, paused }) => running === 3 && paused === 0)
+      assert.equal((await one.succeed()).outcome.parallel?.cpuWaitMs, 0)
+    })
+})
+
+test(
+  'throttle: Python without a timeout has its compilers paused @tools',
+  { skip: skip || lacks('python3') },
+  async () => {
+    await using machine = await openMachine(1)
+    const one = await machine.start(inPython(machine.mark, ''))
+    await machine.until('a (b) (c)')
+    await one.succeed()
+  },
+)
+
+test(
+  'throttle: a timeout on the whole of make does not keep its compilers running',
+  { skip: skip || lacks('make') },
+  async () => {
+    await using machine = await openMachine(1)
+    const one = await machine.start(
+      `printf 'all: a b c\\n%%:\\n\\t@$(CC1) ${machine.mark}$@\\nMakefile: ;' > Makefile; timeout 100 make -j3`,
+    )
+    await until('two are paused', () => compilersOf(machine.mark).match(/\(/g)?.length === 2)
+    await one.succeed()
+  },
+)
+
+test(
+  'throttle: a build can trace its compilers @tools',
+  { skip: skip || lacks('strace') },
+  async () => {
+    await using machine = await openMachine(1)
+    const traced = `strace -qq -e trace=exit_group $CC1 ${machine.mark}c`
+    const one = await machine.start(
+      `{ ${startAll(machine.mark, 'a b')}; } & sleep 0.2; ${traced}; wait`,
+    )
+    await one.untilLoad(({ paused }) => paused > 0)
+    assert.match((await one.succeed()).stderr, /^exit_group\(0\)/)
+    assert.equal(machine.builds.executor.throttle.canPause, true)
+  },
+)
+
+test('throttle: silence does not count while a compiler is paused', { skip }, async () => {
+  await using machine = await openMachine(1)
+  const one = await machine.start(`echo; ${startAll(machine.mark, 'a b')}`)
+  await machine.until('a (b)')
+  const quiet = (maxSilentMs: number): void =>
+    one.build.setLimits({ timeoutMs: 60_000, maxSilentMs, maxLogBytes: MIB })
+  quiet(1)
+  await one.untilLoad(({ paused }) => paused === 1)
+  one.release('a')
+  assert.deepEqual((await one.build.outcome).end, { kind: 'limit', limit: 'silent' })
+})
+
+test('throttle: a cancelled build ends with its paused compilers', { skip }, async () => {
+  await using machine = await openMachine(1)
+  for (const isolation of ['namespace', 'host'] as const) {
+    const one = await machine.start(startAll(machine.mark, 'a b c', { args: '0 2' }), { isolation })
+    await machine.until('a (b) (c)')
+    one.build.cancel()
+    assert.deepEqual((await one.build.outcome).end, { kind: 'cancelled' })
+    await machine.until('')
+  }
+})
+
+test(
+  'throttle: a build that was frozen as a whole goes on with the same compilers paused',
+  { skip },
+  async () => {
+    await using machine = await openMachine(1)
+    const one = await machine.start(startAll(machine.mark, 'a b c'))
+    await machine.until('a (b) (c)')
+    one.build.freeze(true)
+    await one.untilLoad(({ running }) => running === 0)
+    one.build.freeze(false)
+    one.release('a')
+    await machine.until('b (c)')
+    await one.succeed()
+  },
+)
+
+test('throttle: no compiler stays paused when the spawner is killed', { skip }, async () => {
+  await using machine = await openMachine(1)
+  const one = await machine.start(startAll(machine.mark, 'a b c'), { isolation: 'host' })
+  await machine.until('a (b) (c)')
+  process.kill(spawnerOf(machine.builds.directory) ?? assert.fail('no spawner'), 'SIGKILL')
+  assert.equal((await one.build.outcome).end.kind, 'infrastructure')
+  await machine.until('')
+  const two = await machine.start(startAll(machine.mark, 'x y'))
+  await machine.until('x (y)')
+  await two.succeed()
+})
