@@ -210,7 +210,11 @@ test(
     makeFakeCompiler(desk.directory)
     const [inside, outside] = [uniqueMark(), uniqueMark()]
     const jobWith = (mark: string, sealed: boolean): object =>
-      jobOf(startAll(mark, 'a b c'), { cpus: WHOLE }, { sealed, inputs: { CC1: { path: 'cc1' } } })
+      jobOf(
+        `cp $CC1 cc1; CC1=./cc1; ${startAll(mark, 'a b c')}`,
+        { cpus: WHOLE },
+        { sealed, inputs: { CC1: { path: 'cc1' } } },
+      )
     await desk.mesh(
       'submit',
       graphOf(desk, { one: jobWith(inside, true), two: jobWith(outside, false) }),
