@@ -4,6 +4,7 @@ import { hasCode } from '../base/errors.ts'
 
 /** USER_HZ, the unit of the times in /proc; 100 on all systems that Node runs on. */
 export const TICKS_PER_SECOND = 100
+export const TICK_MS = 1000 / TICKS_PER_SECOND
 
 export interface ProcessStat {
   readonly pid: number
@@ -24,6 +25,8 @@ export interface ProcessStat {
   /** Start time since boot. Together with the pid, it identifies a process despite pid reuse. */
   readonly startTicks: number
   readonly residentPages: number
+  /** The end of its program's code in memory. A fork keeps it, and another program changes it. */
+  readonly codeEnd: number
 }
 
 /** Returns undefined if the process has exited or is hidden from this user. */
@@ -59,6 +62,16 @@ export function cpuMsOfEndedChildren(): number {
   return (1000 * (user + system)) / TICKS_PER_SECOND
 }
 
+/** Derives the page size, which Node does not expose, from this process's RSS in bytes and in pages. */
+export function pageBytes(
+  residentBytes: number,
+  proc = '/proc',
+  pid: number = process.pid,
+): number {
+  const pages = statOf(pid, proc)?.residentPages ?? 0
+  return pages > 0 ? 2 ** Math.round(Math.log2(residentBytes / pages)) : 4096
+}
+
 /** Returns the kernel's boot id. Start times are comparable only within one boot. */
 export function bootId(): string {
   return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
@@ -88,6 +101,7 @@ function parseStat(pid: number, text: string): ProcessStat {
     caughtSignals: at(34),
     startTicks: at(22),
     residentPages: at(24),
+    codeEnd: at(27),
   }
 }
 

@@ -1,6 +1,7 @@
 /** Tests the scheduling of packages that get the largest job count: measured loads, retries, placement and the summary. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { jobCountOf } from '../../src/worker/throttle/job-count.ts'
 import { limitText, loadText } from '../../src/views/load.ts'
 import type { AttemptMeasurements } from '../../src/wire/jobs/result.ts'
 import type { BuildLoad } from '../../src/wire/work/build-load.ts'
@@ -131,6 +132,66 @@ test('whole worker: after a lack of memory the count is halved, and the next ver
   })
   for (const width of [4, 2, 1]) runOut(width)
   assert.equal(world.step('s', 'llvm-19.1.7').failure?.code, 'MESH0404', 'one job is the least')
+})
+
+test('whole worker: a success never lowers the count, and one that needs less raises it', () => {
+  const countsAt = (peakGib: number): number[] => {
+    const world = new World()
+    const machine = { cpus: 16, memoryBytes: 16 * GIB }
+    const node = world.node('n', machine)
+    return Array.from({ length: 9 }, (_, version) => {
+      const name = `llvm-19.1.${version}`
+      world.submit(name, [wholePackage(name)])
+      node.take()
+      for (const width of version === 0 ? [16, 8] : []) {
+        const ran = told(1_000, 1, { jobs: width, width }, 16 * GIB)
+        node.finish({ ...failed, code: 'MESH0404' }, undefined, ran)
+      }
+      const { most, isLowered } = jobCountOf(node.grantOf(name).jobs ?? assert.fail(), machine)
+      const parallel = { jobs: most, width: most, ...(isLowered && { isLowered }) }
+      node.build(undefined, undefined, told(1_000, 1, parallel, peakGib * GIB))
+      return most
+    })
+  }
+  assert.deepEqual(countsAt(15), [4, 4, 4, 4, 4, 4, 4, 4, 4])
+  assert.deepEqual(countsAt(8), [4, 4, 4, 4, 8, 8, 8, 8, 16])
+})
+
+test('whole worker: a lack of memory lowers the count of no other recipe with that name', () => {
+  const world = new World()
+  const node = world.node('n', { cpus: 16, memoryBytes: 16 * GIB })
+  const grantOf = (request: string, word: string) => {
+    world.submit(request, [{ ...derivation('run-sh', { cpusMax: 8 }), args: [word] }])
+    node.take()
+    return node.grantOf('run-sh')
+  }
+  const runOut = (width: number): void =>
+    node.finish({ ...failed, code: 'MESH0404' }, undefined, told(1_000, 1, { width }, 16 * GIB))
+  grantOf('r', 'hungry')
+  for (const width of [8, 1]) runOut(width)
+  const other = grantOf('s', 'modest')
+  assert.deepEqual([other.attempt.memoryBytes, other.jobs?.bytesPerJob], [0, undefined])
+  node.build()
+  assert.equal(grantOf('t', 'hungry').jobs?.bytesPerJob, 4 * GIB)
+})
+
+test('whole worker: small jobs without a reservation do not starve one that needs all memory', () => {
+  const world = new World()
+  const node = world.node('n', { cpus: 8, memoryBytes: 16 * GIB })
+  const submitSmall = (n: number) => world.submit(`s${n}`, [derivation(`small${n}`)])
+  submitSmall(0)
+  node.load = { unreservedBytes: GIB }
+  node.tell()
+  world.submit('big', [derivation('big', { memoryBytes: 16 * GIB })])
+  for (let n = 1; !node.names.includes('big'); n++) {
+    assert(n < 10, `the worker still runs ${node.names.join()}`)
+    world.pass(30_000)
+    submitSmall(n)
+    node.take()
+    node.build(idOf(node, node.names[0] ?? ''))
+    if (node.names.length === 0) node.load = undefined
+    node.tell()
+  }
 })
 
 test('whole worker: a long package waits a moment for a large worker, and a serial one does not', () => {

@@ -175,6 +175,8 @@ export class NodePlacementIndex {
     if (need === undefined) return free
     // Capacity beyond the amount reserved for a large waiting job stays available to other jobs.
     if (free.cpus <= need.cpus) return undefined
+    // Jobs without a reservation would go on taking the memory that the large one waits for.
+    if (free.memoryBytes < need.memoryBytes && node.load?.unreservedBytes) return undefined
     return {
       cpus: free.cpus - need.cpus,
       memoryBytes: Math.max(0, free.memoryBytes - need.memoryBytes),

@@ -58,6 +58,8 @@ interface Keys {
   readonly name: string
   /** Undefined for a job of an open request, such as a compile. */
   readonly package: PackageKeys | undefined
+  /** Where the package history keeps the memory per parallel job of one that is no package. */
+  readonly recipe: PackageKeys | undefined
   learnt: Estimate
   /** Version of the run history from which the cached estimate was computed. */
   version: number
@@ -125,11 +127,12 @@ export class Estimates {
     if (keys.exact === undefined && ofPackage !== undefined && ofPackage.sampleCount > 0)
       return ofPackage
     const recent = this.#recentUnder(keys)
-    if (ofPackage === undefined) return recent
-    const { bytesPerJob, memoryBytes } = ofPackage
-    if (recent.sampleCount === 0)
-      return { ...ofPackage, memoryBytes: Math.max(memoryBytes, recent.memoryBytes) }
-    return bytesPerJob === undefined ? recent : { ...recent, bytesPerJob }
+    const known =
+      ofPackage === undefined || recent.sampleCount > 0
+        ? recent
+        : { ...ofPackage, memoryBytes: Math.max(ofPackage.memoryBytes, recent.memoryBytes) }
+    const { bytesPerJob } = (keys.recipe ? this.#packages.find(keys.recipe) : ofPackage) ?? {}
+    return bytesPerJob === undefined ? known : { ...known, bytesPerJob }
   }
 
   /** Looks up the estimate by recipe hash, then by derivation name. */
@@ -151,19 +154,20 @@ export class Estimates {
   learn(derivations: Iterable<Derivation>, outcome: RunMeasurement, isEmulated = false): void {
     const sane = sanitised(outcome)
     const keys = new Set<string>()
-    const packages = new Map<string, PackageKeys>()
+    const packages = new Map<string, [PackageKeys, RunMeasurement]>()
     for (const derivation of derivations) {
-      const { exact, name, package: ofPackage } = this.#keysOf(derivation, isEmulated)
+      const { exact, name, recipe, package: ofPackage } = this.#keysOf(derivation, isEmulated)
       // A lack of memory says nothing about other recipes with the same name, such as run-sh. It does about a package.
       const isOfName = sane.kind !== 'memory'
       if (exact !== undefined) keys.add(exact)
       if (exact !== undefined && isOfName) keys.add(name)
-      if (ofPackage && (isOfName || exact === undefined || sane.bytesPerJob !== undefined))
-        packages.set(ofPackage.any, ofPackage)
+      if (ofPackage && exact === undefined) packages.set(ofPackage.any, [ofPackage, sane])
+      else if (ofPackage && isOfName) packages.set(ofPackage.any, [ofPackage, ofRecentRun(sane)])
+      if (recipe && sane.bytesPerJob !== undefined) packages.set(recipe.any, [recipe, sane])
       if (Math.max(keys.size, packages.size) >= KEYS_PER_RUN_MAX) break
     }
     for (const key of keys) this.#add(key, ofRecentRun(sane))
-    for (const each of packages.values()) this.#packages.add(each, sane)
+    for (const [each, run] of packages.values()) this.#packages.add(each, run)
     this.#version += 1
     this.#hasEmulated ||= isEmulated
     if (sane.kind === 'done' && !isEmulated) this.#addToAll([sane.durationMs])
@@ -279,10 +283,13 @@ function keysOf(derivation: Derivation, isEmulated: boolean): Keys {
   const isOfStore = derivation.builder === NIX_STORE_BUILDER
   const shown = (isOfStore ? storeNameOf(derivation) : bare).slice(0, NAME_CHARS_MAX)
   const isPackage = isOfStore || readsJobCountOnce(derivation)
+  const digest = isPackage ? undefined : reducedKey(derivation)
+  const isOfGraph = isPackage || bare === derivation.name
   return {
-    exact: isPackage ? undefined : `${prefix}x ${reducedKey(derivation)} n ${shown}`,
+    exact: digest && `${prefix}x ${digest} n ${shown}`,
     name: `${prefix}n ${shown}`,
-    package: isPackage || bare === derivation.name ? packageKeysOf(shown, isEmulated) : undefined,
+    package: isOfGraph ? packageKeysOf(shown, isEmulated) : undefined,
+    recipe: isOfGraph && digest ? packageKeysOf(`/${digest}`, isEmulated) : undefined,
     learnt: NOTHING_LEARNT,
     version: -1,
   }

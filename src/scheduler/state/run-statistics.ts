@@ -9,7 +9,7 @@ import {
 import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import { cpuRangeOf } from './cpu-range.ts'
 import type { Estimates } from './estimates.ts'
-import { RESERVE_FACTOR, type RunMeasurement } from './run-summary.ts'
+import { type RunMeasurement } from './run-summary.ts'
 import { usersOf, type Attempt } from './model.ts'
 import type { UsageTable } from './usage.ts'
 
@@ -72,15 +72,15 @@ function outcomeOf(attempt: Attempt, fact: Ended): RunMeasurement | undefined {
   const peakBytes = measured?.memoryBytes ?? usage.maxRssBytes
   const { jobs, width = 1, isLowered, neededBytes = peakBytes } = measured?.parallel ?? {}
   const shortBytes = memoryAtOomBytes(attempt, peakBytes)
-  // The next run gets half as many jobs in the same memory. Runs with a lowered count then show what each job needs.
-  const allBytes = kind === 'memory' ? 2 * shortBytes : RESERVE_FACTOR * peakBytes
+  // The next run gets half as many jobs in the same memory. A success adds no margin, which would lower the count again.
+  const perJobBytes = kind === 'memory' ? (2 * shortBytes) / width : peakBytes / (jobs ?? width)
   const isPerJob = kind === 'memory' ? width > 1 : isLowered === true
   return {
     kind,
     durationMs: usage.wallMs * speed,
     waitedMs: waitedMsOf(measured) * speed,
     jobs,
-    bytesPerJob: isPerJob ? allBytes / width : undefined,
+    bytesPerJob: isPerJob ? Math.floor(perJobBytes) : undefined,
     // The worker admits further compilers by its free memory, so only that of the largest one is reserved.
     memoryBytes:
       kind === 'memory'

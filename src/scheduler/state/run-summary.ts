@@ -12,7 +12,7 @@ const CPU_SHARE_MAX = 4096
 export const CLAMP_COUNT_MIN = 3
 const CLAMP_FACTOR = 8
 /** Reserved memory and disk are the 90th percentile times this factor. */
-export const RESERVE_FACTOR = 1.2
+const RESERVE_FACTOR = 1.2
 
 export interface RunMeasurement {
   readonly kind: OutcomeKind

@@ -38,6 +38,8 @@ export interface MemoryLimit {
 
 export class MemoryMeter {
   readonly limitBytes: number
+  /** The last sample. */
+  sampledBytes = 0
   readonly #limit: MemoryLimit
   readonly #clock: Clock
   readonly #cgroup: BuildCgroup
@@ -100,6 +102,7 @@ export class MemoryMeter {
       : this.#pid === undefined
         ? 0
         : await processTreeMemory(this.#pid)
+    this.sampledBytes = bytes
     this.#peakBytes = Math.max(this.#peakBytes, bytes)
     if (this.#isOver) return
     const { watch } = this.#limit

@@ -3,12 +3,11 @@
  * machine CPU time understates demand, so runnable processes are counted as well.
  */
 import type { Clock } from '../../base/clock.ts'
-import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'
+import { TICK_MS } from '../../proc/process-stat.ts'
 import { statsOfTree } from '../../proc/process-tree.ts'
 
 /** Maximum number of processes sampled per build. A build with more appears less busy than it is. */
 const PROCESSES_MAX = 512
-const TICK_MS = 1000 / TICKS_PER_SECOND
 /** Minimum sampling interval. CPU ticks are too coarse for shorter ones. */
 const WINDOW_MS_MIN = 100
 

@@ -75,6 +75,10 @@ export class BuildResourceMonitor {
     )
   }
 
+  get sampledBytes(): number {
+    return this.#meter.sampledBytes
+  }
+
   /** Starts measuring. Unless `isGrouped`, first adds `pid` and its descendants to the cgroups. */
   begin(pid: number, { isGrouped }: { readonly isGrouped: boolean }): void {
     const { attempt, directory, isolation } = this.#spec

@@ -284,6 +284,7 @@ export class RunningBuild {
     this.#leaveThrottle = this.#deps.throttle?.add({
       pid: mayRunMake === false || isLauncher === true ? undefined : pid,
       memoryLimitBytes,
+      sampledBytes: () => this.#resourceMonitor?.sampledBytes ?? 0,
       share: () => ({ ...allocation.share, isFrozen: this.#isFrozen }),
       onLoad: (load) => this.#onLoad?.(load),
       onPaused: (hasPaused) => this.#time.excuseSilence(hasPaused),

@@ -1,7 +1,7 @@
 /** Selects the compilers of a build that may be paused or resumed, and puts them in the order in which they run. */
 import type { PlannedCompiler } from './compiler-plan.ts'
 import type { BuildProcess, ProcessTree } from './process-table.ts'
-import { hasTimeout } from './timed-waits.ts'
+import { hasTimeout, waitsWithTimeout } from './timed-waits.ts'
 
 /** How long it is believed that a process has a timeout on its children, and that it has none. */
 const TIMED_MS = 1_000
@@ -50,7 +50,9 @@ export class BuildCompilers {
       for (const each of ancestorsOf(process)) {
         // A timeout on all of a build tool's work does not depend on the order of its compilers.
         if (each.kind === 'build-tool' && countsBelow.get(each) === active.length) return false
-        if (each.kind === 'other' ? this.#hasTimeout(each, nowMs) : watchdogs.has(each)) return true
+        if (each.kind !== 'other' && watchdogs.has(each)) return true
+        const mayWait = each.kind === 'other' || each.kind === 'launcher'
+        if (mayWait && this.#hasTimeout(each, nowMs)) return true
       }
       return false
     }
@@ -79,7 +81,7 @@ export class BuildCompilers {
   #hasTimeout(process: BuildProcess, nowMs: number): boolean {
     const known = this.#timeouts.get(process)
     if (known !== undefined && nowMs < known.untilMs) return known.hasOne
-    const seen = hasTimeout(process.stat)
+    const seen = (process.kind === 'launcher' ? waitsWithTimeout : hasTimeout)(process.stat)
     const hasOne = seen ?? known?.hasOne ?? true
     const forMs = seen === undefined ? 1 : seen ? TIMED_MS : UNTIMED_MS
     this.#timeouts.set(process, { hasOne, untilMs: nowMs + forMs })

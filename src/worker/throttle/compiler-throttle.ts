@@ -6,6 +6,7 @@ import { messageOf } from '../../base/errors.ts'
 import { threadCpuMs, type Clock, type Timer } from '../../base/clock.ts'
 import { readShortFile } from '../../proc/process-stat.ts'
 import type { PauseListener, Spawner } from '../spawner/spawner.ts'
+import type { BuildCompiler } from './build-compilers.ts'
 import { MEMORY_FILL, planCompilers, type BuildCapacity } from './compiler-plan.ts'
 import type { ParallelWork } from './load-meter.ts'
 import { ProcessTable, type BuildProcess } from './process-table.ts'
@@ -46,6 +47,8 @@ export class CompilerThrottle {
   /** The earliest time of the next scan. */
   #restUntilMs = 0
   #isForbidden = false
+  /** Proves that this machine allows ptrace, which also fails for a thread that is exiting. */
+  #hasSeenPause = false
   #hasFailed = false
 
   /** `memoryBytesMax` is the limit at which builds are killed, whatever capacity is set. */
@@ -136,9 +139,17 @@ export class CompilerThrottle {
       const [read, plan] = [scanned[at], plans[at]]
       if (read === undefined || plan === undefined) continue
       if (build.target.share().isFrozen) build.meter.skip(nowMs)
-      for (const [n, { process }] of read.compilers.entries())
-        this.#setPaused(process, n >= plan.runningCount)
+      else this.#pauseOnly(build, read.compilers.slice(plan.runningCount))
       build.measure(read, plan, nowMs)
+    }
+  }
+
+  /** All others are resumed, also a compiler that has become another program just before its pause. */
+  #pauseOnly({ tree }: ThrottledBuild, surplus: readonly BuildCompiler[]): void {
+    const paused = new Set(surplus.map(({ process }) => process))
+    for (const process of tree.processes) {
+      this.#hasSeenPause ||= process.isPaused && process.stat.state === 't'
+      this.#setPaused(process, paused.has(process))
     }
   }
 
@@ -174,6 +185,7 @@ export class CompilerThrottle {
     process.isPaused = false
     for (const build of this.#builds)
       if (build.tree === process.tree) build.compilers.exempt(process)
+    if (this.#hasSeenPause) return
     const status = readShortFile(`/proc/${pid}/status`) ?? ''
     if (/^State:\s+R/m.test(status) && /^TracerPid:\s+0$/m.test(status))
       this.#giveUp(

@@ -70,8 +70,9 @@ export function workerLoadOf(
     beyondBytes += Math.max(0, load.neededBytes - reservedBytes)
   }
   const unreservedBytes = Math.floor(beyondBytes / MEMORY_STEP_BYTES) * MEMORY_STEP_BYTES
-  // A further build is assumed to need as much as the average one.
-  const nextBytes = builds.length > 1 ? neededBytes / builds.length : 0
+  // A further build is assumed to need the median, which one large build does not raise.
+  const sizes = builds.map(({ load }) => load.neededBytes).toSorted((a, b) => a - b)
+  const nextBytes = sizes.length > 1 ? (sizes[Math.floor((sizes.length - 1) / 2)] ?? 0) : 0
   if (beyondBytes > 0 && neededBytes + nextBytes > memoryBytes * MEMORY_FILL)
     return { unreservedBytes, exhausted: 'memory' }
   if (cpus > 0 && Math.round(otherCpus) >= OVERLOAD_FACTOR * cpus)

@@ -87,7 +87,7 @@ export class BuildLoadMeter {
       largestBytes = Math.max(largestBytes, compiler.memoryBytes)
     }
     const pausedBytes = compilers.slice(running).reduce((sum, each) => sum + each.memoryBytes, 0)
-    const otherBytes = memoryBytes - compilerBytes - pausedBytes
+    const otherBytes = Math.max(0, memoryBytes - compilerBytes - pausedBytes)
     const lacksMemory = waitsFor === 'memory' || waitsFor === 'memory-limit'
     if (paused > 0)
       this.#waitMs[lacksMemory ? 'memory' : 'cpu'] += (forMs * paused) / (paused + busyCpus)
@@ -110,7 +110,7 @@ export class BuildLoadMeter {
       wantedCpus: window.wantedMs / windowMs,
       otherCpus: window.otherMs / windowMs,
       memoryBytes: Math.round(memoryBytes),
-      neededBytes: Math.round(otherBytes + pausedBytes + oneCompilerBytes),
+      neededBytes: Math.round(Math.min(memoryBytes, otherBytes + pausedBytes) + oneCompilerBytes),
       ...{ running, paused, waitsFor },
     }
   }

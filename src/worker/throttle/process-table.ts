@@ -8,16 +8,16 @@ import { readdirSync, readlinkSync } from 'node:fs'
 import { basename } from 'node:path'
 import {
   allPids,
+  pageBytes,
   readShortFile,
   readUnlessExited,
   statOf,
-  TICKS_PER_SECOND,
+  TICK_MS,
   type ProcessStat,
 } from '../../proc/process-stat.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
 import { isEmulator, programKindOf, type ProgramKind } from './programs.ts'
 
-export const TICK_MS = 1000 / TICKS_PER_SECOND
 /** Longest interval between reads of a sleeping process, and of one that is paused or waits for its children. */
 const SLEEPING_MS_MAX = 1_000
 const WAITING_MS_MAX = 8_000
@@ -25,7 +25,7 @@ const WAITING_MS_MAX = 8_000
 const STALE_MS = 5_000
 /** Maximum number of processes that a build may have at its first scan. */
 const ADOPTED_MAX = 8_192
-/** Maximum number of threads whose states are read for one compiler. */
+/** Maximum number of threads whose states are read for one process. */
 const THREADS_MAX = 128
 
 export interface BuildProcess {
@@ -138,7 +138,8 @@ export class ProcessTable {
     const { stat: before, readAtMs } = member
     const parent = this.#members.get(stat.parent)
     setParent(member, parent?.tree === member.tree ? parent : undefined, nowMs)
-    if (stat.name !== before.name) member.kind = kindOf(stat)
+    // A wrapper script may have the name of the compiler that replaces it.
+    if (stat.name !== before.name || stat.codeEnd !== before.codeEnd) member.kind = kindOf(stat)
     const usedCpus = ((stat.ownTicks - before.ownTicks) * TICK_MS) / Math.max(1, nowMs - readAtMs)
     member.stat = stat
     member.readAtMs = nowMs
@@ -159,7 +160,7 @@ export class ProcessTable {
   #anonymousBytesOf(pid: number): number {
     const [, resident = 0, shared = 0] =
       readShortFile(`/proc/${pid}/statm`)?.split(' ').map(Number) ?? []
-    this.#pageBytes ??= readPageBytes()
+    this.#pageBytes ??= pageBytes(process.memoryUsage.rss())
     return (resident - shared) * this.#pageBytes
   }
 }
@@ -192,15 +193,16 @@ const isRunnable = (state: string | undefined): boolean => state === 'R' || stat
 
 function cpusOf({ stat, kind }: BuildProcess, usedCpus: number): number {
   if (stat.threadCount <= 1) return isRunnable(stat.state) ? 1 : kind === 'compiler' ? 0 : usedCpus
-  if (kind !== 'compiler') return Math.max(usedCpus, isRunnable(stat.state) ? 1 : 0)
+  // The CPU time of threads says only what the build's allotment has let them have.
+  if (kind !== 'compiler')
+    return usedCpus > 0 || isRunnable(stat.state) ? Math.max(usedCpus, runnableThreadsOf(stat)) : 0
   // The main thread of rustc sleeps while others work, and on a busy machine those may have had no CPU yet.
   if (usedCpus > 0.5 || isRunnable(stat.state)) return Math.max(1, Math.round(usedCpus))
-  const tasks = `/proc/${stat.pid}/task`
-  const threads = (readUnlessExited(() => readdirSync(tasks)) ?? []).slice(0, THREADS_MAX)
-  return threads.some((thread) => isRunnable(statOf(Number(thread), tasks)?.state)) ? 1 : 0
+  return Math.min(1, runnableThreadsOf(stat))
 }
 
-function readPageBytes(): number {
-  const kib = /^KernelPageSize: +(\d+) kB$/m.exec(readShortFile('/proc/self/smaps') ?? '')?.[1]
-  return 1024 * Number(kib ?? 4)
+function runnableThreadsOf({ pid }: ProcessStat): number {
+  const tasks = `/proc/${pid}/task`
+  const threads = (readUnlessExited(() => readdirSync(tasks)) ?? []).slice(0, THREADS_MAX)
+  return threads.filter((thread) => isRunnable(statOf(Number(thread), tasks)?.state)).length
 }

@@ -1,8 +1,8 @@
 /** Recognizes compilers, and the programs that start them, by their file names. Pure. */
 
 /**
- * `compiler`: a compiler or linker. `build-tool` and `launcher` (a shell or a driver) set no timeout on their children.
- * `sleep` is how a shell script sets one.
+ * `compiler`: a compiler or linker. A `build-tool` sets no timeout on its children, and a `launcher` (a shell or a
+ * driver) rarely does. `sleep` is how a shell script sets one.
  */
 export type ProgramKind = 'compiler' | 'build-tool' | 'launcher' | 'sleep' | 'other'
 

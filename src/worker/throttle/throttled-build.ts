@@ -1,8 +1,9 @@
 /** One build of the compiler throttle: turns its processes into the input of a plan, and measures its load. */
+import { TICK_MS } from '../../proc/process-stat.ts'
 import { BuildCompilers, type BuildCompiler } from './build-compilers.ts'
 import type { CompilerPlan, PlannedBuild } from './compiler-plan.ts'
 import { BuildLoadMeter, type MeasuredLoad } from './load-meter.ts'
-import { ProcessTree, TICK_MS, type BuildProcess } from './process-table.ts'
+import { ProcessTree, type BuildProcess } from './process-table.ts'
 
 /** Time over which the CPU use of other processes is averaged, since most of them live for only milliseconds. */
 const AVERAGE_MS = 200
@@ -14,6 +15,8 @@ export interface ThrottleTarget {
   /** The build's first process. Undefined if it runs only one compiler or a virtual machine, and so is not scanned. */
   readonly pid: number | undefined
   readonly memoryLimitBytes: number | undefined
+  /** The last sample of its memory, in which shared pages count once. */
+  sampledBytes(): number
   /** Its current CPUs. `hasQuota` means that the kernel enforces a hard allotment. */
   share(): {
     readonly allotted: number
@@ -63,13 +66,17 @@ export class ThrottledBuild {
     // The user of a workstation comes before the timeouts of a build.
     const ignoresTimeouts = isHard && !hasQuota
     const compilers = isFrozen ? [] : this.compilers.list(nowMs, { ignoresTimeouts })
-    let [cpus, memoryBytes, cpuTicks, width] = [0, 0, 0, 0]
+    let [cpus, allBytes, forkedBytes, cpuTicks, width] = [0, 0, 0, 0, 0]
     for (const process of this.tree.processes) {
       if (process.kind !== 'compiler' && !isFrozen) cpus += process.cpus
       if (process.childCount === 0) width += process.stat.threadCount
-      memoryBytes += process.memoryBytes
+      allBytes += process.memoryBytes
+      if (process.stat.codeEnd === process.parent?.stat.codeEnd) forkedBytes += process.memoryBytes
       cpuTicks += process.stat.cpuTicks
     }
+    // A fork shares pages with its parent. Only the sample knows how many, but it is older than this scan.
+    const sampledBytes = Math.min(allBytes, this.target.sampledBytes())
+    const memoryBytes = Math.max(allBytes - forkedBytes, sampledBytes)
     this.#otherCpus +=
       (cpus - this.#otherCpus) * Math.min(1, (nowMs - this.#scannedAtMs) / AVERAGE_MS)
     this.#scannedAtMs = nowMs

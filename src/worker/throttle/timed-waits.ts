@@ -64,3 +64,9 @@ export function hasTimeout({ pid, caughtSignals, threadCount }: ProcessStat): bo
   }
   return isKnown ? false : undefined
 }
+
+/** For a shell, such as bash in `read -t`. Its signal handlers and its other system calls tell nothing. */
+export function waitsWithTimeout({ pid }: ProcessStat): boolean {
+  const [number = '', ...args] = readShortFile(`/proc/${pid}/syscall`)?.trim().split(' ') ?? []
+  return BY_NUMBER.get(number)?.(args) === false
+}

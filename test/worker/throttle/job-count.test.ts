@@ -35,6 +35,7 @@ test('job-count: a worker reports the memory beyond reservations, and what is us
   assert.equal(loadOf([1, 3, 4], [1, 0.01]), undefined)
   assert.deepEqual(loadOf([1, 6, 4], [1, 1]), { unreservedBytes: 3 * GIB })
   assert.deepEqual(loadOf([1, 11], [1, 11]), { unreservedBytes: 22 * GIB, exhausted: 'memory' })
+  assert.deepEqual(loadOf([1, 20], [1, 0]), { unreservedBytes: 20 * GIB })
   assert.equal(loadOf([1, 15, 16], [1, 15, 16]), undefined, 'the scheduler knows the reservations')
   assert.deepEqual(loadOf([16, 0], [16, 0]), { unreservedBytes: 0, exhausted: 'cpus' })
   assert.equal(loadOf([100, 0], [2, 0]), undefined, 'one build cannot close the worker')

@@ -107,6 +107,38 @@ test('throttle: all threads of a compiler are paused', { skip }, async () => {
   await one.succeed()
 })
 
+test('throttle: a compiler is found behind a script of its name', { skip }, async () => {
+  await using machine = await openMachine(1)
+  const wrapper = `printf '#!/bin/sh\\nsleep 1; exec /build/in/cc1 "$@"\\n' > cc1; chmod +x cc1; CC1=./cc1`
+  const one = await machine.start(`${wrapper}; ${startAll(machine.mark, 'a b')}`)
+  await machine.until('a (b)')
+  await one.succeed()
+})
+
+test(
+  'throttle: memory that forks share counts once @tools',
+  { skip: skip || lacks('python3') },
+  async () => {
+    await using machine = await openMachine(1)
+    const script = `import os, time
+data = b'x' * ${100 * MIB}
+for _ in range(4): os.fork()
+while not os.path.exists('go'): time.sleep(0.1)`
+    const one = await machine.start(['python3', '-c', script])
+    await one.untilLoad(({ memoryBytes }) => memoryBytes > 100 * MIB)
+    await one.untilLoad(({ neededBytes }) => neededBytes > 100 * MIB && neededBytes < 300 * MIB)
+    await one.succeed()
+  },
+)
+
+test('throttle: threads that wait for a CPU count as demand', { skip }, async () => {
+  await using machine = await openMachine(16)
+  const script = `cp $CC1 tests; taskset -c "$(taskset -pc $$ | grep -o '[0-9]*$')" ./tests a 0 6`
+  const one = await machine.start(script)
+  await one.untilLoad(({ wantedCpus }) => wantedCpus > 5)
+  await one.succeed()
+})
+
 describe('throttle: a compiler waits for memory', { skip }, () => {
   for (const [waitsFor, memoryBytes, memoryLimitBytes] of [
     ['memory', 280 * MIB, undefined],
@@ -176,6 +208,10 @@ describe('throttle: a compiler under a timeout is not paused for a CPU', { skip 
     timeout: (mark: string) => startAll(mark, 'a b c', { prefix: 'timeout 100' }),
     'a script that sleeps': (mark: string) =>
       `(sleep 100; kill 0) > /dev/null 2>&1 & ${startAll(mark, 'a b c')}`,
+    'read -t @tools': (mark: string) => [
+      ...['/bin/bash', '-c'],
+      `read -t 100 < <(${startAll(mark, 'a b c')}; echo)`,
+    ],
     'Python @tools': (mark: string) => inPython(mark, ', timeout=100'),
     'Python with pipes @tools': (mark: string) =>
       inPython(mark, ', timeout=100, capture_output=True'),

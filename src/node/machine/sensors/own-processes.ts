@@ -4,7 +4,6 @@
  * Builds in a PID namespace cannot leave the tree. An unsandboxed build can start a daemon that does; its usage counts
  * as foreign load until it is killed with its build.
  */
-import { statOf } from '../../../proc/process-stat.ts'
 import { statsOfTree } from '../../../proc/process-tree.ts'
 
 /** Maximum number of processes inspected; the rest count as load from other programs. */
@@ -26,14 +25,4 @@ export function processTreeUsage(pid: number, proc = '/proc'): ProcessTreeUsage 
     if (stat.pid !== pid) residentPages += stat.residentPages
   }
   return { cpuTicks, residentPages }
-}
-
-/** Derives the page size, which Node does not expose, from this process's RSS in bytes and in pages. */
-export function pageBytes(
-  residentBytes: number,
-  proc = '/proc',
-  pid: number = process.pid,
-): number {
-  const pages = statOf(pid, proc)?.residentPages ?? 0
-  return pages > 0 ? 2 ** Math.round(Math.log2(residentBytes / pages)) : 4096
 }
