@@ -289,7 +289,7 @@ const TABLE = {
     'a build ran out of memory',
     EXIT.buildFailed,
     false,
-    'A process of the build was killed because the machine ran out of memory or the build exceeded its memory limit. The build was retried with twice the memory, at most four times and up to the largest matching node, and with half as many parallel jobs, down to its minimum; the message says with how much memory. The mesh remembers the amount that was enough. Raise needs.memory, or add a bigger machine.',
+    'A process of the build was killed because the machine ran out of memory or the build exceeded its memory limit. The build was retried with twice the memory, at most four times and up to the largest matching node, and with half as many parallel jobs, down to its minimum; the message says with how much memory. The mesh remembers the job count, and for a job without needs.memory the amount that was enough. Raise needs.memory, or add a bigger machine.',
   ),
   MESH0405: entry(
     'the outputs are not reproducible',

@@ -44,7 +44,7 @@ export function limitText({ limit, chain }: RequestUtilization): string {
     case 'cpus':
       return "the workers' CPUs"
     case 'memory':
-      return `the workers' memory, which cost ${spent}`
+      return `a lack of memory, which cost ${spent}`
     case 'workers':
       return `waiting ${spent} for matching workers`
     case 'transfers':

@@ -226,7 +226,7 @@ test(
         assert.equal(desk.read('result/hungry'), '2 2\n')
         assert.match(
           (await desk.job('hungry')).attempts[0]?.error ?? '',
-          /^MESH0404: .*it may have 64 MiB/,
+          /^MESH0404: .*its limit is 64 MiB/,
         )
       },
     )

@@ -14,7 +14,7 @@ const BOMBS: Readonly<
   },
   memory: {
     code: 'MESH0404',
-    says: /want of memory: it may have/,
+    says: /want of memory: its limit is/,
     derivation: `args = ["-c", "perl -e 'my @all; push @all, q(x) x 1_000_000 while 1'"]
 needs = { memory = "64 MiB" }
 run = { retries = 0 }`,

@@ -134,6 +134,36 @@ test('whole worker: after a lack of memory the count is halved, and the next ver
   assert.equal(world.step('s', 'llvm-19.1.7').failure?.code, 'MESH0404', 'one job is the least')
 })
 
+test('whole worker: one process that runs out of all memory gets a last try with one job', () => {
+  const world = new World()
+  const node = world.node('n', { cpus: 16, memoryBytes: 16 * GIB })
+  world.submit('r', [wholePackage('xz')])
+  node.take()
+  for (const jobs of [16, 1]) {
+    assert.equal(node.grantOf('xz').jobs?.limit, jobs === 1 ? 1 : undefined)
+    const ran = told(1_000, 1, { jobs, width: 1 }, 16 * GIB)
+    node.finish({ ...failed, code: 'MESH0404' }, undefined, ran)
+  }
+  assert.equal(world.step('r', 'xz').failure?.code, 'MESH0404')
+})
+
+test('whole worker: jobs that wait on a fully allotted farm are limited by its CPUs', () => {
+  const world = new World()
+  const node = world.node('n', { cpus: 1 })
+  const names = ['a', 'b', 'c']
+  world.submit(
+    'r',
+    names.map((name) => wholePackage(name)),
+    { takesCopy: true },
+  )
+  for (const _ of names) {
+    for (let second = 0; second < 60; second += 5) world.pass(5_000)
+    node.build(undefined, undefined, told(MINUTE_MS, 0.5, {}))
+  }
+  while (world.copies.length > 0) world.copied()
+  assert.equal(world.request('r').utilization?.limit, 'cpus')
+})
+
 test('whole worker: a success never lowers the count, and one that needs less raises it', () => {
   const countsAt = (peakGib: number): number[] => {
     const world = new World()
@@ -267,12 +297,12 @@ test('whole worker: the summary says how busy the farm was, and what limited the
   )
   assert.equal(summaryOf(15.2, {}), "0.95 of 16: the workers' CPUs")
   assert.equal(
-    summaryOf(4, { memoryWaitMs: 59_000 }),
+    summaryOf(4, { memoryWaitMs: 30_000 }),
     '0.25 of 16: a chain of 2 dependent jobs; the longest is b (3m00s)',
   )
   assert.equal(
     summaryOf(4, { memoryWaitMs: 100_000 }),
-    "0.25 of 16: the workers' memory, which cost 3m20s",
+    '0.25 of 16: a lack of memory, which cost 3m20s',
   )
 })
 

@@ -5,7 +5,7 @@
 import type { Package, Worker } from './packages.ts'
 import { SimulatedBuild, STEP_MS } from './simulated-build.ts'
 
-export interface NixSettings {
+interface NixSettings {
   /** `max-jobs` and `cores` of each builder, as fractions of its CPUs. */
   readonly jobsShare: number
   readonly coresShare: number
@@ -17,7 +17,7 @@ const SHARES = [1, 3 / 4, 1 / 2, 3 / 8, 1 / 4, 3 / 16, 1 / 8, 1 / 16, 1 / 32, 1 
 const countOf = (share: number, { cpus }: Worker): number => Math.max(1, Math.round(share * cpus))
 
 /** Returns the elapsed time, or undefined if a builder runs out of memory or the run takes longer than `withinMs`. */
-export function runNix(
+function runNix(
   packages: readonly Package[],
   workers: readonly Worker[],
   { jobsShare, coresShare, routesBig }: NixSettings,

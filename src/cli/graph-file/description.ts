@@ -200,7 +200,7 @@ const Needs = strict({
       ],
       {
         error:
-          'expected a whole number from 1 on, or {min, max, jobs}, where jobs is "current" or "max"',
+          'expected a whole number from 1 on, or a table that has max, and may have min and jobs = "max" or "current"',
       },
     )
     .refine(

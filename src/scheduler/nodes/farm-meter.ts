@@ -10,9 +10,10 @@ const COUNT_MS = 1_000
 
 export class FarmMeter {
   readonly #context: SchedulerContext
-  #counted = { cpus: 0, atMs: -Infinity, fleetVersion: -1 }
+  #counted = { cpus: 0, allotted: 0, atMs: -Infinity, fleetVersion: -1 }
   #readAtMs = 0
   #offeredMs = 0
+  #allottedMs = 0
   #usedMs = 0
 
   constructor(context: SchedulerContext) {
@@ -24,16 +25,20 @@ export class FarmMeter {
     const { eventTime, marks, nodes } = this.#context
     const { nowMs } = eventTime
     this.#offeredMs += this.#counted.cpus * (nowMs - this.#readAtMs)
+    this.#allottedMs += this.#counted.allotted * (nowMs - this.#readAtMs)
     this.#readAtMs = nowMs
     const { fleetVersion } = marks
     if (fleetVersion !== this.#counted.fleetVersion || nowMs - this.#counted.atMs >= COUNT_MS) {
-      let cpus = 0
-      for (const node of nodes.values())
-        if (acceptsLeases(node) || (node.connected && node.attempts.size > 0))
-          cpus += node.bundle?.cpus.total ?? node.capacity.cpus
-      this.#counted = { cpus, atMs: nowMs, fleetVersion }
+      let [cpus, allotted] = [0, 0]
+      for (const node of nodes.values()) {
+        if (!acceptsLeases(node) && !(node.connected && node.attempts.size > 0)) continue
+        cpus += node.bundle?.cpus.total ?? node.capacity.cpus
+        allotted += node.bundle?.cpus.busy ?? Math.min(node.allocated.cpus, node.capacity.cpus)
+      }
+      this.#counted = { cpus, allotted, atMs: nowMs, fleetVersion }
     }
-    return { atMs: nowMs, offeredMs: this.#offeredMs, usedMs: this.#usedMs }
+    const [offeredMs, allottedMs, usedMs] = [this.#offeredMs, this.#allottedMs, this.#usedMs]
+    return { atMs: nowMs, offeredMs, allottedMs, usedMs }
   }
 
   /** Call before the attempt gets its new load. */

@@ -165,10 +165,11 @@ export interface OpenRequestState {
   readonly sums: Record<StepOutcome['kind'] | 'serialMs' | 'ranLocally', number>
 }
 
-/** The CPU time that workers had offered, and that jobs had used, up to a moment. */
+/** The CPU time that workers had offered, and that jobs had been allotted and had used, up to a moment. */
 export interface FarmTime {
   readonly atMs: number
   readonly offeredMs: number
+  readonly allottedMs: number
   readonly usedMs: number
 }
 

@@ -12,7 +12,7 @@ import { packageNameOf } from './package-name.ts'
 import { sanitised, summarise, type Estimate, type RunMeasurement } from './run-summary.ts'
 
 /** Maximum numbers of packages, and of their versions. The least recently built one is evicted. */
-export const PACKAGES_MAX = 2 ** 17
+const PACKAGES_MAX = 2 ** 17
 const VERSIONS_MAX = 2 ** 14
 
 /** The runs of one key, oldest first, as `PACKAGE_RUN_NUMBERS` numbers each. An array is never changed. */

@@ -44,7 +44,7 @@ export class OutOfMemoryRetry {
     const largestBytes = this.#largestMemory(attempt)
     const nextBytes = Math.min(2 * hadBytes, largestBytes)
     const isRaised = nextBytes > hadBytes && short.length < DOUBLINGS_MAX
-    const jobsMax = fewerJobsOf(attempt, finished)
+    const jobsMax = fewerJobsOf(attempt, finished, { isLastResort: !isRaised })
     if (isRaised || jobsMax !== undefined) {
       const next = [
         ...(isRaised ? [formatSize(nextBytes)] : []),
@@ -93,9 +93,17 @@ function shortOf(attempt: Attempt, { measured, usage }: Told): number {
 }
 
 /** Returns half the parallel jobs that the attempt ran; undefined if it ran its minimum, or its worker did not tell. */
-function fewerJobsOf({ job }: Attempt, { measured }: FinishedAttempt): number | undefined {
+function fewerJobsOf(
+  { job }: Attempt,
+  { measured }: FinishedAttempt,
+  { isLastResort }: { readonly isLastResort: boolean },
+): number | undefined {
   const { min, max } = cpuRangeOf(job)
+  const { width = 0, jobs = 0 } = measured?.parallel ?? {}
   // A worker's report cannot raise the count, so the retries end.
-  const had = Math.min(measured?.parallel?.width ?? 0, job.jobsMax ?? max)
-  return had > min ? Math.max(min, Math.floor(had / 2)) : undefined
+  const most = job.jobsMax ?? max
+  const had = Math.min(width, most)
+  if (had > min) return Math.max(min, Math.floor(had / 2))
+  // A program may allocate the buffers of all its jobs before it starts any.
+  return isLastResort && Math.min(jobs, most) > min ? min : undefined
 }

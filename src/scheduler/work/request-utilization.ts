@@ -10,8 +10,10 @@ import { isOutOfMemory } from '../state/run-statistics.ts'
 
 /** A shorter request has no utilization: its jobs' loads are not measured, and its time goes to starting them. */
 const MEASURED_MS_MIN = 5_000
-/** On a farm that is this busy, jobs wait for CPUs and not for a particular worker. */
+/** On a farm whose CPUs are used or allotted to this degree, jobs wait for CPUs and not for a particular worker. */
 const BUSY = 0.75
+/** The jobs' own run time counts less than a wait, because a user can remove a wait. */
+const RUN_WEIGHT = 0.5
 
 interface Link {
   readonly step: Step
@@ -26,6 +28,7 @@ export function utilizationOf(request: Request, now: FarmTime): RequestUtilizati
   const chain = forMs < MEASURED_MS_MIN ? [] : chainEndingWith(lastOf(steps.values()))
   if (chain.length === 0 || offeredMs <= 0) return undefined
   const busy = Math.min(1, (now.usedMs - before.usedMs) / offeredMs)
+  const isFull = Math.max(busy, (now.allottedMs - before.allottedMs) / offeredMs) >= BUSY
   const spentMs: Record<RequestLimit, number> = {
     ...{ dependencies: 0, cpus: 0, memory: 0, workers: 0, transfers: 0 },
   }
@@ -36,7 +39,7 @@ export function utilizationOf(request: Request, now: FarmTime): RequestUtilizati
     const { cpuWaitMs = 0, memoryWaitMs = 0 } = attempt.measured?.parallel ?? {}
     const queuedMs = Math.max(0, endedAtWall - readyAtWall - fetch - build - upload)
     const wasRetried = attempt.job.attempts.some(isOutOfMemory)
-    spentMs[wasRetried ? 'memory' : busy >= BUSY ? 'cpus' : 'workers'] += queuedMs
+    spentMs[wasRetried ? 'memory' : isFull ? 'cpus' : 'workers'] += queuedMs
     spentMs.transfers += fetch + upload
     spentMs.cpus += cpuWaitMs
     spentMs.memory += memoryWaitMs
@@ -55,7 +58,7 @@ export function utilizationOf(request: Request, now: FarmTime): RequestUtilizati
 function limitOf(spentMs: Record<RequestLimit, number>, busy: number): RequestLimit {
   let limit: RequestLimit = 'dependencies'
   for (const each of ['cpus', 'memory', 'workers', 'transfers'] as const)
-    if (spentMs[each] > spentMs[limit]) limit = each
+    if (spentMs[each] > spentMs[limit] * (limit === 'dependencies' ? RUN_WEIGHT : 1)) limit = each
   // A chain that ran without a pause on a busy farm would have run faster with more CPUs.
   return limit === 'dependencies' && busy >= BUSY ? 'cpus' : limit
 }

@@ -1,4 +1,5 @@
 /** Pure functions that convert the end of a build or attempt into the outcome reported to the scheduler. */
+import { WATCHED_RESERVE_BYTES } from '../cgroups/executor-groups.ts'
 import { constants } from 'node:os'
 import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
@@ -89,12 +90,18 @@ export function outcomeOfBuildEnd(
   }
 }
 
-function outOfMemory({ memoryLimitBytes }: Lease, { peakBytes }: MemoryUse): string {
+function outOfMemory({ memoryLimitBytes }: Lease, { peakBytes, from }: MemoryUse): string {
+  const seen = `it was seen to have ${formatSize(peakBytes)}`
   const limit =
     memoryLimitBytes === undefined
-      ? `the machine had no more, and it was seen to have ${formatSize(peakBytes)}`
-      : `it may have ${formatSize(memoryLimitBytes)}`
-  return `a process of it was ended for want of memory: ${limit}`
+      ? `the machine had no more, and ${seen}`
+      : `its limit is ${formatSize(memoryLimitBytes)}`
+  const isBelowLimit = peakBytes <= (memoryLimitBytes ?? Infinity)
+  const reserve =
+    from === 'sampled' && isBelowLimit
+      ? `; a worker without cgroups keeps ${formatSize(WATCHED_RESERVE_BYTES)} of the machine free`
+      : ''
+  return `a process of it was ended for want of memory: ${limit}${reserve}`
 }
 
 /** Returns the build's resource use. If sampling missed the memory peak, uses the RSS of the largest process. */

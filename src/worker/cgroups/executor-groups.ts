@@ -27,7 +27,7 @@ const PROCESSES_MAX = { least: 2048, most: 8192 } as const
 /** Bounds of the memory that is withheld from builds, which is 1/16 of the total. */
 const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
 /** Memory withheld from builds when their limit is enforced only by polling, which reacts late. */
-const WATCHED_RESERVE_BYTES = 2 ** 30
+export const WATCHED_RESERVE_BYTES = 2 ** 30
 
 export interface ExecutorCgroups {
   readonly parentCgroups: ParentCgroups

@@ -1,4 +1,5 @@
 /** Selects the compilers of a build that may be paused or resumed, and puts them in the order in which they run. */
+import { readShortFile } from '../../proc/process-stat.ts'
 import type { PlannedCompiler } from './compiler-plan.ts'
 import type { BuildProcess, ProcessTree } from './process-table.ts'
 import { hasTimeout, waitsWithTimeout } from './timed-waits.ts'
@@ -6,6 +7,8 @@ import { hasTimeout, waitsWithTimeout } from './timed-waits.ts'
 /** How long it is believed that a process has a timeout on its children, and that it has none. */
 const TIMED_MS = 1_000
 const UNTIMED_MS = 200
+/** Interval between checks of a paused compiler for signals. */
+const SIGNALS_MS = 500
 const ORDER = { none: 0, memory: 1, any: 2 } as const
 
 export interface BuildCompiler extends PlannedCompiler {
@@ -18,6 +21,7 @@ export class BuildCompilers {
   readonly #tree: ProcessTree
   readonly #unpausable = new WeakSet<BuildProcess>()
   readonly #timeouts = new WeakMap<BuildProcess, { hasOne: boolean; untilMs: number }>()
+  readonly #signalsDueAtMs = new WeakMap<BuildProcess, number>()
 
   constructor(tree: ProcessTree) {
     this.#tree = tree
@@ -59,7 +63,7 @@ export class BuildCompilers {
     // The only compiler of a build always runs.
     const checksTimeouts = leaves.length > 1 && !ignoresTimeouts
     const pausedByOf = (process: BuildProcess): BuildCompiler['pausedBy'] => {
-      if (this.#unpausable.has(process)) return 'none'
+      if (this.#unpausable.has(process) || this.#isSignalled(process, nowMs)) return 'none'
       return checksTimeouts && isTimed(process) ? 'memory' : 'any'
     }
     return leaves
@@ -75,6 +79,16 @@ export class BuildCompilers {
         }
       })
       .toSorted((a, b) => ORDER[a.pausedBy] - ORDER[b.pausedBy] || a.sinceTicks - b.sinceTicks)
+  }
+
+  /** A paused process gets its signals only when it runs, and their sender may be waiting for its exit. */
+  #isSignalled(process: BuildProcess, nowMs: number): boolean {
+    if (!process.isPaused || nowMs < (this.#signalsDueAtMs.get(process) ?? 0)) return false
+    this.#signalsDueAtMs.set(process, nowMs + SIGNALS_MS)
+    const status = readShortFile(`/proc/${process.stat.pid}/status`) ?? ''
+    const maskOf = (name: string): bigint =>
+      BigInt(`0x${new RegExp(`^${name}:\\s(\\w+)$`, 'm').exec(status)?.[1] ?? 0}`)
+    return ((maskOf('ShdPnd') | maskOf('SigPnd')) & ~maskOf('SigBlk')) !== 0n
   }
 
   /** A process that has never been seen waiting is assumed to have a timeout. */

@@ -59,7 +59,7 @@ interface Share {
   waitsFor: CompilerWait | undefined
 }
 
-export const expectedBytesOf = (memoryBytes: number, compilerBytes: number): number =>
+const expectedBytesOf = (memoryBytes: number, compilerBytes: number): number =>
   memoryBytes <= compilerBytes ? compilerBytes : GROWTH_FACTOR * memoryBytes
 
 const wholeCpus = (cpus: number): number => Math.floor(cpus + 1 - CPU_IN_USE)

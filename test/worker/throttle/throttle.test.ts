@@ -23,7 +23,10 @@ const skip = lacks('cc') || lacksSandbox()
 /** Opens an executor for a machine of this size. */
 async function openMachine(
   cpus: number,
-  { memoryBytes = 4 * GIB, by = 'spawner' as 'spawner' | 'process' } = {},
+  {
+    memoryBytes = 4 * GIB,
+    by = 'spawner',
+  }: { memoryBytes?: number; by?: 'spawner' | 'process' } = {},
 ) {
   const builds = await Builds.open([], by)
   const hostPath = makeFakeCompiler(builds.directory)
@@ -186,7 +189,7 @@ test(
 test('throttle: a signal reaches a paused compiler', { skip }, async () => {
   await using machine = await openMachine(1)
   const script = `$CC1 ${machine.mark}a & sleep 0.03; $CC1 ${machine.mark}b & b=$!; $CC1 ${machine.mark}c & c=$!
-    mkfifo fifo; touch ready; read word < fifo; kill -9 $b; wait $b; echo $?; kill $c; touch go; wait $c; echo $?; wait`
+    mkfifo fifo; touch ready; read word < fifo; kill -9 $b; wait $b; echo $?; kill $c; wait $c; echo $?; touch go; wait`
   const one = await machine.start(script)
   await machine.until('a (b) (c)')
   const work = join(machine.builds.directory, `a-${process.pid}x0`, 'work')
