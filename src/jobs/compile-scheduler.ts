@@ -45,8 +45,6 @@ export interface CompileEstimate {
 
 export interface ScheduledCompile {
   readonly estimate: () => CompileEstimate
-  /** Set if the compile must not take an idle local CPU. */
-  readonly isForMesh?: boolean | undefined
 }
 
 export interface ScheduledTest {
@@ -148,7 +146,7 @@ export class CompileScheduler<T extends ScheduledCompile, S extends ScheduledTes
       compile,
       place: 'held',
       sinceMs: nowMs,
-      lookup: compile.isForMesh ? 'likely' : 'none',
+      lookup: 'none',
       isAtWorker: false,
       isBackground: false,
       mustStay: false,
@@ -156,7 +154,7 @@ export class CompileScheduler<T extends ScheduledCompile, S extends ScheduledTes
     }
     this.#entries.set(compile, entry)
     this.#held.add(entry)
-    if (entry.lookup === 'none' && !this.#misses.isLong) this.#toLookUp.add(entry)
+    if (!this.#misses.isLong) this.#toLookUp.add(entry)
   }
 
   remove(compile: T): void {

@@ -1,6 +1,6 @@
 /**
- * Generated suites give the same verdicts, exit code and files through mesh as under the harness alone, with Debian's
- * version of it and with a newer one. MESH_SUITE_SEEDS=FIRST-LAST chooses the seeds.
+ * Generated suites give the same verdicts, exit code and files through mesh as under the harness alone with the same
+ * job count, with Debian's version of it and with a newer one. MESH_SUITE_SEEDS=FIRST-LAST chooses the seeds.
  */
 import assert from 'node:assert/strict'
 import {
@@ -31,7 +31,7 @@ const VERSIONS = { o: '/usr/bin', n: join(NEWER_HARNESSES, 'bin') }
 const SEEDS_PER_MESON = 6
 const USUAL_TIMEOUT = 300
 const OF_HARNESS =
-  /^out\/(?:(?:unit\/)?Testing|meson-|\.|build\.ninja|compile_commands|CACHEDIR)|CTestTestfile|CMakeCache/
+  /^out\/(?:(?:unit\/)?Testing|meson-|\.|build\.ninja|compile_commands|CACHEDIR|scratch)|CTestTestfile|CMakeCache/
 
 type Version = keyof typeof VERSIONS
 interface Named extends PartTest {
@@ -49,11 +49,9 @@ function drawSuite(seed: number) {
   const dice = new Dice(seed)
   const harness = seed % SEEDS_PER_MESON === 0 ? 'meson' : 'ctest'
   const [hasOwnJobs, usesIdleCpus] = [dice.chance(0.1), dice.chance(0.15)]
-  // meson's own count is above one, so mesh lets its tests take idle CPUs in any order.
-  const isUnordered = hasOwnJobs || (usesIdleCpus && harness === 'meson')
   const count = dice.between(1, 4)
   const parts = Object.entries(PARTS)
-    .filter(([, { only = harness, isRacy }]) => only === harness && !(isRacy && isUnordered))
+    .filter(([, { only = harness }]) => only === harness)
     .map(([name, { weight }]) => ({ name, key: dice.fraction() ** (1 / weight) }))
     .toSorted((a, b) => b.key - a.key)
     .slice(0, count)
@@ -169,8 +167,7 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
   const [own, ofMesh] = [topOf(farm, seed, version, 'a'), topOf(farm, seed, version, 'm')]
   const log = `${ofMesh}.log`
   writeFileSync(log, '')
-  const run = async (top: string, directory = 'out') => {
-    const prefix = top === own ? 'MESON_TESTTHREADS=1' : `MESH_CC_LOG=${log} mesh with --tests --`
+  const run = async (top: string, directory: string, prefix: string) => {
     const start = isThroughLink ? `${top}.link/` : ''
     const command = `${prefix} ${commandOf(suite, version, start + directory)} </dev/null`
     const env = { ...VARIABLES, MESH_CC_LOCAL_CPUS: usesIdleCpus ? '2' : '0' }
@@ -180,7 +177,7 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
         ? verdictsIn(stdout)
         : mesonVerdictsIn(readFileSync(join(top, 'out/meson-logs/testlog.json'), 'utf8'))
     appendFileSync(log, `${command}\n${stdout}${stderr}`)
-    return { code, verdicts, isRepeated: stderr.includes('runs all tests again') }
+    return { code, verdicts, jobs: /^mesh: \S+ runs with -j(\d+)\n/.exec(stderr)?.[1] }
   }
   for (const top of [own, ofMesh]) {
     writeSuite(suite, top, topOf(farm, 0, version, 't'))
@@ -193,13 +190,15 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
       put(top, 'out/unit/CTestTestfile.cmake', 'add_test(unit /bin/true)\n')
   }
   for (const directory of directories) {
-    const [{ isRepeated, ...seen }, { isRepeated: _, ...expected }] = [
-      await run(ofMesh, directory),
-      await run(own, directory),
-    ]
-    assert.notDeepEqual(expected.verdicts, {})
-    assert.deepEqual(seen, expected)
-    if (isRepeated) await run(own, directory)
+    const { jobs, ...seen } = await run(
+      ofMesh,
+      directory,
+      `MESH_CC_LOG=${log} mesh with --tests --`,
+    )
+    const count = jobs === undefined ? '' : `CTEST_PARALLEL_LEVEL=${jobs} MESON_TESTTHREADS=${jobs}`
+    const { code, verdicts } = await run(own, directory, count)
+    assert.notDeepEqual(verdicts, {})
+    assert.deepEqual(seen, { code, verdicts })
     assert.deepEqual(filesBelow(ofMesh), filesBelow(own))
   }
   const remoteCount = readFileSync(log, 'utf8').match(/ ms: remote: /g)?.length ?? 0

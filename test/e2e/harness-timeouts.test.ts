@@ -1,4 +1,4 @@
-/** The harness judges timeouts, and mesh's job count hides no failure. */
+/** The harness runs once, and its verdicts and exit code are the command's. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { lacks, NEWER_HARNESSES } from '../support/needs.ts'
@@ -6,9 +6,13 @@ import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, mesonVerdictsIn, openTestFarm, verdictsIn } from './harnesses.ts'
 
 const CTEST = 'mesh with --tests -- ctest --test-dir out'
+const ABORTED = 'Subprocess aborted***Exception:'
 const MESON = 'mesh with --tests -- meson test -C out'
 /** `encode` is slow, so `decode` overtakes it if both start together. */
 const CODEC = { encode: 'sleep 2; cat ../source >coded', decode: 'sleep 0.2; grep -q good coded' }
+
+const repeatingCommandIn = (stderr: string): string =>
+  /^mesh: to repeat here: (.+)$/m.exec(stderr)?.[1] ?? assert.fail(stderr)
 
 test(
   'tests: timeouts and order are those of the harness',
@@ -27,7 +31,7 @@ test(
     }
 
     await t.test(
-      'ctest alone confirms a timeout, and the reports are those of all tests',
+      'a timeout stands, and the summary says if a worker had a part in it',
       async () => {
         const { run, read, place } = await farm.newCmakeProject(
           {
@@ -50,28 +54,61 @@ set_tests_properties(prints PROPERTIES RUN_SERIAL ON)`,
         })
         assert.equal(code, 8)
         assert.equal(places['babbles'], 'its timeout leaves no time for a worker')
-        assert.match(stderr, /ctest repeats .*hangs.* without mesh, to confirm the timeout/)
-        assert.doesNotMatch(stderr, /all tests again/)
+        assert.match(stderr, /^mesh: ctest runs with -j\d+\n/)
+        assert.match(stderr, /the timeout of .*hangs.* includes a wait, or a run on a worker/)
         assert.match(read('out/all.xml'), /tests="4"\s+failures="2"/)
         assert.equal(read('out/Testing/Temporary/LastTest.log').match(/ Test: /g)?.length, 4)
-        assert.match(read('out/Testing/Temporary/LastTimeouts.log'), /^started$/m)
         assert.deepEqual((await lastBuild(place)).failed.toSorted(), ['babbles', 'hangs'])
       },
     )
 
-    await t.test('a timeout that only mesh has caused leaves no trace', async () => {
-      // Only a test that mesh has started has this variable.
-      const { run, read, place } = await farm.newCmakeProject(
-        { slow: 'test -z "$MESH_TESTS" || sleep 100', other: 'true' },
-        'set_tests_properties(slow PROPERTIES TIMEOUT 4)',
+    await t.test('the printed command repeats a timeout without mesh', async () => {
+      // On a worker, the test is among the first processes of its namespace.
+      const hangs = '[ $$ -gt 50 ] || sleep 100'
+      const cmake = await farm.newCmakeProject(
+        { 'a.b': hangs, axb: 'true' },
+        'set_tests_properties(a.b PROPERTIES TIMEOUT 10)',
       )
-      const { stdout, stderr, code } = await run(`${CTEST} --output-junit all.xml`)
-      assert.deepEqual([verdictsIn(stdout), code], [allOf(['slow', 'other'], 'Passed'), 0])
-      assert.match(stderr, /may have caused the timeout of slow, so ctest runs all tests again/)
-      assert.match(read('out/all.xml'), /tests="2"\s+failures="0"/)
-      await succeeds(place, 'test ! -e out/Testing/Temporary/LastTestsFailed.log')
-      const { tests } = await lastBuild(place)
-      assert.deepEqual([tests?.remote, tests?.local, tests?.failed], [0, 2, 0])
+      const first = await cmake.run(CTEST)
+      assert.deepEqual(verdictsIn(first.stdout), { 'a.b': 'Timeout', axb: 'Passed' })
+      assert.equal(first.code, 8)
+      const again = await cmake.run(repeatingCommandIn(first.stderr))
+      assert.deepEqual([verdictsIn(again.stdout), again.code], [{ 'a.b': 'Passed' }, 0])
+      // The next run starts the test here.
+      assert.equal((await cmake.run(CTEST)).code, 0)
+
+      const meson = await newMesonProject(`
+test('it hangs', sh, args: ['-c', 'sleep 100'], timeout: 5)
+test('other', sh, args: ['-c', 'true'])`)
+      const { stderr } = await meson.run(`${MESON} -t 2`)
+      assert.equal(repeatingCommandIn(stderr), "meson test -Cout -t2 'it hangs'")
+    })
+
+    await t.test('a test that would pass at a second run fails the command', async () => {
+      const { run, read } = await farm.newCmakeProject(
+        {
+          hangs: '[ -e index.db ] || { touch index.db; sleep 100; }',
+          snapshot: '[ -e snapshot ] || { touch snapshot; exit 1; }',
+          ...CODEC,
+        },
+        'set_tests_properties(hangs PROPERTIES TIMEOUT 3)',
+        { source: 'good again\n', 'out/coded': 'good\n' },
+      )
+      const { stdout, code } = await run(`${CTEST} --output-junit all.xml`)
+      assert.deepEqual(
+        [verdictsIn(stdout), code],
+        [{ hangs: 'Timeout', snapshot: 'Failed', encode: 'Passed', decode: 'Passed' }, 8],
+      )
+      assert.match(read('out/all.xml'), /tests="4"\s+failures="2"/)
+    })
+
+    await t.test('tests that pass with one scratch file pass the command', async () => {
+      const { run } = await farm.newCmakeProject({
+        slow: 'sleep 2; cp ../t/slow.sh work; cmp ../t/slow.sh work',
+        quick: 'sleep 0.2; cp ../t/quick.sh work; cmp ../t/quick.sh work',
+      })
+      const { code, stderr } = await run(CTEST)
+      assert.equal(code, 0, stderr)
     })
 
     await t.test("meson's timeouts are its current ones, for each test", async () => {
@@ -106,35 +143,38 @@ test('remote', sh, args: ['-c', 'true'], timeout: 100)`
       assert.match(stdout, /^>>> .* \S+\/launchers\/mesh-test any \S*env \S+\/out\/a$/m)
     })
 
-    await t.test(
-      'a program that cannot start has not run, whatever is expected of it',
-      async () => {
-        const { run, place } = await farm.newCmakeProject(
-          { plain: 'true', breaks: 'chmod -x ../t/broken.sh', broken: 'true' },
-          `add_test(orphan \${CMAKE_SOURCE_DIR}/orphan)
+    await t.test('a program that cannot start fails, whatever is expected of it', async () => {
+      const { run, place } = await farm.newCmakeProject(
+        { plain: 'true', breaks: 'chmod -x ../t/broken.sh', broken: 'true' },
+        `add_test(orphan \${CMAKE_SOURCE_DIR}/orphan)
 set_tests_properties(broken PROPERTIES DEPENDS breaks)
 set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
-          { orphan: '#!/no/such/shell\n' },
-        )
-        await succeeds(place, 'chmod -x t/plain.sh')
-        const { stdout, code } = await run(CTEST)
-        assert.deepEqual(
-          [verdictsIn(stdout), code],
-          [{ ...allOf(['plain', 'orphan', 'broken'], 'Not Run'), breaks: 'Passed' }, 8],
-        )
-      },
-    )
+        { orphan: '#!/no/such/shell\n' },
+      )
+      await succeeds(place, 'chmod -x t/plain.sh')
+      const { stdout, code } = await run(CTEST)
+      assert.deepEqual(
+        [verdictsIn(stdout), code],
+        [{ ...allOf(['plain', 'orphan'], 'Not Run'), broken: ABORTED, breaks: 'Passed' }, 8],
+      )
+      const meson = await newMesonProject(
+        "test('orphan', find_program('orphan'), should_fail: true)",
+        { orphan: '#!/bin/sh\n' },
+      )
+      const broken = await meson.run(`echo '#!/no/such/shell' >orphan; ${MESON} --no-rebuild`)
+      assert.notEqual(broken.code, 0, broken.stdout)
+    })
 
-    await t.test('a test that overtakes the writer of its file does not hide a bug', async () => {
+    await t.test('a swap gives a warning, and later runs keep the order', async () => {
       const files = { source: 'bad\n', 'out/coded': 'good\n' }
       const { run } = await farm.newCmakeProject(CODEC, '', files)
-      const expected = [{ encode: 'Passed', decode: 'Failed' }, 8]
-      const first = await run('mesh with --tests -- ctest --test-dir out')
-      assert.deepEqual([verdictsIn(first.stdout), first.code], expected, first.decisions)
+      const first = await run(CTEST)
+      assert.equal(first.code, 0, first.decisions)
+      assert.match(first.stderr, /warning: decode reads \S+\/out\/coded, which encode writes/)
       const second = await run(`echo good >out/coded; ${CTEST}`)
-      assert.deepEqual([verdictsIn(second.stdout), second.code], expected)
+      assert.deepEqual(verdictsIn(second.stdout), { encode: 'Passed', decode: 'Failed' })
       assert.deepEqual(second.places, allOf(['encode', 'decode'], 'remote'))
-      assert.doesNotMatch(second.stderr, /again/)
+      assert.doesNotMatch(second.stderr, /warning/)
     })
 
     await t.test('a test that finds its files by a pattern reads them too', async () => {
@@ -143,27 +183,10 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
         ['sleep 2; mkdir -p o; echo x >o/f.txt', 'sleep 0.2; ls o/*.txt', 'Passed'],
       ] as const) {
         const { run } = await farm.newCmakeProject({ writes, reads })
-        for (const isKnown of [false, true]) {
-          const { stdout, stderr } = await run(`rm -rf out/f.out out/o; ${CTEST}`)
-          assert.deepEqual(verdictsIn(stdout), { writes: 'Passed', reads: verdict }, stderr)
-          if (isKnown) assert.doesNotMatch(stderr, /again/)
-        }
+        assert.match((await run(CTEST)).stderr, /warning: reads reads /)
+        const { stdout, stderr } = await run(`rm -rf out/f.out out/o; ${CTEST}`)
+        assert.deepEqual(verdictsIn(stdout), { writes: 'Passed', reads: verdict }, stderr)
       }
-    })
-
-    await t.test('idle local CPUs do not swap new tests', async () => {
-      const files = { source: 'bad\n', 'out/coded': 'good\n' }
-      const { run } = await farm.newCmakeProject(CODEC, '', files, { MESH_CC_LOCAL_CPUS: '2' })
-      const { stdout, decisions } = await run(CTEST)
-      assert.deepEqual(verdictsIn(stdout), { encode: 'Passed', decode: 'Failed' }, decisions)
-    })
-
-    await t.test('an outage of the mesh does not swap tests', async () => {
-      const { run } = await farm.newCmakeProject(CODEC, '', { source: 'good\n' })
-      const { stdout, stderr } = await run(
-        'MESH_SOCKET=/nowhere mesh with --tests --jobs 4 -- ctest --test-dir out',
-      )
-      assert.deepEqual(verdictsIn(stdout), allOf(['encode', 'decode'], 'Passed'), stderr)
     })
 
     await t.test('meson keeps such tests in order too', async () => {
@@ -171,23 +194,23 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
         ([name, script]) => `test('${name}', sh, args: ['-c', '${script}'])`,
       )
       const { run, verdicts } = await newMesonProject(lines.join('\n'), { source: 'bad\n' })
-      for (const isKnown of [false, true]) {
-        const { stderr } = await run(`echo good >out/coded; ${MESON}`)
-        assert.deepEqual(verdicts(), { encode: 'OK', decode: 'FAIL' }, stderr)
-        if (isKnown) assert.doesNotMatch(stderr, /again/)
-      }
+      assert.match((await run(`echo good >out/coded; ${MESON}`)).stderr, /warning: decode reads /)
+      const { stderr } = await run(`echo good >out/coded; ${MESON}`)
+      assert.deepEqual(verdicts(), { encode: 'OK', decode: 'FAIL' }, stderr)
     })
 
-    await t.test("a run does not pass on a later test's file", async () => {
-      const { run } = await farm.newCmakeProject({
-        reads: 'sleep 2; test -e made',
-        makes: 'sleep 0.2; : >made',
-      })
-      const first = await run(CTEST)
-      assert.notEqual(first.code, 0)
-      const second = await run(`rm out/made; ${CTEST}`)
-      assert.deepEqual(verdictsIn(second.stdout), { reads: 'Failed', makes: 'Passed' })
-    })
+    await t.test(
+      "a test that has read a later test's file comes first in the next run",
+      async () => {
+        const { run } = await farm.newCmakeProject({
+          reads: 'sleep 2; test -e made',
+          makes: 'sleep 0.2; : >made',
+        })
+        await run(CTEST)
+        const second = await run(`rm out/made; ${CTEST}`)
+        assert.deepEqual(verdictsIn(second.stdout), { reads: 'Failed', makes: 'Passed' })
+      },
+    )
 
     await t.test('tests may write one file in any order if its contents are equal', async () => {
       const { run } = await farm.newCmakeProject(
@@ -196,7 +219,7 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       )
       const { code, stderr } = await run(CTEST)
       assert.equal(code, 0, stderr)
-      assert.doesNotMatch(stderr, /wrong one/)
+      assert.doesNotMatch(stderr, /warning/)
     })
 
     await t.test("a preset's job count wins, and a suite that stays local gets none", async () => {
@@ -211,6 +234,7 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       const serial = /Start 1: a\n.*Passed.*\n *Start 2: b/
       const preset = await run('mesh with --tests -- ctest --preset p')
       assert.match(preset.stdout, serial)
+      assert.match(preset.stderr, /^mesh: ctest keeps its own job count\n/)
       assert.deepEqual(preset.places, allOf(['a', 'b'], 'remote'))
       const local = await run('mesh with --tests --local-tests . -- ctest --test-dir out')
       assert.match(local.stdout, serial)
@@ -242,19 +266,17 @@ endmacro()`,
     })
 
     await t.test(
-      'a newer ctest passes its words after -- to each test once, and confirms timeouts',
+      'a newer ctest passes its words after -- to each test once',
       { skip: lacks('newer harnesses') },
       async () => {
         const { run, read } = await farm.newCmakeProject(
           { words: 'echo "$@" >>../words', hangs: 'sleep 100' },
           'set_tests_properties(hangs PROPERTIES TIMEOUT 1 LABELS slow)',
         )
-        const { stdout, stderr, code } = await run(
+        const { stdout, code } = await run(
           `CLICOLOR_FORCE=1 mesh with --tests -- ${NEWER_HARNESSES}/bin/ctest --test-dir out -- -j1`,
         )
         assert.deepEqual([read('words'), code], ['-j1\n', 8], stdout)
-        assert.match(stderr, /repeats hangs without mesh/)
-        assert.doesNotMatch(stderr, /all tests again/)
       },
     )
 

@@ -30,8 +30,6 @@ export interface Part {
   /** How often it is drawn. Parts that wait or send much are rare. */
   readonly weight: number
   readonly only?: 'ctest' | 'meson'
-  /** Its tests have no declared order, so they need one job, or mesh's observation. */
-  readonly isRacy?: true
   readonly tests: readonly PartTest[]
   /** Makes its files below the sources. */
   readonly prepare?: (top: string, dice: Dice) => void
@@ -75,16 +73,15 @@ export const PARTS: Readonly<Record<string, Part>> = {
     weight: 6,
     tests: [{ script: 'echo $A >link1' }, { script: 'cp link1 link2', isOrdered: true }],
   },
-  codec: {
-    ...{ weight: 6, isRacy: true },
-    tests: [
-      { script: 'sleep 0.$((A % 4)); cat ../plain >coded' },
-      { script: 'grep -q good coded' },
-    ],
-    prepare(top, dice) {
-      put(top, 'plain', dice.chance(0.5) ? 'good\n' : 'bad\n')
-      if (dice.chance(0.6)) put(top, 'out/coded', 'good\n')
-    },
+  hangsOnce: {
+    weight: 0.4,
+    tests: [{ script: 'test -e index || { touch index; exec sleep 100; }', timeout: 3 }],
+  },
+  snapshot: one(4, 'test -e snapshot || { echo $A >snapshot; exit 1; }'),
+  /** Either test may be the last to write the file, so it is not compared. */
+  scratch: {
+    weight: 3,
+    tests: ['sleep 1; ', ''].map((wait) => ({ script: `${wait}cp $0 scratch; cat scratch` })),
   },
   interpreter: one(3, '../interpreted', (top) => {
     copyFileSync('/bin/false', join(top, 'interpreter'))

@@ -73,8 +73,8 @@ __attribute__((noreturn)) static void run_build(void)
 {
 	char **fields = are_utf8(node) && are_utf8(original) && find_server() ? run_in_server() : NULL;
 	if (fields != NULL && fields != node) {
-		/* `--tests` may run its harness again. */
-		for (char **next = fields; next != NULL && next != node; next = run_in_server()) child_status = run_child(next);
+		child_status = run_child(fields);
+		run_in_server();
 		/* The server is lost, so it has not removed its FIFO. */
 		if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
 		char ended[48];

@@ -85,8 +85,6 @@ const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
   FailedTest,
-  /** The harness runs all tests again, so their earlier entries no longer count. */
-  z.object({ areTestsRepeated: z.literal(true) }),
   z.object({ capacity: BuildCapacity }),
   z.object({ mapping: PathMapping }),
   z.object({ commandMs: z.number(), atWallMs: z.number() }),
@@ -287,17 +285,9 @@ export class BuildLog {
     if (node !== undefined) this.#failedOnWorkers.push({ test, node, job, outputTail })
   }
 
-  #forgetTests(): void {
-    for (const place of ['remote', 'local'] as const)
-      this.#counts[place] -= this.#kinds.tests?.[place] ?? 0
-    delete this.#kinds.tests
-    this.#local = new ReasonTally()
-  }
-
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
     else if ('failedTest' in line) this.#takeFailedTest(line)
-    else if ('areTestsRepeated' in line) this.#forgetTests()
     else if ('capacity' in line) this.#capacity = { ...this.#capacity, ...line.capacity }
     else if ('mapping' in line) this.#takeMapping(line.mapping)
     else if ('commandMs' in line)

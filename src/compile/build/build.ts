@@ -316,7 +316,6 @@ export class Build {
     }: Pick<PlacementHooks, 'times' | 'note'> & {
       readonly onIdleCpu: () => never
       readonly onWorker: (isThere: boolean) => void
-      readonly isForMesh: boolean
     },
     signal: AbortSignal,
   ): Promise<RemoteCompileResult> {

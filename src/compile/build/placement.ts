@@ -45,7 +45,7 @@ export interface RemoteRunHooks extends Required<Pick<Job, 'costMs' | 'onRunning
   readonly claim: Claim
 }
 
-export interface CompileTask<R, L> extends CompileTimeHistory, Pick<ScheduledCompile, 'isForMesh'> {
+export interface CompileTask<R, L> extends CompileTimeHistory {
   /** Returns the team's result, and calls `onFound` before it downloads that. Never rejects. */
   readonly lookUp: (signal: AbortSignal, onFound: () => void) => Promise<R | 'likely' | undefined>
   /** Runs the compile on the mesh, and keeps the result in memory. */
@@ -101,7 +101,6 @@ export class Placement<R extends RemoteOutcome, L extends LocalOutcome> {
       task,
       ended: new AbortController(),
       estimate: () => times.of(task),
-      isForMesh: task.isForMesh,
     }
     const leave = (): void => {
       this.#end(ticket, () => ticket.reject(signal.reason))

@@ -371,7 +371,7 @@ const TESTS = {
   ),
   workerTimeout: uncached(
     'it has exceeded its timeout on a worker',
-    'The worker may be the cause, so this machine decides.',
+    'See [timeouts](tests.md#timeouts).',
   ),
   workerExhausted: uncached('it has lacked memory or disk space on a worker'),
   sawTracer: uncached(
@@ -383,10 +383,6 @@ const TESTS = {
     'See [timeouts](tests.md#timeouts).',
   ),
   shortTimeout: uncached('its timeout leaves no time for a worker'),
-  suiteRepeated: uncached(
-    'the harness has run all tests again without mesh',
-    'An earlier line says why: a timeout, or the [order](tests.md#job-count-and-order).',
-  ),
   unlistedTest: uncached(
     'the list of tests lacks it',
     'meson has regenerated its files during this run.',

@@ -2,7 +2,7 @@
  * `mesh with --tests` and the resident client share two files for one run of a harness: the list of its tests, and a
  * line for each run of a test.
  */
-import { appendFileSync, existsSync } from 'node:fs'
+import { appendFileSync } from 'node:fs'
 import * as z from 'zod'
 import type { CProgram } from '../../install/c-program.ts'
 import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
@@ -37,7 +37,7 @@ export const ListedTest = z.object({
   isOrdered: z.boolean().optional(),
   /** The positions of the tests that must end first, although the project does not say so. */
   follows: z.array(z.int()).optional(),
-  /** Set if the test has lately had a timeout under mesh, and none without it. */
+  /** Set if the test has lately had a timeout after a wait, or on a worker. */
   isUrgent: z.boolean().optional(),
 })
 export type ListedTest = z.infer<typeof ListedTest>
@@ -46,8 +46,6 @@ export const TestList = z.object({
   /** Real paths. */
   buildDirectory: z.string(),
   sourceDirectory: z.string(),
-  /** Whether the harness would run one test at a time without mesh's job count. */
-  isSerial: z.boolean(),
   tests: z.array(ListedTest),
 })
 export type TestList = z.infer<typeof TestList>
@@ -70,6 +68,8 @@ const TestRunLine = z.object({
   job: z.string().optional(),
   outputTail: z.string().optional(),
   ms: z.number().optional(),
+  /** The time before the start of a local run. */
+  waitedMs: z.number().optional(),
   /** Why later runs should not try the mesh either. */
   lastingReason: z.string().optional(),
   /** The files that a run on the mesh has read or looked for. */
@@ -90,9 +90,6 @@ export function readTestRuns(listPath: string): TestRunLine[] {
     quietly(() => void lines.push(TestRunLine.parse(JSON.parse(text))))
   return lines
 }
-
-/** mesh-test.c leaves this file if it cannot start a test. */
-export const hasUnstartedTest = (listPath: string): boolean => existsSync(`${listPath}.unstarted`)
 
 /** A harness may put this many words before a test's command, such as an emulator with its options. */
 const PREFIX_WORDS_MAX = 16

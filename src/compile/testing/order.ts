@@ -33,11 +33,8 @@ export interface Race {
   readonly path: string
   /** Whether the writer has run locally, and so is only one of those that may have written the file. */
   readonly isGuess: boolean
-  /**
-   * `none`: the order was right, or made no difference. `early`: the reader ran too early, which another run repairs. `lasting`: the
-   * file that it should have read is lost.
-   */
-  readonly harm: 'none' | 'early' | 'lasting'
+  /** Whether the reader has seen other contents than in a run with one job. */
+  readonly isSwapped: boolean
 }
 
 interface Run {
@@ -89,31 +86,28 @@ export function findRaces({ tests, lines, judged, versionNow }: Run): Race[] {
   const unobserved = [...judged].filter((id) => ends.get(id)?.read === undefined)
   const [harmless, harmful] = [new Map<string, Race>(), new Map<string, Race>()]
   const add = (race: Race): void => {
-    const races = race.harm === 'none' ? harmless : harmful
+    const races = race.isSwapped ? harmful : harmless
     if (races.size < PAIRS_MAX && !areOrdered(race.reader, race.writer))
-      races.set(`${race.reader} ${race.writer} ${race.harm}`, race)
+      races.set(`${race.reader} ${race.writer}`, race)
   }
-  for (const { id: reader, at, read = [], written } of ends.values()) {
-    const own = new Set(written?.map(({ path }) => path))
+  for (const { id: reader, at, read = [] } of ends.values()) {
     for (const seen of read) {
       const { path } = seen
       const known = writers.get(path) ?? []
       const origin = originOf(known, seen, at, ({ id }) => isFirst(reader, id))
-      const harmOf = (write: Write): Race['harm'] => {
-        // Interpreters list directories all the time, so a name that a test has not opened fails no run.
-        const worst = isListing(path) ? undefined : 'lasting'
-        if (isFirst(reader, write.id)) return (write === origin && worst) || 'none'
-        if (write.at < at || areEqual(write, seen)) return 'none'
-        return (own.has(path) && worst) || 'early'
-      }
+      // Interpreters list directories all the time, so a later test's name in a listing is no swap.
+      const isSwap = (write: Write): boolean =>
+        isFirst(reader, write.id)
+          ? write === origin && !isListing(path)
+          : write.at >= at && !areEqual(write, seen)
       for (const write of known)
-        add({ reader, writer: write.id, path, isGuess: false, harm: harmOf(write) })
+        add({ reader, writer: write.id, path, isGuess: false, isSwapped: isSwap(write) })
       if (known.some((one) => one.at >= at) || unobserved.length === 0) continue
       const now = versionNow(seen)
       if (now.identity === '' || now.identity === 'dir' || areEqual(now, seen)) continue
       for (const writer of unobserved)
         if (isFirst(writer, reader) && (ends.get(writer)?.at ?? Infinity) > at)
-          add({ reader, writer, path, isGuess: true, harm: 'early' })
+          add({ reader, writer, path, isGuess: true, isSwapped: true })
     }
   }
   return [...harmful.values(), ...harmless.values()]

@@ -36,8 +36,6 @@ import { waitMsOf } from './time-budget.ts'
 
 /** A test runs here after this many jobs that lacked a file, or after this many whose files have changed meanwhile. */
 const ATTEMPTS_MAX = { lacked: 8, changed: 3 }
-/** An idle CPU waits this long for the earlier tests. A suite with longer ones is worth a worker. */
-const TURN_MS_MAX = 2_000
 const TEMPORARY = ['/tmp', '/var/tmp']
 
 /** Whether a command is `mesh-test start ID PROGRAM [ARG]...`, which runs the test itself if mesh is gone. */
@@ -110,8 +108,7 @@ class TestRun {
   async untilDone(): Promise<number> {
     const { context, settings, signal, observer, suite, test } = this.#deps
     const { follows = [] } = test
-    if (follows.length > 0)
-      await suite.waitForEarlier(context.pid, (one) => follows.includes(one), signal)
+    if (follows.length > 0) await suite.waitForEarlier(context.pid, follows, signal)
     let accepted: Accepted
     try {
       suite.activeCount += 1
@@ -167,7 +164,7 @@ class TestRun {
       if (clash !== undefined) throw new LocalTest(clash)
       this.#sentAtMs = context.clock.wallMs()
       const endWait = build.measureWait()
-      const ended = await this.#placeInOrder(job)
+      const ended = await this.#place(job)
       const result = ended.bytes && decodeResult(ended.bytes)
       if (result === undefined) {
         this.#fallback = 'failed'
@@ -219,27 +216,8 @@ class TestRun {
     return this.#startMs + waitMsOf(this.#deps.test) - this.#deps.context.clock.nowMs()
   }
 
-  /**
-   * Nothing observes a local run. So under mesh's job count, a new test takes an idle CPU only after all earlier tests
-   * have ended, and a small suite keeps its order. Throws LocalOnly.
-   */
-  async #placeInOrder(job: CompileJob): Promise<RemoteCompileResult> {
-    const { context, suite, test } = this.#deps
-    try {
-      return await this.#place(job, false)
-    } catch (error) {
-      if (this.#cpu === undefined || !suite.list.isSerial || test.ms !== undefined) throw error
-      const hasTurn = await this.#within(TURN_MS_MAX, (signal) =>
-        suite.waitForEarlier(context.pid, () => true, signal).then(() => true),
-      )
-      if (hasTurn) throw error
-      this.#cpu[Symbol.dispose]()
-      this.#cpu = undefined
-      return await this.#place(job, true)
-    }
-  }
-
-  async #place(job: CompileJob, isForMesh: boolean): Promise<RemoteCompileResult> {
+  /** Throws LocalOnly. */
+  async #place(job: CompileJob): Promise<RemoteCompileResult> {
     const { build, test, localLimiter, context, signal } = this.#deps
     const onIdleCpu = (): never => {
       this.#cpu = localLimiter.take()
@@ -256,7 +234,7 @@ class TestRun {
     const hooks = {
       times: { worker: test.ms },
       note: (event: string) => this.#note(event),
-      ...{ onIdleCpu, onWorker, isForMesh },
+      ...{ onIdleCpu, onWorker },
     }
     onWorker(false)
     const stop = AbortSignal.any([signal, late.signal])
@@ -326,16 +304,13 @@ class TestRun {
   }
 
   /** Resolves to undefined if the wait would cost too much of the test's timeout. */
-  async #within<T>(
-    msMax: number,
-    wait: (signal: AbortSignal) => Promise<T>,
-  ): Promise<T | undefined> {
-    const { context, signal } = this.#deps
-    const ms = Math.max(0, Math.min(msMax, this.#waitMs()))
+  async #waitForCpu(): Promise<Disposable | undefined> {
+    const { context, signal, localLimiter } = this.#deps
+    const ms = Math.max(0, this.#waitMs())
     const late = (): Error => new Error('the test must start')
     using limit = Number.isFinite(ms) ? deadline(context.clock, ms, late, signal) : undefined
     try {
-      return await wait(limit?.signal ?? signal)
+      return await localLimiter.acquire(limit?.signal ?? signal)
     } catch {
       signal.throwIfAborted()
       return undefined
@@ -344,21 +319,15 @@ class TestRun {
 
   async #runHere({ reason, isLasting }: Refusal): Promise<number> {
     const { context, given, test, id, suite, localLimiter, originals, build } = this.#deps
-    // If the mesh fails, all its tests come here at once. They take turns, as they would without its job count.
-    if (suite.list.isSerial && this.#fallback !== undefined)
-      await this.#within(Infinity, (signal) =>
-        suite.waitForEarlier(context.pid, () => true, signal),
-      )
     using taken = new DisposableStack()
-    taken.use(
-      this.#cpu ??
-        (await this.#within(Infinity, (signal) => localLimiter.acquire(signal))) ??
-        localLimiter.take(),
-    )
+    taken.use(this.#cpu ?? (await this.#waitForCpu()) ?? localLimiter.take())
     const local = build.redactor.text(reason.text)
     this.#record({ outcome: 'local', local, localId: reason.id, fallback: this.#fallback })
-    addTestRun(suite.path, { id, outcome: 'local', lastingReason: isLasting ? local : undefined })
     const startMs = context.clock.nowMs()
+    addTestRun(suite.path, {
+      ...{ id, outcome: 'local', waitedMs: startMs - this.#startMs },
+      lastingReason: isLasting ? local : undefined,
+    })
     const held = taken.move()
     held.defer(() => {
       const ms = context.clock.nowMs() - startMs

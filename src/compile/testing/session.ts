@@ -1,12 +1,10 @@
-/**
- * Runs the harness for `mesh with --tests`. It decides which tests mesh starts, and has the harness alone
- * repeat what mesh may have changed (ADR 63).
- */
+/** Runs the harness once for `mesh with --tests`, and decides which tests mesh starts (ADR 63). */
 import { mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
@@ -30,19 +28,14 @@ import {
 } from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
 import { TestHistory } from './history.ts'
-import {
-  hasUnstartedTest,
-  LIST_ENV,
-  OBSERVER,
-  readTestRuns,
-  type TestList,
-  type TestRunLine,
-} from './list.ts'
+import { LIST_ENV, OBSERVER, readTestRuns, type TestList, type TestRunLine } from './list.ts'
 import { findRaces, type Race } from './order.ts'
 import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
 
 /** The files of a run that was killed are removed after this time. */
 const STALE_MS = 24 * 3600_000
+/** A local test that has started within this time has not waited. */
+const PROMPT_MS = 250
 
 export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
   /^ctest3?$/.test(basename(program)) ||
@@ -174,7 +167,6 @@ class Session {
     const list: TestList = {
       buildDirectory: realpathSync(harness.buildDirectory),
       sourceDirectory: realpathSync(harness.sourceDirectory),
-      isSerial: harness.isSerial && this.#jobs !== undefined,
       tests: [...this.#tests],
     }
     writeFileSync(stem, JSON.stringify(list))
@@ -184,44 +176,28 @@ class Session {
 
   async run(launch: HarnessCommand, execute: Execute): Promise<number> {
     const { context, harness, name, stem } = this.#deps
-    const runAll = async (command: HarnessCommand) => {
-      const startWallMs = context.clock.wallMs()
-      const code = await execute(command)
-      return { code, startWallMs, verdicts: harness.verdictsSince(startWallMs) }
-    }
-    const first = await runAll(launch)
-    const lines = readTestRuns(stem)
-    const races = this.#findRaces(lines, first.verdicts)
-    const lasting = races.find(({ harm }) => harm === 'lasting')
-    const early = races.find(({ harm }) => harm === 'early')
-    const timeouts = this.#doubtfulTimeouts(first.verdicts)
-    let isInterrupted = wasInterrupted(first.code, first.verdicts)
-    let why = early && this.#textOf(early)
-    if (hasUnstartedTest(stem)) why ??= 'a test could not start'
-    if (why === undefined && timeouts.length > 0 && !isInterrupted) {
-      const names = formatTruncatedList(timeouts.map((one) => this.#nameOf(one)))
-      const canRunApart = timeouts.every(({ id }) => this.#isIndependent(id))
-      if (canRunApart)
-        await this.#say(`${name} repeats ${names} without mesh, to confirm the timeout`)
-      const watched: Execute = async (command) => {
-        const code = await execute(command)
-        isInterrupted ||= wasInterrupted(code, timeouts)
-        return code
-      }
-      if (!canRunApart || !(await harness.confirmTimeouts(timeouts, watched)))
-        why = `mesh may have caused the timeout of ${names}`
-    }
-    let last = first
-    if (why !== undefined && !isInterrupted) {
-      await this.#say(`${why}, so ${name} runs all tests again without mesh`)
-      last = await runAll(harness.relaunch({ isSerial: early !== undefined }))
-    }
-    this.#record(last, { lines, timeouts, isRepeated: last !== first })
-    if (lasting === undefined) return last.code
     await this.#say(
-      `${this.#textOf(lasting)}, so this run does not count; later runs keep the two in order, but find that file as it is now`,
+      this.#jobs === undefined
+        ? `${name} keeps its own job count`
+        : `${name} runs with -j${this.#jobs}`,
     )
-    return last.code || 1
+    const startWallMs = context.clock.wallMs()
+    const code = await execute(launch)
+    const verdicts = lastOfEach(harness.verdictsSince(startWallMs))
+    const lines = readTestRuns(stem)
+    const runs = Map.groupBy(lines, ({ id }) => id)
+    const swapped = this.#findRaces(lines, verdicts).find(({ isSwapped }) => isSwapped)
+    if (swapped !== undefined) await this.#say(this.#warningOf(swapped))
+    const delayed = verdicts.filter(
+      ({ id, hasTimedOut }) => hasTimedOut && this.#wrapped.has(id) && !wasPrompt(runs.get(id)),
+    )
+    if (delayed.length > 0) {
+      const names = formatTruncatedList(delayed.map((one) => this.#nameOf(one)))
+      await this.#say(`the timeout of ${names} includes a wait, or a run on a worker`)
+      await this.#say(`to repeat here: ${harness.commandFor(delayed).map(quoteIfNeeded).join(' ')}`)
+    }
+    this.#record({ verdicts, startWallMs, runs, delayed: new Set(delayed) })
+    return code
   }
 
   #say(text: string): Promise<void> {
@@ -232,12 +208,12 @@ class Session {
     return name ?? this.#tests[id]?.name ?? ''
   }
 
-  #textOf({ reader, writer, path, isGuess }: Race): string {
+  #warningOf({ reader, writer, path, isGuess }: Race): string {
     const other = isGuess ? 'a local test' : this.#nameOf({ id: writer })
-    return `${this.#nameOf({ id: reader })} reads ${path}, which ${other} writes, but they have no declared order and ran in the wrong one`
+    return `warning: ${this.#nameOf({ id: reader })} reads ${path}, which ${other} writes, but they have no declared order; this run has swapped them, and later runs do not`
   }
 
-  /** Returns the tests that mesh's job count has run in the wrong order. The user's own count is not checked. */
+  /** Finds and remembers the tests that share a file without an order. The user's own count is not checked. */
   #findRaces(lines: readonly TestRunLine[], verdicts: readonly Verdict[]): Race[] {
     if (this.#jobs === undefined) return []
     const judged = new Set(verdicts.map(({ id }) => id).filter((id) => id >= 0))
@@ -252,71 +228,51 @@ class Session {
     return races
   }
 
-  /** A test may have lost time to a wait, to a worker, or to the other tests of mesh's job count. */
-  #doubtfulTimeouts(verdicts: readonly Verdict[]): Verdict[] {
-    const { isSerial } = this.#deps.harness
-    const isUntouched = (id: number): boolean =>
-      this.#wrapped.size === 0 || (isSerial && this.#jobs === undefined && !this.#wrapped.has(id))
-    return lastOfEach(verdicts.filter(({ id, hasTimedOut }) => hasTimedOut && !isUntouched(id)))
-  }
-
-  /** Whether a test neither needs another one nor is needed. */
-  #isIndependent(id: number): boolean {
-    return !this.#tests.some(({ dependsOn = [], follows = [] }, at) =>
-      at === id ? dependsOn.length + follows.length > 0 : [...dependsOn, ...follows].includes(id),
-    )
-  }
-
-  #record(
-    { verdicts, startWallMs }: { readonly verdicts: Verdict[]; readonly startWallMs: number },
-    first: { lines: TestRunLine[]; timeouts: Verdict[]; isRepeated: boolean },
-  ): void {
+  #record(run: {
+    readonly verdicts: readonly Verdict[]
+    readonly startWallMs: number
+    readonly runs: ReadonlyMap<number, TestRunLine[]>
+    readonly delayed: ReadonlySet<Verdict>
+  }): void {
     const { log, harness, name } = this.#deps
-    const runs = Map.groupBy(first.lines, ({ id }) => id)
-    const timeouts = new Set(first.timeouts.map(({ id }) => id))
-    if (verdicts.length > 0 && !log.hasBegun)
+    if (run.verdicts.length > 0 && !log.hasBegun)
       log.begin(`${basename(realpathSync(harness.sourceDirectory))}: ${name}`)
-    if (first.isRepeated) log.add({ areTestsRepeated: true })
-    for (const verdict of lastOfEach(verdicts)) {
+    for (const verdict of run.verdicts) {
       const { id, hasFailed } = verdict
-      const [test, own = []] = [this.#tests[id], runs.get(id)]
+      const [test, own = []] = [this.#tests[id], run.runs.get(id)]
       const file = this.#nameOf(verdict)
-      const { outcome, node, job, outputTail } =
-        (!first.isRepeated && own.findLast((one) => one.outcome)) || {}
-      const reason = first.isRepeated
-        ? because('suiteRepeated')
-        : (test?.localReason ??
-          (timeouts.has(id) ? because('workerTimeout') : because('unlistedTest')))
+      const isDelayed = run.delayed.has(verdict)
+      const { outcome, node, job, outputTail } = own.findLast((one) => one.outcome) ?? {}
+      const reason = test?.localReason ?? because(isDelayed ? 'workerTimeout' : 'unlistedTest')
       if (outcome === undefined)
         log.add({
           file,
           kind: 'test',
           outcome: 'local',
           ...loggedReason(reason),
-          atWallMs: startWallMs,
+          atWallMs: run.startWallMs,
         })
       if (hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node, job, outputTail })
       if (test === undefined) continue
       // The harness's time includes waits: for a worker, or beside other tests.
       const isStillShort = !this.#wrapped.has(id) && verdict.ms < this.#crowding * SHORT_MS
       const ms =
-        (first.isRepeated ? undefined : own.findLast((one) => one.ms !== undefined)?.ms) ??
+        own.findLast((one) => one.ms !== undefined)?.ms ??
         Math.min(verdict.ms, (isStillShort && test.ms) || Infinity)
       this.#history.add(test, {
         // A test that fails early says nothing about its length.
         ms: hasFailed ? Math.max(ms, test.ms ?? SHORT_MS) : ms,
         reason: own.findLast((one) => one.lastingReason)?.lastingReason,
-        isUrgent: (timeouts.has(id) && !hasFailed) || undefined,
+        isUrgent: isDelayed || undefined,
       })
     }
     this.#history.save(this.#tests.length)
   }
 }
 
-/** A code above 128 tells of a signal, except that older versions of meson exit with their count of failures. */
-const wasInterrupted = (code: number, verdicts: readonly Verdict[]): boolean =>
-  verdicts.some((one) => one.wasInterrupted === true) ||
-  (code > 128 && code !== verdicts.filter(({ hasFailed }) => hasFailed).length % 256)
+/** Whether a test has run here, and has started at once. */
+const wasPrompt = (lines: readonly TestRunLine[] = []): boolean =>
+  (lines.findLast(({ outcome }) => outcome)?.waitedMs ?? Infinity) < PROMPT_MS
 
 /** Keeps only the last verdict of a test that was repeated. */
 const lastOfEach = (verdicts: readonly Verdict[]): Verdict[] => [

@@ -63,8 +63,7 @@ export class Suite {
       secrets: this.secrets,
       env: context.env,
     })
-    // Nothing observes these tests, so they run one at a time if they would without mesh.
-    this.shortTests = new ShortTestLane(this.list.isSerial ? 1 : localCapacity(), this.list.tests)
+    this.shortTests = new ShortTestLane(localCapacity(), this.list.tests)
     this.#byCommand = new TestsByCommand(this.list.tests)
   }
 
@@ -82,15 +81,11 @@ export class Suite {
    * Waits for the chosen ones among the tests that the harness has started before a process, and for those that have
    * not reached mesh. A test that has not been started cannot hold another one up.
    */
-  async waitForEarlier(
-    pid: number,
-    isChosen: (id: number) => boolean,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async waitForEarlier(pid: number, chosen: readonly number[], signal: AbortSignal): Promise<void> {
     const harness = liveStatOf(pid)?.parent
     const isInTheWay = (one: number): boolean => {
       const id = this.callers.get(one)
-      return id === undefined || isChosen(id)
+      return id === undefined || chosen.includes(id)
     }
     if (harness === undefined) return
     for (;;) {

@@ -1,6 +1,6 @@
 /**
  * The harness's clock runs while a test waits for a worker or a local CPU. These rules make it rare that such a wait
- * ends in a timeout; session.ts repairs the rest. Pure.
+ * ends in a timeout. Pure.
  */
 import type { ListedTest } from './list.ts'
 

@@ -33,7 +33,7 @@ function openProject(more: Readonly<Record<string, string>> = {}, build = '') {
   symlinkSync('../home', `${cwd}/link`)
   const clock = systemClock()
   const cache = new LocalCache({ clock, random: systemRandom() }, { directory: top, bytesMax: 0 })
-  const list = { buildDirectory: cwd + build, sourceDirectory: cwd, isSerial: false, tests: [] }
+  const list = { buildDirectory: cwd + build, sourceDirectory: cwd, tests: [] }
   const inputs = new TestInputs(clock, list, cache, {
     secrets: new Map([['the value of a token', 'TOKEN']]),
     env: { PATH: process.env['PATH'] },

@@ -19,7 +19,9 @@ const updates = (id: number): TestRunLine => ({ ...reads(id), written: [version(
 
 function racesOf(tests: Run['tests'], lines: TestRunLine[], now = 'new'): string[] {
   const run = { tests, lines, judged: new Set(tests.keys()), versionNow: () => version(now) }
-  return findRaces(run).map(({ reader, writer, harm }) => `${reader} ${writer} ${harm}`)
+  return findRaces(run).map(
+    (one) => `${one.reader} ${one.writer} ${one.isSwapped ? 'swapped' : 'kept'}`,
+  )
 }
 
 test('order: one job starts tests by priority, each after its dependencies', () => {
@@ -30,28 +32,28 @@ test('order: one job starts tests by priority, each after its dependencies', () 
   assert.equal(ranksOf(chain)[0], 49_999)
 })
 
-test('order: the harm of a race depends on who should have come first', () => {
+test('order: a swap depends on who should have come first', () => {
   const two = [{}, {}]
-  assert.deepEqual(racesOf(two, [writes(0), reads(1, 'new')]), ['1 0 none'])
-  assert.deepEqual(racesOf(two, [reads(0), writes(1)]), ['0 1 none'])
-  assert.deepEqual(racesOf(two, [reads(1), writes(0)]), ['1 0 early'])
-  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new')]), ['0 1 lasting'])
-  assert.deepEqual(racesOf(two, [updates(1), writes(0)]), ['1 0 lasting'])
+  assert.deepEqual(racesOf(two, [writes(0), reads(1, 'new')]), ['1 0 kept'])
+  assert.deepEqual(racesOf(two, [reads(0), writes(1)]), ['0 1 kept'])
+  assert.deepEqual(racesOf(two, [reads(1), writes(0)]), ['1 0 swapped'])
+  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new')]), ['0 1 swapped'])
+  assert.deepEqual(racesOf(two, [updates(1), writes(0)]), ['1 0 swapped'])
   assert.deepEqual(racesOf(two, [writes(1), writes(0)]), [])
 })
 
-test('order: a swap does no harm if the reader has seen the right contents', () => {
+test('order: there is no swap if the reader has seen the right contents', () => {
   const [two, three] = [
     [{}, {}],
     [{}, {}, {}],
   ]
-  assert.deepEqual(racesOf(two, [reads(1), writes(0, 'old 2', 'old')]), ['1 0 none'])
-  assert.deepEqual(racesOf(two, [writes(1, 'old 2', 'old'), reads(0, 'old 2')]), ['0 1 none'])
+  assert.deepEqual(racesOf(two, [reads(1), writes(0, 'old 2', 'old')]), ['1 0 kept'])
+  assert.deepEqual(racesOf(two, [writes(1, 'old 2', 'old'), reads(0, 'old 2')]), ['0 1 kept'])
   // A local test has written the file again.
-  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new 2')], 'new 2'), ['0 1 none'])
+  assert.deepEqual(racesOf(two, [writes(1), reads(0, 'new 2')], 'new 2'), ['0 1 kept'])
   assert.deepEqual(racesOf(two, [reads(1)], 'old 2'), [])
   const lines = [writes(1), writes(2, 'new 2', 'new'), reads(0, 'new 2')]
-  assert.deepEqual(racesOf(three, lines), ['0 1 lasting', '0 2 none'])
+  assert.deepEqual(racesOf(three, lines), ['0 1 swapped', '0 2 kept'])
 })
 
 test('order: a dependency, a lock or a stage is no race', () => {
@@ -59,7 +61,7 @@ test('order: a dependency, a lock or a stage is no race', () => {
   assert.deepEqual(racesOf([{}, { dependsOn: [0] }, { follows: [1] }], lines), [])
   assert.deepEqual(racesOf([{ locks: ['a'] }, {}, { locks: ['b', 'a'] }], lines), [])
   assert.deepEqual(racesOf([{ stage: 0 }, { stage: 1 }, { stage: 2 }], lines), [])
-  assert.deepEqual(racesOf([{ locks: ['a'] }, {}, { locks: ['b'] }], lines), ['2 0 early'])
+  assert.deepEqual(racesOf([{ locks: ['a'] }, {}, { locks: ['b'] }], lines), ['2 0 swapped'])
 })
 
 test('order: a file that changes after its reader points to the earlier local tests that had not ended', () => {
@@ -67,7 +69,7 @@ test('order: a file that changes after its reader points to the earlier local te
     [{}, {}, {}, {}],
     [{ id: 0, ms: 1 }, reads(2)],
   ]
-  assert.deepEqual(racesOf(tests, lines), ['2 1 early'])
+  assert.deepEqual(racesOf(tests, lines), ['2 1 swapped'])
   assert.deepEqual(racesOf(tests, lines, 'old'), [])
 })
 

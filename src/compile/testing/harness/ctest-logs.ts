@@ -1,44 +1,16 @@
-/** Reads ctest's verdicts from its logs, and restores those after a run that should leave no trace. */
-import {
-  copyFileSync,
-  existsSync,
-  fstatSync,
-  readSync,
-  rmSync,
-  statSync,
-  utimesSync,
-} from 'node:fs'
+/** Reads ctest's verdicts from its logs. */
+import { fstatSync, readSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
-import { quietly } from '../../build/build-log.ts'
 import type { HarnessTest, Verdict } from './harness.ts'
 
 export const LOGS = 'Testing/Temporary'
-export const FAILED_LOG = 'LastTestsFailed.log'
 export const COSTS = 'CTestCostData.txt'
 const LIST_BYTES_MAX = 16 * 1024 * 1024
 const LOG_BYTES_MAX = 256 * 1024 * 1024
-
-/** Copies files of a directory to paths that begin with `stem`. The returned function puts them back. */
-export function saveFiles(directory: string, names: readonly string[], stem: string): () => void {
-  const saved = names.map((name) => {
-    const [path, copy] = [join(directory, name), `${stem}.${name}`]
-    const status = ifAccessible(() => statSync(path))
-    if (status !== undefined) quietly(() => copyFileSync(path, copy))
-    return { path, copy, status }
-  })
-  return () => {
-    for (const { path, copy, status } of saved)
-      quietly(() => {
-        if (status === undefined) return rmSync(path)
-        if (existsSync(copy)) copyFileSync(copy, path)
-        utimesSync(path, status.atime, status.mtime)
-      })
-  }
-}
 
 /** Only the list at the end of ctest's output tells a timeout from other failures. `path` is that of `--output-log`. */
 export function timeoutsAt(path: string): Set<string> {

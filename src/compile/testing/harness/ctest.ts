@@ -1,17 +1,15 @@
 /** Comes between ctest and its tests. ctest-hook.ts has the means. */
-import { copyFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import * as z from 'zod'
 import type { Context } from '../../../client/invocation/context.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
-import { quietly } from '../../build/build-log.ts'
 import { runCompiler } from '../../local/run-compiler.ts'
 import { presetFilesOf } from '../../tools/own-settings.ts'
 import { because } from '../../local/local-reason.ts'
 import { installHook } from './ctest-hook.ts'
-import { COSTS, FAILED_LOG, LOGS, saveFiles, timeoutsAt, verdictsIn } from './ctest-logs.ts'
+import { COSTS, LOGS, timeoutsAt, verdictsIn } from './ctest-logs.ts'
 import { splitAtDashes, UnsupportedHarness, type Harness, type HarnessTest } from './harness.ts'
 
 /** The first version with `cmake_language(EVAL)`. */
@@ -25,9 +23,8 @@ const NOISY = /^(?:-(?:VV?|Q)|--(?:(?:extra-)?verbose|quiet|debug|progress))$/
 const ACTION = /^(?:-T|--test-action)$/
 /** These have a value, and write a report. */
 const REPORT = /^(?:-[OT]|--(?:output-(?:log|junit)|test-action))$/
-/** With these options or fields of a preset, a pattern would not select just its tests, or would replace a report. */
-const SELECTS = /^(?:-[IU]|--(?:tests-information|union|rerun-failed))/
-const PRESET_SELECTS = /"(?:index|useUnion|outputJUnitFile)":/
+/** These also apply when a user repeats a test. */
+const KEPT = [['--test-dir'], ['--preset'], ['--timeout'], ['--build-config', '-C']] as const
 
 const Listing = z.object({
   tests: z.array(
@@ -75,10 +72,8 @@ export async function openCtest(
   const tests = testsIn(await ask('--show-only=json-v1'), directory, options)
   const ownLog = optionValueOf(options, '-O', '--output-log')
   let outputLog: string | undefined
-  // `--rerun-failed` reads this file.
-  const restoreFailed = saveFiles(logs, [FAILED_LOG], `${stem}.before`)
   return {
-    ...{ ...project, tests, isSerial: true },
+    ...{ ...project, tests },
     hasJobs:
       options.some((word) => /^(?:-j|--parallel)/.test(word)) ||
       env['CTEST_PARALLEL_LEVEL'] !== undefined ||
@@ -95,24 +90,15 @@ export async function openCtest(
         env: installHook(context, { directory, stem }, tests, how),
       }
     },
-    relaunch() {
-      restoreFailed()
-      outputLog = undefined
-      return { words: command, env: {} }
-    },
-    async confirmTimeouts(verdicts, execute) {
-      const names = verdicts.map(({ id, name }) => name ?? tests[id]?.name ?? '')
-      const hasSelection = plain.some((word) => SELECTS.test(word)) || PRESET_SELECTS.test(presets)
-      if (hasSelection || names.length > SELECTED_MAX) return false
-      const pattern = names.map((name) => name.replaceAll(/[\\^$.*+?()[\]|]/g, '\\$&')).join('|')
-      const own = ['-O', `${stem}.again`, '-R', `^(${pattern})$`]
-      const restore = saveFiles(logs, ['LastTest.log', FAILED_LOG, COSTS], stem)
-      await execute({ words: [program, ...plain, ...own, ...rest], env: {} }).finally(() => {
-        quietly(() => copyFileSync(join(logs, 'LastTest.log'), join(logs, 'LastTimeouts.log')))
-        restore()
+    commandFor(verdicts) {
+      const kept = KEPT.flatMap((names) => {
+        const value = optionValueOf(options, ...names)
+        return value === undefined ? [] : [names[0], value]
       })
-      const again = timeoutsAt(`${stem}.again`)
-      return names.every((name) => again.has(name))
+      if (verdicts.length > SELECTED_MAX) return [program, ...kept, '--rerun-failed', ...rest]
+      const names = verdicts.map(({ id, name }) => name ?? tests[id]?.name ?? '')
+      const pattern = names.map((name) => name.replaceAll(/[\\^$.*+?()[\]|]/g, '\\$&')).join('|')
+      return [program, ...kept, '-R', `^(${pattern})$`, ...rest]
     },
     verdictsSince: (wallMs) =>
       verdictsIn(logs, tests, { wallMs, timeouts: outputLog ? timeoutsAt(outputLog) : new Set() }),

@@ -26,7 +26,6 @@ export interface Verdict {
   readonly ms: number
   readonly hasFailed: boolean
   readonly hasTimedOut: boolean
-  readonly wasInterrupted?: boolean
 }
 
 export interface HarnessCommand {
@@ -56,16 +55,9 @@ export interface Harness {
   readonly tests: readonly HarnessTest[]
   /** Whether the user has chosen a job count. */
   readonly hasJobs: boolean
-  /** Whether the harness's own default is one test at a time. */
-  readonly isSerial: boolean
   launch(how: Launch): HarnessCommand
-  /** Undoes the records of an earlier run, and returns the command without mesh. */
-  relaunch(how: { readonly isSerial: boolean }): HarnessCommand
-  /**
-   * Has the harness alone run these tests, and keeps the reports of the whole run. Resolves to false if they cannot run
-   * apart from the others, or if one has ended without a timeout.
-   */
-  confirmTimeouts(verdicts: readonly Verdict[], execute: Execute): Promise<boolean>
+  /** Returns the command that runs these tests without mesh. */
+  commandFor(verdicts: readonly Verdict[]): string[]
   /** Returns the verdicts that the harness has logged since that time. */
   verdictsSince(wallMs: number): Verdict[]
 }

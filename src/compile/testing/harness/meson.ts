@@ -1,5 +1,5 @@
 /** Comes between `meson test` and its tests, by its option `--wrapper`. */
-import { copyFileSync, rmSync, statSync } from 'node:fs'
+import { copyFileSync, statSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import * as z from 'zod'
 import { shellQuote } from '../../../base/quote.ts'
@@ -23,15 +23,12 @@ const OTHER_MODES = [
   ...[['i', 'interactive'] as const, ['h', 'help'] as const],
   ...['wrapper', 'setup', 'gdb', 'benchmark', 'list'].map((name) => [name] as const),
 ]
-/** These also apply when meson repeats a test. */
-const KEPT_FLAGS = [['no-stdsplit'], ['print-errorlogs'], ['v', 'verbose'], ['q', 'quiet']] as const
 const OPTIONS = [
   ...OTHER_MODES.map((names) => ({ names, takesNext: NO_WORD })),
   ...[
     ...[['C'] as const, ['t', 'timeout-multiplier'] as const, ['j', 'num-processes'] as const],
     ...['logbase', 'test-args', 'suite', 'no-suite', 'exclude'].map((name) => [name] as const),
   ].map((names) => ({ names, takesNext: ANY_WORD })),
-  ...KEPT_FLAGS.map((names) => ({ names, takesNext: NO_WORD })),
 ]
 const LOG_ENDINGS = ['.txt', '.json', '.junit.xml']
 
@@ -99,7 +96,6 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
     sourceDirectory: read(Info, 'meson-info.json').directories.source,
     tests: listed.map((test, id) => ({ ...test, ms: times.get(id) })),
     hasJobs: Boolean(valueOf('j') ?? (env['MESON_TESTTHREADS'] || env['MESON_NUM_PROCESSES'])),
-    isSerial: false,
     launch({ wrapper, wrapped, jobs }) {
       if (wrapped.size === 0) return { words: command, env: {} }
       used = [wrapper, 'any']
@@ -109,29 +105,16 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
         env: jobs === undefined ? {} : { MESON_TESTTHREADS: String(jobs) },
       }
     },
-    relaunch({ isSerial }) {
-      used = []
-      return { words: command, env: isSerial ? { MESON_TESTTHREADS: '1' } : {} }
-    },
-    async confirmTimeouts(verdicts, execute) {
-      const names = verdicts.map(({ id, name }) => soleNameOf(introspected, id, name))
-      if (!names.every((name) => name !== undefined)) return false
-      const kept = [
-        ...['t', 'j'].flatMap((name) =>
-          optionValuesOf(parsed, name).map((one) => `-${name}${one}`),
+    commandFor(verdicts) {
+      const kept = ['C', 't', 'test-args'].flatMap((name) =>
+        optionValuesOf(parsed, name).map((one) =>
+          name[1] ? `--${name}=${one}` : `-${name}${one}`,
         ),
-        ...optionValuesOf(parsed, 'test-args').map((one) => `--test-args=${one}`),
-        ...KEPT_FLAGS.flatMap((flag) =>
-          optionValuesOf(parsed, flag[0]).map(() => `--${flag.at(-1)}`),
-        ),
-      ]
-      const log = `${logStem}-timeouts`
-      rmSync(`${log}.json`, { force: true })
-      const own = ['-C', buildDirectory, '--no-rebuild', `--logbase=${log}`]
-      await execute({ words: [...command.slice(0, 2), ...own, ...kept, '--', ...names], env: {} })
-      const again = verdictsAt(`${log}.json`)
-      if (again.some(({ wasInterrupted }) => wasInterrupted)) return true
-      return again.length === names.length && again.every(({ hasTimedOut }) => hasTimedOut)
+      )
+      // Tests with one command cannot be told apart.
+      const alike = verdicts.flatMap(({ id }) => byCommand.alike(id))
+      const names = introspected.filter((_, id) => alike.some((one) => one === listed[id]))
+      return [...command.slice(0, 2), ...kept, ...new Set(names.map(({ name }) => name))]
     },
     verdictsSince(wallMs) {
       const isNew = (path: string): boolean =>
@@ -146,20 +129,6 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
   }
 }
 
-/** Returns the name that selects just one test. A log has the project and the suites before it. */
-function soleNameOf(
-  tests: z.infer<typeof Tests>,
-  id: number,
-  logged: string | undefined,
-): string | undefined {
-  const [only, other] = tests.filter(({ name }) =>
-    logged === undefined
-      ? name === tests[id]?.name
-      : logged === name || logged.endsWith(` / ${name}`) || logged.endsWith(`:${name}`),
-  )
-  return other === undefined && !/[:*?[]/.test(only?.name ?? '') ? only?.name : undefined
-}
-
 function verdictsIn(log: string, tests: TestsByCommand): Verdict[] {
   const verdicts: Verdict[] = []
   for (const line of log.split('\n'))
@@ -172,7 +141,6 @@ function verdictsIn(log: string, tests: TestsByCommand): Verdict[] {
         ms: 1000 * duration,
         hasFailed: !/^(?:OK|SKIP|EXPECTEDFAIL|IGNORED)$/.test(result),
         hasTimedOut: result === 'TIMEOUT',
-        wasInterrupted: result === 'INTERRUPT',
       })
     })
   return verdicts

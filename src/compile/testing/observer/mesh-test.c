@@ -262,8 +262,8 @@ __attribute__((noreturn)) static void exit_like(int status)
 }
 
 /*
- * Replaces this process, so the test is the harness's own child. No exit code can say that it has not started, so a
- * file beside the list of tests does (list.ts).
+ * Replaces this process, so the test is the harness's own child. A test that cannot start must fail even if it is
+ * expected to fail. Under ctest only a signal does that, and under meson only the code of a hard error.
  */
 __attribute__((noreturn)) static void start(const char *id, char **words)
 {
@@ -271,9 +271,7 @@ __attribute__((noreturn)) static void start(const char *id, char **words)
 	if (!strcmp(id, "any") && strchr(words[0], '/') != NULL) execv(words[0], words);
 	else execvp(words[0], words);
 	perror(words[0]);
-	const char *list = getenv("MESH_TESTS");
-	char *path;
-	if (list != NULL && asprintf(&path, "%s.unstarted", list) > 0) close(creat(path, 0600));
+	if (!strcmp(id, "any")) _exit(99);
 	exit_like(SIGABRT);
 }
 
