@@ -243,6 +243,12 @@ const TABLE = {
     false,
     'mesh asks Nix or Guix which store paths a source of a derivation refers to. Without an answer it accepts only references that reproduce the hash in the path of the source. That fails for the output of a build, for changed content, and if a reference is missing from the store directory.',
   ),
+  MESH0213: entry(
+    'a target cannot be evaluated or submitted',
+    EXIT.buildFailed,
+    false,
+    'The list from nix-eval-jobs has an error for an attribute, or for a constituent of an aggregate. With --keep-going, mesh builds the other targets first, and also leaves out those that need a derivation which it refuses. The command fails in each case.',
+  ),
   MESH0301: entry(
     'no node can build it',
     EXIT.unsatisfiable,

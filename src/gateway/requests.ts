@@ -17,7 +17,8 @@ export interface GatewayRequestApi {
   ask(path: string, body?: string): Promise<ApiResponse>
   /** Streams a request's events. `isBrief` omits the per-job events. */
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
-  log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
+  /** Follows the log of an attempt, by its number. 0 is the last one, or the build of a cache hit. */
+  log(job: string, attempt: number, signal: AbortSignal): AsyncIterable<Uint8Array>
   readonly direct?: DirectJobApi
   /** Reports uploaded Nix objects, so that all nodes can find them. */
   readonly announce: UploadReporter

@@ -2,8 +2,6 @@
  * Converts Nix and Guix derivations to a mesh graph. The graph stops at objects that already exist in the mesh, a
  * binary cache or the local store.
  */
-import { MeshError } from '../base/errors.ts'
-import { isAttributeTrue } from './attributes.ts'
 import type { NixDerivation } from './derivation-text.ts'
 import {
   EMPTY_IMAGE_TREE,
@@ -12,6 +10,7 @@ import {
   drvTextForWorker,
   NIX_BUILD_TIME_LIMITS,
   outputVariableOf,
+  refusalOf,
 } from './mesh-derivation.ts'
 import { NixObjectFetchPlan, type LocateNixObjects } from './object-plan.ts'
 import { hashPartOfPath } from './store-path.ts'
@@ -40,6 +39,9 @@ interface BlobCollector {
 /** The output paths of derivations, by their `.drv` paths. */
 export type PlannedBuilds = ReadonlyMap<string, readonly string[]>
 
+/** Removes a target from those that are wanted, or throws the error. */
+export type OnRefused = (target: string, error: unknown) => void
+
 export interface GraphPlanDeps {
   /** Receives the blobs that the graph refers to. */
   readonly upload: BlobCollector
@@ -52,6 +54,8 @@ export interface GraphPlanDeps {
   ) => Promise<Record<string, InputRef>>
   /** Whether to build the wanted derivations even if their outputs exist. */
   readonly rebuilds?: boolean
+  /** Without it, a derivation that mesh refuses fails the plan. */
+  readonly onRefused?: OnRefused | undefined
   /** Receives all that is left to build. */
   readonly onPlanned?: (toBuild: PlannedBuilds) => void
 }
@@ -74,7 +78,13 @@ export async function planDerivationGraph(
   }
   const plan = new NixObjectFetchPlan(find, taken, (path) => beside.get(path) ?? [])
   const forced = new Set(rebuilds ? wanted.keys() : [])
-  const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
+  let needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
+  if (deps.onRefused !== undefined) {
+    const refusals = await findRefusals(known, needed, read)
+    for (const [path, error] of refusals) if (wanted.has(path)) deps.onRefused(path, error)
+    if (refusals.size > 0)
+      needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
+  }
   deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))
   await plan.available([...needed].flatMap((path) => outputPathsOf(known, path)))
   const derivations: Derivation[] = []
@@ -91,7 +101,6 @@ export async function planDerivationGraph(
     const ofSources = await inputsFor(sources, plan)
     takeDownloads()
     const derivation = await read(path)
-    refuseOpen(path, derivation)
     const seen = [...sources, ...objects]
     // The worker keeps outputs that exist already. It can hide them from the builder only if `seen` is not empty.
     const kept = forced.has(path) || seen.length === 0 ? {} : plan.closuresInMesh(outputs.values())
@@ -136,17 +145,20 @@ function outputPathsOf(
   return names?.map((name) => outputs.get(name) ?? missing(path)) ?? [...outputs.values()]
 }
 
-/** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
-function refuseOpen(path: string, derivation: NixDerivation): void {
-  const open = ['__noChroot', '__impure'].find((name) => isAttributeTrue(derivation, name))
-  if (open !== undefined)
-    throw new MeshError(
-      'MESH0203',
-      `${path} has ${open}: it would see the machine that builds it`,
-      {
-        hints: [`build it without ${open}, or on one machine by nix-build`],
-      },
-    )
+/** Returns an error for each needed derivation that mesh refuses, or that needs such a one. */
+async function findRefusals(
+  known: ReadonlyMap<string, DerivationSummary>,
+  needed: ReadonlySet<string>,
+  read: GraphPlanDeps['read'],
+): Promise<Map<string, Error>> {
+  const refusals = new Map<string, Error>()
+  for (const [path, { inputs }] of known) {
+    if (!needed.has(path)) continue
+    const ofInput = inputs.map(([input]) => refusals.get(input)).find(Boolean)
+    const refusal = ofInput ?? refusalOf(await read(path), path)
+    if (refusal !== undefined) refusals.set(path, refusal)
+  }
+  return refusals
 }
 
 /**

@@ -124,18 +124,39 @@ export function closureFetchDerivation(
   }
 }
 
-/** Throws MESH0203 for a feature that no node can have. */
-function needsOf(derivation: NixDerivation, where: string): ResourceNeeds {
-  const attributes = new Attributes(derivation)
-  const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
-  if (asked.includes('uid-range'))
-    throw new MeshError(
+/** Returns MESH0203 for a derivation that leaves the sandbox, or needs a feature that no node can have. */
+export function refusalOf(
+  derivation: NixDerivation,
+  where: string,
+  attributes = new Attributes(derivation),
+): MeshError | undefined {
+  if (attributes.wordsOf('requiredSystemFeatures')?.includes('uid-range') === true)
+    return new MeshError(
       'MESH0203',
       `${where} requires the feature uid-range, but a build has only one user ID`,
       {
         hints: ['build it with a Nix that has this feature; mesh then uses its output'],
       },
     )
+  // To Guix, these are ordinary variables.
+  if (where.startsWith('/gnu/')) return undefined
+  const open = ['__noChroot', '__impure'].find((name) => attributes.wordsOf(name)?.[0] === '1')
+  if (open === undefined) return undefined
+  return new MeshError(
+    'MESH0203',
+    `${where} has ${open}: it would see the machine that builds it`,
+    {
+      hints: [`build it without ${open}, or on one machine by nix-build`],
+    },
+  )
+}
+
+/** Throws the error of `refusalOf`. */
+function needsOf(derivation: NixDerivation, where: string): ResourceNeeds {
+  const attributes = new Attributes(derivation)
+  const refusal = refusalOf(derivation, where, attributes)
+  if (refusal !== undefined) throw refusal
+  const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
   // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
   // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
   const isSerial =

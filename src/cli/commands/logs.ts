@@ -1,6 +1,6 @@
 /** `mesh logs`: prints the live or stored output of jobs. */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import { decisiveAttempt, restartTextOf } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
 import { LogView, regexSyntaxErrorOf, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
@@ -153,6 +153,9 @@ async function followOn(
     // If no attempt was known yet, the log just followed was that of the first attempt.
     const next = last === undefined ? job.attempts[1] : job.attempts[at + 1]
     if (next !== undefined) {
+      const stopped = job.attempts[job.attempts.indexOf(next) - 1]
+      if (stopped?.error)
+        await context.stderr.write(`mesh: ${printableLine(restartTextOf(stopped, next))}\n`)
       if (!args.flag('json')) await printHead(context, { job, attempt: next })
       await show(reading, { job, attempt: next }, wanted)
       last = next

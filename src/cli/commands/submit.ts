@@ -1,4 +1,5 @@
 /** `mesh submit`: reads a derivation file, submits its graph as a request, and writes the outputs. */
+import { existsSync } from 'node:fs'
 import { resolve } from 'node:path'
 import {
   DryRun,
@@ -35,8 +36,13 @@ import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
+import { isLink, isStoreLink } from '../../client/outputs/store-links.ts'
+import { reportLeftOut } from '../submit/left-out.ts'
+import type { GraphSource } from '../../client/upload/graph-source.ts'
 
 const OUT_DEFAULT = 'result'
+const NIX_NEEDS_LINK =
+  'result will be a directory, which Nix does not replace: remove it before nix build, or use -o'
 const HINTS_MAX = 5
 const TIME_LIMIT = 'seconds, a time such as 90m or 2d, or 0 for no limit'
 
@@ -60,14 +66,40 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   if (args.flag('detach') && args.flag('follow'))
     throw new MeshError('MESH0002', 'mesh submit: --detach and --follow contradict each other')
   const source = await openGraphSource(context, args)
+  const exit = await build(context, args, source, {
+    priority,
+    waitLimitMs,
+    knownFailuresMs,
+    verify,
+    limits,
+  })
+  return await reportLeftOut(context, source.leftOut ?? new Map(), exit)
+}
+
+interface Choices extends Pick<Submission, 'priority' | 'waitLimitMs' | 'knownFailuresMs'> {
+  readonly verify: number | undefined
+  readonly limits: Partial<RunLimits>
+}
+
+async function build(
+  context: Context,
+  args: Arguments,
+  source: GraphSource,
+  { priority, waitLimitMs, knownFailuresMs, verify, limits }: Choices,
+): Promise<number> {
   const out = args.text('out') ?? OUT_DEFAULT
   const directory = resolve(context.cwd, out)
   const isDry = args.flag('dry-run')
-  if (!isDry && !args.flag('detach')) await checkOutputDirectory(directory, source.places)
+  const isWritten = !isDry && !args.flag('detach')
+  if (isWritten && !args.flag('out')) refuseForeignLink(directory)
+  if (isWritten) await checkOutputDirectory(directory, source.places)
   using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   const progress = isDry ? undefined : openProgress(context, args.text('progress'))
   const onNotice = (text: string): void => progress?.notice(text)
   for (const hint of source.hints.slice(0, HINTS_MAX)) onNotice(hint)
+  const isNew = isStoreLink(directory) || !existsSync(directory)
+  if (isWritten && !args.flag('out') && source.placed !== undefined && isNew)
+    onNotice(NIX_NEEDS_LINK)
   const read = async (early?: EarlyUpload): Promise<Read> => {
     const upload = new Upload({ outputs: directory })
     const graph = await source.graph(client, upload, early)
@@ -124,7 +156,17 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     out,
     read: notice?.counting(client.blob) ?? client.blob,
     placed: source.placed,
+    leftOut: source.leftOut,
   })
+}
+
+/** The link may be part of a checkout, so the user has not chosen its target. Throws MESH0209. */
+function refuseForeignLink(path: string): void {
+  if (isLink(path) && !isStoreLink(path))
+    throw new MeshError('MESH0209', `${path} is a link; it is left alone`, {
+      where: path,
+      hints: [`to write into its target, give -o ${OUT_DEFAULT}`],
+    })
 }
 
 interface Read {

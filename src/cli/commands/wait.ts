@@ -8,7 +8,7 @@ import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
 import { fetchOrRebuildOutputs, writeRequestResult, followWithProgress } from '../submit/follow.ts'
-import { checkWritable } from '../../client/outputs/output-directory.ts'
+import { checkReplaceable } from '../../client/outputs/output-directory.ts'
 import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
 import { hasTextProgress, openProgress } from '../progress/progress.ts'
 
@@ -17,7 +17,7 @@ const STATS_ROWS = 5
 
 export async function wait(context: Context, args: Arguments): Promise<number> {
   const out = args.text('out')
-  if (out !== undefined) await checkWritable(resolve(context.cwd, out))
+  if (out !== undefined) await checkReplaceable(resolve(context.cwd, out))
   using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   const { id } = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
   const progress = openProgress(context, args.text('progress'), 'leave')

@@ -2,6 +2,7 @@
 import { MAKE_SYNTAX, WITH_SYNTAX } from '../../client/invocation/build-commands.ts'
 import type { CommandSpec, OptionSpec } from '../../client/invocation/command.ts'
 import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
+import { EVALUATION_OPTIONS } from '../nix-graph/evaluation-options.ts'
 
 const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
 const RUN_VM = "in a virtual machine, as root there, with an image's kernel"
@@ -48,7 +49,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'submit',
     process: 'for progress',
-    operands: 'FILE | FILE.drv... | FLAKE#ATTR...',
+    operands: 'FILE | FILE.drv... | FLAKE[#ATTR]...',
     completes: 'FILE...',
     operandsMin: 1,
     operandsMax: Infinity,
@@ -102,6 +103,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       },
       { name: 'no-fallback', text: 'fail if a binary cache fails', sharedText: ON_CACHE_FAILURE },
       ...DOWNLOAD_OPTIONS,
+      ...EVALUATION_OPTIONS,
       {
         name: 'dry-run',
         text: 'show cache hits, downloads, jobs to build, matching nodes and expected time',

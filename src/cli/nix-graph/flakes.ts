@@ -1,4 +1,4 @@
-/** Evaluates `FLAKE#ATTR` with the local Nix. */
+/** Evaluates `FLAKE` or `FLAKE#ATTR` with the local Nix. */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -10,13 +10,16 @@ import { NIX, runTool } from './run-tool.ts'
 export async function evaluateFlakes(
   context: Context,
   flakes: readonly string[],
+  options: readonly string[],
 ): Promise<string[]> {
   const printed = await runTool(context, [
     ...NIX,
     'path-info',
     '--derivation',
+    ...options,
     '--',
-    ...flakes,
+    // To Nix, a bare word is a name in its registry.
+    ...flakes.map((one) => (/^[./]|[:#]/.test(one) ? one : `./${one}`)),
   ]).catch((error: unknown) => {
     throw new MeshError('MESH0203', `the flake cannot be evaluated: ${messageOf(error)}`, {
       where: flakes.join(' '),

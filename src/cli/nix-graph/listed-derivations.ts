@@ -2,7 +2,7 @@
 import { basename } from 'node:path'
 import * as z from 'zod'
 import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
-import type { GraphSource } from '../../client/upload/graph-source.ts'
+import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
 
 /** nixpkgs does not check `meta` by default, so a malformed limit is ignored. Hydra also takes one as a string. */
 const SecondsAsMs = z
@@ -12,18 +12,22 @@ const SecondsAsMs = z
   .catch(undefined)
 const Meta = z.object({ timeout: SecondsAsMs, maxSilent: SecondsAsMs })
 
+/** An aggregate with a broken constituent has both an error and a derivation. */
 const Line = z.union([
-  z.object({ attr: z.string(), drvPath: z.string(), meta: Meta.optional().catch(undefined) }),
   z.object({ attr: z.string(), error: z.string() }),
+  z.object({ attr: z.string(), drvPath: z.string(), meta: Meta.optional().catch(undefined) }),
 ])
 
 export interface ListedDerivations {
   readonly paths: readonly string[]
   /** The limits that packages set in `meta`, by the file name of their derivation. */
   readonly limits: ReadonlyMap<string, BuildLimits>
-  /** Messages about attributes that failed to evaluate. */
-  readonly problems: GraphSource['hints']
+  /** The attributes that cannot be evaluated. */
+  readonly problems: LeftOutTargets
 }
+
+/** Nix names an output after the path, as in `FILE.drv!bin` or `FILE.drv^bin,dev`. mesh gets all outputs. */
+export const withoutOutputNames = (word: string): string => word.replace(/(?<=\.drv)[!^][^/]+$/, '')
 
 /** Returns undefined if the text is not a derivation list. A non-empty `attributes` filters the list. */
 export function parseDerivationList(
@@ -31,12 +35,12 @@ export function parseDerivationList(
   attributes: readonly string[],
 ): ListedDerivations | undefined {
   const paths: string[] = []
-  const problems: string[] = []
+  const problems = new Map<string, string>()
   const limits = new Map<string, BuildLimits>()
   for (const [line] of text.matchAll(/[^\n]+/g)) {
     if (line.trim() === '') continue
-    if (/^\/\S+\.drv$/.test(line)) {
-      paths.push(line)
+    if (/^\/\S+\.drv$/.test(withoutOutputNames(line.trim()))) {
+      paths.push(withoutOutputNames(line.trim()))
       continue
     }
     // Skip parsing unless this looks like nix-eval-jobs output: a JSON graph file may be one multi-megabyte line.
@@ -45,7 +49,7 @@ export function parseDerivationList(
     if (told === undefined) return undefined
     if (attributes.length > 0 && !attributes.includes(told.attr)) continue
     if ('error' in told) {
-      problems.push(`${told.attr} is left out, for it cannot be evaluated: ${told.error.trim()}`)
+      problems.set(told.attr, told.error)
       continue
     }
     const { drvPath, meta } = told
@@ -57,7 +61,7 @@ export function parseDerivationList(
       ...buildLimitsOf({ timeoutMs: meta?.timeout, maxSilentMs: meta?.maxSilent }),
     })
   }
-  return paths.length + problems.length === 0 ? undefined : { paths, limits, problems }
+  return paths.length + problems.size === 0 ? undefined : { paths, limits, problems }
 }
 
 function parseJson(line: string): unknown {

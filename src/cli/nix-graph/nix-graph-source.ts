@@ -1,6 +1,6 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
-import { MeshError } from '../../base/errors.ts'
+import { isMeshError, MeshError } from '../../base/errors.ts'
 import type { BuildLimits } from '../../nix/build-limits.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
@@ -10,11 +10,11 @@ import {
   withDownloadOptions,
 } from '../../nix/download-options.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
-import type { GraphSource } from '../../client/upload/graph-source.ts'
+import type { GraphSource, LeftOutTargets } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import { userCacheDirectory } from '../../client/invocation/user-cache.ts'
-import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
+import type { OnRefused, PlannedBuilds } from '../../nix/derivation-graph.ts'
 import { bootstrapWarningOf } from './bootstrap-warning.ts'
 import { findMirrorUrls } from './download-mirrors.ts'
 import { NixObjectFinder } from './find-objects.ts'
@@ -25,12 +25,15 @@ import { LocalNixStoreReader } from './local-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './nix-graph.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
+import { evaluationErrorOf } from '../submit/left-out.ts'
 
 interface DrvSourceOptions {
   /** Whether to build from source what a failing binary cache may have. */
   readonly fallback: boolean
   /** Whether to build the given derivations even if their outputs exist. */
   readonly rebuilds: boolean
+  /** Whether to leave out the targets that need a derivation which mesh refuses. */
+  readonly keepsGoing?: boolean
   /** Limits of single derivations, by their file names. */
   readonly limits?: ReadonlyMap<string, BuildLimits>
   /** The values of `--netrc` and `--impure-env`. */
@@ -41,14 +44,16 @@ interface DrvSourceOptions {
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
+  { fallback, rebuilds, keepsGoing, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
     fallback: true,
     rebuilds: false,
   },
-  hints: readonly string[] = [],
+  unevaluated: LeftOutTargets = new Map(),
 ): GraphSource {
   if (paths.length === 0)
-    throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
+    throw new MeshError('MESH0203', 'none of the derivations can be evaluated', {
+      hints: evaluationErrorOf(unevaluated).hints.slice(0, -1),
+    })
   const secrets = parseDownloadSecrets(netrc, impureEnv)
   const { size } = new Set(paths)
   if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
@@ -57,17 +62,30 @@ export function openDrvGraphSource(
   const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
   /** Maps each output's file name to the name of its store object. */
   const objects = new Map<string, string>()
+  const leftOut = new Map(unevaluated)
+  const onRefused: OnRefused = (path, error) => {
+    if (keepsGoing !== true || !isMeshError(error) || error.code !== 'MESH0203') throw error
+    const name = wanted.get(path)
+    if (name !== undefined) leftOut.set(name, error.message)
+    wanted.delete(path)
+    if (wanted.size === 0) throw error
+  }
   for (const { root, path, copy = root + path } of files)
-    for (const output of parseDerivation(readDrvFile(copy), copy).outputs)
-      objects.set(
-        outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
-        basename(output.path),
-      )
+    try {
+      for (const output of parseDerivation(readDrvFile(copy), copy).outputs)
+        objects.set(
+          outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
+          basename(output.path),
+        )
+    } catch (error) {
+      onRefused(path, error)
+    }
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const warned = new Set<string>()
   return {
     places: [...objects.keys()],
-    hints,
+    hints: [],
+    leftOut,
     async graph(client, upload, early) {
       const { context } = client
       const warn = (text: string | undefined): void => {
@@ -90,7 +108,10 @@ export function openDrvGraphSource(
           warn('some targets exist already; their jobs only collect them, and build nothing')
       }
       const planned = await graphFromDrvFiles(
-        { upload, early, nixStore, reader, find: finder.find, rebuilds, onPlanned },
+        {
+          ...{ upload, early, nixStore, reader, find: finder.find, rebuilds, onPlanned },
+          onRefused: keepsGoing === true ? onRefused : undefined,
+        },
         files,
         wanted,
       )

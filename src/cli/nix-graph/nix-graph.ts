@@ -37,7 +37,8 @@ export async function graphFromDrvFiles(
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const root = files[0]?.root ?? ''
   const known = new Map<string, DerivationSummary>()
-  for (const [path, derivation] of readDerivations(files)) known.set(path, summaryOf(derivation))
+  for (const [path, derivation] of readDerivations(files, deps.onRefused))
+    known.set(path, summaryOf(derivation))
   const objects = new LocalSources(
     { nixStore: deps.nixStore, reader: deps.reader, root },
     known.values().flatMap(({ sources }) => sources),

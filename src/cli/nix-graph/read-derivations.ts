@@ -6,6 +6,7 @@ import { DerivationHashes, derivationPath } from '../../nix/derivation-hash.ts'
 import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
 import { parseDerivation, type NixDerivation } from '../../nix/derivation-text.ts'
 import { nameOf, parseNixPath, NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import type { OnRefused } from '../../nix/derivation-graph.ts'
 
 export interface DrvFileLocation {
   /** Local prefix of store paths; usually empty. */
@@ -65,6 +66,7 @@ function existing<T>(file: string, read: () => T): T {
  */
 export function* readDerivations(
   files: readonly DrvFileLocation[],
+  onRefused?: OnRefused,
 ): Generator<readonly [path: string, derivation: NixDerivation]> {
   const hashes = new DerivationHashes()
   for (const { root, path: wanted, copy } of files) {
@@ -73,6 +75,11 @@ export function* readDerivations(
       const text = existing(file, () => readDrvFile(file))
       return { text, derivation: parseDerivation(text, file) }
     }
-    yield* inDependencyOrder(wanted, read, hashes)
+    try {
+      yield* inDependencyOrder(wanted, read, hashes)
+    } catch (error) {
+      if (onRefused === undefined) throw error
+      onRefused(wanted, error)
+    }
   }
 }

@@ -1,10 +1,11 @@
 /** Copies the stdout and stderr of a `mesh run` command from its log to the user's own. */
 import type { JobView } from '../../wire/api/api.ts'
-import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import { decisiveAttempt, restartTextOf } from '../../wire/api/decisive-attempt.ts'
 import { isLostLogNote } from '../../wire/logs/log-record.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { readLog } from '../../client/api/read-log.ts'
+import { printableLine } from '../../client/text/style.ts'
 
 const TAIL_CHARS = 8 * 1024
 
@@ -43,6 +44,7 @@ export class CommandOutputStreamer {
   show(job: JobView): void {
     const attempt = job.attempts.findLast(({ state }) => state === 'building')
     if (attempt === undefined || attempt.n === this.#place.attempt) return
+    const stopped = job.attempts.find(({ n, error }) => n === this.#place.attempt && error !== null)
     const place = beginOf(attempt.n)
     this.#place = place
     this.#stop.abort()
@@ -51,6 +53,11 @@ export class CommandOutputStreamer {
     const before = this.#reading
     // Output that cannot be read live is read at the end.
     this.#reading = before
+      .then(
+        () =>
+          stopped &&
+          this.#context.stderr.write(`mesh: ${printableLine(restartTextOf(stopped, attempt))}\n`),
+      )
       .then(() => this.#read(job.id, place, { follow: true, signal }))
       .catch(() => undefined)
   }

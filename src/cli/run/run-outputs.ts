@@ -8,6 +8,7 @@ import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { sameEntry, type Entry } from '../../wire/core/tree.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import { isPathUnder } from './run-inputs.ts'
+import { removeStoreLink } from '../../client/outputs/store-links.ts'
 
 const IF_THERE = { throwIfNoEntry: false } as const
 
@@ -48,7 +49,7 @@ const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')
 /**
  * Merges an output into the working directory: replaces files, adds to directories, and removes nothing. Skips entries
  * that the command did not change, since the user may have edited them. Follows only directory symlinks on the way to a
- * named output, unless the command replaced the link.
+ * named output, unless the command replaced the link or it leads into a store.
  */
 async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
   const { made, from, sent, to } = place
@@ -62,6 +63,7 @@ async function merge(deps: Deps, named: readonly string[], place: Place): Promis
   }
   const isReplaced = sent?.kind === 'symlink' && named.includes(to)
   const isFollowed = isNamed && made.kind === 'dir' && !isReplaced
+  if (isFollowed) removeStoreLink(to)
   const there = (isFollowed ? statSync : lstatSync)(to, IF_THERE)
   if (there === undefined) return await move(deps, from, to)
   if (there.isDirectory() !== (made.kind === 'dir'))

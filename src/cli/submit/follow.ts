@@ -173,11 +173,13 @@ export async function writeRequestResult(
     out,
     read = client.blob,
     placed = async (place) => place,
+    leftOut = new Map(),
   }: {
     readonly out?: string
     readonly read?: ReadBlob
     /** Chooses the part of an output that is written. */
     readonly placed?: GraphSource['placed']
+    readonly leftOut?: GraphSource['leftOut']
   },
 ): Promise<number> {
   const isWritten = ended.state !== 'cancelled' && out !== undefined
@@ -227,6 +229,10 @@ export async function writeRequestResult(
     await printJson(context.stdout, {
       ...resultJson(ended),
       failures,
+      ...(leftOut.size > 0 && {
+        state: ended.state === 'done' ? 'failed' : ended.state,
+        leftOut: Array.from(leftOut, ([target, message]) => ({ target, message })),
+      }),
       ...(removed.length > 0 && { removed }),
       ...(stale.length > 0 && { stale }),
     })

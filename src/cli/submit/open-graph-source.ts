@@ -1,5 +1,5 @@
 /** Detects the kind of the files given to `mesh submit`, and opens them as a graph source. */
-import { existsSync } from 'node:fs'
+import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -14,12 +14,28 @@ import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { evaluationWordsOf } from '../nix-graph/evaluation-options.ts'
+import { parseDerivationList, withoutOutputNames } from '../nix-graph/listed-derivations.ts'
+import { evaluationErrorOf } from './left-out.ts'
+
+/** A flake is a directory, has an attribute, or has a scheme such as `github:`. */
+function isFlake({ cwd }: Context, word: string): boolean {
+  const found = ifAccessible(() => statSync(resolve(cwd, word)))
+  return found === undefined ? /#|^[a-z][a-z0-9+]*:/.test(word) : found.isDirectory()
+}
 
 export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
-  const flakes = args.operands.filter(
-    (word) => word.includes('#') && !existsSync(resolve(context.cwd, word)),
-  )
-  const files = args.operands.filter((file) => file.endsWith('.drv') && !flakes.includes(file))
+  const flakes = args.operands.filter((word) => isFlake(context, word))
+  const files = args.operands
+    .filter((word) => !flakes.includes(word))
+    .map(withoutOutputNames)
+    .filter((file) => file.endsWith('.drv'))
+  const evaluation = evaluationWordsOf(args)
+  if (evaluation.length > 0 && flakes.length === 0)
+    throw new MeshError('MESH0002', `mesh submit: ${evaluation[0]} needs a flake`, {
+      hints: ['give it to the command that makes the .drv files'],
+    })
   if (args.operands.length > 1 && files.length + flakes.length < args.operands.length)
     throw new MeshError(
       'MESH0002',
@@ -31,12 +47,13 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   const options = {
     fallback: args.flag('fallback') || !args.flag('no-fallback'),
     rebuilds: Number(args.text('verify')) > 1,
+    keepsGoing: args.flag('keep-going'),
     netrc: args.text('netrc'),
     impureEnv: args.all('impure-env'),
   }
   if (flakes.length > 0) {
     const { evaluateFlakes } = await import('../nix-graph/flakes.ts')
-    files.push(...(await evaluateFlakes(context, flakes)))
+    files.push(...(await evaluateFlakes(context, flakes, evaluation)))
   }
   if (files.length > 0) {
     const { openDrvGraphSource } = await import('../nix-graph/nix-graph-source.ts')
@@ -47,9 +64,10 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   }
   const text = args.operand(0) === '-' ? await readStdin(context) : undefined
   if (text !== undefined) {
-    const { parseDerivationList } = await import('../nix-graph/listed-derivations.ts')
     const listed = parseDerivationList(text, args.all('attr'))
     if (listed !== undefined) {
+      if (listed.problems.size > 0 && listed.paths.length > 0 && !options.keepsGoing)
+        throw evaluationErrorOf(listed.problems)
       const { openDrvGraphSource } = await import('../nix-graph/nix-graph-source.ts')
       return openDrvGraphSource(
         listed.paths,

@@ -10,7 +10,7 @@ import { closestWords } from '../../base/nearest.ts'
 export interface OptionSpec {
   readonly name: string
   readonly short?: string
-  /** Placeholder for the option's value in the help. Absent for a boolean flag. */
+  /** Placeholder for the option's value in the help. Absent for a boolean flag. With two words, the option takes two, and joins them with NUL. */
   readonly value?: string
   /** Shell completions for the value, such as `auto|never` or `IMAGE`, if they do not follow from `value`. */
   readonly completes?: string
@@ -18,6 +18,8 @@ export interface OptionSpec {
   readonly text: string
   /** The help lists options with the same `sharedText` on one line, with that text, so that it fits on a screen. */
   readonly sharedText?: string
+  /** Such a line has no room for this option's name. */
+  readonly isUnlisted?: true
 }
 
 export interface CommandSpec {
@@ -169,7 +171,7 @@ export function readArguments(spec: CommandSyntax, args: readonly string[]): Arg
   const formOf = (name: string): OptionSpec | undefined =>
     options.find((option) => option.name === name)
   const { options: given, operands } = splitCommandLine(
-    args,
+    withJoinedPairs(args, options, wrong),
     options.map(({ name, short, value }) => ({
       name,
       short,
@@ -216,6 +218,26 @@ export function readArguments(spec: CommandSyntax, args: readonly string[]): Arg
   return new Arguments(values, operands, spec)
 }
 
+/** Turns `--name A B` into one word, for each option with two values. */
+function withJoinedPairs(
+  args: readonly string[],
+  options: readonly OptionSpec[],
+  wrong: (text: string) => MeshError,
+): readonly string[] {
+  const pairs = options.filter(({ value = '' }) => /^[A-Z]+ [A-Z]+$/.test(value))
+  if (pairs.length === 0) return args
+  const words = [...args]
+  for (let at = 0; at < words.length && words[at] !== '--'; at++) {
+    const option = pairs.find(({ name }) => words[at]?.split('=')[0] === `--${name}`)
+    if (option === undefined) continue
+    const values = words.splice(at + 1, 2)
+    if (values.length < 2 || words[at]?.includes('='))
+      throw wrong(`--${option.name} needs two values: ${option.value}`)
+    words[at] += `=${values.join('\0')}`
+  }
+  return words
+}
+
 /** Help texts begin at this column (counted from 0). */
 const OPTION_TEXT_COLUMN = 25
 
@@ -243,7 +265,12 @@ export function helpOf(spec: CommandSpec): string[] {
 function optionLines(options: readonly OptionSpec[]): string[] {
   const lines = Map.groupBy(options, (option) => option.sharedText ?? option)
   return [...lines].map(([key, group]) =>
-    typeof key === 'string' ? `      ${group.map(longFlagOf).join(', ')}  ${key}` : optionLine(key),
+    typeof key === 'string'
+      ? `      ${group
+          .filter((one) => !one.isUnlisted)
+          .map(longFlagOf)
+          .join(', ')}  ${key}`
+      : optionLine(key),
   )
 }
 

@@ -15,6 +15,7 @@ import { hashingSink, ingest } from '../../files/ingest.ts'
 import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { DerivationName, OutputName } from '../../wire/core/names.ts'
 import { EntryJson, sameEntry, type Entry } from '../../wire/core/tree.ts'
+import { isFinishedStoreDirectory, isStoreLink, removeStoreLink } from './store-links.ts'
 
 export const OUTPUT_MANIFEST_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
@@ -65,11 +66,16 @@ export async function checkWritable(directory: string): Promise<void> {
   })
 }
 
+/** Like `checkWritable`, for a directory that takes the place of a link into a store. */
+export const checkReplaceable = (directory: string): Promise<void> =>
+  checkWritable(isStoreLink(directory) ? dirname(directory) : directory)
+
 /** /proc and /sys look writable to root but cannot hold outputs. */
 const OF_THE_KERNEL = /^\/(?:proc|sys)(?:\/|$)/
 
 async function whyNotWritable(path: string): Promise<string | undefined> {
   if (!statSync(path, { throwIfNoEntry: false })?.isDirectory()) return 'is not a directory'
+  if (isFinishedStoreDirectory(path)) return 'leads into the store of Nix or Guix'
   try {
     await access(path, constants.W_OK | constants.X_OK)
     return OF_THE_KERNEL.test(await realpath(path)) ? 'takes no files of users' : undefined
@@ -85,7 +91,8 @@ export async function checkOutputDirectory(
   directory: string,
   names: readonly string[],
 ): Promise<void> {
-  await checkWritable(directory)
+  await checkReplaceable(directory)
+  if (isStoreLink(directory)) return
   // Check the files before reading the marker, because a concurrent submit writes the marker first.
   const taken = names.filter((name) => exists(join(directory, name)))
   const written = await readMarker(directory)
@@ -114,6 +121,7 @@ export async function writeOutputDirectory(
   places: readonly NamedOutput[],
   unbuilt: readonly string[] = [],
 ): Promise<string[]> {
+  removeStoreLink(directory)
   await makeDirectories(directory)
   using lock = await lockDirectory(clock, directory, OTHER_WRITER_MS)
   if (lock === undefined)
@@ -184,6 +192,7 @@ export async function findStaleOutputs(
   directory: string,
   current: readonly NamedOutput[],
 ): Promise<string[]> {
+  if (isStoreLink(directory)) return []
   const written = await readMarker(directory)
   for (const { name } of current) written.delete(name)
   return [...written.keys()].filter((name) => exists(join(directory, name)))

@@ -5,6 +5,7 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import type { Context } from '../invocation/context.ts'
 import { checkWritable } from './output-directory.ts'
+import { removeStoreLink } from './store-links.ts'
 
 /** Writes the file, creating parent directories. Writes `-` to stdout and returns undefined. Throws MESH0209. */
 export async function writeFileOrStdout(
@@ -21,6 +22,7 @@ export async function writeFileOrStdout(
   await checkWritable(directory)
   try {
     await makeDirectories(directory, 0o755)
+    removeStoreLink(path)
     await writeFile(path, text)
   } catch (error) {
     throw new MeshError('MESH0209', messageOf(error), { where: path, cause: error })

@@ -6,11 +6,16 @@ import type { EarlyUpload } from './early-upload.ts'
 import type { Upload } from './upload.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 
+/** Why each of some targets is not in the graph, by its name. */
+export type LeftOutTargets = ReadonlyMap<string, string>
+
 export interface GraphSource {
   /** File names that will be written in the output directory. */
   readonly places: readonly string[]
   /** Warnings about likely mistakes. */
   readonly hints: readonly string[]
+  /** `graph` adds to these. */
+  readonly leftOut?: LeftOutTargets | undefined
   /** Builds the graph in dependency order, rereading all files on each call. */
   graph(client: Client, upload: Upload, early?: EarlyUpload): Promise<Graph>
   /** Selects the part of an output to write. By default the whole output is written. */

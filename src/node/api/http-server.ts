@@ -177,8 +177,8 @@ export const gatewayRequestApi = (
     }),
   ask: askThrough(backend, by),
   events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
-  log: (job, signal) =>
-    backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
+  log: (job, attempt, signal) =>
+    backend.readLog(job, { attempt: String(attempt), offsetBytes: 0, follow: true, by, signal }),
   direct: backend.direct(by),
   announce: (uploads) => backend.announce(uploads, by),
 })

@@ -118,7 +118,10 @@ function findHashMismatch(
     found = otherHash ?? entry.digest
   }
   if (found === fixed.hash) return undefined
-  return `${fixed.path} has the hash ${writtenHash(fixed, found)}, ${declared}`
+  const [specified, got] = [writtenHash(fixed, fixed.hash), writtenHash(fixed, found)]
+  if (fixed.path.startsWith('/gnu/')) return `${fixed.path} has the hash ${got}, ${declared}`
+  // Scripts that update packages look for these lines of Nix.
+  return `hash mismatch in ${fixed.path}:\n         specified: ${specified}\n            got:    ${got}`
 }
 
 /** Formats a hash as package definitions write it: base32 for Guix, base64 for Nix. */

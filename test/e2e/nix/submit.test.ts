@@ -71,7 +71,7 @@ test('nix: builds that Nix refuses fail for the same reasons', { timeout: 120_00
     circle: ['MESH0408', /in a circle/],
     wrong: [
       'MESH0407',
-      /has the hash sha256-[\w+/]{43}=, declared is sha256-qUiQTy8PR5uPgZdpSzAYSw0u0cHNKh7A\+4XSmaGSpEc=/,
+      /specified: sha256-qUiQTy8PR5uPgZdpSzAYSw0u0cHNKh7A\+4XSmaGSpEc=\n +got: +sha256-[\w+/]{43}=$/,
     ],
     refers: ['MESH0408', /allowedReferences forbids/],
     large: ['MESH0408', /its maxClosureSize is 1000/],
