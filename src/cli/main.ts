@@ -16,6 +16,15 @@ const LINGER_MS = 1_000
 const COLUMNS_DEFAULT = 80
 const ROWS_DEFAULT = 24
 
+/** The signal that has ended a program which ran in the place of this process. */
+let fatalSignal: number | undefined
+
+/** A shell raises it, since Node handles several signals itself, and would leave a core dump of its own. */
+function dieBy(signal: number): void {
+  const script = `ulimit -c 0; kill -${signal} $$; exit ${128 + signal}`
+  process.execve?.('/bin/sh', ['sh', '-c', script], {})
+}
+
 function makeContext(argv: readonly string[]): Context {
   const env = callerEnvironment()
   return {
@@ -44,7 +53,13 @@ function makeContext(argv: readonly string[]): Context {
       using _ = held
       const { runCommand } = await import('./jobserver/command-process.ts')
       const hasTerminal = process.stdout.isTTY || process.stderr.isTTY
-      const { code, problem } = await runCommand({ words, env, cwd: process.cwd(), hasTerminal })
+      const { code, signal, problem } = await runCommand({
+        words,
+        env,
+        cwd: process.cwd(),
+        hasTerminal,
+      })
+      fatalSignal = signal
       if (problem !== undefined) console.error(`mesh: ${problem}`)
       return code
     },
@@ -98,6 +113,7 @@ if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
 // The bundle is a script, so top-level await is not available.
 void runCommandLine(context, argv).then((code) => {
+  if (fatalSignal !== undefined && code === 128 + fatalSignal) dieBy(fatalSignal)
   process.exitCode = code
   running[Symbol.dispose]()
   linger()

@@ -86,7 +86,10 @@ export function builderInvocationOf(
       decoded('the builder', derivation.builder),
       ...derivation.args.map((word) => filled('an argument', word)),
     ],
-    env: { ...env, ...(isNix ? { NIX_LOG_FD: '2', TERM: 'xterm-256color' } : {}) },
+    // Both daemons sort the variables.
+    env: Object.fromEntries(
+      sortedEntriesOf({ ...env, ...(isNix ? { NIX_LOG_FD: '2', TERM: 'xterm-256color' } : {}) }),
+    ),
     files,
   }
 }

@@ -1,13 +1,18 @@
-/** Downloads the bytes of an archive from a binary cache. */
+/** Downloads the bytes of an archive from a binary cache, with at least the retries of Nix. */
 import { request, type Dispatcher } from 'undici'
+import { sleep, type Clock } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
+import { decodedBodyOf, contentEncodingOf } from './content-encoding.ts'
+import type { NarInfo } from './narinfo.ts'
 
 const CONNECT_MS = 10_000
 /** Idle timeout for a binary cache. */
 const SILENT_MS = 60_000
-/** After this many tries, a try that receives no bytes fails the download. */
-const TRIES_MAX = 3
+/** The pause after a try that has brought no new bytes. It doubles with each such try in a row. */
+const FIRST_PAUSE_MS = 250
+/** The longest sum of such pauses. A cache that says it is busy gets more time, as under newer versions of Nix. */
+const PAUSES_MS_MAX = { failed: 8_000, busy: 80_000 } as const
 
 export const openCache = (url: string): Dispatcher =>
   openRedirectingAgent(url, {
@@ -21,49 +26,84 @@ export const downloadError = (url: string, cause: unknown): MeshError =>
     ? cause
     : new MeshError('MESH0504', `${withoutPassword(url)}: ${messageOf(cause)}`, { cause })
 
-/** Streams an archive as its cache has it. Throws MESH0504. */
+type Wanted = Pick<NarInfo, 'url' | 'compression'>
+
+class StatusError extends Error {
+  readonly isTransient: boolean
+  readonly isBusy: boolean
+  readonly retryAfterMs: number
+
+  constructor({ statusCode: status, headers }: Dispatcher.ResponseData) {
+    super(`HTTP status ${status}`)
+    this.isBusy = status === 429 || status === 503
+    this.isTransient =
+      this.isBusy || status === 408 || (status >= 500 && ![501, 505, 511].includes(status))
+    this.retryAfterMs = 1000 * Number(headers['retry-after']) || 0
+  }
+}
+
+/** Streams an archive as its cache has it, and resumes it if the connection breaks. Throws MESH0504. */
 export async function* downloadArchive(
-  url: string,
+  clock: Clock,
+  wanted: Wanted,
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
-  const dispatcher = openCache(url)
+  const dispatcher = openCache(wanted.url)
+  const progress = { atBytes: 0, mayUseRange: true }
+  let pausedMs = 0
   try {
-    yield* resumed(url, { dispatcher, signal })
+    for (;;) {
+      const beforeBytes = progress.atBytes
+      try {
+        return yield* rest(wanted, progress, { dispatcher, signal })
+      } catch (error) {
+        const status = error instanceof StatusError ? error : undefined
+        if (signal.aborted || status?.isTransient === false) throw error
+        if (progress.atBytes > beforeBytes) pausedMs = 0
+        else {
+          const pauseMs = Math.max(pausedMs + FIRST_PAUSE_MS, status?.retryAfterMs ?? 0)
+          pausedMs += pauseMs
+          if (pausedMs > PAUSES_MS_MAX[status?.isBusy === true ? 'busy' : 'failed']) throw error
+          await sleep(clock, pauseMs, signal)
+        }
+      }
+    }
   } catch (error) {
     signal.throwIfAborted()
-    throw downloadError(url, error)
+    throw downloadError(wanted.url, error)
   } finally {
     await dispatcher.destroy()
   }
 }
 
-/** Streams the response body, and resumes it if the connection breaks. */
-async function* resumed(
-  url: string,
+/** Streams what one response has beyond `progress.atBytes`. */
+async function* rest(
+  { url, compression }: Wanted,
+  progress: { atBytes: number; mayUseRange: boolean },
   options: { readonly dispatcher: Dispatcher; readonly signal: AbortSignal },
 ): AsyncGenerator<Uint8Array> {
-  let at = 0
-  for (let tries = 1; ; tries++) {
-    const before = at
-    try {
-      const headers = at === 0 ? {} : { range: `bytes=${at}-` }
-      const { statusCode, body } = await request(url, { ...options, headers })
-      if (statusCode !== 200 && !(statusCode === 206 && at > 0)) {
-        await body.dump()
-        throw new MeshError('MESH0504', `${withoutPassword(url)}: HTTP status ${statusCode}`)
-      }
-      // The server may ignore the Range header.
-      let skip = statusCode === 200 ? at : 0
-      for await (const piece of body as AsyncIterable<Uint8Array>) {
-        const rest = piece.subarray(skip)
-        skip -= piece.byteLength - rest.byteLength
-        at += rest.byteLength
-        if (rest.byteLength > 0) yield rest
-      }
-      return
-    } catch (error) {
-      if (error instanceof MeshError || options.signal.aborted) throw error
-      if (at === before && tries >= TRIES_MAX) throw error
-    }
+  const isRange = progress.atBytes > 0 && progress.mayUseRange
+  const headers = isRange ? { range: `bytes=${progress.atBytes}-` } : {}
+  const response = await request(url, { ...options, headers })
+  if (response.statusCode !== 200 && !(response.statusCode === 206 && isRange)) {
+    await response.body.dump()
+    throw new StatusError(response)
+  }
+  // Some servers name the archive's own compression as its encoding.
+  const isEncoded = ![undefined, compression].includes(contentEncodingOf(response))
+  // A server may ignore the range, or send it with the status 200.
+  const [, first = '0'] = /^bytes (\d+)-/.exec(String(response.headers['content-range'])) ?? []
+  let skipBytes = progress.atBytes - Number(first)
+  if (isEncoded || skipBytes < 0) progress.mayUseRange = false
+  if (!progress.mayUseRange && first !== '0') {
+    await response.body.dump()
+    throw new Error(`its range from byte ${first} cannot be used`)
+  }
+  const body: AsyncIterable<Uint8Array> = isEncoded ? decodedBodyOf(response) : response.body
+  for await (const piece of body) {
+    const fresh = piece.subarray(skipBytes)
+    skipBytes -= piece.byteLength - fresh.byteLength
+    progress.atBytes += fresh.byteLength
+    if (fresh.byteLength > 0) yield fresh
   }
 }

@@ -129,7 +129,7 @@ export const fingerprintOf = ({
   nar,
   references,
 }: Pick<NarInfo, 'path' | 'nar' | 'references'>): string =>
-  `1;${path};sha256:${nixHash(nar)};${nar.sizeBytes};${references.join(',')}`
+  `1;${path};sha256:${nixHash(nar)};${nar.sizeBytes};${[...new Set(references)].toSorted().join(',')}`
 
 /** The DER prefix that precedes a raw 32-byte Ed25519 key. */
 const PRIVATE_HEAD = Buffer.from('302e020100300506032b657004220420', 'hex')

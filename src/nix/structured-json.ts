@@ -21,7 +21,7 @@ export const isObject = (value: unknown): value is Record<string, unknown> =>
   !(value instanceof JsonNumber)
 
 /** Returns the entries sorted bytewise. An object cannot hold this order: JavaScript puts integer keys first. */
-export const sortedEntriesOf = (value: Record<string, unknown>): [string, unknown][] =>
+export const sortedEntriesOf = <T>(value: Record<string, T>): [string, T][] =>
   Object.entries(value).toSorted(([a], [b]) => Buffer.compare(Buffer.from(a), Buffer.from(b)))
 
 export function printJson(value: unknown): string {

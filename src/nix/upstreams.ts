@@ -7,6 +7,7 @@ import { BoundedMap } from '../base/bounded-map.ts'
 import { isAbsentStatus, isSigned, readNarInfoText, parseNarInfo, type NarInfo } from './narinfo.ts'
 import { hashPartOfPath } from './store-path.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
+import { decodedBodyOf } from './content-encoding.ts'
 
 /** How long a miss is cached, and the check that an archive exists. */
 const ABSENT_MS = 30_000
@@ -17,7 +18,7 @@ const FAILED_MS = 5_000
 /** For this long after a failure, a lookup with `fallback` waits only for a probe of the cache, and not for retries. */
 const BROKEN_MS = 60_000
 /** Pauses before the retries of a lookup, as in Nix. No retry starts later than `RETRYING_MS` after the first try. */
-const RETRY_PAUSES_MS = [250, 500, 1_000, 2_000]
+const RETRY_PAUSES_MS = [250, 500, 1_000, 2_000, 2_000]
 const RETRYING_MS = 15_000
 const ANSWER_MS = 10_000
 /** Hedging delay, after which the next cache is queried too. */
@@ -261,9 +262,10 @@ export class UpstreamCacheClient implements AsyncDisposable {
 
   async #askOne(cache: Cache, hash: string): Promise<NarInfo | undefined> {
     const { url, dispatcher } = cache
-    const { statusCode, body } = await request(new URL(`${hash}.narinfo`, url), { dispatcher })
+    const response = await request(new URL(`${hash}.narinfo`, url), { dispatcher })
+    const { statusCode, body } = response
     cache.contact = 'responded'
-    const text = await readNarInfoText(body)
+    const text = await readNarInfoText(statusCode === 200 ? decodedBodyOf(response) : body)
     if (isAbsentStatus(statusCode)) return undefined
     if (statusCode !== 200) throw new Error(`HTTP status ${statusCode}`)
     const info = parseNarInfo(text)

@@ -395,9 +395,9 @@ function refuse(
 }
 
 const unpacks = ({ headers }: IncomingMessage): boolean =>
-  /\bzstd\b/.test(headers['accept-encoding'] ?? '')
+  /\bzstd\b(?! *; *q=0(?:\.0*)? *(?:,|$))/.test(headers['accept-encoding'] ?? '')
 
-function matchesEtag(header: string | undefined, etag: string): boolean {
+export function matchesEtag(header: string | undefined, etag: string): boolean {
   return (
     header !== undefined &&
     header.split(',').some((one) => one.trim().replace(/^W\//, '') === etag || one.trim() === '*')

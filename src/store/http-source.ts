@@ -49,7 +49,7 @@ const BUSY_MS = 500
 const BUSY_MS_MAX = 60_000
 
 export interface HttpSource extends BlobSource, AsyncDisposable {
-  /** Returns a blob's size; undefined if the blob is missing or the server reports no size. */
+  /** Returns a blob's size; undefined if the blob is missing or the server reports no size. Throws if the server fails. */
   sizeOf(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
 }
 
@@ -199,6 +199,10 @@ class Http implements HttpSource {
       discard(response)
       const sizeBytes = sizeIn(response)
       if (sizeBytes !== undefined) return sizeBytes
+      // A server that fails has not said that it lacks the blob. 501 only refuses the method.
+      const { statusCode } = response
+      if ([401, 408, 429].includes(statusCode) || (statusCode >= 500 && statusCode !== 501))
+        throw new SourceError('failed', `answered ${statusCode} for ${path}`)
     }
     return undefined
   }

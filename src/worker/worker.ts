@@ -104,6 +104,7 @@ export interface WorkerDeps extends LogArchiverDeps {
   readonly speed?: () => number
   /** Returns the digest of the host's files, if it is known and they have not changed since `wallMs`. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
+  readonly offersKvm?: () => boolean
   readonly hasUserland: (userland: Userland) => boolean
   readonly reportJobs: SlotReportSender
   /** Called whenever `running` or `finished` have changed. */
@@ -509,13 +510,17 @@ export class Worker {
     const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.usableCpus
     const command = builder.command({ ...given, jobs: fixedJobs ?? jobs })
     attempt.hasJobserver = command.store === undefined
+    // guix-daemon gives the device to each build, so no derivation of Guix asks for it.
+    const isOfGuix = command.store?.directory === '/gnu/store' && given.guest === undefined
+    const hasKvm =
+      lease.features?.includes('kvm') === true || (isOfGuix && this.#deps.offersKvm?.() === true)
     const build = this.#deps.executor.start({
       ...given,
       attempt: attempt.id,
       isolation: lease.isolation,
       directory: attempt.directory,
       ...command,
-      ...(lease.features?.includes('kvm') === true ? { devices: ['/dev/kvm'] } : {}),
+      ...(hasKvm ? { devices: ['/dev/kvm'] } : {}),
       network: builder.action.network,
       extensions: parseJobExtensions(builder.action),
       limits: attempt.limits,

@@ -1,6 +1,6 @@
 /** The mesh that builds a set. Guix's stores exist only in the mount namespaces of its daemons, so no node sees one. */
 import assert from 'node:assert/strict'
-import { writeFileSync } from 'node:fs'
+import { chmodSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { run } from '../../scripts/cluster.ts'
 import type { Lan } from '../../scripts/lan.ts'
@@ -11,6 +11,7 @@ import { until, type Daemon, type Desk, type Mesh } from '../e2e/meshes.ts'
 import { testCounts, type Registered, type Results } from './results.ts'
 
 export const HOSTS = { desk: 0, root: 1, near: 2, relay: 3, hidden: 4 } as const
+const IS_AS_USER = process.env['MESH_COLLECTIONS_AS_ROOT'] !== '1'
 const WAIT_MS_MAX = 3 * 3_600_000
 
 export class Farm {
@@ -52,7 +53,16 @@ export class Farm {
   }
 
   async #startWorker(name: 'near' | 'hidden', parents: readonly Daemon[] = []): Promise<void> {
-    const options = { name, role: 'worker', parents, within: this.#lan.at(HOSTS[name]) }
+    // A login user has further groups, which a node without root cannot drop.
+    const asUser = `chown -R 65534:65534 "$0"/${name}; HOME=$0 exec setpriv --reuid=65534 --regid=65534 --groups=24,100 "$@"`
+    const user = IS_AS_USER ? ['sh', '-c', asUser, this.#mesh.directory] : []
+    if (IS_AS_USER) chmodSync(this.#mesh.directory, 0o777)
+    const options = {
+      name,
+      role: 'worker',
+      parents,
+      within: [...this.#lan.at(HOSTS[name]), ...user],
+    }
     this.#workers.set(name, await joinHost(this.#mesh, this.#root, options))
   }
 

@@ -134,3 +134,13 @@ add_executable(m src/m.c)
     }
   },
 )
+
+test('map-paths: a compiler that was missing at first gets the mapping', needs(), async () => {
+  using opened = openPlace(CHECKOUT)
+  const compile = 'mesh with -- mesh cc $PWD/gcc -c $PWD/src/m.c'
+  const { stdout } = await succeeds(
+    opened.place,
+    `cd ann/p; ${compile}; ln -s $(which gcc) gcc; ${compile}; gcc m.o; ./a.out`,
+  )
+  assert.equal(stdout, './src/m.c\n')
+})

@@ -167,6 +167,30 @@ test('cc: builds on one mesh', { skip, timeout: 600_000 }, async (t) => {
     },
   )
 
+  await t.test('cc: a system directory that is missing keeps no compile local', async () => {
+    const desk = mesh.desk(dev)
+    desk.write('a.c', '#include <stdio.h>\nint a;\n')
+    await succeeds(
+      desk,
+      'mesh with -- gcc -isystem /usr/local/share/no/include -I/var/no/include -c a.c',
+    )
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 1 })
+  })
+
+  await t.test("cc: a build's page goes to the mesh of its own login", async () => {
+    const desk = mesh.desk(dev)
+    using _ = withWarmProcess(desk)
+    const other = await mesh.start({ name: 'other', role: 'root,worker,store' })
+    delete desk.env['MESH_SOCKET']
+    for (const [name, node] of Object.entries({ first: dev, second: other })) {
+      desk.write(`${name}/a.c`, `int ${name};\n`)
+      const script = `cd ${name}; mkdir data; ln -s ${node.directory} data/mesh
+        XDG_DATA_HOME=$PWD/data mesh with --json -- gcc -c a.c`
+      const { url } = JSON.parse((await succeeds(desk, script)).stdout)
+      assert.equal(new URL(url).port, new URL(node.file.http ?? '').port)
+    }
+  })
+
   await t.test(
     'cc: outputs are identical whether local CPUs or the mesh compile them',
     async () => {

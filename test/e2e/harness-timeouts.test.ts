@@ -102,6 +102,24 @@ test('other', sh, args: ['-c', 'true'])`)
       assert.match(read('out/all.xml'), /tests="4"\s+failures="2"/)
     })
 
+    await t.test("a test's variables start no resident process, and its crash counts", async () => {
+      const names = Array.from({ length: 11 }, (_, at) => `t${at}`)
+      const { run, place } = await farm.newCmakeProject(
+        allOf(names, 'echo good; kill -SEGV $$'),
+        names
+          .map(
+            (name) =>
+              `set_tests_properties(${name} PROPERTIES PASS_REGULAR_EXPRESSION good ENVIRONMENT "TZ=${name};TMPDIR=\${CMAKE_BINARY_DIR}")`,
+          )
+          .join('\n'),
+      )
+      const residents = async () => (await succeeds(place, 'mesh resident --json')).stdout
+      const before = await residents()
+      const { stdout, code } = await run(CTEST)
+      assert.deepEqual([stdout.match(/SegFault/g)?.length, code], [11, 8], stdout)
+      assert.equal(await residents(), before)
+    })
+
     await t.test('tests that pass with one scratch file pass the command', async () => {
       const { run } = await farm.newCmakeProject({
         slow: 'sleep 2; cp ../t/slow.sh work; cmp ../t/slow.sh work',

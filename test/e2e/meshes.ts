@@ -250,6 +250,10 @@ const STEP = { ms: 250, pauseMs: 20 }
 /** The rest of a wait passes in real time, so that a slow client or build meets none of the longer timeouts. */
 const ADVANCE_MS_MAX = 30_000
 
+/** Advances the clock of a mesh whose daemons have no link left that could time out. */
+export const advanceBy = ({ directory }: Mesh, ms: number): Promise<unknown> =>
+  advanceClock(directory, ms)
+
 async function stepUntil<T>(mesh: string, waiting: Promise<T>): Promise<T> {
   const settled = Promise.allSettled([waiting])
   for (let ms = 0; ms < ADVANCE_MS_MAX; ms += STEP.ms) {

@@ -77,6 +77,13 @@ export const PARTS: Readonly<Record<string, Part>> = {
     weight: 0.4,
     tests: [{ script: 'test -e index || { touch index; exec sleep 100; }', timeout: 3 }],
   },
+  ownZones: {
+    ...{ weight: 1, only: 'ctest' },
+    tests: Array.from({ length: 11 }, (_, at) => ({
+      ...{ script: 'echo good; kill -11 $$', env: `TZ=Z${at}` },
+      properties: 'PASS_REGULAR_EXPRESSION good',
+    })),
+  },
   snapshot: one(4, 'test -e snapshot || { echo $A >snapshot; exit 1; }'),
   /** Either test may be the last to write the file, so it is not compared. */
   scratch: {

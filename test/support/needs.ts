@@ -84,6 +84,7 @@ const PACKAGES = {
   'systemd-analyze': 'systemd',
   'systemd-notify': 'systemd',
   umoci: 'umoci',
+  setfacl: 'acl',
   strace: 'strace',
   unshare: 'util-linux',
   virsh: 'libvirt-clients',

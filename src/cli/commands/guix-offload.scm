@@ -31,6 +31,8 @@
   #:use-module (srfi srfi-71)
   #:export (guix-offload))
 
+(define %hook-module (current-module))
+
 (define (say template . arguments)
   "Show a line to the user of Guix, without adding it to the build log."
   (format (current-error-port) "mesh: ~a~%"
@@ -75,10 +77,11 @@
 (define %offer-seconds 15)
 
 (define-record-type <node>
-  (make-node input output pid)
+  (make-node input output messages pid)
   node?
   (input node-input)
   (output node-output)
+  (messages node-messages)
   (pid node-pid))
 
 (define (start-node-connection)
@@ -90,14 +93,25 @@
                 (search-path (parse-path (getenv "PATH")) program))
       (fail "guix-daemon finds no program ~a; set its variable MESH_SERVE"
             program))
-    (let ((input output pids (pipeline (list command))))
+    ;; The daemon would take a line such as "# banner" of SSH for our reply.
+    (let* ((messages (tmpfile))
+           (input output pids
+                  (with-error-to-port messages
+                    (lambda () (pipeline (list command))))))
       (setvbuf input 'block 65536)
       (setvbuf output 'block 65536)
-      (make-node input output (first pids)))))
+      (make-node input output messages (first pids)))))
 
 (define (disconnect node)
+  "End the connection after a failure, and show what its program has said."
   (kill (node-pid node) SIGKILL)
   (waitpid (node-pid node))
+  (call-with-port (node-messages node)
+    (lambda (port)
+      (seek port 0 SEEK_SET)
+      (do ((line (read-line port) (read-line port)))
+          ((eof-object? line))
+        (say "~a" line))))
   (close-port (node-input node))
   (false-if-exception (close-port (node-output node))))
 
@@ -290,6 +304,19 @@
         port
         (begin (close-port port) (lock-item item)))))
 
+(define (guix-procedure . names)
+  "Return the procedure of Guix that has one of NAMES in this version."
+  (or (any (lambda (name) (module-ref %hook-module name #f)) names)
+      (fail "the Guix of this daemon lacks '~a'; upgrade it"
+            (first names))))
+
+(define (path-id-procedure) (guix-procedure 'valid-path-id 'path-id))
+
+(define (check-guix)
+  "Fail now if outputs could not be registered after their build."
+  (path-id-procedure)
+  (for-each guix-procedure '(dump-file/deduplicate register-items)))
+
 ;; Guix's own import demands a signature of the whole archive.
 (define (install file item deriver references)
   "Make FILE the valid store item ITEM, whose lock is held."
@@ -303,7 +330,7 @@
       (delete-file-recursively file)))
 
   (with-database %default-database-file db
-    (unless (valid-path-id db item)
+    (unless ((path-id-procedure) db item)
       (delete-if-present item)
       (rename-file file item)
       (register-items db (list (store-info item deriver references))
@@ -415,6 +442,7 @@ the seconds of silence and of the whole build."
     (primitive-exit
      (catch-all (lambda () (offload node drv outputs limits))
                 (lambda (error)
+                  (disconnect node)
                   (say "~a: ~a" drv (describe error))
                   %hook-failed)))))
 
@@ -428,21 +456,28 @@ the seconds of silence and of the whole build."
   (define paused-until 0)
   (define last-reason #f)
 
-  (define (decline reason)
+  (define (report what reason)
     ;; The daemon repeats an offer whenever a local build ends.
     (unless (equal? reason last-reason)
-      (say "not offloading: ~a" reason))
-    (set! last-reason reason)
+      (say "~a: ~a" what reason))
+    (set! last-reason reason))
+
+  (define (decline reason)
+    (report "not offloading" reason)
     "decline")
 
   (define (ask drv)
     (unless node
+      (check-guix)
       (set! node (start-node-connection))
       (greet node))
     (send node 'offer drv (file-bytes drv))
     (await-response node)
     (match (receive-text node)
       ("" "accept")
+      ((? (lambda (reason) (string-prefix? "for now, " reason)) reason)
+       (report "waiting" reason)
+       "postpone")
       (reason (decline reason))))
 
   (define (decide drv)

@@ -11,7 +11,7 @@ import { findSocket } from '../../client/remote/find-socket.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Options that the node applies, as in warm/mesh-serve.c. */
-const PASSED_OPTIONS = ['netrc', 'impure-env', 'hashed-mirror']
+const PASSED_OPTIONS = ['netrc', 'impure-env', 'hashed-mirror', 'decline-offline']
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2
 const PROBLEM_BYTES_MAX = 64 * 1024

@@ -23,6 +23,7 @@ const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 
 const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
+const PRIORITY_AND_VERIFY = '0-100 (50); build each job on N nodes and compare the outputs'
 const BUILD_LIMITS = 'limits of each build; 0 for none'
 const FOLLOW_OR_DETACH =
   'show progress to the end (default; ^C cancels), or (-d) exit after the upload'
@@ -137,11 +138,17 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: 'kill a build that prints more; 0 for no limit (default: file; 64M for a .drv)',
         sharedText: BUILD_LIMITS,
       },
-      { name: 'priority', value: 'N', text: '0-100 (default: 50)' },
+      {
+        name: 'priority',
+        value: 'N',
+        text: '0-100 (default: 50)',
+        sharedText: PRIORITY_AND_VERIFY,
+      },
       {
         name: 'verify',
         value: 'N',
         text: 'build each job on N different nodes and compare the outputs (default: file)',
+        sharedText: PRIORITY_AND_VERIFY,
       },
       {
         name: 'progress',
@@ -209,6 +216,10 @@ export const COMMANDS: readonly CommandSpec[] = [
         value: 'URL',
         repeatable: true,
         text: "a mirror for builtin:fetchurl, as in Nix's hashed-mirrors",
+      },
+      {
+        name: 'decline-offline',
+        text: 'refuse the connection once the root has been lost for a minute',
       },
       { name: 'serve', text: 'ignored: Nix passes it' },
       { name: 'write', text: 'ignored: Nix passes it' },
@@ -1372,6 +1383,18 @@ export const COMMANDS: readonly CommandSpec[] = [
       }),
   },
   {
+    name: 'resident',
+    process: 'always',
+    operands: '[ls|stop]',
+    operandsMin: 0,
+    operandsMax: 1,
+    sentence: 'List or stop your resident clients, which make commands and compiles start faster.',
+    examples: [['mesh resident stop', 'before an unmount, or at the end of a job']],
+    options: [],
+    exit: '0 ok, 2 bad usage, 75 one still runs a command after 10 s, and ends after it.',
+    load: async () => (await import('../commands/resident.ts')).resident,
+  },
+  {
     name: 'version',
     operands: '',
     operandsMin: 0,
@@ -1455,5 +1478,5 @@ export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly 
   ],
   ['Roots', ['root', 'backup']],
   ['Members', ['token', 'login', 'logout', 'whoami', 'members', 'secret']],
-  ['Help', ['explain', 'completion', 'version']],
+  ['Help', ['explain', 'completion', 'resident', 'version']],
 ]

@@ -40,7 +40,7 @@ export interface SpawningContext extends Context {
 export async function runCommand(
   options: CommandOptions,
   spawnInCaller?: SpawningContext['spawn'],
-): Promise<{ readonly code: number; readonly problem?: string }> {
+): Promise<{ readonly code: number; readonly signal?: number; readonly problem?: string }> {
   const { words, env, cwd } = options
   const [command = ''] = words
   try {
@@ -84,7 +84,8 @@ export async function runCommand(
         resolve({ code: EXIT_NOT_EXECUTABLE, problem: `${command}: ${messageOf(error)}` })
     })
     child.once('close', (code, signal) => {
-      resolve({ code: code ?? 128 + (signal === null ? 0 : constants.signals[signal]) })
+      const number = signal === null ? 0 : constants.signals[signal]
+      resolve(code === null ? { code: 128 + number, signal: number } : { code })
     })
   })
 }

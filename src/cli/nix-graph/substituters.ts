@@ -2,6 +2,7 @@
 import { request } from 'undici'
 import { isAbsentStatus, readNarInfoText } from '../../nix/narinfo.ts'
 import { hasLogin, openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
+import { decodedBodyOf } from '../../nix/content-encoding.ts'
 
 const ANSWER_MS = 10_000
 const PRIORITY_DEFAULT = 50
@@ -59,11 +60,10 @@ async function readCacheInfo(
     bodyTimeout: ANSWER_MS,
   })
   try {
-    const { statusCode, body } = await request(
-      origin + pathname.replace(/\/*$/, '/nix-cache-info'),
-      { dispatcher },
-    )
-    return { status: statusCode, info: await readNarInfoText(body) }
+    const response = await request(origin + pathname.replace(/\/*$/, '/nix-cache-info'), {
+      dispatcher,
+    })
+    return { status: response.statusCode, info: await readNarInfoText(decodedBodyOf(response)) }
   } catch {
     return undefined
   } finally {

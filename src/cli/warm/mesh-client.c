@@ -21,6 +21,7 @@
 #include <grp.h>
 #include <libgen.h>
 #include <poll.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -52,6 +53,8 @@ static char **original;
 static char **compiler;
 /* Whether the command is `cc` or `thinlto`, which can be repeated. */
 static int is_compile;
+/* Whether `compiler` starts a test of `mesh with --tests`. */
+static int is_test;
 /* Whether the command is `with` or `make`. */
 static int is_build;
 /* Why the compile has lost a server, or NULL. */
@@ -101,7 +104,7 @@ int main(int argc, char **argv)
 	set_code_cache();
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");
 	is_build = !strcmp(command, "with") || !strcmp(command, "make");
-	if (choice != NULL && !strcmp(choice, "0")) run_here();
+	if ((choice != NULL && !strcmp(choice, "0")) || !strcmp(command, "resident")) run_here();
 	/* A private node must inherit this process's limits and cgroup, and such a command leaves nothing running. */
 	for (char **word = node + 2; *word != NULL && strcmp(*word, "--"); word++)
 		if (!strcmp(*word, "--standalone")) run_here();

@@ -1,5 +1,6 @@
 /** Runs one command in the resident process: reads it from the socket, and sends back its output and exit status. */
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { readlinkSync } from 'node:fs'
 import type { Socket } from 'node:net'
 import { constants } from 'node:os'
 import { systemClock } from '../../base/clock.ts'
@@ -11,6 +12,7 @@ import { styleOf } from '../../client/text/style.ts'
 import type { CommandOptions, SpawningContext } from '../jobserver/command-process.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { NoticeThrottle } from './notice-throttle.ts'
+import { hasCode } from '../../base/errors.ts'
 
 const HEAD_BYTES = 5
 /** Maximum frame size, larger than any process's arguments and environment. */
@@ -91,7 +93,7 @@ export class ResidentCommandRunner {
   }
 
   async #run(call: Call): Promise<void> {
-    if (this.#isFull || needsProcess(call)) return this.#end('N', 0)
+    if (this.#isFull || needsProcess(call) || hasMoreRights(call.pid)) return this.#end('N', 0)
     this.#call = call
     this.#send('A', Buffer.alloc(0))
     const clock = systemClock()
@@ -225,6 +227,16 @@ function needsProcess({ argv, isRepeatable, isTty: [, , stderr] }: Call): boolea
   if (argv.some((arg) => OF_CALLER.test(arg))) return true
   const process = findCommandSpec(argv)?.process
   return process === 'always' || (process === 'for progress' && stderr)
+}
+
+/** Under Landlock, a process may not inspect one that has more rights. The client makes the opposite check. */
+function hasMoreRights(pid: number): boolean {
+  try {
+    readlinkSync(`/proc/${pid}/exe`)
+    return false
+  } catch (error) {
+    return hasCode(error, 'EACCES')
+  }
 }
 
 function readCall(body: Buffer, size: { columns: number; rows: number }): Call {

@@ -15,7 +15,7 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { hasCoordinator, noRoot } from './watchdog.ts'
-import { routeOf } from './wrapper.ts'
+import { routeOf, USER_PLACES } from './wrapper.ts'
 
 const CONTACTS_MAX = 16
 /** How long a tool with a fixed job count waits for the size of a mesh that has never answered. */
@@ -56,7 +56,8 @@ export class MeshContact {
     { settings, isResident }: { readonly settings: CompileSettings; readonly isResident: boolean },
   ): MeshContact {
     const route = Object.values(routeOf(context, (name) => args.text(name)))
-    const key = [...route, context.env['MESH_TOKEN'], settings.directory, settings.bytesMax].join()
+    const login = ['MESH_TOKEN', ...USER_PLACES].map((name) => context.env[name])
+    const key = [...route, ...login, settings.directory, settings.bytesMax].join()
     const contact =
       contacts.get(key) ??
       new MeshContact(context, args, new LocalCache(context, settings), isResident)

@@ -24,7 +24,13 @@ const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } a
 /** A command of the build may give these a value of its own. */
 const SETTING = /^MESH_(?:CC_\w+|NODE|SOCKET|DATA|TOKEN)$/
 /** These lead to the user's cache, node and login. */
-const PLACES = ['HOME', 'XDG_CACHE_HOME', 'XDG_CONFIG_HOME', 'XDG_DATA_HOME', 'XDG_RUNTIME_DIR']
+export const USER_PLACES = [
+  'HOME',
+  'XDG_CACHE_HOME',
+  'XDG_CONFIG_HOME',
+  'XDG_DATA_HOME',
+  'XDG_RUNTIME_DIR',
+]
 const LOCAL: Env = { MESH_CC_LOCAL: '1' }
 const MAIN = /\/cli\/main\.[jt]s$/
 const DEPTH_MAX = 64
@@ -33,7 +39,7 @@ const KNOWN_MAX = 1_024
 interface Wrapper {
   readonly stat: ProcessStat
   readonly cwd: string | undefined
-  /** The settings, and each of PLACES. */
+  /** The settings, and each of USER_PLACES. */
   readonly variables: Env
   /** The settings that keep sources on this machine. No command of the build can change them. */
   readonly fixed: Env
@@ -123,7 +129,7 @@ function readWrapper(stat: ProcessStat, outer: Wrapper | undefined): Wrapper | u
       fixed: Object.keys(fixed).length > 0 ? LOCAL : {},
     }
   const variables = {
-    ...Object.fromEntries(PLACES.map((name) => [name, env[name]])),
+    ...Object.fromEntries(USER_PLACES.map((name) => [name, env[name]])),
     ...settingsIn({ ...env, ...route }),
   }
   return { stat, cwd, variables, fixed }

@@ -27,6 +27,8 @@ import { ownArchiveNameOf, type KeptArchive, type KeptArchives } from './kept-ar
 import type { Archive } from './responses.ts'
 import type { NixObjects } from './nix-objects.ts'
 import { expectedBytesOf, receiveArchive, relayArchive } from './upstream-archive.ts'
+import { WeightedSemaphore } from '../../store/byte-window.ts'
+import { awaitWithTimeout } from '../../store/stall-limit.ts'
 
 const COMPRESSED_BYTES_MIN = 4096
 /** A compressed archive that is larger than this share of its NAR is not worth its disk space. */
@@ -38,6 +40,9 @@ const HASH_WAIT_MS = 2_000
 /** After an archive did not fit into the store, none of its size is kept for this long. */
 const FULL_MS = 60_000
 const WRONG_URLS_MAX = 10_000
+/** Each takes several MiB. Further readers wait, and one that takes no byte for `STALLED_MS` is cut off. */
+const DECOMPRESSORS_MAX = 16
+const STALLED_MS = 60_000
 
 interface Deps {
   readonly clock: Clock
@@ -60,6 +65,7 @@ export class Archives {
   readonly #compressing: Spools = new Map()
   readonly #downloading: Spools = new Map()
   readonly #wrongUrls = new BoundedMap<string, true>(WRONG_URLS_MAX)
+  readonly #decompressors = new WeightedSemaphore({ bytesMax: DECOMPRESSORS_MAX })
   #spoolCount = 0
   #full = { untilMs: Number.NEGATIVE_INFINITY, narBytes: 0 }
 
@@ -87,7 +93,8 @@ export class Archives {
       // zstd is decompressed several times faster than the files are verified.
       const isCompressed =
         typeof kept.own(object) === 'object' || this.#compressing.has(ownArchiveNameOf(object))
-      if (isCompressed) return decompress(this.compressed(object, signal), 'zstd', take)
+      if (isCompressed)
+        return this.#decompress(this.compressed(object, signal), 'zstd', { take, signal })
       await objects.obtain(object, signal)
       await objects.pourArchive(object, take, signal)
     }
@@ -136,7 +143,7 @@ export class Archives {
       } catch (error) {
         if (hasSent || !hasCode(error, 'MESH0503')) throw error
       }
-      await this.#distrusting(live, relayArchive(this.#deps.workers, live, take, signal))
+      await this.#distrusting(live, relayArchive(this.#deps, live, take, signal))
     }
     // A client must not join the bytes of two downloads, since the first may have been wrong.
     return { sizeBytes: undefined, tag: undefined, pour }
@@ -151,13 +158,14 @@ export class Archives {
       // The first part of a wrong archive may decompress to a whole NAR, so its end is held back too.
       const held: Uint8Array[] = []
       let at = 0
-      await decompress(received, info.compression, async (piece) => {
+      const hold: ChunkConsumer = async (piece) => {
         const free = piece.subarray(0, Math.max(0, sizeBytes - HELD_BYTES - at))
         if (at < sizeBytes && free.byteLength < piece.byteLength)
           held.push(piece.slice(free.byteLength, sizeBytes - at))
         at += piece.byteLength
         if (free.byteLength > 0) await take(free)
-      })
+      }
+      await this.#decompress(received, info.compression, { take: hold, signal })
       await take(Buffer.concat(held))
     }
     return { sizeBytes, tag: received.tag && nixHash(info.nar), pour: skipping(pour) }
@@ -171,6 +179,18 @@ export class Archives {
     } catch (error) {
       if (!hasCode(error, 'MESH0503')) throw error
     }
+  }
+
+  async #decompress(
+    archive: Archive,
+    compression: string,
+    { take, signal }: { readonly take: ChunkConsumer; readonly signal: AbortSignal },
+  ): Promise<void> {
+    await this.#decompressors.acquire(1, signal)
+    const stalled = (): Error => new MeshError('MESH0505', 'the reader of an archive has stalled')
+    const takeInTime: ChunkConsumer = (piece) =>
+      awaitWithTimeout(this.#deps.clock, take(piece), STALLED_MS, stalled)
+    await decompress(archive, compression, takeInTime).finally(() => this.#decompressors.release(1))
   }
 
   #keptAs(info: NarInfo): KeptArchive | undefined {
@@ -236,12 +256,12 @@ export class Archives {
   }
 
   #download(info: NarInfo): ArchiveSpool | undefined {
-    const { workers, kept, signal } = this.#deps
+    const { kept, signal } = this.#deps
     const name = `${info.path} ${info.nar.sha256} ${info.compression}`
     return this.#share(this.#downloading, name, info.nar.sizeBytes, {
       expectedBytes: expectedBytesOf(info),
       fill: (write): Promise<HashedStream> =>
-        this.#distrusting(info, receiveArchive(workers, info, write, signal)),
+        this.#distrusting(info, receiveArchive(this.#deps, info, write, signal)),
       async finish(file, keep) {
         await keep()
         kept.addReceived(info, file)

@@ -19,7 +19,7 @@ import {
   type NarInfo,
 } from '../../nix/narinfo.ts'
 import { nixBaseNameOf, type NixStoreDirectory } from '../../nix/store-path.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { NarinfoSigningKeys } from './cache-key.ts'
 import { archiveUrlOf, parseArchiveUrl, receivedUrlOf, type ArchiveUrl } from './archive-urls.ts'
@@ -31,6 +31,7 @@ import { archiveDigestOf } from './uploads.ts'
 import type { LocatedNixObject, NixObjects } from './nix-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import type { UploadedNarinfoFields } from '../../wire/jobs/nix-object-messages.ts'
+import { decodeNix32 } from '../../nix/nix32.ts'
 
 /** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30
@@ -234,12 +235,16 @@ async function archiveAt(deps: Deps, found: Found, asked: ArchiveRequest): Promi
   }
 }
 
-/** Returns the node's own archive in the place of an upstream's that is gone. Throws MESH0501. */
+/** Returns another endpoint's copy, or the node's own archive, in the place of an upstream's that is gone. Throws MESH0501. */
 async function substituteFor(
   deps: Deps,
   found: NixObject | NarInfo,
-  { url: { compression }, signal }: ArchiveRequest,
+  { url: { compression, fileHash }, signal }: ArchiveRequest,
 ): Promise<Archive> {
+  // The endpoint that has given out this URL may have kept the archive.
+  const bytes = decodeNix32(fileHash, 32)
+  const kept = bytes && (await storedArchiveOf(deps.objects, digestFromBytes(bytes), signal))
+  if (kept !== undefined) return kept
   if (compression !== 'zstd' && compression !== 'none')
     throw new MeshError('MESH0501', `no upstream has ${found.path} with ${compression} any more`)
   const object = await unpacked(deps, found)
@@ -295,14 +300,21 @@ async function sendUploaded(
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {
-  const signal = abortOnDisconnect(response)
+  const archive = await storedArchiveOf(objects, digest, abortOnDisconnect(response))
+  if (archive === undefined) sendTextResponse(response, request, 404, 'not here\n')
+  else await sendArchive(response, request, archive)
+}
+
+async function storedArchiveOf(
+  objects: NixObjects,
+  digest: Digest,
+  signal: AbortSignal,
+): Promise<Archive | undefined> {
   const size = await objects.obtainArchive(digest, signal)
-  if (size === undefined) sendTextResponse(response, request, 404, 'not here\n')
-  else
-    await sendArchive(response, request, {
-      sizeBytes: size,
-      tag: digest,
-      pour: (take, offsetBytes) =>
-        objects.pourBlob({ digest, size }, take, { offsetBytes, signal }),
-    })
+  if (size === undefined) return undefined
+  return {
+    sizeBytes: size,
+    tag: digest,
+    pour: (take, offsetBytes) => objects.pourBlob({ digest, size }, take, { offsetBytes, signal }),
+  }
 }

@@ -19,8 +19,13 @@ import { refOfBytes } from '../../wire/core/digest.ts'
 import { encodeFields, type CommandField, type CommandReader } from './command-reader.ts'
 import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS } from './single-build.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 
 export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
+/** Begins a refusal that the daemon should answer with the same offer later. A hook of 0.6 only prints it. */
+const POSTPONED = 'for now, '
+/** After this long, the root is checked. The hook gives up after 15 s. */
+const OFFER_MS = 2_000
 
 export class GuixCommands {
   readonly #deps: ServeDeps
@@ -37,7 +42,12 @@ export class GuixCommands {
   async offer(): Promise<void> {
     const path = await this.#reader.path()
     const text = await this.#reader.text()
-    await this.#send(await this.#refusalOf(path, text).catch(messageOf))
+    const refusing = this.#refusalOf(path, text).catch(messageOf)
+    const late = { limitMs: OFFER_MS, late: undefined }
+    const refusal = await withTimeoutFallback<string | undefined>(this.#deps.clock, refusing, late)
+    const absence = refusal === '' ? undefined : await this.#deps.rootAbsence()
+    if (absence === undefined) return this.#send(await refusing)
+    await this.#send(absence.isRecent ? POSTPONED + absence.reason : absence.reason)
   }
 
   async #refusalOf(path: string, text: string): Promise<string> {

@@ -3,6 +3,7 @@ import type { IncomingMessage, ServerResponse } from 'node:http'
 import { writeAndFlush } from '../../io/async/drained.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
 import type { Digest } from '../../wire/core/digest.ts'
+import { matchesEtag } from '../../store/http-routes.ts'
 
 export interface Archive {
   /** Undefined if the size is known only after `pour`. */
@@ -26,7 +27,11 @@ export async function sendArchive(
   request: IncomingMessage,
   { sizeBytes: knownBytes, tag, pour }: Archive,
 ): Promise<void> {
-  const first = tag === undefined ? undefined : rangeStartOf(request)
+  const etag = tag && `"${tag}"`
+  if (etag !== undefined && matchesEtag(request.headers['if-none-match'], etag))
+    return void response.writeHead(304, { etag }).end()
+  const isSame = etag !== undefined && (request.headers['if-range'] ?? etag) === etag
+  const first = isSame ? rangeStartOf(request) : undefined
   const start = first ?? 0
   // The response to a range must state where the range ends.
   const sizeBytes = knownBytes ?? (first === undefined ? undefined : await measure(pour))
@@ -45,7 +50,7 @@ export async function sendArchive(
         : {
             'accept-ranges': 'bytes',
             'cache-control': 'public, max-age=31536000, immutable',
-            etag: `"${tag}"`,
+            etag,
           }),
       ...(sizeBytes !== undefined && { 'content-length': sizeBytes - start }),
       ...(first === undefined || sizeBytes === undefined

@@ -4,6 +4,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { DryRun, RequestView } from '../../wire/api/api.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import type { NixObjects, UploadReporter } from './nix-objects.ts'
+import type { Absence } from './root-absence.ts'
 
 export const LOOKUPS_AT_ONCE = 64
 
@@ -31,6 +32,8 @@ export interface ServeDeps {
     observer: BuildObserver,
   ) => Promise<RequestView>
   readonly dryRun: (graph: Graph) => Promise<DryRun>
+  /** Resolves to undefined if the root answers. */
+  readonly rootAbsence: () => Promise<Absence | undefined>
   /** Protects valid paths from eviction until the session ends. */
   readonly keep: (paths: Iterable<string>) => void
   readonly announce: UploadReporter

@@ -12,6 +12,12 @@ import { decompressArchive } from '../../nix/decompress-archive.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { HELD_BYTES } from './archive-spool.ts'
 import { StreamHasher } from './archive-threads.ts'
+import type { Clock } from '../../base/clock.ts'
+
+interface Deps {
+  readonly clock: Clock
+  readonly workers: FileWorkers
+}
 
 /** No compressor expands its input by more. */
 const archiveBytesMaxOf = ({ nar }: NarInfo): number => Math.ceil(nar.sizeBytes * 1.05) + 64 * 1024
@@ -25,7 +31,7 @@ export const expectedBytesOf = (info: NarInfo): number =>
  * content, MESH0504 if they cannot be downloaded or decompressed here, and the errors of `write`.
  */
 export async function receiveArchive(
-  workers: FileWorkers,
+  { clock, workers }: Deps,
   info: NarInfo,
   write: ChunkConsumer,
   signal: AbortSignal,
@@ -41,7 +47,11 @@ export async function receiveArchive(
   async function* pieces(): AsyncGenerator<Uint8Array> {
     let sizeBytes = 0
     try {
-      for await (const piece of downloadArchive(url, AbortSignal.any([signal, ended.signal]))) {
+      for await (const piece of downloadArchive(
+        clock,
+        info,
+        AbortSignal.any([signal, ended.signal]),
+      )) {
         ended.signal.throwIfAborted()
         sizeBytes += piece.byteLength
         if (sizeBytes > archiveBytesMaxOf(info))
@@ -100,7 +110,7 @@ async function hashContent(
 
 /** Like `receiveArchive`, for a reader of its own, which gets the last bytes only once the archive is verified. */
 export async function relayArchive(
-  workers: FileWorkers,
+  deps: Deps,
   info: NarInfo,
   take: ChunkConsumer,
   signal: AbortSignal,
@@ -111,6 +121,6 @@ export async function relayArchive(
     held = bytes.subarray(-HELD_BYTES)
     if (bytes.byteLength > HELD_BYTES) await take(bytes.subarray(0, -HELD_BYTES))
   }
-  await receiveArchive(workers, info, write, signal)
+  await receiveArchive(deps, info, write, signal)
   await take(held)
 }

@@ -127,9 +127,13 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
  * Maps a failure to a gRPC status. Clients silently retry most statuses up to ten times, but the mesh has already
  * retried, so only a lost blob or node is retryable. DEADLINE_EXCEEDED identifies a test that timed out.
  */
-function statusOf({ code, message }: Failure): number {
+function statusOf({ code, message, limit }: Failure): number {
   if (['MESH0501', 'MESH0505', 'MESH0506'].includes(code)) return STATUS.unavailable
-  const isTooLong = code === 'MESH0402' && message.includes('run.timeout')
+  // A root up to 0.6 names the limit only in the message.
+  const isTooLong =
+    limit === undefined
+      ? code === 'MESH0402' && message.includes('run.timeout')
+      : limit === 'timeout'
   return isTooLong ? STATUS.deadlineExceeded : STATUS.failedPrecondition
 }
 

@@ -345,6 +345,7 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
       objects: deps.nixObjects,
       promised: deps.promised,
       sign: deps.nixKeys.nix.sign,
+      parentLostAtMs: deps.coordinator.parentLostAtMs,
     }),
     takers: () => worker?.takers,
     mirrors,

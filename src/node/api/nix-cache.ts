@@ -40,7 +40,7 @@ export function openNixCache(deps: Deps, data: string): NixCache {
     ...deps,
     kept,
     assemble: narAssembler(workers, blobs),
-    fetchNar: (info) => fetchNar(store, info, signal),
+    fetchNar: (info) => fetchNar(deps, info, signal),
     async unpack(archive, object) {
       try {
         return await unpackStoredArchive(store, archive, object)

@@ -26,6 +26,8 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import { BUILD_LOG_ROUTES } from './web/pages.ts'
 import { serveRoute } from './serve-route.ts'
 import { callRoute } from '../../wire/routes/route-call.ts'
+import { RootAbsence, type Absence } from '../../gateway/nix/root-absence.ts'
+import { RootsView } from '../../wire/trust/roots.ts'
 
 /** Frame types for the client's standard output and standard error. */
 const FRAME = { output: 1, error: 2 } as const
@@ -37,6 +39,7 @@ export interface NixEndpoint {
   readonly objects: NixObjects
   readonly promised: PromisedBlobs
   readonly sign: ServeDeps['sign']
+  readonly parentLostAtMs: number | undefined
 }
 
 export function addNixRoutes(
@@ -90,6 +93,7 @@ export function addNixRoutes(
       return reply.code(201).send()
     })
   })
+  let absence: RootAbsence | undefined
   serveRoute(app, 'POST /api/nix/serve', ({ request, reply }) => {
     const { body } = request
     if (!(body instanceof Readable))
@@ -136,7 +140,24 @@ export function addNixRoutes(
         body: { graph: GraphJson.parse(graph) },
       })
     const { announce } = requests
-    serveNix({ clock, store, objects, build, dryRun, keep, announce, sign }, client)
+    const root = (absence ??= new RootAbsence({
+      clock,
+      parentLostAtMs: () => endpoint().parentLostAtMs,
+    }))
+    const askRoot = (): Promise<unknown> =>
+      callRoute(askJsonOf(requests), 'GET /api/roots', RootsView, {})
+    const serve = async (): Promise<void> => {
+      // Nix builds locally only if the connection fails before it has sent a derivation.
+      const mayDecline = request.headers['mesh-decline-offline'] !== undefined
+      const reason = mayDecline ? await root.outwait(askRoot, gone) : undefined
+      if (reason !== undefined) throw new MeshError('MESH0120', reason)
+      const rootAbsence = (): Promise<Absence | undefined> => root.check(askRoot)
+      await serveNix(
+        { clock, store, objects, build, dryRun, keep, announce, sign, rootAbsence },
+        client,
+      )
+    }
+    serve()
       .catch((error: unknown) => {
         if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
       })

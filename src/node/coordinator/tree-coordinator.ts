@@ -219,6 +219,9 @@ class TreeCoordinator implements Coordinator {
     else if (this.#uplink.link() !== undefined) this.#outgoing.forwardSoon()
   }
 
+  get parentLostAtMs(): number | undefined {
+    return this.#uplink.lostAtMs
+  }
   parents(): readonly ParentStatus[] {
     return this.#uplink.status()
   }

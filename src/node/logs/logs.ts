@@ -8,7 +8,7 @@
  */
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
-import { MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { Worker } from '../../worker/worker.ts'
 import { memberOfUser } from '../../scheduler/state/admission-limits.ts'
@@ -29,6 +29,7 @@ import { LineSearchPool } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import { callRoute } from '../../wire/routes/route-call.ts'
+import { JobView } from '../../wire/api/api.ts'
 
 /** Retry interval for a log that should exist. */
 const RETRY_MS = 150
@@ -145,16 +146,21 @@ export class BuildLogService {
       try {
         return await this.#locate(job, reading)
       } catch (error) {
-        const isWaiting =
-          reading.follow &&
-          error instanceof MeshError &&
-          ((error.code === 'MESH0601' && error.message.includes('attempt')) ||
-            error.code === 'MESH0120')
-        if (!isWaiting) throw error
+        if (!reading.follow || !hasCode(error, 'MESH0601', 'MESH0120')) throw error
+        // MESH0601 is about the job or about its attempt.
+        if (hasCode(error, 'MESH0601') && !(await this.#exists(job, reading))) throw error
         await sleep(this.#deps.clock, 2 * RETRY_MS, reading.signal).catch(() => undefined)
         if (reading.signal.aborted) return undefined
       }
     }
+  }
+
+  #exists(job: string, { by }: Reading): Promise<boolean> {
+    const ask = queryCoordinator(this.#deps.coordinator, by)
+    return callRoute(ask, 'GET /api/jobs/{id}', JobView, { id: job }).then(
+      () => true,
+      (error: unknown) => !hasCode(error, 'MESH0601'),
+    )
   }
 
   /** Gets the log's location from the coordinator. Throws MESH0601 while the job has no attempt. */

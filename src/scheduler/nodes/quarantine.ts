@@ -31,6 +31,7 @@ interface Streak {
   isOutOfSpace?: boolean
 }
 
+/** Only this text tells a lack of space in a journal of 0.6 or earlier. */
 const OUT_OF_SPACE = 'the last one: MESH0503'
 
 export class Quarantine {
@@ -121,14 +122,14 @@ export class Quarantine {
       known === undefined
         ? `${streak.keys.size} different jobs in a row`
         : 'the job that it was tried with'
-    this.#begin(node, `it failed ${what}, the last one: ${error}`)
+    this.#begin(node, `it failed ${what}, the last one: ${error}`, streak.isOutOfSpace)
   }
 
   /** Forgets failures for lack of space, since a node that reports a full store also reports when it has room again. */
   reportedFull(peerId: string): void {
     const known = this.#context.state.nodeFacts.quarantines.get(peerId)
-    if (known?.reason.includes(OUT_OF_SPACE) ?? this.#streaks.get(peerId)?.isOutOfSpace)
-      this.pardon(peerId)
+    const wasOutOfSpace = known?.isOutOfSpace ?? known?.reason.includes(OUT_OF_SPACE)
+    if (wasOutOfSpace ?? this.#streaks.get(peerId)?.isOutOfSpace) this.pardon(peerId)
   }
 
   /** Records that outputs reported by the node could not be fetched. Successes do not reset this count. */
@@ -145,7 +146,7 @@ export class Quarantine {
     this.#begin(node, `nobody could get what it made of ${count} jobs, the last time: ${error}`)
   }
 
-  #begin(node: NodeRef, reason: string): void {
+  #begin(node: NodeRef, reason: string, isOutOfSpace = false): void {
     this.#streaks.delete(node.peerId)
     const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     const times = (known?.times ?? 0) + 1
@@ -154,6 +155,7 @@ export class Quarantine {
       type: 'quarantined',
       node,
       reason: reason.slice(0, 1024).toWellFormed(),
+      isOutOfSpace,
       times,
       forMs,
       atWall: this.#context.eventTime.wallMs,

@@ -38,6 +38,7 @@ export interface NodeCpuOverride extends NodeOverride {
 export interface QuarantineEntry {
   readonly node: NodeRef
   readonly reason: string
+  readonly isOutOfSpace?: boolean | undefined
   /** Number of consecutive quarantines; each doubles the duration. */
   readonly times: number
   readonly forMs: number

@@ -268,6 +268,7 @@ export class AttemptOutcomeHandler {
         node: executingNodeOf(attempt).name,
         logTail: outcome.logTail,
         ...keptOf(outcome),
+        ...(code === 'MESH0402' && { limit: limit?.name ?? 'fatal' }),
       })
       this.#deps.knownFailures.add(step)
     }

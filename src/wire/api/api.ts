@@ -219,6 +219,8 @@ export const Failure = z.object({
   logTail: z.string(),
   /** CID of the build directory, where it was kept (`--keep-failed`). */
   kept: z.string().max(200).optional(),
+  /** The limit that MESH0402 is about, such as `timeout` or `silent`. Roots up to 0.6 omit it. */
+  limit: z.string().max(32).optional(),
 })
 export type Failure = z.infer<typeof Failure>
 

@@ -452,6 +452,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('quarantined'),
     node: NodeRef,
     reason: text(1024),
+    isOutOfSpace: z.boolean().optional(),
     times: count,
     forMs: count,
     atWall: wallMs,

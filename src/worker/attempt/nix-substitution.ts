@@ -67,7 +67,7 @@ export async function fetchNixObjects(
       let entry = await unpackKept(context, attempt, info)
       if (entry === undefined) {
         attempt.logLine(`fetching ${withoutUrlLogins(url)}`)
-        entry = await fetchNar(store, info, attempt.signal)
+        entry = await fetchNar({ clock, store }, info, attempt.signal)
         attempt.bytes.mirror += nar.sizeBytes
       }
       known.set(path, { path, entry, nar, references: references.toSorted() })

@@ -12,25 +12,28 @@ import { MissingDecompressorError } from '../../formats/decompress.ts'
 import { decompressArchive } from '../../nix/decompress-archive.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import type { Clock } from '../../base/clock.ts'
+import { decodedBodyOf } from '../../nix/content-encoding.ts'
+
+interface Deps {
+  readonly clock: Clock
+  readonly store: BlobStore
+}
 
 /**
  * Downloads a NAR from its cache, falling back to the other caches. Throws the first cache's error: MESH0504 if the NAR
  * is unavailable, MESH0502 if its content is wrong.
  */
-export async function fetchNar(
-  store: BlobStore,
-  info: NarInfo,
-  signal: AbortSignal,
-): Promise<Entry> {
+export async function fetchNar(deps: Deps, info: NarInfo, signal: AbortSignal): Promise<Entry> {
   try {
-    return await fetchFrom(store, info, signal)
+    return await fetchFrom(deps, info, signal)
   } catch (error) {
     signal.throwIfAborted()
     for (const cache of info.caches ?? []) {
       const other = await askCache(cache, info, signal)
       if (other === undefined) continue
       try {
-        return await fetchFrom(store, other, signal)
+        return await fetchFrom(deps, other, signal)
       } catch {
         signal.throwIfAborted()
       }
@@ -48,8 +51,8 @@ async function askCache(
   const dispatcher = openCache(cache)
   try {
     const hash = hashPartOfPath(path)
-    const { body } = await request(new URL(`${hash}.narinfo`, cache), { dispatcher, signal })
-    const other = parseNarInfo(await readNarInfoText(body))
+    const response = await request(new URL(`${hash}.narinfo`, cache), { dispatcher, signal })
+    const other = parseNarInfo(await readNarInfoText(decodedBodyOf(response)))
     return other?.nar.sha256 === nar.sha256
       ? { ...other, url: new URL(other.url, cache).href }
       : undefined
@@ -61,11 +64,15 @@ async function askCache(
   }
 }
 
-async function fetchFrom(store: BlobStore, info: NarInfo, signal: AbortSignal): Promise<Entry> {
+async function fetchFrom(
+  { clock, store }: Deps,
+  info: NarInfo,
+  signal: AbortSignal,
+): Promise<Entry> {
   const { path, url } = info
   const ended = new AbortController()
   try {
-    const body = downloadArchive(url, AbortSignal.any([signal, ended.signal]))
+    const body = downloadArchive(clock, info, AbortSignal.any([signal, ended.signal]))
     return await unpack(store, body, { ...info, where: `${withoutPassword(url)} (${path})` })
   } catch (error) {
     signal.throwIfAborted()

@@ -129,7 +129,7 @@ static place check_socket(struct filter *filter)
 /* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
-	const short *forbidden, *mounts, *absent, *attribute_values, *attribute_names;
+	const short *forbidden, *mounts, *absent, *group_lists, *clock_adjustments, *attribute_values, *attribute_names;
 	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket,
 		socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
@@ -188,6 +188,11 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	if (!filter->allows_namespaces) set_calls(calls, abi->mounts, filter->refused);
 	set_calls(calls, abi->absent, absent);
 	check_metadata(filter, abi, calls, absent);
+	/* A node without root cannot drop its groups. Test suites would take them for groups that they may give to files.
+	 */
+	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->group_lists, answer_error(filter, 0));
+	/* These also read the clock, and the kernel lets no build change it. */
+	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->clock_adjustments, filter->allowed);
 	place owners = check_owners(filter, 1, gid), socket = check_socket(filter);
 	set_call(calls, abi->chown, owners);
 	set_call(calls, abi->lchown, owners);
@@ -213,6 +218,7 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
  * lookup_dcookie, nfsservctl; and with one number everywhere: quotactl_fd 443.
  * Mounts: mount, umount, umount2, pivot_root, setns; open_tree 428, move_mount 429,
  * fsopen 430, fsconfig 431, fsmount 432, fspick 433, mount_setattr 442, open_tree_attr 467.
+ * Lists of groups: getgroups, getgroups32. Adjustments of the clock: clock_adjtime, clock_adjtime64.
  * Absent: add_key, request_key, keyctl, userfaultfd, io_uring_setup 425, io_uring_enter 426,
  * io_uring_register 427.
  * Values of attributes: {,l,f}{set,get}xattr; setxattrat 463, getxattrat 464.
@@ -232,6 +238,7 @@ static const struct abi ABIS[] = {
 			172, 173, 300, 103, 304, 212, 180, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){165, 166, 155, 308, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){248, 249, 250, 323, ABSENT_EVERYWHERE},
+		.group_lists = (const short[]){115, -1}, .clock_adjustments = (const short[]){305, -1},
 		.attribute_values = (const short[]){188, 189, 190, 191, 192, 193, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){194, 195, 196, 197, 198, 199, NAMES_EVERYWHERE},
 		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268,
@@ -242,6 +249,7 @@ static const struct abi ABIS[] = {
 			405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 22, 52, 217, 346, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){286, 287, 288, 374, ABSENT_EVERYWHERE},
+		.group_lists = (const short[]){80, 205, -1}, .clock_adjustments = (const short[]){343, 405, -1},
 		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306,
@@ -255,6 +263,7 @@ static const struct abi ABIS[] = {
 			116, 265, 18, 42, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){40, 39, 41, 268, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){217, 218, 219, 282, ABSENT_EVERYWHERE},
+		.group_lists = (const short[]){158, -1}, .clock_adjustments = (const short[]){266, -1},
 		.attribute_values = (const short[]){5, 6, 7, 8, 9, 10, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){11, 12, 13, 14, 15, 16, NAMES_EVERYWHERE},
 		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53,
@@ -265,6 +274,7 @@ static const struct abi ABIS[] = {
 			405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 52, 218, 375, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){309, 310, 311, 388, ABSENT_EVERYWHERE},
+		.group_lists = (const short[]){80, 205, -1}, .clock_adjustments = (const short[]){372, 405, -1},
 		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333,

@@ -13,12 +13,12 @@ import { warmPidsIn } from '../../support/warm-process.ts'
 import { until } from '../../worker/builds.ts'
 
 const skip = lacks('bash', 'gcc')
-/** SIGUSR2 steps the clock of the resident process to its pause. With BALLAST, the process has too much memory. */
+/** SIGUSR2 steps the clock of the resident process to its pause. With NODE_DEBUG, one of the few variables that it gets, it has too much memory. */
 const STEPPED = `const real = setTimeout
 let pause
 globalThis.setTimeout = (fire, ms, ...rest) => (ms === ${PAUSE_MS} && (pause = fire), real(fire, ms, ...rest))
 process.on('SIGUSR2', () => {
-  if (process.env.BALLAST) globalThis.ballast = Buffer.alloc(200 << 20, 1)
+  if (process.env.NODE_DEBUG) globalThis.ballast = Buffer.alloc(200 << 20, 1)
   pause()
 })
 `
@@ -101,7 +101,7 @@ test(
     await succeeds(opened.place, 'mesh cc gcc -c a.c', { NODE_OPTIONS, TZ: 'CET' })
     assert.equal(namesOf(/paused/).length, 2)
 
-    const { pid, socket } = await start({ BALLAST: '1' })
+    const { pid, socket } = await start({ NODE_DEBUG: 'ballast' })
     const identityOf = () => statSync(socket, { throwIfNoEntry: false })?.ctimeMs
     const first = identityOf()
     process.kill(pid, 'SIGUSR2')

@@ -35,4 +35,4 @@
     (above (list (above '() "damaged" #:local? #t)) "user")
     (for-each (lambda (name) (make name (string-append "echo " name " has begun; sleep 600")))
               '("left" "right" "third"))
-    (for-each (lambda (name) (above '() name)) '("shared" "last"))))
+    (for-each (lambda (name) (above '() name)) '("shared" "last" "declined" "older"))))

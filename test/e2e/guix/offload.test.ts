@@ -1,14 +1,21 @@
 /** An unmodified Guix with a sandboxing daemon, set up by the lines of docs/guix.md, that builds on the mesh. */
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
+import { execSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { copyFileSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  copyFileSync,
+  mkdirSync,
+  readFileSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { startGuix, type GuixMachine } from '../../support/guix.ts'
 import { lacks } from '../../support/needs.ts'
-import { PROGRAMS } from '../../support/programs.ts'
-import { openMesh, until } from '../meshes.ts'
+import { MESH_SERVE, PROGRAMS } from '../../support/programs.ts'
+import { advanceBy, openMesh, until } from '../meshes.ts'
 
 const MANUAL = readFileSync(join(import.meta.dirname, '../../../docs/guix.md'), 'utf8')
 const PATH = `${PROGRAMS}:/usr/sbin:/usr/bin`
@@ -22,13 +29,18 @@ async function setUp(directory: string, socket: string): Promise<GuixMachine> {
     await guix.output(`mkdir -p /run/mesh; ln -s ${socket} /run/mesh/node.sock`)
     await guix.output(`sudo() { "$@"; }; systemctl() { :; }\n${lines}`, { PATH })
   }
+  // As SSH does with a banner. The daemon takes a line that begins like this for the hook's reply.
+  const serve = join(directory, 'serve')
+  writeFileSync(serve, '#!/bin/sh\necho "# Authorized users only #" >&2\nexec mesh-serve\n', {
+    mode: 0o755,
+  })
   const unit = join(options.root, 'etc/systemd/system/guix-daemon.service.d/mesh.conf')
   const variables = [...readFileSync(unit, 'utf8').matchAll(/^Environment=(\w+)=(.*)$/gm)]
   return startGuix({
     ...options,
     daemonEnv: {
       ...Object.fromEntries(variables.map(([, name, value]) => [name, value])),
-      ...{ PATH, LC_ALL: 'C', MESH_GUIX_JOBS: '2' },
+      ...{ PATH, LC_ALL: 'C', MESH_GUIX_JOBS: '2', MESH_SERVE: serve },
     },
     daemonArgs: ['--no-substitutes', '--cache-failures'],
   })
@@ -132,6 +144,24 @@ test(
       assert.match(await build('$latin'), /not offloading: .* is not UTF-8/)
     })
 
+    await t.test(
+      'an older Guix has another name for a procedure, and one that lacks it is declined',
+      async () => {
+        const hook = join(guix.root, 'etc/guix/extensions/offload.scm')
+        const text = readFileSync(hook, 'utf8')
+        const importing = (names: string): void =>
+          writeFileSync(hook, text.replace('#:use-module (guix store database)', names))
+        const hiding = '#:use-module ((guix store database) #:hide (valid-path-id))'
+        importing(hiding)
+        assert.match(await build('$declined'), /not offloading: .* lacks 'valid-path-id'/)
+        importing(
+          `${hiding} #:use-module ((guix store database) #:select ((valid-path-id . path-id)))`,
+        )
+        assert.deepEqual(moved(await build('--max-jobs=0 $older'), 'receiving'), ['older'])
+        writeFileSync(hook, text)
+      },
+    )
+
     await t.test('two commands at once share a build', async () => {
       const logs = await Promise.all([build('$shared'), build('$shared')])
       assert.deepEqual(moved(logs.join(''), 'receiving'), ['shared'])
@@ -211,5 +241,49 @@ test(
       assert.match(await build('$last'), /no mesh-node runs here.*not offloading/s)
       assert.match(await output('guix gc --list-failures'), /^\S+-broken\n$/)
     })
+  },
+)
+
+test(
+  'guix: the hook waits for a root that was just lost, and declines after a minute',
+  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 300_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
+    const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
+    await mesh.desk(laptop).untilReady('farm')
+    await using guix = await setUp(mesh.directory, laptop.file.socket)
+    const env = await instantiate(guix, mesh.directory)
+    await root.stop()
+    const building = guix.run('guix build $last 2>/tmp/log', env)
+    const log = (): Promise<string> => guix.output('cat /tmp/log || true')
+    await until(
+      'the wait',
+      async () => /mesh: waiting: .*root cannot be reached/.exec(await log())?.[0],
+    )
+    await advanceBy(mesh, 61_000)
+    assert.equal((await building).code, 0)
+    assert.match(await log(), /not offloading: the root cannot be reached/)
+  },
+)
+
+test(
+  "guix: the manual gives the socket to a daemon's user without a group",
+  { skip: process.geteuid?.() === 0 ? lacks('setfacl', 'setpriv') : 'only root changes its user' },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    chmodSync(mesh.directory, 0o755)
+    const socket = join(mesh.directory, 'shared.sock')
+    await mesh.start({ name: 'one', role: 'root', args: ['--shared-socket', socket] })
+    const user = ['--reuid=65534', '--regid=65534', '--clear-groups']
+    const serve = (): string =>
+      spawnSync('setpriv', [...user, MESH_SERVE, '--socket', socket], {
+        encoding: 'utf8',
+        input: 'no Nix!!',
+      }).stderr
+    assert.match(serve(), /may not use it/)
+    const [, line = ''] = /^ExecStartPost=\+(.*)$/m.exec(MANUAL) ?? []
+    execSync(line.replace('guix-daemon', '65534').replace('/run/mesh/node.sock', socket))
+    assert.match(serve(), /does not speak the protocol/)
   },
 )

@@ -13,7 +13,8 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import { lacks } from '../../support/needs.ts'
 import { blobPathAt, rot, rotAt } from '../../support/rot.ts'
 import { xzWithDictionary } from '../../support/xz-dictionary.ts'
-import { openMesh, until, type Daemon } from '../meshes.ts'
+import { joinRoot } from '../join-root.ts'
+import { freePort, openMesh, tcp, until, type Daemon } from '../meshes.ts'
 import { fileOf, make, openUpstream, upload, type Made } from './archives.ts'
 
 const get = (node: Daemon, name: string, range?: string): Promise<Response> =>
@@ -89,6 +90,44 @@ test('archives: a narinfo has the hash of its archive, also if the upstream give
   }
   assert.equal(upstream.downloadsOf(made), 1)
 })
+
+test('archives: a condition applies only to the bytes that it names', async (t) => {
+  await using mesh = await openMesh(t)
+  const made = await make('none', 100)
+  const node = await mesh.start({ name: 'one', role: 'root,store' })
+  await upload(node, made)
+  const ask = (headers = {}) => fetch(`${node.file.http}/nix/${plainUrlOf(made)}`, { headers })
+  const etag = (await ask()).headers.get('etag')
+  const range = 'bytes=5-'
+  const conditions = [
+    { 'if-none-match': etag },
+    { range, 'if-range': etag },
+    { range, 'if-range': '"old"' },
+  ]
+  const statuses = await Promise.all(conditions.map(async (one) => (await ask(one)).status))
+  assert.deepEqual(statuses, [304, 206, 200])
+})
+
+test(
+  "archives: an endpoint serves another's URL while the upstream is down",
+  { skip: lacks('xz') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const made = await make('xz', 9_000)
+    using upstream = await openUpstream([made])
+    const args = [...upstream.options.args, '--endpoint']
+    const first = await mesh.start({ ...upstream.options, args, listen: tcp(await freePort()) })
+    await joinRoot(mesh, first, { name: 'edge', role: 'store' })
+    const second = await mesh.start({ name: 'edge', args })
+    const url = await urlAt(first, made)
+    assert.equal(await outcomeOf(get(first, url)), sha256(made.archive))
+    await outcomeOf(get(first, `${hashPartOfPath(made.info.path)}.ls`))
+    upstream.state.objects = []
+    await until('the other endpoint serves it', async () =>
+      (await outcomeOf(get(second, url))) === sha256(made.archive) ? true : undefined,
+    )
+  },
+)
 
 test('archives: readers share a download, and a crash in it leaves nothing', async (t) => {
   await using mesh = await openMesh(t)

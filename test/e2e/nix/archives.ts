@@ -23,6 +23,7 @@ import type { Daemon } from '../meshes.ts'
 
 const { d = '', x = '' } = generateKeyPairSync('ed25519').privateKey.export({ format: 'jwk' })
 const SECRET = `up-1:${Buffer.concat([d, x].map((half) => Buffer.from(half, 'base64url'))).toString('base64')}`
+export const UPSTREAM_KEY = publicKeyFromSecret(SECRET)
 const COMPRESSORS = {
   none: (nar: Buffer) => nar,
   zstd: (nar: Buffer) => zstdCompressSync(nar, { params: { [constants.ZSTD_c_checksumFlag]: 1 } }),
@@ -44,6 +45,7 @@ export async function make(
   compression: keyof typeof COMPRESSORS,
   halfBytes: number,
   path = `/nix/store/${encodeNix32(randomBytes(20))}-made`,
+  references: readonly string[] = [],
 ): Promise<Made> {
   const files = [100, halfBytes].map((count) => Buffer.from(randomBytes(count).toString('hex')))
   const listing = encodeTree(
@@ -61,7 +63,7 @@ export async function make(
   )
   const nar = Buffer.concat(pieces)
   const archive = COMPRESSORS[compression](nar)
-  const described = { path, nar: fileOf(nar), references: [] }
+  const described = { path, nar: fileOf(nar), references }
   const file = fileOf(archive)
   const signatures = [signText(fingerprintOf(described), SECRET)]
   const info = { ...described, url: `nar/${nixHash(file)}.nar`, compression, file, signatures }
@@ -86,7 +88,7 @@ export async function openUpstream(objects: readonly Made[]) {
       )
     }
   })
-  const args = ['--upstream', server.origin, '--upstream-key', publicKeyFromSecret(SECRET)]
+  const args = ['--upstream', server.origin, '--upstream-key', UPSTREAM_KEY]
   return Object.assign(server, {
     state,
     options: { name: 'one', role: 'root,store', args },

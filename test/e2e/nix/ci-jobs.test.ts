@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { thisSystem } from '../../../src/client/submit/submission.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
-import { openMesh, until } from '../meshes.ts'
+import { advanceBy, openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
 const TARGETS = `with import ./prelude.nix; rec {
@@ -181,3 +181,30 @@ test('nix: a log follows its job to another worker', { timeout: 120_000 }, async
   await following.ended
   assert.match(following.output.stderr, restart)
 })
+
+test(
+  'nix: a laptop waits for a root that was just lost, and then builds locally',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const nix = openNix(t, join(mesh.directory, 'client'))
+    if (nix === undefined) return
+    const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
+    const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
+    await mesh.desk(laptop).untilReady('farm')
+    const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}%20--decline-offline ${thisSystem()} - 100`
+    const build = (name: string) => {
+      const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
+      const env = { MESH_SOCKET: laptop.file.socket }
+      return nix.run('nix-build', ['-E', expression, '--builders', builders], env)
+    }
+    assert.match((await build('near')).stderr, /building '\S+-near\.drv' on 'ssh-ng/)
+    await root.stop()
+    const waiting = build('away')
+    await advanceBy(mesh, 61_000)
+    for (const { code, stderr } of [await waiting, await build('later')]) {
+      assert.equal(code, 0, stderr)
+      assert.match(stderr, /mesh: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
+    }
+  },
+)

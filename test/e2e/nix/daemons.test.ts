@@ -2,7 +2,14 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { hash } from 'node:crypto'
-import { copyFileSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  copyFileSync,
+  mkdirSync,
+  readFileSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { startGuix } from '../../support/guix.ts'
@@ -121,13 +128,25 @@ const factsOf = (text: string): Map<string, string> =>
   new Map(text.matchAll(/^(.+?): (.*)$/gm).map(([, name = '', value = '']) => [name, value]))
 
 /** Returns the facts that the manual's table of differences lists for a daemon, with a reason. */
-function listedFor(daemon: Daemon): string[] {
+function listedFor(daemon: Daemon | 'a root worker'): string[] {
   const [, section = ''] = readFileSync(MANUAL, 'utf8').split(/^## Differences$/m)
   return section.split('\n').flatMap((line) => {
     const [, facts = '', daemons = '', difference = '', reason = ''] = line.split('|')
     if (!daemons.includes(daemon) || difference.trim() === '' || reason.trim() === '') return []
     return [...facts.matchAll(/`([^`]+)`/g)].map(([, name = '']) => name)
   })
+}
+
+function assertDifferences(
+  expected: Map<string, string>,
+  found: Map<string, string>,
+  listed: string[],
+): void {
+  const differing = [...new Set([...expected.keys(), ...found.keys()])].filter(
+    (name) => name !== '$NIX_BUILD_CORES' && expected.get(name) !== found.get(name),
+  )
+  const lines = differing.map((name) => `${name}: ${expected.get(name)}; mesh: ${found.get(name)}`)
+  assert.deepEqual(differing.toSorted(), listed.toSorted(), lines.join('\n'))
 }
 
 test(
@@ -138,6 +157,11 @@ test(
     const directory = join(mesh.directory, 'sources')
     writeSources(directory)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+    chmodSync(mesh.directory, 0o777)
+    const asUser =
+      'chown -R 65534:65534 "$0"/plain; HOME=$0 exec setpriv --reuid=65534 --regid=65534 --groups=24,100 "$@"'
+    const within = ['sh', '-c', asUser, mesh.directory]
+    const plain = await mesh.start({ name: 'plain', role: 'root,worker,store', within })
     const results = join(mesh.directory, 'results')
     await using machine = await startGuix({
       root: join(mesh.directory, 'machine'),
@@ -177,20 +201,25 @@ test(
         },
       )
       const { failures } = submitted(submit)
+      const ofPlain = {
+        ...env,
+        MESH_SOCKET: plain.file.socket,
+        to: join(results, `plain-${daemon}`),
+      }
+      await machine.output(`${MESH} submit -o "$to" ${probe}`, ofPlain)
+      const found = factsOf(readFileSync(join(results, daemon, 'probe'), 'utf8'))
+
+      await t.test(`${daemon}: the manual lists what differs on a worker without root`, () => {
+        const seen = factsOf(readFileSync(join(ofPlain.to, 'probe'), 'utf8'))
+        assertDifferences(found, seen, listedFor('a root worker'))
+      })
 
       await t.test(`${daemon}: the manual lists exactly the facts that differ`, async () => {
         const path = (await machine.output(build, { drv: probe, directory })).trim()
         const expected = factsOf(readFileSync(machine.root + path, 'utf8'))
-        const found = factsOf(readFileSync(join(results, daemon, 'probe'), 'utf8'))
         assert.equal(found.get('pairs of inputs with one inode'), '0')
         assert(expected.has('user namespace'), 'the probe did not finish')
-        const differing = [...new Set([...expected.keys(), ...found.keys()])].filter(
-          (name) => name !== '$NIX_BUILD_CORES' && expected.get(name) !== found.get(name),
-        )
-        const lines = differing.map(
-          (name) => `${name}: ${expected.get(name)}; mesh: ${found.get(name)}`,
-        )
-        assert.deepEqual(differing.toSorted(), listedFor(daemon).toSorted(), lines.join('\n'))
+        assertDifferences(expected, found, listedFor(daemon))
       })
 
       for (const [at, { name, builtBy }] of CASES.entries())

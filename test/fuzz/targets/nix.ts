@@ -218,6 +218,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     keep: () => undefined,
     ...{ clock, store, objects },
     sign: () => 'key:signature',
+    rootAbsence: async () => undefined,
     build: () => Promise.reject(new Error('there is no worker')),
     dryRun: () => Promise.reject(new Error('there is no root')),
     // Other nodes have to read what this one announces.

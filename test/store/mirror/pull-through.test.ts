@@ -425,6 +425,23 @@ test('pull-through: no blob is reported as absent while all origins are down', a
   assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
 })
 
+test("pull-through: an origin's error is no 404, and is not remembered", async (context) => {
+  const bytes = text('later')
+  const upstream = origin(bytes)
+  let status: number | undefined
+  const { url } = await openMirror(context, [
+    await serve(context, (incoming, response) =>
+      status === undefined
+        ? upstream.listener(incoming, response)
+        : void response.writeHead(status).end(),
+    ),
+  ])
+  for (status of [500, 502, 503, 504])
+    assert.equal((await get(`${url}/cas/${sha256(bytes)}`)).status, 503, String(status))
+  status = undefined
+  assert.deepEqual((await get(`${url}/cas/${sha256(bytes)}`)).bytes, Buffer.from(bytes))
+})
+
 test('pull-through: a 404 and a size do not wait for a download slot', async (context) => {
   const blobs = Array.from({ length: 65 }, (_, at) => bytesOf(100_000, at + 1))
   const released = Promise.withResolvers<void>()

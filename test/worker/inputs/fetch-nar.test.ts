@@ -10,6 +10,9 @@ import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { lacks } from '../../support/needs.ts'
 import { xzWithDictionary } from '../../support/xz-dictionary.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
+import { systemClock } from '../../../src/base/clock.ts'
+
+const clock = systemClock()
 
 const content = Buffer.alloc(3_000_000, 'some content of a file ')
 const entry = {
@@ -64,7 +67,10 @@ for (const knowsRanges of [true, false])
       if (asked.length > 2) response.end(archive.subarray(start))
       else response.write(archive.subarray(start, start + 1_000_000), () => response.destroy())
     })
-    assert.deepEqual(await fetchNar(openMemoryBlobStore(), infoAt(cache.url), signal), entry)
+    assert.deepEqual(
+      await fetchNar({ clock, store: openMemoryBlobStore() }, infoAt(cache.url), signal),
+      entry,
+    )
     assert(
       asked.length >= 3 && asked.slice(1).every((range) => /^bytes=[1-9]\d*-$/.test(range ?? '')),
     )
@@ -76,7 +82,7 @@ test(
   async () => {
     await using cache = await serve((_, response) => response.end(xzWithDictionary(archive, 32)))
     const info = infoAt(cache.url, { compression: 'xz' })
-    await assert.rejects(fetchNar(openMemoryBlobStore(), info, signal), {
+    await assert.rejects(fetchNar({ clock, store: openMemoryBlobStore() }, info, signal), {
       code: 'MESH0504',
       message: /nar\/x\.nar.*xz says .*The limit is 2.?048 MiB/,
     })
@@ -95,13 +101,19 @@ test('fetch-nar: a corrupt or missing archive is fetched from another cache', as
   })
   const store = openMemoryBlobStore()
   const wrong = infoAt(bad.url)
-  await assert.rejects(fetchNar(store, wrong, signal), {
+  await assert.rejects(fetchNar({ clock, store }, wrong, signal), {
     code: 'MESH0502',
     message: new RegExp(`${wrong.path}\\) has the sha256 \\w+, expected ${wrong.nar.sha256}`),
   })
   const lost = infoAt(bad.url, { url: `${bad.url}lost` })
-  await assert.rejects(fetchNar(store, lost, signal), { code: 'MESH0504', message: /404/ })
+  await assert.rejects(fetchNar({ clock, store }, lost, signal), {
+    code: 'MESH0504',
+    message: /404/,
+  })
   for (const info of [wrong, lost])
-    assert.deepEqual(await fetchNar(store, { ...info, caches: [bad.url, good.url] }, signal), entry)
+    assert.deepEqual(
+      await fetchNar({ clock, store }, { ...info, caches: [bad.url, good.url] }, signal),
+      entry,
+    )
   assert.equal(nixHash(wrong.nar).length, 52)
 })

@@ -1,5 +1,11 @@
 /* Finds the command and the compiler in the arguments, and runs calls that need no Node; part of mesh-client.c. */
 
+static int is_test_launcher(const char *program)
+{
+	const char *name = strrchr(program, '/');
+	return name != NULL && !strcmp(name, "/mesh-test");
+}
+
 /*
  * Returns whether a call of a compiler has no operand, only preprocesses, or has stdin, stdout or /dev/null as its
  * source or output. commands/cc.ts would run these unchanged too, and decides all doubtful cases.
@@ -7,9 +13,8 @@
 static int is_probe(char **words)
 {
 	int has_operand = 0, preprocesses = 0, may_scan_modules = 0;
-	const char *name = strrchr(*words, '/');
 	/* The arguments of a test mean nothing to mesh. */
-	if (name != NULL && !strcmp(name, "/mesh-test")) return 0;
+	if (is_test_launcher(*words)) return 0;
 	for (char **at = words + 1; *at != NULL; at++) {
 		const char *word = *at, *last = at[-1];
 		int is_file = *last != '-' || !strcmp(last, "-o") || !strcmp(last, "-c") || !strcmp(last, "-S");
@@ -60,6 +65,7 @@ static void take_compiler(char **words)
 {
 	if (*words == NULL) return;
 	compiler = words;
+	is_test = is_test_launcher(*words);
 	/* A compiler that mesh runs has called this one, which belongs to the same compile. */
 	if (getenv("MESH_TRACE_PARENT") != NULL) run_program(compiler, original);
 	/* Options of `mesh cc` itself are left for Node to check. */

@@ -63,24 +63,76 @@ static char **variables_of_caller(void)
 	return variables;
 }
 
-/* Takes the variables that select the server from the enclosing `mesh with`, since a build may change them. */
+static int begins_with_any(const char *variable, const char *const *beginnings)
+{
+	for (; *beginnings != NULL; beginnings++)
+		if (!strncmp(variable, *beginnings, strlen(*beginnings))) return 1;
+	return 0;
+}
+
+/*
+ * Returns whether a variable affects the whole process and so selects the server. Others are passed per command,
+ * including PATH and the locale, which builds often change. FAKE and PSEUDO_ configure preloaded libraries such as
+ * fakeroot. Other tools keep tokens in variables that begin with NODE_ and UV_, so those of Node are named.
+ */
+static int is_of_process(const char *variable)
+{
+	static const char *const beginnings[] = {"CI=", "FAKE", "HOME=", "LD_", "NODE_COMPILE_CACHE", "NODE_DEBUG",
+		"NODE_DISABLE_",
+		"NODE_EXTRA_CA_CERTS=", "NODE_ICU_DATA=", "NODE_NO_WARNINGS=", "NODE_OPTIONS=", "NODE_PATH=", "NODE_TLS_",
+		"NODE_USE_", "NODE_V8_COVERAGE=", "OPENSSL_CONF", "OPENSSL_MODULES=", "PSEUDO_", "SSL_CERT_",
+		"TMPDIR=", "TZ=", "TZDIR=", "UV_THREADPOOL_SIZE=", "UV_USE_IO_URING=", NULL};
+	/* cargo sets this for each target directory and build script. Compilers get the value of their own command. */
+	if ((compiler != NULL || is_build) && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
+	if (begins_with_any(variable, beginnings)) return 1;
+	const char *end = strchr(variable, '=');
+	return end != NULL && end - variable > 6 && !strncasecmp(end - 6, "_proxy", 6);
+}
+
+/* Returns a copy of the environment with the variables for which `is_chosen` returns `answer`. */
+static char **variables_where(int (*is_chosen)(const char *), int answer)
+{
+	char **variables = calloc(count_of(environ) + 1, sizeof *variables), **kept = variables;
+	if (variables == NULL) abort();
+	for (char **variable = environ; *variable != NULL; variable++)
+		if (is_chosen(*variable) == answer) *kept++ = *variable;
+	return variables;
+}
+
+/* The server outlives its first caller, whose secrets must not stay in it. The paths lead to libraries and to xz. */
+static int is_for_server(const char *variable)
+{
+	return is_of_process(variable) ||
+		begins_with_any(variable, (const char *const[]){"PATH=", "LD_LIBRARY_PATH=", NULL});
+}
+
+/* Returns the pid of the enclosing `mesh with`, or 0. */
+static pid_t pid_of_build(void)
+{
+	const char *build = getenv("MESH_BUILD");
+	return build == NULL ? 0 : atoi(build);
+}
+
+/* A build may change these, and a project may give any variable to a test. */
+static int is_of_build(const char *variable)
+{
+	static const char *const names[] = {"CI=", "HOME=", "XDG_CACHE_HOME=", "XDG_RUNTIME_DIR=", NULL};
+	return begins_with_any(variable, names) || (is_test && is_of_process(variable));
+}
+
+/* Takes the variables that select the server from the enclosing `mesh with`. */
 static void use_places_of_build(void)
 {
-	static const char *const names[] = {"HOME", "XDG_CACHE_HOME", "XDG_RUNTIME_DIR"};
-	const char *build = getenv("MESH_BUILD");
 	char path[64], *word = NULL;
 	size_t room = 0;
 	struct stat own, other;
-	snprintf(path, sizeof path, "/proc/%d/environ", build == NULL ? 0 : atoi(build));
+	snprintf(path, sizeof path, "/proc/%d/environ", (int)pid_of_build());
 	if (stat(path, &other) < 0 || stat("/proc/self/environ", &own) < 0 || own.st_uid != other.st_uid) return;
 	FILE *variables = fopen(path, "re");
 	if (variables == NULL) return;
-	for (size_t i = 0; i < sizeof names / sizeof *names; i++) unsetenv(names[i]);
+	environ = variables_where(is_of_build, 0);
 	while (getdelim(&word, &room, 0, variables) > 0)
-		for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
-			size_t length = strlen(names[i]);
-			if (!strncmp(word, names[i], length) && word[length] == '=') setenv(names[i], word + length + 1, 1);
-		}
+		if (is_of_build(word)) putenv(strdup(word));
 	free(word);
 	fclose(variables);
 }

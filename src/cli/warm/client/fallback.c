@@ -92,6 +92,8 @@ __attribute__((noreturn)) static void run_compiler(const char *reason, int is_qu
 /* Runs the command without a server. The variables tell command-process.ts what Node is about to change. */
 __attribute__((noreturn)) static void run_here(void)
 {
+	/* A Node for each test would take far longer than most tests. */
+	if (is_test) run_program(compiler, original);
 	if (compiler != NULL && lost != NULL) run_compiler(lost, !may_warn());
 	if (compiler != NULL) {
 		environ = words_of(NULL, 0, original);

@@ -58,6 +58,14 @@ static int has_room(void)
 	return count < SERVERS_MAX;
 }
 
+/* Under Landlock, a process may not inspect one that has more rights. The server makes the opposite check. */
+static int is_in_our_sandbox(pid_t pid)
+{
+	char path[64], target[1];
+	snprintf(path, sizeof path, "/proc/%d/exe", (int)pid);
+	return readlink(path, target, sizeof target) >= 0 || errno != EACCES;
+}
+
 static int reach_server(void)
 {
 	struct sockaddr_un address = {.sun_family = AF_UNIX};
@@ -67,6 +75,7 @@ static int reach_server(void)
 	int is_there = connect(server, (struct sockaddr *)&address, sizeof address) == 0 &&
 		getsockopt(server, SOL_SOCKET, SO_PEERCRED, &peer, &length) == 0 && peer.uid == geteuid();
 	server_pid = peer.pid;
+	if (is_there && !is_in_our_sandbox(server_pid)) run_here();
 	return is_there;
 }
 
@@ -95,6 +104,7 @@ static void start_server(const char *program, int lock)
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0)
 		for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
+	environ = variables_where(is_for_server, 1);
 	/* malloc otherwise raises this threshold, and then keeps the memory of freed buffers. */
 	setenv("MALLOC_MMAP_THRESHOLD_", "131072", 0);
 	/*

@@ -1,11 +1,12 @@
 /*
  * Chooses the path of the server's socket; part of mesh-client.c.
  *
- * Client and server must have the same user and per-process state: program, namespaces, root directory, groups, umask
- * and some environment variables. The socket's name is a hash of that state.
+ * Client and server must have the same user and per-process state: program, namespaces, root directory, groups, umask,
+ * scheduling, privileges, time zone and some environment variables. The socket's name is a hash of that state.
  */
 
 #define GROUPS_MAX 64
+#define IOPRIO_OF_PROCESS 1
 #define USUAL_STACK_BYTES (8 << 20)
 
 static char place[108 - 16]; /* socket path, leaving space for a suffix */
@@ -25,23 +26,6 @@ static void mix_file(const char *path)
 	mix(facts, sizeof facts);
 }
 
-/*
- * Returns whether a variable affects the whole process and so selects the server. Others are passed per command,
- * including PATH and the locale, which builds often change. FAKE and PSEUDO_ configure preloaded libraries such as
- * fakeroot.
- */
-static int is_of_process(const char *variable)
-{
-	static const char *const beginnings[] = {
-		"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
-	/* cargo sets this for each target directory and build script. Compilers get the value of their own command. */
-	if ((compiler != NULL || is_build) && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
-	for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
-		if (!strncmp(variable, beginnings[i], strlen(beginnings[i]))) return 1;
-	const char *end = strchr(variable, '=');
-	return end != NULL && end - variable > 6 && !strncasecmp(end - 6, "_proxy", 6);
-}
-
 /* Hashes a file's text. Used for the cgroup, so that killing one cgroup does not kill commands from another. */
 static void mix_text(const char *path)
 {
@@ -50,6 +34,33 @@ static void mix_text(const char *path)
 	ssize_t size = fd < 0 ? 0 : read(fd, text, sizeof text);
 	if (size > 0) mix(text, (size_t)size);
 	if (fd >= 0) close(fd);
+}
+
+/* ctest may give each test its own CPUs, so a test has the scheduling of its build here. */
+static void mix_scheduling(void)
+{
+	pid_t pid = is_test ? pid_of_build() : 0;
+	cpu_set_t cpus[4] = {0};
+	sched_getaffinity(pid, sizeof cpus, cpus);
+	mix(cpus, sizeof cpus);
+	const long facts[] = {
+		sched_getscheduler(pid), syscall(SYS_ioprio_get, IOPRIO_OF_PROCESS, pid), getpriority(PRIO_PROCESS, (id_t)pid)};
+	mix(facts, sizeof facts);
+}
+
+/* A domain of Landlock has no name, so `reach_server` compares those. */
+static void mix_privileges(void)
+{
+	static const char *const names[] = {"\nCapEff:", "\nCapBnd:", "\nNoNewPrivs:", "\nSeccomp:", "\nSeccomp_filters:"};
+	char text[4096] = "";
+	int fd = open("/proc/self/status", O_RDONLY | O_CLOEXEC);
+	if (fd >= 0 && read(fd, text, sizeof text - 1) < 0) *text = 0;
+	if (fd >= 0) close(fd);
+	for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+		const char *line = strstr(text, names[i]);
+		if (line != NULL) mix(line, strcspn(line + 1, "\n") + 1);
+	}
+	mix_text("/proc/self/attr/current");
 }
 
 static void find_place(void)
@@ -68,15 +79,19 @@ static void find_place(void)
 		run_here();
 
 	mix_file(node[1]);
-	struct stat root = {0};
+	struct stat root = {0}, zone = {0};
+	/* Node reads the time zone once. */
+	stat("/etc/localtime", &zone);
 	if (stat("/", &root) < 0) run_here();
 	gid_t groups[GROUPS_MAX];
 	int count = getgroups(GROUPS_MAX, groups);
 	mode_t mask = umask(0);
 	umask(mask);
 	const uint64_t facts[] = {
-		root.st_dev, root.st_ino, mask, getuid(), getgid(), getegid(), (uint64_t)getpriority(PRIO_PROCESS, 0)};
+		root.st_dev, root.st_ino, mask, getuid(), getgid(), getegid(), zone.st_ino, (uint64_t)zone.st_mtime};
 	mix(facts, sizeof facts);
+	mix_scheduling();
+	mix_privileges();
 	for (int resource = 0; resource < RLIMIT_NLIMITS; resource++) {
 		struct rlimit limit = {0};
 		if (getrlimit(resource, &limit) < 0) continue;

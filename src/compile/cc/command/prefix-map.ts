@@ -54,7 +54,8 @@ export async function prefixMapOf(
   const isKnown =
     knowsOption.get(key) ?? runCompiler({ cwd, env }, probe).then((ended) => ended?.code === 0)
   knowsOption.setNewest(key, isKnown)
-  if (!(await isKnown)) return undefined
+  // A compiler that fails now may be installed or upgraded later.
+  if (!(await isKnown)) return void knowsOption.delete(key)
 
   const realOf = (path: string): string | undefined => ifAccessible(() => realpathSync.native(path))
   const real = realOf(top) ?? top

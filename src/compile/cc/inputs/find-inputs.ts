@@ -5,6 +5,7 @@
  * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
  * candidates, and its compiler chooses among them as the local one would.
  */
+import { dirname } from 'node:path'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
@@ -121,6 +122,7 @@ class Finder {
     const { command, sources, builtIns, data, outputDirectories, replaced } = this.#search
     const system = [...command.systemDirectories, ...builtIns.searchDirectories]
     const systemDirectories = system.flatMap((path) => this.#addDirectory(path) ?? [])
+    for (const path of system) this.#addLastDirectory(path)
     for (const path of command.includeDirectories) this.#addDirectory(path)
     for (const path of outputDirectories)
       if (this.#index.walk(this.#cwd, path)?.node.kind === 'dir') this.#take(this.#cwd, path)
@@ -175,6 +177,15 @@ class Finder {
     if (node?.kind !== 'dir') throw new LocalOnly(because('notDirectory', path))
     this.#directories.add(node)
     return node
+  }
+
+  /** A trace reports the first missing directory of a path, so a job must have the same ones of it as this machine. */
+  #addLastDirectory(path: string): void {
+    if (!path.startsWith('/') || path.includes('..')) return
+    let last = path
+    while (last !== '/' && this.#index.walk(this.#cwd, last)?.node.kind !== 'dir')
+      last = dirname(last)
+    if (last !== path && last !== '/') this.#take(this.#cwd, last)
   }
 
   #followLiterals(at: number): void {

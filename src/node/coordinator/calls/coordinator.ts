@@ -95,6 +95,8 @@ export interface Coordinator extends AsyncDisposable {
   /** Requests not yet delivered to the coordinator. */
   readonly waiting: ReadonlyMap<string, RequestWire>
   parents(): readonly ParentStatus[]
+  /** Since when no parent has been connected. Undefined for a root, and while one is. */
+  readonly parentLostAtMs?: number | undefined
   /** Returns the next hop towards a node that is not directly connected: a child, or else the parent. */
   hopTo(peerId: string): string | undefined
   problems(): string[]

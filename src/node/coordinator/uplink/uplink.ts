@@ -138,6 +138,11 @@ export class Uplink implements AsyncDisposable {
     this.#told = Promise.withResolvers()
   }
 
+  /** Undefined while a parent is connected. */
+  get lostAtMs(): number | undefined {
+    return this.#session === undefined ? this.#lostAtMs : undefined
+  }
+
   /** Whether no parent has been reachable for `PARENT_LOSS_TIMEOUT_MS`. */
   get isCutOff(): boolean {
     return (

@@ -18,6 +18,7 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/timex.h>
 #include <sys/utsname.h>
 #include <sys/wait.h>
 #include <sys/xattr.h>
@@ -82,6 +83,11 @@ static void probe_process(void)
 	fact("directory", getcwd(NULL, 0));
 	for (char **variable = environ; *variable != NULL; variable++)
 		fact(text("$%.*s", (int)strcspn(*variable, "="), *variable), strchr(*variable, '=') + 1);
+	const char *order = "";
+	for (char **variable = environ; *variable != NULL; variable++)
+		order = text("%s %.*s", order, (int)strcspn(*variable, "="), *variable);
+	fact("order of variables", order);
+	call("adjtimex", adjtimex(&(struct timex){0}));
 	struct utsname names;
 	uname(&names);
 	fact("uname", text("%s %s %s", names.nodename, names.domainname, names.machine));
@@ -121,6 +127,11 @@ static void probe_root(void)
 	static const char *const created[] = {"/x", "/etc/x", "/dev/shm/x", "/tmp/x", "/var/tmp/x"};
 	for (size_t i = 0; i < COUNT(created); i++) call(text("create %s", created[i]), creat(created[i], 0644));
 	call("rename from /tmp", rename("/tmp/x", "moved"));
+	close(creat("/tmp/y", 0644));
+	const char *stored = text("%s/moved", getenv("NIX_STORE"));
+	call("rename to the store", rename("/tmp/y", stored));
+	unlink(stored);
+	fact("owner of /tmp", stat("/tmp", &top) == 0 && top.st_uid == geteuid() ? "the builder" : "another");
 }
 
 static void probe_inputs(void)
@@ -137,6 +148,7 @@ static void probe_inputs(void)
 	}
 	fact("pairs of inputs with one inode", text("%d", shared));
 	fact("time of an input", text("%lld", (long long)files[0].st_mtime));
+	fact("owner of an input", files[0].st_uid == geteuid() ? "the builder" : "another");
 	struct stat only;
 	stat(text("%s/only", left), &only);
 	stat(text("%s/only", right), &files[0]);
@@ -160,6 +172,10 @@ static void probe_metadata(void)
 	close(creat("created", 04755));
 	mode("mode of a file created with u+s", "created");
 	call("chown", chown("file", 0, 0));
+	gid_t groups[64];
+	int refused = 0;
+	for (int at = getgroups(COUNT(groups), groups); at-- > 0;) refused += chown("file", -1, groups[at]) < 0;
+	fact("groups that cannot own a file", text("%d", refused));
 	call("setxattr", setxattr("file", "user.a", "b", 1, 0));
 	call("getxattr", getxattr("file", "user.a", bytes, sizeof bytes));
 	call("listxattr", listxattr("file", bytes, sizeof bytes));
