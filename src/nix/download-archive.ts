@@ -11,8 +11,9 @@ const CONNECT_MS = 10_000
 const SILENT_MS = 60_000
 /** The pause after a try that has brought no new bytes. It doubles with each such try in a row. */
 const FIRST_PAUSE_MS = 250
-/** The longest sum of such pauses. A cache that says it is busy gets more time, as under newer versions of Nix. */
-const PAUSES_MS_MAX = { failed: 8_000, busy: 80_000 } as const
+/** Maximum number of such pauses. A cache that says it is busy gets more, since newer versions of Nix wait longer for it. */
+const PAUSES_MAX = { failed: 5, busy: 8 } as const
+const RETRY_AFTER_MS_MAX = 60_000
 
 export const openCache = (url: string): Dispatcher =>
   openRedirectingAgent(url, {
@@ -38,7 +39,7 @@ class StatusError extends Error {
     this.isBusy = status === 429 || status === 503
     this.isTransient =
       this.isBusy || status === 408 || (status >= 500 && ![501, 505, 511].includes(status))
-    this.retryAfterMs = 1000 * Number(headers['retry-after']) || 0
+    this.retryAfterMs = Math.min(RETRY_AFTER_MS_MAX, 1000 * Number(headers['retry-after']) || 0)
   }
 }
 
@@ -50,7 +51,7 @@ export async function* downloadArchive(
 ): AsyncGenerator<Uint8Array> {
   const dispatcher = openCache(wanted.url)
   const progress = { atBytes: 0, mayUseRange: true }
-  let pausedMs = 0
+  let pauseCount = 0
   try {
     for (;;) {
       const beforeBytes = progress.atBytes
@@ -59,12 +60,11 @@ export async function* downloadArchive(
       } catch (error) {
         const status = error instanceof StatusError ? error : undefined
         if (signal.aborted || status?.isTransient === false) throw error
-        if (progress.atBytes > beforeBytes) pausedMs = 0
+        if (progress.atBytes > beforeBytes) pauseCount = 0
         else {
-          const pauseMs = Math.max(pausedMs + FIRST_PAUSE_MS, status?.retryAfterMs ?? 0)
-          pausedMs += pauseMs
-          if (pausedMs > PAUSES_MS_MAX[status?.isBusy === true ? 'busy' : 'failed']) throw error
-          await sleep(clock, pauseMs, signal)
+          if (pauseCount >= PAUSES_MAX[status?.isBusy === true ? 'busy' : 'failed']) throw error
+          const pauseMs = FIRST_PAUSE_MS * 2 ** pauseCount++
+          await sleep(clock, Math.max(pauseMs, status?.retryAfterMs ?? 0), signal)
         }
       }
     }

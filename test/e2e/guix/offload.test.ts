@@ -279,7 +279,7 @@ test(
     const serve = (): string =>
       spawnSync('setpriv', [...user, MESH_SERVE, '--socket', socket], {
         encoding: 'utf8',
-        input: 'no Nix!!',
+        input: Buffer.alloc(8),
       }).stderr
     assert.match(serve(), /may not use it/)
     const [, line = ''] = /^ExecStartPost=\+(.*)$/m.exec(MANUAL) ?? []

@@ -16,6 +16,7 @@ import { xzWithDictionary } from '../../support/xz-dictionary.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, openMesh, tcp, until, type Daemon } from '../meshes.ts'
 import { fileOf, make, openUpstream, upload, type Made } from './archives.ts'
+import { send } from '../caches/cache-client.ts'
 
 const get = (node: Daemon, name: string, range?: string): Promise<Response> =>
   fetch(`${node.file.http}/nix/${name}`, { headers: range === undefined ? {} : { range } })
@@ -115,16 +116,25 @@ test(
     await using mesh = await openMesh(t)
     const made = await make('xz', 9_000)
     using upstream = await openUpstream([made])
-    const args = [...upstream.options.args, '--endpoint']
-    const first = await mesh.start({ ...upstream.options, args, listen: tcp(await freePort()) })
-    await joinRoot(mesh, first, { name: 'edge', role: 'store' })
-    const second = await mesh.start({ name: 'edge', args })
-    const url = await urlAt(first, made)
-    assert.equal(await outcomeOf(get(first, url)), sha256(made.archive))
-    await outcomeOf(get(first, `${hashPartOfPath(made.info.path)}.ls`))
+    const { args } = upstream.options
+    const root = await mesh.start({ ...upstream.options, listen: tcp(await freePort()) })
+    const auth = `any:${(await mesh.desk(root).mesh('token', 'pass')).stdout.trim()}`
+    const openEndpoint = async (name: string) => {
+      await joinRoot(mesh, root, { name, role: 'store' })
+      const { file } = await mesh.start({ name, args: [...args, '--endpoint'] })
+      return async (path: string) => (await send(`${file.http}/nix/${path}`, { auth })).body
+    }
+    const [first, second] = [await openEndpoint('first'), await openEndpoint('second')]
+    const stem = hashPartOfPath(made.info.path)
+    const url = await until(
+      'a narinfo',
+      async () => parseNarInfo((await first(`${stem}.narinfo`)).toString())?.url,
+    )
+    assert.deepEqual(await first(url), made.archive)
+    await first(`${stem}.ls`)
     upstream.state.objects = []
     await until('the other endpoint serves it', async () =>
-      (await outcomeOf(get(second, url))) === sha256(made.archive) ? true : undefined,
+      (await second(url)).equals(made.archive) ? true : undefined,
     )
   },
 )

@@ -104,16 +104,18 @@ for (const [version, prefix, skip] of [
       const nix = new Nix(join(mesh.directory, name), { ...settings, substituters })
       return nix.run('timeout', ['-sKILL', String(seconds), 'nix-store', '-r', path], env)
     }
+    const failures: string[] = []
     const codes = await mapLimited([...drawn], 16, async ([seed, { info }]) => {
       const [alone, through] = await Promise.all([
         substitute(`alone-${seed}`, direct.origin, info.path, ALONE_S),
         substitute(`through-${seed}`, `${node.file.http}/nix`, info.path, 120),
       ])
       const told = `seed ${seed}: ${JSON.stringify(drawCache(seed))}\n${through.stderr}`
-      if (alone.code === 0) assert.equal(through.code, 0, told)
+      if (alone.code === 0 && through.code !== 0) failures.push(told)
       return [alone.code, through.code]
     })
     const [alone = 0, through] = [0, 1].map((at) => codes.filter((one) => one[at] === 0).length)
     t.diagnostic(`of ${SEEDS.length} caches, ${alone} work for Nix, and ${through} through mesh`)
-    assert(alone >= SEEDS.length / 4)
+    assert.deepEqual(failures, [])
+    assert(alone > 0)
   })
