@@ -22,6 +22,8 @@ let fatalSignal: number | undefined
 /** A shell raises it, since Node handles several signals itself, and would leave a core dump of its own. */
 function dieBy(signal: number): void {
   const script = `ulimit -c 0; kill -${signal} $$; exit ${128 + signal}`
+  // The shell would inherit that Node ignores these, but it inherits no handler.
+  for (const name of ['SIGPIPE', 'SIGXFSZ']) process.on(name, () => undefined)
   process.execve?.('/bin/sh', ['sh', '-c', script], {})
 }
 

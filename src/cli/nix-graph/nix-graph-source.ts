@@ -57,7 +57,7 @@ export function openDrvGraphSource(
   const secrets = parseDownloadSecrets(netrc, impureEnv)
   const { size } = new Set(paths)
   if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
-  const files = paths.map(findDerivation)
+  const files = [...new Set(paths)].map(findDerivation)
   const taken = new Set<string>()
   const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
   /** Maps each output's file name to the name of its store object. */

@@ -18,7 +18,7 @@ import { endOldestPaused, PAUSED, removeDeadSockets, removeSocket } from './othe
 import { CommandExitedError, currentCommand, ResidentCommandRunner } from './warm-command.ts'
 import { watchFile, watchSources } from './watch-sources.ts'
 
-/** Idle timeout in a CI job and under fakeroot, where the resident process serves only that job or session. */
+/** Idle timeout in a CI job, and under a preloaded library such as fakeroot, whose session it must not outlast. */
 const SESSION_IDLE_MS = 15_000
 /** An idle process with more memory of its own starts anew. The pages of Node's program are shared, and do not count. */
 const IDLE_BYTES_MAX = 100 * 1024 * 1024
@@ -30,7 +30,7 @@ const COMMANDS_MAX = 4_096
 const [, program = '', path = '', purpose] = process.argv
 const clock = systemClock()
 const commands = new Set<ResidentCommandRunner>()
-let idleMs = process.env['CI'] || process.env['FAKEROOTKEY'] ? SESSION_IDLE_MS : IDLE_MS
+let idleMs = process.env['CI'] || process.env['LD_PRELOAD'] ? SESSION_IDLE_MS : IDLE_MS
 const idle = new IdlePeriods(clock, { onPause: pause, onEnd: leave })
 idle.start(idleMs)
 let isPaused = false

@@ -15,7 +15,7 @@ import { hashingSink, ingest } from '../../files/ingest.ts'
 import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { DerivationName, OutputName } from '../../wire/core/names.ts'
 import { EntryJson, sameEntry, type Entry } from '../../wire/core/tree.ts'
-import { isFinishedStoreDirectory, isStoreLink, removeStoreLink } from './store-links.ts'
+import { isFinishedInStore, isStoreLink, removeStoreLink } from './store-links.ts'
 
 export const OUTPUT_MANIFEST_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
@@ -75,7 +75,7 @@ const OF_THE_KERNEL = /^\/(?:proc|sys)(?:\/|$)/
 
 async function whyNotWritable(path: string): Promise<string | undefined> {
   if (!statSync(path, { throwIfNoEntry: false })?.isDirectory()) return 'is not a directory'
-  if (isFinishedStoreDirectory(path)) return 'leads into the store of Nix or Guix'
+  if (isFinishedInStore(path)) return 'leads into the store of Nix or Guix'
   try {
     await access(path, constants.W_OK | constants.X_OK)
     return OF_THE_KERNEL.test(await realpath(path)) ? 'takes no files of users' : undefined

@@ -8,18 +8,15 @@ const IN_STORE = /\/(?:nix|gnu)\/store\/[0-9a-z]{32}-/
 export const isLink = (path: string): boolean =>
   ifAccessible(() => lstatSync(path))?.isSymbolicLink() === true
 
+/** The output of a running build is writable, and so does not count. */
+export const isFinishedInStore = (path: string): boolean =>
+  IN_STORE.test(realpathSync(path)) && (statSync(path).mode & 0o222) === 0
+
 /** The target may be gone, or exist only in a chroot. */
 export const isStoreLink = (path: string): boolean =>
-  isLink(path) &&
-  [readlinkSync(path), ifAccessible(() => realpathSync(path)) ?? ''].some((target) =>
-    IN_STORE.test(target),
-  )
+  isLink(path) && (ifAccessible(() => isFinishedInStore(path)) ?? IN_STORE.test(readlinkSync(path)))
 
 /** Nix replaces such a link too. */
 export function removeStoreLink(path: string): void {
   if (isStoreLink(path)) rmSync(path, { force: true })
 }
-
-/** The output of a running build is writable, and so does not count. */
-export const isFinishedStoreDirectory = (path: string): boolean =>
-  IN_STORE.test(realpathSync(path)) && (statSync(path).mode & 0o222) === 0

@@ -28,7 +28,6 @@ import type { Archive } from './responses.ts'
 import type { NixObjects } from './nix-objects.ts'
 import { expectedBytesOf, receiveArchive, relayArchive } from './upstream-archive.ts'
 import { WeightedSemaphore } from '../../store/byte-window.ts'
-import { awaitWithTimeout } from '../../store/stall-limit.ts'
 
 const COMPRESSED_BYTES_MIN = 4096
 /** A compressed archive that is larger than this share of its NAR is not worth its disk space. */
@@ -40,9 +39,9 @@ const HASH_WAIT_MS = 2_000
 /** After an archive did not fit into the store, none of its size is kept for this long. */
 const FULL_MS = 60_000
 const WRONG_URLS_MAX = 10_000
-/** Each takes several MiB. Further readers wait, and one that takes no byte for `STALLED_MS` is cut off. */
-const DECOMPRESSORS_MAX = 16
-const STALLED_MS = 60_000
+/** Each takes several MiB. While further readers wait, one that takes no byte for `STALLED_MS` is cut off. */
+const DECOMPRESSORS_MAX = 32
+const STALLED_MS = 30_000
 
 interface Deps {
   readonly clock: Clock
@@ -66,6 +65,7 @@ export class Archives {
   readonly #downloading: Spools = new Map()
   readonly #wrongUrls = new BoundedMap<string, true>(WRONG_URLS_MAX)
   readonly #decompressors = new WeightedSemaphore({ bytesMax: DECOMPRESSORS_MAX })
+  #waitingCount = 0
   #spoolCount = 0
   #full = { untilMs: Number.NEGATIVE_INFINITY, narBytes: 0 }
 
@@ -186,10 +186,16 @@ export class Archives {
     compression: string,
     { take, signal }: { readonly take: ChunkConsumer; readonly signal: AbortSignal },
   ): Promise<void> {
-    await this.#decompressors.acquire(1, signal)
-    const stalled = (): Error => new MeshError('MESH0505', 'the reader of an archive has stalled')
-    const takeInTime: ChunkConsumer = (piece) =>
-      awaitWithTimeout(this.#deps.clock, take(piece), STALLED_MS, stalled)
+    this.#waitingCount += 1
+    await this.#decompressors.acquire(1, signal).finally(() => (this.#waitingCount -= 1))
+    const takeInTime: ChunkConsumer = async (piece) => {
+      const taking = take(piece).then(() => true)
+      while (
+        !(await withTimeoutFallback(this.#deps.clock, taking, { limitMs: STALLED_MS, late: false }))
+      )
+        if (this.#waitingCount > 0)
+          throw new MeshError('MESH0505', 'the reader of an archive has stalled')
+    }
     await decompress(archive, compression, takeInTime).finally(() => this.#decompressors.release(1))
   }
 

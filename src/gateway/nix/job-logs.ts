@@ -120,9 +120,11 @@ export class JobLogs implements AsyncDisposable {
     followed.onChange = () => {
       const { attempts, state } = followed.job
       const hasNext = successorOf(attempts, attempt) !== undefined
-      // The rest of a lost worker's log may never come.
-      if (hasNext && attempts.find(({ n }) => n === attempt)?.state === 'lost') lost.abort()
-      if (hasNext || state === 'done' || state === 'failed') settled.resolve()
+      if (!hasNext && state !== 'done' && state !== 'failed') return
+      settled.resolve()
+      // The rest of a lost worker's log may never come, and a new root may not know the attempt.
+      const own = attempts.find(({ n }) => n === attempt)
+      if (own === undefined ? attempt !== 0 : hasNext && own.state === 'lost') lost.abort()
     }
     followed.onChange()
     using _ = addAbortListener(signal, () => settled.resolve())

@@ -49,6 +49,11 @@ export class RootAbsence {
     return { reason, isRecent: nowMs - sinceMs < WAIT_MS }
   }
 
+  /** Call when another question has had its answer, so that the next outage counts from its own start. */
+  heard(): void {
+    this.#seen = undefined
+  }
+
   /** Waits for a root that was lost recently. Returns the reason if it stays away. */
   async outwait(ask: AskRoot, signal: AbortSignal): Promise<string | undefined> {
     for (;;) {

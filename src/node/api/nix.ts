@@ -135,15 +135,15 @@ export function addNixRoutes(
         observer,
       )
     }
-    const dryRun: ServeDeps['dryRun'] = (graph) =>
-      callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, {
-        body: { graph: GraphJson.parse(graph) },
-      })
-    const { announce } = requests
     const root = (absence ??= new RootAbsence({
       clock,
       parentLostAtMs: () => endpoint().parentLostAtMs,
     }))
+    const dryRun: ServeDeps['dryRun'] = (graph) =>
+      callRoute(askJsonOf(requests), 'POST /api/dry-run', DryRun, {
+        body: { graph: GraphJson.parse(graph) },
+      }).then((answer) => (root.heard(), answer))
+    const { announce } = requests
     const askRoot = (): Promise<unknown> =>
       callRoute(askJsonOf(requests), 'GET /api/roots', RootsView, {})
     const serve = async (): Promise<void> => {

@@ -98,9 +98,10 @@ test(
 )
 
 test('resident process: without it, a compiler still ends by its signal', options, async () => {
-  using opened = openPlace({ 'bin/gcc': '#!/bin/sh\nkill -ABRT $$\n' })
-  for (const MESH_WARM of ['0', '1']) {
-    const { code } = await shell(opened.place, 'exec mesh cc bin/gcc a.o', { MESH_WARM })
-    assert.equal(code, 'SIGABRT')
-  }
+  using opened = openPlace({ 'bin/gcc': '#!/bin/sh\nkill -$SIGNAL $$\n' })
+  for (const MESH_WARM of ['0', '1'])
+    for (const SIGNAL of ['ABRT', 'PIPE']) {
+      const { code } = await shell(opened.place, 'exec mesh cc bin/gcc a.o', { MESH_WARM, SIGNAL })
+      assert.equal(code, `SIG${SIGNAL}`)
+    }
 })

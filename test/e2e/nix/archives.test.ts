@@ -131,7 +131,10 @@ test(
       async () => parseNarInfo((await first(`${stem}.narinfo`)).toString())?.url,
     )
     assert.deepEqual(await first(url), made.archive)
-    await first(`${stem}.ls`)
+    // The mesh has the path, as after a build that has used it.
+    const { nar } = made.info
+    const info = { ...made.info, compression: 'none', url: `nar/${nixHash(nar)}.nar`, file: nar }
+    await upload(root, { ...made, info, archive: made.nar })
     upstream.state.objects = []
     await until('the other endpoint serves it', async () =>
       (await second(url)).equals(made.archive) ? true : undefined,

@@ -65,7 +65,11 @@ test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
     const targets = await Promise.all(['above', 'floating', 'tool'].map(drvOf))
     assert.match(targets[2] ?? '', /\.drv!bin$/)
     assert.equal((await submit(...targets)).code, 2)
-    const { code, stderr } = await submit('-k', ...targets)
+    const { code, stderr } = await submit(
+      '-k',
+      ...targets,
+      targets[2]?.replace('!bin', '^out') ?? '',
+    )
     assert.equal(code, 1, stderr)
     assert.match(
       stderr,

@@ -77,8 +77,8 @@ static int begins_with_any(const char *variable, const char *const *beginnings)
  */
 static int is_of_process(const char *variable)
 {
-	static const char *const beginnings[] = {"CI=", "FAKE", "HOME=", "LD_", "NODE_COMPILE_CACHE", "NODE_DEBUG",
-		"NODE_DISABLE_",
+	static const char *const beginnings[] = {"CI=", "FAKE", "HOME=", "LD_", "NIX_LD", "NODE_COMPILE_CACHE",
+		"NODE_DEBUG", "NODE_DISABLE_",
 		"NODE_EXTRA_CA_CERTS=", "NODE_ICU_DATA=", "NODE_NO_WARNINGS=", "NODE_OPTIONS=", "NODE_PATH=", "NODE_TLS_",
 		"NODE_USE_", "NODE_V8_COVERAGE=", "OPENSSL_CONF", "OPENSSL_MODULES=", "PSEUDO_", "SSL_CERT_",
 		"TMPDIR=", "TZ=", "TZDIR=", "UV_THREADPOOL_SIZE=", "UV_USE_IO_URING=", NULL};

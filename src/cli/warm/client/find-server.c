@@ -104,7 +104,9 @@ static void start_server(const char *program, int lock)
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0)
 		for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	environ = variables_where(is_for_server, 1);
+	/* A preloaded library may read any variable, so such a server keeps all, and ends soon instead. */
+	const char *preloaded = getenv("LD_PRELOAD");
+	if (preloaded == NULL || *preloaded == 0) environ = variables_where(is_for_server, 1);
 	/* malloc otherwise raises this threshold, and then keeps the memory of freed buffers. */
 	setenv("MALLOC_MMAP_THRESHOLD_", "131072", 0);
 	/*
