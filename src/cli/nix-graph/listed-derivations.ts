@@ -3,6 +3,9 @@ import { basename } from 'node:path'
 import * as z from 'zod'
 import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
 import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
+import { MeshError } from '../../base/errors.ts'
+import { formatTruncatedList } from '../../base/units.ts'
+import { stripControlSequences } from '../../client/text/style.ts'
 
 /** nixpkgs does not check `meta` by default, so a malformed limit is ignored. Hydra also takes one as a string. */
 const SecondsAsMs = z
@@ -29,27 +32,29 @@ export interface ListedDerivations {
 /** Nix names an output after the path, as in `FILE.drv!bin` or `FILE.drv^bin,dev`. mesh gets all outputs. */
 export const withoutOutputNames = (word: string): string => word.replace(/(?<=\.drv)[!^][^/]+$/, '')
 
-/** Returns undefined if the text is not a derivation list. A non-empty `attributes` filters the list. */
+/** Returns undefined if the text is not a derivation list. A non-empty `attributes` filters the list. Throws MESH0206. */
 export function parseDerivationList(
   text: string,
   attributes: readonly string[],
 ): ListedDerivations | undefined {
   const paths: string[] = []
+  const listed = new Set<string>()
   const problems = new Map<string, string>()
   const limits = new Map<string, BuildLimits>()
   for (const [line] of text.matchAll(/[^\n]+/g)) {
     if (line.trim() === '') continue
     if (/^\/\S+\.drv$/.test(withoutOutputNames(line.trim()))) {
-      paths.push(withoutOutputNames(line.trim()))
+      paths.push(line.trim())
       continue
     }
     // Skip parsing unless this looks like nix-eval-jobs output: a JSON graph file may be one multi-megabyte line.
     if (!line.includes('"attr"')) return undefined
     const told = Line.safeParse(parseJson(line)).data
     if (told === undefined) return undefined
+    listed.add(told.attr)
     if (attributes.length > 0 && !attributes.includes(told.attr)) continue
     if ('error' in told) {
-      problems.set(told.attr, told.error)
+      problems.set(told.attr, stripControlSequences(told.error))
       continue
     }
     const { drvPath, meta } = told
@@ -61,6 +66,11 @@ export function parseDerivationList(
       ...buildLimitsOf({ timeoutMs: meta?.timeout, maxSilentMs: meta?.maxSilent }),
     })
   }
+  const absent = attributes.find((name) => listed.size > 0 && !listed.has(name))
+  if (absent !== undefined)
+    throw new MeshError('MESH0206', `-A ${absent}: the list has no such attribute`, {
+      hints: [`it has ${formatTruncatedList([...listed])}`],
+    })
   return paths.length + problems.size === 0 ? undefined : { paths, limits, problems }
 }
 

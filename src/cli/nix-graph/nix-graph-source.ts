@@ -26,6 +26,7 @@ import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './nix-graph.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
 import { evaluationErrorOf } from '../submit/left-out.ts'
+import { withoutOutputNames } from './listed-derivations.ts'
 
 interface DrvSourceOptions {
   /** Whether to build from source what a failing binary cache may have. */
@@ -39,6 +40,18 @@ interface DrvSourceOptions {
   /** The values of `--netrc` and `--impure-env`. */
   readonly netrc?: string | undefined
   readonly impureEnv?: readonly string[]
+}
+
+/** Throws MESH0206 if `FILE.drv!NAME` names an output that the derivation lacks. */
+function checkOutputNames(word: string): void {
+  const file = withoutOutputNames(word)
+  if (file === word) return
+  const { root, path, copy = root + path } = findDerivation(file)
+  const known = parseDerivation(readDrvFile(copy), copy).outputs.map(({ name }) => name)
+  const names = word.slice(file.length + 1).split(',')
+  const absent = names.find((name) => name !== '*' && !known.includes(name))
+  if (absent !== undefined)
+    throw new MeshError('MESH0206', `${file} has no output ${absent}, only ${known.join(', ')}`)
 }
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
@@ -57,7 +70,8 @@ export function openDrvGraphSource(
   const secrets = parseDownloadSecrets(netrc, impureEnv)
   const { size } = new Set(paths)
   if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
-  const files = [...new Set(paths)].map(findDerivation)
+  for (const path of paths) checkOutputNames(path)
+  const files = [...new Set(paths.map(withoutOutputNames))].map(findDerivation)
   const taken = new Set<string>()
   const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
   /** Maps each output's file name to the name of its store object. */

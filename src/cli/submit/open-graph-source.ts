@@ -27,10 +27,9 @@ function isFlake({ cwd }: Context, word: string): boolean {
 
 export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
   const flakes = args.operands.filter((word) => isFlake(context, word))
-  const files = args.operands
-    .filter((word) => !flakes.includes(word))
-    .map(withoutOutputNames)
-    .filter((file) => file.endsWith('.drv'))
+  const files = args.operands.filter(
+    (word) => !flakes.includes(word) && withoutOutputNames(word).endsWith('.drv'),
+  )
   const evaluation = evaluationWordsOf(args)
   if (evaluation.length > 0 && flakes.length === 0)
     throw new MeshError('MESH0002', `mesh submit: ${evaluation[0]} needs a flake`, {

@@ -19,7 +19,7 @@ export function waitMsOf({ limitMs, ms = 0, isUrgent }: Test): number {
 
 /** Whether a test's timeout leaves time for a job. */
 export const hasTimeForMesh = (test: Test): boolean =>
-  test.isUrgent !== true && (test.limitMs === 0 || test.limitMs >= LIMIT_MS_MIN)
+  waitMsOf(test) > 0 && (test.limitMs === 0 || test.limitMs >= LIMIT_MS_MIN)
 
 /** Lowers a count of two tests for each worker's CPU and one for each local one, until the queues fit the timeouts. */
 export function fittedJobsOf(tests: readonly Test[], jobs: number, localCpus: number): number {

@@ -150,7 +150,8 @@ export function addNixRoutes(
       // Nix builds locally only if the connection fails before it has sent a derivation.
       const mayDecline = request.headers['mesh-decline-offline'] !== undefined
       const reason = mayDecline ? await root.outwait(askRoot, gone) : undefined
-      if (reason !== undefined) throw new MeshError('MESH0120', reason)
+      if (reason !== undefined)
+        throw new MeshError('MESH0120', `${reason}; so this build is declined`)
       const rootAbsence = (): Promise<Absence | undefined> => root.check(askRoot)
       await serveNix(
         { clock, store, objects, build, dryRun, keep, announce, sign, rootAbsence },

@@ -58,6 +58,7 @@ test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
     assert.deepEqual(readdirSync(at('result')), ['.mesh-outputs.json', 'good'])
     assert.equal((await piped('--keep-going --detach')).code, 1)
     assert.equal((await piped('-A good')).code, 0)
+    assert.match((await piped('-A good -A god')).stderr, /-A god: the list has no such attribute/)
   })
 
   await t.test('--keep-going builds the targets beside one that mesh refuses', async () => {
@@ -65,6 +66,7 @@ test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
     const targets = await Promise.all(['above', 'floating', 'tool'].map(drvOf))
     assert.match(targets[2] ?? '', /\.drv!bin$/)
     assert.equal((await submit(...targets)).code, 2)
+    assert.match((await submit(`${targets[2]},doc`)).stderr, /has no output doc, only bin, out/)
     const { code, stderr } = await submit(
       '-k',
       ...targets,
