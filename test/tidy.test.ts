@@ -320,7 +320,7 @@ function codeOf(text: string): string {
 /** Every specifier that a file loads: static, side-effect, type, dynamic, resolved, or as a worker. */
 function importsOf(text: string): string[] {
   const forms =
-    /\bfrom\s*'([^']+)'|(?<!')\bimport\s*'([^']+)'|\bimport\(\s*'([^']+)'|\b(?:require|resolve)\(\s*'([^']+)'\s*\)|\bnew URL\(\s*'(\.[^']+\.ts)'/g
+    /(?<!-)\bfrom\s*'([^']+)'|(?<!')\bimport\s*'([^']+)'|\bimport\(\s*'([^']+)'|\b(?:require|resolve)\(\s*'([^']+)'\s*\)|\bnew URL\(\s*'(\.[^']+\.ts)'/g
   return [...codeOf(text).matchAll(forms)].map((match) => match.slice(1).find(Boolean) ?? '')
 }
 

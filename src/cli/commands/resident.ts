@@ -7,7 +7,7 @@ import { plural } from '../../base/units.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { allPids, readShortFile } from '../../proc/process-stat.ts'
-import { removeSocket } from '../warm/other-servers.ts'
+import { removeSocket } from '../../client/invocation/resident-sockets.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 const STOP_MS_MAX = 10_000

@@ -37,7 +37,7 @@ import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
 import { isLink, isStoreLink } from '../../client/outputs/store-links.ts'
-import { reportLeftOut } from '../submit/left-out.ts'
+import { reportLeftOut } from '../nix-graph/left-out.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 
 const OUT_DEFAULT = 'result'

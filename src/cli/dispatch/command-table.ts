@@ -1353,7 +1353,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     sentence: 'Explain an error code; without one, list all. Needs no daemon.',
     examples: [
       ['mesh explain MESH0401', ''],
-      ['mesh explain 401', 'ignored: Nix passes it'],
+      ['mesh explain 401', 'the same as MESH0401'],
       ['mesh explain cross', 'how to build on machines of another system'],
     ],
     options: [],

@@ -25,7 +25,7 @@ import { LocalNixStoreReader } from './local-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './nix-graph.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
-import { evaluationErrorOf } from '../submit/left-out.ts'
+import { evaluationErrorOf } from './left-out.ts'
 import { withoutOutputNames } from './listed-derivations.ts'
 
 interface DrvSourceOptions {

@@ -17,7 +17,7 @@ import { thisSystem } from '../../client/submit/submission.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { evaluationWordsOf } from '../nix-graph/evaluation-options.ts'
 import { parseDerivationList, withoutOutputNames } from '../nix-graph/listed-derivations.ts'
-import { evaluationErrorOf } from './left-out.ts'
+import { evaluationErrorOf } from '../nix-graph/left-out.ts'
 
 /** A flake is a directory, has an attribute, or has a scheme such as `github:`. */
 function isFlake({ cwd }: Context, word: string): boolean {

@@ -14,7 +14,12 @@ import { systemClock } from '../../base/clock.ts'
 import { EXIT, messageOf } from '../../base/errors.ts'
 import { forgetContents } from '../../compile/inputs/recent-contents.ts'
 import { IDLE_MS, IdlePeriods, PAUSE_MS } from './idle-periods.ts'
-import { endOldestPaused, PAUSED, removeDeadSockets, removeSocket } from './other-servers.ts'
+import {
+  endOldestPaused,
+  PAUSED,
+  removeDeadSockets,
+  removeSocket,
+} from '../../client/invocation/resident-sockets.ts'
 import { CommandExitedError, currentCommand, ResidentCommandRunner } from './warm-command.ts'
 import { watchFile, watchSources } from './watch-sources.ts'
 

@@ -93,8 +93,8 @@ export class JobLogs implements AsyncDisposable {
         limitMs: LOG_DELAY_MS,
         late: undefined,
       })
-      if (last?.logBytes === 0) return
-      while (!signal.aborted) {
+      if (last?.logBytes === 0 || signal.aborted) return
+      for (;;) {
         const isMidLine = await this.#copy(followed, attempt, log, signal)
         const { attempts } = followed.job
         const next = attempt === 0 ? undefined : successorOf(attempts, attempt)

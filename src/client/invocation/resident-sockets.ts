@@ -3,7 +3,7 @@ import { readdirSync, rmSync, statSync } from 'node:fs'
 import { connect } from 'node:net'
 import { dirname, join } from 'node:path'
 
-/** Beside the socket of a process that has had no command for a while. client/find-server.c does not count those. */
+/** Beside the socket of a process that has had no command for a while. cli/warm/client/find-server.c does not count those. */
 export const PAUSED = '.paused'
 const PAUSED_MAX = 3
 
