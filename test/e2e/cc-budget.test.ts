@@ -24,8 +24,11 @@ test(
     using warm = withWarmProcess(desk)
     using project = projectDirectory()
     const [work, log] = [join(desk.directory, 'work'), join(desk.directory, 'log')]
-    const NODE_OPTIONS = `--require ${join(import.meta.dirname, '../support/count-work.cts')}`
-    const env = { ...desk.env, NODE_OPTIONS, COUNTED_WORK: work, MESH_CC_LOG: log }
+    // The resident process gets no variable that Node itself does not read.
+    const counter = join(import.meta.dirname, '../support/count-work.cts')
+    const preload = `process.env.COUNTED_WORK = ${JSON.stringify(work)}; require(${JSON.stringify(counter)})`
+    const NODE_OPTIONS = `--require ${desk.write('preload.cjs', preload)}`
+    const env = { ...desk.env, NODE_OPTIONS, MESH_CC_LOG: log }
     const place = { directory: project.path, env }
     writeFileSync(join(project.path, 'large.h'), `/* ${'a'.repeat(HEADER_BYTES)} */\n`)
     await succeeds(
