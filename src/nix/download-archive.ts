@@ -92,7 +92,8 @@ async function* rest(
   // Some servers name the archive's own compression as its encoding.
   const isEncoded = ![undefined, compression].includes(contentEncodingOf(response))
   // A server may ignore the range, or send it with the status 200.
-  const [, first = '0'] = /^bytes (\d+)-/.exec(String(response.headers['content-range'])) ?? []
+  const asked = String(response.statusCode === 206 ? progress.atBytes : 0)
+  const [, first = asked] = /^bytes (\d+)-/.exec(String(response.headers['content-range'])) ?? []
   let skipBytes = progress.atBytes - Number(first)
   if (isEncoded || skipBytes < 0) progress.mayUseRange = false
   if (!progress.mayUseRange && first !== '0') {
