@@ -126,6 +126,15 @@ static place check_socket(struct filter *filter)
 	return check_argument(filter, 0, BPF_JEQ, AF_UNIX, filter->allowed, next);
 }
 
+/*
+ * Answers getgroups with an empty list. A node without root cannot drop its groups, and test suites would take them for
+ * groups that they may give to files. The kernel still refuses a negative size, which gnulib's configure checks.
+ */
+static place hide_groups(struct filter *filter)
+{
+	return check_argument(filter, 0, BPF_JSET, 0x80000000u, filter->allowed, answer_error(filter, 0));
+}
+
 /* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
@@ -188,9 +197,7 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	if (!filter->allows_namespaces) set_calls(calls, abi->mounts, filter->refused);
 	set_calls(calls, abi->absent, absent);
 	check_metadata(filter, abi, calls, absent);
-	/* A node without root cannot drop its groups. Test suites would take them for groups that they may give to files.
-	 */
-	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->group_lists, answer_error(filter, 0));
+	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->group_lists, hide_groups(filter));
 	/* These also read the clock, and the kernel lets no build change it. */
 	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->clock_adjustments, filter->allowed);
 	place owners = check_owners(filter, 1, gid), socket = check_socket(filter);

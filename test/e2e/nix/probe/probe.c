@@ -175,6 +175,7 @@ static void probe_metadata(void)
 	gid_t groups[64];
 	int refused = 0;
 	for (int at = getgroups(COUNT(groups), groups); at-- > 0;) refused += chown("file", -1, groups[at]) < 0;
+	call("getgroups with a negative size", syscall(SYS_getgroups, -1, groups));
 	fact("groups that cannot own a file", text("%d", refused));
 	call("setxattr", setxattr("file", "user.a", "b", 1, 0));
 	call("getxattr", getxattr("file", "user.a", bytes, sizeof bytes));
