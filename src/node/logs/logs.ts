@@ -159,7 +159,7 @@ export class BuildLogService {
     const ask = queryCoordinator(this.#deps.coordinator, by)
     return callRoute(ask, 'GET /api/jobs/{id}', JobView, { id: job }).then(
       () => true,
-      (error: unknown) => !hasCode(error, 'MESH0601'),
+      (error: unknown) => hasCode(error, 'MESH0120'),
     )
   }
 
