@@ -8,7 +8,7 @@ import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
 const SHOWN_MAX = 20
 
 /** Nix's messages have several lines, and end with the cause. */
-const linesOf = (leftOut: LeftOutTargets): string[] =>
+export const leftOutLinesOf = (leftOut: LeftOutTargets): string[] =>
   [...leftOut].slice(0, SHOWN_MAX).map(([target, why]) => {
     const cause = why.slice(Math.max(0, why.lastIndexOf('error:')))
     return printableLine(`${target}: ${cause.trim().replaceAll(/\s*\n\s*/g, ' ')}`)
@@ -16,7 +16,7 @@ const linesOf = (leftOut: LeftOutTargets): string[] =>
 
 export const evaluationErrorOf = (leftOut: LeftOutTargets): MeshError =>
   new MeshError('MESH0213', `${formatTruncatedList([...leftOut.keys()])} cannot be evaluated`, {
-    hints: [...linesOf(leftOut), 'to build the others first, give --keep-going'],
+    hints: [...leftOutLinesOf(leftOut), 'to build the others first, give --keep-going'],
   })
 
 /** Returns the exit code of a command that has built the other targets, and would end with `exit`. */
@@ -28,7 +28,7 @@ export async function reportLeftOut(
   if (leftOut.size === 0) return exit
   await printLines(stderr, [
     `mesh: MESH0213: ${plural(leftOut.size, 'target')} could not be submitted`,
-    ...linesOf(leftOut).map((line) => `  ${line}`),
+    ...leftOutLinesOf(leftOut).map((line) => `  ${line}`),
   ])
   return exit === EXIT.ok ? EXIT.buildFailed : exit
 }

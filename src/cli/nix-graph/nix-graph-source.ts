@@ -25,7 +25,7 @@ import { LocalNixStoreReader } from './local-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './nix-graph.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
-import { evaluationErrorOf } from './left-out.ts'
+import { leftOutLinesOf } from './left-out.ts'
 import { withoutOutputNames } from './listed-derivations.ts'
 
 interface DrvSourceOptions {
@@ -65,7 +65,7 @@ export function openDrvGraphSource(
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', {
-      hints: evaluationErrorOf(unevaluated).hints.slice(0, -1),
+      hints: leftOutLinesOf(unevaluated),
     })
   const secrets = parseDownloadSecrets(netrc, impureEnv)
   const { size } = new Set(paths)

@@ -80,7 +80,7 @@ export class EndTimeEstimator {
       uses.push({ endMs, ...reserved })
     }
     uses.sort((a, b) => a.endMs - b.endMs)
-    // It is not known which builds exceed their reservations, so that memory counts as used until all have ended.
+    // The scheduler does not know which builds exceed their reservations, so that memory counts until all have ended.
     const [last, memoryBytes] = [uses.at(-1), node.load?.unreservedBytes ?? 0]
     if (last !== undefined && memoryBytes > 0)
       uses.push({ endMs: last.endMs, cpus: 0, memoryBytes, diskBytes: 0 })

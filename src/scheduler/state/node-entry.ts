@@ -61,7 +61,7 @@ export interface NodeEntry {
   hostFiles?: HostFilesWire | undefined
   /** Resources reserved by the node's live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
-  /** What the worker's builds use beyond their reservations, if anything. */
+  /** The memory and CPUs that the worker's builds use beyond their reservations, if anything. */
   load?: WorkerLoad | undefined
   /** Free CPUs reserved for running attempts that have CPU priority and fewer CPUs than they are entitled to. */
   keptCpus: number

@@ -158,7 +158,7 @@ export const AttemptView = z.object({
   fetched: z.object({ bytes: count, ofBytes: count }).optional(),
   /** CPUs currently or last assigned to the attempt. Older nodes omit it. */
   cpus: count.optional(),
-  /** What a running build uses. Workers up to 0.6, compiles and virtual machines do not report it. */
+  /** The CPUs and memory that a running build uses. Workers up to 0.6, compiles and virtual machines do not report it. */
   load: BuildLoad.optional(),
   usage: Usage.nullable(),
   measured: AttemptMeasurements.optional(),
@@ -576,7 +576,7 @@ export const JobWaitExplanation = z.object({
   closest: z.string().nullable().optional(),
   /** Queue position among jobs that wait for the same nodes. */
   position: z.object({ n: count, of: count }).nullable().optional(),
-  /** What the job uses, if it is running. */
+  /** The CPUs and memory that the job uses, if it is running. */
   load: BuildLoad.optional(),
   etaMs: count.nullable(),
   /** Expected start time; null without enough history. */

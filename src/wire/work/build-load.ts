@@ -1,4 +1,4 @@
-/** What a worker measures of its running builds, and the job count that a lease allows. Nodes up to 0.6 drop all of it. */
+/** The loads that a worker reports for its builds, and the job counts that a lease allows. Nodes up to 0.6 drop both. */
 import * as z from 'zod'
 
 const count = z.int().min(0)

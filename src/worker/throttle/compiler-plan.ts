@@ -13,7 +13,7 @@ const GROWTH_FACTOR = 2
 /** Other processes take a CPU from compilers once they use this much of it, so that rounding idles no CPU. */
 const CPU_IN_USE = 0.75
 
-/** What all builds of a worker may use together. */
+/** The CPUs and memory that all builds of a worker may use together. */
 export interface BuildCapacity {
   readonly cpus: number
   readonly memoryBytes: number
@@ -24,7 +24,7 @@ export interface PlannedCompiler {
   /** The CPUs that it uses while it runs: at least 1. */
   readonly cpus: number
   readonly memoryBytes: number
-  /** What may pause it: a lack of `any` resource, of `memory` only because it runs under a timeout, or `none`. */
+  /** The resources whose lack may pause this compiler. Under a timeout, it is paused only for memory. */
   readonly pausedBy: 'any' | 'memory' | 'none'
 }
 

@@ -1,4 +1,4 @@
-/** One build of the compiler throttle: turns its processes into the input of a plan, and measures its load. */
+/** Turns the processes of one build into the input of `planCompilers`, and measures that build's load. */
 import { TICK_MS } from '../../proc/process-stat.ts'
 import { BuildCompilers, type BuildCompiler } from './build-compilers.ts'
 import type { CompilerPlan, PlannedBuild } from './compiler-plan.ts'
