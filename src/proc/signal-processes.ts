@@ -1,8 +1,9 @@
 /** Sends signals to processes that may end at any moment. */
+import type { ChildProcess } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
 import { allProcesses, readUnlessExited, statOf } from './process-stat.ts'
-import { descendantsOf } from './process-tree.ts'
+import { childrenOf, descendantsOf } from './process-tree.ts'
 
 /** Maximum number of rescans for processes that were forked while the signals were being sent. */
 const ROUNDS_MAX = 20
@@ -14,6 +15,17 @@ export function killProcess(pid: number): void {
   } catch (error) {
     if (!hasCode(error, 'ESRCH')) throw error
   }
+}
+
+/** Signals the command of a child that was started with `waitingParent`. */
+export function signalThroughParent(
+  child: ChildProcess,
+  { isShell }: { readonly isShell: boolean },
+  signal: NodeJS.Signals,
+): void {
+  const [command] = isShell && child.pid !== undefined ? childrenOf(child.pid) : []
+  if (command === undefined) child.kill(signal)
+  else send(command, signal)
 }
 
 type TreeSignal = 'SIGSTOP' | 'SIGCONT' | 'SIGTERM' | 'SIGKILL'
@@ -72,7 +84,7 @@ function treeOf(root: number, isRootIncluded: boolean): number[] {
   return [...found]
 }
 
-function send(pid: number, signal: TreeSignal): void {
+function send(pid: number, signal: NodeJS.Signals): void {
   try {
     process.kill(pid, signal)
   } catch (error) {

@@ -6,7 +6,9 @@ import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { shellQuote } from '../../base/quote.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { waitingParent } from '../../install/c-client.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
+import { signalThroughParent } from '../../proc/signal-processes.ts'
 import { originalBytesOf } from '../terminal/caller-environment.ts'
 import { inheritedDescriptors } from './inherited-descriptors.ts'
 
@@ -60,12 +62,13 @@ export async function runCommand(
   const stdio = Array.from({ length: Math.max(2, ...passed.keys()) + 1 }, (_, fd) =>
     fd <= 2 ? 'inherit' : (passed.get(fd) ?? 'ignore'),
   )
+  const parent = waitingParent()
   using forwarding = new DisposableStack()
   for (const signal of [...FORWARDED, ...FROM_TERMINAL]) {
     const isTheirs = options.hasTerminal && FROM_TERMINAL.some((name) => name === signal)
     const listener = (): void => {
       if (signal === 'SIGINT') options.onInterrupt?.()
-      if (!isTheirs) child.kill(signal)
+      if (!isTheirs) signalThroughParent(child, parent, signal)
     }
     process.on(signal, listener)
     forwarding.defer(() => void process.off(signal, listener))
@@ -75,8 +78,8 @@ export async function runCommand(
     value === undefined ? [] : [`${name}=${value}`],
   )
   const all = [...variables, ...escapeForEnvCommand(words)]
-  const args = ['-c', scriptFor(all), 'sh', ...all]
-  const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
+  const [program = '', ...args] = [...parent.words, '/bin/sh', '-c', scriptFor(all), 'sh', ...all]
+  const child = spawn(program, args, { stdio, env: {}, cwd })
   for (const fd of opened.values()) closeSync(fd)
   return await new Promise((resolve) => {
     child.once('error', (error) => {

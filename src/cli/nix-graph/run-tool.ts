@@ -1,6 +1,8 @@
 /** Runs the programs of the user's Nix or Guix. */
 import type { Context } from '../../client/invocation/context.ts'
+import { waitingParent } from '../../install/c-client.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { findProgram } from '../../io/fs/find-program.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
@@ -17,7 +19,9 @@ export async function runTool(
   [program, ...args]: readonly [string, ...string[]],
   { input = '', isQuiet = false } = {},
 ): Promise<string> {
-  const child = spawnPiped(program, args, { cwd, env, signal: gone })
+  findProgram(program, { path: env['PATH'] ?? '/usr/bin:/bin', cwd })
+  const [parent = '', ...words] = [...waitingParent().words, program, ...args]
+  const child = spawnPiped(parent, words, { cwd, env, signal: gone })
   child.stdin.end(input)
   let messages = ''
   child.stderr.on('data', (bytes: Buffer) => {

@@ -11,6 +11,8 @@
  * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the
  * server is lost, the build goes on, and NODE MAIN does the rest.
  *
+ * `mesh-client --wait COMMAND...` only waits for a command that Node starts.
+ *
  * Some rules of the TypeScript are repeated here, for when no Node runs. test/cli/warm/shared-rules.ts has their cases.
  */
 #define _GNU_SOURCE
@@ -30,6 +32,7 @@
 #include <sys/auxv.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -91,6 +94,7 @@ int main(int argc, char **argv)
 {
 	if (argc > 0) launch(argv);
 	if (argc < 3) return 2;
+	if (!strcmp(argv[1], "--wait")) return run_for_node(argv + 2);
 	/* Open /dev/null on closed standard descriptors, so that the socket does not get one of them. */
 	int null = open("/dev/null", O_RDWR);
 	while (null >= 0 && null < 3) null = dup(null);

@@ -1,8 +1,6 @@
 /** The files of a launcher: a copy of mesh-client.c, and beside it `.NAME.command`. A script would lose variables. */
 import {
   copyFileSync,
-  existsSync,
-  globSync,
   linkSync,
   mkdirSync,
   readFileSync,
@@ -14,30 +12,12 @@ import {
 import { basename, dirname, join } from 'node:path'
 import { shellQuote } from '../../base/quote.ts'
 import { randomId, type Random } from '../../base/random.ts'
+import { CLIENT, hasClient, MAIN } from '../../install/c-client.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 export const MESH = join(import.meta.dirname, '../../../bin/mesh')
-const SOURCE_MAIN = join(import.meta.dirname, '../../cli/main.ts')
-/** Wrappers call the C client directly, to avoid starting a shell for bin/mesh. In a checkout, `npm ci` compiles it. */
-const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
-  ? [join(import.meta.dirname, '../../../node_modules/.cache/mesh-client'), SOURCE_MAIN]
-  : [
-      join(import.meta.dirname, `../../cli/warm/mesh-client-${process.arch}`),
-      join(import.meta.dirname, '../../cli/main.js'),
-    ]
 /** The lines of bin/mesh that save the environment. */
 const SAVES_ENVIRONMENT = /^ {2}if \[ "\$\{MESH_ENVIRON[^]*?^ {2}fi$/m
-
-/** In a checkout, a client that is older than one of its sources does not count, as in bin/mesh. */
-export function hasClient(): boolean {
-  if (!existsSync(CLIENT)) return false
-  if (MAIN !== SOURCE_MAIN) return true
-  const cwd = join(import.meta.dirname, '../../cli/warm')
-  const compiledAtMs = statSync(CLIENT).mtimeMs
-  return globSync(['mesh-client.c', 'client/*.c'], { cwd }).every(
-    (source) => statSync(join(cwd, source)).mtimeMs <= compiledAtMs,
-  )
-}
 
 /** An unchanged launcher keeps its modification time, which build tools may compare. */
 export class LauncherWriter {

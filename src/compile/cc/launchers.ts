@@ -25,7 +25,8 @@ import {
 } from '../tools/own-settings.ts'
 import { isClangTidy } from '../tools/tidy-programs.ts'
 import { isCompiler } from './command/compile-command.ts'
-import { hasClient, LauncherWriter } from './launcher-files.ts'
+import { hasClient } from '../../install/c-client.ts'
+import { LauncherWriter } from './launcher-files.ts'
 import { isBuildTool } from './nested-tools.ts'
 import { launcherHomeOf, writeToolHooks } from './tool-hooks.ts'
 

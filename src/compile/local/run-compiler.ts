@@ -3,8 +3,11 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { waitingParent } from '../../install/c-client.ts'
+import { findProgram } from '../../io/fs/find-program.ts'
 import { lowerPriority } from '../../proc/lower-priority.ts'
 import { cpuMsOfEndedChildren } from '../../proc/process-stat.ts'
+import { signalThroughParent } from '../../proc/signal-processes.ts'
 
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
@@ -41,9 +44,16 @@ export function hasCrashed({ code, stderr }: CompilerOutput): boolean {
 /** Runs a local compiler. Returns undefined if it cannot be started or exceeds the output limit. */
 export async function runCompiler(
   { cwd, env, gone, onStderr, isBackground }: CompilerProcess,
-  [program = '', ...words]: readonly string[],
+  command: readonly string[],
   input = '',
 ): Promise<CompilerOutput | undefined> {
+  try {
+    findProgram(command[0] ?? '', { path: env['PATH'] ?? '/usr/bin:/bin', cwd })
+  } catch {
+    return undefined
+  }
+  const parent = waitingParent()
+  const [program = '', ...words] = [...parent.words, ...command]
   // Use a separate process group, so that the compiler's subprocesses can be killed with the driver.
   const child = spawn(program, words, {
     cwd,
@@ -62,7 +72,7 @@ export async function runCompiler(
     try {
       // A stopped process acts on SIGTERM only when it continues.
       for (const signal of ['SIGTERM', 'SIGCONT'] as const)
-        if (gone === undefined) child.kill(signal)
+        if (gone === undefined) signalThroughParent(child, parent, signal)
         else process.kill(-child.pid, signal)
     } catch {
       // All its processes have exited.

@@ -3,6 +3,7 @@
  * cgroups, if any, and then execs the build. Starting at once could leave processes outside the cgroups.
  */
 import { existsSync } from 'node:fs'
+import { waitingParent } from '../../install/c-client.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
 import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
@@ -17,7 +18,7 @@ const SHELL = '/bin/sh'
  * shell. Node has raised the limit of open files to the maximum; programs that use select() or close all descriptors
  * rely on the usual limit of 1024.
  */
-const GATE = `read -r go <&3 || exit 125; exec 3<&-; ulimit -Sn 1024 2>/dev/null; exec ${ENV} -i "$@"`
+const GATE = `read -r go <&3 || exit 125; exec 3<&-; ulimit -Sn 1024 2>/dev/null; exec "$@"`
 
 export interface UnsandboxedBuild {
   readonly builder: string
@@ -60,5 +61,6 @@ export function cgroupWaitCommand(
   // `env` would parse such a path as a variable assignment.
   if (program.includes('=')) return undefined
   const variables = Object.entries(build.env).map(([name, value]) => `${name}=${value}`)
-  return { command: SHELL, args: ['-c', GATE, 'sh', ...variables, program, ...build.args] }
+  const words = [...waitingParent().words, ENV, '-i', ...variables, program, ...build.args]
+  return { command: SHELL, args: ['-c', GATE, 'sh', ...words] }
 }

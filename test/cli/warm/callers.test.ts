@@ -105,3 +105,16 @@ test('resident process: without it, a compiler still ends by its signal', option
       assert.equal(code, `SIG${SIGNAL}`)
     }
 })
+
+test(
+  'resident process: a real-time signal is no success, with or without it',
+  options,
+  async () => {
+    using opened = openPlace({ 'bin/gcc': '#!/bin/sh\nkill -34 $$\n' })
+    for (const MESH_WARM of ['0', '1'])
+      for (const command of ['with --', 'jobserver --', 'cc']) {
+        const line = `mesh ${command} bin/gcc a.o`
+        assert.equal((await shell(opened.place, `${line}; exit`, { MESH_WARM })).code, 162, line)
+      }
+  },
+)

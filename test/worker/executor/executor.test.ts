@@ -65,6 +65,9 @@ test('executor: exit codes, signals and start failures of unsandboxed builds are
   const end = async (...argv: string[]): Promise<unknown> => (await builds.run(argv)).outcome.end
   assert.deepEqual(await end('sh', '-c', 'exit 127'), { kind: 'exited', code: 127 })
   assert.deepEqual(await end('sh', '-c', 'kill -9 $$'), { kind: 'signalled', signal: 'SIGKILL' })
+  await using ofNode = await Builds.open(SEALED_METHODS, 'process')
+  for (const one of [builds, ofNode])
+    assert.match(JSON.stringify((await one.run('kill -34 $$')).outcome.end), /signal 34|"code":162/)
   for (const builder of ['nowhere', './nowhere', '/etc/passwd', '/build/in/nowhere']) {
     const { outcome } = await builds.run([builder])
     assert.equal(outcome.end.kind, 'builder-not-found', builder)
