@@ -56,6 +56,7 @@ set_tests_properties(prints PROPERTIES RUN_SERIAL ON)`,
         assert.equal(places['babbles'], 'its timeout leaves no time for a worker')
         assert.match(stderr, /^mesh: ctest runs with -j\d+\n/)
         assert.match(stderr, /the timeout of .*hangs.* includes a wait, or a run on a worker/)
+        assert.match(stderr, /failed on the mesh +\S+ +1 .*\n +failed locally +\S+ +1 /)
         assert.match(read('out/all.xml'), /tests="4"\s+failures="2"/)
         assert.equal(read('out/Testing/Temporary/LastTest.log').match(/ Test: /g)?.length, 4)
         assert.deepEqual((await lastBuild(place)).failed.toSorted(), ['babbles', 'hangs'])

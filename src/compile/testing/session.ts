@@ -243,16 +243,17 @@ class Session {
       const file = this.#nameOf(verdict)
       const isDelayed = run.delayed.has(verdict)
       const { outcome, node, job, outputTail } = own.findLast((one) => one.outcome) ?? {}
-      const reason = test?.localReason ?? because(isDelayed ? 'workerTimeout' : 'unlistedTest')
+      // A test that the harness has ended before it started here was waiting for a worker, or running on one.
+      const place = outcome ?? (isDelayed && test?.localReason === undefined ? 'remote' : 'local')
       if (outcome === undefined)
         log.add({
           file,
           kind: 'test',
-          outcome: 'local',
-          ...loggedReason(reason),
+          outcome: place,
+          ...(place === 'local' && loggedReason(test?.localReason ?? because('unlistedTest'))),
           atWallMs: run.startWallMs,
         })
-      if (hasFailed) log.add({ failedTest: file, of: outcome ?? 'local', node, job, outputTail })
+      if (hasFailed) log.add({ failedTest: file, of: place, node, job, outputTail })
       if (test === undefined) continue
       // The harness's time includes waits: for a worker, or beside other tests.
       const isStillShort = !this.#wrapped.has(id) && verdict.ms < this.#crowding * SHORT_MS
