@@ -29,7 +29,7 @@ const NOT_FOUND: readonly RegExp[] = [
   /command not found: ([^\s:'"‘’]+)\s*$/,
   /env: ['"‘]?([^\s:'"‘’]+)['"’]?: No such file or directory\s*$/,
 ]
-/** Matches a worker's error for a missing builder, with or without a sandbox. */
+/** Matches the error for a missing builder from a worker of 0.6 or earlier. */
 const NO_BUILDER = /: (?:spawn \S+ ENOENT|No such file or directory)$/
 const EXIT_NOT_FOUND = 127
 const LINES_READ_MAX = 20
@@ -173,10 +173,11 @@ const isTold = ({ environments }: NodeEntry, program: string): boolean =>
 /** Returns the program that the build could not find, parsed from the shell's or the sandbox's error. */
 export function missingProgram(
   builder: string,
-  { code, exitCode, message, logTail }: Pick<Failed, 'code' | 'exitCode' | 'message' | 'logTail'>,
+  failure: Pick<Failed, 'code' | 'exitCode' | 'message' | 'logTail' | 'isBuilderAbsent'>,
 ): string | undefined {
+  const { code, exitCode, message, logTail, isBuilderAbsent = NO_BUILDER.test(message) } = failure
   if (exitCode !== EXIT_NOT_FOUND) return undefined
-  if (code === 'MESH0406') return NO_BUILDER.test(message) ? nameOf(builder) : undefined
+  if (code === 'MESH0406') return isBuilderAbsent ? nameOf(builder) : undefined
   if (code !== 'MESH0401') return undefined
   for (const line of logTail.trimEnd().split('\n').slice(-LINES_READ_MAX).toReversed())
     for (const pattern of NOT_FOUND) {

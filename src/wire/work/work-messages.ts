@@ -271,6 +271,8 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     /** For MESH0402, one of these two has the limit and its value; see `findReachedLimit`. */
     limit: z.object({ name: z.enum(['timeout', 'silent', 'log']), value: count }).optional(),
     exceeded: z.object({ name: z.enum(['output', 'disk', 'processes']), value: count }).optional(),
+    /** For MESH0406, whether the builder does not exist. Nodes of 0.6 and earlier leave it out. */
+    isBuilderAbsent: z.boolean().optional(),
     log: BlobRefWire.nullable(),
     logTail: text(16 * 1024),
     /** The build directory, if `keepFailed` is set. The worker keeps it for a while. */

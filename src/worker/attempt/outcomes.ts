@@ -72,7 +72,7 @@ export function outcomeOfBuildEnd(
     case 'infrastructure':
       throw new MeshError('MESH0505', end.message)
     case 'builder-not-found':
-      return failedOutcome('MESH0406', end.message, 127)
+      return { ...failedOutcome('MESH0406', end.message, 127), isBuilderAbsent: end.isAbsent }
     case 'crashed':
       return failedOutcome('MESH0409', end.message, 1)
     case 'signalled':

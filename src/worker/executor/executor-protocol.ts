@@ -189,7 +189,7 @@ export type BuildEnd =
       readonly line?: string | undefined
     }
   | { readonly kind: 'cancelled' }
-  | { readonly kind: 'builder-not-found'; readonly message: string }
+  | { readonly kind: 'builder-not-found'; readonly message: string; readonly isAbsent: boolean }
   /** The VM crashed, hung or did not boot. This is blamed on the build or its kernel. */
   | { readonly kind: 'crashed'; readonly message: string }
   /** Not the build's fault: setup failed, the executor process died, or the disk is full. */
@@ -353,7 +353,7 @@ const End: z.ZodType<BuildEnd> = z.discriminatedUnion('kind', [
     line: z.string().optional(),
   }),
   z.object({ kind: z.literal('cancelled') }),
-  z.object({ kind: z.literal('builder-not-found'), message: z.string() }),
+  z.object({ kind: z.literal('builder-not-found'), message: z.string(), isAbsent: z.boolean() }),
   z.object({ kind: z.literal('infrastructure'), message: z.string() }),
 ])
 

@@ -67,6 +67,10 @@ export function waitForProcessEnd(child: ChildProcess): Promise<ProcessEnd> {
 export function startFailure({ isolation, argv }: BuildSpec, error: unknown): BuildEnd {
   const isPlain = isolation === 'host'
   if (isPlain && hasCode(error, 'ENOENT', 'EACCES', 'ENOEXEC', 'ENOTDIR', 'E2BIG', 'ELOOP'))
-    return { kind: 'builder-not-found', message: `${argv[0]}: ${messageOf(error)}` }
+    return {
+      kind: 'builder-not-found',
+      message: `${argv[0]}: ${messageOf(error)}`,
+      isAbsent: hasCode(error, 'ENOENT'),
+    }
   return { kind: 'infrastructure', message: `starting the build: ${messageOf(error)}` }
 }

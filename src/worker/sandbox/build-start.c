@@ -91,9 +91,10 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 	environ = spec->env; /* execvp looks the builder up in the build's own PATH */
 	const char *program = spec->program == NULL ? spec->argv[0] : spec->program;
 	execvp(program, spec->argv);
-	const char *why = strerror(errno);
+	int error = errno, is_windows = has_windows_lines(program);
+	if (error == ENOENT && !is_windows) tell("absent", "%s", program);
 	tell("builder", "%s: %s", program,
-		has_windows_lines(program) ? "it has Windows line ends: save it with those of Unix (LF)" : why);
+		is_windows ? "it has Windows line ends: save it with those of Unix (LF)" : strerror(error));
 	_exit(127);
 }
 

@@ -39,7 +39,8 @@
  *   plain                 no sandbox: only cwd, jobserver, arg, env and group apply
  *   end
  *
- * The report is lines: `failed STEP`, `builder MESSAGE` (could not be executed), `exited CODE`,
+ * The report is lines: `failed STEP`, `builder MESSAGE` (could not be executed; after `absent PATH` if it does not
+ * exist), `exited CODE`,
  * `signalled NUMBER`, at the end `usage CPU_MS RSS_BYTES`, and to the spawner perhaps `network` or `root`
  * with a namespace (spare-namespaces.c).
  *

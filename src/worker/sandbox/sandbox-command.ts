@@ -66,13 +66,15 @@ export interface SandboxReport {
 export function parseReport(text: string): SandboxReport {
   let end: BuildEnd | undefined
   let begun = false
+  let isAbsent = false
   let cpuMs = 0
   let maxRssBytes = 0
   for (const line of text.split('\n')) {
     const [key = '', ...words] = line.split(' ')
     const rest = words.join(' ')
     if (key === 'failed') end ??= { kind: 'infrastructure', message: `sandbox: ${rest}` }
-    else if (key === 'builder') end ??= { kind: 'builder-not-found', message: rest }
+    else if (key === 'absent') isAbsent = true
+    else if (key === 'builder') end ??= { kind: 'builder-not-found', message: rest, isAbsent }
     else if (key === 'begun') begun = true
     else if (key === 'exited') end ??= { kind: 'exited', code: Number(rest) }
     else if (key === 'signalled') end ??= { kind: 'signalled', signal: signalName(Number(rest)) }

@@ -79,7 +79,8 @@ function endOfBuild(
   const [builder, code] = [guest.get('builder'), numberIn(guest.get('exited'), 255)]
   if (guest.has('full') || (hasSentTooMuch && code === 0))
     return { kind: 'limit', limit: 'disk', value: diskLimitBytes }
-  if (builder !== undefined) return { kind: 'builder-not-found', message: builder }
+  if (builder !== undefined)
+    return { kind: 'builder-not-found', message: builder, isAbsent: guest.has('absent') }
   if (code !== undefined) return { kind: 'exited', code }
   // If no signal was reported, the build's init was killed.
   const signal = numberIn(guest.get('signalled'), 64)

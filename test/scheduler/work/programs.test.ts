@@ -136,6 +136,17 @@ test('programs: the "command not found" messages of common shells are recognized
   assert.equal(missingProgram('/bin/sh', { code: 'MESH0401', ...failure }), undefined)
 })
 
+test("programs: a missing builder is told by a field, and by the wording only for 0.6's workers", () => {
+  const failure = { code: 'MESH0406', exitCode: 127, logTail: '' } as const
+  const [old, other] = ['jq: No such file or directory', 'jq: not there']
+  assert.equal(missingProgram('jq', { ...failure, message: other, isBuilderAbsent: true }), 'jq')
+  assert.equal(
+    missingProgram('jq', { ...failure, message: old, isBuilderAbsent: false }),
+    undefined,
+  )
+  assert.equal(missingProgram('jq', { ...failure, message: old }), 'jq')
+})
+
 test('programs: a node on which a program has disappeared is not listed as having it', () => {
   const world = new World()
   const node = world.node('n1', { environments: withTools({ ruby: sha('ruby') }) })
