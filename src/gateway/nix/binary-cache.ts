@@ -42,6 +42,9 @@ const CACHES: readonly (readonly [prefix: string, nixStore: NixStoreDirectory])[
 /** Every Guix reads these. zstd needs a library that Debian's package does not depend on. */
 const GUIX_COMPRESSIONS = new Set(['none', 'gzip', 'lzip', 'xz', 'bzip2'])
 
+/** Nix reads zstd since 2.4, and names its version in each request. */
+const LACKS_ZSTD = /\bNix\/(?:1\.|2\.[0-3](?!\d))/
+
 interface Deps {
   readonly objects: NixObjects
   readonly keys: NarinfoSigningKeys
@@ -127,7 +130,10 @@ async function answer(
   if (url !== undefined)
     return sendArchive(response, request, await archiveAt(deps, found, { url, request, signal }))
   if (kind === 'narinfo') {
-    const offer = await offerOf(deps, found, request)
+    const best = await offerOf(deps, found, request)
+    const isUnreadable =
+      best.compression === 'zstd' && LACKS_ZSTD.test(request.headers['user-agent'] ?? '')
+    const offer = isUnreadable ? plainOfferOf(found) : best
     const text =
       nixStore === '/nix/store'
         ? infoOf(deps.keys, found, offer, await originOf(deps, found))
@@ -164,8 +170,13 @@ async function find(
 const unpacked = async ({ objects }: Deps, found: NixObject | NarInfo): Promise<NixObject> =>
   'entry' in found ? found : objects.bring(found)
 
+const plainOfferOf = (described: Described): Offer => ({
+  url: archiveUrlOf(described, 'none'),
+  compression: 'none',
+})
+
 async function offerOf(deps: Deps, found: Found, { method }: IncomingMessage): Promise<Offer> {
-  const plain = { url: archiveUrlOf(found, 'none'), compression: 'none' }
+  const plain = plainOfferOf(found)
   const received = deps.kept.receivedOf(found)?.info
   if (!('entry' in found) || received !== undefined) {
     const info = received ?? ('url' in found ? found : undefined)
@@ -263,7 +274,7 @@ function guixInfoOf(key: GuixSigner, described: Described, offer: Offer): string
     `References: ${references.map(nixBaseNameOf).join(' ')}`,
     '',
   ].join('\n')
-  const plain = { url: archiveUrlOf(described, 'none'), compression: 'none', file: undefined }
+  const plain = plainOfferOf(described)
   // Guix starts with the uncompressed archive if it has the choice, and changes on a slow link.
   const offers = GUIX_COMPRESSIONS.has(offer.compression) ? [offer] : [offer, plain]
   const sizes = offers.map(
