@@ -28,6 +28,19 @@ umount -l /old
 "$@" </dev/null &
 read -r _`
 
+/** The user and group of a daemon that is not root. */
+export const DAEMON_ID = 60_200
+
+/** Does what Debian's package and its guix-daemon.service do, and then runs the arguments. */
+const AS_SERVICE = `
+if ! getent passwd guix-daemon >/dev/null; then
+  groupadd --gid ${DAEMON_ID} guix-daemon
+  useradd --uid ${DAEMON_ID} --gid guix-daemon -d /var/empty -s /usr/sbin/nologin guix-daemon
+fi
+install -d -o guix-daemon -g guix-daemon /var/guix /var/log/guix /gnu/store
+exec setpriv --reuid=guix-daemon --regid=guix-daemon --init-groups --inh-caps=+chown --ambient-caps=+chown \\
+  env HOME=/var/empty "$@"`
+
 export interface GuixOptions {
   /** The directory that becomes `/`, and so has `gnu/store`. A store from an earlier start is kept. */
   readonly root: string
@@ -37,6 +50,8 @@ export interface GuixOptions {
   readonly daemonArgs?: readonly string[]
   /** Variables of guix-daemon, which its hooks inherit. */
   readonly daemonEnv?: Readonly<Record<string, string>>
+  /** Runs the daemon as the user guix-daemon, as Debian does. Every start with one `root` needs the same value. */
+  readonly isUnprivileged?: boolean
   /** A command prefix that execs the machine, such as `nsenter --net=FILE`. */
   readonly within?: readonly string[]
 }
@@ -66,7 +81,10 @@ export async function startGuix(options: GuixOptions): Promise<GuixMachine> {
     // A daemon kills all processes of a build user, so daemons must not see each other's.
     ...['unshare', '--mount', '--pid', '--fork', '--kill-child', 'sh', '-euc', BOOT, 'sh'],
     ...[GUIX, root, [CHECKOUT, ...shared].join(':'), ...ENV, ...assignments(daemonEnv)],
-    ...['guix-daemon', '--build-users-group=guixbuild', ...daemonArgs],
+    ...(options.isUnprivileged === true
+      ? ['sh', '-euc', AS_SERVICE, 'sh', 'guix-daemon']
+      : ['guix-daemon', '--build-users-group=guixbuild']),
+    ...daemonArgs,
   ]
   const child = spawn(program, args, { stdio: ['pipe', log, log] })
   closeSync(log)

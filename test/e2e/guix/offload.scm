@@ -30,6 +30,7 @@
     (make "outless" "pwd > $lib" #:outputs '("lib"))
     (make "json" "echo $PATH > $out" #:env '(("__json" . "{\"unsafeDiscardReferences\":{\"out\":true}}")))
     (make "latin" "echo $word > $out" #:env '(("word" . "caf\xe9")))
+    (make "groups" "busybox id -G > $out")
     (make "broken" "seq 30000; echo no such header; exit 3")
     (above '() "odd" #:features "odd")
     (above (list (above '() "damaged" #:local? #t)) "user")

@@ -1,68 +1,15 @@
 /** An unmodified Guix with a sandboxing daemon, set up by the lines of docs/guix.md, that builds on the mesh. */
 import assert from 'node:assert/strict'
-import { execSync, spawn, spawnSync } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import {
-  chmodSync,
-  copyFileSync,
-  mkdirSync,
-  readFileSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
+import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { startGuix, type GuixMachine } from '../../support/guix.ts'
+import type { GuixMachine } from '../../support/guix.ts'
 import { lacks } from '../../support/needs.ts'
-import { MESH_SERVE, PROGRAMS } from '../../support/programs.ts'
+import { MESH_SERVE } from '../../support/programs.ts'
 import { advanceBy, openMesh, until } from '../meshes.ts'
-
-const MANUAL = readFileSync(join(import.meta.dirname, '../../../docs/guix.md'), 'utf8')
-const PATH = `${PROGRAMS}:/usr/sbin:/usr/bin`
-
-/** Runs the manual's lines, and starts the daemon again as systemd would. `socket` gets the path of a service's. */
-async function setUp(directory: string, socket: string): Promise<GuixMachine> {
-  const options = { root: join(directory, 'guix'), shared: [directory] }
-  const [, lines = ''] = /```sh\n(.*?)```/s.exec(MANUAL) ?? []
-  {
-    await using guix = await startGuix(options)
-    await guix.output(`mkdir -p /run/mesh; ln -s ${socket} /run/mesh/node.sock`)
-    await guix.output(`sudo() { "$@"; }; systemctl() { :; }\n${lines}`, { PATH })
-  }
-  // As SSH does with a banner. The daemon takes a line that begins like this for the hook's reply.
-  const serve = join(directory, 'serve')
-  writeFileSync(serve, '#!/bin/sh\necho "# Authorized users only #" >&2\nexec mesh-serve\n', {
-    mode: 0o755,
-  })
-  const unit = join(options.root, 'etc/systemd/system/guix-daemon.service.d/mesh.conf')
-  const variables = [...readFileSync(unit, 'utf8').matchAll(/^Environment=(\w+)=(.*)$/gm)]
-  return startGuix({
-    ...options,
-    daemonEnv: {
-      ...Object.fromEntries(variables.map(([, name, value]) => [name, value])),
-      ...{ PATH, LC_ALL: 'C', MESH_GUIX_JOBS: '2', MESH_SERVE: serve },
-    },
-    daemonArgs: ['--no-substitutes', '--cache-failures'],
-  })
-}
-
-/** Returns a variable with the `.drv` path of each derivation of offload.scm. */
-async function instantiate(guix: GuixMachine, directory: string): Promise<Record<string, string>> {
-  const tools = join(directory, 'tools')
-  mkdirSync(tools)
-  copyFileSync('/bin/busybox', join(tools, 'busybox'))
-  for (const name of ['cat', 'chmod', 'ln', 'mkdir', 'seq', 'sleep'])
-    symlinkSync('busybox', join(tools, name))
-  const printed = await guix.output(`guix repl ${import.meta.dirname}/offload.scm`, {
-    TOOLS: tools,
-  })
-  return Object.fromEntries(
-    printed
-      .trim()
-      .split('\n')
-      .map((line) => line.split(' ')),
-  )
-}
+import { grantSocket, instantiate, moved, setUp } from './hook.ts'
 
 const DESCRIBE = `(use-modules (guix store) (guix derivations))
 (with-store store
@@ -71,10 +18,6 @@ const DESCRIBE = `(use-modules (guix store) (guix derivations))
                 (write (list item (path-info-deriver info) (path-info-hash info) (path-info-nar-size info)
                              (sort (path-info-references info) string<?)))))
             (cdr (command-line))))`
-
-/** Returns the names of the store items that the hook has moved. */
-const moved = (log: string, verb: 'sending' | 'receiving'): string[] =>
-  [...log.matchAll(new RegExp(`^mesh: ${verb} \\S+?-(\\S+)$`, 'gm'))].map(([, name = '']) => name)
 
 test(
   'guix: the daemon offloads its builds to the mesh',
@@ -282,8 +225,7 @@ test(
         input: Buffer.alloc(8),
       }).stderr
     assert.match(serve(), /may not use it/)
-    const [, line = ''] = /^ExecStartPost=\+(.*)$/m.exec(MANUAL) ?? []
-    execSync(line.replace('guix-daemon', '65534').replace('/run/mesh/node.sock', socket))
+    grantSocket(socket, 65_534)
     assert.match(serve(), /does not speak the protocol/)
   },
 )
