@@ -14,6 +14,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/worker/{worker.ts,attempt/*,logs/*}': [
     'worker/credentials/worker',
+    'worker/attempt/kvm',
     'e2e/logs',
     'e2e/log-views',
     'e2e/bad-graphs',
@@ -127,7 +128,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
   'src/cli/warm/**': [
-    'cli/warm/{warm,shared-rules,mesh-serve,checkout}',
+    'cli/warm/{warm,shared-rules,mesh-serve,checkout,time-zone}',
     'compile/node-starts',
     'compile/driver/fallback',
     'cli/warm/sanitizers',
@@ -136,6 +137,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
 
   'src/{cli/commands/guix-offload.*,gateway/nix/{guix-commands,serve-session}.ts}': [
     'e2e/guix/offload',
+    'e2e/guix/unprivileged',
   ],
   'src/gateway/nix/{binary-cache,compressed-archive}.ts': ['e2e/guix/substitutes'],
   'src/{gateway/nix/*,nix/*,files/threads/archive-jobs.ts,node/api/nix{,-cache}.ts,cli/commands/nix-serve.ts}':
