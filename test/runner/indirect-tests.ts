@@ -127,6 +127,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/nix/source-references',
   ],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
+  'src/compile/cc/job/local-day.ts': ['cli/warm/time-zone'],
   'src/cli/warm/**': [
     'cli/warm/{warm,shared-rules,mesh-serve,checkout,time-zone}',
     'compile/node-starts',

@@ -32,6 +32,7 @@ import type { Toolchain } from '../inputs/toolchain.ts'
 import { ToolchainCache, toolchainDependsOnCwd } from '../inputs/toolchains.ts'
 import { checkCommand, fixedKeyOf, frameOf, recordsCommand, type PlanRequest } from './frame.ts'
 import { HeaderHistory, withinSearchPath } from './header-history.ts'
+import { localDayAt } from './local-day.ts'
 import { mayRecordStyle, messageStylesOf } from './message-style.ts'
 import type { Plan } from './plan.ts'
 import { Placer, type PlacedToolchain } from './placer.ts'
@@ -439,5 +440,5 @@ function clockOf(
   if (macros.includes('__TIMESTAMP__')) throw new LocalOnly(because('timestampMacro'))
   if (epoch !== undefined && knowsSourceDateEpoch) return { env: { SOURCE_DATE_EPOCH: epoch } }
   if (macros.includes('__TIME__')) throw new LocalOnly(because('timeMacro'))
-  return { date: `${new Date(clock.wallMs()).toDateString()} ${epoch}` }
+  return { date: `${localDayAt(clock.wallMs(), env)} ${epoch}` }
 }
