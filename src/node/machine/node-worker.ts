@@ -224,7 +224,10 @@ export class NodeWorker implements AsyncDisposable {
         untilRoom: spaceWait,
         speed: () => this.#speed ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
-        offersKvm: () => machine.environments.some(({ features }) => features.includes('kvm')),
+        offersKvm: () =>
+          machine.environments.some(
+            ({ isolation, features }) => isolation !== 'host' && features.includes('kvm'),
+          ),
         hasUserland: (userland) => this.environments.some((own) => includes(own, userland)),
         reportJobs: (jobs) => reportJobs(deps, jobs),
         onChange: () => this.#divide(),

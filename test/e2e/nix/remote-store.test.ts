@@ -122,8 +122,8 @@ for (const [version, prefix, skip] of [
         const [, url] = /^URL: (.*\.nar)\.zst\nCompression: zstd$/m.exec(info) ?? assert.fail(info)
         const plain = await (await fetch(`${cache}/${url}`)).bytes()
         assert.equal(`sha256-${Buffer.from(sha256(plain), 'hex').toString('base64')}`, storedHash)
-        const urlFor = async (version: string) => {
-          const headers = { 'user-agent': `curl/8.5.0 Nix/${version}` }
+        const urlFor = async (release: string) => {
+          const headers = { 'user-agent': `curl/8.5.0 Nix/${release}` }
           const answer = await fetch(`${cache}/${hashPartOfPath(stored)}.narinfo`, { headers })
           return /^URL: (.*)/m.exec(await answer.text())?.[1]
         }
