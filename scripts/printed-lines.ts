@@ -23,6 +23,7 @@ export async function joinHost(
   cluster: Cluster,
   root: Daemon,
   { role, ...options }: HostOptions,
+  tokenFlags: readonly string[] = [],
 ): Promise<Daemon> {
   if (existsSync(join(cluster.directory, options.name, 'identity/membership')))
     return await cluster.start({ ...options, command: [] })
@@ -30,6 +31,7 @@ export async function joinHost(
     'token',
     'create',
     ...(role === undefined ? [] : ['--role', role]),
+    ...tokenFlags,
   ])
   const [, token, words] = /^ +echo (\S+) \| mesh-node (.+)$/m.exec(stdout) ?? []
   if (token === undefined || words === undefined)

@@ -249,6 +249,12 @@ const TABLE = {
     false,
     'The list from nix-eval-jobs has an error for an attribute, or for a constituent of an aggregate. With --keep-going, mesh builds the other targets first, and also leaves out those that need a derivation which it refuses. The command fails in each case.',
   ),
+  MESH0214: entry(
+    'a claim about a store path is false',
+    EXIT.usage,
+    false,
+    'The root computes the hash and the references of each store object that a member sends, and checks that a source or fixed output matches its path. It also refuses a second name for the hash part of a path that it has. Check the local store with `nix-store --verify --check-contents` or `guix gc --verify=contents`. `mesh why PATH` shows where the content in the mesh is from.',
+  ),
   MESH0301: entry(
     'no node can build it',
     EXIT.unsatisfiable,
@@ -427,7 +433,7 @@ const TABLE = {
     'the operation is not allowed here',
     EXIT.denied,
     false,
-    'The caller does not have the required role, this listener does not serve the endpoint, or the caller is not authenticated. The message says which of these it was. `mesh whoami` lists what you may do.',
+    'The caller does not have the required role or may not supply store paths, this listener does not serve the endpoint, or the caller is not authenticated. The message says which of these it was. `mesh whoami` lists what you may do.',
   ),
   MESH0604: entry(
     'the operation is not possible in the current state',

@@ -1,4 +1,6 @@
 /** The layout of a NAR (Nix archive), the canonical serialization of a file, symlink or directory. */
+import { MeshError } from '../base/errors.ts'
+import { EMPTY_DIGEST } from '../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import { NAR_MAGIC, paddingOf } from './nar-parser.ts'
 
@@ -55,6 +57,9 @@ function* nodePieces(entry: Entry): NarPieces {
     yield entry.executable ? NAR_WORDS.executable : NAR_WORDS.file
     yield encodeNarNumber(entry.size)
     if (entry.size > 0) yield entry
+    // Otherwise the hash of the NAR would not cover the blob that a build gets.
+    else if (entry.digest !== EMPTY_DIGEST)
+      throw new MeshError('MESH0210', `a tree has the size 0 for the file ${entry.digest}`)
     yield narPaddingAfter(entry.size)
   } else {
     yield NAR_WORDS.directory

@@ -10,8 +10,10 @@ export const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
       join(import.meta.dirname, '../cli/main.js'),
     ]
 
+const REAL_TIME_SIGNALS = Array.from({ length: 31 }, (_, at) => 34 + at).join(' ')
 /** The shell outlives the signals that its process group gets, and passes none on. */
-const SHELL_PARENT = ['/bin/sh', '-c', 'trap : HUP INT QUIT TERM USR1 USR2; "$@"; exit', 'sh']
+const SHELL_SCRIPT = `trap : HUP INT QUIT TERM USR1 USR2; command trap : ${REAL_TIME_SIGNALS} 2>/dev/null; "$@"; exit`
+const SHELL_PARENT = ['/bin/sh', '-c', SHELL_SCRIPT, 'sh']
 
 /** In a checkout, a client that is older than one of its sources does not count, as in bin/mesh. */
 export function hasClient(): boolean {

@@ -110,6 +110,9 @@ export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Cl
       throw new MeshError('MESH0210', `the closure does not tell all of ${JSON.stringify(path)}`)
     if ([path, ...references].some((each) => parseNixPath(each) === undefined))
       throw new MeshError('MESH0210', `the closure has a path that is in no store: ${path}`)
+    // Their order reaches builds, and is no part of a signature or of a source's path.
+    if (references.some((each, index) => each <= (references[index - 1] ?? '')))
+      throw new MeshError('MESH0210', `the closure has the references of ${path} out of order`)
     closure.set(path, { path, entry, nar: { sha256: digest, sizeBytes: Number(size) }, references })
   }
   return closure

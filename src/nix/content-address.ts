@@ -2,19 +2,31 @@
 import type { NixObject } from './closure.ts'
 import { nixHash } from './narinfo.ts'
 import { encodeNix32 } from './nix32.ts'
-import { fixedOutputPath, nameOf, parseNixPath, textFileNixPath } from './store-path.ts'
+import {
+  fixedOutputPath,
+  nameOf,
+  parseNixPath,
+  sourceNixPath,
+  textFileNixPath,
+} from './store-path.ts'
 
-/** Infers the object's content address, which closures do not record, by trying each sha256 scheme. */
+/**
+ * Infers the object's content address, which closures do not record, by trying each sha256 scheme. The path then fixes
+ * the files and the references, if the hash of the NAR is true.
+ */
 export function contentAddressOf({ path, entry, nar, references }: NixObject): string | undefined {
   const { nixStore = '/nix/store', base = '' } = parseNixPath(path) ?? {}
   const name = nameOf(base)
-  if (fixedOutputPath(nixStore, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
+  if (sourceNixPath(nixStore, name, { sha256: nar.sha256, references }) === path)
     return `fixed:r:sha256:${nixHash(nar)}`
-  if (entry.kind !== 'file') return undefined
+  if (entry.kind !== 'file' || entry.executable) return undefined
   const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
   if (textFileNixPath(nixStore, name, { sha256: entry.digest, references }) === path)
     return `text:sha256:${hash}`
   const isFlat =
+    references.length === 0 &&
     fixedOutputPath(nixStore, name, { algorithm: 'sha256', hex: entry.digest }) === path
   return isFlat ? `fixed:sha256:${hash}` : undefined
 }
+
+export const isAddressed = (object: NixObject): boolean => contentAddressOf(object) !== undefined

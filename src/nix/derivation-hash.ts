@@ -48,10 +48,19 @@ export function derivationPath(
 export const referencesOf = ({ inputSources, inputDerivations }: NixDerivation): string[] =>
   [...new Set([...inputSources, ...inputDerivations.map(([input]) => input)])].toSorted()
 
+interface KnownHashes {
+  get(path: string): string | undefined
+  set(path: string, hash: string): unknown
+}
+
 /** Hashes and validates derivations. Add each one once, dependencies first. */
 export class DerivationHashes {
   /** The hash that represents each derivation in its dependents, by path. */
-  readonly #known = new Map<string, string>()
+  readonly #known: KnownHashes
+
+  constructor(known: KnownHashes = new Map()) {
+    this.#known = known
+  }
 
   /** Adds a derivation. Throws MESH0203 if its path or an output path does not match its contents. */
   add(path: string, derivation: NixDerivation, text: string): void {
@@ -72,7 +81,7 @@ export class DerivationHashes {
   }
 
   has(path: string): boolean {
-    return this.#known.has(path)
+    return this.#known.get(path) !== undefined
   }
 
   /** Returns the hash by which Nix's build results name the outputs of a derivation that was added. */
@@ -100,9 +109,15 @@ export class DerivationHashes {
 
 /** Throws MESH0203 if an output path is wrong. The derivation's inputs must already be replaced by hashes. */
 function checkOutputs(path: string, derivation: NixDerivation): void {
-  for (const [output, expected] of outputsOf(path, derivation))
-    if (derivation.outputs.find(({ name }) => name === output)?.path !== expected)
-      throw forged(path, `its output "${output}" would be ${expected}`)
+  const expected = outputsOf(path, derivation)
+  // The hash leaves out the variables of the outputs too, so a builder could be given anything in them.
+  const claims = [
+    ...derivation.outputs.map((one) => [one.name, one.path] as const),
+    ...derivation.env,
+  ]
+  for (const [name, claimed] of claims)
+    if ((expected.get(name) ?? claimed) !== claimed)
+      throw forged(path, `its output "${name}" would be ${expected.get(name)}`)
 }
 
 function outputsOf(path: string, derivation: NixDerivation): Map<string, string> {

@@ -17,6 +17,9 @@ const VARIABLES = {
   mirrorUrls: 'MESH_MIRROR_URLS',
 } as const
 
+export const isDownloadVariable = (name: string): boolean =>
+  Object.values<string>(VARIABLES).includes(name)
+
 export interface DownloadSecrets {
   /** The name of a secret in the format of `.netrc`. */
   readonly netrc: string | undefined

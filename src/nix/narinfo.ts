@@ -28,6 +28,10 @@ export interface NarInfo {
   readonly contentAddress?: string | undefined
   /** Other caches to try when fetching. A mesh extension that real caches do not send. */
   readonly caches?: readonly string[] | undefined
+  /** The lines of a Guix cache's narinfo up to its signature, in base 64. A mesh extension too. */
+  readonly guixSigned?: string | undefined
+  /** The trusted keys whose signatures this process has verified. They are never printed. */
+  readonly signers?: readonly string[] | undefined
   /** Set if a node of the mesh has verified the archive, and has it as the blob `file`. A mesh extension too. */
   readonly isKept?: true
 }
@@ -58,7 +62,7 @@ export function parseNarInfo(text: string): NarInfo | undefined {
   const { url, compression } = bestArchive(fields.get('URL') ?? [], fields.get('Compression') ?? [])
   if (parsed === undefined || !isDigest(sha256) || !Number.isSafeInteger(sizeBytes) || !url)
     return undefined
-  const references = (one('References') ?? '').split(' ').filter(Boolean)
+  const references = [...new Set((one('References') ?? '').split(' ').filter(Boolean))]
   if (sizeBytes <= 0 || !references.every(isBaseName)) return undefined
   const { nixStore, base } = parsed
   const file =
@@ -75,7 +79,21 @@ export function parseNarInfo(text: string): NarInfo | undefined {
     ...(one('Deriver') && { deriver: one('Deriver') }),
     contentAddress: one('CA') || undefined,
     caches: fields.get('Cache'),
+    ...(one('GuixSigned') && { guixSigned: one('GuixSigned') }),
   }
+}
+
+/** Parses narinfo records separated by blank lines. Throws MESH0210. */
+export function parseNarInfoList(text: string): NarInfo[] {
+  return text.split(/\n\n+/).flatMap((paragraph) => {
+    if (paragraph.trim() === '') return []
+    const info = parseNarInfo(paragraph)
+    if (info !== undefined) return [info]
+    throw new MeshError(
+      'MESH0210',
+      `an object to be fetched is not described: ${JSON.stringify(paragraph)}`,
+    )
+  })
 }
 
 function fileIn(hash = '', size = ''): NarHashAndSize | undefined {
@@ -115,6 +133,7 @@ export function printNarInfo(info: NarInfo): string {
     ...signatures.map((signature) => `Sig: ${signature}`),
     ...(contentAddress === undefined ? [] : [`CA: ${contentAddress}`]),
     ...caches.map((cache) => `Cache: ${cache}`),
+    ...(info.guixSigned === undefined ? [] : [`GuixSigned: ${info.guixSigned}`]),
     ...(info.isKept === true ? ['Kept: 1'] : []),
   ]
   return `${lines.join('\n')}\n`

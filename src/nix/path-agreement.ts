@@ -1,45 +1,55 @@
 /**
- * The rule that gives a store path one content in a mesh (ADR 64): the first content that the root sees stays, and
- * takes the place of any other in every closure. This module is pure. Its caller reads closures and stores decisions.
+ * The rule that gives a store path one content in a mesh (ADR 64): the first content that the root accepts stays, and
+ * takes the place of any other in every closure. path-origin.ts says which it accepts. This module is pure. Its caller
+ * reads closures, gathers evidence and stores decisions.
  */
-import { sha256, type BlobRef, type Digest } from '../wire/core/digest.ts'
-import type { PathDecision } from '../wire/jobs/path-decisions.ts'
-import { closureOf, encodeClosure, type Closure, type NixObject } from './closure.ts'
-import { contentAddressOf } from './content-address.ts'
-
-export const contentIdOf = ({ path, nar, references }: NixObject): Digest =>
-  sha256([path, nar.sha256, ...references].join('\n'))
-
-export interface OfferedClosure {
-  readonly ref: BlobRef
-  readonly objects: Closure
-  /** The path that a job or an upload has made, if this is its closure. Undefined for the input of a job. */
-  readonly output?: string | undefined
-}
+import type { BlobRef } from '../wire/core/digest.ts'
+import type { PathRefusal } from '../wire/jobs/nix-object-messages.ts'
+import {
+  type Member,
+  type OfferingJob,
+  supplierOf,
+  type PathDecision,
+  type PathOrigin,
+} from '../wire/jobs/path-decisions.ts'
+import type { NixObject } from './closure.ts'
+import { isAddressed } from './content-address.ts'
+import { contentIdOf, filesIdOf } from './content-id.ts'
+import { madeFromOf } from './path-dependents.ts'
+import { isWhole, PathChoices, type KnownContents, type OfferedClosure } from './path-choices.ts'
+import { judgeClaim, refusal, type Evidence, type MissingEvidence } from './path-origin.ts'
+import { hashPartOfPath } from './store-path.ts'
 
 export interface Offer {
   readonly closures: readonly OfferedClosure[]
+  readonly by: Member
+  readonly atWall: number
+  /** Set if the closures are the outputs of a job. */
+  readonly job?: OfferingJob | undefined
   readonly built?: PathDecision['built']
   /** Whether the outputs may be older than a drop, as those of a cache hit are. They must not undo it. */
   readonly isCached?: boolean
   /** The paths that the job of these inputs imports. No other input may have a dropped path. */
   readonly imports?: readonly string[]
+  /** Whether the job of these inputs may start before its sources are hashed. Its outputs then wait for that. */
+  readonly mayDefer?: boolean
   /** Whether a client waits for all outputs, so that each must be served. */
   readonly isWanted?: boolean
   /** Whether the output is an upload, which is discarded, and not replaced, if the mesh has other contents. */
   readonly isUpload?: boolean
-}
-
-export interface KnownContents {
-  decisionOf(path: string): PathDecision | undefined
-  /** Returns the objects of a decision's closure, `lost` if no node has them, and undefined if that is not known yet. */
-  closureAt(ref: BlobRef): Closure | 'lost' | undefined
+  /** Whether the upload says that its path is a hash of its content. */
+  readonly claimsAddress?: boolean
 }
 
 export type Agreement =
-  /** The caller must try to fetch these closures, and ask again. */
-  | { readonly kind: 'undecided'; readonly closures: readonly BlobRef[] }
+  /** The caller must try to fetch these closures and to gather this evidence, and ask again. */
+  | {
+      readonly kind: 'undecided'
+      readonly closures: readonly BlobRef[]
+      readonly evidence: readonly MissingEvidence[]
+    }
   | { readonly kind: 'dropped'; readonly path: string }
+  | { readonly kind: 'rejected'; readonly refusal: PathRefusal }
   | {
       readonly kind: 'agreed'
       /** One for each offered closure. It is the same object if nothing in it was replaced. */
@@ -49,39 +59,72 @@ export type Agreement =
       readonly refused: readonly string[]
       /** The outputs that became valid beside those, although they come from another build. */
       readonly mixed: readonly string[]
+      /** The sources that are not hashed yet. */
+      readonly deferred: readonly NixObject[]
     }
 
 /** Returns the closures with the mesh's content at each path, and the decisions for paths that had none. */
-export function agreeOn(offer: Offer, known: KnownContents): Agreement {
+export function agreeOn(offer: Offer, known: KnownContents & Evidence): Agreement {
+  const { job } = offer
   const outputs = offer.closures.flatMap(({ objects, output = '' }) => objects.get(output) ?? [])
-  const choices = new Choices(known)
+  const isFixed = job?.kind === 'fixed' && job.isProven
+  const choices = new PathChoices(
+    known,
+    (object) =>
+      isAddressed(object) ||
+      (outputs.includes(object) &&
+        (offer.claimsAddress === true || (isFixed && object.references.length === 0))),
+  )
   // The outputs come first, since one closure may contain another output.
   for (const object of outputs) choices.choose(object)
   const refused = outputs.filter((object) => !choices.isKept(object)).map(({ path }) => path)
   if (offer.isUpload === true && refused.length > 0)
-    return { kind: 'agreed', closures: [], decisions: [], refused, mixed: [] }
+    return { kind: 'agreed', closures: [], decisions: [], refused, mixed: [], deferred: [] }
   const closures = offer.closures.map((offered) => choices.applyTo(offered))
-  const dropped = droppedPathIn({ ...offer, closures }, known, choices)
-  if (dropped !== undefined && choices.unknown.size === 0) return { kind: 'dropped', path: dropped }
+  if (choices.unknown.size > 0)
+    return { kind: 'undecided', closures: [...choices.unknown.values()], evidence: [] }
+  const dropped = droppedPathIn({ ...offer, closures }, choices)
+  if (dropped !== undefined) return { kind: 'dropped', path: dropped }
+  // A source that is not hashed must get into no decision's closure, and take the place of no other object.
+  const isOnlySource = (object: NixObject): boolean =>
+    !choices.isOpen(object.path) ||
+    (isAddressed(object) && choices.rivalOf(object.path) === undefined)
+  const mayDefer =
+    offer.mayDefer === true &&
+    closures.every(
+      (one, at) => one === offer.closures[at] && one.objects.values().every(isOnlySource),
+    )
+  const judged = judgeOpenPaths({ ...offer, closures, mayDefer }, choices, known)
+  if ('kind' in judged) return judged
   const fresh = outputs.filter(({ path }) => choices.isOpen(path)).map(({ path }) => path)
-  // The outputs of one build stay together: if one is refused, another is valid only once something needs it.
+  // The outputs of one build stay together: if one is refused, another is valid only once something needs it. By then
+  // it is no output of a job, so it needs a member who may supply it.
   const withheld = new Set(
-    refused.length === 0 || offer.isWanted === true
+    refused.length === 0 || offer.isWanted === true || !offer.by.maySupply
       ? []
-      : fresh.filter((path) => known.decisionOf(path) === undefined),
+      : fresh.filter((path) => choices.decisionOf(path) === undefined),
   )
   const decisions = new Map<string, PathDecision>()
   for (const { ref, objects, output } of closures) {
     if (withheld.has(output ?? '')) continue
     for (const object of objects.values()) {
       const { path } = object
-      const before = known.decisionOf(path)
-      const { droppedAtWall } = before ?? {}
-      const decision = {
-        ...{ path, content: contentIdOf(object), closure: ref },
-        ...(droppedAtWall !== undefined && { droppedAtWall }),
+      const before = choices.decisionOf(path)
+      if (!choices.isOpen(path)) {
+        // A whole closure serves builds best. An upload has only its object, and replaces only what is lost.
+        if (path !== output || before === undefined || before.closure.digest === ref.digest)
+          continue
+        if (isWhole(objects) || choices.closureOf(before) === undefined)
+          decisions.set(path, { ...before, closure: ref })
+        continue
       }
-      if (path === output && choices.isOpen(path)) {
+      const inputs =
+        fresh.includes(path) && job?.kind !== 'download' ? known.jobInputs()?.paths : []
+      const decision = {
+        ...decisionFor(object, ref, { before, origin: judged.origins.get(path) }),
+        ...madeFromOf(path, [...object.references, ...(inputs ?? [])]),
+      }
+      if (path === output) {
         const siblings = fresh.filter((other) => other !== path && !withheld.has(other))
         const { built } = offer
         decisions.set(path, {
@@ -89,120 +132,111 @@ export function agreeOn(offer: Offer, known: KnownContents): Agreement {
           ...(siblings.length > 0 && { siblings }),
           ...(built && { built }),
         })
-      } else if (path === output) {
-        // A whole closure serves builds best. An upload has only its object, and replaces only what is lost.
-        if (before === undefined || before.closure.digest === ref.digest) continue
-        if (isWhole(objects) || choices.closureOf(before) === undefined)
-          decisions.set(path, { ...before, closure: ref })
-      } else if (choices.isOpen(path) && !decisions.has(path)) {
-        // A source has only one possible content, and is served only if an output refers to it.
-        const isSource = contentAddressOf(object) !== undefined
-        if (isSource ? output !== undefined : before?.isDropped !== true)
-          decisions.set(path, decision)
+      } else if (!decisions.has(path)) {
+        // A source has only one possible content. It is served only if an output refers to it, or to end a false one.
+        const isDecided = isAddressed(object)
+          ? output !== undefined || choices.rivalOf(path) !== undefined
+          : before?.isDropped !== true
+        if (isDecided) decisions.set(path, decision)
       }
     }
   }
   if (choices.unknown.size > 0)
-    return { kind: 'undecided', closures: [...choices.unknown.values()] }
+    return { kind: 'undecided', closures: [...choices.unknown.values()], evidence: [] }
   const mixed = refused.length === 0 ? [] : fresh.filter((path) => decisions.has(path))
-  return { kind: 'agreed', closures, decisions: [...decisions.values()], refused, mixed }
+  const { deferred } = judged
+  return { kind: 'agreed', closures, decisions: [...decisions.values()], refused, mixed, deferred }
 }
 
+function decisionFor(
+  object: NixObject,
+  closure: BlobRef,
+  { before, origin }: { before: PathDecision | undefined; origin: PathOrigin | undefined },
+): PathDecision {
+  const { droppedAtWall } = before ?? {}
+  return {
+    ...{ path: object.path, content: contentIdOf(object), files: filesIdOf(object), closure },
+    ...(origin && { origin }),
+    ...(droppedAtWall !== undefined && { droppedAtWall }),
+  }
+}
+
+interface Judged {
+  readonly origins: ReadonlyMap<string, PathOrigin>
+  readonly deferred: readonly NixObject[]
+}
+
+/** Finds the origin of each offered object that the mesh does not have. */
+function judgeOpenPaths(
+  offer: Offer,
+  choices: PathChoices,
+  evidence: Evidence,
+): Judged | Extract<Agreement, { kind: 'undecided' | 'rejected' }> {
+  const { closures, by, atWall, job, claimsAddress } = offer
+  const outputs = new Set(closures.map(({ output }) => output))
+  const origins = new Map<string, PathOrigin>()
+  const deferred: NixObject[] = []
+  const missing: MissingEvidence[] = []
+  const pathsByHash = new Map<string, string>()
+  for (const offered of closures) {
+    const isAccepted = choices.isDecidedClosure(offered)
+    for (const object of offered.objects.values()) {
+      const { path } = object
+      const namesake = pathsByHash.get(hashPartOfPath(path))
+      if (namesake === path) continue
+      if (namesake !== undefined) return rejected(secondName(object, namesake))
+      pathsByHash.set(hashPartOfPath(path), path)
+      if (!choices.isOpen(path)) continue
+      const rival = choices.rivalOf(path)
+      const isNew = rival === undefined && choices.decisionOf(path) === undefined
+      // The index has lost the decision about a reference of a path that it still has.
+      if (isAccepted && isNew && !outputs.has(path) && !isAddressed(object)) continue
+      const claim = { object, by, atWall, ...(outputs.has(path) && { job, claimsAddress }) }
+      const judgement = judgeClaim(claim, evidence)
+      if ('code' in judgement) return rejected(judgement)
+      if ('need' in judgement) {
+        if (offer.mayDefer === true) deferred.push(object)
+        else missing.push(judgement)
+      } else if (rival === undefined || replaces(judgement, path, rival))
+        origins.set(path, judgement)
+      else if (rival.path !== path) return rejected(secondName(object, rival.path))
+      else return rejected(refusal('MESH0214', object, 'has another content in the mesh'))
+    }
+  }
+  return missing.length > 0
+    ? { kind: 'undecided', closures: [], evidence: missing }
+    : { origins, deferred }
+}
+
+const rejected = (why: PathRefusal): Extract<Agreement, { kind: 'rejected' }> => ({
+  kind: 'rejected',
+  refusal: why,
+})
+
+const secondName = (object: NixObject, first: string): PathRefusal =>
+  refusal('MESH0214', object, `has the hash part of ${first}`)
+
+const isProof = (origin: PathOrigin | undefined): boolean =>
+  origin !== undefined && supplierOf(origin) === undefined
+
+/** A proof disproves another name for its hash part. For one name, only a hash of the content is ever offered as a rival. */
+const replaces = (origin: PathOrigin, path: string, rival: PathDecision): boolean =>
+  isProof(origin) && (rival.path === path ? origin.kind !== 'signed' : !isProof(rival.origin))
+
 /** Returns a path whose drop the offer would undo or ignore. */
-function droppedPathIn(offer: Offer, known: KnownContents, choices: Choices): string | undefined {
+function droppedPathIn(offer: Offer, choices: PathChoices): string | undefined {
   const { isCached = false, built, imports = [] } = offer
   for (const { objects, output } of offer.closures)
     for (const object of objects.values()) {
       const { path } = object
-      const decision = known.decisionOf(path)
+      const decision = choices.decisionOf(path)
       if (decision === undefined || !choices.isOpen(path)) continue
       const { isDropped = false, droppedAtWall = -1, content } = decision
       const isOld =
         (isDropped && content === contentIdOf(object)) || (built?.atWall ?? 0) <= droppedAtWall
       if (path === output && isCached && isOld) return path
       const isUsed = output === undefined && !imports.includes(path)
-      if (isUsed && isDropped && contentAddressOf(object) === undefined) return path
+      if (isUsed && isDropped && !isAddressed(object)) return path
     }
   return undefined
 }
-
-/** The object that each path has within one offer. */
-class Choices {
-  /** The closures of decisions that contradict the offer, and that the caller has not looked for. */
-  readonly unknown = new Map<Digest, BlobRef>()
-  readonly #known: KnownContents
-  readonly #chosen = new Map<string, { readonly object: NixObject; readonly from?: Closure }>()
-  readonly #open = new Set<string>()
-
-  constructor(known: KnownContents) {
-    this.#known = known
-  }
-
-  /** Whether the mesh has no content for the path, so that the offered one is chosen. */
-  isOpen(path: string): boolean {
-    return this.#open.has(path)
-  }
-
-  isKept(object: NixObject): boolean {
-    return isSame(this.choose(object).object, object)
-  }
-
-  choose(object: NixObject): { readonly object: NixObject; readonly from?: Closure } {
-    const chosen = this.#chosen.get(object.path) ?? this.#decide(object)
-    this.#chosen.set(object.path, chosen)
-    return chosen
-  }
-
-  #decide(object: NixObject): { readonly object: NixObject; readonly from?: Closure } {
-    const decision = this.#known.decisionOf(object.path)
-    if (decision !== undefined && decision.isDropped !== true) {
-      if (decision.content === contentIdOf(object)) return { object }
-      const from = this.closureOf(decision)
-      const kept = from?.get(object.path)
-      if (from !== undefined && kept !== undefined) return { object: kept, from }
-    }
-    this.#open.add(object.path)
-    return { object }
-  }
-
-  /** Replaces the objects that the mesh has with other contents. Such an object may have other references too. */
-  applyTo(offered: OfferedClosure): OfferedClosure {
-    const objects = new Map<string, NixObject>()
-    const pending = [...offered.objects.values()].toReversed()
-    let isChanged = false
-    for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-      if (objects.has(next.path)) continue
-      const { object, from } = this.choose(next)
-      objects.set(object.path, object)
-      isChanged ||= !isSame(object, next)
-      if (from === undefined && offered.objects.has(object.path)) continue
-      for (const path of object.references) {
-        if (objects.has(path) || offered.objects.has(path)) continue
-        const referenced = from?.get(path) ?? this.#decided(path)
-        if (referenced !== undefined) pending.push(referenced)
-      }
-    }
-    if (!isChanged) return offered
-    const { output } = offered
-    const kept = output !== undefined && isWhole(objects) ? closureOf(objects, [output]) : objects
-    const { digest, size } = encodeClosure(kept).entry
-    return { ref: { digest, size }, objects: kept, output }
-  }
-
-  /** Returns the objects of the decision's closure, if the caller has found it. */
-  closureOf({ closure }: PathDecision): Closure | undefined {
-    const found = this.#known.closureAt(closure)
-    if (found === undefined) this.unknown.set(closure.digest, closure)
-    return found === 'lost' ? undefined : found
-  }
-
-  #decided(path: string): NixObject | undefined {
-    const decision = this.#known.decisionOf(path)
-    return decision && this.closureOf(decision)?.get(path)
-  }
-}
-
-const isWhole = (objects: Closure): boolean =>
-  objects.values().every(({ references }) => references.every((path) => objects.has(path)))
-
-const isSame = (a: NixObject, b: NixObject): boolean => a === b || contentIdOf(a) === contentIdOf(b)

@@ -4,6 +4,8 @@
  */
 import { createHash, getHashes } from 'node:crypto'
 import type { Entry } from '../wire/core/tree.ts'
+import type { NixObject } from './closure.ts'
+import { isAddressed } from './content-address.ts'
 import { streamNar, type BlobStreamer, type ChunkConsumer, type NarHashAndSize } from './nar.ts'
 import { HASH_CHARS } from '../formats/nix-references.ts'
 import {
@@ -69,6 +71,22 @@ export async function provenReferences(object: UnregisteredObject): Promise<stri
         return [...references, path]
   }
   return (await isFixed('r:', archive)) ? [] : undefined
+}
+
+/** Whether the path is a hash of exactly this content and these references, with any algorithm. */
+export async function provesOwnPath(object: NixObject, pour: BlobStreamer): Promise<boolean> {
+  const { path, entry, references } = object
+  if (isAddressed(object)) return true
+  if (references.length === 0)
+    return (await provenReferences({ ...object, pour, candidates: async () => [] })) !== undefined
+  const { nixStore, base } = parseNixPath(path) ?? {}
+  if (nixStore === undefined || base === undefined || !references.includes(path)) return false
+  const others = references.filter((other) => other !== path)
+  const hashes = await hashesModulo(hashOf(base), (take) => streamNar(entry, pour, take))
+  return hashes.some(
+    (sha256) =>
+      path === sourceNixPath(nixStore, nameOf(base), { sha256, references: others, hasSelf: true }),
+  )
 }
 
 async function digestsOf(stream: Stream): Promise<(readonly [algorithm: string, hex: string])[]> {

@@ -4,7 +4,8 @@ import { request, type Dispatcher } from 'undici'
 import { sleep, type Clock, type Timer } from '../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
-import { isAbsentStatus, isSigned, readNarInfoText, parseNarInfo, type NarInfo } from './narinfo.ts'
+import { isAbsentStatus, readNarInfoText, parseNarInfo, type NarInfo } from './narinfo.ts'
+import { guixSignedPartOf, UpstreamKeys } from './upstream-keys.ts'
 import { hashPartOfPath } from './store-path.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
 import { decodedBodyOf } from './content-encoding.ts'
@@ -83,14 +84,12 @@ interface Known {
 }
 
 export class UpstreamCacheClient implements AsyncDisposable {
+  readonly keys: UpstreamKeys
   readonly #clock: Clock
   readonly #log: Log
   readonly #onUnreachable: Deps['onUnreachable']
   readonly #closed = new AbortController()
   readonly #urls: readonly string[]
-  readonly #nixKeys: readonly string[]
-  /** Trusted Guix keys, in hex. */
-  readonly #guixKeys: ReadonlySet<string>
   #caches: readonly Cache[] | undefined
   readonly #known = new BoundedMap<string, Known>(KNOWN_MAX)
   readonly #asking = new Map<string, Promise<NarInfo | undefined>>()
@@ -105,10 +104,12 @@ export class UpstreamCacheClient implements AsyncDisposable {
     this.#onUnreachable = deps.onUnreachable
     setMaxListeners(0, this.#closed.signal)
     this.#urls = urls
-    this.#nixKeys = keys.filter((key) => key.includes(':'))
-    this.#guixKeys = new Set(
-      keys.filter((key) => !key.includes(':')).map((key) => key.toLowerCase()),
-    )
+    this.keys = new UpstreamKeys(keys)
+  }
+
+  /** Whether one of the caches has this address of a file. */
+  isOfCache(url: string): boolean {
+    return this.#urls.some((cache) => url.startsWith(withoutPassword(cache)))
   }
 
   /** The cache clients, opened lazily because loading CA certificates takes 100 ms. */
@@ -274,19 +275,21 @@ export class UpstreamCacheClient implements AsyncDisposable {
       this.#log.warn({ cache: url, hash }, 'a binary cache tells of something else')
       return undefined
     }
-    if (!isSigned(info, this.#nixKeys) && !(await this.#isSignedByGuix(text))) {
+    const guixSigned = guixSignedPartOf(text)
+    const signers = await this.keys.signersOf({ ...info, guixSigned })
+    if (signers.length === 0) {
       this.#log.debug({ cache: url, path: info.path }, 'no known key has signed an object')
       return undefined
     }
     const others = this.#urls.filter((other) => other !== url)
-    const { isKept: _, ...told } = info
-    return { ...told, url: new URL(info.url, url).href, caches: others }
-  }
-
-  async #isSignedByGuix(text: string): Promise<boolean> {
-    if (this.#guixKeys.size === 0) return false
-    const { verifyGuixSignature } = await import('./guix-signature.ts')
-    return this.#guixKeys.has(verifyGuixSignature(text) ?? '')
+    const { isKept: _, guixSigned: _claimed, ...told } = info
+    return {
+      ...told,
+      ...(guixSigned && { guixSigned }),
+      signers,
+      url: new URL(info.url, url).href,
+      caches: others,
+    }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

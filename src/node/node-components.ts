@@ -142,6 +142,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
         chunks: blobs.chunks,
         index: base.objects,
         isRoot: config.parents.length === 0,
+        revokedSince: (peerId) => self.members.trust.trustState?.revocationOf(peerId)?.sinceWallMs,
         store: base.store,
         upstreams: stack.use(
           new UpstreamCacheClient(

@@ -95,6 +95,8 @@ export interface FsBlobStore extends BlobStore {
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reservePartialBlob(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
+  /** Returns the most that the store can hold, by its quota and its disk. */
+  capacityBytes(): number
   /** Subscribes to the store becoming full, or no longer full. */
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable
   /** Called before an eviction, to update retainers and to remove garbage. Writes that do not fit wait for the listener. */
@@ -535,6 +537,10 @@ class FileStore implements FsBlobStore {
   }
   space(): StoreSpaceReport {
     return this.#components.spaceManager.space()
+  }
+
+  capacityBytes(): number {
+    return this.#components.meter.capacityBytes
   }
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable {
     return this.#components.spaceManager.changes.add(listener)

@@ -31,7 +31,7 @@ test('narinfo: references must be store paths, and long runs of spaces are parse
     parseNarInfo(
       `StorePath: /nix/store/${BASE}\nURL: u\nNarHash: sha256:${sha256('')}\nNarSize: 8\nReferences: ${text}\n`,
     )?.references
-  assert.equal(referencesOf(`${BASE}${' '.repeat(1_000_000)}${BASE}`)?.length, 2)
+  assert.equal(referencesOf(`${BASE}${' '.repeat(1_000_000)}${BASE}2 ${BASE}`)?.length, 2)
   assert.equal(referencesOf('../etc'), undefined)
 })
 

@@ -1,9 +1,16 @@
 /** The cases of the rule for store paths that a running mesh rarely meets. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { encodeClosure, type Closure, type NixObject } from '../../src/nix/closure.ts'
-import { agreeOn, contentIdOf, type Offer } from '../../src/nix/path-agreement.ts'
-import { fixedOutputPath } from '../../src/nix/store-path.ts'
+import {
+  decodeClosure,
+  encodeClosure,
+  type Closure,
+  type NixObject,
+} from '../../src/nix/closure.ts'
+import { contentIdOf } from '../../src/nix/content-id.ts'
+import { agreeOn, type Offer } from '../../src/nix/path-agreement.ts'
+import type { Evidence } from '../../src/nix/path-origin.ts'
+import { fixedOutputPath, hashPartOfPath } from '../../src/nix/store-path.ts'
 import { refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
 import type { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
 
@@ -23,33 +30,61 @@ function offered(...objects: NixObject[]) {
 }
 const input = (...objects: NixObject[]) => ({ ...offered(...objects), output: undefined })
 
+const SUPPLIER = { user: 'ci', maySupply: true }
+const DEVELOPER = { user: 'dev', maySupply: false }
+const OFFER = { by: SUPPLIER, atWall: 7 }
+
+function sourceOf(text: string): NixObject {
+  const plain = object('source', text)
+  const hash = { algorithm: 'r:sha256', hex: plain.nar.sha256 }
+  return { ...plain, path: fixedOutputPath('/nix/store', 'source', hash) }
+}
+
 class Mesh {
+  /** By the hash parts of their paths. */
   readonly decisions = new Map<string, PathDecision>()
   readonly closures = new Map<string, Closure>()
+  readonly signed = new Set<NixObject>()
+  evidence: Evidence = {
+    jobInputs: () => ({ areGenuine: true, paths: [] }),
+    signersOf: (one) => (this.signed.has(one) ? ['key'] : []),
+    measurementOf: ({ entry }) => ({
+      nar: { sha256: entry.kind === 'file' ? entry.digest : sha256(''), sizeBytes: 1 },
+      isAddressed: false,
+    }),
+  }
 
-  agree(closures: Offer['closures'], origin: Omit<Offer, 'closures'> = {}) {
+  agree(closures: Offer['closures'], origin: Partial<Offer> = {}) {
     const agreement = this.ask({ closures, ...origin })
     assert.equal(agreement.kind, 'agreed')
     for (const { ref, objects } of agreement.closures) this.closures.set(ref.digest, objects)
-    for (const one of agreement.decisions) this.decisions.set(one.path, one)
+    for (const one of agreement.decisions) this.decisions.set(hashPartOfPath(one.path), one)
     return agreement
   }
 
-  ask(offer: Offer) {
-    return agreeOn(offer, {
-      decisionOf: (path) => this.decisions.get(path),
-      closureAt: ({ digest }) => this.closures.get(digest) ?? 'lost',
-    })
+  decisionOf(path: string) {
+    return this.decisions.get(hashPartOfPath(path))
+  }
+
+  ask(offer: Pick<Offer, 'closures'> & Partial<Offer>) {
+    return agreeOn(
+      { ...OFFER, ...offer },
+      {
+        ...this.evidence,
+        decisionOf: (path) => this.decisionOf(path),
+        closureAt: ({ digest }) => this.closures.get(digest) ?? 'lost',
+      },
+    )
   }
 
   drop({ path }: NixObject) {
-    const decision = this.decisions.get(path)
+    const decision = this.decisionOf(path)
     assert(decision !== undefined)
-    this.decisions.set(path, { ...decision, isDropped: true, droppedAtWall: 100 })
+    this.decisions.set(hashPartOfPath(path), { ...decision, isDropped: true, droppedAtWall: 100 })
   }
 
   has(one: NixObject) {
-    const decision = this.decisions.get(one.path)
+    const decision = this.decisionOf(one.path)
     return decision?.content === contentIdOf(one) && decision.isDropped !== true
   }
 }
@@ -68,13 +103,15 @@ test('path agreement: it asks for the closure of a decision only if the contents
   const first = offered(object('a', 'first'))
   mesh.agree([first])
   const known = {
-    decisionOf: (path: string) => mesh.decisions.get(path),
+    ...mesh.evidence,
+    decisionOf: (path: string) => mesh.decisionOf(path),
     closureAt: () => undefined,
   }
-  assert.equal(agreeOn({ closures: [first] }, known).kind, 'agreed')
-  assert.deepEqual(agreeOn({ closures: [offered(object('a', 'second'))] }, known), {
+  assert.equal(agreeOn({ ...OFFER, closures: [first] }, known).kind, 'agreed')
+  assert.deepEqual(agreeOn({ ...OFFER, closures: [offered(object('a', 'second'))] }, known), {
     kind: 'undecided',
     closures: [first.ref],
+    evidence: [],
   })
 })
 
@@ -147,4 +184,110 @@ test('path agreement: a source is served only if an output refers to it', () => 
   assert.deepEqual([mesh.has(source), mesh.has(plain)], [false, true])
   mesh.agree([offered({ ...object('b', 'user'), references: [path] }, source)])
   assert(mesh.has(source))
+})
+
+test('path agreement: a hash part has one name, in an offer and in the mesh', () => {
+  const mesh = new Mesh()
+  const [first, second] = [object('a', 'first'), object('another', 'second')]
+  const message = `${second.path} has the hash part of ${first.path}`
+  const rejected = { kind: 'rejected', refusal: { path: second.path, code: 'MESH0214', message } }
+  assert.deepEqual(mesh.ask({ closures: [input(first), input(second)] }), rejected)
+  mesh.agree([offered(first)])
+  assert.deepEqual(mesh.ask({ closures: [offered(second)], isUpload: true }), rejected)
+})
+
+test("path agreement: a proof replaces a supplier's other name, but not another proof", () => {
+  const mesh = new Mesh()
+  const [supplied, signed, late] = [object('a', '1'), object('another', '2'), object('also', '3')]
+  mesh.signed.add(signed).add(late)
+  mesh.agree([offered(supplied)])
+  mesh.agree([offered(signed)], { by: DEVELOPER })
+  assert(mesh.has(signed))
+  assert.equal(mesh.ask({ closures: [offered(late)] }).kind, 'rejected')
+})
+
+test("path agreement: a source replaces a supplier's content of its path, and a signature does not", () => {
+  const mesh = new Mesh()
+  const [source, first, signed] = [sourceOf('true'), object('b', 'first'), object('b', 'signed')]
+  mesh.signed.add(signed)
+  for (const one of [{ ...object('a', 'false'), path: source.path }, first])
+    mesh.agree([offered(one)])
+  mesh.agree([input(source), input(signed)], { by: DEVELOPER, mayDefer: true })
+  assert.deepEqual([mesh.has(source), mesh.has(first)], [true, true])
+  assert.deepEqual(mesh.decisionOf(source.path)?.origin, { kind: 'addressed', atWall: 7 })
+})
+
+test('path agreement: only a source may be hashed after its job has started', () => {
+  const mesh = new Mesh()
+  mesh.evidence = { ...mesh.evidence, measurementOf: () => undefined }
+  const [source, plain] = [sourceOf('text'), object('b', 'plain')]
+  const needsHash = (one: NixObject) => ({
+    kind: 'undecided',
+    closures: [],
+    evidence: [{ need: 'hash', object: one }],
+  })
+  const { deferred, decisions } = mesh.agree([input(source)], { mayDefer: true })
+  assert.deepEqual([deferred, decisions], [[source], []])
+  assert.deepEqual(mesh.ask({ closures: [input(source)] }), needsHash(source))
+  assert.deepEqual(mesh.ask({ closures: [input(plain)], mayDefer: true }), needsHash(plain))
+})
+
+test("path agreement: a build's decision has its origin, its inputs and its references", () => {
+  const mesh = new Mesh()
+  mesh.evidence = {
+    ...mesh.evidence,
+    jobInputs: () => ({ areGenuine: true, paths: [pathOf('c')] }),
+  }
+  const [needed, made] = [object('b', 'needed'), object('a', 'made', 'a', 'b')]
+  mesh.agree([offered(needed)])
+  const job = { id: 'j', worker: 'w', kind: 'build', isProven: true } as const
+  const { decisions } = mesh.agree([offered(made, needed)], { by: DEVELOPER, job })
+  assert.deepEqual(
+    decisions.map(({ path, origin, madeFrom }) => [path, origin, madeFrom]),
+    [[made.path, { kind: 'built', atWall: 7, job: 'j', worker: 'w' }, 'bbbbbbbbbbcccccccccc']],
+  )
+})
+
+test('path agreement: no decision has a closure with a source that is not hashed', () => {
+  const mesh = new Mesh()
+  const [source, signed] = [sourceOf('true'), object('b', 'signed')]
+  const forged = { ...source, entry: object('a', 'false').entry }
+  mesh.signed.add(signed)
+  mesh.evidence = {
+    ...mesh.evidence,
+    measurementOf: (one) => (one === signed ? { nar: signed.nar } : undefined),
+  }
+  assert.deepEqual(mesh.ask({ closures: [input(signed, forged)], by: DEVELOPER, mayDefer: true }), {
+    kind: 'undecided',
+    closures: [],
+    evidence: [{ need: 'hash', object: forged }],
+  })
+})
+
+test('path agreement: a source that is not hashed takes the place of no other content', () => {
+  const mesh = new Mesh()
+  const source = sourceOf('true')
+  const forged = { ...source, entry: object('a', 'false').entry }
+  mesh.evidence = { ...mesh.evidence, measurementOf: () => undefined }
+  const agreement = mesh.ask({ closures: [input(forged), input(source)], mayDefer: true })
+  assert.deepEqual(agreement, {
+    kind: 'undecided',
+    closures: [],
+    evidence: [{ need: 'hash', object: forged }],
+  })
+})
+
+test('path agreement: a closure cannot change the order of references', () => {
+  const decode = (...references: string[]) => {
+    const [registration, listing] = encodeClosure(
+      offered(object('a', 'text', ...references)).objects,
+    ).blobs
+    return decodeClosure(listing?.[1] ?? assert.fail(), registration?.[1] ?? assert.fail())
+  }
+  assert.equal(decode('b', 'c').size, 1)
+  for (const references of [
+    ['c', 'b'],
+    ['b', 'b'],
+  ])
+    assert.throws(() => decode(...references), /out of order/)
 })

@@ -5,6 +5,8 @@ import type { z } from 'zod'
 import { tasksOn } from '../support/tasks.ts'
 import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
+import { JobProofs } from '../../src/nix/job-proofs.ts'
+import { UpstreamKeys } from '../../src/nix/upstream-keys.ts'
 import { MachineRegistry } from '../../src/node/power/machine-registry.ts'
 import { singleRootCluster } from '../../src/node/coordinator/fleet/roots.ts'
 import { fileDocument } from '../../src/node/state/documents.ts'
@@ -137,8 +139,22 @@ export class Bench implements AsyncDisposable {
         offer: () => assert.fail('no node of this mesh stops'),
         check: () => assert.fail('no node of this mesh stops'),
       },
-      submissions: { asAccepted: (wire) => wire },
-      pathAuthority: { drop: async () => [] },
+      submissions: {
+        asAccepted: (wire) => wire,
+        memberOf: ({ user }) => ({ user, maySupply: true }),
+      },
+      pathWithdrawals: {
+        drop: async () => ({ dropped: [] }),
+        ofMember: async () => ({ dropped: [] }),
+        originOf: () => assert.fail('this mesh has no store paths'),
+        unproven: async () => ({ paths: [], count: 0, unknownCount: 0 }),
+      },
+      proofs: new JobProofs(),
+      nixObjects: {
+        hasOldRoot: false,
+        locate: async () => new Map(),
+        upstreamKeys: new UpstreamKeys([]),
+      },
       nixPathIndex: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),

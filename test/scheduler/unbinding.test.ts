@@ -229,3 +229,18 @@ test('a --no-wait request switches userland instead of failing when a restarted 
   world.buildAll()
   assert.deepEqual([request.state, countOf(world, 'retried')], ['done', 1])
 })
+
+test('a running job for any system keeps its request bound to the userland of its worker', () => {
+  const world = new World()
+  const one = world.node('n1', { environments: [debian], cpus: 1 })
+  world.submit('r', [{ ...derivation('a'), system: 'any' }])
+  one.take()
+  world.submit('s', [{ ...derivation('a'), system: 'any' }, derivation('b')])
+  one.state = 'draining'
+  one.tell()
+  const two = world.node('n2', { environments: [fedora] })
+  world.pass(SWEEP_MS)
+  assert.deepEqual([countOf(world, 'unbound'), two.names], [0, []])
+  one.build()
+  assert.equal(world.request('r').state, 'done')
+})

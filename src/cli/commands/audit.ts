@@ -1,9 +1,11 @@
-/** `mesh audit`: shows the audit log, and the results of rebuilding jobs on other nodes. */
+/** `mesh audit`: shows the audit log, the store paths without a proof, and the results of rebuilding jobs on other nodes. */
 import * as z from 'zod'
 import { formatDuration, plural } from '../../base/units.ts'
 import { MeshError } from '../../base/errors.ts'
 import { auditNoteText } from '../../views/audit-note.ts'
 import { Audits } from '../../wire/jobs/comparisons.ts'
+import { UnprovenPaths } from '../../wire/jobs/nix-object-messages.ts'
+import { unprovenLines } from '../views/path-views.ts'
 import { AuditEntry, AUDIT_ENTRIES_MAX } from '../../wire/trust/audit-entries.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -16,9 +18,14 @@ import type { QueryOf } from '../../wire/routes/route-types.ts'
 
 export async function audit(context: Context, args: Arguments): Promise<number> {
   const [what] = args.operands
-  if (what !== undefined && what !== 'builds')
-    throw new MeshError('MESH0002', `mesh audit ${what}: expected nothing more, or builds`, {
+  if (what !== undefined && what !== 'builds' && what !== 'paths')
+    throw new MeshError('MESH0002', `mesh audit ${what}: expected nothing more, builds or paths`, {
       hints: ['mesh audit --help'],
+    })
+  const isOfUnknown = args.flag('unknown')
+  if (isOfUnknown && what !== 'paths')
+    throw new MeshError('MESH0002', 'mesh audit: --unknown needs the word paths', {
+      hints: ['mesh audit paths --unknown'],
     })
   using client = await openClient(context, args)
   if (what === 'builds') {
@@ -28,6 +35,20 @@ export async function audit(context: Context, args: Arguments): Promise<number> 
     return 0
   }
   const query = queryOf(context, args)
+  if (what === 'paths') {
+    const answer = await client.call('GET /api/unproven-paths', UnprovenPaths, {
+      query: { ...query, unknown: isOfUnknown ? '1' : undefined },
+      isShown: true,
+      isLong: true,
+    })
+    if (args.flag('json')) await printJson(context.stdout, answer)
+    else
+      await printLines(
+        context.stdout,
+        unprovenLines(answer, { ...viewOptions(context), isOfUnknown }),
+      )
+    return 0
+  }
   const deeds = await client.call('GET /api/deeds', z.array(AuditEntry), { query, isShown: true })
   if (args.flag('json')) await printJson(context.stdout, deeds)
   else await printLines(context.stdout, deedLines(deeds, query.sinceWallMs, viewOptions(context)))

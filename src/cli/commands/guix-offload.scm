@@ -67,7 +67,8 @@
 
 (define %client-magic #x390c9deb)
 (define %server-magic #x5452eecb)
-(define %protocol-version #x205)
+;; The node speaks 2.5.  The 6 says that this hook can send derivations.
+(define %protocol-version #x206)
 
 (define %commands
   '((valid-paths . 1) (path-infos . 2) (get-archive . 3) (add-archive . 9)
@@ -416,14 +417,16 @@ the seconds of silence and of the whole build."
          ("timed-out" %timed-out)
          (_ %hook-failed))))))
 
-(define (offload node drv outputs limits)
-  "Make OUTPUTS of DRV valid, and return the hook's exit status."
+(define (offload node drv outputs limits derivations?)
+  "Make OUTPUTS of DRV valid, and return the hook's exit status.  DERIVATIONS?
+says that the mesh takes no input without a proof, and builds those it lacks."
   (with-store store
     (send node 'obtain outputs)
     (let ((status (if (= 1 (receive-number node))
                       0
                       (let ((inputs (direct-inputs drv)))
-                        (send-inputs node store inputs)
+                        (send-inputs node store
+                                     (if derivations? (cons drv inputs) inputs))
                         (build node drv inputs limits)))))
       (when (zero? status)
         (receive-outputs node store drv outputs))
@@ -433,14 +436,14 @@ the seconds of silence and of the whole build."
   (format #t "# ~a~%" word)
   (force-output))
 
-(define (accept node drv limits)
+(define (accept node drv limits derivations?)
   (reply "accept")
   ;; The first line lists the inputs together with the sources of all their
   ;; derivations, which the mesh does not need.
   (read-line)
   (let ((outputs (string-tokenize (read-line))))
     (primitive-exit
-     (catch-all (lambda () (offload node drv outputs limits))
+     (catch-all (lambda () (offload node drv outputs limits derivations?))
                 (lambda (error)
                   (disconnect node)
                   (say "~a: ~a" drv (describe error))
@@ -475,6 +478,7 @@ the seconds of silence and of the whole build."
     (await-response node)
     (match (receive-text node)
       ("" "accept")
+      ("send the derivations" "prove")
       ((? (lambda (reason) (string-prefix? "for now, " reason)) reason)
        (report "waiting" reason)
        "postpone")
@@ -496,7 +500,8 @@ the seconds of silence and of the whole build."
       ((? eof-object?) #t)
       ((= string-tokenize (can-build-locally system drv features ...))
        (match (if (< (current-time) paused-until) "decline" (decide drv))
-         ("accept" (accept node drv limits))
+         ("accept" (accept node drv limits #f))
+         ("prove" (accept node drv limits #t))
          (word
           (when slot (close-port slot))
           (set! slot #f)

@@ -15,11 +15,13 @@ export async function revoke(context: Context, args: Arguments, name: string): P
     // Without `--since`, earlier results stay valid.
     sinceWallMs: sinceWallMs ?? nowWallMs,
     rebuild: args.flag('rebuild'),
+    ...(args.flag('dependents') && { dependents: true }),
   }
   using client = await openClient(context, args)
   const revoked = await client.call('POST /api/members/{id}/revoke', RevokeResponse, {
     id: name,
     body: order,
+    isLong: true,
   })
   if (args.flag('json')) await printJson(context.stdout, revoked)
   else

@@ -1,4 +1,4 @@
-/** `mesh why`: the daemon's explanation of one waiting job. */
+/** `mesh why`: the daemon's explanation of one waiting job, or the origin of a store path. */
 import { MeshError } from '../../base/errors.ts'
 import { JobWaitExplanation, type JobView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
@@ -8,6 +8,10 @@ import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { plural } from '../../base/units.ts'
 import { fetchCancelReason } from '../views/why-cancelled.ts'
+import { nixBaseNameOf } from '../../nix/store-path.ts'
+import { PathOriginView } from '../../wire/jobs/nix-object-messages.ts'
+import { originLines } from '../views/path-views.ts'
+import { findStorePath } from './store-path-operand.ts'
 import { whyMissed } from './why-missed.ts'
 import { whyLines } from '../views/why-view.ts'
 
@@ -16,6 +20,17 @@ const OTHERS_SHOWN_MAX = 5
 export async function why(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   if (args.flag('missed')) return await whyMissed(client, args)
+  const path = findStorePath(context.cwd, args.operand(0))
+  if (path !== undefined) {
+    const id = nixBaseNameOf(path)
+    const origin = await client.call('GET /api/store-paths/{id}', PathOriginView, {
+      id,
+      isShown: true,
+    })
+    if (args.flag('json')) await printJson(context.stdout, origin)
+    else await printLines(context.stdout, originLines(origin))
+    return 0
+  }
   const jobs = await resolveJobs(client, args.operand(0))
   const waiting = jobs
     .filter(({ state }) => state === 'waiting')

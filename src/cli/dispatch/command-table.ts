@@ -493,6 +493,10 @@ export const COMMANDS: readonly CommandSpec[] = [
       },
       { name: 'reason', value: 'TEXT', text: 'with revoke: the reason shown to it and to others' },
       { name: 'rebuild', text: 'with revoke: also rebuild in finished requests' },
+      {
+        name: 'dependents',
+        text: 'with revoke: also drop the store paths that were made from its own',
+      },
       { name: 'hand-over', text: 'with check: first copy the data that only this node has' },
     ],
     exit: '0 ok, 1 check: data would be lost, 2 bad usage, 5 not found, 69 no daemon, 77 denied.',
@@ -586,19 +590,21 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'audit',
-    operands: '[builds]',
+    operands: '[builds|paths]',
     operandsMin: 0,
     operandsMax: 1,
     sentence:
-      'Show the audit log; with builds, the jobs that were rebuilt to check reproducibility.',
+      'Show the audit log, the jobs that were rebuilt as a check, or the unproven store paths.',
     examples: [
       ['mesh audit --user ann --since 7d', 'submissions, cancels, drains, tokens, secrets …'],
       ['mesh audit builds', 'mesh-node --audit 5% at the root turns that on'],
+      ['mesh audit paths --user ann', 'the store paths that rest on her word alone'],
     ],
     options: [
       { name: 'user', value: 'USER', text: 'only of this user' },
       { name: 'since', value: 'TIME', text: 'not older than 24h, 14:00 or 2026-12-01' },
       { name: 'limit', short: 'n', value: 'N', text: 'at most N (default: 100)' },
+      { name: 'unknown', text: 'with paths: those of an unknown origin, from mesh 0.6 or earlier' },
     ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/audit.ts')).audit,
@@ -657,15 +663,17 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'why',
-    operands: 'JOB|REQUEST [NODE]',
+    operands: 'JOB|REQUEST [NODE] | PATH',
+    completes: 'JOB|REQUEST [NODE]',
     operandsMin: 1,
     operandsMax: 2,
-    sentence: 'Explain why a job is waiting: check every requirement against every node.',
+    sentence: 'Explain why a job is waiting, node by node, or where a store path is from.',
     examples: [
       ['mesh why j-4fz8', ''],
       ['mesh why r-k3m9', 'of the waiting jobs of a request'],
       ['mesh why j-4fz8 arm-1', 'only that node, with every value'],
       ['mesh why --missed r-k3m9', 'what changed since the last run of each action'],
+      ['mesh why /nix/store/…-hello-2.12', 'who built, signed or supplied it, and when'],
     ],
     options: [{ name: 'missed', text: 'explain the cache misses of a build instead' }],
     exit: EXIT_QUERY,
@@ -775,12 +783,18 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'drop',
-    operands: 'PATH...',
-    operandsMin: 1,
+    operands: '[PATH...]',
+    operandsMin: 0,
     operandsMax: 1_000,
     sentence: 'Drop bad store paths of Nix or Guix, with the other outputs of their builds.',
     examples: [['mesh drop /nix/store/…-hello-2.12', 'it is no longer served, and is built again']],
-    options: [],
+    options: [
+      {
+        name: 'dependents',
+        text: 'also drop what was made from them; alone: from any dropped path',
+      },
+      { name: 'unknown', text: 'drop all paths of an unknown origin, from mesh 0.6 or earlier' },
+    ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/drop.ts')).drop,
   },
@@ -918,9 +932,8 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMin: 1,
     operandsMax: 2,
     sentence:
-      'Make join tokens (create) and bearer tokens for the API or a cache (pass); list, revoke.',
+      'Print the line that adds a machine (create), or a token for the API or a cache (pass).',
     examples: [
-      ['mesh token create', 'the line that adds a build machine; a laptop: --role client'],
       [
         'mesh token pass --cache main --write',
         'for build tools; without --cache: in your own name, for curl',
@@ -935,6 +948,10 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: 'also operator, relay, mirror (default: worker,store,client)',
       },
       { name: 'tag', value: 'TAG,…', repeatable: true, text: "a tag for the member's certificate" },
+      {
+        name: 'no-supply',
+        text: 'for laptops, with --role client: builds Nix and Guix paths, but supplies none',
+      },
       {
         name: 'ephemeral',
         text: 'for disposable machines: forgotten when they stop (default role: worker)',

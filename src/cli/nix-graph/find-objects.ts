@@ -11,11 +11,13 @@ import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/upstreams.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { LocateNixObjects, NixObjectLocation } from '../../nix/object-plan.ts'
+import { acceptedAmong } from '../../nix/upstream-keys.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import {
   NixPathQueryResponse,
   OBJECTS_PER_QUERY_MAX,
   type NixPathQuery,
+  type PathRights,
 } from '../../wire/jobs/nix-object-messages.ts'
 import type { LocalNixStoreReader } from './local-objects.ts'
 import type { LocalNixStore, Registration, SubstituterSettings } from './local-nix-store.ts'
@@ -27,6 +29,7 @@ const NO_LOG = { warn: (): void => undefined, debug: (): void => undefined }
 
 interface Deps {
   readonly client: Client
+  readonly rights: PathRights
   readonly nixStore: LocalNixStore
   readonly reader: LocalNixStoreReader
   /** Local prefix of store paths; usually empty. */
@@ -35,6 +38,8 @@ interface Deps {
   readonly fallback: boolean
   readonly warn: (text: string) => void
 }
+
+type LocateRoute = 'POST /api/nix/objects' | 'POST /api/root-objects'
 
 interface Substituters {
   readonly open: UpstreamCacheClient
@@ -90,8 +95,19 @@ export class NixObjectFinder implements AsyncDisposable {
       await this.#substitute(asked, privateUrls).catch((error: unknown) => remember(asked, error))
       return fromNixStore(asked)
     }
-    for (const source of [fromNode, fromPublic, fromNixStore, fromPrivate]) {
-      for (const object of await source(rest())) found.set(object.path, object)
+    // What the root's upstreams have needs no word of the member, so the mesh takes it from there.
+    const fromRoot = (asked: readonly string[]): Promise<NixObjectLocation[]> =>
+      askNode(client, asked, fallback, 'POST /api/root-objects')
+    const sources = this.#deps.rights.maySupply
+      ? [fromNode, fromPublic, fromNixStore, fromPrivate]
+      : [
+          fromNode,
+          ...(this.#deps.rights.keys.length > 0 ? [fromRoot, fromPublic] : []),
+          fromNixStore,
+        ]
+    for (const source of sources) {
+      for (const object of await acceptedAmong(await source(rest()), this.#deps.rights))
+        found.set(object.path, object)
       if (rest().length === 0) return found
     }
     for (const [path, error] of failures) {
@@ -135,16 +151,22 @@ export class NixObjectFinder implements AsyncDisposable {
   }
 
   async #readLocal(paths: readonly string[]): Promise<NixObjectLocation[]> {
-    const { nixStore, reader, root, warn } = this.#deps
+    const { nixStore, reader, root, warn, rights } = this.#deps
     const present = paths.filter((path) => lstatSync(root + path, { throwIfNoEntry: false }))
     if (present.length === 0) return []
     const valid = await nixStore.registrations(present).catch((error: unknown): Registration[] => {
       warn(`the outputs in the local store are not used: ${messageOf(error)}`)
       return []
     })
-    if (valid.length > 0)
+    const read = await mapLimited(valid, 1, (one) =>
+      rights.maySupply ? reader.registered(root, one) : reader.ifAddressed(root, one),
+    )
+    const found = read.filter((object) => object !== undefined)
+    if (found.length > 0)
       warn('some outputs come from the local store; their jobs only import them')
-    return mapLimited(valid, 1, (registration) => reader.registered(root, registration))
+    if (found.length < valid.length)
+      warn('you may not supply store paths, so the mesh builds some that your local store has')
+    return found
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -156,10 +178,11 @@ async function askNode(
   client: Client,
   paths: readonly string[],
   fallback: boolean,
+  route: LocateRoute = 'POST /api/nix/objects',
 ): Promise<NixObjectLocation[]> {
   const found: NixObjectLocation[] = []
   for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
-    const { objects, isDecided } = await ask(client, {
+    const { objects, isDecided } = await ask(client, route, {
       paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX),
       fallback,
     })
@@ -175,10 +198,14 @@ async function askNode(
   return found
 }
 
-async function ask(client: Client, query: NixPathQuery): Promise<NixPathQueryResponse> {
+async function ask(
+  client: Client,
+  route: LocateRoute,
+  query: NixPathQuery,
+): Promise<NixPathQueryResponse> {
   try {
     // The node downloads the objects of a private upstream before it answers.
-    return await client.call('POST /api/nix/objects', NixPathQueryResponse, {
+    return await client.call(route, NixPathQueryResponse, {
       body: query,
       isLong: true,
     })

@@ -1,6 +1,10 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
-import { isMeshError, MeshError } from '../../base/errors.ts'
+import { sleep } from '../../base/clock.ts'
+import { hasCode, isMeshError, MeshError } from '../../base/errors.ts'
+import type { Client } from '../../client/api/client.ts'
+import { FULL_RIGHTS, type ProofDeps } from '../../nix/prove-derivations.ts'
+import { PathRights, ProveDerivationsResponse } from '../../wire/jobs/nix-object-messages.ts'
 import type { BuildLimits } from '../../nix/build-limits.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
@@ -28,6 +32,8 @@ import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph
 import { leftOutLinesOf } from './left-out.ts'
 import { withoutOutputNames } from './listed-derivations.ts'
 
+const ROOT_RETRY_MS = 1_000
+
 interface DrvSourceOptions {
   /** Whether to build from source what a failing binary cache may have. */
   readonly fallback: boolean
@@ -35,6 +41,7 @@ interface DrvSourceOptions {
   readonly rebuilds: boolean
   /** Whether to leave out the targets that need a derivation which mesh refuses. */
   readonly keepsGoing?: boolean
+  readonly isDryRun?: boolean
   /** Limits of single derivations, by their file names. */
   readonly limits?: ReadonlyMap<string, BuildLimits>
   /** The values of `--netrc` and `--impure-env`. */
@@ -54,10 +61,27 @@ function checkOutputNames(word: string): void {
     throw new MeshError('MESH0206', `${file} has no output ${absent}, only ${known.join(', ')}`)
 }
 
+/** The request of a member who may not supply cannot wait in a queue, since the root must first see its derivations. */
+async function rightsAt(client: Client, warn: (text: string) => void): Promise<PathRights> {
+  const { clock, gone } = client.context
+  for (;;) {
+    try {
+      const rights = await client.call('GET /api/path-rights', PathRights)
+      if (rights.maySupply || rights.isRootAway !== true) return rights
+    } catch (error) {
+      // A node or root of 0.6 lacks the route. A request may also wait for a root that is silent.
+      if (hasCode(error, 'MESH0601', 'MESH0120')) return FULL_RIGHTS
+      throw error
+    }
+    warn('waiting for the root, which must check the derivations; see mesh status')
+    await sleep(clock, ROOT_RETRY_MS, gone)
+  }
+}
+
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds, keepsGoing, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
+  { fallback, rebuilds, keepsGoing, isDryRun, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
     fallback: true,
     rebuilds: false,
   },
@@ -113,7 +137,18 @@ export function openDrvGraphSource(
         : openLocalNix(context, root)
       const known = new KnownContents(context.clock, userCacheDirectory(context.env, 'store-paths'))
       const reader = new LocalNixStoreReader(upload, known)
-      await using finder = new NixObjectFinder({ client, nixStore, reader, root, fallback, warn })
+      const rights = await rightsAt(client, warn)
+      const call: ProofDeps['call'] = (body) =>
+        client.call('POST /api/derivations', ProveDerivationsResponse, { body })
+      await using finder = new NixObjectFinder({
+        client,
+        rights,
+        nixStore,
+        reader,
+        root,
+        fallback,
+        warn,
+      })
       const onPlanned = (toBuild: PlannedBuilds): void => {
         const failure = finder.unconfirmed.warningFor(toBuild)
         warn(failure && `${failure} (--no-fallback refuses that)`)
@@ -124,6 +159,7 @@ export function openDrvGraphSource(
       const planned = await graphFromDrvFiles(
         {
           ...{ upload, early, nixStore, reader, find: finder.find, rebuilds, onPlanned },
+          prover: isDryRun === true ? undefined : { rights, call },
           onRefused: keepsGoing === true ? onRefused : undefined,
         },
         files,

@@ -12,6 +12,7 @@ import {
   NIX_BUILD_TIME_LIMITS,
   toMeshDerivation,
 } from '../../nix/mesh-derivation.ts'
+import { proveDerivations, type ProofDeps } from '../../nix/prove-derivations.ts'
 import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import { sharedAmong, type EarlyUpload } from '../../client/upload/early-upload.ts'
@@ -26,6 +27,8 @@ export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> 
   readonly early?: EarlyUpload | undefined
   readonly nixStore: LocalNixStore
   readonly reader: LocalNixStoreReader
+  /** Absent if the graph is not submitted. */
+  readonly prover?: Omit<ProofDeps, 'textOf'> | undefined
 }
 
 /** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and those of `LocalSources`. */
@@ -43,13 +46,12 @@ export async function graphFromDrvFiles(
     { nixStore: deps.nixStore, reader: deps.reader, root },
     known.values().flatMap(({ sources }) => sources),
   )
-  const read = (path: string): NixDerivation => {
-    const file = copies.get(path) ?? root + path
-    return parseDerivation(readDrvFile(file), file)
-  }
+  const fileOf = (path: string): string => copies.get(path) ?? root + path
+  const textOf = (path: string): string => readDrvFile(fileOf(path))
+  const read = (path: string): NixDerivation => parseDerivation(textOf(path), fileOf(path))
   const { upload, early } = deps
   let shared: ReadonlySet<string> = new Set()
-  return planDerivationGraph(
+  const graph = await planDerivationGraph(
     {
       ...deps,
       read,
@@ -70,6 +72,8 @@ export async function graphFromDrvFiles(
     known,
     wanted,
   )
+  if (deps.prover !== undefined) await proveDerivations({ ...deps.prover, textOf }, known, graph)
+  return graph
 }
 
 /** Describes the builds that wait for no other to `early`, and returns the sources that they share. */

@@ -1,9 +1,11 @@
 /** Runs the programs of the user's Nix or Guix. */
+import { addAbortListener } from 'node:events'
 import type { Context } from '../../client/invocation/context.ts'
 import { waitingParent } from '../../install/c-client.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
+import { signalThroughParent } from '../../proc/signal-processes.ts'
 
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 const MESSAGE_CHARS_MAX = 1_000
@@ -20,8 +22,11 @@ export async function runTool(
   { input = '', isQuiet = false } = {},
 ): Promise<string> {
   findProgram(program, { path: env['PATH'] ?? '/usr/bin:/bin', cwd })
-  const [parent = '', ...words] = [...waitingParent().words, program, ...args]
-  const child = spawnPiped(parent, words, { cwd, env, signal: gone })
+  gone?.throwIfAborted()
+  const parent = waitingParent()
+  const [first = '', ...words] = [...parent.words, program, ...args]
+  const child = spawnPiped(first, words, { cwd, env })
+  using _ = gone && addAbortListener(gone, () => signalThroughParent(child, parent, 'SIGTERM'))
   child.stdin.end(input)
   let messages = ''
   child.stderr.on('data', (bytes: Buffer) => {
@@ -31,7 +36,8 @@ export async function runTool(
   const ended = new Promise<void>((resolve, reject) => {
     child.once('error', reject)
     child.once('close', (code, signal) => {
-      if (code === 0) resolve()
+      if (gone?.aborted) reject(gone.reason)
+      else if (code === 0) resolve()
       else
         reject(
           new Error(

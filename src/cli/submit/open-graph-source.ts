@@ -47,6 +47,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     fallback: args.flag('fallback') || !args.flag('no-fallback'),
     rebuilds: Number(args.text('verify')) > 1,
     keepsGoing: args.flag('keep-going'),
+    isDryRun: args.flag('dry-run'),
     netrc: args.text('netrc'),
     impureEnv: args.all('impure-env'),
   }

@@ -1,4 +1,5 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
+import { droppedLines } from './path-views.ts'
 import { formatDuration, formatTimeLimit, plural } from '../../base/units.ts'
 import type { MemberView, RevokeResponse, TokenView, WhoAmI } from '../../wire/api/members.ts'
 import {
@@ -132,7 +133,7 @@ function certificateText({ revoked, expiresAt }: MemberView, options: ViewOption
   return left > 0 ? `${formatDuration(left)} left` : `ended ${formatDuration(-left)} ago`
 }
 
-export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[] {
+export function whoAmILines({ user, root, mesh, roles, tags, maySupply }: WhoAmI): string[] {
   const names = Object.keys(OPERATIONS).filter(isOperation)
   const [can, cannot] = [true, false].map((is) =>
     names.filter((name) => hasPermission(roles, name) === is),
@@ -143,7 +144,8 @@ export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[]
     ...(tags.length === 0 ? [] : [`  ${'tags'.padEnd(8)}  ${tags.join(', ')}`]),
     `may (${plural(can?.length ?? 0, 'thing')}):`,
     ...(can ?? []).map((name) => `  ${OPERATIONS[name].text}`),
-    ...(cannot?.length === 0 ? [] : ['may not:']),
+    ...(cannot?.length === 0 && maySupply !== false ? [] : ['may not:']),
+    ...(maySupply === false ? ['  supply store paths of Nix and Guix without a proof'] : []),
     ...(cannot ?? []).map(
       (name) => `  ${OPERATIONS[name].text}  (takes ${OPERATIONS[name].roles.join(' or ')})`,
     ),
@@ -159,7 +161,7 @@ const JOBS_NAMED_MAX = 5
 
 /** Formats the effects of a revocation on the member's jobs and results, with suggested next steps. */
 export function revokedLines(
-  { member, tokens, restarted, distrusted, more }: RevokeResponse,
+  { member, tokens, restarted, distrusted, more, paths }: RevokeResponse,
   {
     sinceWallMs,
     isRebuilt,
@@ -191,6 +193,9 @@ export function revokedLines(
         `  ${one.request} of ${one.user} depends on it: ${jobs(one.jobs, one.jobCount)}${one.isRebuilt ? '; built again' : ''}`,
     ),
     ...(more === 0 ? [] : [`  and ${plural(more, 'request')} more`]),
+    ...(paths === undefined
+      ? []
+      : droppedLines(paths, `mesh nodes revoke ${name} --since ${moment}`)),
     ...(left.length > 0 && !isRebuilt
       ? [`build those again that have ended: mesh nodes revoke ${name} --since ${moment} --rebuild`]
       : []),

@@ -2,8 +2,8 @@
  * Serves the mesh's store objects as a binary cache for Nix and Guix: `substituters = http://127.0.0.1:7420/nix`, `guix
  * build --substitute-urls=http://127.0.0.1:7420/guix`.
  *
- * This node signs each narinfo. It trusts an object's store path because of the builder's and the coordinator's
- * signatures, and verifies its content by digest. For an upstream's object it signs only what a trusted key has signed.
+ * This node signs each narinfo. It trusts an object's store path because the coordinator has accepted it (ADR 74), and
+ * verifies its content by digest. For an upstream's object it signs only what a trusted key has signed.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
@@ -305,13 +305,15 @@ function infoOf(
   })
 }
 
-/** Serves an archive exactly as it was uploaded, because the uploader remembers its URL. */
+/** Serves an archive exactly as it was uploaded, because the uploader remembers its URL, until its path is dropped. */
 async function sendUploaded(
   objects: NixObjects,
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {
-  const archive = await storedArchiveOf(objects, digest, abortOnDisconnect(response))
+  const signal = abortOnDisconnect(response)
+  const isCurrent = await objects.isCurrentUpload(digest, signal)
+  const archive = isCurrent ? await storedArchiveOf(objects, digest, signal) : undefined
   if (archive === undefined) sendTextResponse(response, request, 404, 'not here\n')
   else await sendArchive(response, request, archive)
 }

@@ -24,6 +24,11 @@ const typed = (...values: readonly (number | string)[]): CommandField[] => [
   ...values.flatMap((value) => [typeof value === 'number' ? 0 : 1, value]),
 ]
 
+export const errorTextOf = (error: unknown): string =>
+  error instanceof MeshError
+    ? [`${error.code}: ${error.message}`, ...error.hints].join('\n')
+    : messageOf(error)
+
 /** Nix merges the activities of all its connections, so their ids must differ. Its own ids are above 2^32. */
 let lastActivity = 0
 
@@ -44,11 +49,7 @@ export class DaemonMessages implements BuildObserver {
 
   /** Ends an operation with an error, which has no source position and no traces. */
   fail(error: unknown): Promise<void> {
-    const text =
-      error instanceof MeshError
-        ? [`${error.code}: ${error.message}`, ...error.hints].join('\n')
-        : messageOf(error)
-    return this.#send([MESSAGE.error, 'Error', LEVEL.error, 'Error', text, 0, 0])
+    return this.#send([MESSAGE.error, 'Error', LEVEL.error, 'Error', errorTextOf(error), 0, 0])
   }
 
   notice(text: string): void {

@@ -13,7 +13,7 @@ import {
 } from './command-reader.ts'
 import { DaemonMessages } from './daemon-messages.ts'
 import { RemoteNixStore, type BuildTarget } from './remote-nix-store.ts'
-import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
+import { LOOKUPS_AT_ONCE, offerInput, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS, wallSeconds } from './single-build.ts'
 import type { UploadedObject } from './nix-objects.ts'
 
@@ -24,7 +24,8 @@ const VERSION = 0x123
 /** Version 1.32, of Nix 2.4. */
 const VERSION_MIN = 0x120
 const VERSION_WITH_NAME = 0x121
-const TRUSTED = 1
+/** A client that is not trusted sends `.drv` files, and lets the mesh plan the build. */
+const TRUST = { full: 1, none: 2 } as const
 const TARGET_OUTPUTS_MAX = 1_000
 
 // prettier-ignore
@@ -56,8 +57,9 @@ export async function serveDaemonProtocol(
   // Skip two obsolete settings: an optional CPU, and whether to reserve disk space.
   if ((await reader.number()) !== 0) await reader.number()
   await reader.number()
-  if (version >= VERSION_WITH_NAME)
-    await client.write(encodeFields(version >= VERSION ? ['mesh', TRUSTED] : ['mesh']))
+  if (version >= VERSION_WITH_NAME) await client.write(encodeFields(['mesh']))
+  if (version >= VERSION)
+    await client.write(encodeFields([(await deps.rights()).maySupply ? TRUST.full : TRUST.none]))
   await new Session(deps, client, reader).run()
 }
 
@@ -216,7 +218,9 @@ class Session {
   async #addObjects(only?: PathInfo): Promise<void> {
     const { store, objects, announce } = this.#deps
     await this.#reader.number() // The `repair` flag is ignored: a valid path never changes.
-    await this.#reader.number() // Signatures are not checked: the right to submit includes uploads.
+    // Nix sets this flag for the inputs of a remote build. The root checks each object in any case.
+    const skipsSignatures = (await this.#reader.number()) !== 0
+    const { signal } = this.#client
     await this.#withFrames(async (data) => {
       const batch: UploadedObject[] = []
       for (let left = only ? 1 : await data.count(); left > 0; left--) {
@@ -224,7 +228,11 @@ class Session {
         // Concurrent uploads share their queries to the coordinator.
         if (left === 1 || batch.length === LOOKUPS_AT_ONCE)
           await mapLimited(batch.splice(0), LOOKUPS_AT_ONCE, async (object) => {
-            await objects.upload(object, announce, this.#client.signal)
+            if (!skipsSignatures) await objects.upload(object, announce, signal)
+            else if (!(await offerInput(this.#deps, object, signal)))
+              this.#messages.notice(
+                `${object.path} is discarded, since you may not supply it; the mesh builds it when a build needs it`,
+              )
             this.#deps.keep([object.path])
           })
       }

@@ -17,13 +17,19 @@ import {
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import { encodeFields, type CommandField, type CommandReader } from './command-reader.ts'
-import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
+import type { Graph } from '../../wire/jobs/derivation.ts'
+import { RemoteNixStore } from './remote-nix-store.ts'
+import { LOOKUPS_AT_ONCE, type BuildObserver, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS } from './single-build.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 
 export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
 /** Begins a refusal that the daemon should answer with the same offer later. A hook of 0.6 only prints it. */
 const POSTPONED = 'for now, '
+/** Accepts an offer, and asks for the `.drv` file with its closure. Hooks understand it since this minor version. */
+const WITH_DERIVATIONS = { text: 'send the derivations', minor: 6 } as const
+const OLD_HOOK =
+  'you may not supply store paths, which needs a newer hook: install the output of mesh guix-offload again'
 /** After this long, the root is checked. The hook gives up after 15 s. */
 const OFFER_MS = 2_000
 
@@ -31,21 +37,32 @@ export class GuixCommands {
   readonly #deps: ServeDeps
   readonly #client: NixClient
   readonly #reader: CommandReader
+  readonly #minor: number
+  /** Whether the hook was asked for derivations, from which the mesh builds the inputs that it lacks. */
+  sendsDerivations = false
 
-  constructor(deps: ServeDeps, client: NixClient, reader: CommandReader) {
+  constructor(
+    deps: ServeDeps,
+    client: NixClient,
+    { reader, minor }: { readonly reader: CommandReader; readonly minor: number },
+  ) {
+    this.#minor = minor
     this.#deps = deps
     this.#client = client
     this.#reader = reader
   }
 
-  /** Responds with the reason why the mesh cannot build a derivation, or with an empty text. */
+  /** Responds with the reason why the mesh cannot build a derivation, with an empty text, or with `WITH_DERIVATIONS`. */
   async offer(): Promise<void> {
     const path = await this.#reader.path()
     const text = await this.#reader.text()
     const refusing = this.#refusalOf(path, text).catch(messageOf)
     const late = { limitMs: OFFER_MS, late: undefined }
     const refusal = await withTimeoutFallback<string | undefined>(this.#deps.clock, refusing, late)
-    const absence = refusal === '' ? undefined : await this.#deps.rootAbsence()
+    const absence =
+      refusal === '' || refusal === WITH_DERIVATIONS.text
+        ? undefined
+        : await this.#deps.rootAbsence()
     if (absence === undefined) return this.#send(await refusing)
     await this.#send(absence.isRecent ? POSTPONED + absence.reason : absence.reason)
   }
@@ -72,7 +89,10 @@ export class GuixCommands {
       derivations: [job],
       wanted: [name],
     })
-    return unsatisfiable.length === 0 ? '' : (derivations[0]?.reason ?? 'no node matches')
+    if (unsatisfiable.length > 0) return derivations[0]?.reason ?? 'no node matches'
+    if ((await this.#deps.rights()).maySupply) return ''
+    this.sendsDerivations = this.#minor >= WITH_DERIVATIONS.minor
+    return this.sendsDerivations ? WITH_DERIVATIONS.text : OLD_HOOK
   }
 
   /** Brings the contents of store paths to this node, and responds with 1 if the mesh has them all. */
@@ -115,17 +135,30 @@ export class GuixCommands {
     // A write fails only if the client has left, which cancels the build.
     const notice = (text: string): void => void event('notice', text).catch(() => undefined)
     remindLater()
+    const run = { ...NIX_BUILD_TIME_LIMITS, ...limits }
+    const observer: BuildObserver = {
+      signal: this.#client.signal,
+      notice,
+      async started(started, node) {
+        if (node !== '')
+          await (started === path
+            ? event('started', node)
+            : event('notice', `building ${started} on ${node}`))
+        return { write: (bytes) => event('log', bytes), end: async () => undefined }
+      },
+    }
+    const planWhole = async (): Promise<Graph> => {
+      const graph = await new RemoteNixStore(this.#deps, observer).graphOf(path)
+      const derivations = graph.derivations.map((job) =>
+        job.where === path ? { ...job, run } : job,
+      )
+      return { ...graph, derivations }
+    }
     const [status, message = ''] = await buildDerivation(
       this.#deps,
-      { path, derivation, run: { ...NIX_BUILD_TIME_LIMITS, ...limits } },
-      {
-        signal: this.#client.signal,
-        notice,
-        async started(_, node) {
-          if (node !== '') await event('started', node)
-          return { write: (bytes) => event('log', bytes), end: async () => undefined }
-        },
-      },
+      { path, derivation, run },
+      observer,
+      this.sendsDerivations ? planWhole : undefined,
     ).finally(() => reminder?.cancel())
     if (status === STATUS.built) return this.#send('built')
     const end =

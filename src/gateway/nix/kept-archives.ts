@@ -15,6 +15,7 @@ import { hasLogin, withoutPassword } from '../../io/net/external-http.ts'
 import type { NixObject } from '../../nix/closure.ts'
 import { parseNarInfo, printNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
+import type { UpstreamCacheClient } from '../../nix/upstreams.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { DigestHex, sha256, Size } from '../../wire/core/digest.ts'
 import { blobOf } from '../../wire/core/tree.ts'
@@ -36,6 +37,8 @@ const ArchiveRecord = z.object({
   /** The narinfo of an upstream's archive. */
   info: z.string().optional(),
   isPrivate: z.boolean().optional(),
+  /** The upstream's keys that had signed it. The records of 0.6 lack them. */
+  signers: z.array(z.string()).readonly().optional(),
 })
 type ArchiveRecord = z.infer<typeof ArchiveRecord>
 
@@ -55,6 +58,7 @@ interface Deps {
   readonly log: Logger
   readonly tasks: Pick<BackgroundTasks, 'run'>
   readonly store: Pick<FsBlobStore, 'isListed'>
+  readonly upstreams: Pick<UpstreamCacheClient, 'keys' | 'isOfCache'>
 }
 
 type Loaded = ArchiveRecord & { readonly narInfo: NarInfo | undefined }
@@ -126,7 +130,12 @@ export class KeptArchives {
       file: { sha256: file.digest, sizeBytes: file.size },
       isKept: true,
     })
-    this.#write(hashPartOfPath(info.path), { ...file, info: text, isPrivate: hasLogin(info.url) })
+    this.#write(hashPartOfPath(info.path), {
+      ...file,
+      info: text,
+      isPrivate: hasLogin(info.url),
+      signers: info.signers,
+    })
   }
 
   #find(name: string): Loaded | undefined {
@@ -142,10 +151,22 @@ export class KeptArchives {
   }
 
   #cache(name: string, record: ArchiveRecord): Loaded {
-    const loaded = { ...record, narInfo: parseNarInfo(record.info ?? '') }
+    const loaded = { ...record, narInfo: this.#trustedInfoOf(record) }
     this.#absent.delete(name)
     this.#cached.setNewest(name, loaded)
     return loaded
+  }
+
+  /** An upstream's archive counts only while this node has one of the keys that signed it. */
+  #trustedInfoOf({ info: text = '', signers }: ArchiveRecord): NarInfo | undefined {
+    const { upstreams } = this.#deps
+    const info = parseNarInfo(text)
+    if (info === undefined) return undefined
+    // 0.6 did not keep the signature of Guix.
+    if (signers === undefined && info.signatures.length === 0)
+      return upstreams.isOfCache(info.url) ? info : undefined
+    const keys = signers ?? upstreams.keys.nixSignersOf(info)
+    return upstreams.keys.hasAnyOf(keys) ? { ...info, signers: keys } : undefined
   }
 
   #read(name: string): ArchiveRecord | undefined {

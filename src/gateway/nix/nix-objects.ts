@@ -20,12 +20,14 @@ import {
   type UploadReport,
 } from '../../wire/jobs/nix-object-messages.ts'
 import { blobOf, sameEntry, type Entry } from '../../wire/core/tree.ts'
-import { contentIdOf } from '../../nix/path-agreement.ts'
+import { isAddressed } from '../../nix/content-address.ts'
+import { contentIdOf } from '../../nix/content-id.ts'
+import type { UpstreamKeys } from '../../nix/upstream-keys.ts'
 import type { NarAssembler } from './archive-threads.ts'
 import type { KeptArchive, KeptArchives } from './kept-archives.ts'
 import { PathLookups, type PathLookupsDeps } from './path-lookups.ts'
 import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/upstreams.ts'
-import { uploadInfoOf, uploadRecordKeyOf, toUploadRecord } from './upload-records.ts'
+import { hashOfArchive, uploadInfoOf, uploadRecordKeyOf, toUploadRecord } from './upload-records.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { hasLogin } from '../../io/net/external-http.ts'
 
@@ -37,7 +39,10 @@ const REFERENCES_AT_ONCE = 500
 /** How long a narinfo request waits for the object's download. If it is still running, the object counts as present. */
 const CHECK_MS = 20_000
 
-export interface NixObjectsDeps extends PathLookupsDeps {
+const BUILD_INSTEAD =
+  'let the mesh build it: with mesh submit, or with ssh-ng:// and Nix 2.15 or newer'
+
+export interface NixObjectsDeps extends Omit<PathLookupsDeps, 'upstreams'> {
   readonly store: BlobStore
   readonly upstreams: UpstreamCacheClient
   /** Whether a failing upstream is an error instead of a miss, in lookups that do not choose. */
@@ -100,6 +105,10 @@ export class NixObjects {
     return this.#lookups.hasOldRoot
   }
 
+  get upstreamKeys(): UpstreamKeys {
+    return this.#deps.upstreams.keys
+  }
+
   /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
   async find(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
     const cached = this.#known.get(hash)
@@ -152,6 +161,18 @@ export class NixObjects {
     const { record } = await this.#lookups.find(hashPartOfPath(object.path), { isKnown: true })
     const own = record && encodeClosure(new Map([[object.path, object]])).entry
     return record?.closure.digest === own?.digest ? record?.upload : undefined
+  }
+
+  /** Whether the mesh still has the content with which this file was uploaded. */
+  async isCurrentUpload(archive: Digest, signal: AbortSignal): Promise<boolean> {
+    const { record } = await this.#lookups.find(hashOfArchive(archive), { isKnown: false })
+    const [uploaded] = (record && (await this.read(record.closure, signal)))?.values() ?? []
+    const current = uploaded && (await this.find(hashPartOfPath(uploaded.path), signal))
+    return (
+      current !== undefined &&
+      uploaded !== undefined &&
+      contentIdOf(current) === contentIdOf(uploaded)
+    )
   }
 
   /** Fetches an archive that was uploaded to any endpoint, and returns its size. Throws MESH0501. */
@@ -383,7 +404,8 @@ export class NixObjects {
 
   /**
    * Adds an object whose content a client has put into this node's store. As in a Nix store, a valid path never changes:
-   * false if the mesh has other contents for it. Throws if the coordinator cannot be asked.
+   * false if the mesh has other contents for it. Throws MESH0214 for a false claim, MESH0603 if the user may not supply
+   * it, and an error if the coordinator cannot be asked.
    */
   async upload(
     { upload, ...object }: UploadedObject,
@@ -391,9 +413,13 @@ export class NixObjects {
     signal: AbortSignal,
   ): Promise<boolean> {
     const { path, nar, references } = object
+    // The root does not hear of every `.drv` file.
+    if (isDerivation(path) && upload === undefined && !isAddressed(object))
+      throw new MeshError('MESH0214', `${path} is not the path of its content`)
     await this.unpackRivalsOf([object])
     const known = await this.findWhole(hashPartOfPath(path), signal)
-    if (known !== undefined) {
+    // A source may disprove the content that the mesh has.
+    if (known !== undefined && !isAddressed(object) && upload?.contentAddress === undefined) {
       const isSame =
         known.path === path &&
         known.nar.sha256 === nar.sha256 &&
@@ -407,10 +433,19 @@ export class NixObjects {
     if (!isDerivation(path) || upload !== undefined) {
       const { digest, size } = place.entry
       const objects = [{ path, closure: { digest, size }, ...(upload && { upload }) }]
-      const { discarded } = await announce(
+      const { discarded, refusals: [refusal] = [] } = await announce(
         isDerivation(path) ? { objects: [], derivations: objects } : { objects },
       )
+      if (refusal !== undefined)
+        throw new MeshError(refusal.code, refusal.message, {
+          hints: refusal.code === 'MESH0603' ? [BUILD_INSTEAD] : [],
+        })
       if (discarded.includes(path)) return false
+      // A root of 0.6 keeps no such record.
+      if (upload?.archive !== undefined && !this.#deps.isRoot)
+        await this.#deps.index.add([
+          toUploadRecord(hashOfArchive(upload.archive), place.entry, { signatures: [] }),
+        ])
     }
     this.#add(place)
     return true
@@ -474,8 +509,14 @@ export class NixObjects {
         .then(async (entry) => {
           const object = { path, entry, nar, references: references.toSorted() }
           const place = await this.#store(object)
+          const { signers: keys } = info
+          const origin = keys && {
+            kind: 'signed' as const,
+            keys,
+            atWall: this.#deps.clock.wallMs(),
+          }
           await this.#deps.index.add([
-            toUploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info)),
+            toUploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info), origin),
           ])
           this.#add(place)
           return object

@@ -83,6 +83,12 @@ export class ObjectIndex implements AsyncDisposable {
     return byHashPart(await this.find(hashes))
   }
 
+  /** Yields this node's own entries in batches. They are unverified, so look one up before you act on it. */
+  async *unverified(): AsyncGenerator<IndexedObject[]> {
+    for await (const values of this.#entries.unverifiedValues())
+      yield values.map((value) => decodeObject(NixPathIndexEntry, value, 'indexed object'))
+  }
+
   /** Never rejects: an object that cannot be indexed is a miss. */
   async add(objects: readonly IndexedObject[]): Promise<void> {
     await (this.#last = this.#last

@@ -3,6 +3,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { isDerivation } from '../../nix/store-path.ts'
+import type { UpstreamKeys } from '../../nix/upstream-keys.ts'
 import { DECISION_CACHE_MS, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/nix-object-messages.ts'
 import { byHashPart, type IndexedObject, type ObjectIndex } from './object-index.ts'
 import { uploadRecordKeyOf } from './upload-records.ts'
@@ -23,8 +24,11 @@ export interface PathEntries {
 export interface PathLookupsDeps {
   readonly clock: Clock
   readonly index: ObjectIndex
+  readonly upstreams: { readonly keys: UpstreamKeys }
   /** Whether `index` has the root's decisions, so that no answer may be written to it. */
   readonly isRoot: boolean
+  /** Returns the time from which the word of a revoked member is void. */
+  readonly revokedSince: (peerId: string) => number | undefined
   /** Queries the coordinator's index for these store path hashes. */
   readonly ask: (hashes: readonly string[]) => Promise<{
     readonly isDecided?: true | undefined
@@ -97,7 +101,26 @@ export class PathLookups {
   async #local(hash: string): Promise<PathEntries> {
     const found = await this.#deps.index.findByHash([hash, uploadRecordKeyOf(hash)])
     const { decided, record } = entriesIn(found, hash)
-    return { decided: decided?.content === undefined ? undefined : decided, record }
+    return {
+      decided: decided?.content === undefined ? this.#dropOf(record) : decided,
+      record: this.#ifTrusted(record),
+    }
+  }
+
+  /** The root does not know what this node has accepted while it was cut off, and cannot drop that. */
+  #dropOf(own: IndexedObject | undefined): IndexedObject | undefined {
+    if (own?.origin?.kind !== 'supplied') return undefined
+    const { supplier, atWall } = own.origin
+    const since = this.#deps.revokedSince(supplier.holder ?? '') ?? Infinity
+    return atWall >= since ? { ...own, isDropped: true } : undefined
+  }
+
+  /** The record of a download counts only while this node has one of the keys that signed it. */
+  #ifTrusted(record: IndexedObject | undefined): IndexedObject | undefined {
+    const { origin } = record ?? {}
+    return origin?.kind !== 'signed' || this.#deps.upstreams.keys.hasAnyOf(origin.keys)
+      ? record
+      : undefined
   }
 
   async #ask(hash: string): Promise<PathEntries> {
@@ -106,7 +129,11 @@ export class PathLookups {
     const { decided, record } = entriesIn(await this.#batched(hash), hash)
     // The root does not know of this node's downloads from upstream caches.
     const [own] = record === undefined ? await index.find([uploadRecordKeyOf(hash)]) : []
-    const answer = { decided, record: record ?? own, askedAtMs }
+    const answer = {
+      decided: decided ?? this.#dropOf(own),
+      record: record ?? this.#ifTrusted(own),
+      askedAtMs,
+    }
     const before = this.#answers.get(hash)?.decided
     this.#answers.setNewest(hash, answer)
     const isNew = decided?.content !== before?.content || decided?.isDropped !== before?.isDropped

@@ -13,6 +13,9 @@ import {
 import { DerivationHashes } from '../../nix/derivation-hash.ts'
 import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
+import { nameOfDerivation } from '../../nix/mesh-derivation.ts'
+import { proveDerivations } from '../../nix/prove-derivations.ts'
+import { acceptedAmong } from '../../nix/upstream-keys.ts'
 import { fingerprintOf } from '../../nix/narinfo.ts'
 import { NixObjectFetchPlan, type LocateNixObjects } from '../../nix/object-plan.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
@@ -73,7 +76,9 @@ export class RemoteNixStore {
     options?: LocateOptions,
   ): ReturnType<LocateNixObjects> => {
     const { objects } = this.#deps
-    const found = new Map(await objects.locate(paths, this.#signal, options))
+    const located = await objects.locate(paths, this.#signal, options)
+    const accepted = await acceptedAmong(located.values(), await this.#deps.rights())
+    const found = new Map(accepted.map((object) => [object.path, object]))
     await mapLimited([...found.values()], LOOKUPS_AT_ONCE, async ({ kind, path }) => {
       if (kind === 'mesh' && !(await objects.findServed(hashPartOfPath(path), this.#signal)))
         found.delete(path)
@@ -167,7 +172,13 @@ export class RemoteNixStore {
     })
   }
 
-  /** Plans the request, and stores the blobs that it refers to. */
+  /** Returns a graph for all outputs of an uploaded derivation, with the builds of the inputs that the mesh lacks. */
+  async graphOf(path: string): Promise<Graph> {
+    const loaded = await this.#load([{ path, outputs: ['*'] }])
+    return (await this.#plan(loaded, new Map([[path, nameOfDerivation(path)]]))).graph
+  }
+
+  /** Plans the request, proves its derivations, and stores the blobs that it refers to. */
   async #plan(
     { known, read }: LoadedGraph,
     wanted: ReadonlyMap<string, string>,
@@ -202,6 +213,12 @@ export class RemoteNixStore {
       wanted,
     )
     await mapLimited([...blobs.values()], LOOKUPS_AT_ONCE, (bytes) => this.#deps.store.put(bytes))
+    const { rights, prove: call } = this.#deps
+    await proveDerivations(
+      { rights: await rights(), call, textOf: (path) => read(path).text },
+      known,
+      graph,
+    )
     return { graph, located }
   }
 

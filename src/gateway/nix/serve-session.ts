@@ -10,7 +10,7 @@ import { nixHash } from '../../nix/narinfo.ts'
 import { CommandReader, encodeFields, type CommandField } from './command-reader.ts'
 import { DAEMON_CLIENT_MAGIC, serveDaemonProtocol } from './daemon-session.ts'
 import { GUIX_COMMAND, GuixCommands } from './guix-commands.ts'
-import type { NixClient, ServeDeps } from './session.ts'
+import { offerInput, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation } from './single-build.ts'
 import type { LocatedNixObject } from './nix-objects.ts'
 
@@ -30,7 +30,7 @@ export async function serveNix(deps: ServeDeps, client: NixClient): Promise<void
       'the client does not speak the protocol of nix-store --serve or nix-daemon',
     )
   await client.write(encodeFields([SERVER_MAGIC, VERSION]))
-  const minor = Math.min((await reader.number()) & 0xff, VERSION & 0xff)
+  const minor = (await reader.number()) & 0xff
   const session = new Session(deps, client, { reader, minor })
   while (!(await reader.isAtEnd())) await session.answer(await reader.command())
 }
@@ -50,8 +50,8 @@ class Session {
     this.#deps = deps
     this.#client = client
     this.#reader = reader
-    this.#minor = minor
-    this.#guix = new GuixCommands(deps, client, reader)
+    this.#minor = Math.min(minor, VERSION & 0xff)
+    this.#guix = new GuixCommands(deps, client, { reader, minor })
   }
 
   async answer(command: number): Promise<void> {
@@ -125,7 +125,8 @@ class Session {
   async #addToStoreNar(): Promise<void> {
     const { store, objects, announce } = this.#deps
     const object = await this.#reader.object(await this.#reader.pathInfo(), store)
-    await objects.upload(object, announce, this.#client.signal)
+    if (this.#guix.sendsDerivations) await offerInput(this.#deps, object, this.#client.signal)
+    else await objects.upload(object, announce, this.#client.signal)
     this.#deps.keep([object.path])
     await this.#send([1])
   }

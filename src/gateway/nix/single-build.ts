@@ -1,5 +1,6 @@
-/** Builds one derivation whose inputs are valid, for a Nix that uses the mesh as a remote builder. */
+/** Builds one derivation for a Nix or Guix that uses the mesh as a remote builder. */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { derivationPath, fixedOutput } from '../../nix/derivation-hash.ts'
 import type { NixDerivation } from '../../nix/derivation-text.ts'
 import {
   toMeshDerivation,
@@ -8,9 +9,12 @@ import {
   EMPTY_IMAGE_TREE,
 } from '../../nix/mesh-derivation.ts'
 import { NixObjectFetchPlan } from '../../nix/object-plan.ts'
+import { nameOf, parseNixPath } from '../../nix/store-path.ts'
+import { acceptedAmong } from '../../nix/upstream-keys.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import type { CommandField } from './command-reader.ts'
+import { errorTextOf } from './daemon-messages.ts'
 import type { BuildObserver, ServeDeps } from './session.ts'
 
 export const STATUS = {
@@ -32,18 +36,19 @@ interface SingleBuild {
 
 export const wallSeconds = ({ clock }: ServeDeps): number => Math.floor(clock.wallMs() / 1000)
 
-/** Returns Nix's build result: status, message, number of builds, whether they differed, start and end. */
+/** Returns Nix's build result: status, message, number of builds, whether they differed, start and end. By default the inputs must be valid. */
 export async function buildDerivation(
   deps: ServeDeps,
   build: SingleBuild,
   observer: BuildObserver,
+  plan: () => Promise<Graph> = () => prepare(deps, build, observer.signal),
 ): Promise<CommandField[]> {
   const { signal } = observer
   const startedS = wallSeconds(deps)
   let status: number
   let message: string
   try {
-    const graph = await prepare(deps, build, signal)
+    const graph = await plan()
     const ended = await deps.build({ graph, takesCopy: true }, observer)
     const [failure] = ended.failures
     status = failure === undefined ? STATUS.built : statusOf(failure.code)
@@ -53,7 +58,7 @@ export async function buildDerivation(
   } catch (error) {
     signal.throwIfAborted()
     status = STATUS.misc
-    message = messageOf(error)
+    message = hasCode(error, 'MESH0603') ? errorTextOf(error) : messageOf(error)
   }
   return [status, message, 1, 0, startedS, wallSeconds(deps)]
 }
@@ -85,23 +90,57 @@ async function prepare(
 ): Promise<Graph> {
   const { store, objects } = deps
   const recipe = drvTextForWorker(derivation, derivation.inputSources)
+  // Only a derivation with a fixed output proves its path without those of its inputs.
+  const rights = await deps.rights()
+  if (!rights.maySupply && fixedOutput(derivation) === undefined)
+    throw new MeshError(
+      'MESH0603',
+      `you may not supply store paths, and this client cannot prove those of ${path}: use ssh-ng:// with Nix 2.15 or newer, or mesh submit`,
+    )
+  const where = rights.maySupply ? path : await proveFixed(deps, derivation, recipe)
   const ref = refOfBytes(recipe)
   await store.put(recipe, ref)
   await store.put(EMPTY_IMAGE_TREE)
   const name = nameOfDerivation(path)
-  const plan = new NixObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
+  const plan = new NixObjectFetchPlan(
+    async (paths) => {
+      const found = await objects.locate(paths, signal)
+      const accepted = await acceptedAmong(found.values(), rights)
+      return new Map(accepted.map((object) => [object.path, object]))
+    },
+    new Set([name]),
+  )
   const available = await plan.available(derivation.inputSources)
   const missing = derivation.inputSources.find((source) => !available.has(source))
-  if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
+  if (missing !== undefined)
+    throw new MeshError(
+      'MESH0501',
+      `no node has the input ${missing}${rights.maySupply ? '' : ', and you may not supply it: use mesh submit'}`,
+    )
   const main = toMeshDerivation(derivation, {
     name,
     recipe: { kind: 'file', ...ref, executable: false },
     inputs: plan.inputsFor(derivation.inputSources),
     run,
-    where: path,
+    where,
   })
   for (const bytes of plan.blobs.values()) await store.put(bytes)
   return { v: 1, name, derivations: [...plan.derivations, main], wanted: [name] }
+}
+
+/** Shows the root the recipe as a `.drv` file of its own, and returns its path. */
+async function proveFixed(
+  deps: ServeDeps,
+  derivation: NixDerivation,
+  recipe: Buffer,
+): Promise<string> {
+  const { nixStore = '/nix/store', base = '' } =
+    parseNixPath(derivation.outputs[0]?.path ?? '') ?? {}
+  const text = recipe.toString('latin1')
+  const alone = { ...derivation, inputDerivations: [] }
+  const path = derivationPath(nixStore, `${nameOf(base)}.drv`, alone, text)
+  await deps.prove({ files: [{ path, text }], asked: [] })
+  return path
 }
 
 function statusOf(code: string): number {

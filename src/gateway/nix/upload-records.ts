@@ -5,26 +5,32 @@
  */
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
-import { sha256, type BlobRef } from '../../wire/core/digest.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   UPLOAD_SIGNATURES_MAX,
   UploadedNarinfoFields,
 } from '../../wire/jobs/nix-object-messages.ts'
+import type { PathOrigin } from '../../wire/jobs/path-decisions.ts'
 import type { IndexedObject } from './object-index.ts'
 
 /** Returns the index key of a store path's upload metadata, given the path's hash. */
 export const uploadRecordKeyOf = (hash: string): string =>
   encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
 
+/** An uploaded file has such an entry too, so that its URL ends with its path. This stands for the hash of a path there. */
+export const hashOfArchive = (archive: Digest): string => uploadRecordKeyOf(`archive ${archive}`)
+
 /** Returns the index entry of an upload. `closure` contains only that object, so its digest identifies the content. */
 export const toUploadRecord = (
   hash: string,
   { digest, size }: BlobRef,
   upload: UploadedNarinfoFields,
+  origin?: PathOrigin,
 ): IndexedObject => ({
   path: `/nix/store/${uploadRecordKeyOf(hash)}-upload`,
   closure: { digest, size },
   upload,
+  ...(origin && { origin }),
 })
 
 /** Extracts an upload's narinfo fields, omitting malformed ones, for which Nix would refuse the whole narinfo. */

@@ -67,5 +67,5 @@ export async function receiveNixUpload(
     nar,
     where: url,
   })
-  return { ...described, entry }
+  return { ...described, entry, upload: { ...described.upload, archive: file } }
 }

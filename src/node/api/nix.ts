@@ -1,9 +1,10 @@
 /** Routes for Nix clients that use the mesh as a remote builder or store, through `mesh-serve` and this node's socket. */
 import type { Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
+import { errorTextOf } from '../../gateway/nix/daemon-messages.ts'
 import { followBuild } from '../../gateway/nix/follow-build.ts'
 import type { ServeDeps } from '../../gateway/nix/session.ts'
 import type { PromisedBlobs } from '../../gateway/promised-blobs.ts'
@@ -12,14 +13,16 @@ import { pathKeeperOf } from '../../gateway/nix/session-objects.ts'
 import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
 import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
-import { printNarInfo } from '../../nix/narinfo.ts'
+import { locateResponseOf } from '../../gateway/nix/locate-response.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
+import { SessionRights } from '../../gateway/nix/session-rights.ts'
 import { ObjectLocations } from '../../wire/jobs/nix-object-messages.ts'
 import type { NixObjects } from '../../gateway/nix/nix-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
+import { OPEN_LOGS_HINT } from '../trust/denied.ts'
 import { problemDocumentOf } from '../process/problem.ts'
 import { hashPartOfPath, isDerivation, parseNixPath } from '../../nix/store-path.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -47,20 +50,9 @@ export function addNixRoutes(
   endpoint: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => GatewayRequestApi,
 ): void {
-  serveRoute(app, 'POST /api/nix/objects', async ({ reply, body }) => {
-    const { paths, fallback } = body()
-    const { objects } = endpoint()
-    const hadOldRoot = objects.hasOldRoot
-    const found = await objects.locate(paths, abortOnDisconnect(reply.raw), { fallback })
-    return {
-      ...(hadOldRoot || objects.hasOldRoot ? {} : { isDecided: true as const }),
-      objects: [...found.values()].map((object) =>
-        object.kind === 'cache'
-          ? { path: object.path, info: printNarInfo(object.info) }
-          : { path: object.path, closure: object.closure, needs: [...object.needs] },
-      ),
-    }
-  })
+  serveRoute(app, 'POST /api/nix/objects', ({ reply, body }) =>
+    locateResponseOf(endpoint().objects, body(), abortOnDisconnect(reply.raw)),
+  )
   for (const [prefix, nixStore] of BUILD_LOG_ROUTES)
     for (const method of ['GET', 'HEAD'] as const)
       serveRoute(app, `${method} ${prefix}{name}`, async ({ request, reply, id }) => {
@@ -85,8 +77,8 @@ export function addNixRoutes(
         if (object && !(await endpoint().objects.upload(object, announce, signal)))
           return await reply.send(`the mesh keeps the ${object.path} that it has\n`)
       } catch (error) {
-        if (!hasCode(error, 'MESH0502')) throw error
-        // The client sent corrupt data. Respond with 400, since Nix would retry after a 500.
+        if (!hasCode(error, 'MESH0502', 'MESH0214')) throw error
+        // The client sent corrupt or false data. Respond with 400, since Nix would retry after a 500.
         const problem = { ...problemDocumentOf(error), status: 400 }
         return reply.code(400).type('application/problem+json').send(JSON.stringify(problem))
       }
@@ -94,6 +86,7 @@ export function addNixRoutes(
     })
   })
   let absence: RootAbsence | undefined
+  let sessionRights: SessionRights | undefined
   serveRoute(app, 'POST /api/nix/serve', ({ request, reply }) => {
     const { body } = request
     if (!(body instanceof Readable))
@@ -146,6 +139,11 @@ export function addNixRoutes(
     const { announce } = requests
     const askRoot = (): Promise<unknown> =>
       callRoute(askJsonOf(requests), 'GET /api/roots', RootsView, {})
+    const { rights, prove } = (sessionRights ??= new SessionRights(clock)).of({
+      ask: askJsonOf(requests),
+      credential: request.headers.authorization ?? '',
+      signal: gone,
+    })
     const serve = async (): Promise<void> => {
       // Nix builds locally only if the connection fails before it has sent a derivation.
       const mayDecline = request.headers['mesh-decline-offline'] !== undefined
@@ -154,13 +152,13 @@ export function addNixRoutes(
         throw new MeshError('MESH0120', `${reason}; so this build is declined`)
       const rootAbsence = (): Promise<Absence | undefined> => root.check(askRoot)
       await serveNix(
-        { clock, store, objects, build, dryRun, keep, announce, sign, rootAbsence },
+        { clock, store, objects, build, dryRun, keep, announce, sign, rootAbsence, rights, prove },
         client,
       )
     }
     serve()
       .catch((error: unknown) => {
-        if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
+        if (!gone.aborted) tell(Buffer.from(`mesh: ${errorTextOf(error)}\n`))
       })
       .finally(() => {
         blobs[Symbol.dispose]()
@@ -180,7 +178,7 @@ async function logOf(requests: GatewayRequestApi, derivation: string): Promise<B
   )
   if (withheld.includes(derivation))
     throw new MeshError('MESH0603', `the log of ${derivation} belongs to another user`, {
-      hints: ['reading it requires the role operator, or trust.open-logs = true at the root'],
+      hints: [OPEN_LOGS_HINT],
     })
   const log = objects.find(({ path }) => path === derivation && isDerivation(path))
   if (log === undefined) throw new MeshError('MESH0601', `the mesh has no log of ${derivation}`)

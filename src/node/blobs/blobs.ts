@@ -43,6 +43,7 @@ import { BlobIndexClient, type HolderIndex } from './blob-index-client.ts'
 import { noRouteError, type ChannelKind } from './peer-routes.ts'
 import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ByteCountingStore } from './read-meter.ts'
+import { streamBlob } from './stream-blob.ts'
 import { StoreRelay } from './store-relay.ts'
 import { offerEntries } from './offer-entries.ts'
 import { createUploadHandlers } from './offer-handlers.ts'
@@ -429,6 +430,20 @@ export class BlobTransfers implements AsyncDisposable {
     await this.#fetchOrSearch(entries, { hints, relay, signal }, (route) =>
       this.fetcher.fetchAll(refs, { ...route, signal }),
     )
+  }
+
+  /** Reads a blob of `tree` from a holder, and does not store it. Only its end is verified. Throws MESH0501. */
+  async *streamFromTree(
+    ref: BlobRef,
+    tree: BlobRef,
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
+    const { sources } = await this.#holdersOf(tree.digest, signal)
+    for await (const [size, source] of this.#sizesAt([...sources, ...this.#outside], ref.digest, {
+      signal,
+    }))
+      if (size === ref.size) return yield* streamBlob(this.#deps.clock, source, ref, signal)
+    throw new MeshError('MESH0501', `no node has ${cidOf(ref.digest)}`)
   }
 
   /** Whether another node, the bucket or a mirror says that it has the blob. `within` is a tree that contains it. */

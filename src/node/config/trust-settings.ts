@@ -6,6 +6,7 @@ import { EXPIRED_MEMBER_MS } from '../../wire/api/members.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
 import {
   MemberPattern,
+  NO_SUPPLY_MEMBERS_MAX,
   VM_POLICY_MEMBERS_MAX,
   type Policy,
   type VmPolicy,
@@ -50,6 +51,15 @@ export const TrustSettings = z.strictObject({
     schema: z.array(Tag).max(TAGS_MAX).default([]),
     help: 'run the jobs of members with this tag only in VMs',
     meaning: 'on a root: the same for members with one of these tags',
+    isLive: true,
+  }),
+  'no-supply': setting({
+    flag: '--no-supply NAME',
+    env: 'MESH_NO_SUPPLY',
+    schema: z.array(MemberPattern).max(NO_SUPPLY_MEMBERS_MAX).default([]),
+    help: 'this member may build store paths, but not supply them; * is any text',
+    meaning:
+      'on a root: these members may build store paths of Nix and Guix, but [not supply them](nix-trust.md); `*` is any text',
     isLive: true,
   }),
   'cache-tags': setting({
@@ -120,17 +130,18 @@ export type TrustSettings = z.infer<typeof TrustSettings>
 export interface TrustConfig extends FieldsOf<typeof TrustSettings> {
   readonly policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
     readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
+    readonly noSupply?: string[]
   }
   readonly oidc: readonly OidcRule[]
   readonly login: readonly LoginProvider[]
 }
 
 export function trustConfigOf(settings: TrustSettings): TrustConfig {
-  const { builders, agree, 'open-logs': openLogs } = settings
+  const { builders, agree, 'open-logs': openLogs, 'no-supply': noSupply } = settings
   const vm = { members: settings['vm-members'], tags: settings['vm-tags'] }
   return {
     ...fieldsOf(TrustSettings, settings),
-    policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs, vm },
+    policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs, vm, noSupply },
     oidc: oidcRulesOf(settings.oidc),
     login: settings.login,
   }

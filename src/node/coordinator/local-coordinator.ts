@@ -61,8 +61,7 @@ export async function openLocalCoordinator(
   )
   const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, hello)
   await coordinator.driver.start()
-  if (!deps.hasParents && coordinator.driver.scheduler.state.paths.all().length > 0)
-    deps.tasks.run('path-index', () => coordinator.reindexPaths())
+  if (!deps.hasParents) deps.tasks.run('path-index', () => coordinator.reindexPaths())
   coordinator.driver.apply({ type: 'remembered', nodes: knownNodes.read() })
   return coordinator
 }
@@ -115,8 +114,9 @@ class LocalCoordinator implements Coordinator {
   get reported(): CoordinatorComponents['api']['reported'] {
     return this.#components.api.reported
   }
-  reindexPaths(): Promise<void> {
-    return this.#components.pathAuthority.table.reindex(this.#lifetime.signal)
+  async reindexPaths(): Promise<void> {
+    await this.#components.pathAuthority.table.reindex(this.#lifetime.signal)
+    await this.#components.pathWithdrawals.ofRemovedKeys()
   }
   get requestCount(): number {
     return this.driver.scheduler.state.requests.size

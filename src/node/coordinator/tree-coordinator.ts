@@ -4,6 +4,7 @@
  * requests submitted in that time until they finish.
  */
 import type { Logger } from 'pino'
+import { PathRights } from '../../wire/jobs/nix-object-messages.ts'
 import { requiredProgramsOf } from './queries/dry-run.ts'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
@@ -455,11 +456,19 @@ class TreeCoordinator implements Coordinator {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
     // Only the root has authoritative image names and the list of roots.
     const isForRoot = /^\/api\/(?:images|roots)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
-    if (isForRoot) return problemResponse(rootUnreachableError(this.#uplink.status()))
-    if (!this.#uplink.isCutOff && !isList)
+    // Proofs must reach the node that will coordinate their request.
+    const awaitsRoot = !this.#uplink.isTop && !this.#isHead
+    const isRights = call.path === '/api/path-rights'
+    if (isForRoot || (awaitsRoot && call.path === '/api/derivations'))
+      return problemResponse(rootUnreachableError(this.#uplink.status()))
+    if (!this.#uplink.isCutOff && !isList && !isRights)
       return problemResponse(rootUnreachableError(this.#uplink.status()))
     const answer = await this.#local.answer(call)
     if (answer.status !== 200 || this.#uplink.isTop) return answer
+    if (isRights && awaitsRoot) {
+      const rights = PathRights.parse(JSON.parse(answer.body))
+      return { ...answer, body: JSON.stringify({ ...rights, isRootAway: true }) }
+    }
     const part = `${this.#deps.self().name} and the nodes below it`
     const local = { ...answer, part }
     if (!isList || this.waiting.size === 0) return local

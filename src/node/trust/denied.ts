@@ -17,6 +17,9 @@ export const isSubmitter = ({ user, holder }: Submitter, principal: Submitter): 
 const OWN_MACHINE =
   'for your own machine: worker.policy in its configuration, then mesh-node reload'
 
+export const OPEN_LOGS_HINT =
+  "an operator can open each member's logs and outputs to all clients: trust.open-logs = true at the root, then mesh-node reload"
+
 /** Returns a MESH0603 error that lists the roles `operation` needs. `owner` is the user who owns the target. */
 export function permissionDeniedError(
   { user, roles, grant }: Principal,
@@ -37,6 +40,7 @@ export function permissionDeniedError(
         'see what you may do: mesh whoami',
         'ask an operator for a token with that role',
         ...(operation === 'drain' || operation === 'slots' ? [OWN_MACHINE] : []),
+        ...(operation === 'readOthers' ? [OPEN_LOGS_HINT] : []),
       ],
     },
   )

@@ -56,13 +56,14 @@ const withoutDefaults = (values: SettingValues): SettingValues =>
  * Returns the settings in the signed policies. These override the stored document: older roots write only the policies,
  * and members supply newer ones after a restore.
  */
-const signedIn = ({ policy, vmPolicy }: TrustState): SettingValues => ({
+const signedIn = ({ policy, vmPolicy, supplyPolicy }: TrustState): SettingValues => ({
   ...(policy && {
     'trust.builders': policy.builders,
     'trust.agree': policy.agree,
     'trust.open-logs': policy.openLogs,
   }),
   ...(vmPolicy && { 'trust.vm-members': vmPolicy.members, 'trust.vm-tags': vmPolicy.tags }),
+  ...(supplyPolicy && { 'trust.no-supply': supplyPolicy.noSupply }),
 })
 
 export class MeshSettings {

@@ -26,6 +26,7 @@ import { authorizePeerCall, authorizePeerRecord } from './link-rules.ts'
 import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
 import { TrustGossip } from './trust-gossip.ts'
+import { isPolicy } from '../../wire/trust/trust-fact.ts'
 import { ChildrenWithoutVmPolicy } from './older-children.ts'
 import { CallerAuthenticator } from './principals.ts'
 import {
@@ -117,8 +118,7 @@ export async function openMembershipServices(
   const unapplied = (error: unknown): void =>
     log.warn({ err: error }, 'the settings of the mesh were not stored')
   trust.onFacts((facts) => {
-    if (facts.some(({ fact }) => fact.type === 'policy' || fact.type === 'vm-policy'))
-      settings?.update().catch(unapplied)
+    if (facts.some(({ fact }) => isPolicy(fact))) settings?.update().catch(unapplied)
   })
   const older = new ChildrenWithoutVmPolicy()
   const own = (): PeerPermissions =>

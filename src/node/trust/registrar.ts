@@ -75,6 +75,7 @@ type Named = { readonly holder: string; readonly name: string }
 
 type PolicySettings = Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
   readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
+  readonly noSupply?: string[]
 }
 
 interface RevocationOrder {
@@ -504,8 +505,9 @@ export class Registrar {
 
   /** Signs and publishes the policy if it has changed. */
   async setPolicy(settings: PolicySettings): Promise<void> {
-    const { vm = { members: [], tags: [] }, ...policy } = settings
+    const { vm = { members: [], tags: [] }, noSupply = [], ...policy } = settings
     await this.#setVmPolicy(vm)
+    await this.#setSupplyPolicy(noSupply)
     const { trustState, clock, proclaim } = this.#deps
     const before = trustState.policy
     const isSame =
@@ -531,14 +533,22 @@ export class Registrar {
     await proclaim([this.#sign({ ...this.#head(), type: 'vm-policy', atWallMs, members, tags })])
   }
 
+  /** Nodes that are cut off from the root need this list too. An empty first one is skipped, as above. */
+  async #setSupplyPolicy(noSupply: string[]): Promise<void> {
+    const { trustState, clock, proclaim } = this.#deps
+    const { supplyPolicy: before, authority } = trustState
+    const isSame = sameLists(before?.noSupply ?? [], noSupply)
+    if (isSame && (before?.issuer ?? authority) === authority) return
+    const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
+    await proclaim([this.#sign({ ...this.#head(), type: 'supply-policy', atWallMs, noSupply })])
+  }
+
   /** Publishes a CA key rotation, re-signing the revocations and policies with the new key. */
   async succeed(): Promise<void> {
     const { trustState, authority, proclaim } = this.#deps
-    const { revocations, policy, vmPolicy } = trustState
+    const { revocations, policies } = trustState
     const { issuer } = this.#head()
-    const again = [...revocations, policy, vmPolicy].flatMap((fact) =>
-      fact === undefined ? [] : [this.#sign({ ...fact, issuer })],
-    )
+    const again = [...revocations, ...policies].map((fact) => this.#sign({ ...fact, issuer }))
     await proclaim([...authority().successions, ...again])
   }
 

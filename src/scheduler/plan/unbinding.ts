@@ -183,7 +183,10 @@ function holdsUserland(
     job !== undefined &&
     (job.votes.length > 0 || job.attempts.some(isAttemptLive))
   const hasSome = isGetting || (outputs !== undefined && !rebuild)
+  if (!hasSome || derivation.builder === BUILTIN_FETCH) return false
+  const systems = hostSystemsOf(derivation)
+  // A job for any system binds the request to that of its worker.
   return (
-    hasSome && derivation.builder !== BUILTIN_FETCH && hostSystemsOf(derivation).includes(system)
+    systems.includes(system) || (systems.includes('any') && (derivation.image ?? []).length === 0)
   )
 }

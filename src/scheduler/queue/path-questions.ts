@@ -9,10 +9,15 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   CHECKOUT_INPUT_NAME,
   isDownload,
+  jobKey,
+  NARINFO_INPUT_NAME,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
+import { standingOf } from '../../wire/jobs/path-decisions.ts'
 import { isCurrentNixJob } from '../../wire/released/disguises.ts'
-import { isStepUnfinished, type ReplacedInputs, type Step } from '../state/model.ts'
+import { isStepUnfinished, type Job, type ReplacedInputs, type Step } from '../state/model.ts'
+import type { PathQuestion } from '../state/events.ts'
+import { resolveStep } from '../state/resolved.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAudit } from '../state/votes.ts'
 
@@ -43,7 +48,7 @@ export class PathQuestions {
     for (const request of this.#context.state.active)
       for (const step of request.steps.loaded())
         if (step.phase === 'done' && (step.isWanted || step.dependents.some(isStepUnfinished)))
-          this.askAboutOutputs(step, { isOld: true })
+          this.askAboutOutputs(step)
   }
 
   /**
@@ -54,11 +59,7 @@ export class PathQuestions {
     // An audit must repeat its job as it was.
     if (!isCurrentNixJob(step.derivation) || isAudit(step)) return []
     if (step.dependencies.some((one) => step.request.unagreed.has(one))) return undefined
-    const closures = Object.entries(inputs).flatMap(([name, entry]) =>
-      entry.kind === 'dir' && name !== CHECKOUT_INPUT_NAME
-        ? { digest: entry.digest, size: entry.size }
-        : [],
-    )
+    const closures = closuresAmong(inputs)
     if (closures.length === 0) return []
     const digests = digestsOf(closures)
     const answer = this.#answers.get(step)
@@ -66,14 +67,13 @@ export class PathQuestions {
     if (answer !== undefined && sameLists(answer.digests, digests)) return answer.replaced
     const asked = this.#open.get(this.#asked.get(step) ?? '')
     if (asked?.kind === 'inputs' && sameLists(digestsOf(asked.closures), digests)) return undefined
-    const imports = isDownload(step.derivation) ? Object.values(step.derivation.env) : []
     const id = this.#add({ kind: 'inputs', step, closures })
-    this.#context.ask({ type: 'agree', question: { id, closures, imports } })
+    this.#context.ask({ type: 'agree', question: { id, closures, ...askerOf(step) } })
     return undefined
   }
 
-  /** Call when a step has got a result. Its dependents and its request wait for the answer. */
-  askAboutOutputs(step: Step, { isOld = false } = {}): void {
+  /** Call when a step has got the result of `job`, which is unknown after a restart. Its dependents and its request wait for the answer. */
+  askAboutOutputs(step: Step, job?: Pick<Job, 'resolved'>): void {
     const { derivation, outputs, builtBy, cached, isWanted, request } = step
     if (!isCurrentNixJob(derivation) || isAudit(step) || outputs === undefined) return
     const closures = Object.entries(outputs).flatMap(([name, entry]) =>
@@ -83,8 +83,29 @@ export class PathQuestions {
     )
     request.unagreed.add(step)
     const id = this.#add({ kind: 'outputs', step, outputs })
-    const question = { id, closures, built: builtBy[0], isCached: cached || isOld, isWanted }
-    this.#context.ask({ type: 'agree', question })
+    const made = {
+      job: this.#jobOf(step, job?.resolved ?? resolvedAsBuilt(step)),
+      built: builtBy[0],
+      isCached: cached || job === undefined,
+      isWanted,
+    }
+    this.#context.ask({ type: 'agree', question: { id, closures, ...askerOf(step), ...made } })
+  }
+
+  #jobOf(step: Step, resolved: ResolvedDerivation | undefined): NonNullable<PathQuestion['job']> {
+    const { id, derivation, builtBy } = step
+    const { by = '' } = builtBy[0] ?? {}
+    const narinfos = resolved?.inputs[NARINFO_INPUT_NAME]
+    // A variant brings inputs of its own.
+    const isKnown = resolved?.variants.length === 0
+    return {
+      id,
+      worker: (this.#context.recordOf(by) ?? this.#context.nodes.get(by)?.record)?.name ?? by,
+      kind: isDownload(derivation) ? 'download' : derivation.network ? 'fixed' : 'build',
+      isProven: standingOf(derivation) !== undefined,
+      inputs: isKnown ? closuresAmong(resolved.inputs) : undefined,
+      narinfos: narinfos?.kind === 'file' ? narinfos : undefined,
+    }
   }
 
   #add(question: OpenQuestion): string {
@@ -117,3 +138,24 @@ export class PathQuestions {
 }
 
 const digestsOf = (closures: readonly BlobRef[]): Digest[] => closures.map(({ digest }) => digest)
+
+const closuresAmong = (inputs: ResolvedDerivation['inputs']): BlobRef[] =>
+  Object.entries(inputs).flatMap(([name, entry]) =>
+    entry.kind === 'dir' && name !== CHECKOUT_INPUT_NAME
+      ? { digest: entry.digest, size: entry.size }
+      : [],
+  )
+
+const askerOf = ({
+  request: { wire },
+  derivation,
+}: Step): Pick<PathQuestion, 'by' | 'imports'> => ({
+  by: { user: wire.user, holder: wire.holder, maySupply: standingOf(derivation) !== 'restricted' },
+  imports: isDownload(derivation) ? Object.values(derivation.env) : [],
+})
+
+/** Returns undefined if the step's inputs have changed since it got its outputs. */
+function resolvedAsBuilt(step: Step): ResolvedDerivation | undefined {
+  const resolved = resolveStep(step)
+  return resolved && jobKey(resolved) === step.madeAs ? resolved : undefined
+}

@@ -9,7 +9,8 @@ import type {
   NodeRef,
   RequestWire,
 } from '../../wire/work/journal-records.ts'
-import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
+import type { PathRefusal } from '../../wire/jobs/nix-object-messages.ts'
+import type { Member, OfferingJob, PathDecision } from '../../wire/jobs/path-decisions.ts'
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
@@ -51,10 +52,18 @@ export interface PathQuestion {
   readonly id: string
   /** `output` is the Nix store path of a job's output. A job's inputs have none. */
   readonly closures: readonly (BlobRef & { readonly output?: string | undefined })[]
+  readonly by: Member
+  /** Set for the outputs of a job. */
+  readonly job?: OfferingJob & {
+    /** The closures that it was given; undefined if they are not all known. */
+    readonly inputs: readonly BlobRef[] | undefined
+    /** The narinfos of a download. */
+    readonly narinfos?: BlobRef | undefined
+  }
   readonly built?: BuildProvenance | undefined
   /** Whether the outputs may be older than a drop. */
   readonly isCached?: boolean
-  /** The Nix store paths that the job of these inputs imports. */
+  /** The Nix store paths that the job imports. */
   readonly imports?: readonly string[]
   readonly isWanted?: boolean
 }
@@ -65,6 +74,8 @@ export interface PathAnswer {
   readonly closures: readonly BlobRef[]
   /** An input, or an output of a cache hit, that an operator has dropped. */
   readonly dropped?: string
+  /** Why the root does not accept an input or an output. */
+  readonly refusal?: PathRefusal
   /** The outputs for which the mesh keeps other contents, and those that became valid beside them. */
   readonly refused?: readonly string[]
   readonly mixed?: readonly string[]

@@ -31,6 +31,7 @@ export class PathAnswers {
     if (this.#context.state.requests.get(request.wire.id) !== request) return
     this.#context.marks.requests.add(request)
     if (question.kind === 'inputs') {
+      if (answer.refusal !== undefined) return this.#refuse(step, answer.refusal)
       if (answer.dropped !== undefined) return this.#replaceInput(step, answer.dropped)
       pathQuestions.setInputs(step, question.closures, answer.closures)
       steps.open(step)
@@ -38,16 +39,32 @@ export class PathAnswers {
     }
     if (step.phase !== 'done' || step.outputs !== question.outputs || request.state !== 'active')
       return
-    if (answer.dropped !== undefined) return this.#runAgain(step, answer.dropped)
+    if (answer.dropped !== undefined) return this.#runAgain(step, `${answer.dropped} was dropped`)
+    if (answer.refusal !== undefined) {
+      // A lost output, or an input that was dropped meanwhile, need not hinder the next run.
+      if (answer.refusal.code === 'MESH0501' && step.rewinds < REWINDS_MAX)
+        return this.#runAgain(step, answer.refusal.message)
+      this.#context.fact({
+        type: 'rewound',
+        request: request.wire.id,
+        derivation: step.derivation.name,
+      })
+      return this.#refuse(step, answer.refusal)
+    }
     this.#replaceOutputs(step, question.outputs, answer)
     steps.openAll(step.dependents)
     this.#context.marks.progress(step)
   }
 
-  #runAgain(step: Step, dropped: string): void {
+  #refuse(step: Step, { code, message }: NonNullable<PathAnswer['refusal']>): void {
+    if (step.phase === 'blocked' && step.request.state === 'active')
+      this.#deps.requests.fail(step, failureOf(step, code, message))
+  }
+
+  #runAgain(step: Step, reason: string): void {
     const { request, derivation } = step
     this.#context.fact({ type: 'rewound', request: request.wire.id, derivation: derivation.name })
-    this.#context.notice(request, `${dropped} was dropped, so ${derivation.name} runs again`)
+    this.#context.notice(request, `${reason}, so ${derivation.name} runs again`)
     this.#deps.steps.open(step)
   }
 
@@ -58,7 +75,7 @@ export class PathAnswers {
       Object.values(derivation.env).includes(dropped),
     )
     if (producer?.phase === 'done' && producer.rewinds < REWINDS_MAX)
-      this.#runAgain(producer, dropped)
+      this.#runAgain(producer, `${dropped} was dropped`)
     else if (producer === undefined || producer.phase === 'done')
       this.#deps.requests.fail(
         step,

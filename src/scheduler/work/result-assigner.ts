@@ -85,7 +85,7 @@ export class StepResultAssigner {
           if (dependent.phase === 'open' && dependent.job?.phase !== 'leased')
             this.#deps.steps.reopen(dependent)
       }
-      this.#deps.pathQuestions.askAboutOutputs(step)
+      this.#deps.pathQuestions.askAboutOutputs(step, job)
       this.#deps.steps.openAll(step.dependents)
       this.#context.marks.progress(step)
     }

@@ -194,6 +194,12 @@ export class SignedEntries {
     return this.#deps.table.sync()
   }
 
+  /** Yields the values of the node's own cache in batches, without verifying signatures. */
+  async *unverifiedValues(): AsyncGenerator<Uint8Array[]> {
+    for await (const some of this.#deps.table.entriesOf(this.#own.id))
+      yield some.flatMap(({ inline }) => (inline === undefined ? [] : [inline]))
+  }
+
   /** Counts matching entries of the node's own cache, without verifying signatures. In a large cache it is an estimate. */
   async countWhere(matches: (entry: InlineEntry) => boolean): Promise<number> {
     const { table } = this.#deps

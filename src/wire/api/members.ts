@@ -3,6 +3,7 @@
  * `/api/members`, which any node forwards to the root. A token's secret is returned only when it is created.
  */
 import * as z from 'zod'
+import { DroppedPaths } from '../jobs/nix-object-messages.ts'
 import { RequestState } from './api.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { NodeName, PeerId, text } from '../core/names.ts'
@@ -138,6 +139,8 @@ export const RevokeRequest = z.object({
   sinceWallMs: WallMs.default(0),
   /** Also rebuild dependent results in finished requests. */
   rebuild: z.boolean().default(false),
+  /** Also drop the store paths that were made from those that the revocation drops. */
+  dependents: z.boolean().optional(),
 })
 export type RevokeRequest = z.infer<typeof RevokeRequest>
 
@@ -170,6 +173,8 @@ export const RevokeResponse = z.object({
   /** Affected requests, newest first. */
   distrusted: z.array(RevocationAffectedRequest),
   more: z.int(),
+  /** The store paths of Nix and Guix that the member has built or supplied. Roots of 0.6 leave it out. */
+  paths: DroppedPaths.optional(),
 })
 export type RevokeResponse = z.infer<typeof RevokeResponse>
 
@@ -183,6 +188,8 @@ export const WhoAmI = z.object({
   tags: z.array(z.string()),
   /** Names of the OPERATIONS that the roles allow. Older nodes omit it. */
   may: z.array(z.string()).optional(),
+  /** Present only if the user may not supply store paths of Nix and Guix. */
+  maySupply: z.literal(false).optional(),
 })
 export type WhoAmI = z.infer<typeof WhoAmI>
 

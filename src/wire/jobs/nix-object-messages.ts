@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
-import { PathDecision } from './path-decisions.ts'
+import { PathDecision, PathOrigin } from './path-decisions.ts'
 
 export const OBJECTS_PER_QUERY_MAX = 1_000
 /** How long a node uses the root's answer about a store path without asking again. */
@@ -37,6 +37,8 @@ export const UploadedNarinfoFields = z.object({
     .string()
     .regex(/^(?:text|fixed):[\w:+/=-]{1,160}$/)
     .optional(),
+  /** The hash of the uploaded file, whose URL the uploader remembers. */
+  archive: DigestHex.optional(),
 })
 export type UploadedNarinfoFields = z.infer<typeof UploadedNarinfoFields>
 
@@ -83,9 +85,19 @@ export const RegisterNixObjectsRequest = ObjectLocations.pick({ objects: true })
 export type RegisterNixObjectsRequest = z.infer<typeof RegisterNixObjectsRequest>
 export type UploadReport = Omit<RegisterNixObjectsRequest, 'node'>
 
+/** MESH0214 is for a false claim, MESH0603 for a missing right, and MESH0501 for files that cannot be checked. */
+export const PathRefusal = z.object({
+  path: text(512),
+  code: z.enum(['MESH0214', 'MESH0501', 'MESH0603']),
+  message: text(4096),
+})
+export type PathRefusal = z.infer<typeof PathRefusal>
+
 /** Lists the uploads that were discarded in favour of existing objects. Older coordinators list none. */
 export const RegisterNixObjectsResponse = z.object({
   discarded: NixPathQuery.shape.paths.default([]),
+  /** Those of them that are false, or that the user may not supply. */
+  refusals: z.array(PathRefusal).optional(),
 })
 export type RegisterNixObjectsResponse = z.infer<typeof RegisterNixObjectsResponse>
 
@@ -109,12 +121,86 @@ export const NixPathQueryResponse = z.object({
 })
 export type NixPathQueryResponse = z.infer<typeof NixPathQueryResponse>
 
-export const DropPathsRequest = z.object({
-  paths: z.array(text(512)).min(1).max(OBJECTS_PER_QUERY_MAX),
+export const PathRights = z.object({
+  /** Whether the mesh takes the caller's word for the content of a path. */
+  maySupply: z.boolean(),
+  /** The public keys of the upstream caches that the root trusts. */
+  keys: z.array(z.string()).readonly(),
+  /** Set if a node answers whose requests wait for the root. It takes no proofs, and `keys` are its own. */
+  isRootAway: z.literal(true).optional(),
+})
+export type PathRights = z.infer<typeof PathRights>
+
+export const DERIVATIONS_PER_CALL_MAX = 10_000
+const DerivationPaths = z.array(text(512)).max(DERIVATIONS_PER_CALL_MAX)
+
+/** Shows the root the `.drv` files from which it derives the output paths of later jobs. */
+export const ProveDerivationsRequest = z.object({
+  /** Each file comes after its inputs, unless the root knows them. `text` has one character for each byte. */
+  files: z
+    .array(z.object({ path: text(512), text: z.string().regex(/^[^\u0100-\uffff]*$/) }))
+    .max(DERIVATIONS_PER_CALL_MAX)
+    .default([]),
+  asked: DerivationPaths.default([]),
+})
+export type ProveDerivationsRequest = z.infer<typeof ProveDerivationsRequest>
+
+export const ProveDerivationsResponse = z.object({
+  /** Those of `asked` that the root does not know. */
+  unknown: DerivationPaths,
 })
 
+/** Maximum number of paths in each list of a response. */
+export const LISTED_PATHS_MAX = 10_000
+const ListedPaths = z.array(text(512))
+
+export const DropPathsRequest = z
+  .object({
+    paths: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX),
+    /** Also drop all paths of an unknown origin. */
+    unknown: z.boolean().optional(),
+    /** Also drop the paths that were made from the dropped ones; by itself, from any that is dropped now. */
+    dependents: z.boolean().optional(),
+  })
+  .refine(
+    ({ paths, unknown, dependents }) => paths.length > 0 || unknown === true || dependents === true,
+    'expected a path',
+  )
+export type DropPathsRequest = z.infer<typeof DropPathsRequest>
+
 export const DroppedPaths = z.object({
-  /** The named paths, and the other outputs of their builds. */
-  dropped: z.array(text(512)),
+  /** The named paths, the other outputs of their builds, and their dependents if that was asked for. */
+  dropped: ListedPaths,
+  /** The paths that were made from those, and are still served. Roots of 0.6 leave out this field and the counts. */
+  dependents: ListedPaths.optional(),
+  droppedCount: z.int().optional(),
+  dependentCount: z.int().optional(),
 })
 export type DroppedPaths = z.infer<typeof DroppedPaths>
+
+export const PathOriginView = z.object({
+  path: text(512),
+  /** Null for a content that 0.6 or earlier has accepted. */
+  origin: PathOrigin.nullable(),
+  isDropped: z.boolean(),
+  /** When the path was last dropped, which may have been an earlier content. */
+  droppedAtWall: z.int().nullable(),
+})
+export type PathOriginView = z.infer<typeof PathOriginView>
+
+export const UnprovenPathsQuery = z.object({
+  user: z.string().optional(),
+  sinceWallMs: z.coerce.number().min(0).default(0),
+  limit: z.coerce.number().int().min(1).max(LISTED_PATHS_MAX).default(100),
+  unknown: z.enum(['1']).optional().describe('List the paths of an unknown origin instead.'),
+})
+export type UnprovenPathsQuery = z.infer<typeof UnprovenPathsQuery>
+
+export const UnprovenPaths = z.object({
+  /** The newest first. */
+  paths: z.array(PathOriginView),
+  count: z.int(),
+  /** The number of paths of an unknown origin, whatever was asked for. */
+  unknownCount: z.int(),
+})
+export type UnprovenPaths = z.infer<typeof UnprovenPaths>

@@ -1,22 +1,86 @@
-/** The root's decisions about the contents of Nix and Guix store paths (ADR 64). */
+/** The root's decisions about the contents of Nix and Guix store paths (ADR 64), and where each content is from (ADR 74). */
 import * as z from 'zod'
 import { BlobRefWire, DigestBytes } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
-import { OUTPUTS_MAX } from './derivation.ts'
+import { OUTPUTS_MAX, type Derivation } from './derivation.ts'
+
+/** Identifies a path in `madeFrom`. With 50 bits, a million paths are unlikely to have a collision. */
+export const PATH_PREFIX_CHARS = 10
+export const MADE_FROM_PATHS_MAX = 20_000
+
+const atWall = z.int().min(0)
+const Supplier = z.object({ user: text(256), holder: PeerId.optional() })
+export type Supplier = z.infer<typeof Supplier>
+
+export interface Member extends Supplier {
+  readonly maySupply: boolean
+}
+
+/** The job that has made the outputs of an offer. */
+export interface OfferingJob {
+  readonly id: string
+  readonly worker: string
+  /** `fixed` builds an output whose hash the worker has checked. */
+  readonly kind: 'build' | 'fixed' | 'download'
+  /** Whether the coordinator has derived the job's output paths. */
+  readonly isProven: boolean
+}
+
+/** Where there is a `supplier`, nothing but that member's word connects the content with the path. */
+export const PathOrigin = z.discriminatedUnion('kind', [
+  /** The path is a hash of the content. */
+  z.object({ kind: z.literal('addressed'), atWall }),
+  z.object({
+    kind: z.literal('built'),
+    ...{ atWall, job: text(64), worker: text(256) },
+    supplier: Supplier.optional(),
+  }),
+  /** `keys` are the public keys of upstream caches. */
+  z.object({ kind: z.literal('signed'), atWall, keys: z.array(text(256)).readonly() }),
+  z.object({ kind: z.literal('supplied'), atWall, supplier: Supplier }),
+])
+export type PathOrigin = z.infer<typeof PathOrigin>
+
+export const supplierOf = (origin: PathOrigin | undefined): Supplier | undefined =>
+  origin !== undefined && 'supplier' in origin ? origin.supplier : undefined
 
 export const PathDecision = z.object({
   path: text(512),
   /** Identifies the object's archive and references. */
   content: DigestBytes,
+  /** Identifies the object's files. The decisions of 0.6 lack it, as they lack `origin` and `madeFrom`. */
+  files: DigestBytes.optional(),
+  origin: PathOrigin.optional(),
+  /** The beginnings of the hash parts of its references and of its job's inputs, without a separator. */
+  madeFrom: text(PATH_PREFIX_CHARS * MADE_FROM_PATHS_MAX).optional(),
   /** The listing of a closure that contains the object. */
   closure: BlobRefWire,
   /** The other outputs of the job that made it. */
   siblings: z.array(text(512)).max(OUTPUTS_MAX).optional(),
   /** The node that made it, and when. A revocation of that node drops the path. */
-  built: z.object({ by: PeerId, atWall: z.int().min(0) }).optional(),
+  built: z.object({ by: PeerId, atWall }).optional(),
   /** Set if the path has no content now. `content` is then the one that was dropped. */
   isDropped: z.literal(true).optional(),
   /** When an operator last dropped the path. Later decisions keep it, since no earlier result may return. */
-  droppedAtWall: z.int().min(0).optional(),
+  droppedAtWall: atWall.optional(),
 })
 export type PathDecision = z.infer<typeof PathDecision>
+
+/**
+ * What the coordinator found when it accepted a job of Nix or Guix. `proven`: the job is that of a derivation which has
+ * its output paths. `restricted`: its user may not supply contents, so it is proven too, unless it only downloads.
+ */
+export type JobStanding = 'proven' | 'restricted'
+const STANDING_EXTENSION = 'store-paths'
+
+export function standingOf({ extensions }: Derivation): JobStanding | undefined {
+  const standing = extensions?.optional?.[STANDING_EXTENSION]
+  return standing === 'proven' || standing === 'restricted' ? standing : undefined
+}
+
+/** Replaces whatever the client has claimed. A job of Nix or Guix has no use for other optional extensions. */
+export function withStanding(job: Derivation, standing: JobStanding | undefined): Derivation {
+  if (standingOf(job) === standing) return job
+  const optional = standing === undefined ? {} : { [STANDING_EXTENSION]: standing }
+  return { ...job, extensions: { ...job.extensions, optional } }
+}

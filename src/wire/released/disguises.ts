@@ -208,6 +208,9 @@ export function ephemeralMsOf(tags: readonly string[]): number | undefined {
   return tag === undefined ? undefined : parseDuration(tag.slice(EPHEMERAL_PREFIX.length))
 }
 
+/** The tag of a member who may build store paths of Nix and Guix, but not supply their contents. */
+export const NO_SUPPLY_TAG = 'no-supply'
+
 /** Prefixes of user names. They cannot clash with members, whose names contain no colon. */
 const VM_ONLY_PREFIX = 'vm:'
 const VISITOR_PREFIX = 'login:'

@@ -145,6 +145,12 @@ import {
   NixPathQuery,
   NixPathQueryResponse,
   ObjectLocations,
+  PathOriginView,
+  PathRights,
+  ProveDerivationsRequest,
+  ProveDerivationsResponse,
+  UnprovenPaths,
+  UnprovenPathsQuery,
   RegisterNixObjectsRequest,
   RegisterNixObjectsResponse,
 } from '../jobs/nix-object-messages.ts'
@@ -500,6 +506,10 @@ export const ROUTES_BY_TAG = {
   'Nix and Guix': {
     'POST /api/nix/objects': post('submit', 'Locate store paths', NixPathQuery, NixPathQueryResponse),
     'POST /api/dropped-paths': post('dropPaths', 'Drop store paths', DropPathsRequest, DroppedPaths, { audit: 'drop' }),
+    'GET /api/store-paths/{id}': get('look', 'Get the origin of a store path, by its base name', PathOriginView),
+    'GET /api/unproven-paths': get('audit', 'List the store paths that members have supplied without a proof', UnprovenPaths, { query: UnprovenPathsQuery }),
+    'GET /api/path-rights': get('submit', 'Ask which store paths the caller may supply', PathRights),
+    'POST /api/derivations': post('submit', 'Prove the output paths of derivations', ProveDerivationsRequest, ProveDerivationsResponse),
     'POST /api/nix/serve': post('submit', 'Run a `nix-store --serve` or `nix-daemon` session', BYTES, BYTES, {
       description:
         'The response is a sequence of frames: a u8 kind (1 stdout, 2 stderr), a u32 length (little-endian) and the bytes.',
@@ -523,6 +533,7 @@ export const ROUTES_BY_TAG = {
     'GET /api/cache-stamp': get('look', 'Get a stamp that changes with invalidations', CacheValidityStamp),
     'POST /api/confirmed-hits': post('submit', 'Look up jobs at the root, without submitting them', ConfirmedLookupRequest, ConfirmedLookupResponse),
     'POST /api/objects': post('look', 'Look up store objects by hash', NixHashQuery, ObjectLocations),
+    'POST /api/root-objects': post('submit', "Locate store paths with the root's upstreams", NixPathQuery, NixPathQueryResponse),
     'POST /api/object-places': post('submit', 'Report uploaded store objects', RegisterNixObjectsRequest, RegisterNixObjectsResponse),
     'POST /api/cache-sync': post('look', 'Wait for the catalog of caches', CatalogSyncRequest, CatalogSyncResponse),
     'POST /api/hand-over-plan': post('find', 'Ask for the successors of a node', HandOverPlanRequest, EncodedHandOverResponse),

@@ -84,8 +84,28 @@ const VmPolicy = z.object({
 })
 export type VmPolicy = z.infer<typeof VmPolicy>
 
-export const CaStatement = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
+export const NO_SUPPLY_MEMBERS_MAX = 50
+
+/** Members who may not supply store paths of Nix and Guix; the newest applies. */
+const SupplyPolicy = z.object({
+  ...head,
+  type: z.literal('supply-policy'),
+  noSupply: z.array(MemberPattern).max(NO_SUPPLY_MEMBERS_MAX),
+})
+export type SupplyPolicy = z.infer<typeof SupplyPolicy>
+
+export const CaStatement = z.discriminatedUnion('type', [
+  Succession,
+  Revocation,
+  Policy,
+  VmPolicy,
+  SupplyPolicy,
+])
 export type CaStatement = z.infer<typeof CaStatement>
+export type PolicyStatement = Policy | VmPolicy | SupplyPolicy
+
+export const isPolicy = (fact: CaStatement): fact is PolicyStatement =>
+  fact.type !== 'succession' && fact.type !== 'revocation'
 
 /** An encoded statement signed by the CA: a key rotation, a revocation or a policy. */
 export const CaStatementBytes = z

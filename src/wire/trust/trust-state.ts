@@ -22,6 +22,9 @@ import {
   type Policy,
   type Revocation,
   type CaStatement,
+  isPolicy,
+  type PolicyStatement,
+  type SupplyPolicy,
   type VmPolicy,
 } from './trust-fact.ts'
 import { checkExtensionsKnown } from '../core/extensions.ts'
@@ -41,8 +44,7 @@ export class TrustState {
   readonly #authorities = new Map<string, { untilWallMs: number }>()
   #authority: string
   readonly #revocations = new Map<string, Known<Revocation>>()
-  #policy: Known<Policy> | undefined
-  #vmPolicy: Known<VmPolicy> | undefined
+  readonly #policies = new Map<PolicyStatement['type'], Known<PolicyStatement>>()
   /** The CA keys that were replaced as possibly stolen, and all keys before them. */
   readonly #distrusted = new Set<string>()
   /** All accepted CA statements (key rotations, revocations and policies), in order. */
@@ -74,10 +76,16 @@ export class TrustState {
     return this.#authority
   }
   get policy(): Policy | undefined {
-    return this.#policy?.fact
+    return this.policies.find((fact) => fact.type === 'policy')
   }
   get vmPolicy(): VmPolicy | undefined {
-    return this.#vmPolicy?.fact
+    return this.policies.find((fact) => fact.type === 'vm-policy')
+  }
+  get supplyPolicy(): SupplyPolicy | undefined {
+    return this.policies.find((fact) => fact.type === 'supply-policy')
+  }
+  get policies(): readonly PolicyStatement[] {
+    return [...this.#policies.values()].map(({ fact }) => fact)
   }
   get revocations(): readonly Revocation[] {
     return [...this.#revocations.values()].map(({ fact }) => fact)
@@ -140,12 +148,12 @@ export class TrustState {
     return taken
   }
 
-  #counts({ mesh, issuer, ...fact }: CaStatement): boolean {
-    if (mesh !== this.mesh || issuer !== this.#authority) return false
+  #counts(fact: CaStatement): boolean {
+    if (fact.mesh !== this.mesh || fact.issuer !== this.#authority) return false
     if (fact.type === 'succession') return !this.#authorities.has(fact.next)
     // The newer policy wins, as does the revocation that invalidates more results.
-    if (fact.type === 'policy' || fact.type === 'vm-policy') {
-      const before = fact.type === 'policy' ? this.policy : this.vmPolicy
+    if (isPolicy(fact)) {
+      const before = this.#policies.get(fact.type)?.fact
       return before?.issuer !== this.#authority || fact.atWallMs > before.atWallMs
     }
     const known = this.revocationOf(fact.holder)
@@ -175,12 +183,10 @@ export class TrustState {
         this.#revocations.set(fact.holder, { digest, fact })
         break
       case 'policy':
-        this.#drop(this.#policy)
-        this.#policy = { digest, fact }
-        break
       case 'vm-policy':
-        this.#drop(this.#vmPolicy)
-        this.#vmPolicy = { digest, fact }
+      case 'supply-policy':
+        this.#drop(this.#policies.get(fact.type))
+        this.#policies.set(fact.type, { digest, fact })
         break
     }
     this.#facts.set(digest, { bytes, fact })

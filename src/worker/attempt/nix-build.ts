@@ -16,7 +16,7 @@ import {
 import { fixedOutput } from '../../nix/derivation-hash.ts'
 import { downloadOptionsIn, type DownloadOptions } from '../../nix/download-options.ts'
 import { parseDerivation, type NixDerivation } from '../../nix/derivation-text.ts'
-import type { NarInfo } from '../../nix/narinfo.ts'
+import { parseNarInfoList, type NarInfo } from '../../nix/narinfo.ts'
 import { isDerivation, parseNixPath, type NixStoreDirectory } from '../../nix/store-path.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import {
@@ -28,7 +28,6 @@ import {
 import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { secretVariablesOf } from './download-secrets.ts'
-import { parseNarInfoList } from './nix-substitution.ts'
 import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 

@@ -2,7 +2,7 @@
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { closureOf, encodeClosure, type Closure } from '../../nix/closure.ts'
-import { parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
+import type { NarInfo } from '../../nix/narinfo.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -12,19 +12,6 @@ import type { Attempt } from './attempt.ts'
 import { failedOutcome } from './outcomes.ts'
 import type { SourceDownloadResult } from './source.ts'
 import { withoutUrlLogins } from '../../base/credentials.ts'
-
-/** Parses narinfo records separated by blank lines. Throws MESH0210. */
-export function parseNarInfoList(text: string): NarInfo[] {
-  return text.split(/\n\n+/).flatMap((paragraph) => {
-    if (paragraph.trim() === '') return []
-    const info = parseNarInfo(paragraph)
-    if (info !== undefined) return [info]
-    throw new MeshError(
-      'MESH0210',
-      `an object to be fetched is not described: ${JSON.stringify(paragraph)}`,
-    )
-  })
-}
 
 interface Context {
   readonly clock: Clock

@@ -4,6 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { generateKeyPairSync, randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { constants, gzipSync, zstdCompressSync } from 'node:zlib'
+import { GuixSigner } from '../../../src/nix/guix-signature.ts'
 import { streamNar } from '../../../src/nix/nar.ts'
 import {
   fingerprintOf,
@@ -24,6 +25,8 @@ import type { Daemon } from '../meshes.ts'
 const { d = '', x = '' } = generateKeyPairSync('ed25519').privateKey.export({ format: 'jwk' })
 const SECRET = `up-1:${Buffer.concat([d, x].map((half) => Buffer.from(half, 'base64url'))).toString('base64')}`
 export const UPSTREAM_KEY = publicKeyFromSecret(SECRET)
+const GUIX = new GuixSigner('up', randomBytes(32))
+const GUIX_KEY = /#(\w+)#/.exec(GUIX.publicKey)?.[1] ?? ''
 const COMPRESSORS = {
   none: (nar: Buffer) => nar,
   zstd: (nar: Buffer) => zstdCompressSync(nar, { params: { [constants.ZSTD_c_checksumFlag]: 1 } }),
@@ -36,6 +39,8 @@ export interface Made {
   readonly files: readonly Buffer[]
   readonly nar: Buffer
   archive: Buffer
+  /** The narinfo, if it is not that of Nix. */
+  readonly text?: string
 }
 
 export const fileOf = (bytes: Buffer) => ({ sha256: sha256(bytes), sizeBytes: bytes.length })
@@ -70,6 +75,15 @@ export async function make(
   return { info, files, nar, archive }
 }
 
+export function signedForGuix(made: Made): Made {
+  const { path, nar, url, compression } = made.info
+  const signed = `StorePath: ${path}\nNarHash: sha256:${nixHash(nar)}\nNarSize: ${nar.sizeBytes}\nReferences: \n`
+  return {
+    ...made,
+    text: `${signed}${GUIX.line(signed)}\nURL: ${url}\nCompression: ${compression}\n`,
+  }
+}
+
 /** A binary cache. While `gate` is pending, it sends only the first half of each archive. */
 export async function openUpstream(objects: readonly Made[]) {
   const state = { gate: Promise.resolve(), objects }
@@ -78,7 +92,7 @@ export async function openUpstream(objects: readonly Made[]) {
       ({ info }) => url === `/${hashPartOfPath(info.path)}.narinfo`,
     )
     const archive = state.objects.find(({ info }) => url === `/${info.url}`)?.archive
-    if (described !== undefined) response.end(printNarInfo(described.info))
+    if (described !== undefined) response.end(described.text ?? printNarInfo(described.info))
     else if (archive === undefined) response.writeHead(404).end()
     else {
       const half = archive.length >> 1
@@ -88,7 +102,14 @@ export async function openUpstream(objects: readonly Made[]) {
       )
     }
   })
-  const args = ['--upstream', server.origin, '--upstream-key', UPSTREAM_KEY]
+  const args = [
+    '--upstream',
+    server.origin,
+    '--upstream-key',
+    UPSTREAM_KEY,
+    '--upstream-key',
+    GUIX_KEY,
+  ]
   return Object.assign(server, {
     state,
     options: { name: 'one', role: 'root,store', args },

@@ -1,9 +1,10 @@
 /** Nix fills the binary cache of a node, and each node of the mesh then has the objects. */
 import assert from 'node:assert/strict'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { bearerTokenPath } from '../../../src/node/api/web/access.ts'
+import { FsLayout } from '../../../src/store/fs/layout.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { order } from '../caches/cache-client.ts'
 import { openMesh, until } from '../meshes.ts'
@@ -130,6 +131,9 @@ test(
     assert.deepEqual(await order(a, 'blobs/announce', [{ digest, size: bytes.length }]), [digest])
     await until('the path at the other node', async () => (await status()) === 200 || undefined)
     await a.kill()
+    // The root has downloaded the file to hash it. A read makes it notice the loss.
+    rmSync(new FsLayout(join(root.directory, 'store')).blob(digest))
+    assert.equal((await fetch(`${root.file.http}/cas/${digest}`)).status, 404)
     assert.equal(await status(), 404)
     await upload(b)
     assert.equal(await status(), 200)

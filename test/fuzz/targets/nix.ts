@@ -9,6 +9,7 @@ import { OWNER } from '../../wire/samples.ts'
 import type { ServeDeps } from '../../../src/gateway/nix/session.ts'
 import { serveNix } from '../../../src/gateway/nix/serve-session.ts'
 import { NixObjects } from '../../../src/gateway/nix/nix-objects.ts'
+import { FULL_RIGHTS } from '../../../src/nix/prove-derivations.ts'
 import { UpstreamCacheClient } from '../../../src/nix/upstreams.ts'
 import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
 import { derivationPath } from '../../../src/nix/derivation-hash.ts'
@@ -202,6 +203,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     upstreams: stack.use(new UpstreamCacheClient({ clock, log }, { urls: [], keys: [] })),
     isStrict: false,
     isRoot: true,
+    revokedSince: () => undefined,
     ask: async () => ({ isDecided: true, objects: [] }),
     clock,
     sizeAtEndpoints: async () => undefined,
@@ -219,6 +221,8 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     ...{ clock, store, objects },
     sign: () => 'key:signature',
     rootAbsence: async () => undefined,
+    rights: async () => FULL_RIGHTS,
+    prove: async () => ({ unknown: [] }),
     build: () => Promise.reject(new Error('there is no worker')),
     dryRun: () => Promise.reject(new Error('there is no root')),
     // Other nodes have to read what this one announces.

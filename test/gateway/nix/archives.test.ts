@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { Archives } from '../../../src/gateway/nix/archives.ts'
+import { UpstreamKeys } from '../../../src/nix/upstream-keys.ts'
 import { KeptArchives } from '../../../src/gateway/nix/kept-archives.ts'
 import { FsLayout } from '../../../src/store/fs/layout.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
@@ -28,7 +29,15 @@ test('archives: one that was wrong before is verified before its first byte', as
       atUpstream: async () => info,
       distrust() {},
     },
-    kept: new KeptArchives({ store, log, tasks: { run() {} } }, join(records.path, 'archives')),
+    kept: new KeptArchives(
+      {
+        store,
+        log,
+        tasks: { run() {} },
+        upstreams: { keys: new UpstreamKeys([]), isOfCache: () => true },
+      },
+      join(records.path, 'archives'),
+    ),
     chunks: { skip: () => new DisposableStack() },
     temporary: new FsLayout(lab.directory).temporary,
   })

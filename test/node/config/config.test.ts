@@ -108,7 +108,13 @@ test('config: without any setting one machine is root, worker and store on loopb
     auditShare: 0,
     shares: { halfLifeMs: 4 * 3600 * 1000, groups: [] },
     trust: {
-      policy: { builders: [], agree: 1, openLogs: false, vm: { members: [], tags: [] } },
+      policy: {
+        builders: [],
+        agree: 1,
+        openLogs: false,
+        noSupply: [],
+        vm: { members: [], tags: [] },
+      },
       certificateMs: 30 * 24 * 3600 * 1000,
       renewalGraceMs: 400 * 24 * 3600_000,
       cacheTags: [],

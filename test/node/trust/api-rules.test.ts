@@ -40,6 +40,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'GET power',
     'GET cache-stamp',
     'POST objects',
+    'GET store-paths/ID',
     'GET roots',
     'GET caches',
     'GET caches/ID',
@@ -83,6 +84,9 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST uploaded-inputs',
     'POST images/ID/pull',
     'POST object-places',
+    'GET path-rights',
+    'POST derivations',
+    'POST root-objects',
     'POST renewals',
   ],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
@@ -120,7 +124,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   holdCaches: ['POST bucket-turn', 'POST bucket-bring'],
   power: ['POST power-work'],
   build: ['POST slot-reports', 'POST releases', 'POST doubts'],
-  audit: ['GET deeds'],
+  audit: ['GET deeds', 'GET unproven-paths'],
 }
 
 const as = (user: string, role: Role): Principal => ({ user, roles: [role], tags: [] })

@@ -11,6 +11,10 @@ static void block_signals(sigset_t *ours, sigset_t *before)
 	}
 	for (int number = SIGRTMIN; number <= SIGRTMAX; number++) sigaddset(ours, number);
 	sigprocmask(SIG_BLOCK, ours, before);
+	/* The C library reserves the signals from 32 to SIGRTMIN - 1, and refuses to block them. */
+	uint64_t reserved = 0;
+	for (int number = 32; number < SIGRTMIN; number++) reserved |= 1ull << (number - 1);
+	syscall(SYS_rt_sigprocmask, SIG_BLOCK, &reserved, NULL, sizeof reserved);
 }
 
 /* Passes signals on until the child ends, and returns its wait status. `pid` is the result of fork. */

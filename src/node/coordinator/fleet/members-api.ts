@@ -24,7 +24,13 @@ import {
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
-import { permittedOperationsOf, servesOthers, type Role } from '../../../wire/trust/roles.ts'
+import { NO_SUPPLY_TAG } from '../../../wire/released/disguises.ts'
+import {
+  hasPermission,
+  permittedOperationsOf,
+  servesOthers,
+  type Role,
+} from '../../../wire/trust/roles.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
@@ -144,10 +150,17 @@ export class MembersApi {
       ...this.#tokenView(token),
       sealed: Buffer.from(sealed).toString('base64'),
       mesh: shortId(this.#deps.trust.trustState?.mesh ?? ''),
-      notices: noticesOf(order.roles, places, {
-        isNamed: order.addresses !== undefined,
-        isForOthers: this.#deps.isForOthers,
-      }),
+      notices: [
+        ...noticesOf(order.roles, places, {
+          isNamed: order.addresses !== undefined,
+          isForOthers: this.#deps.isForOthers,
+        }),
+        ...(order.tags.includes(NO_SUPPLY_TAG) && hasPermission(order.roles, 'build')
+          ? [
+              'this member also builds for others, and the mesh believes its results: for a laptop, add --role client',
+            ]
+          : []),
+      ],
       ...this.#install(places),
     }
   }

@@ -9,10 +9,11 @@ import { uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
 import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
 import type { Closure, NixObject } from '../../../nix/closure.ts'
 import { contentAddressOf } from '../../../nix/content-address.ts'
-import { contentIdOf } from '../../../nix/path-agreement.ts'
+import { contentIdOf, filesIdOf } from '../../../nix/content-id.ts'
+import type { UpstreamKeys } from '../../../nix/upstream-keys.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
-import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import { supplierOf, type PathDecision } from '../../../wire/jobs/path-decisions.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Entries read or written in one turn of the event loop. Each may need a signature check. */
@@ -22,6 +23,7 @@ const READS_AT_ONCE = 16
 interface PathDecisionTableDeps {
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
+  readonly keys: UpstreamKeys
   /** Reads a closure's metadata; undefined if no node has it. */
   readonly read: (closure: BlobRef) => Promise<Closure | undefined>
 }
@@ -41,7 +43,7 @@ export class PathDecisionTable {
   /** Reads the index. The lookup also sees later decisions, so that its caller can decide without a lock. */
   async load(hashes: Iterable<string>): Promise<DecisionLookup> {
     const { scheduler, hasParents } = this.#deps.driver
-    const { paths: recent, nodeFacts } = scheduler.state
+    const { paths: recent } = scheduler.state
     // Below a root, the journal has only what this node decided while it was cut off, and the root's decisions win.
     const stored = new Map<string, PathDecision | undefined>()
     for (const hash of hashes) stored.set(hash, hasParents ? undefined : recent.find(hash))
@@ -55,10 +57,51 @@ export class PathDecisionTable {
       const one = hasParents
         ? (stored.get(hash) ?? recent.find(hash))
         : (recent.find(hash) ?? stored.get(hash))
-      const { by = '', atWall = 0 } = one?.built ?? {}
-      const isRevoked = atWall >= (nodeFacts.revoked.get(by)?.sinceWall ?? Infinity)
-      return one && isRevoked ? { ...one, isDropped: true } : one
+      return one && this.isWithdrawn(one) ? { ...one, isDropped: true } : one
     }
+  }
+
+  /** Whether a revocation or the removal of a key has the effect of a drop, which need not be written yet. */
+  isWithdrawn(decision: PathDecision): boolean {
+    const { driver, keys } = this.#deps
+    const { revoked } = driver.scheduler.state.nodeFacts
+    const { origin } = decision
+    // Below a root, the index also has the root's decisions, for which its keys count.
+    if (origin?.kind === 'signed' && !driver.hasParents && !keys.hasAnyOf(origin.keys)) return true
+    return vouchersOf(decision).some(
+      ({ by, atWall }) => atWall >= (revoked.get(by)?.sinceWall ?? Infinity),
+    )
+  }
+
+  /** Yields each decision as it is stored, so without the effect of `isWithdrawn`. Reads the whole index. */
+  async *all(): AsyncGenerator<PathDecision> {
+    const { driver, objects, read } = this.#deps
+    const recent = driver.scheduler.state.paths.all()
+    const seen = new Set(recent.map(({ path }) => hashPartOfPath(path)))
+    const older = new Set<string>()
+    const records = new Map<string, BlobRef>()
+    yield* recent.filter(({ path }) => !isDerivation(path))
+    for await (const entries of objects.unverified())
+      for (const entry of entries) {
+        const [hash, decision] = [hashPartOfPath(entry.path), decisionIn(entry)]
+        if (entry.upload !== undefined) records.set(hash, entry.closure)
+        else if (seen.has(hash) || isDerivation(entry.path)) continue
+        else if (decision === undefined) older.add(hash)
+        else yield ((seen.add(hash), decision))
+      }
+    // A record without a decision stands for one, and only its closure has the path.
+    for (const hash of seen) records.delete(uploadRecordKeyOf(hash))
+    await mapLimited([...records], READS_AT_ONCE, async ([key, closure]) => {
+      const [hash] =
+        (await read(closure))
+          ?.keys()
+          .filter((path) => !isDerivation(path))
+          .map(hashPartOfPath) ?? []
+      if (hash !== undefined && uploadRecordKeyOf(hash) === key) older.add(hash)
+    })
+    const hashes = [...older]
+    for (let at = 0; at < hashes.length; at += BATCH)
+      for (const [, one] of await this.#read(hashes.slice(at, at + BATCH))) if (one) yield one
   }
 
   async #read(hashes: readonly string[]): Promise<[string, PathDecision | undefined][]> {
@@ -83,7 +126,9 @@ export class PathDecisionTable {
     const object = objects?.values().find(({ path }) => hashPartOfPath(path) === hash)
     if (closure === undefined || objects === undefined || object === undefined) return undefined
     if (record === undefined && mayBeBuiltWrongly(object, objects)) return undefined
-    return { path: object.path, content: contentIdOf(object), closure }
+    const { origin } = record ?? {}
+    const ids = { content: contentIdOf(object), files: filesIdOf(object) }
+    return { path: object.path, ...ids, closure, ...(origin && { origin }) }
   }
 
   /** Resolves when the decisions about these paths are durable. */
@@ -120,6 +165,17 @@ export class PathDecisionTable {
         .map((one) => entryOfDecision(recent.find(hashPartOfPath(one.path)) ?? one)),
     )
   }
+}
+
+/** Returns the peer ids on whose word a content rests, each with the time at which it gave that. */
+export function vouchersOf({ built, origin }: PathDecision): NonNullable<PathDecision['built']>[] {
+  const { holder } = supplierOf(origin) ?? {}
+  return [
+    ...(built === undefined ? [] : [built]),
+    ...(origin === undefined || holder === undefined
+      ? []
+      : [{ by: holder, atWall: origin.atWall }]),
+  ]
 }
 
 /** Only an upload lacks its references, and a hash proves the object of a download. */

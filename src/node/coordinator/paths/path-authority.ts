@@ -1,34 +1,39 @@
 /**
- * Decides which content each store path of Nix and Guix has in the mesh (ADR 64). It does the I/O for the rule in
+ * Decides which content each store path of Nix and Guix has in the mesh (ADR 64, ADR 74). It does the I/O for the rule in
  * src/nix/path-agreement.ts: it reads closures, and assembles those in which an object is replaced.
  */
 import type { Logger } from 'pino'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../../base/clock.ts'
-import { hasCode, MeshError } from '../../../base/errors.ts'
+import { hasCode, messageOf } from '../../../base/errors.ts'
 import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import { encodeClosure, type Closure } from '../../../nix/closure.ts'
-import {
-  agreeOn,
-  type Agreement,
-  type Offer,
-  type OfferedClosure,
-} from '../../../nix/path-agreement.ts'
-import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
+import { encodeClosure, METADATA_FILE_BYTES_MAX, type Closure } from '../../../nix/closure.ts'
+import { contentIdOf, filesIdOf } from '../../../nix/content-id.ts'
+import { parseNarInfoList } from '../../../nix/narinfo.ts'
+import { agreeOn, type Agreement, type Offer } from '../../../nix/path-agreement.ts'
+import type { OfferedClosure } from '../../../nix/path-choices.ts'
+import { rootsOf } from '../../../nix/path-dependents.ts'
+import { refusal, type JobInputs } from '../../../nix/path-origin.ts'
+import { hashPartOfPath } from '../../../nix/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.ts'
-import type { BlobStore } from '../../../store/blob-store.ts'
+import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
+import type { PathRefusal } from '../../../wire/jobs/nix-object-messages.ts'
 import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
-import { DECISION_CACHE_MS } from '../../../wire/jobs/nix-object-messages.ts'
-import type { Entry } from '../../../wire/core/tree.ts'
+import { sameEntry, type Entry } from '../../../wire/core/tree.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { PathDecisionTable } from './decision-table.ts'
+import { PathDecisionTable, type DecisionLookup } from './decision-table.ts'
+import { MemberTurns } from './member-turns.ts'
+import { ObjectMeter } from './object-meter.ts'
+import { OfferEvidence, type OfferSources } from './offer-evidence.ts'
 
 /** Maximum number of closures that are remembered to have only the mesh's contents. */
 const AGREED_MAX = 100_000
+const OLD_CONTENTS_MAX = 100_000
 const QUESTIONS_AT_ONCE = 64
 const READS_AT_ONCE = 8
 const RETRY_MS = 1_000
@@ -36,11 +41,12 @@ const RETRY_MS = 1_000
 interface NixPathAuthorityDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly audit: Pick<AuditLog, 'add'>
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
-  readonly nixObjects: Pick<NixObjects, 'read' | 'unpackKept' | 'unpackRivalsOf'>
-  readonly store: BlobStore
-  readonly blobs: Pick<BlobTransfers, 'obtain'>
+  readonly nixObjects: NixObjects
+  readonly store: FsBlobStore
+  readonly blobs: BlobTransfers
   /** Records that this node has the whole tree. */
   readonly provide: (entry: Entry) => void
   /** Called with the peer id of a node whose outputs have become valid. */
@@ -50,121 +56,235 @@ interface NixPathAuthorityDeps {
 
 type Decided = Exclude<Agreement, { kind: 'undecided' }>
 
+interface AgreedClosure {
+  /** `#version` at the time of the comparison. */
+  readonly version: number
+  /** Whether its sources were hashed too. */
+  readonly isHashed: boolean
+  readonly roots: readonly string[]
+}
+
+/** Whether the files could not be read, which says nothing against them. */
+const isUnchecked = ({ code }: PathRefusal): boolean => code === 'MESH0501'
+
 export class NixPathAuthority {
   readonly table: PathDecisionTable
   readonly #deps: NixPathAuthorityDeps
-  /** The value is `#version` at the time of the comparison. */
-  readonly #agreed = new BoundedMap<Digest, number>(AGREED_MAX)
+  readonly #meter: ObjectMeter
+  readonly #agreed = new BoundedMap<Digest, AgreedClosure>(AGREED_MAX)
+  /** The `files` of the decisions of 0.6, by their `content`. */
+  readonly #oldFiles = new BoundedMap<Digest, Digest>(OLD_CONTENTS_MAX)
   /** At most one question waits for each step. */
-  readonly #waiting = new Set<PathQuestion>()
-  #answeringCount = 0
+  readonly #turns = new MemberTurns(QUESTIONS_AT_ONCE)
   /** The number of paths whose content was dropped or replaced. */
   #changeCount = 0
 
   constructor(deps: NixPathAuthorityDeps) {
     this.#deps = deps
-    this.table = new PathDecisionTable({ ...deps, read: (closure) => this.#read(closure) })
+    this.#meter = new ObjectMeter(deps)
+    this.table = new PathDecisionTable({
+      ...deps,
+      keys: deps.nixObjects.upstreamKeys,
+      read: (closure) => this.#read(closure),
+    })
   }
 
   get #version(): number {
     return this.#changeCount + this.#deps.driver.scheduler.state.nodeFacts.revoked.size
   }
 
+  /** Drops the contents of these decisions. Resolves when that is durable. */
+  writeDrops(decisions: readonly PathDecision[]): Promise<void> {
+    const droppedAtWall = this.#deps.clock.wallMs()
+    this.#changeCount += 1
+    return this.table.write(decisions.map((one) => ({ ...one, isDropped: true, droppedAtWall })))
+  }
+
   /** Answers the scheduler with an `agreed` event, also after an error. */
   ask(question: PathQuestion): void {
-    this.#waiting.add(question)
-    if (this.#answeringCount < QUESTIONS_AT_ONCE) void this.#answerAll()
-  }
-
-  async #answerAll(): Promise<void> {
     const { driver, log, signal } = this.#deps
-    this.#answeringCount += 1
-    for (const question of this.#waiting) {
-      this.#waiting.delete(question)
-      const answer = await this.#answer(question).catch((error: unknown): PathAnswer => {
+    void this.#turns
+      .run(question.by, () => this.#answer(question), signal)
+      .catch((error: unknown) => {
         if (!signal.aborted) log.warn({ err: error }, 'store paths were not compared')
-        return { id: question.id, closures: question.closures.map(refOf) }
+        return unchecked(question, messageOf(error))
       })
-      if (signal.aborted) break
-      driver.apply({ type: 'agreed', ...answer })
-    }
-    this.#answeringCount -= 1
+      .then((answer) => signal.aborted || driver.apply({ type: 'agreed', ...answer }))
   }
 
-  /** A closure that no node has stays as it is. The job that needs it then reports it, and it is rebuilt or awaited. */
-  async #answer({ id, closures, ...origin }: PathQuestion): Promise<PathAnswer> {
-    const unchecked = closures.filter(
-      ({ digest, output }) => output !== undefined || this.#agreed.get(digest) !== this.#version,
+  async #answer(question: PathQuestion): Promise<PathAnswer> {
+    const { id, closures, job, ...asked } = question
+    const mayDefer = job === undefined
+    const offered = await this.#readUnagreed(closures, { mayDefer })
+    if (job !== undefined && offered.includes(undefined))
+      return unchecked(question, 'no node sends its closure')
+    const read = offered.flatMap((one) => one ?? [])
+    const decided = await this.agree(
+      { ...asked, closures: read, job, mayDefer },
+      {
+        jobInputs: () => this.#inputsOf(question),
+        signed: async () => parseNarInfoList(await this.#textOf(job?.narinfos)),
+      },
     )
-    const read = await mapLimited(unchecked, READS_AT_ONCE, async ({ output, ...ref }) => {
-      const objects = await this.#patiently(() => this.#read(ref))
-      return objects === undefined ? [] : [{ ref, objects, output }]
-    })
-    const offered = read.flat()
-    const decided = await this.agree({ ...origin, closures: offered })
-    if (decided.kind === 'dropped')
-      return { id, closures: closures.map(refOf), dropped: decided.path }
-    if (origin.built !== undefined) this.#deps.onBuilt(origin.built.by)
+    if (decided.kind === 'dropped') return { ...unchanged(question), dropped: decided.path }
+    if (decided.kind === 'rejected')
+      return isUnchecked(decided.refusal) && (job === undefined || asked.by.maySupply)
+        ? unchanged(question)
+        : { ...unchanged(question), refusal: decided.refusal }
+    if (asked.built !== undefined) this.#deps.onBuilt(asked.built.by)
     const agreedOf = ({ digest, output }: PathQuestion['closures'][number]): BlobRef | undefined =>
-      decided.closures[
-        offered.findIndex((one) => one.ref.digest === digest && one.output === output)
-      ]?.ref
+      decided.closures[read.findIndex((one) => one.ref.digest === digest && one.output === output)]
+        ?.ref
     const { refused, mixed } = decided
     return { id, closures: closures.map((one) => agreedOf(one) ?? refOf(one)), refused, mixed }
+  }
+
+  /** Reads the closures that need a comparison. Undefined stands for one that no node has. */
+  #readUnagreed(
+    closures: PathQuestion['closures'],
+    { mayDefer }: { readonly mayDefer: boolean },
+  ): Promise<(OfferedClosure | undefined)[]> {
+    const unagreed = closures.filter(({ digest, output }) => {
+      const agreed = output === undefined ? this.#agreed.get(digest) : undefined
+      return agreed?.version !== this.#version || !(agreed.isHashed || mayDefer)
+    })
+    return mapLimited(unagreed, READS_AT_ONCE, async ({ output, ...ref }) => {
+      const objects = await this.#patiently(() => this.#read(ref))
+      return objects && { ref, objects, output }
+    })
+  }
+
+  /** Checks the inputs of a job that has ended. Returns a refusal if one of them is false. */
+  async #inputsOf({ job, by, imports = [] }: PathQuestion): Promise<JobInputs | PathRefusal> {
+    const { inputs } = job ?? {}
+    if (inputs === undefined) return { areGenuine: false, paths: [] }
+    const offered = await this.#readUnagreed(inputs, { mayDefer: false })
+    const closures = offered.flatMap((one) => one ?? [])
+    const paths = [
+      ...inputs.flatMap(({ digest }) => this.#agreed.get(digest)?.roots ?? []),
+      ...closures.flatMap(({ objects }) => rootsOf(objects)),
+    ]
+    const decided = await this.agree({ closures, by, imports })
+    if (decided.kind === 'rejected' && !isUnchecked(decided.refusal)) return decided.refusal
+    const areGenuine =
+      decided.kind === 'agreed' && offered.every((one, at) => one === decided.closures[at])
+    const doubt =
+      decided.kind === 'dropped'
+        ? `its input ${decided.path} was dropped`
+        : decided.kind === 'rejected'
+          ? decided.refusal.message
+          : undefined
+    return { areGenuine, doubt, paths }
   }
 
   /**
    * Compares closures with the mesh's contents. The decisions take effect at once, and are durable before any later
    * journal record. Throws MESH0501 if a closure must be changed, and no node has it.
    */
-  async agree(offer: Offer): Promise<Decided> {
-    for (const { objects } of offer.closures)
-      await this.#deps.nixObjects.unpackRivalsOf([...objects.values()])
+  async agree(given: Omit<Offer, 'atWall'>, sources: OfferSources = {}): Promise<Decided> {
+    const { clock, nixObjects } = this.#deps
+    // A decision names its closure, so one with a further file could make an honest path unavailable.
+    const padded = given.closures.find(
+      ({ ref, objects }) => !sameEntry(encodeClosure(objects).entry, { kind: 'dir', ...ref }),
+    )
+    if (padded !== undefined) {
+      const path = padded.output ?? padded.objects.keys().next().value ?? 'an input'
+      return {
+        kind: 'rejected',
+        refusal: refusal('MESH0214', { path }, 'comes in a malformed closure'),
+      }
+    }
+    for (const { objects } of given.closures) await nixObjects.unpackRivalsOf([...objects.values()])
     const fetched = new Map<Digest, Closure | 'lost'>()
     const wanted = new Set<string>()
-    const want = (objects: Closure): void => {
-      for (const { path, references } of objects.values())
+    const seen: Pick<OfferedClosure, 'ref' | 'objects'>[] = []
+    const want = (closure: (typeof seen)[number]): void => {
+      seen.push(closure)
+      for (const { path, references } of closure.objects.values())
         for (const one of [path, ...references]) wanted.add(one)
     }
-    for (const { objects } of offer.closures) want(objects)
-    const assembled = new Set(offer.closures.map(({ ref }) => ref.digest))
+    for (const closure of given.closures) want(closure)
+    const evidence = new OfferEvidence(
+      { meter: this.#meter, nixObjects, patiently: (find) => this.#patiently(find) },
+      { ...sources, by: given.by, closures: seen },
+    )
+    const assembled = new Set(given.closures.map(({ ref }) => ref.digest))
     for (;;) {
-      const lookup = await this.table.load(wanted.values().map(hashPartOfPath))
+      const lookup = await this.#load(wanted)
       const decisionOf = (path: string): PathDecision | undefined => lookup(hashPartOfPath(path))
-      const agreement = agreeOn(offer, {
-        decisionOf,
-        closureAt: ({ digest }) => fetched.get(digest),
-      })
-      if (agreement.kind === 'dropped') return agreement
+      const agreement = agreeOn(
+        { ...given, atWall: clock.wallMs() },
+        { ...evidence.known, decisionOf, closureAt: ({ digest }) => fetched.get(digest) },
+      )
+      if (agreement.kind === 'dropped' || agreement.kind === 'rejected') return agreement
       if (agreement.kind === 'undecided') {
         for (const ref of agreement.closures) {
           const objects = await this.#patiently(() => this.#fetch(ref))
           fetched.set(ref.digest, objects ?? 'lost')
-          if (objects !== undefined) want(objects)
+          if (objects !== undefined) want({ ref, objects })
         }
+        const falseInput = await evidence.gather(agreement.evidence)
+        if (falseInput !== undefined) return { kind: 'rejected', refusal: falseInput }
         continue
       }
       const unassembled = agreement.closures.filter(({ ref }) => !assembled.has(ref.digest))
       if (unassembled.length === 0) {
-        this.#commit(agreement, decisionOf)
+        this.#commit(agreement, decisionOf, given)
+        evidence.measureLater(agreement.deferred)
         return agreement
       }
       // Other decisions can be made meanwhile, so the rule is applied again.
-      await this.#assemble(offer.closures, unassembled)
+      await this.#assemble(given.closures, unassembled)
       for (const { ref } of unassembled) assembled.add(ref.digest)
     }
   }
 
+  /** Like `table.load`. A decision of 0.6 gets the `files` that its closure names. */
+  async #load(paths: ReadonlySet<string>): Promise<DecisionLookup> {
+    const hashes = [...paths].map(hashPartOfPath)
+    const lookup = await this.table.load(hashes)
+    const old = hashes
+      .flatMap((hash) => lookup(hash) ?? [])
+      .filter((one) => !one.files && !one.isDropped)
+    await mapLimited(old, READS_AT_ONCE, async ({ path, content, closure }) => {
+      const object = this.#oldFiles.has(content)
+        ? undefined
+        : (await this.#read(closure))?.get(path)
+      if (object && contentIdOf(object) === content) this.#oldFiles.set(content, filesIdOf(object))
+    })
+    return (hash) => {
+      const decision = lookup(hash)
+      const files = decision && !decision.files ? this.#oldFiles.get(decision.content) : undefined
+      return decision && files ? { ...decision, files } : decision
+    }
+  }
+
   #commit(
-    { closures, decisions }: Extract<Agreement, { kind: 'agreed' }>,
+    { closures, decisions, deferred }: Extract<Agreement, { kind: 'agreed' }>,
     decisionOf: (path: string) => PathDecision | undefined,
+    { job, isUpload = false }: Pick<Offer, 'job' | 'isUpload'>,
   ): void {
-    for (const { path, content } of decisions) {
+    const { log, audit } = this.#deps
+    const note = (deed: Parameters<AuditLog['add']>[0]): void =>
+      void audit
+        .add(deed)
+        .catch((error: unknown) => log.warn({ err: error }, 'the audit log failed'))
+    for (const { path, content, files, origin } of decisions) {
       const before = decisionOf(path)
-      if (before === undefined || (before.content === content && !before.isDropped)) continue
+      if (before?.content === content && before.files === files && !before.isDropped) continue
+      // Uploads have lines of their own, and downloads are too many.
+      if (origin?.kind === 'supplied' && job === undefined && !isUpload)
+        note({ by: origin.supplier.user, did: 'nix supply', to: path })
+      if (before === undefined) continue
       this.#changeCount += 1
       if (before.isDropped) continue
-      this.#deps.log.warn({ path }, 'store path got other contents, since no node has the first')
+      log.warn({ path }, 'store path got other contents, since the first are lost or disproved')
+      note({
+        by: 'mesh',
+        did: 'nix replace',
+        to: before.path,
+        note: 'its content was lost or disproved',
+      })
     }
     void this.table.write(decisions)
     const decided = new Set(decisions.map(({ path }) => path))
@@ -173,7 +293,11 @@ export class NixPathAuthority {
       !decided.has(path) && decisionOf(path)?.isDropped === true
     for (const { ref, objects, output } of closures)
       if ((output === undefined || isValid(output)) && !objects.keys().some(isDropped))
-        this.#agreed.setNewest(ref.digest, this.#version)
+        this.#agreed.setNewest(ref.digest, {
+          version: this.#version,
+          isHashed: !deferred.some(({ path }) => objects.has(path)),
+          roots: rootsOf(objects),
+        })
   }
 
   /** Stores the changed closures whole on this node, since nodes fetch a tree from the holders of its listing. */
@@ -200,6 +324,20 @@ export class NixPathAuthority {
     return this.#deps.nixObjects.read(closure, this.#deps.signal)
   }
 
+  /** Returns an empty text for a blob that no node has. */
+  async #textOf(ref: BlobRef | undefined): Promise<string> {
+    const { store, blobs, signal } = this.#deps
+    if (ref === undefined || ref.size === 0) return ''
+    const read = (): Promise<Uint8Array | undefined> =>
+      store.read(ref.digest, METADATA_FILE_BYTES_MAX)
+    const fetch = (): Promise<Uint8Array | undefined> =>
+      blobs.obtainFromTree([ref], undefined, signal).then(read, (error: unknown) => {
+        if (!hasCode(error, 'MESH0501')) throw error
+        return undefined
+      })
+    return Buffer.from((await read()) ?? (await this.#patiently(fetch)) ?? []).toString()
+  }
+
   /** Downloads a whole closure. Returns undefined if no online node has it. */
   async #fetch(closure: BlobRef): Promise<Closure | undefined> {
     const { blobs, signal } = this.#deps
@@ -221,28 +359,25 @@ export class NixPathAuthority {
       await sleep(clock, RETRY_MS, signal)
     }
   }
-
-  /** Drops the paths and the other outputs of their builds, and returns all these. Throws MESH0601 and changes nothing. */
-  async drop(paths: readonly string[]): Promise<string[]> {
-    const { clock, signal } = this.#deps
-    await this.#deps.nixObjects.unpackKept(paths)
-    const named = await this.table.load(paths.map(hashPartOfPath))
-    const unknown = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
-    if (unknown !== undefined)
-      throw new MeshError('MESH0601', `the mesh has no ${unknown}`, {
-        hints: isDerivation(unknown) ? ['name an output of the derivation'] : [],
-      })
-    const siblings = paths.flatMap((path) => named(hashPartOfPath(path))?.siblings ?? [])
-    const hashes = [...new Set([...paths, ...siblings].map(hashPartOfPath))]
-    const lookup = await this.table.load(hashes)
-    const dropped = hashes.flatMap((hash) => lookup(hash) ?? [])
-    this.#changeCount += 1
-    const droppedAtWall = clock.wallMs()
-    await this.table.write(dropped.map((one) => ({ ...one, isDropped: true, droppedAtWall })))
-    // Afterwards no connected node uses an answer that it got before.
-    await sleep(clock, DECISION_CACHE_MS, signal)
-    return dropped.map(({ path }) => path)
-  }
 }
 
 const refOf = ({ digest, size }: BlobRef): BlobRef => ({ digest, size })
+
+const unchanged = ({ id, closures }: PathQuestion): PathAnswer => ({
+  id,
+  closures: closures.map(refOf),
+})
+
+/**
+ * Closures that the root cannot check stay as they are, and nothing is decided. A job that needs a lost one then reports
+ * it, and it is rebuilt or awaited. But the client's node may serve an output, so that needs a member who may supply it.
+ */
+function unchecked(question: PathQuestion, reason: string): PathAnswer {
+  const { job, by, closures } = question
+  if (job === undefined || by.maySupply) return unchanged(question)
+  const output = { path: closures[0]?.output ?? 'the output' }
+  return {
+    ...unchanged(question),
+    refusal: refusal('MESH0501', output, `cannot be checked: ${reason.slice(0, 2_000)}`),
+  }
+}

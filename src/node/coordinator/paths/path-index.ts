@@ -9,7 +9,7 @@ import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { PathDecisionTable } from './decision-table.ts'
-import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation, parseNixPath } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
 /** Maximum number of users stored with a log. Other users can read the log while their requests are retained. */
@@ -38,10 +38,23 @@ export class NixPathIndex {
     ].slice(0, USERS_MAX)
     const users = submitters.map(({ user }) => user)
     const holders = submitters.map(({ holder }) => holder ?? null)
-    const logs = [...shownBy].flatMap(({ derivation: { where } }) =>
-      where === undefined ? [] : { path: where, closure: log, users, holders },
+    const logs = [...shownBy].flatMap(({ derivation: { where = '' } }) =>
+      isDerivation(where) && parseNixPath(where)
+        ? { path: where, closure: log, users, holders }
+        : [],
     )
-    void this.#deps.objects.add(logs)
+    void this.#addLogs(logs)
+  }
+
+  /** The `.drv` path is a client's claim, so it must not take the entry of another name with its hash part. */
+  async #addLogs(logs: readonly IndexedObject[]): Promise<void> {
+    const { objects, driver } = this.#deps
+    const taken = await objects.findByHash(logs.map(({ path }) => hashPartOfPath(path)))
+    const isFree = ({ path }: IndexedObject): boolean => {
+      const hash = hashPartOfPath(path)
+      return ((driver.scheduler.state.paths.find(hash) ?? taken.get(hash))?.path ?? path) === path
+    }
+    await objects.add(logs.filter(isFree))
   }
 
   /** Looks up Nix objects. A log's digest grants access, so it is withheld unless the caller may read the build. */
@@ -62,10 +75,10 @@ export class NixPathIndex {
       ...others,
       ...decided.filter(({ path }) => !isDerivation(path)).map(entryOfDecision),
     ]
-    const isOpen = ({ path, users = [''], holders }: IndexedObject): boolean =>
+    const isOpen = ({ path, closure, users = [''], holders }: IndexedObject): boolean =>
       !isDerivation(path) ||
       users.some((user, at) => mayRead({ user, holder: holders?.[at] ?? undefined })) ||
-      this.#isInRequest(path, mayRead)
+      this.#isInRequest(closure, mayRead)
     const { open = [], withheld = [] } = Object.groupBy(found, (one) =>
       isOpen(one) ? 'open' : 'withheld',
     )
@@ -82,13 +95,13 @@ export class NixPathIndex {
     }
   }
 
-  /** Returns whether a request that the caller may read had a cache hit for `path`, which lets it read the build log. */
-  #isInRequest(path: string, mayRead: (submitter: Submitter) => boolean): boolean {
+  /** Returns whether a request that the caller may read had a cache hit whose build wrote this log. */
+  #isInRequest({ digest }: BlobRef, mayRead: (submitter: Submitter) => boolean): boolean {
     return this.#deps.driver.scheduler.state.requests
       .values()
       .filter(({ wire }) => mayRead(wire))
       .some(({ steps }) =>
-        steps.loaded().some(({ derivation, cached }) => cached && derivation.where === path),
+        steps.loaded().some(({ log, cached }) => cached && log?.digest === digest),
       )
   }
 }

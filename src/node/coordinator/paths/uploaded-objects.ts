@@ -5,10 +5,15 @@ import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
+import { contentAddressOf } from '../../../nix/content-address.ts'
+import { refusal } from '../../../nix/path-origin.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
+import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type {
+  PathRefusal,
+  UploadedNarinfoFields,
   RegisterNixObjectsRequest,
   RegisterNixObjectsResponse,
 } from '../../../wire/jobs/nix-object-messages.ts'
@@ -20,6 +25,7 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import {
+  hashOfArchive,
   uploadRecordKeyOf,
   toUploadRecord,
   mergeUploadSignatures,
@@ -43,78 +49,131 @@ interface UploadedObjectsDeps {
   readonly signal: AbortSignal
 }
 
+interface Uploader {
+  readonly by: Member
+  /** The peer id of the node that has received the upload. */
+  readonly node: string
+}
+
+type Outcome = 'taken' | 'discarded' | PathRefusal
+
+/** mesh does not compute the hashes of git, or BLAKE3. */
+const isCheckable = (address = ''): boolean =>
+  /^(?:text|fixed(?::r)?):(?:md5|sha\d+):/.test(address)
+
 export class UploadedNixPathIndex {
   readonly #deps: UploadedObjectsDeps
   readonly #uploads = new TokenBuckets(UPLOADS)
   /** Pending decisions, used to serialize uploads of the same path. */
-  readonly #deciding = new Map<string, Promise<boolean>>()
+  readonly #deciding = new Map<string, Promise<Outcome>>()
 
   constructor(deps: UploadedObjectsDeps) {
     this.#deps = deps
   }
 
-  /** Accepts or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
-  async take(uploads: RegisterNixObjectsRequest, by: string): Promise<RegisterNixObjectsResponse> {
+  /** Accepts, discards or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
+  async take(uploads: RegisterNixObjectsRequest, by: Member): Promise<RegisterNixObjectsResponse> {
     const { node, discarded = [], derivations = [] } = uploads
     const objects = [...uploads.objects, ...derivations]
     const { clock, audit } = this.#deps
-    const member = memberOfUser(by)
+    const member = memberOfUser(by.user)
     for (let count = objects.length + discarded.length; count > 0; count--)
       throwIfRateLimited(
         this.#uploads.take(member, clock.nowMs()),
         `${member} uploads too many objects`,
       )
-    const refused = [...discarded]
-    const entry = { by, did: 'nix upload' }
-    for (const object of objects)
-      if (await this.#inTurn(object, node)) await audit.add({ ...entry, to: object.path })
-      else refused.push(object.path)
-    for (const to of refused)
+    const untaken = [...discarded]
+    const refusals: PathRefusal[] = []
+    const entry = { by: by.user, did: 'nix upload' }
+    for (const object of objects) {
+      const outcome = await this.#inTurn(object, { node, by })
+      if (outcome === 'taken') await audit.add({ ...entry, to: object.path })
+      else if (outcome === 'discarded') untaken.push(object.path)
+      else refusals.push(outcome)
+    }
+    for (const to of untaken)
       await audit.add({ ...entry, to, denied: 'the mesh has other contents for this path' })
-    return { discarded: refused }
+    for (const { path, message } of refusals)
+      await audit.add({ ...entry, to: path, denied: message })
+    return {
+      discarded: [...untaken, ...refusals.map(({ path }) => path)],
+      ...(refusals.length > 0 && { refusals }),
+    }
   }
 
-  async #inTurn(object: IndexedObject, node: string): Promise<boolean> {
+  async #inTurn(object: IndexedObject, from: Uploader): Promise<Outcome> {
     const hash = hashPartOfPath(object.path)
     while (this.#deciding.has(hash)) await this.#deciding.get(hash)?.catch(() => undefined)
-    const deciding = this.#decide(object, node).finally(() => this.#deciding.delete(hash))
+    const deciding = this.#decide(object, from).finally(() => this.#deciding.delete(hash))
     this.#deciding.set(hash, deciding)
     return deciding
   }
 
-  async #decide(object: IndexedObject, node: string): Promise<boolean> {
+  async #decide(object: IndexedObject, { node, by }: Uploader): Promise<Outcome> {
     const { objects, nixObjects, pathAuthority, signal } = this.#deps
     const { path, closure, upload } = object
     const hash = hashPartOfPath(path)
     // A `.drv` path's main index entry is its build log, so the file itself is indexed only under its upload key.
     const isFile = isDerivation(path)
-    if (isFile && upload === undefined) return false
+    if (isFile && upload === undefined) return 'discarded'
     const [indexed] = await objects.find([hash])
     if (indexed && (indexed.upload !== undefined || isDerivation(indexed.path) !== isFile))
-      return false
+      return 'discarded'
     this.#deps.locator.add({ kind: 'dir', ...closure }, node)
     const before = (await pathAuthority.table.load([hash]))(hash)
     const contents = await nixObjects.read(closure, signal)
-    if (contents?.has(path) !== true) {
-      if (before !== undefined && before.isDropped !== true) return false
+    const uploaded = contents?.get(path)
+    if (contents === undefined || uploaded === undefined) {
+      if (before !== undefined && before.isDropped !== true) return 'discarded'
       throw new MeshError('MESH0501', `the root cannot read ${path} from the node that received it`)
     }
-    const agreed = await pathAuthority.agree({
-      closures: [{ ref: closure, objects: contents, output: path }],
-      isUpload: true,
-    })
-    if (agreed.kind === 'dropped' || agreed.refused.length > 0) return false
+    if (contents.size > 1) return refusal('MESH0214', object, 'is not alone in its upload')
+    const { signatures = [], contentAddress: claimed } = upload ?? {}
+    const agreed = await pathAuthority.agree(
+      {
+        closures: [{ ref: closure, objects: contents, output: path }],
+        ...{ by, isUpload: true, claimsAddress: isFile || isCheckable(claimed) },
+      },
+      { signed: async () => [{ ...uploaded, signatures }] },
+    )
+    if (agreed.kind === 'rejected') return agreed.refusal
+    if (agreed.kind === 'dropped' || agreed.refused.length > 0) return 'discarded'
     await pathAuthority.table.untilStored([hash])
-    const [record] = await objects.find([uploadRecordKeyOf(hash)])
-    const first = record?.closure.digest === closure.digest ? record.upload : undefined
     const [decided] = agreed.decisions
     const isNew =
       decided !== undefined && (before?.content !== decided.content || before.isDropped === true)
-    // For an existing path, take only the upload's signatures: a false content address would make Nix reject the path.
-    const info = upload && (isNew ? upload : mergeUploadSignatures(first, upload))
-    if (info !== undefined) await objects.add([toUploadRecord(hash, closure, info)])
+    if (upload !== undefined) {
+      // A false content address would make Nix reject the path.
+      const { contentAddress: _, ...rest } = upload
+      const contentAddress =
+        claimed && (contentAddressOf(uploaded) ?? (by.maySupply ? claimed : undefined))
+      const fields = { ...rest, ...(contentAddress && { contentAddress }) }
+      await this.#record({ ...object, origin: (decided ?? before)?.origin }, fields, { isNew })
+    }
     if (decided !== undefined) await this.#copy(object, node)
-    return true
+    return 'taken'
+  }
+
+  /** For an existing path, only the upload's signatures count. An uploaded file stays with its first path. */
+  async #record(
+    { path, closure, origin }: IndexedObject,
+    { archive, ...upload }: UploadedNarinfoFields,
+    { isNew }: { readonly isNew: boolean },
+  ): Promise<void> {
+    const { objects } = this.#deps
+    const hash = hashPartOfPath(path)
+    const ofArchive = archive && hashOfArchive(archive)
+    const found = await objects.findByHash(
+      [hash, ...(ofArchive ? [ofArchive] : [])].map(uploadRecordKeyOf),
+    )
+    const record = found.get(uploadRecordKeyOf(hash))
+    const first = record?.closure.digest === closure.digest ? record.upload : undefined
+    await objects.add([
+      toUploadRecord(hash, closure, isNew ? upload : mergeUploadSignatures(first, upload), origin),
+      ...(ofArchive && !found.has(uploadRecordKeyOf(ofArchive))
+        ? [toUploadRecord(ofArchive, closure, { signatures: [] })]
+        : []),
+    ])
   }
 
   /** Copies the closure to this node, since the node that received the upload may be a laptop about to sleep. */

@@ -16,7 +16,12 @@ import { parseNixPath } from '../../../nix/store-path.ts'
 import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
-import type { NixPathAuthority } from '../paths/path-authority.ts'
+import { locateResponseOf } from '../../../gateway/nix/locate-response.ts'
+import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
+import type { JobProofs } from '../../../nix/job-proofs.ts'
+import { UnprovenPathsQuery } from '../../../wire/jobs/nix-object-messages.ts'
+import type { PathWithdrawals } from '../paths/path-withdrawals.ts'
+import { takeProofs } from '../paths/proof-intake.ts'
 import type { NixPathIndex } from '../paths/path-index.ts'
 import type { UploadedNixPathIndex } from '../paths/uploaded-objects.ts'
 import { tokenOwnerOf, updateBuild } from './builds-api.ts'
@@ -95,9 +100,11 @@ export interface CoordinatorApiDeps extends Pick<
   readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly nixPathIndex: Pick<NixPathIndex, 'find'>
-  readonly pathAuthority: Pick<NixPathAuthority, 'drop'>
+  readonly pathWithdrawals: Pick<PathWithdrawals, 'drop' | 'ofMember' | 'originOf' | 'unproven'>
+  readonly proofs: JobProofs
+  readonly nixObjects: Pick<NixObjects, 'hasOldRoot' | 'locate' | 'upstreamKeys'>
   readonly uploads: Pick<UploadedNixPathIndex, 'take'>
-  readonly submissions: Pick<SubmissionsApi, 'asAccepted'>
+  readonly submissions: Pick<SubmissionsApi, 'asAccepted' | 'memberOf'>
   readonly members: MembersApi
   readonly trustState: () => TrustState | undefined
   /** Returns the mesh's tokens; absent except at the root. */
@@ -173,7 +180,10 @@ const withoutLogins = (graph: Graph): Graph => ({
 })
 
 export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
-  'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
+  'GET /api/whoami': ({ members, submissions }, { call: { principal } }) => ({
+    ...members.whoami(principal),
+    ...(!submissions.memberOf(principal).maySupply && { maySupply: false }),
+  }),
   async 'GET /api/totals'(deps) {
     const { driver, self, machines, roots, bucket, copies, dashboard, detours } = deps
     const { tokens, expiringTokens } = deps
@@ -435,14 +445,24 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const { hashes } = body()
     return nixPathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
   },
-  'POST /api/dropped-paths': async ({ pathAuthority }, { body }) => ({
-    dropped: await pathAuthority.drop(body().paths),
+  'POST /api/dropped-paths': ({ pathWithdrawals }, { body }) => pathWithdrawals.drop(body()),
+  'GET /api/store-paths/{id}': ({ pathWithdrawals }, { id }) => pathWithdrawals.originOf(id),
+  'GET /api/unproven-paths': ({ pathWithdrawals }, { query }) =>
+    pathWithdrawals.unproven(
+      parseWith(UnprovenPathsQuery, Object.fromEntries(query), 'question for store paths'),
+    ),
+  'GET /api/path-rights': ({ submissions, nixObjects }, { call }) => ({
+    maySupply: submissions.memberOf(call.principal).maySupply,
+    keys: nixObjects.upstreamKeys.all,
   }),
-  'POST /api/object-places'({ uploads }, { body, call }) {
+  'POST /api/root-objects': ({ nixObjects, signal }, { body }) =>
+    locateResponseOf(nixObjects, body(), signal),
+  'POST /api/derivations': ({ proofs }, { body }) => takeProofs(proofs, body()),
+  'POST /api/object-places'({ uploads, submissions }, { body, call }) {
     const told = body()
     const wrong = told.objects.find(({ path }) => parseNixPath(path) === undefined)
     if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
-    return uploads.take(told, callerNameOf(call))
+    return uploads.take(told, submissions.memberOf({ ...call.principal, user: callerNameOf(call) }))
   },
 
   // Images. ImageApi checks further permissions before replacing an image.
@@ -459,8 +479,15 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'POST /api/tokens/{id}/revoke': ({ members }, { id, call }) => members.revokeToken(id, call),
   'POST /api/renewals': ({ members }, { body, call }) => members.renew(body(), call),
   'GET /api/members': ({ members }) => members.members(),
-  'POST /api/members/{id}/revoke': ({ members, driver }, { id, body, call }) =>
-    members.revoke(id, body(), call, driver),
+  async 'POST /api/members/{id}/revoke'({ members, driver, pathWithdrawals }, { id, body, call }) {
+    const order = body()
+    const revoked = await members.revoke(id, order, call, driver)
+    const { peerId } = revoked.member
+    // An earlier revocation of the member may have an earlier date.
+    const { sinceWall: sinceWallMs = order.sinceWallMs } =
+      driver.scheduler.state.nodeFacts.revoked.get(peerId) ?? {}
+    return { ...revoked, paths: await pathWithdrawals.ofMember(peerId, { ...order, sinceWallMs }) }
+  },
   'GET /api/deeds': ({ audit }, { query }) =>
     audit.read(parseWith(AuditQuery, Object.fromEntries(query), 'question for the audit log')),
 

@@ -1,5 +1,8 @@
 /** Accepts submitted requests at the coordinator, on behalf of the submitting user. */
 import { plural } from '../../../base/units.ts'
+import type { JobProofs } from '../../../nix/job-proofs.ts'
+import type { Member } from '../../../wire/jobs/path-decisions.ts'
+import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
@@ -8,12 +11,14 @@ import {
   signingDigestOfRequest,
 } from '../../../wire/released/submission-signature.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
+import { NO_SUPPLY_TAG } from '../../../wire/released/disguises.ts'
+import { verifyCertificateSignature, type Certificate } from '../../../wire/trust/certificate.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { SubmitResponse as OwnerAnswer } from '../../../wire/work/work-messages.ts'
-import { permissionDeniedError } from '../../trust/denied.ts'
+import { permissionDeniedError, type Submitter } from '../../trust/denied.ts'
+import { maySupply } from '../../trust/supply-right.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import { applyResultPolicy } from '../../trust/policy.ts'
 import type { Caller, Principal } from '../../trust/principals.ts'
@@ -38,6 +43,7 @@ interface SubmissionsDeps {
   readonly rateLimits: MemberRateLimits
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
+  readonly proofs: JobProofs
   readonly hasAudits: boolean
   /** Called after acceptance. `submitted` is the whole request, or the part or piece that was added. */
   readonly onAccepted: (request: Request, submitted: RequestWire) => void
@@ -49,6 +55,15 @@ const deedOf = (by: string, { id, graph, piece }: RequestWire) => ({
   to: id,
   note: plural(piece?.total ?? graph.derivations.length, 'derivation'),
 })
+
+function certificateIn(proof: Uint8Array | undefined): Certificate | undefined {
+  const bytes = proof && verifyProofSignature(proof).certificate
+  return bytes ? verifyCertificateSignature(bytes) : undefined
+}
+
+/** The tag `no-supply` of a relay also holds for the users that it signs for. */
+const restrictionIn = (proof: Uint8Array | undefined): string[] | undefined =>
+  certificateIn(proof)?.tags.includes(NO_SUPPLY_TAG) ? [NO_SUPPLY_TAG] : undefined
 
 export class SubmissionsApi {
   readonly #deps: SubmissionsDeps
@@ -87,6 +102,28 @@ export class SubmissionsApi {
     return this.#withRequiredTags({ ...(isConfined ? confineToVms(guarded) : guarded), user })
   }
 
+  /** Returns the principal as the rule of store paths sees it. */
+  memberOf({ user, holder, tags }: Principal): Member {
+    const listed = this.#deps.members.trust.registrar?.tagsOf(memberNamesInUser(user)) ?? []
+    return this.#memberWith({ user, holder }, [...listed, ...tags])
+  }
+
+  #memberWith({ user, holder }: Submitter, tags: readonly string[] | undefined): Member {
+    const policies = this.#deps.members.trust.trustState ?? {}
+    return { user, holder, maySupply: maySupply(policies, user, tags) }
+  }
+
+  /** Records what is proven about each job of Nix or Guix. Throws MESH0603. */
+  #withStandings(wire: RequestWire, proof: Uint8Array | undefined): RequestWire {
+    const { graph, id, piece } = wire
+    // A repeated submission changes nothing, and may come after a restart that has lost the proofs.
+    const isRepeated = piece === undefined && this.#isKnown(id)
+    if (isRepeated || graph.derivations.every(({ builder }) => builder !== NIX_STORE_BUILDER))
+      return wire
+    const member = this.#memberWith(wire, this.#tagsOf(wire.user, proof) ?? restrictionIn(proof))
+    return { ...wire, graph: this.#deps.proofs.admit(graph, member) }
+  }
+
   #withRequiredTags(wire: RequestWire): RequestWire {
     const { members, policy } = this.#deps
     return applyResultPolicy(members.secrets?.admit(wire) ?? wire, policy())
@@ -105,8 +142,8 @@ export class SubmissionsApi {
     const asked = isConfined ? confineToVms(wanted) : wanted
     const deed = deedOf(asked.user, asked)
     const isNew = !this.#isKnown(asked.piece?.of ?? asked.id)
-    const request = await auditDenials(audit, deed, () =>
-      driver.submit(this.#withRequiredTags(asked)),
+    const request = await auditDenials(audit, deed, async () =>
+      driver.submit(this.#withRequiredTags(this.#withStandings(asked, proof))),
     )
     if (request === undefined) return undefined
     const { wire, inParts } = request
@@ -125,8 +162,7 @@ export class SubmissionsApi {
   /** Returns the user's tags: from the member list at the root, and elsewhere only from the signer's certificate. */
   #tagsOf(user: string, proof: Uint8Array | undefined): readonly string[] | undefined {
     const { registrar } = this.#deps.members.trust
-    const bytes = proof && verifyProofSignature(proof).certificate
-    const certificate = bytes ? verifyCertificateSignature(bytes) : undefined
+    const certificate = certificateIn(proof)
     if (registrar === undefined) return certifiedTags(user, certificate)
     return [...registrar.tagsOf(memberNamesInUser(user)), ...(certificate?.tags ?? [])]
   }

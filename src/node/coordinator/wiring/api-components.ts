@@ -1,5 +1,6 @@
 /** Creates the components that answer users: submissions, the handlers of the API, and the rate limits of members. */
 import { preciseNowMs, threadCpuMs } from '../../../base/clock.ts'
+import { JobProofs } from '../../../nix/job-proofs.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { readDirectory } from '../../blobs/read-directory.ts'
 import { saveLastCopies, blobsToPreserve } from '../blobs/last-copies.ts'
@@ -28,7 +29,8 @@ export function createApiComponents(
   const { registrar } = deps.members.trust
   const { descendantRpc, trustChecker, locator, children, subtreeQueries, copying } = components
   const { shutdownTracker, images, pulls, nixPathIndex, sources, bucket, copies } = components
-  const { pathAuthority } = components
+  const { pathAuthority, pathWithdrawals } = components
+  const proofs = new JobProofs()
   const rateLimits = new MemberRateLimits({ clock, exactMs: preciseNowMs, threadMs: threadCpuMs })
   const submissions = new SubmissionsApi({
     driver,
@@ -36,6 +38,7 @@ export function createApiComponents(
     rateLimits,
     self,
     policy: () => trustChecker.policy,
+    proofs,
     hasAudits: deps.auditShare > 0,
     onAccepted: (request, submitted) => {
       locator.addSources(submitted)
@@ -55,7 +58,9 @@ export function createApiComponents(
     copies,
     shutdownTracker,
     nixPathIndex,
-    pathAuthority,
+    pathWithdrawals,
+    proofs,
+    nixObjects: deps.nixObjects,
     uploads: new UploadedNixPathIndex({
       ...deps,
       pathAuthority,

@@ -15,6 +15,7 @@ import {
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { NixPathAuthority } from '../paths/path-authority.ts'
 import { NixPathIndex } from '../paths/path-index.ts'
+import { PathWithdrawals } from '../paths/path-withdrawals.ts'
 import { ActionCacheExchange } from '../blobs/shared-results.ts'
 import { RequestSourceReplicator } from '../blobs/request-sources.ts'
 import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
@@ -24,6 +25,7 @@ import type { FleetComponents } from './fleet-components.ts'
 export interface BlobComponents {
   readonly results: ActionCacheExchange
   readonly pathAuthority: NixPathAuthority
+  readonly pathWithdrawals: PathWithdrawals
   readonly nixPathIndex: NixPathIndex
   readonly sources: RequestSourceReplicator
   readonly bucket: BucketUploadDispatcher
@@ -50,16 +52,18 @@ export function createBlobComponents(
   }: SubtreeComponents & FleetComponents,
 ): BlobComponents {
   const { clock, random, log, actions, replicator } = deps
+  const { audit } = deps.members
   const results = new ActionCacheExchange({
     driver,
     actions,
     mayBuild: (peerId) => trustChecker.mayBuild(peerId),
   })
   const pathAuthority = new NixPathAuthority({
-    ...{ ...deps, driver, signal, log: log.child({ component: 'store-paths' }) },
+    ...{ ...deps, driver, signal, audit, log: log.child({ component: 'store-paths' }) },
     provide: (entry) => locator.add(entry, deps.signer.peerId),
     onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
   })
+  const pathWithdrawals = new PathWithdrawals({ ...deps, audit, authority: pathAuthority, signal })
   const nixPathIndex = new NixPathIndex({ ...deps, driver, decisions: pathAuthority.table })
   const isStore = (peerId: string): boolean =>
     descendantRpc.recordOf(peerId)?.roles.includes('store') === true
@@ -123,6 +127,7 @@ export function createBlobComponents(
   return {
     results,
     pathAuthority,
+    pathWithdrawals,
     nixPathIndex,
     sources,
     bucket,

@@ -1,0 +1,14 @@
+/** Reads a store path of Nix or Guix from the command line. */
+import { realpathSync } from 'node:fs'
+import { resolve } from 'node:path'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { parseNixPath } from '../../nix/store-path.ts'
+
+function objectOf(file: string): string | undefined {
+  const [path = ''] = /\/(?:nix|gnu)\/store\/[^/]+/.exec(file) ?? []
+  return parseNixPath(path) && path
+}
+
+/** Accepts a store path, also in a store below another directory, a file below one, or a link to one such as Nix's `result`. */
+export const findStorePath = (cwd: string, text: string): string | undefined =>
+  objectOf(text) ?? objectOf(ifAccessible(() => realpathSync(resolve(cwd, text))) ?? '')

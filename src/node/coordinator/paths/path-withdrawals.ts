@@ -1,0 +1,186 @@
+/** Shows operators where store paths are from, and drops those that are no longer trusted (ADR 74). */
+import { sleep, type Clock } from '../../../base/clock.ts'
+import { MeshError } from '../../../base/errors.ts'
+import { plural } from '../../../base/units.ts'
+import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
+import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
+import { toUploadRecord, uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
+import { EMPTY_IMAGE_TREE } from '../../../nix/mesh-derivation.ts'
+import { PathDependents } from '../../../nix/path-dependents.ts'
+import {
+  hashOf,
+  hashPartOfPath,
+  isBaseName,
+  isDerivation,
+  nixBaseNameOf,
+} from '../../../nix/store-path.ts'
+import { refOfBytes } from '../../../wire/core/digest.ts'
+import {
+  DECISION_CACHE_MS,
+  LISTED_PATHS_MAX,
+  type DroppedPaths,
+  type DropPathsRequest,
+  type PathOriginView,
+  type UnprovenPaths,
+  type UnprovenPathsQuery,
+} from '../../../wire/jobs/nix-object-messages.ts'
+import { supplierOf, type PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import { belongsToPrincipal } from '../../trust/denied.ts'
+import { vouchersOf } from './decision-table.ts'
+import type { NixPathAuthority } from './path-authority.ts'
+
+/** Stands for the hash of a path in the index entry that has the upstream keys of the root's last start. */
+const KEYS_ENTRY = 'upstream keys'
+const DROPS_PER_WRITE = 1_000
+
+interface Deps {
+  readonly clock: Clock
+  readonly audit: Pick<AuditLog, 'add'>
+  readonly authority: NixPathAuthority
+  readonly objects: ObjectIndex
+  readonly nixObjects: Pick<NixObjects, 'unpackKept' | 'upstreamKeys'>
+  readonly signal: AbortSignal
+}
+
+export class PathWithdrawals {
+  readonly #deps: Deps
+
+  constructor(deps: Deps) {
+    this.#deps = deps
+  }
+
+  /** `base` is the last component of a path. Throws MESH0601. */
+  async originOf(base: string): Promise<PathOriginView> {
+    const hashes = isBaseName(base) ? [hashOf(base)] : []
+    const decision = (await this.#deps.authority.table.load(hashes))(hashOf(base))
+    if (decision !== undefined && nixBaseNameOf(decision.path) === base) return viewOf(decision)
+    throw unknownPath(base)
+  }
+
+  async unproven({
+    user,
+    sinceWallMs,
+    limit,
+    unknown,
+  }: UnprovenPathsQuery): Promise<UnprovenPaths> {
+    const { table } = this.#deps.authority
+    const found: PathOriginView[] = []
+    let unknownCount = 0
+    for await (const decision of table.all()) {
+      if (decision.isDropped === true || table.isWithdrawn(decision)) continue
+      const { origin } = decision
+      const supplier = supplierOf(origin)
+      const isAsked =
+        supplier !== undefined &&
+        (origin?.atWall ?? 0) >= sinceWallMs &&
+        (user === undefined || belongsToPrincipal(supplier.user, { user }))
+      if (origin === undefined) unknownCount += 1
+      if (unknown === undefined ? isAsked : origin === undefined) found.push(viewOf(decision))
+    }
+    const newest = found.toSorted((a, b) => (b.origin?.atWall ?? 0) - (a.origin?.atWall ?? 0))
+    return { paths: newest.slice(0, limit), count: found.length, unknownCount }
+  }
+
+  /** Drops the paths and the other outputs of their builds. Throws MESH0601 and changes nothing. */
+  async drop({
+    paths,
+    unknown = false,
+    dependents = false,
+  }: DropPathsRequest): Promise<DroppedPaths> {
+    const { authority, nixObjects } = this.#deps
+    await nixObjects.unpackKept(paths)
+    const named = await authority.table.load(paths.map(hashPartOfPath))
+    const absent = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
+    if (absent !== undefined) throw unknownPath(absent)
+    const siblings = paths.flatMap((path) => named(hashPartOfPath(path))?.siblings ?? [])
+    return this.#withdraw({
+      named: [...paths, ...siblings],
+      isMeant: (decision) =>
+        unknown
+          ? decision.origin === undefined
+          : paths.length === 0 &&
+            (decision.isDropped === true || authority.table.isWithdrawn(decision)),
+      dependents,
+    })
+  }
+
+  /** Drops what a revoked member has built or supplied since that time. */
+  ofMember(
+    holder: string,
+    { sinceWallMs, dependents = false }: { sinceWallMs: number; dependents?: boolean | undefined },
+  ): Promise<DroppedPaths> {
+    const isMeant = (decision: PathDecision): boolean =>
+      vouchersOf(decision).some(({ by, atWall }) => by === holder && atWall >= sinceWallMs)
+    return this.#withdraw({ named: [], isMeant, dependents })
+  }
+
+  /** Drops what only removed keys have signed. Lookups do that anyway, but the keepers of the index must hear of it. */
+  async ofRemovedKeys(): Promise<void> {
+    const { objects, nixObjects, audit } = this.#deps
+    const keys = nixObjects.upstreamKeys
+    const [last] = await objects.find([uploadRecordKeyOf(KEYS_ENTRY)])
+    const removed = last?.users?.filter((key) => !keys.all.includes(key)) ?? []
+    if (removed.length > 0) {
+      const { droppedCount = 0, dependentCount = 0 } = await this.#withdraw({
+        named: [],
+        isMeant: ({ origin }) => origin?.kind === 'signed' && !keys.hasAnyOf(origin.keys),
+        dependents: false,
+      })
+      const note = `${plural(droppedCount, 'store path')} dropped, ${dependentCount} made from them`
+      await audit.add({ by: 'mesh', did: 'remove key', to: removed.join(' '), note })
+    }
+    if (last === undefined && keys.all.length === 0) return
+    const entry = toUploadRecord(KEYS_ENTRY, refOfBytes(EMPTY_IMAGE_TREE), { signatures: [] })
+    await objects.add([{ ...entry, users: keys.all }])
+  }
+
+  /** A path that is dropped already still leads to its dependents, so the same order can be repeated with them. */
+  async #withdraw(order: {
+    readonly named: readonly string[]
+    readonly isMeant: (decision: PathDecision) => boolean
+    readonly dependents: boolean
+  }): Promise<DroppedPaths> {
+    const { authority, clock, signal } = this.#deps
+    const graph = new PathDependents()
+    const served = new Map<string, PathDecision['content']>()
+    const meant = new Set(order.named)
+    for await (const decision of authority.table.all()) {
+      graph.add(decision)
+      if (decision.isDropped !== true) served.set(decision.path, decision.content)
+      if (order.isMeant(decision)) meant.add(decision.path)
+    }
+    const made = graph.of(meant).filter((path) => served.has(path))
+    const dropped = order.dependents ? [...meant, ...made] : [...meant]
+    const named = new Set(order.named)
+    const written = dropped.filter((path) => named.has(path) || served.has(path))
+    for (let at = 0; at < written.length; at += DROPS_PER_WRITE) {
+      const paths = written.slice(at, at + DROPS_PER_WRITE)
+      const lookup = await authority.table.load(paths.map(hashPartOfPath))
+      const current = paths.flatMap((path) => lookup(hashPartOfPath(path)) ?? [])
+      // A path may have got another content during the scan.
+      await authority.writeDrops(
+        current.filter(({ path, content }) => named.has(path) || served.get(path) === content),
+      )
+    }
+    // Afterwards no connected node uses an answer that it got before.
+    if (written.length > 0) await sleep(clock, DECISION_CACHE_MS, signal)
+    const dependents = order.dependents ? [] : made
+    return {
+      ...{ dropped: dropped.slice(0, LISTED_PATHS_MAX), droppedCount: dropped.length },
+      ...{ dependents: dependents.slice(0, LISTED_PATHS_MAX), dependentCount: dependents.length },
+    }
+  }
+}
+
+const viewOf = ({ path, origin, isDropped, droppedAtWall }: PathDecision): PathOriginView => ({
+  path,
+  origin: origin ?? null,
+  isDropped: isDropped === true,
+  droppedAtWall: droppedAtWall ?? null,
+})
+
+const unknownPath = (path: string): MeshError =>
+  new MeshError('MESH0601', `the mesh has no ${path}`, {
+    hints: isDerivation(path) ? ['name an output of the derivation'] : [],
+  })
