@@ -109,7 +109,7 @@ for (let number = seed; number < seed + runs; number += 1) {
         ? error.message
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
     const chosen = mood === undefined ? '' : ` --mood ${mood}`
-    const flags = `${values.hasty ? ' --hasty' : ''}${values.parts ? ' --parts' : ''}${values.direct ? ' --direct' : ''}${values.restores ? ' --restores' : ''}${values.failovers ? ' --failovers' : ''}`
+    const flags = `${values.hasty ? ' --hasty' : ''}${values.parts ? ' --parts' : ''}${values.direct ? ' --direct' : ''}${values.nix ? ' --nix' : ''}${values.restores ? ' --restores' : ''}${values.failovers ? ' --failovers' : ''}`
     process.stderr.write(
       `${tail.slice(-TRACE_SHOWN).join('\n')}\n${message}\nagain: npm run sim -- --seeds 1 --seed ${number} --nodes ${nodes} --shape ${shape}${chosen}${flags} --trace\n`,
     )

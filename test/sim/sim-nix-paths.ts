@@ -2,57 +2,61 @@
  * Nix in the simulation: builds make closures, users upload and import other contents, and the coordinator applies the
  * rule of src/nix/path-agreement.ts. Its index of paths is lost in each crash, so only the journal has its decisions.
  *
- * **Invariant:** all jobs and all finished requests have the same content at a store path.
+ * **Invariants:** each decision, each finished request, and each job of another member than the liar has only genuine
+ * contents (store-truth.ts). All of them have the same content at a store path.
  */
-import { closureOf, encodeClosure, type Closure, type NixObject } from '../../src/nix/closure.ts'
-import { encodeNix32 } from '../../src/nix/nix32.ts'
-import { agreeOn, contentIdOf, type Offer } from '../../src/nix/path-agreement.ts'
+import { closureOf, type Closure, type NixObject } from '../../src/nix/closure.ts'
+import type { Member } from '../../src/wire/jobs/path-decisions.ts'
 import { hashPartOfPath } from '../../src/nix/store-path.ts'
-import type { PathQuestion } from '../../src/scheduler/state/events.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
-import type { Action } from '../../src/wire/jobs/action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from '../../src/wire/jobs/derivation.ts'
+import type { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
 import { NIX_REVISION_ENV } from '../../src/wire/released/disguises.ts'
-import { fileEntry, sha } from '../scheduler/samples.ts'
 import type { SimOwner } from './sim-owner.ts'
+import { madeUpPath, SimPackages } from './sim-packages.ts'
+import type { SimLease } from './sim-worker.ts'
 import type { Simulation } from './simulation.ts'
+import { closureWith, identityOf, objectOf, StoreTruth } from './store-truth.ts'
 
-const pathOf = (name: string, output: string): string =>
-  `/nix/store/${encodeNix32(Buffer.from(sha(`${name} ${output}`), 'hex').subarray(0, 20))}-${name}`
-
-const objectOf = (path: string, salt: string, references: readonly string[] = []): NixObject => ({
-  path,
-  entry: fileEntry(`${path} ${salt}`),
-  nar: { sha256: sha(`${path} ${salt}`), sizeBytes: 1 },
-  references: references.toSorted(),
-})
+export const SUPPLIER: Member = { user: 'test/local', maySupply: true }
+export const LIAR: Member = { user: 'liar/local', maySupply: false }
 
 export class SimNixPaths {
+  readonly truth = new StoreTruth()
+  readonly packages: SimPackages
+  /** The input closures that only workers can read, and until when. */
+  readonly hidden = new Map<Digest, 'the job ends' | 'forever'>()
+  /** The output paths of the suppliers' jobs. */
+  readonly paths: string[] = []
   readonly #sim: Simulation
-  readonly #closures = new Map<Digest, Closure>()
-  /** The content that was first seen in use at each path. */
-  readonly #used = new Map<string, Digest>()
-  readonly #paths: string[] = []
+  /** The content that was first seen in use at each hash part. */
+  readonly #used = new Map<string, string>()
+  /** The names of the suppliers' jobs, which are their first arguments too. */
+  readonly #supplied = new Set<string>()
   /** Number of closures in which the coordinator has replaced an object. */
   replacedCount = 0
+  /** How often a job may have run again because the root could not check its inputs. */
+  uncheckedCount = 0
 
   constructor(sim: Simulation) {
     this.#sim = sim
+    this.packages = new SimPackages(sim)
   }
 
   /** Makes a build with two outputs. Some of its inputs come from its user's own store. */
   convert(derivation: Derivation): Derivation {
     const { name, inputs } = derivation
     if (derivation.fetch !== undefined) return derivation
-    const env = { out: pathOf(name, 'out'), dev: pathOf(name, 'dev') }
-    this.#paths.push(env.out, env.dev)
-    const local = Object.entries(inputs).flatMap(([input, ref]) =>
-      ref.kind === 'output' && this.#sim.dice.chance(0.15)
-        ? [[`${input}_local`, { kind: 'entry', entry: this.#local(pathOf(ref.derivation, 'out')) }]]
-        : [],
-    )
+    const env = { out: madeUpPath(name, 'out'), dev: madeUpPath(name, 'dev') }
+    this.paths.push(env.out, env.dev)
+    this.#supplied.add(name)
+    const local = Object.entries(inputs).flatMap(([input, ref]) => {
+      if (ref.kind !== 'output' || !this.#sim.dice.chance(0.15)) return []
+      const entry = this.publish(closureWith(this.#local(madeUpPath(ref.derivation, 'out'))))
+      return [[`${input}_local`, { kind: 'entry', entry }]]
+    })
     return {
       ...derivation,
       builder: NIX_STORE_BUILDER,
@@ -62,33 +66,40 @@ export class SimNixPaths {
     }
   }
 
-  #local(path: string): Extract<Entry, { kind: 'dir' }> {
-    const entry = this.#add(
-      new Map([[path, objectOf(path, `local ${this.#sim.dice.between(1, 3)}`)]]),
-    )
+  #local(path: string): NixObject {
+    return this.truth.vouchFor(objectOf(path, `${path} local ${this.#sim.dice.between(1, 3)}`))
+  }
+
+  /** Makes the closure available to all workers. */
+  publish(closure: Closure): Extract<Entry, { kind: 'dir' }> {
+    const entry = this.truth.add(closure)
     this.#sim.places.addEverywhere(entry.digest)
     return entry
   }
 
-  #add(closure: Closure): Extract<Entry, { kind: 'dir' }> {
-    const { entry } = encodeClosure(closure)
-    this.#closures.set(entry.digest, closure)
-    return entry
-  }
-
-  #closureAt({ digest }: { readonly digest: Digest }): Closure {
-    return this.#closures.get(digest) ?? new Map()
-  }
-
-  /** Returns the outputs of a build, which refer to all its inputs. */
-  build({ inputs, env, outputs }: Action, salt: string): Record<string, Entry> {
-    const known = new Map(inputs.flatMap(([, entry]) => this.#use(entry, 'a job')))
+  /** Returns the outputs of a build. Without a recipe, they refer to all its inputs. */
+  build({ action, job }: SimLease, salt: string): Record<string, Entry> {
+    const { inputs, env, outputs, argv } = action
+    const isSupplied = this.#supplied.has(argv[1] ?? '')
+    const waiters = [...(this.#sim.owner?.scheduler.state.jobs.get(job)?.waiters ?? [])]
+    if (isSupplied || waiters.some(({ request }) => request.wire.user !== LIAR.user))
+      for (const [, entry] of inputs) this.#use(entry, 'a job')
+    const known = new Map(inputs.flatMap(([, entry]) => [...this.#closureIn(entry)]))
+    const closure = this.packages.build(action, known)
+    if (closure !== undefined) return { out: this.truth.add(closure) }
     const paths = outputs.map(([name]) => [name, env[name] ?? ''] as const)
     const references = [...known.keys()].filter((path) => paths.every(([, own]) => own !== path))
-    for (const [, path] of paths) known.set(path, objectOf(path, salt, references))
+    for (const [, path] of paths) {
+      const made = objectOf(path, `${path} ${salt}`, references)
+      known.set(path, isSupplied ? this.truth.vouchFor(made) : made)
+    }
     return Object.fromEntries(
-      paths.map(([name, path]) => [name, this.#add(closureOf(known, [path]))]),
+      paths.map(([name, path]) => [name, this.truth.add(closureOf(known, [path]))]),
     )
+  }
+
+  #closureIn(entry: Entry): Closure {
+    return entry.kind === 'dir' ? this.truth.closureAt(entry) : new Map()
   }
 
   checkOutputs({ steps, wire }: Request): void {
@@ -96,58 +107,46 @@ export class SimNixPaths {
       for (const entry of isWanted ? Object.values(outputs) : []) this.#use(entry, wire.id)
   }
 
-  #use(entry: Entry, user: string): [string, NixObject][] {
-    const objects = entry.kind === 'dir' ? [...this.#closureAt(entry)] : []
-    for (const [path, object] of objects) {
-      const content = this.#used.get(path) ?? contentIdOf(object)
-      this.#used.set(path, content)
-      this.#sim.check(content === contentIdOf(object), `${user} has a second content of ${path}`)
+  /** Whoever asks for the path gets the decision's whole closure. */
+  checkDecision({ path, closure }: PathDecision, before: PathDecision | undefined): void {
+    const objects = this.truth.closureAt(closure)
+    for (const object of objects.values()) this.#checkGenuine(object, `the decision about ${path}`)
+    const [now, first] = [
+      objects.get(path),
+      before && this.truth.closureAt(before.closure).get(before.path),
+    ]
+    this.#sim.check(now !== undefined, `the decision about ${path} has a closure without it`)
+    if (now !== undefined && first !== undefined)
+      this.#sim.check(identityOf(now) === identityOf(first), `a decision replaces ${first.path}`)
+  }
+
+  #checkGenuine(object: NixObject, user: string): void {
+    this.#sim.check(this.truth.isGenuine(object), `${user} has a false content of ${object.path}`)
+  }
+
+  #use(entry: Entry, user: string): void {
+    for (const [path, object] of this.#closureIn(entry)) {
+      this.#checkGenuine(object, user)
+      const first = this.#used.get(hashPartOfPath(path)) ?? identityOf(object)
+      this.#used.set(hashPartOfPath(path), first)
+      this.#sim.check(first === identityOf(object), `${user} has a second content of ${path}`)
     }
-    return objects
   }
 
-  upload(owner: SimOwner): void {
-    const output = this.#sim.dice.pick(this.#paths)
-    const ref = this.#local(output)
-    this.#agree(owner, {
-      closures: [{ ref, objects: this.#closureAt(ref), output }],
-      isUpload: true,
-    })
+  /** Uploads a supplier's own content of some job's output. */
+  uploadLocal(owner: SimOwner): void {
+    this.upload(owner, this.#local(this.#sim.dice.pick(this.paths)), { by: SUPPLIER })
   }
 
-  answer(owner: SimOwner, { id, closures, ...origin }: PathQuestion): void {
-    const { clock, dice } = this.#sim
-    clock.setTimer(dice.chance(0.1) ? dice.between(100, 3_000) : dice.between(1, 20), () => {
-      if (!owner.isAlive) return
-      const agreed = this.#agree(owner, {
-        ...origin,
-        closures: closures.map(({ output, ...ref }) => ({
-          ref,
-          objects: this.#closureAt(ref),
-          output,
-        })),
-      })
-      owner.apply({ type: 'agreed', id, closures: agreed })
-    })
-  }
-
-  #agree(owner: SimOwner, offer: Offer): Offer['closures'][number]['ref'][] {
-    const { paths } = owner.scheduler.state
-    const agreement = agreeOn(offer, {
-      decisionOf: (path) => paths.find(hashPartOfPath(path)),
-      closureAt: (ref) => this.#closureAt(ref),
-    })
-    if (agreement.kind !== 'agreed') throw new Error(`the paths are ${agreement.kind}`)
-    for (const one of agreement.closures) {
-      if (offer.closures.includes(one)) continue
-      this.replacedCount += 1
-      this.#sim.places.addEverywhere(this.#add(one.objects).digest)
-    }
-    const decisions = agreement.decisions.map((one) => ({
-      ...one,
-      closure: { digest: one.closure.digest, size: one.closure.size },
-    }))
-    owner.apply({ type: 'decided', decisions })
-    return agreement.closures.map(({ ref: { digest, size } }) => ({ digest, size }))
+  /** Returns whether the mesh has this content afterwards. The caller vouches for what a supplier may send. */
+  upload(
+    owner: SimOwner,
+    object: NixObject,
+    how: { readonly by: Member; readonly claimsAddress?: boolean },
+  ): boolean {
+    const objects = closureWith(object)
+    const closures = [{ ref: this.publish(objects), objects, output: object.path }]
+    const agreement = owner.pathAuthority.agree({ closures, isUpload: true, ...how })
+    return agreement.kind === 'agreed' && agreement.refused.length === 0
   }
 }

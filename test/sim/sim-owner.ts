@@ -24,6 +24,7 @@ import { seenBy } from '../scheduler/samples.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
 import { PatienceWatch } from './patience-watch.ts'
+import { SimPathAuthority } from './sim-path-authority.ts'
 import type { Simulation } from './simulation.ts'
 import type { Orders, SimWorker } from './sim-worker.ts'
 import { checkRunsOnce } from './sim-slots.ts'
@@ -83,6 +84,7 @@ interface Batch {
 
 export class SimOwner {
   readonly scheduler: Scheduler
+  readonly pathAuthority: SimPathAuthority
   readonly #sim: Simulation
   /** Blob providers learned since the last start. */
   readonly #providers = new Map<Digest, Set<string>>()
@@ -103,6 +105,7 @@ export class SimOwner {
   constructor(sim: Simulation, disk: Disk) {
     this.#sim = sim
     this.#disk = disk
+    this.pathAuthority = new SimPathAuthority(sim, this)
     this.#storing = new StoringWatch(sim)
     this.#patience = new PatienceWatch(sim)
     this.scheduler = new Scheduler({
@@ -283,7 +286,7 @@ export class SimOwner {
     for (const effect of effects) {
       if (effect.type === 'desired') this.#askDesired(effect.peerId)
       if (effect.type === 'copy') this.#copy(effect.copy)
-      if (effect.type === 'agree') this.#sim.storePaths.answer(this, effect.question)
+      if (effect.type === 'agree') this.pathAuthority.ask(effect.question)
       if (effect.type === 'check') this.#check(effect)
       if (effect.type !== 'lookup') continue
       const { job, key } = effect

@@ -20,12 +20,19 @@ import {
   type RunningAttempt,
   type SyncMessage,
 } from '../../src/wire/work/work-messages.ts'
-import { NIX_STORE_BUILDER } from '../../src/wire/jobs/derivation.ts'
-import { fileEntry, peerOf, sha, sourceOf, unsigned } from '../scheduler/samples.ts'
+import { NIX_BUILDS_FEATURE, NIX_STORE_BUILDER } from '../../src/wire/jobs/derivation.ts'
+import {
+  environment as sampleEnvironment,
+  fileEntry,
+  peerOf,
+  sha,
+  sourceOf,
+  unsigned,
+} from '../scheduler/samples.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
-import { SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
+import { NIX_REVISION_FEATURE, SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
 
 /**
  * ok: outputs depend on the action. constant: fixed outputs. random: different outputs each time. broken: occasional
@@ -36,6 +43,11 @@ export type Behaviour = (typeof BEHAVIOURS)[number]
 export const SLOW_MS = 9_000
 const ROLES: readonly Role[] = ['worker']
 const STORE: readonly Role[] = ['store']
+/** The environment in which the jobs of real derivations run. */
+const STORE_BUILDS = sampleEnvironment({
+  isolation: 'image',
+  features: [NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE],
+})
 
 /** A lease as sent to a simulated worker. */
 export interface SimLease {
@@ -244,7 +256,7 @@ export class SimWorker {
       ackSeq: this.#ackSeq,
       state: this.state,
       note: '',
-      environments: [this.#told()],
+      environments: this.#sim.isNix ? [this.#told(), STORE_BUILDS] : [this.#told()],
       capacity: { cpus: this.cpus, memoryBytes: this.machine.memoryBytes, diskBytes: 2 ** 40 },
       running: [...this.running.values()].map(({ lease, phase, cpus }) => ({
         attempt: lease.attempt,
@@ -432,7 +444,7 @@ export class SimWorker {
           : lease.actionDigest
     const outputs =
       lease.action.argv[0] === NIX_STORE_BUILDER
-        ? this.#sim.storePaths.build(lease.action, salt ?? '')
+        ? this.#sim.storePaths.build(lease, salt ?? '')
         : Object.fromEntries(
             lease.action.outputs.map(([name]): [string, Entry] => [
               name,

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { IS_SAMPLE, sampleOf } from '../support/sample.ts'
+import { DEEDS } from './sim-liar.ts'
 import { Simulation, type SimOptions, type SimReport } from './simulation.ts'
 
 /** Regression seeds for six nodes. */
@@ -71,6 +72,13 @@ test('simulation: a store path has one content among builds, imports and uploads
   const reports = runSeeds(8_000, 10, { nodeCount: 5, isNix: true })
   assert(IS_SAMPLE || reports.reduce((sum, { replacedClosures }) => sum + replacedClosures, 0) > 50)
   runSeeds(8_100, 2, { nodeCount: 4, isNix: true, isCompared: true, isEncoded: true })
+})
+
+test('simulation: no lie about a store path reaches another member, and honest builds succeed', () => {
+  const reports = runSeeds(9_000, 20, { nodeCount: 4, isNix: true })
+  if (IS_SAMPLE) return
+  const missing = DEEDS.filter((deed) => reports.every(({ deeds }) => deeds[deed] === undefined))
+  assert.deepEqual(missing, [])
 })
 
 test('simulation: all invariants hold for the regression seeds', () => {

@@ -21,6 +21,7 @@ import {
   wantedBlobs,
   isQuiet,
 } from './invariants.ts'
+import { SimLiar } from './sim-liar.ts'
 import { SimNixPaths } from './sim-nix-paths.ts'
 import { Places } from './places.ts'
 import { SimClock } from './sim-clock.ts'
@@ -63,7 +64,7 @@ export interface SimOptions {
   readonly isInParts?: boolean
   /** Further builds send their jobs to slots. */
   readonly isDirect?: boolean
-  /** The derivations are builds of Nix. */
+  /** The derivations are builds of Nix, and a client lies about store paths. */
   readonly isNix?: boolean
 }
 
@@ -80,6 +81,8 @@ export interface SimReport {
   readonly unreached: number
   /** Number of closures in which an object was replaced by the mesh's. */
   readonly replacedClosures: number
+  /** How often the liar did each thing. */
+  readonly deeds: SimLiar['deeds']
 }
 
 /** An invariant does not hold; the message names the seed. */
@@ -105,6 +108,7 @@ export class Simulation {
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
   readonly storePaths = new SimNixPaths(this)
+  readonly #liar = new SimLiar(this)
   readonly #made: Digest[] = []
   /** The system and userland that each action was built with. */
   readonly userlands = new Map<
@@ -113,6 +117,7 @@ export class Simulation {
   >()
   readonly #builds = new Map<string, readonly string[]>()
   readonly isCompared: boolean
+  readonly isNix: boolean
   readonly isEventful: boolean
   /** Whether faults are currently being injected. */
   isRough: boolean
@@ -130,6 +135,7 @@ export class Simulation {
     const { dice } = this
     this.isEventful = dice.chance(0.8)
     this.isRough = this.isEventful
+    this.isNix = options.isNix === true
     this.isCompared = options.isCompared === true
     this.#machines = this.isCompared
       ? makeEqualMachines(dice, options.nodeCount)
@@ -167,11 +173,13 @@ export class Simulation {
       this.clock.setTimer(client.plan.atMs - this.clock.nowMs(), () => this.#submit(client))
     for (const { plan } of this.#clients)
       if (plan.wire.session !== undefined) new SimSession(this, plan.wire).run()
+    if (this.isNix) this.#liar.start({ fromMs: 6_000, toMs: ROUGH_MS - 10_000 })
     if (this.isEventful) this.#troubleSoon(this.dice.pick([400, 1_200, 4_000]))
     this.#runUntil(ROUGH_MS, () => false)
     this.#makePeace()
-    this.#runUntil(ROUGH_MS + PEACE_MS_MAX, () => this.#areAllEnded())
+    this.#runUntil(ROUGH_MS + PEACE_MS_MAX, () => this.#areAllEnded() && this.#liar.isOver)
     this.#checkEnds()
+    this.#liar.checkEnds()
     this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
     this.#runUntil(this.clock.nowMs() + REPAIR_MS_MAX, () => this.#unrepaired() === undefined)
     this.#checkQuiet()
@@ -252,7 +260,7 @@ export class Simulation {
     const count = counted.length
     this.#builds.set(build, counted)
     this.check(
-      this.isEventful || this.isCompared || count <= 1,
+      this.isEventful || this.isCompared || count <= 1 + this.storePaths.uncheckedCount,
       `${lease.name} (${lease.jobKey}) was built ${count} times, though nothing failed`,
     )
   }
@@ -341,9 +349,7 @@ export class Simulation {
       () => this.#loseBlobs(),
       () => this.#askLost(),
       () => this.#leave(),
-      ...(this.#options.isNix === true
-        ? [() => this.owner && this.storePaths.upload(this.owner)]
-        : []),
+      ...(this.isNix ? [() => this.owner && this.storePaths.uploadLocal(this.owner)] : []),
     ]
     dice.pick(troubles)()
   }
@@ -615,6 +621,7 @@ export class Simulation {
       copies: this.copies,
       unreached: this.unreached,
       replacedClosures: this.storePaths.replacedCount,
+      deeds: this.#liar.deeds,
     }
   }
 }
