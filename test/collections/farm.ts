@@ -20,18 +20,22 @@ export class Farm {
   readonly #workers = new Map<string, Daemon>()
   #root: Daemon
   readonly #desk: Desk
+  /** That of a client which may not supply store paths. */
+  readonly socket: string
 
-  private constructor(mesh: Mesh, lan: Lan, root: Daemon) {
+  private constructor(mesh: Mesh, lan: Lan, root: Daemon, client: Daemon) {
+    this.socket = client.file.socket
     this.#mesh = mesh
     this.#lan = lan
     this.#root = root
     this.#desk = mesh.desk(root)
   }
 
-  /** Starts a root and a worker. `isWide` adds a relay, and below it a worker behind NAT. */
+  /** Starts a root, a client and a worker. `isWide` adds a relay, and below it a worker behind NAT. */
   static async start(mesh: Mesh, lan: Lan, isWide: boolean): Promise<Farm> {
     const root = await startRootOn(mesh, lan)
-    const farm = new Farm(mesh, lan, root)
+    const ofClient = { name: 'desk', role: 'client', within: lan.at(HOSTS.desk) }
+    const farm = new Farm(mesh, lan, root, await joinHost(mesh, root, ofClient, ['--no-supply']))
     await farm.#startWorker('near')
     if (isWide) {
       const within = lan.at(HOSTS.relay)
@@ -39,12 +43,8 @@ export class Farm {
       lan.hide(HOSTS.hidden)
       await farm.#startWorker('hidden', [relay])
     }
-    await farm.#desk.untilReady(...farm.#workers.keys())
+    await farm.#desk.untilReady('desk', ...farm.#workers.keys())
     return farm
-  }
-
-  get socket(): string {
-    return this.#root.file.socket
   }
 
   /** The root's binary cache, as its own host reaches it. */

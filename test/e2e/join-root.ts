@@ -13,9 +13,15 @@ export async function joinRoot(
     name,
     role,
     within = [],
-  }: { readonly name: string; readonly role: string; readonly within?: readonly string[] },
+    flags = [],
+  }: {
+    readonly name: string
+    readonly role: string
+    readonly within?: readonly string[]
+    readonly flags?: readonly string[]
+  },
 ): Promise<void> {
-  const token = await mesh.desk(root).mesh('token', 'create', '--quiet', '--role', role)
+  const token = await mesh.desk(root).mesh('token', 'create', '--quiet', '--role', role, ...flags)
   assert.equal(token.code, 0, token.stderr)
   const [program, ...words] = [...within, MESH_NODE]
   const data = join(mesh.directory, name)

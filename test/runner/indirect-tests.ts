@@ -148,6 +148,12 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'compat/nix-paths',
   ],
   'src/{gateway/nix/path-lookups,cli/nix-graph/find-objects}.ts': ['compat/nix-paths-mixed'],
+  'src/node/{coordinator/paths/*,trust/supply-right.ts}': [
+    'e2e/{nix,guix}/no-supply',
+    'e2e/nix/false-*',
+    'e2e/nix/supply-offline',
+    'compat/path-origins',
+  ],
   'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],

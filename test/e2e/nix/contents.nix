@@ -26,5 +26,10 @@ in rec {
   killed = make "killed" { } "${bb} sh -c '${bb} kill -9 $$'";
   diskFull = make "disk-full" { } "echo hello > /dev/full";
   download = make "download" { outputHashMode = "flat"; outputHashAlgo = "sha256"; outputHash = builtins.hashString "sha256" tag; } "exit 7";
+  fixed = make "fixed" { outputHashMode = "flat"; outputHashAlgo = "sha256"; outputHash = builtins.hashString "sha256" tag; } "printf ${tag} > $out";
+  fixed512 = make "fixed512" { outputHashMode = "flat"; outputHashAlgo = "sha512"; outputHash = builtins.hashString "sha512" tag; } "printf ${tag} > $out";
+  # A source, and a build that reads it.
+  source = builtins.toFile "${tag}-source" tag;
+  reader = make "reader" { } "${bb} cat ${source} > $out";
   silent = make "silent" { } "${bb} sleep 600";
 }

@@ -1,0 +1,295 @@
+/** A member who may build but not supply tries each route to the team's store paths, and then builds honestly. */
+import assert from 'node:assert/strict'
+import { randomBytes } from 'node:crypto'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { parseDerivation } from '../../../src/nix/derivation-text.ts'
+import {
+  drvTextForWorker,
+  EMPTY_IMAGE_TREE,
+  NIX_BUILD_TIME_LIMITS,
+  toMeshDerivation,
+} from '../../../src/nix/mesh-derivation.ts'
+import { printNarInfo } from '../../../src/nix/narinfo.ts'
+import { sourceNixPath } from '../../../src/nix/store-path.ts'
+import { GraphJson } from '../../../src/wire/jobs/derivation.ts'
+import { order } from '../caches/cache-client.ts'
+import { thisSystem } from '../../../src/client/submit/submission.ts'
+import { lacks, NEWER_NIX } from '../../support/needs.ts'
+import { MESH_SERVE } from '../../support/programs.ts'
+import { joinRoot } from '../join-root.ts'
+import { freePort, openMesh, tcp } from '../meshes.ts'
+import { make, openUpstream } from './archives.ts'
+import { Contents, servedBy } from './contents.ts'
+import { Nix, openNix } from './nix.ts'
+import { fileObject, Liar, logIn, poison, startFarm, whyOf } from './supply.ts'
+
+const storeAt = (scheme: string): string => `${scheme}://localhost?remote-program=${MESH_SERVE}`
+
+test(
+  'nix: a member who may not supply',
+  { skip: lacks('a newer Nix'), timeout: 400_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const netrc = join(mesh.directory, 'netrc')
+    const own = openNix(t, join(mesh.directory, 'own'), { 'netrc-file': netrc })
+    if (own === undefined) return
+    const clean = new Nix(join(mesh.directory, 'clean'))
+    const { root, ci, laptop, member, operator } = await startFarm(mesh, ['--no-supply', 'old-*'])
+    const [desk, team, liar] = [mesh.desk(laptop), mesh.desk(ci), new Liar(laptop)]
+    logIn(netrc, laptop)
+    const env = { MESH_SOCKET: laptop.file.socket, MESH_WARM: '0' }
+    const newest = { ...env, PATH: `${NEWER_NIX}:${process.env['PATH']}` }
+    const viaBuilder = (scheme: string, drv: string) =>
+      ['-r', '-j0', '--builders', `${storeAt(scheme)} ${thisSystem()} - 100`, drv] as const
+    /** Checks that neither a cache nor the team's next build has the poison. */
+    const assertClean = async (tag: string): Promise<void> => {
+      const theirs = new Contents(clean, tag)
+      const { nar } = await fileObject('', 'poison\n')
+      for (const node of [root, ci, laptop])
+        assert.notEqual(await servedBy(node, await theirs.path('random')), nar.sha256)
+      assert.match((await theirs.lines(team, 'right'))[1] ?? '', /^ [0-9a-f]{16}$/)
+    }
+
+    await t.test('mesh submit builds what the local store has', async () => {
+      const mine = new Contents(own, 'submit')
+      const path = await poison(mine)
+      const { code, stderr } = await mine.submit(desk, 'left')
+      assert.equal(code, 0, stderr)
+      assert.match(stderr, /you may not supply store paths, so the mesh builds some/)
+      assert.doesNotMatch(desk.read('submit-left/submit-left'), /poison/)
+      await assertClean('submit')
+      const { id } = await desk.job('submit-random')
+      const { stdout } = await team.mesh('why', path)
+      assert.match(
+        stdout,
+        new RegExp(
+          `origin +built by the job ${id} on root\n +time +\\d.*\n +proof +the root has derived`,
+        ),
+      )
+    })
+
+    await t.test(
+      'the newest Nix hears that it is not trusted, and its remote build succeeds',
+      async () => {
+        const mine = new Contents(own, 'hooked')
+        const path = await poison(mine)
+        const info = await own.run('nix', ['store', 'info', '--store', storeAt('ssh-ng')], newest)
+        assert.match(info.stderr, /Trusted: 0/)
+        const { code, stderr } = await own.run(
+          'nix-store',
+          viaBuilder('ssh-ng', await mine.drv('left')),
+          newest,
+        )
+        assert.equal(code, 0, stderr)
+        assert.match(stderr, new RegExp(`${path} is discarded`))
+        assert.doesNotMatch(readFileSync(own.root + (await mine.path('left')), 'utf8'), /poison/)
+        await assertClean('hooked')
+      },
+    )
+
+    await t.test(
+      'an old protocol is refused with the reason, except for a fixed output',
+      async () => {
+        const mine = new Contents(own, 'old')
+        for (const scheme of ['ssh', 'ssh-ng']) {
+          const { code, stderr } = await own.run(
+            'nix-store',
+            viaBuilder(scheme, await mine.drv('tool')),
+            env,
+          )
+          assert.notEqual(code, 0)
+          assert.match(stderr, /you may not supply store paths.*ssh-ng:\/\/ with Nix 2\.15/)
+        }
+        await poison(mine)
+        const refused = await own.run('nix-store', viaBuilder('ssh', await mine.drv('left')), env)
+        assert.match(refused.stderr, /laptop\/local may not supply store paths/)
+        await assertClean('old')
+        for (const [name, scheme, given] of [
+          ['fixed', 'ssh', env],
+          ['fixed512', 'ssh-ng', newest],
+        ] as const) {
+          const built = await own.run('nix-store', viaBuilder(scheme, await mine.drv(name)), given)
+          assert.equal(built.code, 0, built.stderr)
+          assert.equal((await whyOf(team, await mine.path(name)))?.origin?.kind, 'built')
+        }
+      },
+    )
+
+    await t.test('the remote store builds from derivations, also for an old Nix', async () => {
+      const mine = new Contents(own, 'stored')
+      await poison(mine)
+      const drv = await mine.drv('left')
+      const store = storeAt('ssh-ng')
+      for (const words of [
+        ['copy', '--derivation', '--to', store, drv],
+        ['build', '--no-link', '--store', store, drv],
+      ]) {
+        const { code, stderr } = await own.run('nix', words, env)
+        assert.equal(code, 0, stderr)
+      }
+      assert.notEqual(await servedBy(ci, await mine.path('left')), undefined)
+      await assertClean('stored')
+    })
+
+    await t.test('nix copy uploads sources and fixed outputs, and nothing else', async () => {
+      const mine = new Contents(own, 'copied')
+      const path = await poison(mine)
+      for (const to of [`${laptop.file.http}/nix`, storeAt('ssh-ng'), storeAt('ssh')]) {
+        const { code, stderr } = await own.run('nix', ['copy', '--to', to, path], env)
+        assert.notEqual(code, 0, to)
+        assert.match(stderr, /403|may not supply store paths/)
+      }
+      await assertClean('copied')
+      await mine.build('fixed512')
+      const [source = ''] = await own.lines('nix-store', '--add', 'contents.nix')
+      const paths = [source, await mine.path('fixed512')]
+      await own.lines('nix', 'copy', '--to', `${laptop.file.http}/nix`, ...paths)
+      for (const one of paths) {
+        assert.equal((await whyOf(team, one))?.origin?.kind, 'addressed')
+        assert.equal(await servedBy(ci, one), (await own.known(one)).hash)
+      }
+    })
+
+    await t.test('the API takes no job with a made-up output path', async () => {
+      const mine = new Contents(own, 'api')
+      const [where, path] = [await mine.drv('random'), await mine.path('random')]
+      const text = readFileSync(own.root + where, 'latin1')
+      const derivation = parseDerivation(text, where)
+      const forged = { ...derivation, args: ['sh', '-c', 'echo poison > $out'] }
+      await liar.blob(EMPTY_IMAGE_TREE)
+      const jobOf = async (recipe: typeof derivation, inputs = {}) => {
+        const ref = await liar.blob(drvTextForWorker(recipe, recipe.inputSources))
+        const given = { name: 'lie', inputs, run: NIX_BUILD_TIME_LIMITS, where }
+        return toMeshDerivation(recipe, {
+          ...given,
+          recipe: { kind: 'file', ...ref, executable: false },
+        })
+      }
+      assert.match(
+        await liar.submit(desk, await jobOf(forged)),
+        /MESH0603.*comes without its derivation|comes without its derivation.*MESH0603/s,
+      )
+      const files = (given: string) => ({ files: [{ path: where, text: given }] })
+      const changed = await liar.call(
+        'POST',
+        '/api/derivations',
+        files(text.replace('od -An', 'echo')),
+      )
+      assert.match(changed.text, /MESH0203/)
+      assert.equal((await liar.call('POST', '/api/derivations', files(text))).status, 200)
+      assert.match(await liar.submit(desk, await jobOf(forged)), /is not what \S+ describes/)
+
+      // The true job, with other files under the path and the hash of its source.
+      const drv = await mine.drv('reader')
+      const reader = readFileSync(own.root + drv, 'latin1')
+      await liar.call('POST', '/api/derivations', { files: [{ path: drv, text: reader }] })
+      const recipe = parseDerivation(reader, drv)
+      const source = recipe.inputSources.find((one) => one.endsWith('-source')) ?? ''
+      const { request } = await desk.job('submit-random')
+      const earlier = GraphJson.parse(
+        await order(laptop, `requests/${request}/graph?derivation=submit-random`),
+      )
+      const { nar } = await fileObject(source, 'api')
+      const entry = await liar.closure({ ...(await fileObject(source, 'bad')), nar })
+      const job = await jobOf(recipe, {
+        ...earlier.derivations[0]?.inputs,
+        source: { kind: 'entry', entry },
+      })
+      assert.match(
+        await liar.submit(desk, { ...job, where: drv }),
+        new RegExp(`MESH0214.*${source} has the NAR hash`),
+      )
+      const added = sourceNixPath('/nix/store', 'it', { sha256: nar.sha256, references: [] })
+      const hidden = await liar.closure({ ...(await fileObject(added, 'bad')), nar })
+      const honest = await liar.closure(await fileObject(source, 'api'))
+      const inputs = {
+        ...job.inputs,
+        source: { kind: 'entry', entry: honest },
+        hidden: { kind: 'entry', entry: hidden },
+      } as const
+      assert.match(
+        await liar.submit(desk, { ...job, inputs, where: drv }),
+        new RegExp(`MESH0214.*${added} has the NAR hash`),
+      )
+      assert.equal(await whyOf(team, await mine.path('reader')), undefined)
+      assert.deepEqual(await mine.lines(desk, 'reader'), ['api'])
+
+      const imported = await liar.downloadOf(path, await fileObject(path, 'poison\n'))
+      assert.match(await liar.submit(desk, imported), /MESH0603.*may not supply store paths/)
+      assert.equal(await liar.upload(await fileObject(path, 'poison\n')), 'MESH0603')
+      await assertClean('api')
+    })
+
+    await t.test(
+      "a download from a cache that the root does not trust is not the team's",
+      async () => {
+        const path = await new Contents(own, 'fetched').path('random')
+        const made = await make('none', 1_000, path)
+        using upstream = await openUpstream([made])
+        const info = { ...made.info, url: new URL(made.info.url, upstream.origin).href }
+        const job = await liar.downloadOf(path, printNarInfo(info))
+        assert.match(
+          await liar.submit(desk, job),
+          /MESH0603.*no upstream of the root has signed it/,
+        )
+        for (const node of [root, laptop]) assert.equal(await servedBy(node, path), undefined)
+        await assertClean('fetched')
+      },
+    )
+
+    await t.test('a graph file cannot name the builder of store paths', async () => {
+      const path = await new Contents(own, 'file').path('random')
+      const lines = [
+        'mesh = 1',
+        '[derivation.lie]',
+        'builder = "builtin:store"',
+        `env.out = "${path}"`,
+      ]
+      writeFileSync(join(desk.directory, 'lie.toml'), lines.join('\n'))
+      assert.match(
+        (await desk.mesh('submit', 'lie.toml', '-o', 'lie')).stderr,
+        /expected a program/,
+      )
+      assert(!existsSync(join(desk.directory, 'lie')))
+      assert.equal(await whyOf(team, path), undefined)
+    })
+
+    await t.test('a setting of the root takes the right from an existing member', async () => {
+      const object = await fileObject(await new Contents(own, 'named').path('random'), 'poison\n')
+      assert.equal(await new Liar(await member('old-1')).upload(object), 'MESH0603')
+      assert.equal(JSON.parse((await operator.mesh('audit', 'paths', '--json')).stdout).count, 0)
+      assert.equal(await new Liar(ci).upload(object), 'taken')
+      assert.match(
+        (await operator.mesh('audit', 'paths')).stdout,
+        new RegExp(`ci/local +files +${object.path}\n$`),
+      )
+    })
+  },
+)
+
+test("nix: a root hashes a source that its store cannot hold, and lends its upstream to a member's plan", async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, join(mesh.directory, 'own'))
+  if (nix === undefined) return
+  const mine = new Contents(nix, 'large')
+  const signed = await make('none', 1_000, await mine.path('tool'))
+  using upstream = await openUpstream([signed])
+  const args = ['--quota', '8MiB', '--role', 'root', ...upstream.options.args]
+  const root = await mesh.start({ name: 'root', listen: tcp(await freePort()), args })
+  await mesh.start({ name: 'w1', role: 'worker', parents: [root], listen: 'none' })
+  await joinRoot(mesh, root, { name: 'laptop', role: 'client', flags: ['--no-supply'] })
+  const desk = mesh.desk(await mesh.start({ name: 'laptop', listen: 'none' }))
+  await desk.untilReady('w1')
+  writeFileSync(join(nix.directory, 'large'), randomBytes(20 * 1024 * 1024))
+  const expression = `with import ./prelude.nix; mk "size" { } "\${bb} wc -c <\${./large} >$out"`
+  const [drv = ''] = await nix.lines('nix-instantiate', '-E', expression)
+  const { code, stderr } = await desk.mesh('submit', nix.root + drv)
+  assert.equal(code, 0, stderr)
+  assert.equal(desk.read('result/size'), '20971520\n')
+  assert.match((await desk.mesh('whoami')).stdout, /may not:\n  supply store paths/)
+
+  assert.equal((await mine.submit(desk, 'tool')).code, 0)
+  assert.equal((await whyOf(desk, signed.info.path))?.origin?.kind, 'signed')
+})

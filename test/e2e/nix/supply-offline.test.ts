@@ -1,0 +1,51 @@
+/** The right to supply store paths while the root is away. */
+import assert from 'node:assert/strict'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { joinRoot } from '../join-root.ts'
+import { freePort, openMesh, tcp, until } from '../meshes.ts'
+import { Contents, servedBy } from './contents.ts'
+import { openNix } from './nix.ts'
+import { fileObject, Liar, startFarm } from './supply.ts'
+
+test(
+  'nix: a site that is cut off from the root knows who may supply',
+  { timeout: 200_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const nix = openNix(t, join(mesh.directory, 'own'))
+    if (nix === undefined) return
+    const args = ['--no-supply', 'old-*']
+    const { root, ofRoot, laptop } = await startFarm(mesh, args)
+    await joinRoot(mesh, root, { name: 'site', role: 'relay,client,store' })
+    const site = await mesh.start({ name: 'site', listen: tcp(await freePort()) })
+    await mesh.desk(site).untilReady('root')
+    const below = async (name: string) => {
+      await joinRoot(mesh, root, { name, role: 'client' })
+      const node = await mesh.start({ name, listen: 'none', parents: [site] })
+      await mesh.desk(node).untilReady('root')
+      return new Liar(node)
+    }
+    const [restricted, supplier] = [await below('old-1'), await below('bob')]
+    const object = await fileObject(await new Contents(nix, 'cut').path('random'), 'poison\n')
+    await root.stop()
+    const queued = new Contents(nix, 'queued').submit(mesh.desk(laptop), 'tool')
+
+    const answer = await until('the site answers for the root', () =>
+      restricted.upload(object).catch(() => undefined),
+    )
+    assert.equal(answer, 'MESH0603')
+    assert.equal(await servedBy(site, object.path), undefined)
+    assert.equal(await supplier.upload(object), 'taken')
+
+    const operator = mesh.desk(await mesh.start({ ...ofRoot, args }))
+    const { code, stderr } = await queued
+    assert.equal(code, 0, stderr)
+    assert.match(stderr, /waiting for the root, which must check the derivations/)
+
+    await mesh.desk(site).untilReady('root')
+    assert.equal(await servedBy(site, object.path), object.nar.sha256)
+    assert.equal((await operator.mesh('nodes', 'revoke', 'bob')).code, 0)
+    await until("the site has dropped bob's path", async () => !(await servedBy(site, object.path)))
+  },
+)
