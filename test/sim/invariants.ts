@@ -157,9 +157,10 @@ export class StoringWatch {
       ({ isWanted, stores }) => isWanted && stores.size + Number(request.takesCopy) < 2,
     )
     const hasOther = [...scheduler.nodes.values()].some(
-      ({ connected, record, peerId }) =>
+      ({ connected, record, peerId, told }) =>
         connected &&
         record.roles.includes('store') &&
+        told.state !== 'full' &&
         lacking.some(({ stores }) => !stores.has(peerId)),
     )
     this.#sim.check(

@@ -4,6 +4,7 @@
  * fault-free farm of `--height` levels.
  */
 import { parseArgs } from 'node:util'
+import { HOLDERS } from './disks/sim-disks.ts'
 import { runFarm } from './tree/farm.ts'
 import { SHAPES } from './tree/topology.ts'
 import { TreeSimulation, type Mood } from './tree/tree-simulation.ts'
@@ -14,7 +15,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -29,6 +30,8 @@ const { values } = parseArgs({
     parts: { type: 'boolean', default: false },
     direct: { type: 'boolean', default: false },
     nix: { type: 'boolean', default: false },
+    disks: { type: 'boolean', default: false },
+    without: { type: 'string' },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
     trace: { type: 'boolean', default: false },
@@ -42,12 +45,14 @@ const [seeds = 0, seed = 0, nodes = 0, height = 0, jobs = 0] = [
   values.height,
   values.jobs,
 ].map(Number)
-const shape = CHOICES.find((known) => known === values.shape)
+// Only the simulation of one coordinator has disks.
+const shape = values.disks ? 'owner' : CHOICES.find((known) => known === values.shape)
+const without = HOLDERS.find((known) => known === values.without)
 const mood = MOODS.find((known) => known === values.mood)
 const areCounts = [seeds, seed, nodes, height, jobs].every(
   (count) => Number.isSafeInteger(count) && count >= 1,
 )
-if (!areCounts || shape === undefined || (values.mood !== undefined && mood === undefined)) {
+if (!areCounts || shape === undefined || mood !== values.mood || without !== values.without) {
   process.stderr.write(USAGE)
   process.exit(2)
 }
@@ -62,23 +67,24 @@ function add(report: object): void {
 }
 
 /** Runs the selected simulations for one seed. */
-function run(number: number, onTrace: (line: string) => void): void {
+async function run(number: number, onTrace: (line: string) => void): Promise<void> {
   if (nodes >= FARM_NODES_MIN) {
     add(runFarm({ seed: number, nodeCount: nodes, height, jobCount: jobs }))
     return
   }
-  if (shape === 'owner' || shape === 'any')
-    add(
-      new Simulation({
-        seed: number,
-        nodeCount: nodes,
-        isHasty: values.hasty,
-        isInParts: values.parts,
-        isDirect: values.direct,
-        isNix: values.nix,
-        onTrace,
-      }).run(),
-    )
+  if (shape === 'owner' || shape === 'any') {
+    const simulation = new Simulation({
+      seed: number,
+      nodeCount: nodes,
+      isHasty: values.hasty,
+      isInParts: values.parts,
+      isDirect: values.direct,
+      isNix: values.nix,
+      disks: values.disks ? { without } : undefined,
+      onTrace,
+    })
+    add(values.disks ? await simulation.runAsync() : simulation.run())
+  }
   if (shape !== 'owner')
     add(
       new TreeSimulation({
@@ -99,7 +105,7 @@ const runs = nodes >= FARM_NODES_MIN ? 1 : seeds
 for (let number = seed; number < seed + runs; number += 1) {
   const tail: string[] = []
   try {
-    run(number, (line) => {
+    await run(number, (line) => {
       if (values.trace) process.stdout.write(`${line}\n`)
       else if (tail.push(line) > 2 * TRACE_SHOWN) tail.splice(0, TRACE_SHOWN)
     })
@@ -108,8 +114,10 @@ for (let number = seed; number < seed + runs; number += 1) {
       error instanceof BrokenInvariant
         ? error.message
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
-    const chosen = mood === undefined ? '' : ` --mood ${mood}`
-    const flags = `${values.hasty ? ' --hasty' : ''}${values.parts ? ' --parts' : ''}${values.direct ? ' --direct' : ''}${values.nix ? ' --nix' : ''}${values.restores ? ' --restores' : ''}${values.failovers ? ' --failovers' : ''}`
+    const chosen = `${mood ? ` --mood ${mood}` : ''}${without ? ` --without ${without}` : ''}`
+    const flags = (['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers'] as const)
+      .map((name) => (values[name] ? ` --${name}` : ''))
+      .join('')
     process.stderr.write(
       `${tail.slice(-TRACE_SHOWN).join('\n')}\n${message}\nagain: npm run sim -- --seeds 1 --seed ${number} --nodes ${nodes} --shape ${shape}${chosen}${flags} --trace\n`,
     )

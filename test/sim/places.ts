@@ -16,6 +16,14 @@ export class Places {
     this.#everywhere.add(digest)
   }
 
+  isEverywhere(digest: Digest): boolean {
+    return this.#everywhere.has(digest)
+  }
+
+  remove(digest: Digest, peerId: string): void {
+    this.#now.get(digest)?.delete(peerId)
+  }
+
   has(digest: Digest, peerId: string): boolean {
     return this.#everywhere.has(digest) || this.#now.get(digest)?.has(peerId) === true
   }

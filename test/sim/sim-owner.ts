@@ -2,7 +2,8 @@
  * The simulated coordinator: the scheduler with a fake driver and disk. A crash loses unwritten records, and a write in
  * progress may or may not survive.
  */
-import type { Timer } from '../../src/base/clock.ts'
+import { sleep, type Timer } from '../../src/base/clock.ts'
+import { messageOf } from '../../src/base/errors.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import { JournalRecord, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
@@ -21,6 +22,8 @@ import {
 } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { seenBy } from '../scheduler/samples.ts'
+import { blobsOf } from './disks/node-storage.ts'
+import { OwnerRetainers } from './disks/owner-retainers.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
 import { PatienceWatch } from './patience-watch.ts'
@@ -60,6 +63,7 @@ export class Disk {
 /** Number of events between compactions. */
 const COMPACT_EVERY = 300
 const ARCHIVE_EVERY = 7
+const UNREACHED = 'it could not be brought'
 
 interface Compaction {
   /** Number of leading journal records that `isNeeded` filters. */
@@ -85,6 +89,7 @@ interface Batch {
 export class SimOwner {
   readonly scheduler: Scheduler
   readonly pathAuthority: SimPathAuthority
+  readonly retainers: OwnerRetainers | undefined
   readonly #sim: Simulation
   /** Blob providers learned since the last start. */
   readonly #providers = new Map<Digest, Set<string>>()
@@ -112,6 +117,7 @@ export class SimOwner {
       selfId: 'owner',
       providersOf: (digest) => [...(this.#providers.get(digest) ?? [])],
     })
+    this.retainers = sim.disks && new OwnerRetainers(sim, sim.disks, this)
     for (const fact of disk.facts) this.scheduler.replay(fact)
     this.#compaction = this.#beginCompaction()
     this.#take(this.scheduler.recover(this.#moment()))
@@ -157,6 +163,7 @@ export class SimOwner {
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
+    this.#sim.disks?.look(this.scheduler.state.requests.values())
     if (this.#events % ARCHIVE_EVERY === 0)
       this.scheduler.state.archive.shrink(compressInMemory, 1, 0)
   }
@@ -185,6 +192,10 @@ export class SimOwner {
       version: { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
       boot,
     })
+  }
+
+  isLinkedTo({ peerId }: SimWorker): boolean {
+    return this.isAlive && this.#ports.get(peerId)?.connection.isOpen === true
   }
 
   detach(worker: SimWorker, connection: Connection): void {
@@ -285,7 +296,8 @@ export class SimOwner {
   #release(effects: readonly Effect[]): void {
     for (const effect of effects) {
       if (effect.type === 'desired') this.#askDesired(effect.peerId)
-      if (effect.type === 'copy') this.#copy(effect.copy)
+      if (effect.type === 'copy' && this.#sim.disks) this.#sim.await(this.#copyToDisk(effect.copy))
+      else if (effect.type === 'copy') this.#copy(effect.copy)
       if (effect.type === 'agree') this.pathAuthority.ask(effect.question)
       if (effect.type === 'check') this.#check(effect)
       if (effect.type !== 'lookup') continue
@@ -308,22 +320,37 @@ export class SimOwner {
   }
 
   /** Simulates a copy. Some copies take longer than a request waits for replicas. */
-  #copy({ id, entries, to }: OutputCopy): void {
-    const { clock, dice, places } = this.#sim
+  #copy(copy: OutputCopy): void {
+    const { clock, dice } = this.#sim
     const tookMs = dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 2_000)
     clock.setTimer(tookMs, () => {
-      const worker = this.#sim.workerOf(to)
-      const digests = entries.flatMap((entry) => (entry.kind === 'symlink' ? [] : [entry.digest]))
+      const worker = this.#sim.workerOf(copy.to)
       const ok =
-        this.#ports.has(to) &&
+        this.#ports.has(copy.to) &&
         worker.isUp &&
-        digests.every((digest) => this.#sim.bring(digest, worker))
-      if (ok) for (const digest of digests) this.#addProvider(digest, to)
-      this.#sim.copies += Number(ok)
-      const lost = new Set(ok ? [] : digests.filter((digest) => places.isLost(digest)))
-      const message = ok ? '' : 'it could not be brought'
-      this.apply({ type: 'copied', copy: id, ok, message, lost })
+        blobsOf(copy.entries).every(({ digest }) => this.#sim.bring(digest, worker))
+      this.#copied(copy, ok ? '' : UNREACHED)
     })
+  }
+
+  async #copyToDisk(copy: OutputCopy): Promise<void> {
+    const { clock, dice } = this.#sim
+    await sleep(clock, dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 50))
+    const { storage } = this.#sim.workerOf(copy.to)
+    if (storage === undefined || !this.#ports.has(copy.to)) return this.#copied(copy, UNREACHED)
+    const problem = await storage
+      .obtain(blobsOf(copy.entries))
+      .then((missing) => (missing.length === 0 ? '' : UNREACHED), messageOf)
+    this.#copied(copy, problem)
+  }
+
+  #copied({ id, entries, to }: OutputCopy, message: string): void {
+    const ok = message === ''
+    const digests = blobsOf(entries).map(({ digest }) => digest)
+    if (ok) for (const digest of digests) this.#addProvider(digest, to)
+    this.#sim.copies += Number(ok)
+    const lost = new Set(ok ? [] : digests.filter((digest) => this.#sim.places.isLost(digest)))
+    this.apply({ type: 'copied', copy: id, ok, message, lost })
   }
 
   #check({ attempt, asks }: Extract<Effect, { type: 'check' }>): void {

@@ -3,6 +3,7 @@
  * and a fault-free phase, every accepted request must have ended and no state may leak.
  */
 import { createHash } from 'node:crypto'
+import { setImmediate } from 'node:timers/promises'
 import type { z } from 'zod'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
@@ -11,6 +12,7 @@ import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import { blobOf } from '../../src/wire/core/tree.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import { sha } from '../scheduler/samples.ts'
+import { SimDisks, type DiskOptions } from './disks/sim-disks.ts'
 import { Dice } from './dice.ts'
 import {
   checkHistory,
@@ -43,10 +45,14 @@ import { graphOf } from '../../src/scheduler/state/make-request.ts'
 const ROUGH_MS = 60_000
 /** Time allowed for all requests to end after faults stop. */
 const PEACE_MS_MAX = 600_000
+/** Each attempt of a job that does not fit waits a minute for space. */
+const PEACE_WITH_DISKS_MS_MAX = 3 * 3_600_000
 /** Time allowed for cleanup after all requests have ended. */
 const QUIET_MS = 40_000
 /** Time allowed for repairing replicas, including slow copies. */
 const REPAIR_MS_MAX = 200_000
+/** With disks, other users write until this time. */
+const OTHER_WRITES_MS = 180_000
 const EVENTS_MAX = 1_000_000
 
 export interface SimOptions {
@@ -66,6 +72,8 @@ export interface SimOptions {
   readonly isDirect?: boolean
   /** The derivations are builds of Nix, and a client lies about store paths. */
   readonly isNix?: boolean
+  /** Each node has a small store. Such a simulation needs `runAsync`. */
+  readonly disks?: DiskOptions | undefined
 }
 
 export interface SimReport {
@@ -83,6 +91,7 @@ export interface SimReport {
   readonly replacedClosures: number
   /** How often the liar did each thing. */
   readonly deeds: SimLiar['deeds']
+  readonly disks?: SimDisks['counts'] & { readonly downloads: number; readonly vanished: number }
 }
 
 /** An invariant does not hold; the message names the seed. */
@@ -107,6 +116,7 @@ export class Simulation {
   readonly #clients: readonly Client[]
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
+  readonly disks: SimDisks | undefined
   readonly storePaths = new SimNixPaths(this)
   readonly #liar = new SimLiar(this)
   readonly #made: Digest[] = []
@@ -128,6 +138,8 @@ export class Simulation {
   unreached = 0
   #crashes = 0
   #events = 0
+  /** The first error, since the production code catches those of its listeners. */
+  #failure: unknown
 
   constructor(options: SimOptions) {
     this.#options = options
@@ -141,6 +153,7 @@ export class Simulation {
       ? makeEqualMachines(dice, options.nodeCount)
       : makeMachines(dice, options.nodeCount, !this.isEventful)
     this.#workers = this.#machines.map((machine) => new SimWorker(this, machine))
+    this.disks = options.disks && new SimDisks(this, this.#workers, options.disks)
     const requestCount = dice.chance(0.2) ? dice.between(15, 25) : dice.between(2, 7)
     const plans = makePlans(dice, {
       requestCount,
@@ -167,6 +180,27 @@ export class Simulation {
   }
 
   run(): SimReport {
+    const events = this.#run()
+    while (events.next().done !== true);
+    return this.#report()
+  }
+
+  /** Lets the promises of the production code settle after each event. */
+  async runAsync(): Promise<SimReport> {
+    for (const _ of this.#run()) {
+      await setImmediate()
+      if (this.#failure !== undefined) throw this.#failure
+    }
+    return this.#report()
+  }
+
+  /** Ends the simulation if `work` fails. */
+  await(work: Promise<unknown>): void {
+    work.catch((error: unknown) => void (this.#failure ??= error))
+  }
+
+  *#run(): Generator<void> {
+    const { disks } = this
     this.#startOwner()
     for (const worker of this.#workers) worker.start()
     for (const client of this.#clients)
@@ -175,21 +209,30 @@ export class Simulation {
       if (plan.wire.session !== undefined) new SimSession(this, plan.wire).run()
     if (this.isNix) this.#liar.start({ fromMs: 6_000, toMs: ROUGH_MS - 10_000 })
     if (this.isEventful) this.#troubleSoon(this.dice.pick([400, 1_200, 4_000]))
-    this.#runUntil(ROUGH_MS, () => false)
+    if (disks !== undefined) {
+      disks.start(OTHER_WRITES_MS)
+      for (const { plan } of this.#clients) this.await(disks.clients.follow(plan.wire))
+    }
+    yield* this.#runUntil(ROUGH_MS, () => false)
     this.#makePeace()
-    this.#runUntil(ROUGH_MS + PEACE_MS_MAX, () => this.#areAllEnded() && this.#liar.isOver)
+    const peaceMs = disks === undefined ? PEACE_MS_MAX : PEACE_WITH_DISKS_MS_MAX
+    yield* this.#runUntil(ROUGH_MS + peaceMs, () => this.#areAllEnded() && this.#liar.isOver)
     this.#checkEnds()
     this.#liar.checkEnds()
-    this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
-    this.#runUntil(this.clock.nowMs() + REPAIR_MS_MAX, () => this.#unrepaired() === undefined)
+    if (disks !== undefined) yield* this.#runUntil(Infinity, () => disks.clients.areDone)
+    yield* this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
+    yield* this.#runUntil(
+      this.clock.nowMs() + REPAIR_MS_MAX,
+      () => this.#unrepaired() === undefined,
+    )
     this.#checkQuiet()
-    return this.#report()
   }
 
-  #runUntil(untilMs: number, isOver: () => boolean): void {
+  *#runUntil(untilMs: number, isOver: () => boolean): Generator<void> {
     while (!isOver() && this.clock.step(untilMs)) {
       this.#events += 1
       this.check(this.#events < EVENTS_MAX, `${EVENTS_MAX} events and no end`)
+      yield
     }
   }
 
@@ -201,8 +244,12 @@ export class Simulation {
   }
 
   check(holds: boolean, message: string): void {
-    if (!holds)
-      throw new BrokenInvariant(`seed ${this.#options.seed}, ${this.clock.nowMs()} ms: ${message}`)
+    if (holds) return
+    const error = new BrokenInvariant(
+      `seed ${this.#options.seed}, ${this.clock.nowMs()} ms: ${message}`,
+    )
+    this.#failure ??= error
+    throw error
   }
 
   trace(line: string): void {
@@ -224,16 +271,19 @@ export class Simulation {
   /** Transfers the blob to the worker, directly or through a store. Returns false if there is no route. */
   bring(digest: Digest, worker: SimWorker): boolean {
     if (this.places.has(digest, worker.peerId)) return true
-    const isThere = (other: SimWorker): boolean => other.isUp && other.connection !== undefined
-    const hub = this.#workers.some(
-      (other) => other.machine.isStore && other.machine.isOpen && isThere(other),
-    )
     const canCome = this.#workers.some(
-      (other) =>
-        this.places.has(digest, other.peerId) && isThere(other) && (other.machine.isOpen || hub),
+      (other) => this.places.has(digest, other.peerId) && this.canServe(other),
     )
     if (canCome) this.places.add(digest, worker.peerId)
     return canCome
+  }
+
+  /** Whether other nodes can download from the worker, directly or through a store. */
+  canServe(worker: SimWorker): boolean {
+    const isThere = (other: SimWorker): boolean => other.isUp && other.connection !== undefined
+    const isHub = (other: SimWorker): boolean =>
+      other.machine.isStore && other.machine.isOpen && isThere(other)
+    return isThere(worker) && (worker.machine.isOpen || this.#workers.some(isHub))
   }
 
   /** Records the use of an epoch. Returns false if an earlier coordinator process used it. */
@@ -260,7 +310,10 @@ export class Simulation {
     const count = counted.length
     this.#builds.set(build, counted)
     this.check(
-      this.isEventful || this.isCompared || count <= 1 + this.storePaths.uncheckedCount,
+      this.isEventful ||
+        this.isCompared ||
+        this.disks !== undefined ||
+        count <= 1 + this.storePaths.uncheckedCount,
       `${lease.name} (${lease.jobKey}) was built ${count} times, though nothing failed`,
     )
   }
@@ -349,6 +402,7 @@ export class Simulation {
       () => this.#loseBlobs(),
       () => this.#askLost(),
       () => this.#leave(),
+      ...(this.disks ? [() => this.#replaceDisk(worker)] : []),
       ...(this.isNix ? [() => this.owner && this.storePaths.uploadLocal(this.owner)] : []),
     ]
     dice.pick(troubles)()
@@ -387,6 +441,12 @@ export class Simulation {
     this.clock.setTimer(this.dice.between(100, 25_000), () => worker.start(next))
   }
 
+  #replaceDisk(worker: SimWorker): void {
+    this.#killWorker(worker)
+    this.trace(`empty disk on ${worker.machine.name}`)
+    this.disks?.lose(worker)
+  }
+
   /** Revokes the worker, possibly retroactively. */
   #revoke(worker: SimWorker): void {
     const { peerId, machine } = worker
@@ -420,7 +480,9 @@ export class Simulation {
     for (let count = this.dice.between(1, 3); count > 0 && this.#made.length > 0; count -= 1) {
       // Prefer the newest blob, which is likely to be needed next.
       const digest = this.dice.chance(0.5) ? this.#made.at(-1) : this.dice.pick(this.#made)
-      if (digest !== undefined && this.places.lose(digest)) this.trace(`lose ${digest.slice(0, 8)}`)
+      if (digest === undefined || !this.places.lose(digest)) continue
+      this.trace(`lose ${digest.slice(0, 8)}`)
+      this.disks?.lose(digest)
     }
   }
 
@@ -533,6 +595,7 @@ export class Simulation {
       MESH0402: behaviour === 'slow' && step.derivation.run.timeoutMs < SLOW_MS,
       MESH0301: client.plan.isImpossible || (noWait && this.isEventful),
       MESH0302: client.plan.wire.waitLimitMs !== undefined,
+      MESH0503: this.disks?.fits(client.plan.wire.id) === false,
       MESH0505: this.isEventful,
       MESH0506: this.isEventful,
       MESH0507: this.isEventful,
@@ -575,7 +638,10 @@ export class Simulation {
     const isAnyQuarantined = [...nodes.values()].some(({ state: taken }) => taken === 'quarantined')
     this.check(unrepaired === undefined, `${unrepaired} is done with too few replicas`)
     this.check(
-      this.#isAnyLost() || isAnyQuarantined || isQuiet(owner.scheduler, this.clock.nowMs()),
+      this.disks !== undefined ||
+        this.#isAnyLost() ||
+        isAnyQuarantined ||
+        isQuiet(owner.scheduler, this.clock.nowMs()),
       'a deadline is waited for',
     )
     checkReplay(this, owner.scheduler, owner.allFacts)
@@ -589,6 +655,8 @@ export class Simulation {
 
   /** Returns the id of a finished request that is under-replicated although it could be repaired. */
   #unrepaired(): string | undefined {
+    // A full store refuses copies, and evicts the outputs of ended requests.
+    if (this.disks !== undefined) return undefined
     return this.#done.find((request) => {
       const { takesCopy, replicasAtEnd, inParts } = request
       if (inParts !== undefined && replicasAtEnd === undefined) return false
@@ -622,6 +690,13 @@ export class Simulation {
       unreached: this.unreached,
       replacedClosures: this.storePaths.replacedCount,
       deeds: this.#liar.deeds,
+      ...(this.disks && {
+        disks: {
+          ...this.disks.counts,
+          downloads: this.disks.clients.downloadCount,
+          vanished: this.disks.clients.vanishedCount,
+        },
+      }),
     }
   }
 }

@@ -38,8 +38,8 @@ export interface CollectionResult {
 
 interface CollectorDeps {
   readonly log: Logger
-  readonly index: BlobIndex
-  readonly files: BlobFiles
+  readonly index: Pick<BlobIndex, 'find' | 'oldestFirst'>
+  readonly files: Pick<BlobFiles, 'use' | 'bytesOf' | 'readQuietly' | 'remove'>
   readonly needs: NeededBlobs
   readonly accessClock: LastAccessClock
 }

@@ -8,7 +8,7 @@ import type { Pins, StoredPin } from './pins.ts'
 import type { RetainedRef } from './retained-entry.ts'
 
 interface NeededBlobsDeps {
-  readonly pins: Pins
+  readonly pins: Pick<Pins, 'list'>
   readonly retainers: BlobRetainers
   readonly read: ReadListing
   readonly useTimeMs: () => number
