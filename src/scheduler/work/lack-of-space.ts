@@ -1,4 +1,6 @@
 /** Recognizes requests that cannot fit into the workers' stores, so that they fail rather than wait or build again. */
+import { mayEverStart } from '../match/match.ts'
+import { requirementOf } from '../match/requirements.ts'
 import { isStore } from '../nodes/stores.ts'
 import {
   failureOf,
@@ -85,6 +87,16 @@ export const isSelfBlocked = (context: SchedulerContext, { avoid }: Job): boolea
   selfBlockedRequestOf(context) !== undefined &&
   idleWorkersOf(context, isWorking)?.every(({ peerId }) => avoid.has(peerId)) === true
 
+/** A worker without the role `store` first tries to move its blobs to a store node. */
+const staysFull = ({ told, record, isStuck }: NodeEntry): boolean =>
+  told.state === 'full' && (isStore(record) || isStuck)
+
+interface Blocked {
+  readonly request: Request
+  /** The steps that only full workers could run, each with one of those. */
+  readonly steps: ReadonlyMap<Step, NodeEntry>
+}
+
 /** Ends the deadlock in which requests wait for workers that are full of those requests' own outputs. */
 export class FullWorkers {
   readonly #context: SchedulerContext
@@ -100,31 +112,42 @@ export class FullWorkers {
   sweep(): void {
     const { nowMs } = this.#context.eventTime
     const workers = idleWorkersOf(this.#context) ?? []
-    const request = this.#blockedBy(workers)
+    const { request, steps = [] } = this.#blockedBy(workers) ?? {}
     if (request !== this.#full?.request) this.#full = request && { request, sinceMs: nowMs }
     if (this.#full === undefined || nowMs - this.#full.sinceMs < FULL_GRACE_MS) return
-    const steps = [...this.#full.request.steps.values()].filter(isWaiting)
     this.#full = undefined
-    const [first] = workers
-    const limit = first?.told.isOverQuota === true ? '; the quota is store.quota or MESH_QUOTA' : ''
-    const why = `every worker is full; on ${first?.record.name}, ${first?.told.note}${limit}`
-    for (const step of steps) {
+    const which = workers.every(staysFull) ? 'every worker' : 'every worker that could run it'
+    for (const [step, { record, told }] of steps) {
+      const limit = told.isOverQuota === true ? '; the quota is store.quota or MESH_QUOTA' : ''
+      const why = `${which} is full; on ${record.name}, ${told.note}${limit}`
       const text = `${step.derivation.name} could not be run: ${why}`
       this.#requests.fail(step, failureOf(step, 'MESH0503', text))
     }
   }
 
-  #blockedBy(workers: readonly NodeEntry[]): Request | undefined {
-    // A worker without the role `store` first tries to move its blobs to a store node.
-    const staysFull = ({ told, record, isStuck }: NodeEntry): boolean =>
-      told.state === 'full' && (isStore(record) || isStuck)
-    if (workers.length === 0 || !workers.every(staysFull)) return undefined
-    // Other programs may free a disk, but not a quota.
-    const isOverQuota = workers.every(({ told }) => told.isOverQuota === true)
-    return [...this.#context.state.active].findLast(
-      (request) =>
-        (isImpatient(request) || (isOverQuota && holdsSpace(request))) &&
-        request.steps.values().some(isWaiting),
-    )
+  #blockedBy(workers: readonly NodeEntry[]): Blocked | undefined {
+    if (!workers.some(staysFull)) return undefined
+    const byRequirement = new Map<string, readonly NodeEntry[]>()
+    const workersFor = (step: Step): readonly NodeEntry[] => {
+      const requirement = requirementOf(step.job?.waiters ?? [step])
+      const able =
+        byRequirement.get(requirement.key) ??
+        workers.filter((one) => mayEverStart(requirement, one))
+      byRequirement.set(requirement.key, able)
+      return able
+    }
+    for (const request of [...this.#context.state.active].toReversed()) {
+      const isFinal = ({ told }: NodeEntry): boolean =>
+        // Other programs may free a disk, but not a quota.
+        isImpatient(request) || told.isOverQuota === true
+      if (!isImpatient(request) && !holdsSpace(request)) continue
+      const steps = new Map<Step, NodeEntry>()
+      for (const step of request.steps.values().filter(isWaiting)) {
+        const able = workersFor(step)
+        if (able[0] && able.every((one) => staysFull(one) && isFinal(one))) steps.set(step, able[0])
+      }
+      if (steps.size > 0) return { request, steps }
+    }
+    return undefined
   }
 }
