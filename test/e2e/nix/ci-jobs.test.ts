@@ -210,7 +210,7 @@ test(
     await advanceBy(mesh, 61_000)
     for (const { code, stderr } of [await waiting, await build('later')]) {
       assert.equal(code, 0, stderr)
-      assert.match(stderr, /mesh: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
+      assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
     }
   },
 )

@@ -160,9 +160,9 @@ function sessionFor(path: string): Word[] {
 
 const framed = (words: readonly Word[]): Word[] => [encoded(words).byteLength, ...words, 0]
 
-function pathInfoOf(path: string, archive: readonly Word[]): Word[] {
+function pathInfoOf(path: string, archive: readonly Word[], ...references: string[]): Word[] {
   const bytes = encoded(archive)
-  return [path, '', sha256(bytes), 0, 0, bytes.byteLength, 0, 0, '']
+  return [path, '', sha256(bytes), references.length, ...references, 0, bytes.byteLength, 0, 0, '']
 }
 
 /** Uses each operation of the daemon protocol. */
@@ -175,7 +175,7 @@ function daemonSessionFor(path: string): Word[] {
   return [
     [0x6e697863, 0x126, 0, 0],
     [39, ...pathInfoOf(path, ARCHIVE), 0, 0, ...framed([encoded(ARCHIVE)])],
-    [44, 0, 0, ...framed([1, ...pathInfoOf(drv, drvArchive), ...drvArchive])],
+    [44, 0, 0, ...framed([1, ...pathInfoOf(drv, drvArchive, path), ...drvArchive])],
     [1, path, 10, path, 11, path, 26, path, 38, path, 41, drv],
     [31, 2, path, out, 0],
     [40, 2, `${drv}!out`, out],
