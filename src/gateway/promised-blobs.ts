@@ -85,7 +85,7 @@ export class PromisedBlobs {
     const nowMs = clock.nowMs()
     const held: Held = this.#builds.get(build) ?? {
       id: randomId(random, 'b'),
-      retainer: store.retainers.use(),
+      retainer: store.retainers.use([], 'clients'),
       unreported: new Map(),
       activeAtMs: nowMs,
       reporting: Promise.resolve(),

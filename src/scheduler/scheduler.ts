@@ -27,6 +27,7 @@ import type { Reservations } from './plan/reservations.ts'
 import type { JobClassQueues } from './queue/queue.ts'
 import type { UnreachableInput } from './queue/input-reachability.ts'
 import type { FairShares } from './queue/shares.ts'
+import type { ClientDownloads } from './state/client-downloads.ts'
 import { acceptsCachedResult } from './state/credentials.ts'
 import { hasNoChildWorkers } from './tree/subtree-offer.ts'
 import type { DesiredNodeState, Effect, Event, EventTime } from './state/events.ts'
@@ -79,7 +80,7 @@ export class Scheduler {
 
   constructor(options: SchedulerOptions) {
     this.#components = makeSchedulerComponents(options)
-    const components: readonly object[] = Object.values(this.#components)
+    const components: readonly object[] = [...Object.values(this.#components), this.downloads]
     this.#timed = components.filter(
       (component): component is Timed => 'nextDeadlineMs' in component,
     )
@@ -90,6 +91,9 @@ export class Scheduler {
 
   get state(): State {
     return this.#components.context.state
+  }
+  get downloads(): ClientDownloads {
+    return this.#components.context.downloads
   }
   get nodes(): ReadonlyMap<string, NodeEntry> {
     return this.#components.context.nodes
@@ -289,6 +293,8 @@ export class Scheduler {
       case 'left':
         submissions.left(event.request)
         return
+      case 'download':
+        return context.downloads.report(event.request, event)
       case 'copied':
         this.#components.outputReplication.copied(event)
         return

@@ -66,6 +66,7 @@ import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
 import type { SpaceReservation } from './retention/space-meter.ts'
 import type { CompleteTrees } from './trees/complete-trees.ts'
+import type { BlobHolder } from '../wire/blobs/blob-holder.ts'
 
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
@@ -77,6 +78,7 @@ const IF_THERE = { throwIfNoEntry: false } as const
 export interface StoreUsage {
   /** Disk usage by retention class (pinned, retained, recent, idle). A blob counts toward its first match. */
   readonly classes: Readonly<Record<RetentionClass, StoreStats>>
+  readonly holders: Partial<Record<BlobHolder, StoreStats>>
   readonly executables: StoreStats
   readonly partial: StoreStats
   readonly trash: StoreStats
@@ -630,10 +632,14 @@ class FileStore implements FsBlobStore {
   }
 
   async usage(): Promise<StoreUsage> {
-    const { executables, partials, trash } = this.#components
+    const { executables, partials, trash, spaceManager, collector } = this.#components
+    const { optionalBytes } = spaceManager.space()
     const { classes } = await this.collect({ freeBytes: 0, isDryRun: true })
     return {
       classes,
+      holders: await spaceManager.remove((signal) =>
+        collector.countByHolder(optionalBytes, signal),
+      ),
       executables: executables.stats(),
       partial: await partials.measure(),
       trash: await trash.stats(),

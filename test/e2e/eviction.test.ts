@@ -345,6 +345,34 @@ test(
   },
 )
 
+test('eviction: a slow client holds its outputs until it has them', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const desk = mesh.desk(root)
+  const graph = desk.write('g.mesh.toml', manyOutputs(4))
+  const { child, ended, output } = desk.follow('submit', graph, '--progress', 'plain')
+  await until('the client to follow its request', async () => /j0/.test(output.stderr) || undefined)
+  child.kill('SIGSTOP')
+  const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
+  await desk.untilRequest('done', ({ state }) => state === 'done')
+  await flood(mesh, worker)
+  assert.deepEqual((await storageOf(worker)).holders?.clients, { count: 4, bytes: 4 * MB })
+  assert.match(
+    (await mesh.desk(worker).mesh('du')).stdout,
+    /^ {4}clients .* 3.8 MiB +4 blobs +what clients/m,
+  )
+  child.kill('SIGCONT')
+  const { code, stderr } = await ended
+  assert.equal(code, 0, stderr)
+  assert.doesNotMatch(stderr, /built again/)
+  const outputs = [0, 1, 2, 3].map((at) => readFileSync(join(desk.directory, `result/j${at}`)))
+  await flood(mesh, worker)
+  assert.deepEqual(
+    outputs.filter((bytes) => has(worker, bytes)),
+    [],
+  )
+})
+
 test(
   'eviction: a graph whose own outputs fill the only worker fails, and delivers them',
   options,

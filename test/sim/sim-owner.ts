@@ -163,7 +163,7 @@ export class SimOwner {
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
-    this.#sim.disks?.look(this.scheduler.state.requests.values())
+    this.#sim.disks?.look(this.scheduler.state.active)
     if (this.#events % ARCHIVE_EVERY === 0)
       this.scheduler.state.archive.shrink(compressInMemory, 1, 0)
   }

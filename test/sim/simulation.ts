@@ -8,6 +8,7 @@ import type { z } from 'zod'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Userland } from '../../src/wire/jobs/environment.ts'
+import { DOWNLOAD_SILENCE_MS_MAX } from '../../src/wire/jobs/download-report.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import { blobOf } from '../../src/wire/core/tree.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
@@ -91,7 +92,7 @@ export interface SimReport {
   readonly replacedClosures: number
   /** How often the liar did each thing. */
   readonly deeds: SimLiar['deeds']
-  readonly disks?: SimDisks['counts'] & { readonly downloads: number; readonly vanished: number }
+  readonly disks?: SimDisks['counts'] & SimDisks['clients']['counts']
 }
 
 /** An invariant does not hold; the message names the seed. */
@@ -219,7 +220,10 @@ export class Simulation {
     yield* this.#runUntil(ROUGH_MS + peaceMs, () => this.#areAllEnded() && this.#liar.isOver)
     this.#checkEnds()
     this.#liar.checkEnds()
-    if (disks !== undefined) yield* this.#runUntil(Infinity, () => disks.clients.areDone)
+    if (disks !== undefined) {
+      yield* this.#runUntil(Infinity, () => disks.clients.areDone)
+      yield* this.#runUntil(this.clock.nowMs() + DOWNLOAD_SILENCE_MS_MAX, () => false)
+    }
     yield* this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
     yield* this.#runUntil(
       this.clock.nowMs() + REPAIR_MS_MAX,
@@ -633,6 +637,7 @@ export class Simulation {
       state.openJobs.size === 0,
       `these jobs are open: ${[...state.openJobs.keys()].join()}`,
     )
+    this.check(!owner.scheduler.downloads.isAnyHeld, 'a client that is gone holds outputs')
     const unrepaired = this.#unrepaired()
     // A quarantine keeps a deadline pending even when no job waits.
     const isAnyQuarantined = [...nodes.values()].some(({ state: taken }) => taken === 'quarantined')
@@ -690,13 +695,7 @@ export class Simulation {
       unreached: this.unreached,
       replacedClosures: this.storePaths.replacedCount,
       deeds: this.#liar.deeds,
-      ...(this.disks && {
-        disks: {
-          ...this.disks.counts,
-          downloads: this.disks.clients.downloadCount,
-          vanished: this.disks.clients.vanishedCount,
-        },
-      }),
+      ...(this.disks && { disks: { ...this.disks.counts, ...this.disks.clients.counts } }),
     }
   }
 }

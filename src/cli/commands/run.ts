@@ -8,6 +8,7 @@
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
+import { OutputHold } from '../../client/submit/output-hold.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { PRIORITY_DEFAULT } from '../../wire/api/api.ts'
 import {
@@ -116,6 +117,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const program = args.operand(0)
   const found = findOnPath(program, context.env['PATH'] ?? '')
   let sent: Entry | undefined
+  await using holds = new AsyncDisposableStack()
   const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<SubmittedRun> =>
     retryIfInputsChange(async () => {
       const upload = new Upload()
@@ -139,6 +141,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
         },
         notice,
       )
+      if (outputs.length > 0) holds.use(new OutputHold(client, id))
       return { id, derivation }
     }, notice)
   const output = new CommandOutputStreamer(client, context)

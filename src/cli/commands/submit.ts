@@ -11,6 +11,7 @@ import {
   type Submission,
 } from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
+import { OutputHold } from '../../client/submit/output-hold.ts'
 import { VERIFICATION_BUILDS_MAX, type Graph, type RunLimits } from '../../wire/jobs/derivation.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -126,6 +127,7 @@ async function build(
     () => readAndSubmit({ client, context }, read, onNotice),
     onNotice,
   )
+  await using hold = isWritten ? new OutputHold(client, accepted.id) : undefined
   const isSilent = args.flag('detach') || isQuiet(context, args)
   const mayWait =
     context.privateNode === undefined ? !args.flag('no-wait') : waitLimitMs !== undefined
@@ -155,6 +157,7 @@ async function build(
   return await writeRequestResult(following, args, ended, {
     out,
     read: notice?.counting(client.blob) ?? client.blob,
+    hold,
     placed: source.placed,
     leftOut: source.leftOut,
   })

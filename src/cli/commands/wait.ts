@@ -1,6 +1,7 @@
 /** `mesh wait`: follows a request that was submitted before, as `mesh submit` does. */
 import { resolve } from 'node:path'
 import { EXIT } from '../../base/errors.ts'
+import { OutputHold } from '../../client/submit/output-hold.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient } from '../../client/api/client.ts'
 import { fetchBuildReport } from '../../client/api/fetch-report.ts'
@@ -20,6 +21,7 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
   if (out !== undefined) await checkReplaceable(resolve(context.cwd, out))
   using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
   const { id } = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
+  await using hold = out === undefined ? undefined : new OutputHold(client, id)
   const progress = openProgress(context, args.text('progress'), 'leave')
   const following = { client, context, progress }
   const first = await followWithProgress(following, id, () => {
@@ -38,6 +40,7 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
   const exit = await writeRequestResult(following, args, fetched, {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
+    hold,
   })
   const report = hasTextProgress(context, args) ? await fetchBuildReport(client, ended) : undefined
   if (report !== undefined) {

@@ -25,6 +25,7 @@ import {
 } from '../../client/outputs/output-directory.ts'
 import { quietModeLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
+import type { OutputHold } from '../../client/submit/output-hold.ts'
 import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
 import { diffUnreproducibleOutputs } from './report-differences.ts'
 import { printableLine } from '../../client/text/style.ts'
@@ -172,11 +173,13 @@ export async function writeRequestResult(
   {
     out,
     read = client.blob,
+    hold,
     placed = async (place) => place,
     leftOut = new Map(),
   }: {
     readonly out?: string
     readonly read?: ReadBlob
+    readonly hold?: OutputHold | undefined
     /** Chooses the part of an output that is written. */
     readonly placed?: GraphSource['placed']
     readonly leftOut?: GraphSource['leftOut']
@@ -192,7 +195,7 @@ export async function writeRequestResult(
     skipped = [],
   } = out === undefined
     ? {}
-    : await updateOutputs({ client, context, read, problem }, ended, out, places)
+    : await updateOutputs({ client, context, read, hold, problem }, ended, out, places)
   if (problem !== undefined && skipped.length > 0) {
     progress.finish(undefined)
     const { code, message, hints } = problem
@@ -253,9 +256,11 @@ async function updateOutputs(
     client,
     context,
     read,
+    hold,
     problem,
   }: Omit<FollowContext, 'progress'> & {
     readonly read: ReadBlob
+    readonly hold: OutputHold | undefined
     readonly problem: MeshError | undefined
   },
   ended: RequestView,
@@ -279,8 +284,16 @@ async function updateOutputs(
     return true
   }
   const ordered = problem === undefined ? places : await storedFirst(client, places)
+  // If the outputs do not fit at once, each needs the space of the one before.
+  const entries = new Map(
+    problem && namedOutputsOf(ended.outputs).map(({ name, entry }) => [name, entry]),
+  )
+  const onRead = async (name: string): Promise<void> => {
+    const entry = entries.get(name)
+    if (entry !== undefined) await hold?.written(entry)
+  }
   const removed = await writeOutputDirectory(
-    { clock, read, random, skips },
+    { clock, read, random, skips, onRead },
     directory,
     ordered,
     names,

@@ -12,6 +12,7 @@ import { formatBucketStatus } from './bucket-text.ts'
 import type { ViewOptions } from './query-views.ts'
 import { paint, padStart, printableLine, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
+import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',
@@ -21,6 +22,15 @@ const MEANINGS: Readonly<Record<StorageClass, string>> = {
   partial: 'partial downloads; resumed later',
   executables: 'executable copies for builds',
   trash: 'being removed',
+}
+const HOLDERS: Readonly<Record<BlobHolder, string>> = {
+  images: 'named, declared or pulled images',
+  jobs: 'inputs and outputs of the jobs on this node',
+  requests: 'sources and outputs that unfinished requests need',
+  clients: 'what clients have yet to download, or were told exists',
+  logs: 'the latest logs, and what failed jobs have left',
+  transfers: 'being downloaded, uploaded or copied',
+  results: 'the latest build events, and outputs without a second copy',
 }
 const BAR_COLUMNS = 28
 
@@ -33,11 +43,19 @@ export function storageLines(storage: Storage, style: Style): string[] {
     `${paint(style, 'strong', printableLine(storage.node))}  ${printableLine(storage.directory)}`,
     `  ${spaceText(space)}`,
   ]
-  for (const [name, { count, bytes }] of Object.entries(classes)) {
-    if (count === 0 && rows.length > 0) continue
-    lines.push(
-      `  ${name.padEnd(11)} ${bar(style, bytes / total)} ${padStart(formatSize(bytes), 9)}  ${padStart(plural(count, 'blob'), 12)}  ${meaningOf(name)}`,
-    )
+  const row = (
+    name: string,
+    { count, bytes }: Storage['classes']['idle'],
+    meaning: string,
+  ): string =>
+    `  ${name.padEnd(11)} ${bar(style, bytes / total)} ${padStart(formatSize(bytes), 9)}  ${padStart(plural(count, 'blob'), 12)}  ${meaning}`
+  for (const [name, amount] of Object.entries(classes)) {
+    if (amount.count === 0 && rows.length > 0) continue
+    lines.push(row(name, amount, meaningOf(name)))
+    for (const holder of name === 'leased' ? BlobHolder.options : []) {
+      const held = storage.holders?.[holder]
+      if (held !== undefined) lines.push(row(`  ${holder}`, held, HOLDERS[holder]))
+    }
   }
   if (space.state === 'full')
     lines.push(

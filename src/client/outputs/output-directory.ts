@@ -102,6 +102,8 @@ export async function checkOutputDirectory(
 }
 
 interface OutputWriterDeps {
+  /** Called when the blobs of an output are no longer needed. Must not reject. */
+  readonly onRead?: (name: string) => Promise<void>
   readonly clock: Clock
   readonly read: ReadBlob
   readonly random: Random
@@ -116,7 +118,7 @@ interface OutputWriterDeps {
  * Removes the earlier versions of the outputs `unbuilt`, unless the user has changed them, and returns their names.
  */
 export async function writeOutputDirectory(
-  { clock, read, random, skips }: OutputWriterDeps,
+  { clock, read, random, skips, onRead }: OutputWriterDeps,
   directory: string,
   places: readonly NamedOutput[],
   unbuilt: readonly string[] = [],
@@ -146,7 +148,10 @@ export async function writeOutputDirectory(
     for (const { name, entry } of places) {
       const path = join(directory, name)
       const before = await readPlace(path, written.get(name))
-      if (before !== undefined && sameEntry(before, entry)) continue
+      if (before !== undefined && sameEntry(before, entry)) {
+        await onRead?.(name)
+        continue
+      }
       const beside = temporary()
       try {
         await materialize(read, entry, beside)
@@ -156,6 +161,7 @@ export async function writeOutputDirectory(
         continue
       }
       swaps.push({ path, beside, name, entry })
+      await onRead?.(name)
       written.set(name, before === undefined ? [entry] : [before, entry])
     }
     const removed: string[] = []

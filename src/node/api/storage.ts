@@ -71,13 +71,14 @@ export async function storageReportOf({
   directory,
   bucket,
 }: Pick<StorageDeps, 'store' | 'bucket' | 'node' | 'directory'>): Promise<Storage> {
-  const { classes, executables, partial, trash } = await store.usage()
+  const { classes, holders, executables, partial, trash } = await store.usage()
   return {
     v: 1,
     node,
     directory,
     space: spaceOf(store.space()),
     classes: { ...classes, partial, executables, trash },
+    holders,
     ...(bucket && { bucket: bucket.state() }),
   }
 }

@@ -109,7 +109,7 @@ export class DeclaredImages implements AsyncDisposable {
     const entry = await readDirectory({ sink, leftOut }, path, { skipsUnreadable: true, signal })
     if (entry.kind !== 'dir') throw new MeshError('MESH0207', `${path} is no directory`)
     const { digest, size } = entry
-    this.#held.use(store.retainers.use([{ digest, size, kind: 'dir' }]))
+    this.#held.use(store.retainers.use([{ digest, size, kind: 'dir' }], 'images'))
     const image = await describeImage(blobReadFunctionOf(store), entry, system)
     const stored = imageNameOf(name)
     const others = this.#ready.filter((ready) => ready.name !== stored)

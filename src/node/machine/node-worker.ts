@@ -164,7 +164,10 @@ export class NodeWorker implements AsyncDisposable {
         },
       })
     const hold: DebugShellDeps['hold'] = (entries) =>
-      store.retainers.use(entries.filter((entry) => entry.kind !== 'symlink'))
+      store.retainers.use(
+        entries.filter((entry) => entry.kind !== 'symlink'),
+        'jobs',
+      )
     this.#log = log
     this.#executor = executor
     this.#machine = machine

@@ -21,8 +21,6 @@ const TAKERS_MAX = 256
 export const REPLICATION_WAIT_MS_MAX = 60_000
 /** Maximum number of finished requests queued for background repair; the oldest is dropped. */
 export const REPLICA_REPAIRS_MAX = 1_000
-/** Time for a client to download the outputs of a request, before their repair may evict some of them. */
-const DOWNLOAD_MS = 600_000
 const COPIES_MAX = 32
 const REPAIR_COPIES_MAX = 4
 const COPIES_PER_REQUEST_MAX = 2
@@ -175,11 +173,13 @@ export class OutputReplication {
     this.#spareFullStores(request)
   }
 
-  /** The outputs have just lost their leases, so a full store would take the missing ones in place of those that it has. */
+  /** Unless a client holds the outputs, a full store would take the missing ones in place of those that it has. */
   #spareFullStores(request: Request): void {
+    const { downloads, eventTime } = this.#context
     const care = this.#repairs.get(request)
-    if (care === undefined) return
-    const againAtMs = this.#context.eventTime.nowMs + DOWNLOAD_MS
+    const pauseMs = care && downloads.pauseOfCopiesMs(request)
+    if (care === undefined || pauseMs === undefined) return
+    const againAtMs = eventTime.nowMs + pauseMs
     for (const { stores } of request.steps.values())
       for (const peerId of stores.keys())
         if (this.#isFull(peerId)) care.failed.set(peerId, { count: 0, againAtMs, isCrowded: true })

@@ -1,4 +1,5 @@
 /** The input and output of the scheduler: events, effects, and the desired state of a node. */
+import type { DownloadReport } from '../../wire/jobs/download-report.ts'
 import type { EncodedAction } from '../../wire/jobs/action.ts'
 import type { BuildUpdate } from '../../wire/jobs/build-details.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
@@ -106,6 +107,7 @@ export type Event =
   | { type: 'detachable'; request: string }
   /** The client has detached, and will not keep a copy of the outputs. */
   | { type: 'left'; request: string }
+  | ({ type: 'download'; request: string } & DownloadReport)
   /** A requested output of a finished request could not be fetched, and must be rebuilt. */
   | { type: 'lost'; request: string; derivation: string }
   | { type: 'node-up'; record: PeerRecord; version: NodeEntry['version']; boot: string }

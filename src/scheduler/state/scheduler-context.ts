@@ -2,6 +2,7 @@
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { changeCausedBy } from './changes.ts'
+import { ClientDownloads } from './client-downloads.ts'
 import type { Effect, EventTime } from './events.ts'
 import { DirtyMarks } from './marks.ts'
 import { DescendantNodes } from './members.ts'
@@ -34,6 +35,7 @@ const RETURN_MS = 30_000
 
 export class SchedulerContext {
   readonly state: State
+  readonly downloads: ClientDownloads
   /** Child nodes and the local worker, by peer id. */
   readonly nodes = new Map<string, NodeEntry>()
   /** The nodes in the children's subtrees. */
@@ -70,6 +72,7 @@ export class SchedulerContext {
     this.hasParents = hasParents
     this.takesChildren = takesChildren
     this.state = new State({ halfLifeMs })
+    this.downloads = new ClientDownloads(this.state, () => this.eventTime)
   }
 
   /** Whether this node is in its grace period after a restart. */

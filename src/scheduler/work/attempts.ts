@@ -116,7 +116,9 @@ export class AttemptFinisher {
     const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
     const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
     const isBlocked = isQuotaError(error) && isSelfBlocked(this.#context, job)
-    for (const step of [...job.waiters]) {
+    // A slow client must not fail the jobs of others. Its download ends, and frees space.
+    const awaitsDownload = isQuotaError(error) && !isTooLarge && this.#context.downloads.isAnyHeld
+    for (const step of awaitsDownload ? [] : [...job.waiters]) {
       const isHopeless = isBlocked || (lacksSpace && (isTooLarge || isImpatient(step.request)))
       if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue
       const tried = isHopeless

@@ -19,16 +19,16 @@ import type { RequestFinisher } from './requests.ts'
 /** A full node needs up to this time to notice that some of its blobs are no longer needed. */
 const FULL_GRACE_MS = 10_000
 
-type Fleet = Pick<SchedulerContext, 'state' | 'isRecovering'> & {
+type Fleet = Pick<SchedulerContext, 'state' | 'isRecovering' | 'downloads'> & {
   readonly nodes: ReadonlyMap<string, NodeEntry>
 }
 
 const isWorking = (attempt: Attempt): boolean =>
   isAttemptLive(attempt) && (attempt.state !== 'uploading' || attempt.waitsFor === undefined)
 
-/** Returns the workers if all are connected and idle, so that no job's end can free space. Relays hide their workers. */
+/** Returns the workers if all are connected and idle, and no download can free space either. Relays hide their workers. */
 function idleWorkersOf(
-  { nodes, isRecovering }: Fleet,
+  { nodes, isRecovering, downloads }: Fleet,
   isBusy: (attempt: Attempt) => boolean = isAttemptLive,
 ): NodeEntry[] | undefined {
   const workers: NodeEntry[] = []
@@ -38,7 +38,7 @@ function idleWorkersOf(
     if (!node.connected || node.attempts.values().some(isBusy)) return undefined
     workers.push(node)
   }
-  return isRecovering || workers.length === 0 ? undefined : workers
+  return isRecovering || workers.length === 0 || downloads.isAnyHeld ? undefined : workers
 }
 
 /** A full disk may have room again at the next attempt. The stores of all versions name the setting of their quota. */

@@ -14,6 +14,7 @@ import type { BlobMarks, NeededBlobs } from './needed-blobs.ts'
 import type { RetainedRef } from './retained-entry.ts'
 import type { SpacePlan } from './space-plan.ts'
 import type { LastAccessClock } from './last-access-clock.ts'
+import type { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 /** Number of blobs removed per batch; small enough not to delay readers. */
 const REMOVE_BATCH = 256
@@ -104,6 +105,13 @@ export class BlobGarbageCollector {
         'garbage collected',
       )
     return unusedMs
+  }
+
+  countByHolder(
+    optionalBytes: number,
+    signal: AbortSignal,
+  ): Promise<Partial<Record<BlobHolder, StoreStats>>> {
+    return this.#deps.needs.countByHolder(optionalBytes, signal)
   }
 
   /** Classifies all blobs, and removes idle ones, least recently used first. */

@@ -6,6 +6,7 @@ import type { BlobRetainers } from './retainers.ts'
 import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins, StoredPin } from './pins.ts'
 import type { RetainedRef } from './retained-entry.ts'
+import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 interface NeededBlobsDeps {
   readonly pins: Pick<Pins, 'list'>
@@ -131,6 +132,31 @@ export class NeededBlobs {
       },
       [Symbol.dispose]: () => held.dispose(),
     }
+  }
+
+  /** Counts the stored blobs of each holder that has any, without pinned ones. Optional retainers get `optionalBytes`. */
+  async countByHolder(
+    optionalBytes: number,
+    signal: AbortSignal,
+  ): Promise<Partial<Record<BlobHolder, StoreStats>>> {
+    const { retainers } = this.#deps
+    const stronger = [await this.#markPins(signal)]
+    const counts: Partial<Record<BlobHolder, StoreStats>> = {}
+    for (const holder of BlobHolder.options) {
+      const isOptional = holder === 'results'
+      const marker = new CountingMarker(
+        this.#deps,
+        [...stronger],
+        isOptional ? optionalBytes : Infinity,
+      )
+      await marker.markAll(
+        isOptional ? retainers.optionalEntries() : retainers.entriesOf(holder),
+        signal,
+      )
+      stronger.push(marker)
+      if (marker.totals.count > 0) counts[holder] = marker.totals
+    }
+    return counts
   }
 
   async #markPins(signal: AbortSignal): Promise<CountingMarker> {

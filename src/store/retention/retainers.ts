@@ -8,6 +8,7 @@ import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { SetDigest } from '../../wire/core/set-digest.ts'
 import type { RetainedEntry, RetainedRef } from './retained-entry.ts'
+import type { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 const HOLDERS_MAX = 4_096
 /** Maximum number of entries across all holders, at about 100 bytes each. */
@@ -16,6 +17,8 @@ const ENTRIES_MAX = 1_000_000
 export interface RetainerEntry extends RetainedEntry {
   /** Whether the holder can do without the entry. Such a retainer never makes the store full. */
   readonly isOptional?: boolean | undefined
+  /** By default `requests`. */
+  readonly holder?: BlobHolder | undefined
 }
 
 export interface RetainerChange {
@@ -35,6 +38,8 @@ interface Held {
   readonly entries: Kinds
   /** The optional ones among `entries`, oldest first. */
   readonly optional: Set<Digest>
+  /** The entries that are not kept for requests. */
+  readonly holders: Map<Digest, BlobHolder>
   readonly set: SetDigest
   /** Expiry on the monotonic clock. */
   endsAtMs: number
@@ -50,7 +55,7 @@ export class BlobRetainers {
   readonly #onAdded: (entry: RetainedRef) => void
   readonly #entriesMax: number
   readonly #held = new Map<string, Held>()
-  readonly #local = new Set<Kinds>()
+  readonly #local = new Map<Kinds, BlobHolder>()
   /** Retained digests that have been handed over to other nodes. */
   readonly #elsewhere = new Set<Digest>()
   /** The local retainers that have ended since `rememberEnded`. */
@@ -72,6 +77,7 @@ export class BlobRetainers {
     const held: Held = {
       entries: new Map(),
       optional: new Set(),
+      holders: new Map(),
       set: new SetDigest(),
       endsAtMs: Infinity,
     }
@@ -93,6 +99,7 @@ export class BlobRetainers {
     for (const digest of change.remove) {
       if (!held.entries.delete(digest)) continue
       held.optional.delete(digest)
+      held.holders.delete(digest)
       held.set.exclude(digest)
       this.#entryCount--
     }
@@ -116,9 +123,9 @@ export class BlobRetainers {
   }
 
   /** Protects the entries of a local fetch or build until disposed. Exempt from expiry and limits. */
-  use(entries: Iterable<RetainedEntry> = []): LocalRetainer {
+  use(entries: Iterable<RetainedEntry> = [], holder: BlobHolder = 'transfers'): LocalRetainer {
     const kinds: Kinds = new Map()
-    this.#local.add(kinds)
+    this.#local.set(kinds, holder)
     const add = (more: Iterable<RetainedRef>): void => {
       for (const entry of more) {
         addKind(kinds, entry)
@@ -150,15 +157,25 @@ export class BlobRetainers {
 
   /** Yields the entries that are needed here, once per holder. */
   *entries(): Generator<RetainedRef> {
-    for (const kinds of this.#local) for (const [digest, kind] of kinds) yield { digest, kind }
+    for (const kinds of this.#local.keys())
+      for (const [digest, kind] of kinds) yield { digest, kind }
     yield* this.#required()
   }
 
-  *#required(): Generator<RetainedRef> {
+  /** Like `entries`, for one kind of holder. */
+  *entriesOf(holder: BlobHolder): Generator<RetainedRef> {
+    for (const [kinds, own] of this.#local)
+      if (own === holder) for (const [digest, kind] of kinds) yield { digest, kind }
+    yield* this.#required(holder)
+  }
+
+  *#required(only?: BlobHolder): Generator<RetainedRef> {
     this.#expire()
-    for (const { entries, optional } of this.#held.values())
-      for (const [digest, kind] of entries)
+    for (const { entries, optional, holders } of this.#held.values())
+      for (const [digest, kind] of entries) {
+        if (only !== undefined && only !== (holders.get(digest) ?? 'requests')) continue
         if (!optional.has(digest) && !this.#elsewhere.has(digest)) yield { digest, kind }
+      }
   }
 
   /** Yields the entries of optional retainers, each holder's newest first. */
@@ -170,7 +187,7 @@ export class BlobRetainers {
 
   /** Yields the entries that are needed by other nodes but not used by this process. */
   *forOthers(): Generator<RetainedRef> {
-    const seen = new Set(this.#local.values().flatMap((kinds) => kinds.keys()))
+    const seen = new Set(this.#local.keys().flatMap((kinds) => kinds.keys()))
     for (const entry of this.#required()) {
       if (seen.has(entry.digest)) continue
       seen.add(entry.digest)
@@ -193,13 +210,15 @@ export class BlobRetainers {
     return { holderCount: this.#held.size, entryCount: this.#entryCount }
   }
 
-  #add({ entries, optional, set }: Held, added: readonly RetainerEntry[]): void {
+  #add({ entries, optional, holders, set }: Held, added: readonly RetainerEntry[]): void {
     for (const entry of added) {
       if (!entries.has(entry.digest)) {
         set.include(entry.digest)
         this.#entryCount++
       }
       addKind(entries, entry)
+      if (entry.holder === undefined) holders.delete(entry.digest)
+      else holders.set(entry.digest, entry.holder)
       if (entry.isOptional === true) optional.add(entry.digest)
       else {
         optional.delete(entry.digest)

@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import { BucketState } from './bucket.ts'
 import { DigestHex, Size } from '../core/digest.ts'
+import { BlobHolder } from './blob-holder.ts'
 
 const count = z.int().min(0)
 const Amount = z.object({ count, bytes: count })
@@ -43,6 +44,8 @@ export const Storage = z.object({
   directory: z.string(),
   space: DiskUsageView,
   classes: z.record(StorageClass, Amount),
+  /** Divides the class `leased` by who holds its blobs. Nodes before 0.7 omit it. */
+  holders: z.partialRecord(BlobHolder, Amount).optional(),
   /** State of the node's S3 bucket; absent if it has none. */
   bucket: BucketState.optional(),
 })

@@ -128,6 +128,7 @@ import { ImagePullRequest, PullState } from '../images/image-pull.ts'
 import { ImageView, PutImageRequest } from '../images/images.ts'
 import { BuildDescription, BuildUpdate, TokenBuildUpdate } from '../jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../jobs/build-report.ts'
+import { DownloadReport } from '../jobs/download-report.ts'
 import {
   CacheLookupRequest,
   CacheLookupResponse,
@@ -314,6 +315,9 @@ export const ROUTES_BY_TAG = {
     }),
     'GET /api/requests/{id}/report': get('read', 'Get the last report of a build', BuildReport),
     'POST /api/requests/{id}/report': post('steer', 'Keep an open request open, or close it', BuildReportRequest, RequestView),
+    'POST /api/requests/{id}/download': post('steer', 'Hold the outputs until they are downloaded', DownloadReport, Empty, {
+      description: 'A report holds them for 60 s, and up to an hour after the end of the request.',
+    }),
     'POST /api/requests/{id}/leave': post('steer', 'Report that the client will not download the outputs', undefined, RequestView),
     'POST /api/requests/{id}/lost': post('steer', 'Report a lost output', undefined, RequestView, {
       query: z.object({ derivation: z.string().describe('The derivation to build again.') }),

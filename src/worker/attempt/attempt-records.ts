@@ -217,7 +217,8 @@ export class AttemptRecords {
       this.#users.set(digest, users + 1)
       return users === 0
     })
-    if (add.length > 0) this.#deps.retainers.change(HOLDER, { add, remove: [] }, HOLD_MS)
+    const logs = add.map((entry) => ({ ...entry, holder: 'logs' as const }))
+    if (add.length > 0) this.#deps.retainers.change(HOLDER, { add: logs, remove: [] }, HOLD_MS)
   }
 
   #drop(record: AttemptRecord, why: string): void {

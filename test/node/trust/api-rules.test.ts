@@ -63,6 +63,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   steer: [
     'POST requests/ID/report',
     'POST requests/ID/return',
+    'POST requests/ID/download',
     'POST requests/ID/leave',
     'POST requests/ID/lost',
     'POST requests/ID/boost',

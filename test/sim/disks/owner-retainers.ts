@@ -1,11 +1,7 @@
 /** The coordinator's retainers on the simulated nodes, wired as in src/node/coordinator/wiring/blob-components.ts. */
 import { sleep } from '../../../src/base/clock.ts'
 import { keepBlobs } from '../../../src/node/blobs/keep-and-check.ts'
-import {
-  neededBlobs,
-  optionalBlobs,
-  outputsOfFreshFailures,
-} from '../../../src/node/coordinator/blobs/retained-blobs.ts'
+import { neededBlobs, optionalBlobs } from '../../../src/node/coordinator/blobs/retained-blobs.ts'
 import { RetainerSets } from '../../../src/node/coordinator/blobs/retainer-sets.ts'
 import { selfBlockedRequestOf } from '../../../src/scheduler/work/lack-of-space.ts'
 import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
@@ -34,11 +30,11 @@ export class OwnerRetainers {
     this.#sets = new RetainerSets({
       clock,
       log: SILENT,
-      needed: () => [
-        ...(disks.without === 'requests' ? [] : neededBlobs(state)),
-        ...this.#forClients(),
+      held: () => [
+        ['requests', disks.without === 'requests' ? [] : neededBlobs(state)],
+        ['clients', this.#forClients()],
+        ['results', optionalBlobs(state)],
       ],
-      optional: () => optionalBlobs(state),
       providersOf: (digest) =>
         disks
           .holdersOf(digest)
@@ -59,10 +55,9 @@ export class OwnerRetainers {
   }
 
   #forClients() {
-    const { state } = this.#owner.scheduler
-    return this.#disks.without === 'clients'
-      ? []
-      : [...outputsOfFreshFailures(state, this.#sim.clock.wallMs())]
+    const { downloads } = this.#owner.scheduler
+    if (this.#disks.without === 'clients') return []
+    return [...downloads.held(), ...downloads.guessed(this.#sim.clock.wallMs())]
   }
 
   #beat(): void {

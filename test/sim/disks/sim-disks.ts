@@ -148,16 +148,13 @@ export class SimDisks {
     this.counts.pins += 1
   }
 
-  /** Notes how much space the requests could need now. Called after each event of the coordinator. */
+  /** Notes how much space the active requests could need now. Called after each event of the coordinator. */
   look(requests: Iterable<Request>): void {
-    const all = [...requests].filter(
-      ({ state, wire }) => state === 'active' || this.clients.mayHold(wire.id),
-    )
+    const all = [...requests]
     const names = all.flatMap(({ wire }) => wire.graph.derivations.map(({ name }) => name))
     const bytes = names.reduce((sum, name) => sum + this.sizeOf(name), 0)
-    for (const { wire, state } of all)
-      if (state === 'active')
-        this.#peakBytes.set(wire.id, Math.max(bytes, this.#peakBytes.get(wire.id) ?? 0))
+    for (const { wire } of all)
+      this.#peakBytes.set(wire.id, Math.max(bytes, this.#peakBytes.get(wire.id) ?? 0))
   }
 
   /** Whether each store had room for all outputs of the request, and of the requests beside it. */

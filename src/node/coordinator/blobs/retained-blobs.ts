@@ -7,9 +7,6 @@ import { sourceEntriesOf } from '../../../wire/jobs/source-entries.ts'
 import { inputEntriesOf, NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import { retainedEvents } from './retained-events.ts'
 
-/** The time within which a worker has stopped the jobs of a request that has failed. */
-const CANCELLING_MS = 3_000
-
 /** Yields what unfinished work needs. A node stops taking jobs rather than evict it. */
 export function* neededBlobs(state: State): Generator<Entry> {
   for (const isRunning of [true, false])
@@ -49,19 +46,6 @@ function* sourcesOf(request: Request): Generator<Entry> {
 const areOutputsNeeded = ({ phase, isWanted, dependents, derivation }: Step): boolean =>
   phase === 'done' &&
   (isWanted || derivation.builder === NIX_STORE_BUILDER || dependents.some(isStepUnfinished))
-
-/**
- * Yields the outputs that the client of a request is about to download, if that request has just failed. Its other jobs
- * are still being cancelled, and one that is storing its outputs would evict these.
- */
-export function* outputsOfFreshFailures(state: State, nowWallMs: number): Generator<Entry> {
-  for (const { state: requestState, takesCopy, endedAtWall = 0, wire, steps } of state.finished) {
-    if (requestState !== 'failed' || wire.keepGoing || !takesCopy) continue
-    if (Math.abs(nowWallMs - endedAtWall) >= CANCELLING_MS) continue
-    for (const { isWanted, outputs } of steps.values())
-      if (isWanted) yield* Object.values(outputs ?? {})
-  }
-}
 
 /** Yields what users may still ask for, and what has no other protection. It gives way to work. */
 export function* optionalBlobs(state: State): Generator<Entry> {

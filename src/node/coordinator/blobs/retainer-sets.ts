@@ -16,6 +16,7 @@ import {
   type NodeRpcCall,
   type CallStatus,
 } from '../../../wire/work/work-messages.ts'
+import type { BlobHolder } from '../../../wire/blobs/blob-holder.ts'
 
 /** Interval at which each node's set of blobs to keep is recomputed. A node also asks before it evicts. */
 const REFRESH_MS = 20_000
@@ -38,9 +39,8 @@ type Kept = Keep['add'][number]
 export interface RetainerSetsDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** The entries to keep, most urgent first. */
-  readonly needed: () => Iterable<Entry>
-  readonly optional: () => Iterable<Entry>
+  /** The entries to keep, most urgent first. Those of the holder `results` give way to work. */
+  readonly held: () => Iterable<readonly [BlobHolder, Iterable<Entry>]>
   /** Returns the online nodes that have the blob. */
   readonly providersOf: (digest: Digest) => readonly string[]
   readonly call: (peerId: string, keep: Keep, signal: AbortSignal) => Promise<CallStatus>
@@ -122,16 +122,13 @@ export class RetainerSets {
   }
 
   async #wanted(): Promise<Map<string, Map<Digest, Kept>>> {
-    const { needed, optional, providersOf } = this.#deps
+    const { held, providersOf } = this.#deps
     const wanted = new Map<string, Map<Digest, Kept>>()
     const seen = new Set<string>()
     let entryCount = 0
     let lookupCount = 0
-    for (const [entries, isOptional] of [
-      [needed, false],
-      [optional, true],
-    ] as const)
-      for (const entry of entries()) {
+    for (const [holder, entries] of held())
+      for (const entry of entries) {
         if (++lookupCount % LOOKUPS_PER_TURN === 0) await nextTurn()
         const blob = blobOf(entry)
         if (blob === undefined || seen.has(entry.kind + blob.digest)) continue
@@ -142,7 +139,7 @@ export class RetainerSets {
           const before = kept.get(blob.digest)
           if (before === undefined) entryCount += 1
           kept.set(blob.digest, {
-            ...(before ?? { ...blob, ...(isOptional && { isOptional }) }),
+            ...(before ?? { ...blob, ...reasonOf(holder) }),
             kind: entry.kind === 'dir' || before?.kind === 'dir' ? 'dir' : 'file',
           })
         }
@@ -212,13 +209,16 @@ export class RetainerSets {
   }
 }
 
+const reasonOf = (holder: BlobHolder): Pick<Kept, 'holder' | 'isOptional'> =>
+  holder === 'results' ? { isOptional: true } : holder === 'requests' ? {} : { holder }
+
 function changeOf(
   before: ReadonlyMap<Digest, Kept>,
   after: ReadonlyMap<Digest, Kept>,
 ): { readonly add: Kept[]; readonly remove: Digest[] } {
-  const add = [...after.values()].filter(({ digest, kind, isOptional }) => {
+  const add = [...after.values()].filter(({ digest, kind, isOptional, holder }) => {
     const known = before.get(digest)
-    return known?.kind !== kind || known.isOptional !== isOptional
+    return known?.kind !== kind || known.isOptional !== isOptional || known.holder !== holder
   })
   const isOptional = (kept: Kept): boolean => kept.isOptional === true
   return {

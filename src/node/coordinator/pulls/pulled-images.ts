@@ -117,7 +117,10 @@ export class PulledImages implements Disposable {
     }
     for (const { digest, size } of alone)
       if (!this.#held.has(digest))
-        this.#held.set(digest, this.#deps.store.retainers.use([{ digest, size, kind: 'dir' }]))
+        this.#held.set(
+          digest,
+          this.#deps.store.retainers.use([{ digest, size, kind: 'dir' }], 'images'),
+        )
   }
 
   #all(): PulledImage[] {

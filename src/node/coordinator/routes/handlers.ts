@@ -356,6 +356,10 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   },
   'POST /api/slot-reports': ({ driver, self, onWork }, { body, call }) =>
     handleSlotReport(driver, body(), call, { selfId: self().peerId, onWork }),
+  'POST /api/requests/{id}/download'({ names, driver }, { id, body }) {
+    driver.apply({ type: 'download', request: names.request(id).wire.id, ...body() })
+    return {}
+  },
   async 'POST /api/requests/{id}/leave'(deps, { id }) {
     const request = deps.names.request(id)
     await deps.driver.applyDurably({ type: 'left', request: request.wire.id })

@@ -6,12 +6,7 @@ import { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import { PrefetchRunner } from '../blobs/prefetch-runner.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import { PromisedEntryTable } from '../blobs/promised-entries.ts'
-import {
-  imageEntriesOf,
-  neededBlobs,
-  optionalBlobs,
-  outputsOfFreshFailures,
-} from '../blobs/retained-blobs.ts'
+import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { NixPathAuthority } from '../paths/path-authority.ts'
 import { NixPathIndex } from '../paths/path-index.ts'
@@ -94,7 +89,7 @@ export function createBlobComponents(
     awaitsOffline: () =>
       !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
   })
-  const { state } = driver.scheduler
+  const { state, downloads } = driver.scheduler
   const prefetches = new PrefetchRunner({
     ...{ signal, copier: copying.copier, log: log.child({ component: 'prefetch' }) },
     move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
@@ -104,17 +99,18 @@ export function createBlobComponents(
   const promised = new PromisedEntryTable(clock, isOnline)
   function* brieflyNeeded(): Generator<Entry> {
     yield* promised.entries()
-    yield* outputsOfFreshFailures(state, clock.wallMs())
+    yield* downloads.held()
+    yield* downloads.guessed(clock.wallMs())
   }
   const retainerSets = new RetainerSets({
     clock,
     log: log.child({ component: 'lease-sets' }),
-    *needed() {
-      yield* imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))
-      yield* neededBlobs(state)
-      yield* brieflyNeeded()
-    },
-    optional: () => optionalBlobs(state),
+    held: () => [
+      ['images', imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))],
+      ['requests', neededBlobs(state)],
+      ['clients', brieflyNeeded()],
+      ['results', optionalBlobs(state)],
+    ],
     // Store nodes come first, since the others may go offline at any time.
     providersOf: (digest) =>
       locator

@@ -6,7 +6,6 @@ import { RetainerSets } from '../../../../src/node/coordinator/blobs/retainer-se
 import {
   neededBlobs,
   optionalBlobs,
-  outputsOfFreshFailures,
 } from '../../../../src/node/coordinator/blobs/retained-blobs.ts'
 import { keepBlobs } from '../../../../src/node/blobs/keep-and-check.ts'
 import { BlobRetainers } from '../../../../src/store/retention/retainers.ts'
@@ -34,8 +33,10 @@ class Mesh {
     this.sets = new RetainerSets({
       clock: this.clock,
       log,
-      needed: () => neededBlobs(this.world.scheduler.state),
-      optional: () => optionalBlobs(this.world.scheduler.state),
+      held: () => [
+        ['requests', neededBlobs(this.world.scheduler.state)],
+        ['results', optionalBlobs(this.world.scheduler.state)],
+      ],
       providersOf: (digest) => this.providers.get(digest) ?? [],
       call: async (peerId, keep) => {
         this.calls += 1
@@ -273,23 +274,5 @@ test('retainer-sets: nodes end up retaining the right blobs after any lost messa
       }
     }),
     { numRuns: 60 },
-  )
-})
-
-test('retainer-sets: the outputs of a failed request are needed while its other jobs are cancelled', () => {
-  const world = new World()
-  const node = world.node('n1', { cpus: 1 })
-  world.submit('r', [derivation('a'), derivation('b')], { takesCopy: true })
-  node.take()
-  const [built = ''] = node.names
-  node.build()
-  node.take()
-  node.fail()
-  const { state } = world.scheduler
-  const [{ endedAtWall = 0 } = assert.fail('the request has not ended')] = state.finished
-  assert.deepEqual([...neededBlobs(state)], [])
-  assert.deepEqual(
-    [2_999, 3_000].map((ms) => [...outputsOfFreshFailures(state, endedAtWall + ms)]),
-    [[world.step('r', built).outputs?.['out']], []],
   )
 })
