@@ -71,6 +71,8 @@ export type UploadReporter = (uploads: UploadReport) => Promise<RegisterNixObjec
 export interface StoredClosure {
   readonly entry: Extract<Entry, { kind: 'dir' }>
   readonly objects: Closure
+  /** The listing and the registration file, without which no path of the closure can be served. */
+  readonly metadata: readonly BlobRef[]
 }
 
 export interface LocatedNixObject extends NixObject {
@@ -113,7 +115,7 @@ export class NixObjects {
   async find(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
     const cached = this.#known.get(hash)
     // If the closure was evicted here, that may have been its last copy, so look it up again.
-    const isCached = cached && (await this.sizeOf(cached.place.entry.digest)) !== undefined
+    const isCached = cached && (await this.#use(cached.place))
     if (!isCached) this.#known.delete(hash)
     // An old root that does not answer may be restarting as a new one, which empties the cache.
     const isKnown = isCached === true ? !this.hasOldRoot : !!this.#deps.kept.received(hash)
@@ -124,6 +126,12 @@ export class NixObjects {
     if (known !== undefined && (content === undefined || content === contentIdOf(known)))
       return known
     return this.#loadObject(hash, (decided ?? record)?.closure, signal)
+  }
+
+  /** Counts as a use of the closure's metadata. Returns whether this node still has its listing. */
+  async #use({ entry, metadata }: StoredClosure): Promise<boolean> {
+    const missing = await this.#deps.store.missing(metadata)
+    return missing.every(({ digest }) => digest !== entry.digest)
   }
 
   async #loadObject(
@@ -369,8 +377,8 @@ export class NixObjects {
   #load({ digest, size }: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     const loading = this.#loading.get(digest)
     if (loading !== undefined) return loading
-    const loaded = this.read({ digest, size }, signal)
-      .then((objects) => objects && this.#keep({ entry: { kind: 'dir', digest, size }, objects }))
+    const loaded = this.#read({ digest, size }, signal)
+      .then((place) => place && this.#keep(place))
       .finally(() => this.#loading.delete(digest))
     this.#loading.set(digest, loaded)
     return loaded
@@ -378,15 +386,22 @@ export class NixObjects {
 
   /** Reads a closure's metadata, and nothing of its objects. Returns undefined if it is no longer available. */
   async read(ref: BlobRef, signal: AbortSignal): Promise<Closure | undefined> {
+    return (await this.#read(ref, signal))?.objects
+  }
+
+  async #read(ref: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     const { store, obtainBlob } = this.#deps
+    const metadata: BlobRef[] = []
     try {
-      return await readClosure(ref, async (blob, bytesMax) => {
+      const objects = await readClosure(ref, async (blob, bytesMax) => {
+        metadata.push(blob)
         // `read` verifies the blob. After a restart, `obtainBlob` would first have a thread do the same.
         const read = (): Promise<Uint8Array | undefined> => store.read(blob.digest, bytesMax)
         const bytes = (await read()) ?? (await obtainBlob(blob, signal, ref).then(read))
         if (bytes === undefined) throw new MeshError('MESH0501', `${blob.digest} is gone`)
         return bytes
       })
+      return { entry: { kind: 'dir', digest: ref.digest, size: ref.size }, objects, metadata }
     } catch (error) {
       signal.throwIfAborted()
       // A closure that cannot be parsed must not keep its path from being uploaded or built.
@@ -461,7 +476,7 @@ export class NixObjects {
     }
     const content = blobOf(object.entry)
     if (content !== undefined) this.#deps.announce(content)
-    return { entry, objects }
+    return { entry, objects, metadata: blobs.map(([ref]) => ref) }
   }
 
   /** Caches the objects of a closure that has just been built, uploaded or downloaded. */
