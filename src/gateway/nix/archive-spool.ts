@@ -10,6 +10,7 @@ import { wrapDiskFullError } from '../../store/disk.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { readFully } from '../../store/fs/file-reads.ts'
 import { handled } from './archive-threads.ts'
+import type { ArchiveBudget } from './archive-budget.ts'
 
 /** Readers get the last bytes of an archive only after it has been verified. A smaller archive is held back whole. */
 export const HELD_BYTES = 128 * 1024
@@ -17,11 +18,14 @@ export const HELD_BYTES = 128 * 1024
 interface Deps {
   readonly store: Pick<FsBlobStore, 'reserve' | 'adopt'>
   readonly chunks: Pick<ChunkIndex, 'skip'>
+  readonly budget: ArchiveBudget
 }
 
 export interface SpoolSource {
   /** The disk space that is reserved before the first byte. */
   readonly expectedBytes: number
+  /** The part of the budget that is taken before the first byte, so that the archive does not fail later. */
+  readonly allowedBytes: number
   /** Writes the archive, without overlapping calls, and resolves only if it is right. */
   readonly fill: (write: ChunkConsumer) => Promise<HashedStream>
   /** Decides about the finished file, and calls `store` to keep it. */
@@ -31,6 +35,8 @@ export interface SpoolSource {
 export class ArchiveSpool {
   /** Rejects with the error of the source, or with MESH0503. */
   readonly done: Promise<HashedStream>
+  /** Whether the archive has no share of the budget in advance, and may fail for that at any byte. */
+  readonly isTentative: boolean
   readonly #path: string
   readonly #fd: number
   #userCount = 1
@@ -41,6 +47,7 @@ export class ArchiveSpool {
   /** `path` is a new file on the store's file system. Throws MESH0503. */
   constructor(deps: Deps, path: string, source: SpoolSource) {
     this.#path = path
+    this.isTentative = source.allowedBytes === 0
     try {
       this.#fd = openSync(path, 'wx+', 0o600)
     } catch (error) {
@@ -50,16 +57,20 @@ export class ArchiveSpool {
   }
 
   async #write(
-    { store, chunks }: Deps,
-    { expectedBytes, fill, finish }: SpoolSource,
+    { store, chunks, budget }: Deps,
+    { expectedBytes, allowedBytes, fill, finish }: SpoolSource,
   ): Promise<HashedStream> {
     try {
+      using allowance = budget.open(allowedBytes)
       using reservations = new DisposableStack()
       reservations.use(await store.reserve(expectedBytes))
       let reservedBytes = expectedBytes
       const file = await fill(async (bytes) => {
-        if (this.#writtenBytes + bytes.byteLength > reservedBytes) {
-          const moreBytes = Math.max(bytes.byteLength, PIECE_BYTES)
+        const endBytes = this.#writtenBytes + bytes.byteLength
+        allowance.growTo(endBytes)
+        if (endBytes > reservedBytes) {
+          // Larger steps make fewer reservations, but a small archive must not evict more than twice its size.
+          const moreBytes = Math.max(endBytes - reservedBytes, Math.min(reservedBytes, PIECE_BYTES))
           reservations.use(await store.reserve(moreBytes))
           reservedBytes += moreBytes
         }

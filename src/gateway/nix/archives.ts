@@ -20,13 +20,14 @@ import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { blobOf } from '../../wire/core/tree.ts'
+import { ArchiveBudget } from './archive-budget.ts'
 import { ArchiveSpool, HELD_BYTES, type SpoolSource } from './archive-spool.ts'
 import { StreamHasher } from './archive-threads.ts'
 import { compressArchive, COMPRESSOR } from './compressed-archive.ts'
 import { ownArchiveNameOf, type KeptArchive, type KeptArchives } from './kept-archives.ts'
 import type { Archive } from './responses.ts'
 import type { NixObjects } from './nix-objects.ts'
-import { expectedBytesOf, receiveArchive, relayArchive } from './upstream-archive.ts'
+import { archiveBytesMaxOf, receiveArchive, relayArchive } from './upstream-archive.ts'
 import { WeightedSemaphore } from '../../store/byte-window.ts'
 
 const COMPRESSED_BYTES_MIN = 4096
@@ -61,6 +62,7 @@ type Spools = Map<string, ArchiveSpool>
 
 export class Archives {
   readonly #deps: Deps
+  readonly #budget: ArchiveBudget
   readonly #compressing: Spools = new Map()
   readonly #downloading: Spools = new Map()
   readonly #wrongUrls = new BoundedMap<string, true>(WRONG_URLS_MAX)
@@ -71,6 +73,7 @@ export class Archives {
 
   constructor(deps: Deps) {
     this.#deps = deps
+    this.#budget = new ArchiveBudget(deps.store)
   }
 
   /** Returns undefined if the object is small, is not at this node, does not shrink, or is not compressed yet. */
@@ -138,11 +141,14 @@ export class Archives {
       let hasSent = false
       try {
         const spool = this.#download(live)
-        if (spool !== undefined)
+        if (spool?.isTentative === false)
           return await spool.follow((piece) => ((hasSent = true), take(piece)))
+        // Its first bytes could not be taken back if the rest did not fit.
+        await spool?.done
       } catch (error) {
         if (hasSent || !hasCode(error, 'MESH0503')) throw error
       }
+      if (this.#keptAs(live) !== undefined) return this.received(live, signal).pour(take)
       await this.#distrusting(live, relayArchive(this.#deps, live, take, signal))
     }
     // A client must not join the bytes of two downloads, since the first may have been wrong.
@@ -243,6 +249,7 @@ export class Archives {
     if (narBytes < COMPRESSED_BYTES_MIN) return undefined
     return this.#share(this.#compressing, ownArchiveNameOf(object), narBytes, {
       expectedBytes: 0,
+      allowedBytes: 0,
       fill: async (write) => {
         // The archive must not evict the files that it is made of.
         using retainer = store.retainers.use()
@@ -264,8 +271,14 @@ export class Archives {
   #download(info: NarInfo): ArchiveSpool | undefined {
     const { kept, signal } = this.#deps
     const name = `${info.path} ${info.nar.sha256} ${info.compression}`
+    // Without `FileSize`, the archive may be much smaller than its NAR.
+    const sizeBytes =
+      info.file?.sizeBytes ?? (info.compression === 'none' ? info.nar.sizeBytes : undefined)
+    const mostBytes = archiveBytesMaxOf(info)
+    const expectedBytes = Math.min(sizeBytes ?? 0, mostBytes)
     return this.#share(this.#downloading, name, info.nar.sizeBytes, {
-      expectedBytes: expectedBytesOf(info),
+      expectedBytes,
+      allowedBytes: expectedBytes || (mostBytes <= this.#budget.leftBytes ? mostBytes : 0),
       fill: (write): Promise<HashedStream> =>
         this.#distrusting(info, receiveArchive(this.#deps, info, write, signal)),
       async finish(file, keep) {
@@ -300,9 +313,10 @@ export class Archives {
     const running = spools.get(name)
     if (running?.isEnded === false) return running
     const isFull = clock.nowMs() < this.#full.untilMs && narBytes >= this.#full.narBytes
-    if (isFull || spools.size >= SPOOLS_MAX) return undefined
+    if (isFull || spools.size >= SPOOLS_MAX || source.allowedBytes > this.#budget.leftBytes)
+      return undefined
     const spool = new ArchiveSpool(
-      { store, chunks },
+      { store, chunks, budget: this.#budget },
       `${temporary}/archive-${++this.#spoolCount}`,
       source,
     )

@@ -20,10 +20,11 @@ interface Deps {
 }
 
 /** No compressor expands its input by more. */
-const archiveBytesMaxOf = ({ nar }: NarInfo): number => Math.ceil(nar.sizeBytes * 1.05) + 64 * 1024
+export const archiveBytesMaxOf = ({ nar }: NarInfo): number =>
+  Math.ceil(nar.sizeBytes * 1.05) + 64 * 1024
 
 /** `FileSize` is not signed, so it is only an estimate. */
-export const expectedBytesOf = (info: NarInfo): number =>
+const expectedBytesOf = (info: NarInfo): number =>
   Math.min(info.file?.sizeBytes ?? Infinity, info.nar.sizeBytes)
 
 /**

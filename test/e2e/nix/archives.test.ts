@@ -330,6 +330,36 @@ test('archives: a store without room for an archive still sends it', async (t) =
   assert.equal(sha256(await collectBytes(unzstd(Readable.from([packed])), 1e7)), sha256(own.nar))
 })
 
+test('archives: one that is large for the store, or of an unknown size, evicts no path', async (t) => {
+  await using mesh = await openMesh(t)
+  const unsized = await make('zstd', 9_000_000)
+  using upstream = await openUpstream([{ ...unsized, info: { ...unsized.info, file: undefined } }])
+  const small = await Promise.all([0, 1, 2, 3].map(() => make('none', 250_000)))
+  const large = await make('none', 11_000_000)
+  // An upload needs twice its size, so the quota comes afterwards, and evicts the uploaded file.
+  const first = await mesh.start(upstream.options)
+  for (const made of [large, ...small]) assert.equal(await upload(first, made), 201)
+  await first.stop()
+  const args = [...upstream.options.args, '--quota', '32MiB']
+  const node = await mesh.start({ ...upstream.options, args })
+  const packed = await (await get(node, `${plainUrlOf(large)}.zst`)).bytes()
+  assert.equal(sha256(await collectBytes(unzstd(Readable.from([packed])), 1e8)), sha256(large.nar))
+  assert.equal(await outcomeOf(get(node, plainUrlOf(unsized))), sha256(unsized.nar))
+  for (const made of [...small, large])
+    assert.equal(await outcomeOf(get(node, plainUrlOf(made))), sha256(made.nar))
+})
+
+test('archives: an uploaded path stays while it is downloaded', async (t) => {
+  await using mesh = await openMesh(t)
+  const node = await mesh.start({ name: 'root', role: 'root,store', args: ['--quota', '12MiB'] })
+  const popular = await make('none', 1_000)
+  assert.equal(await upload(node, popular), 201)
+  for (let round = 0; round < 20; round++) {
+    assert.equal(await upload(node, await make('none', 500_000)), 201)
+    assert.equal(await outcomeOf(get(node, await urlAt(node, popular))), sha256(popular.nar))
+  }
+})
+
 test('archives: a kept archive is the first content of its path, until that is dropped', async (t) => {
   await using mesh = await openMesh(t)
   const [kept, dropped] = [await make('zstd', 9_000), await make('zstd', 9_000)]
