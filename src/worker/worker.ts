@@ -37,7 +37,12 @@ import {
 } from './attempt/outcomes.ts'
 import { watchEarlyOutput } from './attempt/early-output.ts'
 import { InputPrefetcher } from './attempt/input-prefetcher.ts'
-import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
+import {
+  materializeInputs,
+  withRepairs,
+  obtainInputs,
+  type InputDownloader,
+} from './attempt/inputs.ts'
 import {
   produceOutputs,
   attemptEndWithoutOutputs,
@@ -95,6 +100,8 @@ export interface WorkerDeps extends LogArchiverDeps {
   readonly credentials?: CredentialProvider
   /** Pins entries in the store, recursively, until the result is disposed. */
   readonly hold: (entries: readonly Entry[]) => Disposable
+  /** Hashes all stored blobs of the entries, and drops the missing and damaged ones. */
+  readonly verify?: (entries: readonly Entry[], signal: AbortSignal) => Promise<unknown>
   readonly signer: Signer
   readonly space?: () => BuildDiskSpace
   /** Frees this much of the disk, and more as the build fills it, until the result is disposed. */
@@ -418,13 +425,17 @@ export class Worker {
     const askCredentials = credentialsFor(lease, { give, node: this.#options.name })
     const fetchCredentials: JobContext['fetchCredentials'] = async () =>
       (attempt.credentials = await askCredentials(signal))
+    const repairInputs = async (): Promise<void> => {
+      await this.#deps.verify?.(inputEntriesOfAction(action), signal)
+      await this.#fetchInputs(attempt, action)
+    }
     const context: JobContext = {
       ...{ clock, store, closures: this.#closures, node: this.#options },
       fetchInputs: () => this.#fetchInputs(attempt, action),
       fetchBlob: (ref) =>
         this.#deps.obtain([{ kind: 'file', ...ref, executable: false }], { peers: [], signal }),
       fetchCredentials,
-      runBuilder: (builder) => this.#build(attempt, builder, fetchCredentials),
+      runBuilder: (builder) => this.#build(attempt, builder, { fetchCredentials, repairInputs }),
     }
     return await produceOutputs(context, attempt, action)
   }
@@ -449,7 +460,10 @@ export class Worker {
   async #build(
     attempt: Attempt,
     builder: JobKindBuilder,
-    fetchCredentials: JobContext['fetchCredentials'],
+    {
+      fetchCredentials,
+      repairInputs,
+    }: Pick<JobContext, 'fetchCredentials'> & { readonly repairInputs: () => Promise<void> },
   ): Promise<AttemptEnd> {
     const { lease, signal } = attempt
     using traced = await withTracer(this.#deps, builder.action)
@@ -457,7 +471,9 @@ export class Worker {
     const { trees, systems = [], speed } = this.#deps
     // The copies in input trees fill the disk too.
     using _ = await this.#deps.admitBuild?.(0)
-    using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
+    using laid = await withRepairs(repairInputs, () =>
+      materializeInputs({ trees, systems }, action, lease.host ?? action.system),
+    )
     const credentials = await fetchCredentials()
     using watches = new DisposableStack()
     watches.use(await this.#deps.admitBuild?.(lease.diskBytes))

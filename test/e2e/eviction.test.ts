@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { randomBytes, randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cleanEnv } from '../../scripts/cluster.ts'
@@ -402,3 +402,26 @@ test(
     assert.equal(stdout.match(/^result\//gm)?.length, 2)
   },
 )
+
+test('eviction: a worker repairs all lost inputs of a job in one attempt', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root] })
+  const desk = mesh.desk(root)
+  const files = Array.from({ length: 200 }, () => randomBytes(100))
+  for (const [at, bytes] of files.entries()) desk.write(`tree/${1000 + at}`, bytes)
+  const script = 'cat $tree/* > $out'
+  desk.write('g.mesh.toml', `mesh = 1\n${job('all', script, 'inputs.tree = { path = "tree" }')}`)
+  assert.equal((await desk.mesh('submit', 'g.mesh.toml')).code, 0)
+  for (const bytes of files.slice(50, 60)) rmSync(blobPathAt(worker, bytes))
+  // With other names, the worker cannot reuse the tree of the first job.
+  rmSync(join(desk.directory, 'tree'), { recursive: true })
+  for (const [at, bytes] of files.entries()) desk.write(`tree/${2000 + at}`, bytes)
+  const { code, stderr } = await desk.mesh('submit', 'g.mesh.toml')
+  assert.equal(code, 0, stderr)
+  assert.deepEqual(readFileSync(join(desk.directory, 'result/all')), Buffer.concat(files))
+  assert.deepEqual(
+    (await desk.jobs()).map(({ attempts }) => attempts.length),
+    [1, 1],
+  )
+})

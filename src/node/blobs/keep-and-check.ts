@@ -50,7 +50,7 @@ export async function checkBlobs(
   return { held }
 }
 
-/** Returns whether all blobs of the entry are intact. `known` caches the result for each blob. */
+/** Returns whether all blobs of the entry are intact. It drops each damaged one, so that one transfer repairs them all. */
 async function isWhole(
   store: CheckedStore,
   entry: Entry,
@@ -59,6 +59,7 @@ async function isWhole(
 ): Promise<boolean> {
   const holder = storeHolder(store, { hashedWithinMs: 0 })
   const open: Entry[] = [entry]
+  let isIntact = true
   for (let next = open.pop(); next !== undefined; next = open.pop()) {
     const blob = blobOf(next)
     if (blob === undefined) continue
@@ -66,11 +67,11 @@ async function isWhole(
     const before = known.get(blob.digest)
     const isFine = before ?? (await findUnconfirmed([blob], [holder])).length === 0
     known.set(blob.digest, isFine)
-    if (!isFine) return false
-    if (next.kind !== 'dir') continue
+    isIntact &&= isFine
+    if (!isFine || next.kind !== 'dir') continue
     const bytes = await store.peek(blob.digest, OBJECT_BYTES_MAX)
-    if (bytes === undefined) return false
-    for (const { entry: child } of decodeTree(bytes)) open.push(child)
+    isIntact &&= bytes !== undefined
+    for (const { entry: child } of bytes ? decodeTree(bytes) : []) open.push(child)
   }
-  return true
+  return isIntact
 }

@@ -37,6 +37,7 @@ import type {
   SyncMessage,
 } from '../../wire/work/work-messages.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
+import { checkBlobs } from '../blobs/keep-and-check.ts'
 import { storeSpaceWait } from '../blobs/wait-for-space.ts'
 import type { Config } from '../config/config.ts'
 import { DeclaredImages } from './declared-images.ts'
@@ -220,6 +221,7 @@ export class NodeWorker implements AsyncDisposable {
           return machine.systems
         },
         hold,
+        verify: (entries, signal) => checkBlobs(store, entries, signal),
         signer,
         credentials,
         space: () => store.space(),

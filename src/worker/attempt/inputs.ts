@@ -103,6 +103,24 @@ export async function obtainInputs(
   if (missing.length > 0) throw new MissingInputsError(missing, message)
 }
 
+/** The files below a lost directory listing are checked only in the next round. */
+const REPAIRS_MAX = 3
+
+/** Repeats `use` after a repair, if it finds that a stored input is missing or damaged. */
+export async function withRepairs<T>(
+  repair: () => Promise<void>,
+  use: () => Promise<T>,
+): Promise<T> {
+  for (let count = 0; ; count++) {
+    try {
+      return await use()
+    } catch (error) {
+      if (count === REPAIRS_MAX || !hasCode(error, 'MESH0501')) throw error
+    }
+    await repair()
+  }
+}
+
 /** Host paths of the materialized inputs, valid until this object is disposed. */
 export interface MaterializedInputs extends Disposable {
   readonly inputs: readonly BuildInput[]
