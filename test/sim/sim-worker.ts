@@ -409,7 +409,7 @@ export class SimWorker {
   }
 
   /** Goes on after work of the store, unless the attempt has ended. A lack of space ends it. */
-  #then<T>(run: Run, work: Promise<T>, next: (result: T) => void): void {
+  #then<T>(run: Run, work: Promise<T>, proceed: (result: T) => void): void {
     const { attempt } = run.lease
     const isRunning = (): boolean => this.running.get(attempt) === run
     const fail = (error: unknown): void => {
@@ -418,7 +418,7 @@ export class SimWorker {
     }
     this.#sim.await(
       work.then(
-        (result) => isRunning() && next(result),
+        (result) => isRunning() && proceed(result),
         (error: unknown) => isRunning() && fail(error),
       ),
     )

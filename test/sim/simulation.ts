@@ -140,7 +140,7 @@ export class Simulation {
   #crashes = 0
   #events = 0
   /** The first error, since the production code catches those of its listeners. */
-  #failure: unknown
+  #failure: Error | undefined
 
   constructor(options: SimOptions) {
     this.#options = options
@@ -197,7 +197,9 @@ export class Simulation {
 
   /** Ends the simulation if `work` fails. */
   await(work: Promise<unknown>): void {
-    work.catch((error: unknown) => void (this.#failure ??= error))
+    work.catch((error: unknown) => {
+      this.#failure ??= error instanceof Error ? error : new Error(String(error))
+    })
   }
 
   *#run(): Generator<void> {

@@ -274,6 +274,7 @@ test('collect: disk usage is broken down by retention class, executables, partia
       recent: { count: 2, bytes: 4 * SIZE },
       idle: { count: 0, bytes: 0 },
     },
+    holders: { requests: { count: 1, bytes: 2000 } },
     executables: { count: 1, bytes: 3 * SIZE },
     partial: { count: 0, bytes: 0 },
     trash: { count: 0, bytes: 0 },
