@@ -219,6 +219,10 @@ async function callRequests(client: CheckingClient): Promise<void> {
   }
   await client.call('POST /api/requests/{id}/lost', { id: failed, query: { derivation: 'a' } })
   await client.call('POST /api/requests/{id}/leave', { id: built })
+  await client.call('POST /api/requests/{id}/download', {
+    id: built,
+    body: { client: 'c', isLast: true },
+  })
 
   const open = 'r-55555555'
   await submit('r-66666666', { ...submissionOf('true', ['absent']), partOf: open })
@@ -301,6 +305,12 @@ async function callNix(client: CheckingClient, node: string): Promise<void> {
   await client.call('POST /api/nix/objects', { body: { paths: [path] } })
   await client.call('POST /api/object-places', { body: { objects, node } })
   await client.call('POST /api/objects', { body: { hashes: [hash] } })
+  await client.call('POST /api/root-objects', { body: { paths: [path] } })
+  await client.call('POST /api/derivations', { body: { files: [], asked: [`${path}.drv`] } })
+  await client.call('GET /api/store-paths/{id}', {
+    id: path.slice('/nix/store/'.length),
+    error: 404,
+  })
   await client.call('POST /api/dropped-paths', { body: { paths: [path] }, error: 404 })
   await client.call('POST /api/nix/serve', { body: 'no handshake' })
   await client.call('PUT /nix/{file}', { id: `${hash}.ls`, body: '{}' })
