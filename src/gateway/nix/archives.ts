@@ -39,6 +39,8 @@ const SPOOLS_MAX = 32
 const HASH_WAIT_MS = 2_000
 /** After an archive did not fit into the store, none of its size is kept for this long. */
 const FULL_MS = 60_000
+/** How long a client waits for an archive that may not fit. Nix gives up after 300 s without a byte. */
+const TENTATIVE_WAIT_MS = 60_000
 const WRONG_URLS_MAX = 10_000
 /** Each takes several MiB. While further readers wait, one that takes no byte for `STALLED_MS` is cut off. */
 const DECOMPRESSORS_MAX = 32
@@ -136,7 +138,14 @@ export class Archives {
     const pour: Archive['pour'] = async (take) => {
       const live = info.isKept === true ? await this.#atUpstream(info) : info
       // A response that is cut off fails a build, whereas an error before the first byte allows a substitute or a miss.
-      if (this.#wrongUrls.has(live.url)) await this.untilReceived(live)
+      if (this.#wrongUrls.has(live.url)) {
+        await this.untilReceived(live)
+        if (this.#keptAs(live) === undefined)
+          await this.#distrusting(
+            live,
+            relayArchive(this.#deps, live, async () => undefined, signal),
+          )
+      }
       if (this.#keptAs(live) !== undefined) return this.received(live, signal).pour(take)
       let hasSent = false
       try {
@@ -144,7 +153,11 @@ export class Archives {
         if (spool?.isTentative === false)
           return await spool.follow((piece) => ((hasSent = true), take(piece)))
         // Its first bytes could not be taken back if the rest did not fit.
-        await spool?.done
+        if (spool !== undefined)
+          await withTimeoutFallback(this.#deps.clock, spool.done, {
+            limitMs: TENTATIVE_WAIT_MS,
+            late: undefined,
+          })
       } catch (error) {
         if (hasSent || !hasCode(error, 'MESH0503')) throw error
       }
@@ -323,7 +336,10 @@ export class Archives {
     spools.set(name, spool)
     void spool.done
       .catch((error: unknown) => {
-        if (hasCode(error, 'MESH0503')) this.#full = { untilMs: clock.nowMs() + FULL_MS, narBytes }
+        // Beside others, the failure says little about this size.
+        const isAlone = this.#compressing.size + this.#downloading.size === 1
+        if (isAlone && hasCode(error, 'MESH0503'))
+          this.#full = { untilMs: clock.nowMs() + FULL_MS, narBytes }
       })
       .finally(() => spools.get(name) === spool && spools.delete(name))
     return spool
