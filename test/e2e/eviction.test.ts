@@ -374,6 +374,42 @@ test('eviction: a slow client holds its outputs until it has them', options, asy
 })
 
 test(
+  'eviction: a client waits for the space that another holds at their node',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
+    const [ann, bob] = [mesh.desk(root), mesh.desk(root)]
+    const graphOf = (name: string) =>
+      `mesh = 1\n${job(name, `head -c ${6 * MB} /dev/urandom > $out # ${name}`)}`
+    const slow = ann.follow(
+      'submit',
+      ann.write('a.mesh.toml', graphOf('first')),
+      '-o',
+      'a',
+      '--progress',
+      'plain',
+    )
+    await until(
+      'the client to follow its request',
+      async () => /first/.test(slow.output.stderr) || undefined,
+    )
+    slow.child.kill('SIGSTOP')
+    await mesh.start({ name: 'w1', role: 'worker', parents: [root] })
+    await ann.untilRequest('done', ({ state }) => state === 'done')
+    const second = bob.follow('submit', bob.write('b.mesh.toml', graphOf('second')), '-o', 'b')
+    await until(
+      'the second client to find no room',
+      async () => existsSync(join(bob.directory, 'b')) || undefined,
+    )
+    slow.child.kill('SIGCONT')
+    for (const { code, stderr } of [await slow.ended, await second.ended])
+      assert.equal(code, 0, stderr)
+    assert.equal(readFileSync(join(bob.directory, 'b/second')).length, 6 * MB)
+  },
+)
+
+test(
   'eviction: a graph whose own outputs fill the only worker fails, and delivers them',
   options,
   async (t) => {

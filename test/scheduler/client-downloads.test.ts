@@ -32,14 +32,14 @@ test('client downloads: each client holds the outputs that it has not written', 
   assert.deepEqual(held(), [])
 })
 
-test('client downloads: a hold ends after a minute of silence, or an hour of reports', () => {
+test('client downloads: a hold ends after a minute of silence, or an hour after its request', () => {
   const { world, report, held } = openWorld()
   world.buildAll()
   world.pass(59_000)
   assert.equal(held().length, 2)
   world.pass(1_000)
   assert.equal(held().length, 0)
-  const counts = Array.from({ length: 73 }, () => {
+  const counts = Array.from({ length: 72 }, () => {
     report()
     const count = held().length
     world.pass(50_000, 5_000)
@@ -83,4 +83,17 @@ test('client downloads: a job that only a full worker could run fails, but not w
       'wide could not be run: every worker that could run it is full; on n1, its disk is full',
     ],
   )
+})
+
+test('client downloads: a job does not fail for a full worker while another job could still free it', () => {
+  const { world, node, report } = openWorld()
+  world.buildAll()
+  report({ isLast: true })
+  const small = world.node('small', { cpus: 1 })
+  Object.assign(node, { state: 'full' }).sync()
+  Object.assign(small, { state: 'draining' }).sync()
+  world.submit('other', [derivation('narrow')])
+  world.submit('next', [derivation('wide', { cpus: 2 })], { noWait: true })
+  world.pass(30_000)
+  assert.equal(world.request('next').state, 'active')
 })

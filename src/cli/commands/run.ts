@@ -118,6 +118,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const found = findOnPath(program, context.env['PATH'] ?? '')
   let sent: Entry | undefined
   await using holds = new AsyncDisposableStack()
+  let hold: OutputHold | undefined
   const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<SubmittedRun> =>
     retryIfInputsChange(async () => {
       const upload = new Upload()
@@ -141,7 +142,8 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
         },
         notice,
       )
-      if (outputs.length > 0) holds.use(new OutputHold(client, id))
+      await hold?.[Symbol.asyncDispose]()
+      if (outputs.length > 0) hold = holds.use(new OutputHold(client, id))
       return { id, derivation }
     }, notice)
   const output = new CommandOutputStreamer(client, context)

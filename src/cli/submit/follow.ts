@@ -7,6 +7,7 @@ import {
   RequestView as RequestViewSchema,
   type RequestView,
 } from '../../wire/api/api.ts'
+import { sleep } from '../../base/clock.ts'
 import { EXIT, hasCode, isDiskFull, MeshError } from '../../base/errors.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import type { Client } from '../../client/api/client.ts'
@@ -34,6 +35,9 @@ import { formatTruncatedList } from '../../base/units.ts'
 
 /** Maximum number of times that lost outputs are rebuilt. */
 const LOST_MAX = 3
+/** How long an output waits for space that other clients hold. */
+const CROWDED_RETRY_MS = 2_000
+const CROWDED_TRIES_MAX = 60
 
 export interface FollowContext {
   readonly client: Client
@@ -285,20 +289,30 @@ async function updateOutputs(
   }
   const ordered = problem === undefined ? places : await storedFirst(client, places)
   // If the outputs do not fit at once, each needs the space of the one before.
-  const entries = new Map(
-    problem && namedOutputsOf(ended.outputs).map(({ name, entry }) => [name, entry]),
+  const isCrowded = problem?.code === 'MESH0503' && hold !== undefined
+  const unread = new Map(
+    isCrowded ? namedOutputsOf(ended.outputs).map(({ name, entry }) => [name, entry]) : [],
   )
   const onRead = async (name: string): Promise<void> => {
-    const entry = entries.get(name)
+    const entry = unread.get(name)
+    unread.delete(name)
     if (entry !== undefined) await hold?.written(entry)
   }
-  const removed = await writeOutputDirectory(
-    { clock, read, random, skips, onRead },
-    directory,
-    ordered,
-    names,
-  )
-  return { removed, stale: [...new Set(earlier).difference(new Set(removed))], skipped }
+  const write = (some: readonly NamedOutput[]): Promise<string[]> =>
+    writeOutputDirectory({ clock, read, random, skips, onRead }, directory, some, names)
+  const removed = await write(ordered)
+  for (let count = 0; skipped.length > 0 && count < CROWDED_TRIES_MAX; count++) {
+    if (!isCrowded) break
+    // Without other clients there is one repetition, which has the space of this client's later outputs.
+    const othersHold = await hold.othersHold()
+    if (othersHold) await sleep(clock, CROWDED_RETRY_MS)
+    const again = new Set(skipped.splice(0))
+    await write(ordered.filter(({ name }) => again.has(name)))
+    if (!othersHold) break
+  }
+  const stale = [...new Set(earlier).difference(new Set(removed))]
+  const present = new Set(places.map(({ name }) => name)).difference(new Set(skipped))
+  return { removed: removed.filter((name) => !present.has(name)), stale, skipped }
 }
 
 /** Puts the outputs that the daemon has before those that it must fetch, which may evict them. */

@@ -1,10 +1,14 @@
 /** Keeps the stores from evicting the outputs of a request, until this client has written them or is gone. */
-import * as z from 'zod'
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import { DOWNLOAD_REPORT_MS, type DownloadReport } from '../../wire/jobs/download-report.ts'
+import {
+  DOWNLOAD_REPORT_MS,
+  DownloadReportResponse,
+  WRITTEN_PER_REPORT_MAX,
+} from '../../wire/jobs/download-report.ts'
 import type { Client } from '../api/client.ts'
 
 /** A root that has restarted knows of no hold. */
@@ -21,6 +25,10 @@ export class OutputHold implements AsyncDisposable {
   readonly #ended = new AbortController()
   /** Set if reports are useless: to a private node, to a root of 0.6, or for the request of another member. */
   #isOff: boolean
+  #hasFailed = false
+  readonly #written: Digest[] = []
+  /** How many of `#written` the root knows. */
+  #reportedCount = 0
 
   constructor(client: Client, id: string) {
     const { random, privateNode } = client.context
@@ -34,41 +42,63 @@ export class OutputHold implements AsyncDisposable {
   async #repeat(): Promise<void> {
     const { signal } = this.#ended
     while (!this.#isOff) {
-      const isHeard = await this.#report({}, ANSWER_MS, signal)
-      await sleep(this.#client.context.clock, isHeard ? DOWNLOAD_REPORT_MS : RETRY_MS, signal)
+      await this.#report()
+      await sleep(
+        this.#client.context.clock,
+        this.#hasFailed ? RETRY_MS : DOWNLOAD_REPORT_MS,
+        signal,
+      )
     }
   }
 
-  /** Lets one output go, so that its space can take the next. */
+  /** Lets one output go, so that its space can take the next. It does not wait for a root that has not answered. */
   async written(entry: Entry): Promise<void> {
     const blob = blobOf(entry)
-    if (blob !== undefined) await this.#report({ written: [blob.digest] }, ANSWER_MS)
+    if (blob === undefined) return
+    this.#written.push(blob.digest)
+    if (!this.#hasFailed) await this.#report()
   }
 
-  async #report(
-    report: Omit<DownloadReport, 'client'>,
-    limitMs: number,
-    signal?: AbortSignal,
-  ): Promise<boolean> {
+  /** Whether other clients hold outputs, whose space returns soon. */
+  othersHold(): Promise<boolean> {
+    return this.#report()
+  }
+
+  /** Returns whether other clients hold outputs. */
+  async #report({ isLast = false } = {}): Promise<boolean> {
     if (this.#isOff) return false
+    const { clock } = this.#client.context
     const late = (): Error => new MeshError('MESH0120', 'the root did not answer in time')
-    using limit = deadline(this.#client.context.clock, limitMs, late, signal)
+    using limit = isLast
+      ? deadline(clock, LAST_ANSWER_MS, late)
+      : deadline(clock, ANSWER_MS, late, this.#ended.signal)
+    const from = this.#reportedCount
+    const written = this.#written.slice(from, from + WRITTEN_PER_REPORT_MAX)
     try {
-      await this.#client.call('POST /api/requests/{id}/download', z.object({}), {
-        id: this.#id,
-        body: { client: this.#clientId, ...report },
-        signal: limit.signal,
-        isTriedOnce: true,
-      })
-      return true
+      const { othersHold } = await this.#client.call(
+        'POST /api/requests/{id}/download',
+        DownloadReportResponse,
+        {
+          id: this.#id,
+          body: { client: this.#clientId, written, isLast },
+          signal: limit.signal,
+          isTriedOnce: true,
+        },
+      )
+      this.#hasFailed = false
+      this.#reportedCount = from + written.length
+      return othersHold
     } catch (error) {
       this.#isOff ||= hasCode(error, 'MESH0601', 'MESH0603')
+      this.#hasFailed = true
+      this.#reportedCount = 0
       return false
     }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    if (this.#ended.signal.aborted) return
     this.#ended.abort()
-    await this.#report({ isLast: true }, LAST_ANSWER_MS)
+    await this.#report({ isLast: true })
   }
 }

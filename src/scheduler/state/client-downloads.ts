@@ -10,8 +10,11 @@ import type { EventTime } from './events.ts'
 import type { Request } from './model.ts'
 import type { State } from './state.ts'
 
-const DOWNLOADS_MAX = 10_000
-/** A client that is stuck must not keep the stores full for ever. */
+const HELD_REQUESTS_MAX = 10_000
+const CLIENTS_PER_REQUEST_MAX = 8
+/** Limits the digests that a client can report as written. */
+const WRITTEN_PER_STEP_MAX = 4
+/** From the end of the request. A client that is stuck must not keep the stores full for ever. */
 const DOWNLOAD_HELD_MS_MAX = 3_600_000
 
 /** Without reports: the time in which the cancelled jobs of a failed request stop storing their outputs. */
@@ -20,9 +23,6 @@ const GUESSED_CANCELLING_MS = 3_000
 const GUESSED_DOWNLOAD_MS = 600_000
 
 interface Download {
-  readonly request: string
-  /** The last report while the request was active, or else the first. */
-  readonly sinceMs: number
   readonly untilMs: number
   readonly written: Set<Digest>
 }
@@ -39,7 +39,8 @@ export class ClientDownloads {
   nextDeadlineMs = Number.POSITIVE_INFINITY
   readonly #state: State
   readonly #time: () => EventTime
-  readonly #downloads = new BoundedMap<string, Download>(DOWNLOADS_MAX)
+  /** By request, and then by client. Both are in the order of their last reports. */
+  readonly #downloads = new BoundedMap<string, BoundedMap<string, Download>>(HELD_REQUESTS_MAX)
 
   constructor(state: State, time: () => EventTime) {
     this.#state = state
@@ -47,44 +48,51 @@ export class ClientDownloads {
   }
 
   report(id: string, { client, written = [], isLast = false }: DownloadReport): void {
-    const key = `${id} ${client}`
     const request = this.#state.requests.get(id)
-    if (request === undefined || isLast) return void this.#downloads.delete(key)
-    const { nowMs } = this.#time()
-    const before = request.state === 'active' ? undefined : this.#downloads.get(key)
+    const clients =
+      this.#downloads.get(id) ?? new BoundedMap<string, Download>(CLIENTS_PER_REQUEST_MAX)
+    if (request === undefined || isLast) {
+      clients.delete(client)
+      if (clients.size === 0) this.#downloads.delete(id)
+      return
+    }
+    // A request that runs again may make the same outputs.
+    const before = request.state === 'active' ? undefined : clients.get(client)
     const download = {
-      request: id,
-      sinceMs: before?.sinceMs ?? nowMs,
-      untilMs: nowMs + DOWNLOAD_SILENCE_MS_MAX,
+      untilMs: this.#time().nowMs + DOWNLOAD_SILENCE_MS_MAX,
       written: before?.written ?? new Set<Digest>(),
     }
-    // Only outputs count, so that a client cannot fill the set.
-    const isWritten = new Set(written)
-    for (const entry of isWritten.size === 0 ? [] : wantedOutputsOf(request))
-      if (entry.kind !== 'symlink' && isWritten.has(entry.digest))
-        download.written.add(entry.digest)
-    this.#downloads.setNewest(key, download)
+    for (const digest of written)
+      if (download.written.size < request.steps.size * WRITTEN_PER_STEP_MAX)
+        download.written.add(digest)
+    clients.setNewest(client, download)
+    this.#downloads.setNewest(id, clients)
     this.nextDeadlineMs = Math.min(this.nextDeadlineMs, download.untilMs)
   }
 
   tick(): void {
     const { nowMs } = this.#time()
     if (nowMs < this.nextDeadlineMs) return
-    for (const [key, { untilMs }] of this.#downloads)
-      if (untilMs <= nowMs) this.#downloads.delete(key)
-    // The reports are in the order of their times.
-    this.nextDeadlineMs = this.#downloads.values().next().value?.untilMs ?? Number.POSITIVE_INFINITY
+    this.nextDeadlineMs = Number.POSITIVE_INFINITY
+    for (const [id, clients] of this.#downloads) {
+      for (const [client, { untilMs }] of clients)
+        if (untilMs <= nowMs) clients.delete(client)
+        else this.nextDeadlineMs = Math.min(this.nextDeadlineMs, untilMs)
+      if (clients.size === 0) this.#downloads.delete(id)
+    }
   }
 
-  /** Yields the outputs that reporting clients hold. Their stores get room again without any job. */
-  *held(): Generator<Entry> {
-    const { nowMs } = this.#time()
-    for (const { request: id, sinceMs, written } of this.#downloads.values()) {
+  /** Yields the outputs that reporting clients hold, other than the client `except`. That space returns without any job. */
+  *held(except?: string): Generator<Entry> {
+    const { wallMs } = this.#time()
+    for (const [id, clients] of this.#downloads) {
       const request = this.#state.requests.get(id)
-      if (!request || !hasOutputs(request) || nowMs - sinceMs >= DOWNLOAD_HELD_MS_MAX) continue
-      for (const entry of wantedOutputsOf(request)) {
+      if (request === undefined || !hasOutputs(request)) continue
+      if (Math.abs(wallMs - (request.endedAtWall ?? 0)) >= DOWNLOAD_HELD_MS_MAX) continue
+      const downloads = [...clients].flatMap(([client, one]) => (client === except ? [] : [one]))
+      for (const entry of downloads.length === 0 ? [] : wantedOutputsOf(request)) {
         const blob = blobOf(entry)
-        if (blob !== undefined && !written.has(blob.digest)) yield entry
+        if (blob && downloads.some(({ written }) => !written.has(blob.digest))) yield entry
       }
     }
   }
@@ -104,7 +112,6 @@ export class ClientDownloads {
 
   /** Returns how long a full store should get no copies of a request that ends now, if nothing holds its outputs there. */
   pauseOfCopiesMs({ wire }: Request): number | undefined {
-    const isHeld = this.#downloads.values().some(({ request }) => request === wire.id)
-    return isHeld ? undefined : GUESSED_DOWNLOAD_MS
+    return this.#downloads.has(wire.id) ? undefined : GUESSED_DOWNLOAD_MS
   }
 }

@@ -28,6 +28,8 @@ import type { FarmMeter } from '../nodes/farm-meter.ts'
 const RETRY_MS = [250, 15_000, 60_000, 240_000] as const
 /** Retry delays for sources that cannot be fetched. They are short so that a wrong URL is reported soon. */
 const SOURCE_RETRY_MS = [250, 1_000, 4_000, 15_000] as const
+/** With their delays, these last about as long as a client can hold its outputs. */
+const ATTEMPTS_DURING_DOWNLOADS_MAX = 15
 /** Infrastructure error codes that are reported unchanged; all others become MESH0505. */
 const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 
@@ -116,8 +118,12 @@ export class AttemptFinisher {
     const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
     const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
     const isBlocked = isQuotaError(error) && isSelfBlocked(this.#context, job)
-    // A slow client must not fail the jobs of others. Its download ends, and frees space.
-    const awaitsDownload = isQuotaError(error) && !isTooLarge && this.#context.downloads.isAnyHeld
+    // A slow client must not fail the jobs of others: its download ends, and frees space.
+    const awaitsDownload =
+      isQuotaError(error) &&
+      !isTooLarge &&
+      job.infraFailures <= ATTEMPTS_DURING_DOWNLOADS_MAX &&
+      this.#context.downloads.isAnyHeld
     for (const step of awaitsDownload ? [] : [...job.waiters]) {
       const isHopeless = isBlocked || (lacksSpace && (isTooLarge || isImpatient(step.request)))
       if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue

@@ -26,9 +26,9 @@ type Fleet = Pick<SchedulerContext, 'state' | 'isRecovering' | 'downloads'> & {
 const isWorking = (attempt: Attempt): boolean =>
   isAttemptLive(attempt) && (attempt.state !== 'uploading' || attempt.waitsFor === undefined)
 
-/** Returns the workers if all are connected and idle, and no download can free space either. Relays hide their workers. */
+/** Returns the workers if all are connected and idle, so that no job's end can free space. Relays hide their workers. */
 function idleWorkersOf(
-  { nodes, isRecovering, downloads }: Fleet,
+  { nodes, isRecovering }: Fleet,
   isBusy: (attempt: Attempt) => boolean = isAttemptLive,
 ): NodeEntry[] | undefined {
   const workers: NodeEntry[] = []
@@ -38,7 +38,7 @@ function idleWorkersOf(
     if (!node.connected || node.attempts.values().some(isBusy)) return undefined
     workers.push(node)
   }
-  return isRecovering || workers.length === 0 || downloads.isAnyHeld ? undefined : workers
+  return isRecovering || workers.length === 0 ? undefined : workers
 }
 
 /** A full disk may have room again at the next attempt. The stores of all versions name the setting of their quota. */
@@ -68,7 +68,7 @@ const holdsSpace = ({ wire, inParts, steps }: Request): boolean =>
  */
 export function selfBlockedRequestOf(fleet: Fleet): Request | undefined {
   const [request, other] = fleet.state.active
-  if (request === undefined || other !== undefined) return undefined
+  if (request === undefined || other !== undefined || fleet.downloads.isAnyHeld) return undefined
   if (idleWorkersOf(fleet, isWorking)?.every(({ record }) => isStore(record)) !== true)
     return undefined
   const steps = [...request.steps.values()]
@@ -126,7 +126,7 @@ export class FullWorkers {
   }
 
   #blockedBy(workers: readonly NodeEntry[]): Blocked | undefined {
-    if (!workers.some(staysFull)) return undefined
+    if (!workers.some(staysFull) || this.#context.downloads.isAnyHeld) return undefined
     const byRequirement = new Map<string, readonly NodeEntry[]>()
     const workersFor = (step: Step): readonly NodeEntry[] => {
       const requirement = requirementOf(step.job?.waiters ?? [step])
@@ -136,7 +136,11 @@ export class FullWorkers {
       byRequirement.set(requirement.key, able)
       return able
     }
-    for (const request of [...this.#context.state.active].toReversed()) {
+    const requests = [...this.#context.state.active].toReversed()
+    // A job that waits for something else, such as its next attempt, may be the last reader of what fills a worker.
+    const mayRun = (step: Step): boolean => isWaiting(step) && !workersFor(step).every(staysFull)
+    if (requests.some(({ steps }) => steps.values().some(mayRun))) return undefined
+    for (const request of requests) {
       const isFinal = ({ told }: NodeEntry): boolean =>
         // Other programs may free a disk, but not a quota.
         isImpatient(request) || told.isOverQuota === true

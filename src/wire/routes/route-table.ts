@@ -128,7 +128,7 @@ import { ImagePullRequest, PullState } from '../images/image-pull.ts'
 import { ImageView, PutImageRequest } from '../images/images.ts'
 import { BuildDescription, BuildUpdate, TokenBuildUpdate } from '../jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../jobs/build-report.ts'
-import { DownloadReport } from '../jobs/download-report.ts'
+import { DownloadReport, DownloadReportResponse } from '../jobs/download-report.ts'
 import {
   CacheLookupRequest,
   CacheLookupResponse,
@@ -315,7 +315,7 @@ export const ROUTES_BY_TAG = {
     }),
     'GET /api/requests/{id}/report': get('read', 'Get the last report of a build', BuildReport),
     'POST /api/requests/{id}/report': post('steer', 'Keep an open request open, or close it', BuildReportRequest, RequestView),
-    'POST /api/requests/{id}/download': post('steer', 'Hold the outputs until they are downloaded', DownloadReport, Empty, {
+    'POST /api/requests/{id}/download': post('steer', 'Hold the outputs until they are downloaded', DownloadReport, DownloadReportResponse, {
       description: 'A report holds them for 60 s, and up to an hour after the end of the request.',
     }),
     'POST /api/requests/{id}/leave': post('steer', 'Report that the client will not download the outputs', undefined, RequestView),

@@ -502,7 +502,7 @@ const KeptEntryWire = z.object({
   /** No unfinished work needs the entry. Nodes before 0.5 ignore this, and always keep it. */
   isOptional: z.boolean().optional(),
   /** For `mesh du`; by default `requests`. */
-  holder: BlobHolder.optional(),
+  holder: BlobHolder.optional().catch(undefined),
 })
 
 export const LOCATE_ITEMS_MAX = 1024

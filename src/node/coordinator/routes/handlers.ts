@@ -357,8 +357,9 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'POST /api/slot-reports': ({ driver, self, onWork }, { body, call }) =>
     handleSlotReport(driver, body(), call, { selfId: self().peerId, onWork }),
   'POST /api/requests/{id}/download'({ names, driver }, { id, body }) {
-    driver.apply({ type: 'download', request: names.request(id).wire.id, ...body() })
-    return {}
+    const report = body()
+    driver.apply({ type: 'download', request: names.request(id).wire.id, ...report })
+    return { othersHold: driver.scheduler.downloads.held(report.client).next().done !== true }
   },
   async 'POST /api/requests/{id}/leave'(deps, { id }) {
     const request = deps.names.request(id)
