@@ -1,6 +1,7 @@
 /** Handles the coordinator's calls to retain blobs and to verify them. */
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { BlobRetainers } from '../../store/retention/retainers.ts'
+import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
@@ -21,8 +22,12 @@ export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'retainers' | 'pin
 export function keepBlobs(
   retainers: Pick<BlobRetainers, 'hold' | 'renew' | 'change'>,
   owner: string,
-  { base, add, remove }: Extract<NodeRpcCall, { method: 'keep' }>,
+  { base, add: told, remove }: Extract<NodeRpcCall, { method: 'keep' }>,
 ): CallStatus {
+  const add = told.map((one) => ({
+    ...one,
+    holder: BlobHolder.options.find((known) => known === one.holder),
+  }))
   const isKept =
     base === null
       ? retainers.hold(owner, add, KEEP_MS)

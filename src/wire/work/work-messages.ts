@@ -47,7 +47,6 @@ import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
-import { BlobHolder } from '../blobs/blob-holder.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
@@ -501,8 +500,8 @@ const KeptEntryWire = z.object({
   kind: z.enum(['file', 'dir']),
   /** No unfinished work needs the entry. Nodes before 0.5 ignore this, and always keep it. */
   isOptional: z.boolean().optional(),
-  /** For `mesh du`; by default `requests`. */
-  holder: BlobHolder.optional().catch(undefined),
+  /** A `BlobHolder`, for `mesh du`. An absent or unknown one counts as `requests`. */
+  holder: text(32).optional(),
 })
 
 export const LOCATE_ITEMS_MAX = 1024
