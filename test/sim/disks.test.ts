@@ -18,6 +18,10 @@ test('simulation with disks: nothing that is needed is evicted, and each request
   assert(IS_SAMPLE || Object.values(totals).every((count) => count > 0), JSON.stringify(totals))
 })
 
+test('simulation with disks: requests end although only a full worker has their userland', async () => {
+  assert((await run(126)).requests.failed > 0)
+})
+
 test('simulation with disks: a seed gives the same run each time', async () => {
   assert.deepEqual(await run(3), await run(3))
 })

@@ -137,8 +137,13 @@ export class FullWorkers {
       return able
     }
     const requests = [...this.#context.state.active].toReversed()
-    // A job that waits for something else, such as its next attempt, may be the last reader of what fills a worker.
-    const mayRun = (step: Step): boolean => isWaiting(step) && !workersFor(step).every(staysFull)
+    // A job that waits for its next attempt, or for a paused worker, may be the last reader of what fills another.
+    const { nowMs } = this.#context.eventTime
+    const mayRun = (step: Step): boolean =>
+      isWaiting(step) &&
+      workersFor(step).some(
+        (one) => !staysFull(one) && (one.state !== 'ready' || (step.job?.notBeforeMs ?? 0) > nowMs),
+      )
     if (requests.some(({ steps }) => steps.values().some(mayRun))) return undefined
     for (const request of requests) {
       const isFinal = ({ told }: NodeEntry): boolean =>
