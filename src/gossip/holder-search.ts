@@ -1,5 +1,5 @@
 /**
- * Asks the nodes of a subtree which of some blobs they announce, since the index may not have their announcements yet.
+ * Asks the nodes of a subtree which of some blobs they have. The index lacks new announcements, and small blobs inside trees.
  * Each node answers for itself and asks its children.
  *
  * A round costs one call per child. Searches share rounds, and rounds are paced, so the rate of calls is bounded.
@@ -35,7 +35,7 @@ interface HolderSearchDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly selfId: string
-  readonly isAnnouncedHere: (digest: Digest) => boolean
+  readonly isHere: (digest: Digest) => boolean
   readonly children: () => readonly SearchedChild[]
   /** Aborts when the node stops. */
   readonly signal: AbortSignal
@@ -61,7 +61,7 @@ export class HolderSearch {
 
   /** Leaves out the nodes that do not answer in time. Throws only if `signal` aborts. */
   async find(search: BlobSearch, signal: AbortSignal): Promise<BlobHolders> {
-    const { clock, selfId, isAnnouncedHere } = this.#deps
+    const { clock, selfId, isHere } = this.#deps
     const limitMs = Math.max(SEARCH_MS_MIN, SEARCH_MS - search.depth * LEVEL_MS)
     const round = this.#join(search, limitMs)
     if (round !== undefined)
@@ -70,10 +70,7 @@ export class HolderSearch {
         late: undefined,
       })
     const holders = search.digests.flatMap((digest): BlobHolders['holders'] => {
-      const all = [
-        ...(isAnnouncedHere(digest) ? [selfId] : []),
-        ...(round?.found.get(digest) ?? []),
-      ]
+      const all = [...(isHere(digest) ? [selfId] : []), ...(round?.found.get(digest) ?? [])]
       return all.length === 0 ? [] : [[digest, all.slice(0, SEARCH_HOLDERS_MAX)]]
     })
     return { holders }

@@ -13,10 +13,11 @@ import {
   entryIn,
   sameEntry,
   type Entry,
+  type Tree,
   type TreeEntry,
 } from '../wire/core/tree.ts'
 import type { NarHashAndSize } from './nar.ts'
-import { nixBaseNameOf, parseNixPath } from './store-path.ts'
+import { isBaseName, nixBaseNameOf, parseNixPath } from './store-path.ts'
 
 const REGISTRATION = 'registration'
 /** Maximum size of a derivation or of a closure's registration file; enough for about 100,000 objects. */
@@ -78,6 +79,11 @@ function registered({ path, nar, references }: NixObject): string {
   const lines = [path, nar.sha256, `${nar.sizeBytes}`, '', `${references.length}`, ...references]
   return `${lines.join('\n')}\n`
 }
+
+export const isClosureListing = (tree: Tree): boolean =>
+  tree.length > 1 &&
+  entryIn(tree, REGISTRATION)?.kind === 'file' &&
+  tree.every(({ name }) => name === REGISTRATION || isBaseName(name))
 
 /** Finds the `registration` file in a closure's listing. Throws MESH0210 if it is missing. */
 export function findRegistrationFile(listing: Uint8Array): BlobRef {

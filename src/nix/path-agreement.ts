@@ -14,7 +14,7 @@ import {
 } from '../wire/jobs/path-decisions.ts'
 import type { NixObject } from './closure.ts'
 import { isAddressed } from './content-address.ts'
-import { contentIdOf, filesIdOf } from './content-id.ts'
+import { contentIdOf, decidedContentOf } from './content-id.ts'
 import { madeFromOf } from './path-dependents.ts'
 import { isWhole, PathChoices, type KnownContents, type OfferedClosure } from './path-choices.ts'
 import { judgeClaim, refusal, type Evidence, type MissingEvidence } from './path-origin.ts'
@@ -83,6 +83,9 @@ export function agreeOn(offer: Offer, known: KnownContents & Evidence): Agreemen
   const closures = offer.closures.map((offered) => choices.applyTo(offered))
   if (choices.unknown.size > 0)
     return { kind: 'undecided', closures: [...choices.unknown.values()], evidence: [] }
+  const [pinned] = choices.lostPinned
+  if (pinned !== undefined)
+    return rejected(refusal('MESH0501', pinned, 'is pinned, and no connected node has its content'))
   const dropped = droppedPathIn({ ...offer, closures }, choices)
   if (dropped !== undefined) return { kind: 'dropped', path: dropped }
   // A source that is not hashed must get into no decision's closure, and take the place of no other object.
@@ -114,8 +117,8 @@ export function agreeOn(offer: Offer, known: KnownContents & Evidence): Agreemen
         // A whole closure serves builds best. An upload has only its object, and replaces only what is lost.
         if (path !== output || before === undefined || before.closure.digest === ref.digest)
           continue
-        if (isWhole(objects) || choices.closureOf(before) === undefined)
-          decisions.set(path, { ...before, closure: ref })
+        if (isWhole(objects) ? !known.isPinned(before) : choices.closureOf(before) === undefined)
+          decisions.set(path, { ...before, ...decidedContentOf(object), closure: ref })
         continue
       }
       const inputs =
@@ -155,7 +158,8 @@ function decisionFor(
 ): PathDecision {
   const { droppedAtWall } = before ?? {}
   return {
-    ...{ path: object.path, content: contentIdOf(object), files: filesIdOf(object), closure },
+    ...decidedContentOf(object),
+    closure,
     ...(origin && { origin }),
     ...(droppedAtWall !== undefined && { droppedAtWall }),
   }

@@ -16,6 +16,7 @@ export interface KnownContents {
   decisionOf(path: string): PathDecision | undefined
   /** Returns the objects of a decision's closure, `lost` if no node has them, and undefined if that is not known yet. */
   closureAt(ref: BlobRef): Closure | 'lost' | undefined
+  isPinned(decision: PathDecision): boolean
 }
 
 interface Choice {
@@ -28,6 +29,8 @@ interface Choice {
 export class PathChoices {
   /** The closures of decisions that contradict the offer, and that the caller has not looked for. */
   readonly unknown = new Map<Digest, BlobRef>()
+  /** The decisions that contradict the offer, and that must stay although no connected node has their content. */
+  readonly lostPinned: PathDecision[] = []
   readonly #known: KnownContents
   readonly #mayDisprove: (object: NixObject) => boolean
   readonly #chosen = new Map<string, Choice>()
@@ -86,6 +89,7 @@ export class PathChoices {
         const from = this.closureOf(decision)
         const kept = from?.get(path)
         if (from !== undefined && kept !== undefined) return { object: kept, from }
+        if (this.#known.isPinned(decision)) this.lostPinned.push(decision)
       }
     }
     this.#open.set(path, rival)

@@ -312,6 +312,12 @@ async function callNix(client: CheckingClient, node: string): Promise<void> {
     error: 404,
   })
   await client.call('POST /api/dropped-paths', { body: { paths: [path] }, error: 404 })
+  await client.call('GET /api/path-pins')
+  await client.call('POST /api/path-pins', {
+    body: { id: 'one', paths: [`${path}.drv`] },
+    error: 400,
+  })
+  await client.call('POST /api/path-unpins', { body: { path }, error: 404 })
   await client.call('POST /api/nix/serve', { body: 'no handshake' })
   await client.call('PUT /nix/{file}', { id: `${hash}.ls`, body: '{}' })
 }

@@ -25,7 +25,7 @@ class Node implements SearchedChild {
     this.peerId = peerId
     this.#search = new HolderSearch({
       ...{ clock, log, signal, selfId: peerId },
-      isAnnouncedHere: (digest) => this.blobs.has(digest),
+      isHere: (digest) => this.blobs.has(digest),
       children: () => children,
     })
   }

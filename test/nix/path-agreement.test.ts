@@ -7,7 +7,7 @@ import {
   type Closure,
   type NixObject,
 } from '../../src/nix/closure.ts'
-import { contentIdOf } from '../../src/nix/content-id.ts'
+import { contentIdOf, objectIn } from '../../src/nix/content-id.ts'
 import { agreeOn, type Offer } from '../../src/nix/path-agreement.ts'
 import type { Evidence } from '../../src/nix/path-origin.ts'
 import { fixedOutputPath, hashPartOfPath } from '../../src/nix/store-path.ts'
@@ -73,6 +73,7 @@ class Mesh {
         ...this.evidence,
         decisionOf: (path) => this.decisionOf(path),
         closureAt: ({ digest }) => this.closures.get(digest) ?? 'lost',
+        isPinned: ({ pinnedIn }) => pinnedIn !== undefined,
       },
     )
   }
@@ -106,6 +107,7 @@ test('path agreement: it asks for the closure of a decision only if the contents
     ...mesh.evidence,
     decisionOf: (path: string) => mesh.decisionOf(path),
     closureAt: () => undefined,
+    isPinned: () => false,
   }
   assert.equal(agreeOn({ ...OFFER, closures: [first] }, known).kind, 'agreed')
   assert.deepEqual(agreeOn({ ...OFFER, closures: [offered(object('a', 'second'))] }, known), {
@@ -113,6 +115,24 @@ test('path agreement: it asks for the closure of a decision only if the contents
     closures: [first.ref],
     evidence: [],
   })
+})
+
+test('path agreement: a pinned content stays while no node has it, and keeps its closure', () => {
+  const mesh = new Mesh()
+  const [first, second] = [object('a', 'first'), object('a', 'second')]
+  const release = offered(object('b', 'release', 'a'), first)
+  mesh.agree([release])
+  const decision = mesh.decisionOf(first.path)
+  assert(decision !== undefined)
+  assert.deepEqual(objectIn(decision), first)
+  mesh.decisions.set(hashPartOfPath(first.path), { ...decision, pinnedIn: release.ref.digest })
+  assert.deepEqual(mesh.agree([offered(first)]).decisions, [])
+  mesh.closures.clear()
+  const answer = mesh.ask({ closures: [offered(second)] })
+  assert.equal(answer.kind === 'rejected' && answer.refusal.code, 'MESH0501')
+  // Its own content may come back.
+  const [back] = mesh.agree([offered(first)], { isUpload: true }).closures
+  assert.equal(back?.objects.get(first.path), first)
 })
 
 test('path agreement: another content is refused, unless no node has the first', () => {

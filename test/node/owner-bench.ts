@@ -143,6 +143,11 @@ export class Bench implements AsyncDisposable {
         asAccepted: (wire) => wire,
         memberOf: ({ user }) => ({ user, maySupply: true }),
       },
+      pathPins: {
+        list: () => [],
+        pin: async () => ({}),
+        unpin: () => Promise.reject(new MeshError('MESH0601', 'no pin')),
+      },
       pathWithdrawals: {
         drop: async () => ({ dropped: [] }),
         ofMember: async () => ({ dropped: [] }),

@@ -93,6 +93,7 @@ export class SimPathAuthority {
         {
           decisionOf: (path) => paths.find(hashPartOfPath(path)),
           closureAt: (ref) => storePaths.truth.closureAt(ref),
+          isPinned: () => false,
           jobInputs: () => inputs,
           signersOf: (object) => signers.get(identityOf(object)),
           measurementOf: (object) => this.#measured.get(identityOf(object)),

@@ -1,17 +1,8 @@
-/** Formats the output of `mesh du`, `mesh gc` and `mesh pin`. */
-import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { cidOf } from '../../wire/core/digest.ts'
-import type {
-  GcReport,
-  Pin,
-  DiskUsageView,
-  Storage,
-  StorageClass,
-} from '../../wire/blobs/storage.ts'
+/** Formats the output of `mesh du` and `mesh gc`. */
+import { formatSize, plural } from '../../base/units.ts'
+import type { GcReport, DiskUsageView, Storage, StorageClass } from '../../wire/blobs/storage.ts'
 import { formatBucketStatus } from './bucket-text.ts'
-import type { ViewOptions } from './query-views.ts'
 import { paint, padStart, printableLine, type Style } from '../../client/text/style.ts'
-import { table } from '../../client/text/table.ts'
 import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
@@ -118,29 +109,4 @@ export function gcLines(report: GcReport): string[] {
     ...stays,
     spaceText(space),
   ]
-}
-
-export const pinnedCid = ({ digest, kind }: Pick<Pin, 'digest' | 'kind'>): string =>
-  cidOf(digest, kind === 'dir' ? 'object' : 'raw')
-
-export function pinLines(pins: readonly Pin[], options: ViewOptions): string[] {
-  return table(
-    [
-      { header: 'KIND', cell: ({ kind }) => kind },
-      {
-        header: 'SIZE',
-        align: 'right',
-        cell: ({ kind, size }) => (kind === 'dir' ? '-' : formatSize(size)),
-      },
-      {
-        header: 'AGE',
-        align: 'right',
-        cell: ({ atWall }) => formatDuration(options.nowWallMs - Date.parse(atWall)),
-      },
-      { header: 'CID', cell: pinnedCid },
-      { header: 'LABEL', cell: ({ label }) => label },
-    ],
-    pins,
-    options,
-  )
 }

@@ -125,7 +125,16 @@ export class NixObjects {
     const content = decided?.content
     if (known !== undefined && (content === undefined || content === contentIdOf(known)))
       return known
-    return this.#loadObject(hash, (decided ?? record)?.closure, signal)
+    const object = await this.#loadObject(hash, (decided ?? record)?.closure, signal)
+    return object ?? (decided && this.#loadAfterLoss(hash, decided.closure, signal))
+  }
+
+  async #loadAfterLoss(
+    hash: string,
+    lost: BlobRef,
+    signal: AbortSignal,
+  ): Promise<LocatedNixObject | undefined> {
+    return this.#loadObject(hash, (await this.#lookups.afterLoss(hash, lost))?.closure, signal)
   }
 
   /** Counts as a use of the closure's metadata. Returns whether this node still has its listing. */
@@ -269,12 +278,7 @@ export class NixObjects {
   async findWhole(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
-    // The known copy is unavailable, so query the index again: the path may have been rebuilt or uploaded elsewhere.
-    this.#lookups.forget(hash)
-    const { decided, record } = await this.#lookups.find(hash, { isKnown: true })
-    const told = decided ?? record
-    if (told?.isDropped || told?.closure.digest === known.place.entry.digest) return undefined
-    const newer = await this.#loadObject(hash, told?.closure, signal)
+    const newer = await this.#loadAfterLoss(hash, known.place.entry, signal)
     return newer && (await this.#canObtain(newer, signal)) ? newer : undefined
   }
 
@@ -464,6 +468,13 @@ export class NixObjects {
     }
     this.#add(place)
     return true
+  }
+
+  /** Downloads the object's files from any node, and returns a closure that has only it. Throws MESH0501 and MESH0503. */
+  async storeAlone(object: NixObject, signal: AbortSignal): Promise<BlobRef> {
+    await this.obtain(object, signal)
+    const { digest, size } = (await this.#store(object)).entry
+    return { digest, size }
   }
 
   /** Stores a closure that contains only this object, without its references. */

@@ -4,7 +4,12 @@ import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { isDerivation } from '../../nix/store-path.ts'
 import type { UpstreamKeys } from '../../nix/upstream-keys.ts'
-import { DECISION_CACHE_MS, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/nix-object-messages.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
+import {
+  DECISION_CACHE_MS,
+  OBJECTS_PER_QUERY_MAX,
+  type NixHashQuery,
+} from '../../wire/jobs/nix-object-messages.ts'
 import { byHashPart, type IndexedObject, type ObjectIndex } from './object-index.ts'
 import { uploadRecordKeyOf } from './upload-records.ts'
 
@@ -30,15 +35,21 @@ export interface PathLookupsDeps {
   /** Returns the time from which the word of a revoked member is void. */
   readonly revokedSince: (peerId: string) => number | undefined
   /** Queries the coordinator's index for these store path hashes. */
-  readonly ask: (hashes: readonly string[]) => Promise<{
+  readonly ask: (query: NixHashQuery) => Promise<{
     readonly isDecided?: true | undefined
     readonly objects: readonly IndexedObject[]
+    readonly restored?: readonly string[] | undefined
   }>
+}
+
+interface Answer {
+  readonly found: ReadonlyMap<string, IndexedObject>
+  readonly restored: readonly string[]
 }
 
 interface Question {
   readonly hashes: Set<string>
-  readonly answer: Promise<ReadonlyMap<string, IndexedObject>>
+  readonly answer: Promise<Answer>
 }
 
 export class PathLookups {
@@ -46,7 +57,8 @@ export class PathLookups {
   readonly #answers = new BoundedMap<string, PathEntries & { readonly askedAtMs: number }>(
     ANSWERS_MAX,
   )
-  #question: Question | undefined
+  /** The queries that are not sent yet, by their `areLost`. */
+  readonly #questions = new Map<boolean, Question>()
   #pausedUntilMs = Number.NEGATIVE_INFINITY
   readonly #onRootUpgraded: () => void
   #hasOldRoot = false
@@ -97,6 +109,19 @@ export class PathLookups {
     return (await standIn()) ?? asking
   }
 
+  /**
+   * Asks again after the closure of a path could not be fetched. Returns an entry that is worth another try: the path may
+   * have been rebuilt or uploaded, or the root may have found its files in another closure.
+   */
+  async afterLoss(hash: string, lost: BlobRef): Promise<IndexedObject | undefined> {
+    const isPaused = this.#deps.clock.nowMs() < this.#pausedUntilMs
+    const told = isPaused ? undefined : await this.#ask(hash, true).catch(() => undefined)
+    const { decided, record } = told ?? (await this.#local(hash))
+    const entry = decided ?? record
+    const isNew = told?.isRestored === true || entry?.closure.digest !== lost.digest
+    return isNew && entry?.isDropped !== true ? entry : undefined
+  }
+
   /** An entry of 0.5 or earlier has no `content`, and may lead to a wrong result. */
   async #local(hash: string): Promise<PathEntries> {
     const found = await this.#deps.index.findByHash([hash, uploadRecordKeyOf(hash)])
@@ -123,10 +148,14 @@ export class PathLookups {
       : undefined
   }
 
-  async #ask(hash: string): Promise<PathEntries> {
+  async #ask(
+    hash: string,
+    isLost = false,
+  ): Promise<PathEntries & { readonly isRestored: boolean }> {
     const { clock, index, isRoot } = this.#deps
     const askedAtMs = clock.nowMs()
-    const { decided, record } = entriesIn(await this.#batched(hash), hash)
+    const { found, restored } = await this.#batched(hash, isLost)
+    const { decided, record } = entriesIn(found, hash)
     // The root does not know of this node's downloads from upstream caches.
     const [own] = record === undefined ? await index.find([uploadRecordKeyOf(hash)]) : []
     const answer = {
@@ -138,27 +167,30 @@ export class PathLookups {
     this.#answers.setNewest(hash, answer)
     const isNew = decided?.content !== before?.content || decided?.isDropped !== before?.isDropped
     if (!isRoot && isNew && decided?.content !== undefined) void index.add([decided])
-    return answer
+    return { ...answer, isRestored: restored.includes(hash) }
   }
 
   /** Lookups of one event loop turn share a query, since clients send a hundred at once. */
-  #batched(hash: string): Promise<ReadonlyMap<string, IndexedObject>> {
-    if (this.#question === undefined || this.#question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
+  #batched(hash: string, areLost: boolean): Promise<Answer> {
+    let question = this.#questions.get(areLost)
+    if (question === undefined || question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
       const hashes = new Set<string>()
       const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
-        if (this.#question?.hashes === hashes) this.#question = undefined
-        const { isDecided = false, objects } = await this.#deps.ask([...hashes])
+        if (this.#questions.get(areLost)?.hashes === hashes) this.#questions.delete(areLost)
+        const query = { hashes: [...hashes], ...(areLost && { areLost }) }
+        const { isDecided = false, objects, restored = [] } = await this.#deps.ask(query)
         if (this.#hasOldRoot && isDecided) {
           this.#answers.clear()
           this.#onRootUpgraded()
         }
         this.#hasOldRoot = !isDecided
-        return byHashPart(objects)
+        return { found: byHashPart(objects), restored }
       })
-      this.#question = { hashes, answer }
+      question = { hashes, answer }
+      this.#questions.set(areLost, question)
     }
-    this.#question.hashes.add(hash).add(uploadRecordKeyOf(hash))
-    return this.#question.answer
+    question.hashes.add(hash).add(uploadRecordKeyOf(hash))
+    return question.answer
   }
 }
 

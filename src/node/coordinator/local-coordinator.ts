@@ -79,7 +79,7 @@ class LocalCoordinator implements Coordinator {
   #keptAtMs = 0
   readonly #hello: LocalHandshake
   readonly #components: CoordinatorComponents
-  #imageWatch: AsyncDisposable | undefined
+  readonly #watches = new AsyncDisposableStack()
   readonly #lifetime = new AbortController()
   #parent: ParentPort | undefined
   readonly waiting: ReadonlyMap<string, RequestWire> = new Map()
@@ -364,7 +364,8 @@ class LocalCoordinator implements Coordinator {
       this.#components.locator.addSources({ ...request.wire, graph: graphOf(request) })
     this.#indexOutputs()
     this.#components.sources.compare()
-    this.#imageWatch = this.#components.watchImages()
+    this.#watches.use(this.#components.watchImages())
+    this.#watches.use(this.#components.pathPins.watch())
   }
 
   #indexOutputs(): void {
@@ -412,7 +413,7 @@ class LocalCoordinator implements Coordinator {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     this.#components.effects[Symbol.dispose]()
     this.#components.children.close()
-    await this.#imageWatch?.[Symbol.asyncDispose]()
+    await this.#watches.disposeAsync()
     await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()
     await this.#journal[Symbol.asyncDispose]()

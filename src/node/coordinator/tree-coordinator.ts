@@ -454,8 +454,9 @@ class TreeCoordinator implements Coordinator {
   /** Handles an API call while no parent is reachable. */
   async #answerAlone(call: ApiCall): Promise<ApiResponse> {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
-    // Only the root has authoritative image names and the list of roots.
-    const isForRoot = /^\/api\/(?:images|roots)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
+    // Only the root has authoritative image names, pins of store paths, and the list of roots.
+    const isForRoot =
+      /^\/api\/(?:images|roots|path-(?:un)?pins)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
     // Proofs must reach the node that will coordinate their request.
     const awaitsRoot = !this.#uplink.isTop && !this.#isHead
     const isRights = call.path === '/api/path-rights'

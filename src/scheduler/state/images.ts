@@ -1,7 +1,8 @@
 /**
- * The journaled image names. Scheduling does not use them: names are resolved to trees at submission, so they can
- * change while jobs run.
+ * The journaled names of the trees that store nodes keep: images, and pinned closures. Scheduling does not use them: names
+ * are resolved to trees at submission, so they can change while jobs run.
  */
+import type { Digest } from '../../wire/core/digest.ts'
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import { IMAGES_MAX, type NamedImage } from '../../wire/images/images.ts'
 
@@ -31,6 +32,9 @@ export class ImageNameTable {
   }
   find(name: string): NamedImage | undefined {
     return this.#byName.get(name)
+  }
+  isPin(closure: Digest): boolean {
+    return this.#byName.values().some(({ pin, digest }) => pin !== undefined && digest === closure)
   }
   /** Returns all images, sorted by name. */
   list(): NamedImage[] {

@@ -7,6 +7,8 @@ import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
 import { STATISTICS_PER_RECORD_MAX, type JournalRecord } from '../../wire/work/journal-records.ts'
 
 const JOURNALED_DECISIONS_MAX = 20_000
+/** A record ends after this many characters in its decisions' lists of paths, well below the size limit of a record. */
+const LISTED_CHARS_MAX = 1024 * 1024
 const HASH_PART = /\/store\/(\w+)-/
 
 export class RecentPathDecisions {
@@ -32,8 +34,14 @@ export function* recordsOfDecisions(
   decisions: readonly PathDecision[],
   atWall: number,
 ): Generator<JournalRecord> {
-  for (let at = 0; at < decisions.length; at += STATISTICS_PER_RECORD_MAX) {
-    const paths = decisions.slice(at, at + STATISTICS_PER_RECORD_MAX)
+  let paths: PathDecision[] = []
+  let chars = 0
+  for (const [at, one] of decisions.entries()) {
+    paths.push(one)
+    chars += (one.madeFrom?.length ?? 0) + (one.object?.references.length ?? 0)
+    const isFull = paths.length === STATISTICS_PER_RECORD_MAX || chars >= LISTED_CHARS_MAX
+    if (!isFull && at < decisions.length - 1) continue
     yield { type: 'learnt', isFirst: false, estimates: [], usage: [], paths, atWall }
+    ;[paths, chars] = [[], 0]
   }
 }

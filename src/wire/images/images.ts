@@ -60,12 +60,24 @@ const Pulled = z.object({
   secret: CredentialName.optional(),
 })
 
+export const PATHS_PER_PIN_MAX = 256
+
+export const PinnedPaths = z.object({
+  /** Empty if the pin is known only by its paths. */
+  label: text(200),
+  /** The store paths that were named. */
+  paths: z.array(text(512)).max(PATHS_PER_PIN_MAX),
+})
+export type PinnedPaths = z.infer<typeof PinnedPaths>
+
 export const NamedImage = z.object({
   name: ImageName,
   /** The original reference, if `name` was derived from one. */
   reference: ImageReference.optional(),
   ...about(DigestBytes),
   pulled: Pulled.optional(),
+  /** Makes the tree a pinned closure of Nix or Guix. A root of 0.6 takes it for an image, and so keeps it too. */
+  pin: PinnedPaths.optional(),
   /** Incremented each time the name points to a new tree. */
   version: z.int().min(1),
   by: text(256),

@@ -11,6 +11,8 @@ export const DECISION_CACHE_MS = 2_000
 /** Looks up objects by the hash part of their store paths. */
 export const NixHashQuery = z.object({
   hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_PER_QUERY_MAX),
+  /** The caller could not fetch the closures of these paths, so the root is to search for their files. 0.6 ignores it. */
+  areLost: z.boolean().optional(),
 })
 export type NixHashQuery = z.infer<typeof NixHashQuery>
 
@@ -71,6 +73,8 @@ export const ObjectLocations = z.object({
     .max(OBJECTS_PER_QUERY_MAX),
   /** Derivations whose logs exist but belong to other users. */
   withheld: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX).optional(),
+  /** With `areLost`: the hashes of the paths that the root has restored. */
+  restored: NixHashQuery.shape.hashes.optional(),
 })
 export type ObjectLocations = z.infer<typeof ObjectLocations>
 

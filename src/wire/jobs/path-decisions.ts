@@ -1,12 +1,15 @@
 /** The root's decisions about the contents of Nix and Guix store paths (ADR 64), and where each content is from (ADR 74). */
 import * as z from 'zod'
-import { BlobRefWire, DigestBytes } from '../core/digest.ts'
+import { BlobRefWire, DigestBytes, Size } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
+import { EntryWire } from '../core/tree.ts'
 import { OUTPUTS_MAX, type Derivation } from './derivation.ts'
 
 /** Identifies a path in `madeFrom`. With 50 bits, a million paths are unlikely to have a collision. */
 export const PATH_PREFIX_CHARS = 10
 export const MADE_FROM_PATHS_MAX = 20_000
+/** Room for about 2,000 references in a decision. */
+export const REFERENCES_CHARS_MAX = 128 * 1024
 
 const atWall = z.int().min(0)
 const Supplier = z.object({ user: text(256), holder: PeerId.optional() })
@@ -55,6 +58,17 @@ export const PathDecision = z.object({
   madeFrom: text(PATH_PREFIX_CHARS * MADE_FROM_PATHS_MAX).optional(),
   /** The listing of a closure that contains the object. */
   closure: BlobRefWire,
+  /** The object as that closure has it, so that its files suffice to serve it. The decisions of 0.6 lack it. */
+  object: z
+    .object({
+      entry: EntryWire,
+      nar: z.object({ sha256: DigestBytes, sizeBytes: Size }),
+      /** Separated by spaces. */
+      references: text(REFERENCES_CHARS_MAX),
+    })
+    .optional(),
+  /** The closure of a pin that has this content. While that pin exists, no other content replaces a lost one. */
+  pinnedIn: DigestBytes.optional(),
   /** The other outputs of the job that made it. */
   siblings: z.array(text(512)).max(OUTPUTS_MAX).optional(),
   /** The node that made it, and when. A revocation of that node drops the path. */

@@ -107,6 +107,7 @@ import {
   CopyToNodeRequest,
   CopyToNodeResponse,
 } from '../blobs/bucket.ts'
+import { PathPin, PinPathsRequest, PinPathsState, UnpinPathsRequest } from '../jobs/path-pins.ts'
 import { Detour } from '../blobs/detour.ts'
 import { MirrorTest, MirrorTestQuery, MirrorView } from '../blobs/mirrors.ts'
 import { GcReport, GcRequest, Pin, PinRequest, Storage, UnpinRequest } from '../blobs/storage.ts'
@@ -413,6 +414,12 @@ export const ROUTES_BY_TAG = {
     'GET /api/pins': get('look', 'List pins', z.array(Pin)),
     'POST /api/pins': post('tend', 'Pin a blob or a tree', PinRequest, Pin),
     'POST /api/pins/remove': post('tend', 'Remove a pin', UnpinRequest, Pin),
+    'GET /api/path-pins': get('look', "List the mesh's pins of store paths", z.array(PathPin)),
+    // Clients repeat this call, so its handler writes to the audit log only when a pin was made.
+    'POST /api/path-pins': post('pinPaths', 'Pin store paths with their closure', PinPathsRequest, PinPathsState, {
+      description: 'Repeat the call until the response has the pin; until then it has the progress.',
+    }),
+    'POST /api/path-unpins': post('pinPaths', 'Remove a pin of store paths', UnpinPathsRequest, PathPin, { audit: 'unpin' }),
     'GET /api/mirrors': get('look', 'List mirrors', z.array(MirrorView)),
     'POST /api/mirrors/test': post('tend', 'Test mirrors', MirrorTestQuery, z.array(MirrorTest)),
   },

@@ -13,6 +13,10 @@ in rec {
   both = make "both" { } "(${bb} cat ${random}; ${bb} tail -qn1 ${left} ${right}) > $out";
   gate = make "gate" { requiredSystemFeatures = [ "gate" ]; } "echo > $out";
   late = make "late" { inherit gate; } "${bb} cat ${random} > $out";
+  # A library of many small files that is not reproducible, and two releases that refer to it.
+  library = make "library" { } "${bb} mkdir -p $out/lib; for n in 1 2 3; do ${noise} > $out/lib/$n; done";
+  release1 = make "release1" { } "(echo ${library} 1; ${bb} cat ${library}/lib/1) > $out";
+  release2 = make "release2" { } "(echo ${library} 2; ${bb} cat ${library}/lib/1) > $out";
   # Two outputs that must come from one build.
   pair = make "pair" { outputs = [ "out" "debug" ]; } "${noise} | ${bb} tee $out > $debug";
   usesOut = make "usesOut" { } "echo ${pair} > $out";

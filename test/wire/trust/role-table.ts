@@ -23,6 +23,7 @@ const TABLE = `
   replaceImages  .      .      .       .      .       .        x
   drain          .      .      .       .      .       .        x
   dropPaths      .      .      .       .      .       .        x
+  pinPaths       .      .      .       .      .       .        x
   slots          .      .      .       .      .       .        x
   machines       .      .      .       .      .       .        x
   readCaches     .      .      .       .      .       x        x

@@ -1,5 +1,5 @@
 /**
- * Each named image should be on two store nodes, chosen by rendezvous hashing so that the choice is stable. Each pins
+ * Each named image and each pinned closure should be on two store nodes, chosen by rendezvous hashing so that the choice is stable. Each pins
  * the tree and fetches it. A node that fails, as for lack of space, is replaced by the next; a node that has the image
  * keeps it until its successors have it.
  *
@@ -73,6 +73,26 @@ export class ImageReplicationGoal implements ReplicationGoal {
     if (this.#deps.stores().length === 0)
       return { stores, problem: 'no node with the role "store" is connected' }
     return { stores, problem }
+  }
+
+  /** Returns the store nodes in the order in which they would be asked to keep the tree. */
+  candidatesFor(digest: Digest): PeerRecord[] {
+    const { stores, recordOf } = this.#deps
+    return rankedFor(digest, stores()).flatMap((peerId) => recordOf(peerId) ?? [])
+  }
+
+  /** `ableCount` counts the store nodes that have not failed to keep the tree, and `failure` says why they are too few. */
+  progressOf(digest: Digest): {
+    readonly wantedCount: number
+    readonly ableCount: number
+    readonly failure: string | undefined
+  } {
+    const stores = this.#deps.stores()
+    const unable = this.#unable.get(digest)
+    const wantedCount = Math.min(KEEPERS_MAX, stores.length)
+    const ableCount = stores.filter(({ peerId }) => unable?.has(peerId) !== true).length
+    const failure = ableCount < wantedCount ? this.#problems.get(digest) : undefined
+    return { wantedCount, ableCount, failure }
   }
 
   isKeptBy(digest: Digest, peerId: string): boolean {
@@ -169,11 +189,12 @@ export class ImageReplicationGoal implements ReplicationGoal {
     const hold: Hold = {
       method: 'images',
       owner: selfId,
-      images: images.map(({ name, digest, size, pulled }) => ({
+      images: images.map(({ name, digest, size, pulled, pin }) => ({
         name,
         digest,
         size,
-        ...(pulled?.secret === undefined ? {} : { isPrivate: true }),
+        // The root lists the pins of closures, so the store node must not list them again.
+        ...((pulled?.secret ?? pin) === undefined ? {} : { isPrivate: true }),
       })),
     }
     const told = images.map(({ name, digest }) => `${name} ${digest}`).join()
@@ -203,8 +224,8 @@ export class ImageReplicationGoal implements ReplicationGoal {
       }
       const peers = this.#kept.get(image.digest) ?? new Set()
       this.#kept.set(image.digest, peers.add(store.peerId))
-      this.#problems.delete(image.digest)
       this.#unable.get(image.digest)?.delete(store.peerId)
+      if ((this.#unable.get(image.digest)?.size ?? 0) === 0) this.#problems.delete(image.digest)
       if (!wasKept)
         log.info({ image: image.name, peer: store.peerId, node: store.name }, 'image is kept')
     }

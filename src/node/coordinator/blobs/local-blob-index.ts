@@ -63,7 +63,7 @@ export interface LocalBlobIndexDeps {
   readonly self: () => PeerRecord
   /** Calls a connected child, or this node itself. */
   readonly callDown: SendCopyCommand
-  /** Asks the connected nodes which of the blobs they announce. */
+  /** Asks the connected nodes which of the blobs they have. */
   readonly search: (digests: Digest[], signal: AbortSignal) => Promise<BlobHolders>
   /** Notifies a node that the blobs have a provider. If the message is lost, the node eventually queries again. */
   readonly tell: (peerId: string, digests: Digest[]) => void

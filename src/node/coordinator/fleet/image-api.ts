@@ -74,7 +74,7 @@ export class ImageApi {
   /** Returns the image uploaded under this name, which takes precedence over a pulled image. */
   findPut(name: string): NamedImage | undefined {
     const image = this.#deps.images.find(imageNameOf(name))
-    return image?.pulled === undefined ? image : undefined
+    return (image?.pulled ?? image?.pin) === undefined ? image : undefined
   }
 
   async put(name: string, body: PutImageRequest, call: UserCall): Promise<ImageView> {
@@ -83,6 +83,10 @@ export class ImageApi {
     const stored = imageNameOf(known)
     const { isNew = false, ...order } = body
     const before = images.find(stored)
+    if (before?.pin !== undefined)
+      throw new MeshError('MESH0604', `${known} is the name of a pin`, {
+        hints: ['give the image another name'],
+      })
     // The new image would replace or shadow an image pulled from a registry.
     const pulled = before ?? images.list().find((one) => isPulledAs(one, known))
     if (pulled?.pulled !== undefined) mayChange(pulled, call)
@@ -93,9 +97,13 @@ export class ImageApi {
         { hints: [`give it another name, or replace it: mesh image put ${known} PATH`] },
       )
     if (before === undefined && images.size >= IMAGES_MAX)
-      throw new MeshError('MESH0211', `${IMAGES_MAX} images have names, and that is the limit`, {
-        hints: ['see them: mesh image ls', 'remove a name: mesh image rm NAME'],
-      })
+      throw new MeshError(
+        'MESH0211',
+        `${IMAGES_MAX} images and pins have names, and that is the limit`,
+        {
+          hints: ['see them: mesh image ls', 'remove a name: mesh image rm NAME'],
+        },
+      )
     const isSame =
       before?.digest === order.digest &&
       before.system === order.system &&
@@ -136,7 +144,8 @@ export class ImageApi {
   }
 
   /** Returns whether the viewer may see the image. Private images are hidden, since a digest grants read access. */
-  #maySee({ pulled }: NamedImage, { principal }: Viewer): boolean {
+  #maySee({ pulled, pin }: NamedImage, { principal }: Viewer): boolean {
+    if (pin !== undefined) return false
     if (principal === undefined || pulled?.secret === undefined) return true
     return (
       hasPermission(principal.roles, 'readOthers') ||

@@ -9,7 +9,7 @@ import { uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
 import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
 import type { Closure, NixObject } from '../../../nix/closure.ts'
 import { contentAddressOf } from '../../../nix/content-address.ts'
-import { contentIdOf, filesIdOf } from '../../../nix/content-id.ts'
+import { decidedContentOf } from '../../../nix/content-id.ts'
 import type { UpstreamKeys } from '../../../nix/upstream-keys.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
@@ -73,6 +73,10 @@ export class PathDecisionTable {
     )
   }
 
+  isPinned({ pinnedIn }: PathDecision): boolean {
+    return pinnedIn !== undefined && this.#deps.driver.scheduler.state.images.isPin(pinnedIn)
+  }
+
   /** Yields each decision as it is stored, so without the effect of `isWithdrawn`. Reads the whole index. */
   async *all(): AsyncGenerator<PathDecision> {
     const { driver, objects, read } = this.#deps
@@ -127,8 +131,7 @@ export class PathDecisionTable {
     if (closure === undefined || objects === undefined || object === undefined) return undefined
     if (record === undefined && mayBeBuiltWrongly(object, objects)) return undefined
     const { origin } = record ?? {}
-    const ids = { content: contentIdOf(object), files: filesIdOf(object) }
-    return { path: object.path, ...ids, closure, ...(origin && { origin }) }
+    return { ...decidedContentOf(object), closure, ...(origin && { origin }) }
   }
 
   /** Resolves when the decisions about these paths are durable. */

@@ -10,7 +10,7 @@ import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import { encodeClosure, METADATA_FILE_BYTES_MAX, type Closure } from '../../../nix/closure.ts'
-import { contentIdOf, filesIdOf } from '../../../nix/content-id.ts'
+import { contentIdOf, filesIdOf, isDecidedAs } from '../../../nix/content-id.ts'
 import { parseNarInfoList } from '../../../nix/narinfo.ts'
 import { agreeOn, type Agreement, type Offer } from '../../../nix/path-agreement.ts'
 import type { OfferedClosure } from '../../../nix/path-choices.ts'
@@ -30,6 +30,7 @@ import { PathDecisionTable, type DecisionLookup } from './decision-table.ts'
 import { MemberTurns } from './member-turns.ts'
 import { ObjectMeter } from './object-meter.ts'
 import { OfferEvidence, type OfferSources } from './offer-evidence.ts'
+import { PathRestorer, RESTORES_AT_ONCE } from './path-restorer.ts'
 
 /** Maximum number of closures that are remembered to have only the mesh's contents. */
 const AGREED_MAX = 100_000
@@ -69,6 +70,7 @@ const isUnchecked = ({ code }: PathRefusal): boolean => code === 'MESH0501'
 
 export class NixPathAuthority {
   readonly table: PathDecisionTable
+  readonly restorer: PathRestorer
   readonly #deps: NixPathAuthorityDeps
   readonly #meter: ObjectMeter
   readonly #agreed = new BoundedMap<Digest, AgreedClosure>(AGREED_MAX)
@@ -87,6 +89,7 @@ export class NixPathAuthority {
       keys: deps.nixObjects.upstreamKeys,
       read: (closure) => this.#read(closure),
     })
+    this.restorer = new PathRestorer({ ...deps, table: this.table })
   }
 
   get #version(): number {
@@ -209,12 +212,32 @@ export class NixPathAuthority {
       { ...sources, by: given.by, closures: seen },
     )
     const assembled = new Set(given.closures.map(({ ref }) => ref.digest))
+    const searched = new Set<string>()
+    const isOrphaned = (decision: PathDecision): boolean =>
+      fetched.get(decision.closure.digest) === 'lost' &&
+      !searched.has(decision.path) &&
+      isMissedBy(given.closures, decision)
     for (;;) {
       const lookup = await this.#load(wanted)
       const decisionOf = (path: string): PathDecision | undefined => lookup(hashPartOfPath(path))
+      const orphaned =
+        fetched.size === 0
+          ? []
+          : [...wanted].flatMap((path) => decisionOf(path) ?? []).filter(isOrphaned)
+      if (orphaned.length > 0) {
+        await mapLimited(orphaned, RESTORES_AT_ONCE, async (decision) => {
+          searched.add(decision.path)
+          if (await this.restorer.restore(decision)) fetched.delete(decision.closure.digest)
+        })
+        continue
+      }
       const agreement = agreeOn(
         { ...given, atWall: clock.wallMs() },
-        { ...evidence.known, decisionOf, closureAt: ({ digest }) => fetched.get(digest) },
+        {
+          ...{ ...evidence.known, decisionOf },
+          closureAt: ({ digest }) => fetched.get(digest),
+          isPinned: (decision) => this.table.isPinned(decision),
+        },
       )
       if (agreement.kind === 'dropped' || agreement.kind === 'rejected') return agreement
       if (agreement.kind === 'undecided') {
@@ -360,6 +383,14 @@ export class NixPathAuthority {
     }
   }
 }
+
+/** Whether the path has a content, and the offer does not bring that along. */
+const isMissedBy = (offered: readonly OfferedClosure[], decision: PathDecision): boolean =>
+  decision.isDropped !== true &&
+  !offered.some(({ objects }) => {
+    const object = objects.get(decision.path)
+    return object !== undefined && isDecidedAs(decision, object)
+  })
 
 const refOf = ({ digest, size }: BlobRef): BlobRef => ({ digest, size })
 

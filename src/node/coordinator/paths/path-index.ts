@@ -6,9 +6,10 @@ import {
 } from '../../../gateway/nix/object-index.ts'
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
-import type { ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
+import type { NixHashQuery, ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { PathDecisionTable } from './decision-table.ts'
+import type { PathRestorer } from './path-restorer.ts'
 import { hashPartOfPath, isDerivation, parseNixPath } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
@@ -19,6 +20,7 @@ interface NixPathIndexDeps {
   readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
   readonly decisions: PathDecisionTable
+  readonly restorer: Pick<PathRestorer, 'forLookup'>
 }
 
 export class NixPathIndex {
@@ -59,10 +61,11 @@ export class NixPathIndex {
 
   /** Looks up Nix objects. A log's digest grants access, so it is withheld unless the caller may read the build. */
   async find(
-    hashes: readonly string[],
+    { hashes, areLost = false }: NixHashQuery,
     mayRead: (submitter: Submitter) => boolean,
   ): Promise<ObjectLocations> {
-    const { objects, decisions } = this.#deps
+    const { objects, decisions, restorer } = this.#deps
+    const restored = areLost ? await restorer.forLookup(hashes) : undefined
     const others = (await objects.find(hashes)).filter(
       ({ path, upload }) => upload !== undefined || isDerivation(path),
     )
@@ -92,6 +95,7 @@ export class NixPathIndex {
         ...(isDropped && { isDropped }),
       })),
       ...(withheld.length === 0 ? {} : { withheld: withheld.map(({ path }) => path) }),
+      ...(restored && { restored: [...restored] }),
     }
   }
 

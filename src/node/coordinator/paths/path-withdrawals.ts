@@ -40,6 +40,7 @@ interface Deps {
   readonly authority: NixPathAuthority
   readonly objects: ObjectIndex
   readonly nixObjects: Pick<NixObjects, 'unpackKept' | 'upstreamKeys'>
+  readonly onDropped: () => void
   readonly signal: AbortSignal
 }
 
@@ -163,6 +164,7 @@ export class PathWithdrawals {
         current.filter(({ path, content }) => named.has(path) || served.get(path) === content),
       )
     }
+    if (written.length > 0) this.#deps.onDropped()
     // Afterwards no connected node uses an answer that it got before.
     if (written.length > 0) await sleep(clock, DECISION_CACHE_MS, signal)
     const dependents = order.dependents ? [] : made

@@ -20,6 +20,7 @@ import { locateResponseOf } from '../../../gateway/nix/locate-response.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import type { JobProofs } from '../../../nix/job-proofs.ts'
 import { UnprovenPathsQuery } from '../../../wire/jobs/nix-object-messages.ts'
+import type { PathPins } from '../paths/path-pins.ts'
 import type { PathWithdrawals } from '../paths/path-withdrawals.ts'
 import { takeProofs } from '../paths/proof-intake.ts'
 import type { NixPathIndex } from '../paths/path-index.ts'
@@ -101,6 +102,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly nixPathIndex: Pick<NixPathIndex, 'find'>
   readonly pathWithdrawals: Pick<PathWithdrawals, 'drop' | 'ofMember' | 'originOf' | 'unproven'>
+  readonly pathPins: Pick<PathPins, 'list' | 'pin' | 'unpin'>
   readonly proofs: JobProofs
   readonly nixObjects: Pick<NixObjects, 'hasOldRoot' | 'locate' | 'upstreamKeys'>
   readonly uploads: Pick<UploadedNixPathIndex, 'take'>
@@ -447,10 +449,13 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
 
   // Nix and Guix store objects.
   'POST /api/objects'({ nixPathIndex, authorizer }, { body, call }) {
-    const { hashes } = body()
-    return nixPathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
+    return nixPathIndex.find(body(), (user) => authorizer.mayRead(call.principal, user))
   },
   'POST /api/dropped-paths': ({ pathWithdrawals }, { body }) => pathWithdrawals.drop(body()),
+  'GET /api/path-pins': ({ pathPins }) => pathPins.list(),
+  'POST /api/path-pins': ({ pathPins }, { body, call }) => pathPins.pin(body(), callerNameOf(call)),
+  'POST /api/path-unpins': ({ pathPins }, { body, call }) =>
+    pathPins.unpin(body(), callerNameOf(call)),
   'GET /api/store-paths/{id}': ({ pathWithdrawals }, { id }) => pathWithdrawals.originOf(id),
   'GET /api/unproven-paths': ({ pathWithdrawals }, { query }) =>
     pathWithdrawals.unproven(

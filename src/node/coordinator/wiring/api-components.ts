@@ -29,7 +29,7 @@ export function createApiComponents(
   const { registrar } = deps.members.trust
   const { descendantRpc, trustChecker, locator, children, subtreeQueries, copying } = components
   const { shutdownTracker, images, pulls, nixPathIndex, sources, bucket, copies } = components
-  const { pathAuthority, pathWithdrawals } = components
+  const { pathAuthority, pathWithdrawals, pathPins } = components
   const proofs = new JobProofs()
   const rateLimits = new MemberRateLimits({ clock, exactMs: preciseNowMs, threadMs: threadCpuMs })
   const submissions = new SubmissionsApi({
@@ -59,6 +59,7 @@ export function createApiComponents(
     shutdownTracker,
     nixPathIndex,
     pathWithdrawals,
+    pathPins,
     proofs,
     nixObjects: deps.nixObjects,
     uploads: new UploadedNixPathIndex({

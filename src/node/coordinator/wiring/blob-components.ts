@@ -10,6 +10,7 @@ import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-bl
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { NixPathAuthority } from '../paths/path-authority.ts'
 import { NixPathIndex } from '../paths/path-index.ts'
+import { PathPins } from '../paths/path-pins.ts'
 import { PathWithdrawals } from '../paths/path-withdrawals.ts'
 import { ActionCacheExchange } from '../blobs/shared-results.ts'
 import { RequestSourceReplicator } from '../blobs/request-sources.ts'
@@ -21,6 +22,7 @@ export interface BlobComponents {
   readonly results: ActionCacheExchange
   readonly pathAuthority: NixPathAuthority
   readonly pathWithdrawals: PathWithdrawals
+  readonly pathPins: PathPins
   readonly nixPathIndex: NixPathIndex
   readonly sources: RequestSourceReplicator
   readonly bucket: BucketUploadDispatcher
@@ -44,6 +46,7 @@ export function createBlobComponents(
     copying,
     shutdownTracker,
     isImagePinned,
+    naming,
   }: SubtreeComponents & FleetComponents,
 ): BlobComponents {
   const { clock, random, log, actions, replicator } = deps
@@ -58,8 +61,21 @@ export function createBlobComponents(
     provide: (entry) => locator.add(entry, deps.signer.peerId),
     onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
   })
-  const pathWithdrawals = new PathWithdrawals({ ...deps, audit, authority: pathAuthority, signal })
-  const nixPathIndex = new NixPathIndex({ ...deps, driver, decisions: pathAuthority.table })
+  const pathWithdrawals = new PathWithdrawals({
+    ...{ ...deps, audit, signal },
+    authority: pathAuthority,
+    onDropped: () => pathPins.review(),
+  })
+  const pathPins = new PathPins({
+    ...{ ...deps, ...naming, audit, signal },
+    table: pathAuthority.table,
+    copier: copying.copier,
+  })
+  const nixPathIndex = new NixPathIndex({
+    ...{ ...deps, driver },
+    decisions: pathAuthority.table,
+    restorer: pathAuthority.restorer,
+  })
   const isStore = (peerId: string): boolean =>
     descendantRpc.recordOf(peerId)?.roles.includes('store') === true
   const sources = new RequestSourceReplicator({
@@ -124,6 +140,7 @@ export function createBlobComponents(
     results,
     pathAuthority,
     pathWithdrawals,
+    pathPins,
     nixPathIndex,
     sources,
     bucket,

@@ -2,7 +2,7 @@
 import { systemOfKernel } from '../../../worker/probe/systems.ts'
 import type { ImageJournalRecord } from '../../../scheduler/state/images.ts'
 import { NodeShutdownTracker } from '../fleet/departures.ts'
-import { ImageApi } from '../fleet/image-api.ts'
+import { ImageApi, type ImageApiDeps } from '../fleet/image-api.ts'
 import { ImageReplicationGoal } from '../blobs/image-goal.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf } from '../../../wire/core/tree.ts'
@@ -17,6 +17,10 @@ export interface FleetComponents {
   readonly shutdownTracker: NodeShutdownTracker
   readonly images: ImageApi
   readonly pulls: ImagePullServices
+  /** Changes the names of the trees that store nodes keep. */
+  readonly naming: Pick<ImageApiDeps, 'images' | 'record' | 'onChange'> & {
+    readonly replicationGoal: ImageReplicationGoal
+  }
   /** Whether a store node has all of the image. */
   readonly isImagePinned: (digest: Digest) => boolean
   /** Gives up the least recently used pulled image that a full node has to keep, unless unfinished work needs it. */
@@ -90,5 +94,5 @@ export function createFleetComponents(
     )
     if (isDropped) await imageKeeper.unpinRemoved(peerId, signal)
   }
-  return { shutdownTracker, images, pulls, isImagePinned, dropPulledImage, watchImages }
+  return { shutdownTracker, images, pulls, naming, isImagePinned, dropPulledImage, watchImages }
 }

@@ -60,7 +60,7 @@ export function createSubtreeComponents(
     clock,
     log: log.child({ component: 'locator' }),
     selfId: signer.peerId,
-    isAnnouncedHere: (digest) => blobs.index.announcer.has(digest),
+    isHere: (digest) => blobs.index.announcer.has(digest) || deps.store.isListed(digest),
     children: () => laterChildren().searchable,
     signal,
   })
