@@ -78,7 +78,7 @@ export class BlobIndex {
 
   constructor(db: Database, log: Logger) {
     this.#db = db
-    this.#reopener = new LevelReopener(db)
+    this.#reopener = new LevelReopener(db, { isCache: true })
     this.#log = log
     const { stats, lastUseMs, isOrdered } = decodeTotals(db.getSync(TOTALS_KEY))
     this.#isOrdered = isOrdered
@@ -102,10 +102,9 @@ export class BlobIndex {
   }
 
   #read(digest: Digest): BlobRecord | undefined {
-    this.#reopener.check()
     const known = this.#recent.get(digest)
     if (known !== undefined) return known ?? undefined
-    const value = this.#db.getSync(keyOf(BLOB, digest))
+    const value = this.#reopener.readable.getSync(keyOf(BLOB, digest))
     const record = value && decodeRecord(value)
     this.#recent.set(digest, record ?? null)
     return record
@@ -242,9 +241,9 @@ export class BlobIndex {
       const rows = await this.#rows({ ...BLOB_RANGE, gt, limit: SCAN_BATCH })
       const batch = this.#db.batch()
       for (const row of rows) batch.put(...encodeUse(...decodeRow(row)))
-      gt = rows.at(-1)?.[0] ?? gt
       this.#isOrdered = rows.length === 0
       await batch.put(TOTALS_KEY, this.#encodeTotals(this.#written)).write()
+      gt = rows.at(-1)?.[0] ?? gt
     }
     while (!this.#isOrdered && !this.#isClosing) {
       await this.flush()
@@ -292,8 +291,7 @@ export class BlobIndex {
 
   /** Leaves no iterator open, since the database may be reopened after a failed write. */
   #rows(range: { gt: Uint8Array; lt: Uint8Array; limit: number }): Promise<Row[]> {
-    this.#reopener.check()
-    return this.#db.iterator({ ...range, fillCache: false }).all()
+    return this.#reopener.read((db) => db.iterator({ ...range, fillCache: false }).all())
   }
 
   /** Yields a snapshot of the records in digest order. Recheck a record with `find` before acting on it. */
@@ -321,7 +319,7 @@ export class BlobIndex {
 
   async unsynced(): Promise<Digest[]> {
     const range = { gte: Buffer.of(UNSYNCED), lt: Buffer.of(UNSYNCED + 1) }
-    const keys = await this.#db.keys(range).all()
+    const keys = await this.#reopener.read((db) => db.keys(range).all())
     return keys.map((key) => digestFromBytes(key.subarray(1)))
   }
 
@@ -331,7 +329,7 @@ export class BlobIndex {
     try {
       await this.sync()
     } finally {
-      await this.#db.close()
+      await this.#reopener.close()
     }
   }
 }

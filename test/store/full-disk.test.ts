@@ -8,6 +8,8 @@ import { systemClock } from '../../src/base/clock.ts'
 import { openBlobIndex } from '../../src/store/blob-index.ts'
 import { diskSpaceOfStatfs } from '../../src/io/fs/disk-space.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
+import { RowDatabase } from '../../src/store/caches/row-database.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../../src/store/open-level.ts'
 import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../contract/blob-store.ts'
 import { StoreSpaceMonitor } from '../../src/node/machine/store-space-monitor.ts'
@@ -131,6 +133,62 @@ onSmallDisk(40e6, 'full-disk: the index recovers when space is freed', async (di
   assert.equal((await again.index.unsynced()).length, at)
   await again.index.close()
 })
+
+onSmallDisk(40e6, 'full-disk: the index answers reads while it recovers', async (directory) => {
+  const record = { sizeBytes: 1, usedAtMs: 1, isSynced: false, checkedAtMs: 1 }
+  const options = { directory: join(directory, 'index') }
+  const digests = Array.from({ length: 30_000 }, (_, at) => sha256(String(at)))
+  const first = await openBlobIndex({ log }, options)
+  for (const digest of digests) first.index.set(digest, record)
+  await first.index.close()
+  const { index } = await openBlobIndex({ log }, options)
+  try {
+    const late = sha256('late')
+    index.set(late, record)
+    await index.flush()
+    // Unlike `fillUp`, this does not mind a compaction that takes space meanwhile.
+    spawnSync('dd', ['if=/dev/zero', `of=${join(directory, 'filler')}`, 'bs=4096'])
+    for (let at = 0; at < 1_000; at++) index.set(sha256(`more ${at}`), record)
+    await assert.rejects(index.flush(), { code: 'MESH0503' })
+    rmSync(join(directory, 'filler'))
+    const flush = { isOver: false }
+    const flushing = index.flush().finally(() => (flush.isOver = true))
+    for (let at = 0; !flush.isOver; at++) {
+      assert.deepEqual(index.find(digests[at % digests.length] ?? late), record)
+      assert.equal(index.find(sha256(`absent ${at}`)), undefined)
+      await new Promise(setImmediate)
+    }
+    await flushing
+    assert.equal((await index.unsynced()).length, 31_001)
+    assert(!readdirSync(options.directory).includes('standby'))
+  } finally {
+    await index.close()
+  }
+})
+
+onSmallDisk(
+  40e6,
+  'full-disk: a write succeeds after a compaction has failed unnoticed',
+  async (directory) => {
+    const db = await openLevel({ directory: join(directory, 'rows'), ...CACHE_DB_OPTIONS })
+    await using rows = new RowDatabase(db)
+    await rows.transact((changes) => changes.set('early', bytesOf(500_000)))
+    fillUp(directory, 0)
+    assert('compactRange' in db && typeof db.compactRange === 'function')
+    await db.compactRange(Buffer.of(0), Buffer.of(255))
+    rmSync(join(directory, 'filler'))
+    const write = { isOver: false }
+    const writing = rows
+      .transact((changes) => changes.set('late', bytesOf(1)))
+      .finally(() => (write.isOver = true))
+    while (!write.isOver) {
+      assert.equal(rows.get('early')?.byteLength, 500_000)
+      assert.equal((await rows.range({ prefix: 'e', countMax: 2 })).length, 1)
+    }
+    await writing
+    assert.equal(rows.get('late')?.byteLength, 1)
+  },
+)
 
 onSmallDisk(
   64e6,

@@ -47,25 +47,23 @@ export class RowDatabase implements AsyncDisposable {
 
   constructor(db: Database) {
     this.#db = db
-    this.#reopener = new LevelReopener(db)
+    this.#reopener = new LevelReopener(db, { isCache: true })
   }
 
   /** Reads a committed row. */
   get(key: string): Uint8Array | undefined {
-    this.#reopener.check()
     try {
-      return this.#db.getSync(bytesOf(key))
+      return this.#reopener.readable.getSync(bytesOf(key))
     } catch (error) {
       throw this.#noted(error)
     }
   }
 
   async range({ prefix, after, countMax }: RowRange): Promise<[string, Uint8Array][]> {
-    this.#reopener.check()
     const from = after === undefined ? { gte: bytesOf(prefix) } : { gt: bytesOf(after) }
     const options = { ...from, lt: bytesOf(prefix + LAST), limit: countMax, fillCache: false }
     try {
-      const rows = await this.#db.iterator(options).all()
+      const rows = await this.#reopener.read((db) => db.iterator(options).all())
       return rows.map(([key, value]) => [Buffer.from(key).toString('latin1'), value])
     } catch (error) {
       throw this.#noted(error)
@@ -115,6 +113,6 @@ export class RowDatabase implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#queue.settled()
-    await this.#db.close()
+    await this.#reopener.close()
   }
 }
