@@ -53,6 +53,7 @@ import {
 } from '../run/run-follow.ts'
 import { parseVmOptions } from '../run/run-vm.ts'
 import { withRequiredProgram } from '../run/run-program.ts'
+import { offerSources } from '../../client/upload/source-offers.ts'
 
 /** Exit codes for failures outside the command, following `docker run`, `env` and shells. */
 const EXIT_MESH_FAILED = 125
@@ -142,6 +143,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
         },
         notice,
       )
+      holds.use(offerSources(client, upload))
       await hold?.[Symbol.asyncDispose]()
       if (outputs.length > 0) hold = holds.use(new OutputHold(client, id))
       return { id, derivation }

@@ -40,6 +40,7 @@ import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
 import { isLink, isStoreLink } from '../../client/outputs/store-links.ts'
 import { reportLeftOut } from '../nix-graph/left-out.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
+import { offerSources } from '../../client/upload/source-offers.ts'
 
 const OUT_DEFAULT = 'result'
 const NIX_NEEDS_LINK =
@@ -123,10 +124,12 @@ async function build(
     return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
   const following = { client, context, progress }
-  const accepted = await retryIfInputsChange(
+  const { accepted, upload } = await retryIfInputsChange(
     () => readAndSubmit({ client, context }, read, onNotice),
     onNotice,
   )
+  using offers = new DisposableStack()
+  if (!args.flag('detach')) offers.use(offerSources(client, upload))
   await using hold = isWritten ? new OutputHold(client, accepted.id) : undefined
   const isSilent = args.flag('detach') || isQuiet(context, args)
   const mayWait =
@@ -181,14 +184,15 @@ async function readAndSubmit(
   { client, context }: { readonly client: Client; readonly context: Context },
   read: (early?: EarlyUpload) => Promise<Read>,
   onNotice: (text: string) => void,
-): Promise<RequestView> {
+): Promise<{ readonly accepted: RequestView; readonly upload: Upload }> {
   const id = randomId(context.random, 'r')
   await using early =
     context.privateNode === undefined ? new EarlyUpload(client, id, onNotice) : undefined
   const { upload, submission } = await read(early)
   for (const text of upload.leftOut) onNotice(text)
   await early?.finish(submission.graph, upload)
-  return await submitGraph({ client, context, upload, id }, submission, onNotice)
+  const accepted = await submitGraph({ client, context, upload, id }, submission, onNotice)
+  return { accepted, upload }
 }
 
 function parsePriority(text: string): number | undefined {
