@@ -3,6 +3,7 @@ import { isCompile } from '../../wire/jobs/compile-action.ts'
 import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
+import { TooLargeError } from '../../store/disk.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { FetchProgressListener } from '../../store/fetcher.ts'
 import { namedInputsOfAction, type Action } from '../../wire/jobs/action.ts'
@@ -93,6 +94,7 @@ export async function obtainInputs(
         const moved = await obtain(entries, { peers, signal, meter, askClient })
         options.onMoved?.(moved)
       } catch (error) {
+        if (hasCode(error, 'MESH0503')) throw withInputNames(error, some, name)
         const [only, ...others] = some
         if (only === undefined || others.length > 0 || !hasCode(error, 'MESH0501')) throw error
         missing.push(only.digest)
@@ -101,6 +103,23 @@ export async function obtainInputs(
     }),
   )
   if (missing.length > 0) throw new MissingInputsError(missing, message)
+}
+
+const NAMED_INPUTS_MAX = 3
+
+/** Says in an error about space which inputs were being downloaded, the largest first. */
+function withInputNames(error: unknown, inputs: Holders['inputs'], job: string): MeshError {
+  const sizeOf = ({ entry }: Holders['inputs'][number]): number =>
+    entry.kind === 'file' ? entry.size : Number.MAX_SAFE_INTEGER
+  const names = inputs
+    .toSorted((a, b) => sizeOf(b) - sizeOf(a))
+    .slice(0, NAMED_INPUTS_MAX)
+    .map(({ path }) => basename(path))
+  const more = inputs.length > names.length ? ` and ${inputs.length - names.length} more` : ''
+  const message = `input${inputs.length > 1 ? 's' : ''} ${names.join(', ')}${more} of ${job}: ${messageOf(error)}`
+  return error instanceof TooLargeError
+    ? new TooLargeError(message)
+    : new MeshError('MESH0503', message, { cause: error })
 }
 
 /** The files below a lost directory listing are checked only in the next round. */
