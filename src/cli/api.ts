@@ -56,6 +56,8 @@ export interface Files {
 export interface Stored {
   readonly cid: string
   readonly executable?: boolean
+  /** The exact size in bytes, for a file that only the mirror of a worker has. */
+  readonly size?: number
 }
 
 export type Input =
@@ -257,7 +259,7 @@ export function compilerInputs(
 }
 
 /** Refers to stored content by the CID that `mesh put` printed. */
-export function cid(text: string, options: { readonly executable?: boolean } = {}): Stored {
+export function cid(text: string, options: Omit<Stored, 'cid'> = {}): Stored {
   return { cid: text, ...options }
 }
 

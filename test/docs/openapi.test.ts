@@ -184,6 +184,7 @@ async function callRequests(client: CheckingClient): Promise<void> {
   }
   const [built, failed, waiting] = ['r-22222222', 'r-33333333', 'r-44444444']
   await client.call('GET /api/timeline')
+  await client.call('POST /api/input-size', { body: { digest: '0'.repeat(64) } })
   await client.call('POST /api/uploaded-inputs', {
     body: { request: built, tree: { digest: '0'.repeat(64), size: 1 } },
   })

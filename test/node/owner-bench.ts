@@ -127,6 +127,7 @@ export class Bench implements AsyncDisposable {
       self,
       trustState: () => undefined,
       subtreeQueries,
+      mirroredInputs: { sizeOf: async () => undefined },
       images,
       pulls: { answer: async () => ({ warnings: [] }) },
       bucket: {

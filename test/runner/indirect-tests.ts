@@ -96,6 +96,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     ['node/api/{login,renewal}', 'e2e/join'],
   'src/{client/outputs/compare-*,cli/*/diff*}': ['e2e/verify'],
   'src/{client/outputs/export-mirror.ts,cli/commands/mirror.ts,store/mirror/*}': ['e2e/mirror'],
+  'src/{client/api/input-cid,node/blobs/size-claims,node/coordinator/blobs/{mirrored-inputs,request-sources}}.ts':
+    ['e2e/mirrored-inputs'],
+  'src/client/upload/source-offers.ts': ['e2e/rot'],
   'src/{client/submit/*image*,cli/image/**,cli/commands/image.ts}': [
     'e2e/container-images',
     'e2e/images',

@@ -109,6 +109,8 @@ const StoredObject = {
     .optional(),
   /** The executable bit, which a CID does not include. */
   executable: z.boolean().optional(),
+  /** The exact size, for a file that only the mirror of a worker has. */
+  size: z.int().min(0).optional(),
 }
 const Source = strict({
   urls: z
@@ -126,6 +128,7 @@ type InputShape = {
   readonly exclude?: unknown
   readonly cid?: unknown
   readonly executable?: unknown
+  readonly size?: unknown
   readonly output?: unknown
   readonly source?: unknown
   readonly files?: unknown
@@ -145,6 +148,7 @@ function checkInput(input: InputShape, context: z.core.$RefinementCtx): void {
   else if (kinds[0] !== 'path' && (input.include !== undefined || input.exclude !== undefined))
     fail('include and exclude belong to path')
   else if (kinds[0] !== 'cid' && input.executable !== undefined) fail('executable belongs to cid')
+  else if (kinds[0] !== 'cid' && input.size !== undefined) fail('size belongs to cid')
   else if (input.optional !== undefined && kinds[0] !== 'output' && kinds[0] !== 'source')
     fail('optional belongs to output and source')
 }

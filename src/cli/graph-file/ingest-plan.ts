@@ -22,8 +22,10 @@ export interface IngestContext {
   /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
-  /** Resolves a CID to an entry, querying the daemon for its size. */
+  /** Resolves the CID of an image's layer. */
   readonly entryOfCid: (cid: string) => Promise<Entry>
+  /** Resolves the CID of an input, whose size the file may give. */
+  readonly inputOfCid: (cid: string, size: number | undefined) => Promise<Entry>
   /** Looks up an image by name. Throws MESH0601 with suggestions. */
   readonly imageOf: LayerResolutionContext['imageOf']
 }
@@ -156,6 +158,7 @@ const LOCATED_CODES = [
   'MESH0207',
   'MESH0210',
   'MESH0501',
+  'MESH0503',
   'MESH0601',
   'MESH0608',
   'MESH0609',
@@ -213,7 +216,7 @@ async function ingestInput(context: IngestContext, input: Input): Promise<Entry>
   if (input.path !== undefined)
     return ingestPath(context.upload, context.directory, input.path, input)
   if (input.cid !== undefined) {
-    const entry = await context.entryOfCid(input.cid)
+    const entry = await context.inputOfCid(input.cid, input.size)
     return entry.kind === 'file' ? { ...entry, executable: input.executable ?? false } : entry
   }
   const placedEntries = new Map<string, Entry>()

@@ -4,6 +4,7 @@ import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { entryOfCid } from '../../client/api/entry-cid.ts'
+import { inputOfCid } from '../../client/api/input-cid.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { graphLintHints } from '../graph-file/hints.ts'
 import { ingestPlan } from '../graph-file/ingest-plan.ts'
@@ -101,6 +102,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
           directory: file.directory,
           upload,
           entryOfCid: (cid) => entryOfCid(client, cid),
+          inputOfCid: (cid, size) => inputOfCid(client, cid, size),
           imageOf: (name, system = thisSystem()) => resolveOrPullImage(client, name, { system }),
         },
         plan,

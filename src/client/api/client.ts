@@ -28,6 +28,7 @@ import {
   type ApiPath,
 } from '../../wire/routes/route-path.ts'
 import type { CallArguments, JsonRouteName, Last, Reader } from '../../wire/routes/route-types.ts'
+import { ignoreNotFound } from './not-found.ts'
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -177,6 +178,15 @@ export class Client implements Disposable {
     if (length === undefined)
       throw new MeshError('MESH0001', `GET /cas/${digest} has no content-length`)
     return Number(length)
+  }
+
+  /** Returns a blob's size if the daemon's own store has it. */
+  async storedSizeOf(digest: Digest): Promise<number | undefined> {
+    const path = pathOf('GET /cas/{hex}', { id: digest })
+    const response = await ignoreNotFound(this.#patiently(undefined, () => this.#open(path, {})))
+    response?.destroy()
+    const length = response?.headers['content-length']
+    return length === undefined ? undefined : Number(length)
   }
 
   /** Streams a blob from anywhere in the mesh. The caller must verify the digest. */

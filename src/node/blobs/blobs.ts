@@ -48,6 +48,8 @@ import { StoreRelay } from './store-relay.ts'
 import { offerEntries } from './offer-entries.ts'
 import { createUploadHandlers } from './offer-handlers.ts'
 import { readGrowingBlob, type GrowingBlob } from '../../store/partial/growing-blob.ts'
+import type { SizeClaims } from '../../wire/blobs/blob-size.ts'
+import { sizeClaimsOf } from './size-claims.ts'
 
 const ENTRIES_AT_ONCE = 8
 
@@ -453,6 +455,16 @@ export class BlobTransfers implements AsyncDisposable {
       if (told === size) return true
     for await (const [told] of this.#toldSizes(digest, { signal })) if (told === size) return true
     return false
+  }
+
+  /** Returns the blob's size in this store, and at the bucket and the mirrors. */
+  sizeClaimsOf(digest: Digest, signal: AbortSignal): Promise<SizeClaims> {
+    const { clock, store } = this.#deps
+    return sizeClaimsOf(
+      { clock, store, health: this.health, mirrors: this.#outside },
+      digest,
+      signal,
+    )
   }
 
   async #holdersOf(

@@ -257,7 +257,10 @@ class TreeCoordinator implements Coordinator {
         return encodeObject(BlobHolders, found)
       }
       case 'check':
-        return encodeObject(CheckEntriesResponse, await checkBlobs(store, call.entries, signal))
+        return encodeObject(CheckEntriesResponse, {
+          ...(await checkBlobs(store, call.entries, signal)),
+          ...(call.sizeOf && { sizes: await blobs.sizeClaimsOf(call.sizeOf, signal) }),
+        })
       case 'keep':
         return encodeObject(CallStatus, keepBlobs(store.retainers, parentId, call))
       case 'images':

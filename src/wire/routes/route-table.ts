@@ -108,6 +108,7 @@ import {
   CopyToNodeResponse,
 } from '../blobs/bucket.ts'
 import { PathPin, PinPathsRequest, PinPathsState, UnpinPathsRequest } from '../jobs/path-pins.ts'
+import { InputSize, InputSizeQuery } from '../blobs/blob-size.ts'
 import { Detour } from '../blobs/detour.ts'
 import { MirrorTest, MirrorTestQuery, MirrorView } from '../blobs/mirrors.ts'
 import { GcReport, GcRequest, Pin, PinRequest, Storage, UnpinRequest } from '../blobs/storage.ts'
@@ -264,6 +265,7 @@ export const ROUTES_BY_TAG = {
       description: 'The request then ends only by a verdict, a cancel, or five minutes without a call.',
     }),
     'POST /api/dry-run': post('submit', 'Show what a graph would build', Submission, DryRun),
+    'POST /api/input-size': post('submit', 'Get the size of a blob that workers can fetch, without downloading it', InputSizeQuery, InputSize),
     'POST /api/uploaded-inputs': post('submit', 'Have idle workers download inputs of a request that follows', UploadedInputs, Empty),
     'GET /api/requests': get('look', 'List requests, newest first', z.array(RequestView), {
       isForVisitors: true,

@@ -47,6 +47,7 @@ import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
+import { SizeClaims } from '../blobs/blob-size.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
@@ -697,7 +698,12 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
    * To a child (FEATURE_BLOB_RETENTION): asks which entries the node has complete and intact. Returns
    * `CheckEntriesResponse`.
    */
-  z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
+  z.object({
+    method: z.literal('check'),
+    entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX),
+    /** Also asks for the `sizes` of this blob. Nodes of 0.6 ignore it. */
+    sizeOf: DigestBytes.optional(),
+  }),
   /**
    * To a child (FEATURE_BLOB_RETENTION): updates and renews the caller's set of blobs protected from eviction. Returns
    * `CallStatus`, with `ok` false if the set does not match `base`.
@@ -789,7 +795,10 @@ export const CachedResultsResponse = z.object({
 export type CachedResultsResponse = z.infer<typeof CachedResultsResponse>
 export const CallStatus = z.object({ ok: z.boolean(), bytes: Size, message: text(4096) })
 export type CallStatus = z.infer<typeof CallStatus>
-export const CheckEntriesResponse = z.object({ held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX) })
+export const CheckEntriesResponse = z.object({
+  held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX),
+  sizes: SizeClaims.optional(),
+})
 export type CheckEntriesResponse = z.infer<typeof CheckEntriesResponse>
 
 export const WorkMessage = z.discriminatedUnion('type', [

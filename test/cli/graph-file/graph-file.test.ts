@@ -43,7 +43,8 @@ async function graphOf(text: string, attributes: readonly string[] = []): Promis
       parsedFile,
       directory,
       upload,
-      entryOfCid: async () => ({
+      entryOfCid: () => assert.fail('no image is named by a CID'),
+      inputOfCid: async () => ({
         kind: 'file',
         digest: sha256('stored'),
         size: 6,

@@ -64,6 +64,7 @@ async function derivationsOf(
       parsedFile,
       directory,
       upload: new Upload(),
+      inputOfCid: () => assert.fail('no input is named by a CID'),
       entryOfCid: async () => ({ kind: 'dir', digest: digestOf('stored'), size: 5 }),
       async imageOf(name) {
         asks += 1

@@ -83,6 +83,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST builds',
     'POST confirmed-hits',
     'POST dry-run',
+    'POST input-size',
     'POST uploaded-inputs',
     'POST images/ID/pull',
     'POST object-places',

@@ -31,6 +31,12 @@ export interface BlobEffectRunnerDeps extends Pick<RemoteBlobCopierDeps, 'record
   readonly copier: RemoteBlobCopier
   /** Returns whether to wait for the offline holders of outputs that the bucket lacks, instead of rebuilding at once. */
   readonly awaitsOffline?: () => boolean
+  /** Has a node download an input of the attempt that no holder has, if it is a source. Returns that node. Never rejects. */
+  readonly supply?: (
+    attempt: string,
+    entry: Entry,
+    signal: AbortSignal,
+  ) => Promise<string | undefined>
   readonly check: (
     peerId: string,
     entries: readonly Entry[],
@@ -88,8 +94,15 @@ export class BlobEffectRunner implements Disposable {
 
   check(attempt: string, asks: readonly BlobCheckQuery[]): void {
     // A node that does not respond counts as lacking the blob; the scheduler then rebuilds it or waits.
-    void this.#ask(asks).then((answers) => {
-      if (!this.#lifetime.signal.aborted) this.#deps.apply({ type: 'checked', attempt, ...answers })
+    void this.#ask(asks).then(async ({ answered, held: found }) => {
+      const { signal } = this.#lifetime
+      const held = new Map(found)
+      await mapLimited(asks, CHECKS_AT_ONCE, async ({ entry }) => {
+        if (entry.kind === 'symlink' || held.has(entry.digest)) return
+        const supplier = await this.#deps.supply?.(attempt, entry, signal)
+        if (supplier !== undefined) held.set(entry.digest, [supplier])
+      })
+      if (!signal.aborted) this.#deps.apply({ type: 'checked', attempt, answered, held })
     })
   }
 

@@ -34,6 +34,7 @@ import type { Event } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { StoredEvents } from '../../../wire/jobs/build-details.ts'
 import { relievesRoot } from '../../../wire/trust/peer-addresses.ts'
+import type { MirroredInputs } from './mirrored-inputs.ts'
 
 /** Maximum number of store nodes suggested for a blob with no known provider. */
 const GUESSES_MAX = 8
@@ -67,6 +68,7 @@ export interface LocalBlobIndexDeps {
   readonly search: (digests: Digest[], signal: AbortSignal) => Promise<BlobHolders>
   /** Notifies a node that the blobs have a provider. If the message is lost, the node eventually queries again. */
   readonly tell: (peerId: string, digests: Digest[]) => void
+  readonly mirroredInputs?: Pick<MirroredInputs, 'has' | 'supply'>
 }
 
 export interface ProviderHints {
@@ -357,7 +359,7 @@ export class LocalBlobIndex {
     return { peers: [], providers: [], isContacted: ok }
   }
 
-  /** Copies the entries to a store node that the caller can use, and returns that node; undefined on failure. */
+  /** Copies the entries to a store node that the caller can use, or to a node with a mirror. Returns that node, if any. */
   async #relay(
     { entries, failed }: LocateBlobsRequest,
     asker: string,
@@ -371,6 +373,15 @@ export class LocalBlobIndex {
     const relay = { asker, digests }
     this.#relays.add(relay)
     try {
+      const { mirroredInputs } = this.#deps
+      const except = (peerId: string): boolean => this.#waitsForRelay(peerId, digests)
+      for (const entry of entries) {
+        if (mirroredInputs?.has(entry) !== true) continue
+        const supplier = await mirroredInputs.supply(entry, { except, failed, signal })
+        if (supplier === undefined) break
+        // A worker whose batch fails asks for each of its inputs alone.
+        return supplier
+      }
       for (const store of this.#stores(new Set([asker, ...failed]))) {
         if (this.#waitsForRelay(store.peerId, digests)) continue
         const bytes = await this.#carry(entries, [...providers.values()], store, signal)

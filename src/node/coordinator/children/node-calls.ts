@@ -3,6 +3,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
+import type { SizeClaims } from '../../../wire/blobs/blob-size.ts'
 import { decodeObject, encodeCbor } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { HandOverResponse, type HandOverCall } from '../../../wire/caches/hand-over.ts'
@@ -99,6 +100,18 @@ export class DescendantRpcClient {
     return (
       (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal)) ?? { held: [] }
     )
+  }
+
+  /** Returns undefined if the node is offline, or too old to tell. */
+  async sizeClaims(
+    peerId: string,
+    digest: Digest,
+    signal: AbortSignal,
+  ): Promise<SizeClaims | undefined> {
+    if (this.#isSelf(peerId)) return this.#deps.blobs.sizeClaimsOf(digest, signal)
+    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION)) return undefined
+    const call: NodeRpcCall = { method: 'check', entries: [], sizeOf: digest }
+    return (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal))?.sizes
   }
 
   async keep(

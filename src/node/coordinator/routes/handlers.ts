@@ -16,6 +16,7 @@ import { parseNixPath } from '../../../nix/store-path.ts'
 import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
+import type { MirroredInputs } from '../blobs/mirrored-inputs.ts'
 import { locateResponseOf } from '../../../gateway/nix/locate-response.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import type { JobProofs } from '../../../nix/job-proofs.ts'
@@ -95,6 +96,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly self: () => PeerRecord
   /** Queries relays for details of their subtrees. */
   readonly subtreeQueries: SubtreeQueries
+  readonly mirroredInputs: Pick<MirroredInputs, 'sizeOf'>
   readonly images: ImageApi
   readonly copies: () => ReplicationStatus
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
@@ -170,6 +172,12 @@ const listsOf = ({ driver, names, self }: RouteHandlerDeps): ListQueryContext =>
 
 const viewOf = ({ driver, self }: RouteHandlerDeps, request: Request): RequestView =>
   requestView(driver.scheduler, request, self().name, driver.moment())
+
+/** Returns the node that the caller's client talks to. A person's certificate names no node. */
+const entryNodeOf = ({ driver, self }: RouteHandlerDeps, { principal, via }: UserCall): string =>
+  [principal.holder, via].find(
+    (peerId) => peerId !== undefined && driver.scheduler.recordOf(peerId) !== undefined,
+  ) ?? self().peerId
 
 /** Hides the passwords in the URLs of sources, which only the worker that downloads them needs. */
 const withoutLogins = (graph: Graph): Graph => ({
@@ -266,19 +274,20 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     await driver.learnPrograms(requiredProgramsOf(graph))
     return dryRun(driver.scheduler, graph, actions)
   },
-  'POST /api/uploaded-inputs'({ driver, self, submissions }, { body, call }) {
+  async 'POST /api/input-size'(deps, { body, call }) {
+    const size = await deps.mirroredInputs.sizeOf(body(), entryNodeOf(deps, call), deps.signal)
+    return { size: size ?? null }
+  },
+  'POST /api/uploaded-inputs'(deps, { body, call }) {
+    const { driver, submissions } = deps
     const { request, tree, jobs } = body()
-    // A person's certificate names no node.
-    const from = [call.principal.holder, call.via].find(
-      (peerId) => peerId !== undefined && driver.scheduler.recordOf(peerId) !== undefined,
-    )
     const requirement =
       jobs &&
       firstRequirementOf(jobs.sample, (wire) => submissions.asAccepted(wire, call.principal))
     driver.apply({
       type: 'uploaded',
       request,
-      from: from ?? self().peerId,
+      from: entryNodeOf(deps, call),
       tree: { kind: 'dir', ...tree },
       jobs: requirement && { count: jobs.count, requirement },
     })

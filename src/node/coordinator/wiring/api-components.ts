@@ -52,6 +52,7 @@ export function createApiComponents(
     actions,
     self,
     subtreeQueries,
+    mirroredInputs: components.mirroredInputs,
     images,
     pulls,
     bucket,

@@ -43,6 +43,7 @@ export function createBlobComponents(
     descendantRpc,
     trustChecker,
     locator,
+    mirroredInputs,
     copying,
     shutdownTracker,
     isImagePinned,
@@ -86,6 +87,8 @@ export function createBlobComponents(
       ...copying,
       carry: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
     }),
+    move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+    mirroredInputs,
     isStore,
     signal,
   })
@@ -102,6 +105,7 @@ export function createBlobComponents(
     ...{ clock, ...copying },
     log: log.child({ component: 'replicator' }),
     apply: (event) => driver.apply(event),
+    supply: (attempt, entry, limit) => sources.supply(attempt, entry, limit),
     awaitsOffline: () =>
       !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
   })

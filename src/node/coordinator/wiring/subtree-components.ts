@@ -4,6 +4,7 @@ import { HolderSearch } from '../../../gossip/holder-search.ts'
 import { ChildConnections } from '../children/children.ts'
 import { EphemeralMembers } from '../fleet/ephemeral-members.ts'
 import { LocalBlobIndex } from '../blobs/local-blob-index.ts'
+import { MirroredInputs } from '../blobs/mirrored-inputs.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { BlobEffectRunnerDeps } from '../blobs/blob-effects.ts'
 import { RemoteBlobCopier, type RemoteBlobCopierDeps } from '../blobs/blob-copier.ts'
@@ -22,6 +23,7 @@ export interface SubtreeComponents {
   readonly ephemeral: EphemeralMembers | undefined
   readonly holderSearch: HolderSearch
   readonly locator: LocalBlobIndex
+  readonly mirroredInputs: MirroredInputs
   readonly children: ChildConnections
   readonly subtreeQueries: SubtreeQueries
   readonly copying: BlobCopying
@@ -64,7 +66,18 @@ export function createSubtreeComponents(
     children: () => laterChildren().searchable,
     signal,
   })
-  const locator = new LocalBlobIndex({
+  const mirroredInputs: MirroredInputs = new MirroredInputs({
+    clock,
+    log: log.child({ component: 'locator' }),
+    records: () => [self(), ...driver.scheduler.records()],
+    recordOf: (peerId) => descendantRpc.recordOf(peerId),
+    providersOf: (digest) => locator.providersOf(digest),
+    onCopied: (entry, peerId) => locator.add(entry, peerId),
+    claimsAt: (peerId, digest, limit) => descendantRpc.sizeClaims(peerId, digest, limit),
+    move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+  })
+  const locator: LocalBlobIndex = new LocalBlobIndex({
+    mirroredInputs,
     clock,
     random,
     log: log.child({ component: 'locator' }),
@@ -116,6 +129,7 @@ export function createSubtreeComponents(
     ephemeral,
     holderSearch,
     locator,
+    mirroredInputs,
     children,
     subtreeQueries,
     copying,
