@@ -218,3 +218,19 @@ test('mirrored-inputs: an error about space names the input', options, async (t)
   assert.equal(failures[0]?.code, 'MESH0503')
   assert.match(failures[0].message, /input data of sum/)
 })
+
+test(
+  "mirrored-inputs: a mirror that only the entry node's worker has serves other workers",
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const { args } = await startMirror(t, FILE)
+    const { root } = await start(mesh, { workers: [[]] })
+    const entry = await startWorker(mesh, root, 'desktop', args)
+    const [desk, atRoot] = [mesh.desk(entry), mesh.desk(root)]
+    await desk.untilReady('desktop')
+    assert.equal((await atRoot.mesh('drain', 'desktop')).code, 0)
+    writeSumGraph(desk, cidInput(FILE))
+    await buildsDetached(mesh, { root, entry, desk })
+  },
+)

@@ -66,10 +66,11 @@ const costOf = ({ node, isStored }: Claim): number =>
 
 export class MirroredInputs {
   readonly #deps: MirroredInputsDeps
-  /** For each source that a worker's mirror has, where and when a client has named it. */
-  readonly #named = new BoundedMap<Digest, { readonly entryNode: string; readonly atMs: number }>(
-    REMEMBERED_MAX,
-  )
+  /** For each source that a worker's mirror has, the node at which a client has named it. */
+  readonly #named = new BoundedMap<
+    Digest,
+    { readonly entryNode: string; readonly noCopyUntilMs: number }
+  >(REMEMBERED_MAX)
   /** The workers whose mirrors last had a source. */
   #mirrorWorkers: readonly string[] = []
 
@@ -85,7 +86,7 @@ export class MirroredInputs {
   /** Whether that was so lately that the source needs no copy. A later request may have uploaded the same file. */
   needsNoCopy(entry: Entry): boolean {
     const named = entry.kind === 'symlink' ? undefined : this.#named.get(entry.digest)
-    return named !== undefined && this.#deps.clock.nowMs() - named.atMs < BELIEVED_MS
+    return named !== undefined && this.#deps.clock.nowMs() < named.noCopyUntilMs
   }
 
   /** Returns the size if a worker's mirror or a store node has the blob. `entryNode` is the client's node. */
@@ -105,8 +106,9 @@ export class MirroredInputs {
       return claims.some(({ node, isStored }) => isStored && isStore(node)) ? size : undefined
     }
     // An entry node may go offline with its worker and its mirror.
-    if (workers.every(({ node }) => node.peerId === entryNode)) this.#named.delete(digest)
-    else this.#named.setNewest(digest, { entryNode, atMs: this.#deps.clock.nowMs() })
+    const isElsewhere = workers.some(({ node }) => node.peerId !== entryNode)
+    const noCopyUntilMs = isElsewhere ? this.#deps.clock.nowMs() + BELIEVED_MS : -Infinity
+    this.#named.setNewest(digest, { entryNode, noCopyUntilMs })
     this.#mirrorWorkers = workers.map(({ node }) => node.peerId)
     return size
   }
