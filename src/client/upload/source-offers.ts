@@ -4,7 +4,7 @@ import { BlobOffers } from './blob-offers.ts'
 import { uploadAll, type Upload } from './upload.ts'
 
 /** All clients of a node share one limit for offers, and compiles depend on theirs. */
-export const SOURCE_OFFERS_MAX = 25_000
+const SOURCE_OFFERS_MAX = 25_000
 
 /** Errors are ignored, since the job then reports its missing input. */
 export function offerSources(client: Client, upload: Upload): Disposable {
