@@ -59,7 +59,8 @@ import {
 } from './fs/store-components.ts'
 import { BlobPacker } from './fs/packer.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
-import type { CollectionResult, CollectionOptions, RetentionClass } from './retention/collector.ts'
+import type { CollectionResult, CollectionOptions } from './retention/collector.ts'
+import type { RetentionClass } from './retention/eviction-rule.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobRetainers } from './retention/retainers.ts'
 import type { Pins } from './retention/pins.ts'
@@ -632,14 +633,12 @@ class FileStore implements FsBlobStore {
   }
 
   async usage(): Promise<StoreUsage> {
-    const { executables, partials, trash, spaceManager, collector } = this.#components
+    const { executables, partials, trash, spaceManager, needs } = this.#components
     const { optionalBytes } = spaceManager.space()
     const { classes } = await this.collect({ freeBytes: 0, isDryRun: true })
     return {
       classes,
-      holders: await spaceManager.remove((signal) =>
-        collector.countByHolder(optionalBytes, signal),
-      ),
+      holders: await spaceManager.remove((signal) => needs.countByHolder(optionalBytes, signal)),
       executables: executables.stats(),
       partial: await partials.measure(),
       trash: await trash.stats(),

@@ -76,6 +76,7 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly retainers: BlobRetainers
   readonly accessClock: LastAccessClock
   readonly completeTrees: CompleteTrees
+  readonly needs: NeededBlobs
   readonly collector: BlobGarbageCollector
   readonly meter: SpaceMeter
   readonly spaceManager: SpaceManager
@@ -211,7 +212,7 @@ async function openRetention(
 ): Promise<
   Pick<
     BlobStoreComponents,
-    'pins' | 'retainers' | 'partials' | 'meter' | 'collector' | 'spaceManager'
+    'pins' | 'retainers' | 'partials' | 'meter' | 'needs' | 'collector' | 'spaceManager'
   >
 > {
   const pins = new Pins({ log, onAdded: (entry) => needs.added(entry) }, { directory: layout.pins })
@@ -250,7 +251,7 @@ async function openRetention(
     { clock, log, tasks, meter, retainers, needs, collector, emptyTrash: () => trash.empty() },
     { where: layout.directory },
   )
-  return { pins, retainers, partials, meter, collector, spaceManager }
+  return { pins, retainers, partials, meter, needs, collector, spaceManager }
 }
 
 function openScrubber(

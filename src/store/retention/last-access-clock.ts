@@ -3,9 +3,8 @@
  * cannot make blobs look old or permanently recent.
  */
 import type { Clock } from '../../base/clock.ts'
+import { USED_RESOLUTION_MS } from './eviction-rule.ts'
 
-/** Granularity of last-use times, so that most reads cause no write. */
-export const USED_RESOLUTION_MS = 60_000
 /** A store that fills within minutes needs a finer order: a use is also recorded once this fraction of the store was written. */
 const STEP_SHARE = 1 / 32
 
@@ -36,13 +35,8 @@ export class LastAccessClock {
     return usedAtMs < this.#stepAtMs || this.nowMs() - usedAtMs >= USED_RESOLUTION_MS
   }
 
-  /** True for at least a minute after each use. */
-  wasJustUsed(usedAtMs: number): boolean {
-    return this.nowMs() - usedAtMs < 2 * USED_RESOLUTION_MS
-  }
-
-  /** Like `wasJustUsed`, but it ends sooner if much is written. */
-  isAmongNewest(usedAtMs: number): boolean {
-    return usedAtMs >= this.#previousStepAtMs && this.wasJustUsed(usedAtMs)
+  /** When the step before the current one began. */
+  get newestSinceMs(): number {
+    return this.#previousStepAtMs
   }
 }

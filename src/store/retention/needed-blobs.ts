@@ -2,6 +2,7 @@
 import type { Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
 import type { CompleteTrees, DirectoryContents } from '../trees/complete-trees.ts'
+import type { BlobFacts } from './eviction-rule.ts'
 import type { BlobRetainers } from './retainers.ts'
 import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins, StoredPin } from './pins.ts'
@@ -23,7 +24,7 @@ interface NeededBlobsDeps {
 export interface BlobMarks extends Disposable {
   /** When the marking began, on the clock of last uses. */
   readonly atMs: number
-  classOf(digest: Digest): 'pinned' | 'leased' | undefined
+  holderOf(digest: Digest): BlobFacts['holder']
   /** Whether pins, retainers or uses of trees were added since `update`. No blob may be removed while this is true. */
   readonly isOutdated: boolean
   update(): Promise<void>
@@ -115,7 +116,7 @@ export class NeededBlobs {
     const held = stack.move()
     return {
       atMs,
-      classOf(digest) {
+      holderOf(digest) {
         if (pinned.has(digest)) return 'pinned'
         return retained.has(digest) || optional?.has(digest) === true ? 'leased' : undefined
       },

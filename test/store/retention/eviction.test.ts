@@ -162,7 +162,7 @@ test('eviction: it looks only at the blobs that it evicts', async (t) => {
   assert.equal(lab.store.stats().count, 3_000 - 440)
   assert.deepEqual(
     [new Set(find.mock.calls.map((call) => call.arguments[0])).size, scan.mock.callCount()],
-    [441, 0],
+    [440, 0],
   )
 })
 
