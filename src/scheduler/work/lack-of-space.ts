@@ -56,11 +56,16 @@ export const isImpatient = ({ wire, inParts }: Request): boolean =>
 const isWaiting = ({ phase, job }: Step): boolean =>
   phase === 'open' && job?.phase === 'waiting' && holdOf(job) === undefined
 
-/** Whether a graph without a wait limit of its own has outputs that the nodes must keep until it ends. */
+/** Whether a graph without a wait limit of its own has outputs, built or cached, that the nodes must keep until it ends. */
 const holdsSpace = ({ wire, inParts, steps }: Request): boolean =>
   inParts === undefined &&
   wire.waitLimitMs === undefined &&
-  steps.values().some(({ job }) => job?.attempts.some(({ state }) => state === 'done') === true)
+  steps
+    .values()
+    .some(
+      ({ phase, job }) =>
+        phase === 'done' || job?.attempts.some(({ state }) => state === 'done') === true,
+    )
 
 /**
  * Returns the only unfinished request, if none of its blobs can be released or moved before its jobs that lack space
