@@ -1,7 +1,8 @@
 /**
  * `npm run sim -- --seeds N [--seed S]` runs N simulations starting at seed S; see `USAGE` for other options. Stops at
- * the first broken invariant, and prints the seed and the end of the trace. With 500 nodes or more, simulates a
- * fault-free farm of `--height` levels.
+ * the first broken invariant, and prints the seed and the end of the trace; `--keep-going` prints each failing seed
+ * instead. With `--nodes MIN-MAX` the seed chooses the count. With 500 nodes or more, simulates a fault-free farm of
+ * `--height` levels.
  */
 import { parseArgs } from 'node:util'
 import { HOLDERS } from './disks/sim-disks.ts'
@@ -15,7 +16,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -34,22 +35,23 @@ const { values } = parseArgs({
     without: { type: 'string' },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
+    'keep-going': { type: 'boolean', default: false },
     trace: { type: 'boolean', default: false },
   },
 })
 
-const [seeds = 0, seed = 0, nodes = 0, height = 0, jobs = 0] = [
+const [seeds = 0, seed = 0, height = 0, jobs = 0, nodesMin = 0, nodesMax = nodesMin] = [
   values.seeds,
   values.seed,
-  values.nodes,
   values.height,
   values.jobs,
+  ...values.nodes.split('-'),
 ].map(Number)
 // Only the simulation of one coordinator has disks.
 const shape = values.disks ? 'owner' : CHOICES.find((known) => known === values.shape)
 const without = HOLDERS.find((known) => known === values.without)
 const mood = MOODS.find((known) => known === values.mood)
-const areCounts = [seeds, seed, nodes, height, jobs].every(
+const areCounts = [seeds, seed, nodesMin, nodesMax - nodesMin + 1, height, jobs].every(
   (count) => Number.isSafeInteger(count) && count >= 1,
 )
 if (!areCounts || shape === undefined || mood !== values.mood || without !== values.without) {
@@ -57,6 +59,7 @@ if (!areCounts || shape === undefined || mood !== values.mood || without !== val
   process.exit(2)
 }
 
+const nodeCountOf = (number: number): number => nodesMin + (number % (nodesMax - nodesMin + 1))
 const totals: Record<string, number> = {}
 
 function add(report: object): void {
@@ -68,6 +71,7 @@ function add(report: object): void {
 
 /** Runs the selected simulations for one seed. */
 async function run(number: number, onTrace: (line: string) => void): Promise<void> {
+  const nodes = nodeCountOf(number)
   if (nodes >= FARM_NODES_MIN) {
     add(runFarm({ seed: number, nodeCount: nodes, height, jobCount: jobs }))
     return
@@ -101,7 +105,8 @@ async function run(number: number, onTrace: (line: string) => void): Promise<voi
 }
 
 const startedAtMs = performance.now()
-const runs = nodes >= FARM_NODES_MIN ? 1 : seeds
+const runs = nodesMin >= FARM_NODES_MIN ? 1 : seeds
+const failed: number[] = []
 for (let number = seed; number < seed + runs; number += 1) {
   const tail: string[] = []
   try {
@@ -118,15 +123,20 @@ for (let number = seed; number < seed + runs; number += 1) {
     const flags = (['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers'] as const)
       .map((name) => (values[name] ? ` --${name}` : ''))
       .join('')
+    if (!values['keep-going']) process.stderr.write(`${tail.slice(-TRACE_SHOWN).join('\n')}\n`)
     process.stderr.write(
-      `${tail.slice(-TRACE_SHOWN).join('\n')}\n${message}\nagain: npm run sim -- --seeds 1 --seed ${number} --nodes ${nodes} --shape ${shape}${chosen}${flags} --trace\n`,
+      `${message}\nagain: npm run sim -- --seeds 1 --seed ${number} --nodes ${nodeCountOf(number)} --shape ${shape}${chosen}${flags} --trace\n`,
     )
-    process.exit(1)
+    if (!values['keep-going']) process.exit(1)
+    failed.push(number)
   }
 }
 const seconds = (performance.now() - startedAtMs) / 1000
+const verdict =
+  failed.length === 0 ? 'all invariants hold' : `${failed.length} failed (${failed.join(', ')})`
+process.exitCode = failed.length === 0 ? 0 : 1
 process.stdout.write(
-  `seeds ${seed} to ${seed + runs - 1} with ${nodes} nodes: all invariants hold, ${seconds.toFixed(1)} s\n`,
+  `seeds ${seed} to ${seed + runs - 1} with ${values.nodes} nodes: ${verdict}, ${seconds.toFixed(1)} s\n`,
 )
 process.stdout.write(
   `${Object.entries(totals)
@@ -134,5 +144,5 @@ process.stdout.write(
     .join(', ')}\n`,
 )
 process.stdout.write(
-  `${JSON.stringify({ seeds: runs, seed, nodes, shape, seconds: Number(seconds.toFixed(1)), rssBytes: process.memoryUsage().rss, ...totals })}\n`,
+  `${JSON.stringify({ seeds: runs, seed, nodes: nodesMax, shape, seconds: Number(seconds.toFixed(1)), rssBytes: process.memoryUsage().rss, ...totals })}\n`,
 )
