@@ -22,6 +22,7 @@ import { downloadWhole } from './fetch/download-whole.ts'
 import { SourcePlan, type LocateSources, type SourcePlanOptions } from './fetch/source-plan.ts'
 import { SourceHealth } from './fetch/source-health.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'
+import type { OptionalAllowance } from './retention/optional-share.ts'
 import type { CompleteTrees } from './trees/complete-trees.ts'
 import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
@@ -54,6 +55,8 @@ interface FetchOptions extends SourcePlanOptions {
   readonly hedgeMs?: number | undefined
   /** Supplies missing files from the local machine, or from the job's client, before any source is tried. */
   readonly copyLocal?: LocalFileCopier | undefined
+  /** For optional trees: it must cover the missing listings, and then the missing files, before they are asked for. */
+  readonly allowance?: OptionalAllowance | undefined
 }
 
 /** Copies into the store any of `files` that can be had without a download. */
@@ -86,6 +89,8 @@ interface FetcherDeps extends ChunkTarget {
   readonly locate?: LocateSources
   /** The store's complete directories. Without them, each fetch walks its whole trees. */
   readonly complete?: CompleteTrees
+  /** Throws MESH0503 if the missing files of some trees cannot fit together. */
+  readonly checkRoom?: (files: readonly BlobRef[]) => Promise<void>
   /** Source statistics, if shared with other components. */
   readonly health?: SourceHealth
 }
@@ -270,6 +275,11 @@ class StoreFetcher implements Fetcher {
       moved.peer += peer
       moved.mirror += mirror
     }
+    const admit = (refs: readonly BlobRef[]): Promise<void> | undefined =>
+      options.allowance?.add(
+        refs.reduce((sum, { size }) => sum + size, 0),
+        options.signal,
+      )
     const listings = new ReceivedListings()
     let entryCount = 0
     const enter = async (directory: Directory): Promise<void> => {
@@ -284,10 +294,9 @@ class StoreFetcher implements Fetcher {
     for (;;) {
       const absent = await this.#walkStored(walk, enter)
       if (absent.length === 0) break
-      await fetch(
-        absent.map(({ ref }) => ref),
-        { ...options, listings },
-      )
+      const refs = absent.map(({ ref }) => ref)
+      await admit(refs)
+      await fetch(refs, { ...options, listings })
       for (const directory of absent) await enter(directory)
     }
     listings.decoded.clear()
@@ -295,6 +304,8 @@ class StoreFetcher implements Fetcher {
     this.#recent.add(roots, { isLarge: walk.isLarge, senders: listings.senders })
     const files = await this.#store.missing(walk.files)
     if (files.length > 0) {
+      await admit(files)
+      if (roots.length > 0) await this.#deps.checkRoom?.(withoutRoots(files, entries))
       await options.copyLocal?.(walk.placed(files), options.signal)
       await fetch(files, options)
     }
@@ -338,6 +349,12 @@ class StoreFetcher implements Fetcher {
       await this.fetch(ref, options) // The listing was evicted since it was fetched.
     }
   }
+}
+
+/** A file that is an entry by itself is of use without the others. */
+function withoutRoots(files: readonly BlobRef[], entries: readonly Entry[]): readonly BlobRef[] {
+  const roots = new Set(entries.flatMap((entry) => (entry.kind === 'file' ? entry.digest : [])))
+  return roots.size === 0 ? files : files.filter(({ digest }) => !roots.has(digest))
 }
 
 /** Returns the concurrency permits to take; more without a known peer, as the source may be a public mirror. */

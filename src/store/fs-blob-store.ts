@@ -63,6 +63,7 @@ import type { CollectionResult, CollectionOptions } from './retention/collector.
 import type { RetentionClass } from './retention/eviction-rule.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobRetainers } from './retention/retainers.ts'
+import type { OptionalShare } from './retention/optional-share.ts'
 import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
 import type { SpaceReservation } from './retention/space-meter.ts'
@@ -75,6 +76,9 @@ const LOOKUPS_PER_TURN = 1_000
 /** Space to free after a stream of unknown length hits a full disk. */
 const STREAM_BYTES = 64 * 1024 * 1024
 const IF_THERE = { throwIfNoEntry: false } as const
+
+const totalSizeOf = (refs: readonly BlobRef[]): number =>
+  refs.reduce((sum, { size }) => sum + size, 0)
 
 export interface StoreUsage {
   /** Disk usage by retention class (pinned, retained, recent, idle). A blob counts toward its first match. */
@@ -89,12 +93,15 @@ export interface StoreUsage {
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly retainers: BlobRetainers
+  readonly optionalShare: OptionalShare
   readonly hot: BlobMemory
   readonly completeTrees: CompleteTrees
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<SpaceReservation>
   /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
   reserveMoved(sizeBytes: number): Promise<Disposable>
+  /** Throws MESH0503, and evicts nothing for them, if the blobs cannot all be in the store at once. */
+  checkRoom(refs: readonly BlobRef[]): Promise<void>
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reservePartialBlob(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
@@ -209,6 +216,9 @@ class FileStore implements FsBlobStore {
   }
   get retainers(): BlobRetainers {
     return this.#components.retainers
+  }
+  get optionalShare(): OptionalShare {
+    return this.#components.spaceManager.optionalShare
   }
   get completeTrees(): CompleteTrees {
     return this.#components.completeTrees
@@ -531,6 +541,14 @@ class FileStore implements FsBlobStore {
   }
   reserveMoved(sizeBytes: number): Promise<Disposable> {
     return this.#components.spaceManager.reserveMoved(sizeBytes)
+  }
+  async checkRoom(refs: readonly BlobRef[]): Promise<void> {
+    const { meter, spaceManager } = this.#components
+    // This spares most fetches the lookups.
+    if (meter.fits(totalSizeOf(refs))) return
+    await spaceManager.checkRoom(() =>
+      totalSizeOf(refs.filter(({ digest }) => !this.isListed(digest))),
+    )
   }
   async reservePartialBlob({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()

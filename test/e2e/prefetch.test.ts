@@ -1,4 +1,4 @@
-/** Workers, also those of 0.5, get inputs before the jobs that need them exist. */
+/** Workers, also those of 0.6, get inputs before the jobs that need them exist. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
 import { EARLY_BATCH_BYTES } from '../../src/client/upload/early-upload.ts'
-import { RELEASE_0_5, releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_5, RELEASE_0_6, releasedPrograms } from '../compat/released.ts'
 import { MESH } from '../support/programs.ts'
 import { blobPathAt } from '../support/rot.ts'
 import { openMesh, problem, until, type Daemon, type Mesh } from './meshes.ts'
@@ -62,7 +62,7 @@ async function uploadOnly(desk: ReturnType<Mesh['desk']>, jobs: string): Promise
 
 test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
   await using mesh = await openMesh(t)
-  const { desk, workers } = await startFarm(mesh, { second: await releasedPrograms(RELEASE_0_5) })
+  const { desk, workers } = await startFarm(mesh, { second: await releasedPrograms(RELEASE_0_6) })
 
   await t.test('shared inputs go to the workers before the request is submitted', async () => {
     const files = writeToolchain(join(desk.directory, 'tools'))

@@ -28,6 +28,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,nix-graph}.ts': [
     'e2e/prefetch',
   ],
+  'src/**/{optional-share,keeper-blob-fetcher,copy-routes,move-blobs,fetcher}.ts': [
+    'e2e/optional-writes',
+  ],
   'src/worker/{throttle/*,sandbox/pauses.c}': ['worker/throttle/*', 'e2e/whole-worker'],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],

@@ -97,3 +97,16 @@ test('client downloads: a job does not fail for a full worker while another job 
   world.pass(30_000)
   assert.equal(world.request('next').state, 'active')
 })
+
+test('client downloads: a request fails if only its cache hits hold the space of a full worker', () => {
+  const { world, node, report } = openWorld()
+  world.buildAll()
+  report({ isLast: true })
+  Object.assign(node, { state: 'full', isOverQuota: true }).sync()
+  world.submit('next', [derivation('a'), derivation('new')])
+  world.pass(20_000)
+  assert.deepEqual(
+    [world.step('next', 'a').phase, world.step('next', 'new').failure?.code],
+    ['done', 'MESH0503'],
+  )
+})

@@ -283,6 +283,7 @@ export class WorldNode {
   readonly isOpen: boolean
   readonly loopback: string | undefined
   note = ''
+  isOverQuota: boolean | undefined
   readonly running = new Map<string, Grant>()
   readonly finished = new Map<string, FinishedAttempt>()
   readonly #results = new Map<string, ActionResult>()
@@ -371,6 +372,7 @@ export class WorldNode {
       ackSeq: this.#desiredSeq,
       state: this.state,
       note: this.note,
+      isOverQuota: this.isOverQuota,
       ...(this.isStuck ? { isStuck: true } : {}),
       environments: [...this.environments],
       capacity: this.capacity,

@@ -338,9 +338,10 @@ export class SimOwner {
     await sleep(clock, dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 50))
     const { storage } = this.#sim.workerOf(copy.to)
     if (storage === undefined || !this.#ports.has(copy.to)) return this.#copied(copy, UNREACHED)
-    const problem = await storage
-      .obtain(blobsOf(copy.entries))
-      .then((missing) => (missing.length === 0 ? '' : UNREACHED), messageOf)
+    const blobs = blobsOf(copy.entries)
+    const problem = await (
+      copy.isAwaited ? storage.obtain(blobs) : storage.obtainOptional(blobs)
+    ).then((missing) => (missing.length === 0 ? '' : UNREACHED), messageOf)
     this.#copied(copy, problem)
   }
 

@@ -10,21 +10,19 @@ import { wrapDiskFullError } from '../../store/disk.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { readFully } from '../../store/fs/file-reads.ts'
 import { handled } from './archive-threads.ts'
-import type { ArchiveBudget } from './archive-budget.ts'
 
 /** Readers get the last bytes of an archive only after it has been verified. A smaller archive is held back whole. */
 export const HELD_BYTES = 128 * 1024
 
 interface Deps {
-  readonly store: Pick<FsBlobStore, 'reserve' | 'adopt'>
+  readonly store: Pick<FsBlobStore, 'reserve' | 'adopt' | 'optionalShare'>
   readonly chunks: Pick<ChunkIndex, 'skip'>
-  readonly budget: ArchiveBudget
 }
 
 export interface SpoolSource {
   /** The disk space that is reserved before the first byte. */
   readonly expectedBytes: number
-  /** The part of the budget that is taken before the first byte, so that the archive does not fail later. */
+  /** The part of the optional share that is taken before the first byte, so that the archive does not fail later. */
   readonly allowedBytes: number
   /** Writes the archive, without overlapping calls, and resolves only if it is right. */
   readonly fill: (write: ChunkConsumer) => Promise<HashedStream>
@@ -35,7 +33,7 @@ export interface SpoolSource {
 export class ArchiveSpool {
   /** Rejects with the error of the source, or with MESH0503. */
   readonly done: Promise<HashedStream>
-  /** Whether the archive has no share of the budget in advance, and may fail for that at any byte. */
+  /** Whether the archive has no part of the optional share in advance, and may fail for that at any byte. */
   readonly isTentative: boolean
   readonly #path: string
   readonly #fd: number
@@ -57,11 +55,12 @@ export class ArchiveSpool {
   }
 
   async #write(
-    { store, chunks, budget }: Deps,
+    { store, chunks }: Deps,
     { expectedBytes, allowedBytes, fill, finish }: SpoolSource,
   ): Promise<HashedStream> {
     try {
-      using allowance = budget.open(allowedBytes)
+      using allowance = store.optionalShare.open()
+      allowance.growTo(allowedBytes)
       using reservations = new DisposableStack()
       reservations.use(await store.reserve(expectedBytes))
       let reservedBytes = expectedBytes

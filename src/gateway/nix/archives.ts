@@ -20,7 +20,6 @@ import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { ArchiveBudget } from './archive-budget.ts'
 import { ArchiveSpool, HELD_BYTES, type SpoolSource } from './archive-spool.ts'
 import { StreamHasher } from './archive-threads.ts'
 import { compressArchive, COMPRESSOR } from './compressed-archive.ts'
@@ -64,7 +63,6 @@ type Spools = Map<string, ArchiveSpool>
 
 export class Archives {
   readonly #deps: Deps
-  readonly #budget: ArchiveBudget
   readonly #compressing: Spools = new Map()
   readonly #downloading: Spools = new Map()
   readonly #wrongUrls = new BoundedMap<string, true>(WRONG_URLS_MAX)
@@ -75,7 +73,6 @@ export class Archives {
 
   constructor(deps: Deps) {
     this.#deps = deps
-    this.#budget = new ArchiveBudget(deps.store)
   }
 
   /** Returns undefined if the object is small, is not at this node, does not shrink, or is not compressed yet. */
@@ -291,7 +288,8 @@ export class Archives {
     const expectedBytes = Math.min(sizeBytes ?? 0, mostBytes)
     return this.#share(this.#downloading, name, info.nar.sizeBytes, {
       expectedBytes,
-      allowedBytes: expectedBytes || (mostBytes <= this.#budget.leftBytes ? mostBytes : 0),
+      allowedBytes:
+        expectedBytes || (mostBytes <= this.#deps.store.optionalShare.leftBytes ? mostBytes : 0),
       fill: (write): Promise<HashedStream> =>
         this.#distrusting(info, receiveArchive(this.#deps, info, write, signal)),
       async finish(file, keep) {
@@ -326,10 +324,10 @@ export class Archives {
     const running = spools.get(name)
     if (running?.isEnded === false) return running
     const isFull = clock.nowMs() < this.#full.untilMs && narBytes >= this.#full.narBytes
-    if (isFull || spools.size >= SPOOLS_MAX || source.allowedBytes > this.#budget.leftBytes)
+    if (isFull || spools.size >= SPOOLS_MAX || source.allowedBytes > store.optionalShare.leftBytes)
       return undefined
     const spool = new ArchiveSpool(
-      { store, chunks, budget: this.#budget },
+      { store, chunks },
       `${temporary}/archive-${++this.#spoolCount}`,
       source,
     )
@@ -338,7 +336,7 @@ export class Archives {
       .catch((error: unknown) => {
         // Beside others, the failure says little about this size.
         const isAlone = this.#compressing.size + this.#downloading.size === 1
-        if (isAlone && hasCode(error, 'MESH0503'))
+        if (isAlone && store.optionalShare.takenBytes === 0 && hasCode(error, 'MESH0503'))
           this.#full = { untilMs: clock.nowMs() + FULL_MS, narBytes }
       })
       .finally(() => spools.get(name) === spool && spools.delete(name))

@@ -38,7 +38,11 @@ import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work/work-messages.ts'
+import {
+  LOCATE_ITEMS_MAX,
+  type BlobLocations,
+  type OptionalWrite,
+} from '../../wire/work/work-messages.ts'
 import { BlobIndexClient, type HolderIndex } from './blob-index-client.ts'
 import { noRouteError, type ChannelKind } from './peer-routes.ts'
 import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
@@ -75,6 +79,8 @@ interface TransferOptions {
   readonly meter?: FetchProgressListener | undefined
   readonly copyLocal?: LocalFileCopier | undefined
   readonly hedgeMs?: number | undefined
+  /** Set if nothing waits for the entries. They then must fit into the store's share for optional writes. */
+  readonly optional?: OptionalWrite | undefined
 }
 
 /** Where a download starts to look. */
@@ -89,6 +95,7 @@ export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly store: BlobStore
   readonly retainers: Pick<FsBlobStore['retainers'], 'use'>
   readonly completeTrees: FsBlobStore['completeTrees']
+  readonly space: Pick<FsBlobStore, 'optionalShare' | 'checkRoom'>
   readonly index: HolderIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
   readonly chunking?: ChunkTransferDeps | undefined
@@ -157,6 +164,7 @@ export class BlobTransfers implements AsyncDisposable {
     this.fetcher = openFetcher(
       {
         complete: deps.completeTrees,
+        checkRoom: (files) => deps.space.checkRoom(files),
         swarms: this.#swarms,
         reserve: deps.chunking?.reserve,
         health: this.health,
@@ -228,17 +236,17 @@ export class BlobTransfers implements AsyncDisposable {
     entries: readonly Entry[],
     options: Route & TransferOptions & { readonly within?: Digest | undefined },
   ): Promise<FetchedBytes> {
-    const { hints, relay, signal, meter, copyLocal, hedgeMs } = options
+    const { hints, relay, signal, meter, copyLocal, hedgeMs, optional } = options
     try {
       return await this.#fetchOrSearch(entries, options, (route) =>
-        this.#fetchTrees(entries, { ...route, signal, meter, copyLocal, hedgeMs }),
+        this.#fetchTrees(entries, { ...route, signal, meter, copyLocal, hedgeMs, optional }),
       )
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
       signal.throwIfAborted()
       const stores = await relay.use(hints)
       if (stores.length === 0) throw error
-      return await this.#fetchTrees(entries, { hints: stores, signal, meter, copyLocal })
+      return await this.#fetchTrees(entries, { hints: stores, signal, meter, copyLocal, optional })
     }
   }
 
@@ -289,11 +297,23 @@ export class BlobTransfers implements AsyncDisposable {
 
   async #fetchTrees(
     entries: readonly Entry[],
-    options: Parameters<Fetcher['fetchTrees']>[1],
+    options: Parameters<Fetcher['fetchTrees']>[1] & Pick<TransferOptions, 'optional'>,
   ): Promise<FetchedBytes> {
+    const { store, retainers, space, completeTrees } = this.#deps
+    const { optional } = options
+    const trees = entries.filter((entry) => entry.kind === 'dir')
     // The last files of a large tree must not evict its first.
-    using _ = this.#deps.retainers.use(entries.filter((entry) => entry.kind === 'dir'))
-    const fetched = await this.fetcher.fetchTrees(entries, options)
+    using _ = retainers.use(trees)
+    using allowance = optional && space.optionalShare.open(optional.earlierBytes)
+    const absent = optional === undefined ? [] : await store.missing(trees)
+    const fetched = await this.fetcher
+      .fetchTrees(entries, { ...options, allowance })
+      .catch((error: unknown) => {
+        // A large listing is announced when it arrives. The coordinator would retain it here, instead of a whole copy.
+        const digests = absent.map(({ digest }) => digest)
+        this.index.announcer.forget(digests.filter((one) => completeTrees.find(one) === undefined))
+        throw error
+      })
     for (const root of entries.map(blobOf)) if (root !== undefined) this.#announceRoot(root)
     return fetched
   }
@@ -608,7 +628,7 @@ export class BlobTransfers implements AsyncDisposable {
   async pull(
     entries: readonly Entry[],
     from: readonly PeerRecord[],
-    signal: AbortSignal,
+    { signal, optional }: Pick<TransferOptions, 'signal' | 'optional'>,
   ): Promise<number> {
     const hints = this.sourcesOf(from)
     const sized = await mapLimited(entries, ENTRIES_AT_ONCE, (entry) =>
@@ -618,7 +638,8 @@ export class BlobTransfers implements AsyncDisposable {
     const relay = this.#outside.length === 0 ? { relay: FAIL_WITHOUT_ROUTE } : {}
     let bytes = 0
     await fetchBatchedWithFallback(sized, async (some) => {
-      const moved = await this.#fetchTrees(some, { hints, signal, ...relay })
+      const rest = optional && { earlierBytes: optional.earlierBytes + bytes }
+      const moved = await this.#fetchTrees(some, { hints, signal, optional: rest, ...relay })
       bytes += moved.peer + moved.mirror
     })
     return bytes

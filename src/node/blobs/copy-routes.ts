@@ -2,9 +2,11 @@
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
+import { TooLargeError } from '../../store/disk.ts'
 import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import type { OptionalWrite } from '../../wire/work/work-messages.ts'
 import type { BlobTransfers } from './blobs.ts'
 
 const ALONE_AT_ONCE = 8
@@ -57,11 +59,14 @@ export function uploadCopier(
   }
 }
 
-/** Downloads from `peers`, or else from any holder. A lost blob fails only the entries that contain it. */
+/**
+ * Downloads from `peers`, or else from any holder. A lost blob fails only the entries that contain it. Optional entries
+ * that are too large together come in parts.
+ */
 export function downloadCopier(
   blobs: Pick<BlobTransfers, 'obtain'>,
   peers: readonly PeerRecord[],
-  options: { readonly hedgeMs?: number } = {},
+  options: { readonly hedgeMs?: number; readonly optional?: OptionalWrite } = {},
 ): CopyBlobsFunction {
   const route: CopyBlobsFunction = async (entries, signal) => {
     try {
@@ -69,6 +74,11 @@ export function downloadCopier(
       return []
     } catch (error) {
       signal.throwIfAborted()
+      if (error instanceof TooLargeError && options.optional && entries.length > 1) {
+        const half = Math.ceil(entries.length / 2)
+        const failed = await route(entries.slice(0, half), signal)
+        return failed.concat(await route(entries.slice(half), signal))
+      }
       if (!hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
         return failedCopiesOf(entries, messageOf(error))
       if (entries.length === 1)

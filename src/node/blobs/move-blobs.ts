@@ -1,5 +1,5 @@
 /** Handles the coordinator's calls to pull blobs from peers or push them to a store node. */
-import { messageOf } from '../../base/errors.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
 import type { NodeRpcCall, CallStatus } from '../../wire/work/work-messages.ts'
 import type { BlobTransfers } from './blobs.ts'
 
@@ -16,11 +16,12 @@ export async function runBlobTransfer(
     }
     const bytes =
       call.method === 'pull'
-        ? await blobs.pull(call.entries, call.from, signal)
+        ? await blobs.pull(call.entries, call.from, { signal, optional: call.optional })
         : await blobs.push(call.entries, call.to, signal)
     return { ok: true, bytes, message: '' }
   } catch (error) {
     signal.throwIfAborted()
-    return { ok: false, bytes: 0, message: messageOf(error).slice(0, 4096).toWellFormed() }
+    const message = messageOf(error).slice(0, 4096).toWellFormed()
+    return { ok: false, bytes: 0, message, ...(hasCode(error, 'MESH0503') && { lacksSpace: true }) }
   }
 }

@@ -75,6 +75,7 @@ export async function openBlobServices(
         store: offers.over(store),
         retainers: store.retainers,
         completeTrees: store.completeTrees,
+        space: store,
         host,
         index,
         peers,

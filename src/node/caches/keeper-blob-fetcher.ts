@@ -4,7 +4,6 @@ import { MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { BlobEntry } from '../../store/incomplete-entries.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { MissingCopies } from '../blobs/copy-goal.ts'
@@ -27,8 +26,7 @@ import { LackingCopies, type WantedCopy } from './lacking-copies.ts'
 import type { BlobFetchPass } from './keeper-goal.ts'
 
 const NO_SOURCE = 'no connected node has it'
-const NO_ROOM = 'the store has no space for more copies; see mesh du there'
-/** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
+/** Number of trees in one download. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4
 /** A worker that is busy with builds answers late, and an early second request would make it send each output twice. */
@@ -166,30 +164,15 @@ export class KeeperBlobFetcher {
     return [...groups.values()]
   }
 
-  /** Downloads the outputs in batches that the store can make room for. */
-  async #pull(
+  #pull(
     outputs: readonly WantedOutput[],
     from: readonly PeerRecord[],
     signal: AbortSignal,
   ): Promise<FailedCopy[]> {
-    const { replicator, blobs, store } = this.#deps
-    const route = downloadCopier(blobs, from, { hedgeMs: HEDGE_MS })
-    const failed: FailedCopy[] = []
-    for (let left = outputs.map(({ entry }) => entry); left.length > 0;) {
-      let { copyBytesMax } = store.space()
-      const entries: BlobEntry[] = []
-      const later: BlobEntry[] = []
-      for (const entry of left)
-        if (entry.size > copyBytesMax) later.push(entry)
-        else {
-          entries.push(entry)
-          copyBytesMax -= entry.size
-        }
-      if (entries.length === 0) return [...failed, ...failedCopiesOf(later, NO_ROOM)]
-      failed.push(...(await replicator.copy({ reason: 'output', entries, route }, signal)))
-      left = later
-    }
-    return failed
+    const { replicator, blobs } = this.#deps
+    const route = downloadCopier(blobs, from, { hedgeMs: HEDGE_MS, optional: { earlierBytes: 0 } })
+    const entries = outputs.map(({ entry }) => entry)
+    return replicator.copy({ reason: 'output', entries, route }, signal)
   }
 
   #isRecent({ usedAtWallMs }: WantedOutput): boolean {

@@ -178,7 +178,7 @@ export class InputPrefetch {
     if (entries.length === 0 || destination.transferCount >= TRANSFERS_PER_STEP_MAX) return
     destination.transferCount += 1
     const request = step.request.wire.id
-    this.#context.ask({ type: 'prefetch', request, entries, from, to: [peerId] })
+    this.#context.ask({ type: 'prefetch', request, step: step.id, entries, from, to: [peerId] })
   }
 }
 

@@ -224,12 +224,14 @@ export interface OutputCopy {
   /** Peers expected to have the entries. */
   readonly from: readonly string[]
   readonly to: string
-  /** Whether a request waits for the copy. If so, a failure must report which blobs are lost. */
+  /** Whether a request waits for the copy. If so, a failure must report which blobs are lost; if not, it is optional. */
   readonly isAwaited: boolean
 }
 
 export interface Prefetch {
   readonly request: string
+  /** The id of the step that needs the entries; absent for the shared inputs of an upload. */
+  readonly step?: string
   readonly entries: readonly Entry[]
   /** Peers expected to have the entries. */
   readonly from: readonly string[]

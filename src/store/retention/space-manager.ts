@@ -15,6 +15,7 @@ import type { BlobGarbageCollector } from './collector.ts'
 import type { BlobRetainers } from './retainers.ts'
 import { Listeners } from './listeners.ts'
 import type { NeededBlobs } from './needed-blobs.ts'
+import { OptionalShare } from './optional-share.ts'
 import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
 import { planSpace, quotaOf, type SpaceLimit, type SpacePlan } from './space-plan.ts'
 
@@ -30,7 +31,7 @@ const QUOTA_SETTING = 'store.quota or MESH_QUOTA'
 
 export interface StoreSpaceReport extends Pick<
   SpacePlan,
-  'shortage' | 'optionalBytes' | 'copyBytesMax' | 'spareBytes'
+  'shortage' | 'optionalBytes' | 'spareBytes'
 > {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
@@ -74,6 +75,7 @@ export class SpaceManager implements AsyncDisposable {
   readonly eviction = new Listeners<number>()
   /** Called and awaited before the store becomes full, and again as long as that helps. */
   readonly shortage = new Listeners<void>()
+  readonly optionalShare: OptionalShare
   readonly #deps: SpaceManagerDeps
   readonly #where: string
   readonly #lifetime = new AbortController()
@@ -93,6 +95,7 @@ export class SpaceManager implements AsyncDisposable {
   constructor(deps: SpaceManagerDeps, options: { readonly where: string }) {
     this.#deps = deps
     this.#where = options.where
+    this.optionalShare = new OptionalShare(deps.clock, () => this.#plan())
     this.#shortage = this.#plan().shortage
     // Retainers do not survive a restart, so the first check leaves time to reach the coordinator.
     const afterMs = CHECK_MS.short
@@ -103,7 +106,7 @@ export class SpaceManager implements AsyncDisposable {
     const { meter } = this.#deps
     const { disk, floor } = meter
     const facts = meter.facts()
-    const { cachedBytes, optionalBytes, copyBytesMax, spareBytes } = planSpace(facts)
+    const { cachedBytes, optionalBytes, spareBytes } = planSpace(facts)
     const shortage = this.#shortage
     return {
       state: shortage === undefined ? 'ok' : 'full',
@@ -113,7 +116,7 @@ export class SpaceManager implements AsyncDisposable {
       freeBytes: disk.freeBytes,
       floorBytes: floor.bytes,
       freeableBytes: cachedBytes,
-      ...{ shortage, optionalBytes, copyBytesMax, spareBytes },
+      ...{ shortage, optionalBytes, spareBytes },
       ...(shortage === 'inodes' && {
         lowInodes: { free: disk.inodes?.free ?? 0, floor: floor.count },
       }),
@@ -132,6 +135,21 @@ export class SpaceManager implements AsyncDisposable {
     held.use(this.#deps.meter.move(sizeBytes))
     held.use(await this.reserve(sizeBytes))
     return held.move()
+  }
+
+  /**
+   * Throws MESH0503 if no eviction can make room for writes that are of use only together. It reserves nothing, since
+   * several jobs may fetch the same tree; so `missingBytes` can shrink meanwhile.
+   */
+  async checkRoom(missingBytes: () => number): Promise<void> {
+    const { meter, needs } = this.#deps
+    if (meter.fits(missingBytes())) return
+    await this.#serialize(async () => (await needs.mark(this.#lifetime.signal))[Symbol.dispose]())
+    const sizeBytes = missingBytes()
+    if (sizeBytes === 0 || sizeBytes <= this.#plan().writeBytesMax + meter.facts().reservedBytes)
+      return
+    // Retainers may have ended, and other data may give way.
+    using _ = await this.reserve(sizeBytes)
   }
 
   /** Passes on a stream of unknown length, growing the reservation with each piece. */

@@ -12,7 +12,7 @@ const HEADROOM_SHARE = 0.1
 /** Limits that fraction, so that one eviction does not grow with the store. */
 const HEADROOM_BYTES_MAX = 8 * 1024 ** 3
 const HEADROOM_INODES_MAX = 250_000
-/** Fraction of the room for blobs that the coordinator would like to keep, but does not need. */
+/** Fraction of the room for blobs that the coordinator would like to keep, but does not need. Optional writes may evict as much. */
 const OPTIONAL_SHARE = 0.1
 
 /** Default minimum of free disk space: the larger of 5% and 10 GiB, but at most a quarter of the disk. */
@@ -66,8 +66,8 @@ export interface SpacePlan {
   readonly optionalBytes: number
   /** The largest write that eviction can make room for. */
   readonly writeBytesMax: number
-  /** The most that copies of new results may displace at once. */
-  readonly copyBytesMax: number
+  /** What can be written before an eviction starts, but with `optionalBytes` no more than an eviction leaves. */
+  readonly unusedBytes: number
   /** Space for copies of old results, which must not cause an eviction. */
   readonly spareBytes: number
 }
@@ -118,7 +118,10 @@ export function planSpace(facts: SpaceFacts): SpacePlan {
     cachedBytes,
     optionalBytes: shareOf(OPTIONAL_SHARE),
     writeBytesMax,
-    copyBytesMax: shareOf(1 - 2 * HEADROOM_SHARE),
+    unusedBytes: Math.min(
+      Math.max(0, shareOf(1 - HEADROOM_SHARE) - cachedBytes),
+      shareOf(1 - 2 * HEADROOM_SHARE - OPTIONAL_SHARE),
+    ),
     spareBytes: Math.max(0, shareOf(1 - 3 * HEADROOM_SHARE) - cachedBytes),
   }
 }

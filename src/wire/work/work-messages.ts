@@ -565,6 +565,12 @@ export const BlobHolders = z.object({
 })
 export type BlobHolders = z.infer<typeof BlobHolders>
 
+const OptionalWrite = z.object({
+  /** What the node has already fetched for the same purpose. */
+  earlierBytes: Size,
+})
+export type OptionalWrite = z.infer<typeof OptionalWrite>
+
 /** Calls that a node makes to its parent or to a child. A feature in parentheses must be supported by the receiver. */
 export const NodeRpcCall = z.discriminatedUnion('method', [
   /** To the parent (FEATURE_EXTENSIONS): hands a request to the coordinator. Returns `SubmitResponse`. */
@@ -688,6 +694,8 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     method: z.literal('pull'),
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
+    /** Set for a prefetch or a further copy, which must not evict much. 0.6 ignores it. */
+    optional: OptionalWrite.optional(),
   }),
   /**
    * To a child: makes the node offer entries to the store node `to`, or just connect if there are none. Returns
@@ -793,7 +801,13 @@ export const CachedResultsResponse = z.object({
   results: z.array(SignedResult).max(4 * RESULT_KEYS_MAX),
 })
 export type CachedResultsResponse = z.infer<typeof CachedResultsResponse>
-export const CallStatus = z.object({ ok: z.boolean(), bytes: Size, message: text(4096) })
+export const CallStatus = z.object({
+  ok: z.boolean(),
+  bytes: Size,
+  message: text(4096),
+  /** Whether a transfer has failed with MESH0503. 0.6 omits it. */
+  lacksSpace: z.boolean().optional(),
+})
 export type CallStatus = z.infer<typeof CallStatus>
 export const CheckEntriesResponse = z.object({
   held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX),

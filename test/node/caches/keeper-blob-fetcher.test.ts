@@ -38,8 +38,14 @@ test('keeper-blob-fetcher: a full keeper takes new outputs and replaces damaged 
         locate: async () => ({ peers: [], providers: [] }),
         recordsOf: async () => [builder],
       },
-      async obtain(entries) {
-        for (const ref of entries.filter(isBlobEntry)) {
+      async obtain(entries, { optional, signal }) {
+        const refs = entries.filter(isBlobEntry)
+        using allowance = optional && store.optionalShare.open()
+        await allowance?.add(
+          refs.reduce((sum, { size }) => sum + size, 0),
+          signal,
+        )
+        for (const ref of refs) {
           clock.step(1)
           await store.put(atBuilder.get(ref.digest) ?? new Uint8Array(), ref)
         }

@@ -29,6 +29,7 @@ export class NodeStorage implements Disposable {
   readonly #worker: SimWorker
   readonly #lifetime = new AbortController()
   readonly #stack = new DisposableStack()
+  #optionalBytes = 0
 
   constructor(sim: Simulation, disks: SimDisks, worker: SimWorker, disk: DiskContents) {
     this.#sim = sim
@@ -80,6 +81,30 @@ export class NodeStorage implements Disposable {
       else missing.push(blob.digest)
     }
     return missing
+  }
+
+  /** Like `obtain`, for a copy that nothing waits for. */
+  async obtainOptional(blobs: readonly BlobRef[]): Promise<Digest[]> {
+    const { counts } = this.#disks
+    const lacking = new Map(
+      blobs.flatMap(({ digest, size }) => (this.store.use(digest) ? [] : [[digest, size]])),
+    )
+    const sizeBytes = lacking.values().reduce((sum, size) => sum + size, 0)
+    using allowance = this.store.manager.optionalShare.open()
+    await allowance.add(sizeBytes, this.#lifetime.signal).catch((error: unknown) => {
+      counts.refusedCopies += 1
+      throw error
+    })
+    const { usedBytes, quotaBytes = 0 } = this.store.space()
+    const excessBytes = usedBytes + this.#optionalBytes + sizeBytes - quotaBytes
+    this.#sim.check(
+      sizeBytes === 0 || excessBytes <= quotaBytes / 10,
+      `optional copies evict ${excessBytes} bytes on ${this.#worker.machine.name}`,
+    )
+    counts.optionalCopies += 1
+    this.#optionalBytes += sizeBytes
+    using _ = { [Symbol.dispose]: () => void (this.#optionalBytes -= sizeBytes) }
+    return await this.obtain(blobs)
   }
 
   write(blob: BlobRef): Promise<void> {

@@ -4,7 +4,7 @@
  */
 import { hasCode } from '../../../src/base/errors.ts'
 import type { Request } from '../../../src/scheduler/state/model.ts'
-import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
 import { sha } from '../../scheduler/samples.ts'
 import type { SimWorker } from '../sim-worker.ts'
 import type { Simulation } from '../simulation.ts'
@@ -34,7 +34,7 @@ export class SimDisks {
   readonly clients: SimClients
   /** The number of faults that have destroyed blobs. */
   lossCount = 0
-  readonly counts = { evictions: 0, offloads: 0, pins: 0 }
+  readonly counts = { evictions: 0, offloads: 0, pins: 0, optionalCopies: 0, refusedCopies: 0 }
   readonly #sim: Simulation
   readonly #disks = new Map<SimWorker, DiskContents>()
   readonly #sizes = new Map<string, number>()
@@ -139,6 +139,7 @@ export class SimDisks {
     const blob = { digest, size: dice.between(1, (quotaBytes * PINNED_SHARE) / 4) }
     try {
       await storage?.write(blob)
+      if (dice.chance(0.2)) this.#sim.await(this.#copy(worker, blob))
     } catch (error) {
       if (worker.storage === storage && !hasCode(error, 'MESH0503')) throw error
     }
@@ -146,6 +147,18 @@ export class SimDisks {
     if (!records.has(digest) || pinnedBytes > quotaBytes * PINNED_SHARE || !dice.chance(0.1)) return
     storage?.store.pin(blob)
     this.counts.pins += 1
+  }
+
+  /** Makes a further copy, as a keeper does. */
+  async #copy(from: SimWorker, blob: BlobRef): Promise<void> {
+    const to = this.#sim.dice.pick([...this.#disks.keys()])
+    const { storage } = to
+    if (to === from || !to.machine.isStore) return
+    try {
+      await storage?.obtainOptional([blob])
+    } catch (error) {
+      if (to.storage === storage && !hasCode(error, 'MESH0503')) throw error
+    }
   }
 
   /** Notes how much space the active requests could need now. Called after each event of the coordinator. */

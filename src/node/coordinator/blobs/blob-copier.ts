@@ -36,14 +36,18 @@ export class RemoteBlobCopier {
   }
 
   /** Returns a function that copies entries to the first store node able to get them. `from` adds unindexed holders. */
-  routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): CopyBlobsFunction {
+  routeTo(
+    stores: () => readonly PeerRecord[],
+    from: readonly string[] = [],
+    { isOptional = false } = {},
+  ): CopyBlobsFunction {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
       let problem: string | undefined
       for (const store of stores()) {
         const { bytes, problems } = await copyToStoreNode(
           this.#deps.carry,
-          { entries, providers, store },
+          { entries, providers, store, isOptional },
           signal,
         )
         if (bytes !== undefined) {
@@ -79,16 +83,22 @@ export async function copyToStoreNode(
     entries,
     providers,
     store,
+    isOptional = false,
   }: {
     readonly entries: readonly Entry[]
     readonly providers: readonly PeerRecord[]
     readonly store: PeerRecord
+    readonly isOptional?: boolean
   },
   signal: AbortSignal,
 ): Promise<BlobCopyResult> {
   const from = providers.filter(({ peerId }) => peerId !== store.peerId)
+  const optional = isOptional && { optional: { earlierBytes: 0 } }
   const tries: [PeerRecord, CopyCommand][] = [
-    [store, { method: 'pull', entries: [...entries], from: from.slice(0, PULLED_FROM_MAX) }],
+    [
+      store,
+      { method: 'pull', entries: [...entries], from: from.slice(0, PULLED_FROM_MAX), ...optional },
+    ],
     ...from.map((record): [PeerRecord, CopyCommand] => [
       record,
       { method: 'push', entries: [...entries], to: store },
@@ -97,9 +107,11 @@ export async function copyToStoreNode(
   const problems: string[] = []
   for (const [{ peerId, name }, what] of tries) {
     try {
-      const { ok, bytes, message } = await call(peerId, what, signal)
+      const { ok, bytes, message, lacksSpace } = await call(peerId, what, signal)
       if (ok) return { bytes, problems }
       problems.push(`${what.method} at ${name}: ${message}`)
+      // A push would not be limited to the share of optional writes.
+      if (isOptional && lacksSpace === true) break
     } catch (error) {
       signal.throwIfAborted()
       problems.push(`${what.method} at ${name}: ${messageOf(error)}`)

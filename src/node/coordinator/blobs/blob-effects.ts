@@ -86,7 +86,7 @@ export class BlobEffectRunner implements Disposable {
     const { recordOf, replicator, copier } = this.#deps
     const store = recordOf(to)
     if (store === undefined) return 'it is not connected'
-    const route = copier.routeTo(() => [store], from)
+    const route = copier.routeTo(() => [store], from, { isOptional: !isAwaited })
     const reason = isAwaited ? 'request' : 'output'
     const [missing] = await replicator.copy({ reason, entries, route }, this.#lifetime.signal)
     return missing?.problem

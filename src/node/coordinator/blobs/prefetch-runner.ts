@@ -3,6 +3,7 @@
  * the job fetches what has not arrived.
  */
 import type { Logger } from 'pino'
+import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Prefetch } from '../../../scheduler/state/events.ts'
 import type { CallStatus } from '../../../wire/work/work-messages.ts'
 import type { CopyCommand, RemoteBlobCopier } from './blob-copier.ts'
@@ -15,6 +16,8 @@ export const WAITING_PER_NODE_MAX = 128
 const FAN_OUT = 3
 const SOURCES_MAX = 16
 const ENTRIES_MAX = 10_000
+/** Beyond this many sums, the oldest starts anew. */
+const SUMS_MAX = 16_384
 
 export interface PrefetchRunnerDeps {
   readonly log: Logger
@@ -33,6 +36,8 @@ interface NodeQueue {
 export class PrefetchRunner {
   readonly #deps: PrefetchRunnerDeps
   readonly #queues = new Map<string, NodeQueue>()
+  /** The bytes that each node has got for a step or an upload. */
+  readonly #sums = new BoundedMap<string, number>(SUMS_MAX)
   #startedCount = 0
 
   constructor(deps: PrefetchRunnerDeps) {
@@ -83,8 +88,12 @@ export class PrefetchRunner {
       .holdersOf(entries, prefetch.from)
       .filter((holder) => holder.peerId !== peerId)
       .slice(0, SOURCES_MAX)
+    const key = `${peerId} ${prefetch.step ?? request}`
+    const optional = { earlierBytes: this.#sums.get(key) ?? 0 }
     try {
-      const { ok, bytes, message } = await move(peerId, { method: 'pull', entries, from }, signal)
+      const call = { method: 'pull', entries, from, optional } as const
+      const { ok, bytes, message } = await move(peerId, call, signal)
+      this.#sums.setNewest(key, (this.#sums.get(key) ?? 0) + bytes)
       log.debug({ request, peer: peerId, ok, bytes, reason: message }, 'prefetch ended')
       return ok
     } catch (error) {

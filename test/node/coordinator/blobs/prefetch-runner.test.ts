@@ -12,6 +12,7 @@ import { log, never, turnOver } from '../../../store/support.ts'
 function openRunner() {
   const calls: { readonly text: string; end(isOk: boolean): void }[] = []
   const ended = new Set<string>()
+  const earlierBytes: (number | undefined)[] = []
   const runner = new PrefetchRunner({
     ...{ log, signal: never },
     hasEnded: (request) => ended.has(request),
@@ -23,6 +24,7 @@ function openRunner() {
     move: (peerId, call) =>
       new Promise((resolve, reject) => {
         const from = call.method === 'pull' ? call.from.map(({ name }) => name) : assert.fail()
+        if (call.method === 'pull') earlierBytes.push(call.optional?.earlierBytes)
         calls.push({
           text: `${peerId} from ${from.join(' ')}`,
           end: (ok) => (ok ? resolve({ ok, bytes: 1, message: '' }) : reject(new Error('lost'))),
@@ -31,6 +33,7 @@ function openRunner() {
   })
   return {
     ended,
+    earlierBytes,
     start: (to: string[], request = 'r') =>
       runner.start({ request, entries: [fileEntry('x')], from: ['laptop'], to }),
     /** Ends the running calls, and returns them. */
@@ -51,6 +54,21 @@ test('prefetch runner: the source sends one copy, and a failed node is passed ov
   assert.deepEqual(await round(), ['e from a laptop'])
   start(['a', 'b'])
   assert.deepEqual([await round(), await round()], [['b from laptop'], ['a from b laptop']])
+})
+
+test('prefetch runner: a node learns how much it has got for the same upload', async () => {
+  const { start, round, earlierBytes } = openRunner()
+  for (const [to, request] of [
+    ['a', 'r'],
+    ['a', 'r'],
+    ['b', 'r'],
+    ['a', 'other'],
+    ['a', 'r'],
+  ] as const) {
+    start([to], request)
+    await round()
+  }
+  assert.deepEqual(earlierBytes, [0, 1, 0, 0, 2])
 })
 
 test('prefetch runner: a node has few pulls at once and a bounded queue, without those of ended requests', async () => {
