@@ -616,10 +616,12 @@ class FileStore implements FsBlobStore {
       if (record !== undefined)
         found.push({ digest, kind, size: record.sizeBytes, usedAtMs: record.usedAtMs })
     }
-    return found
+    const oldest = found
       .toSorted((a, b) => a.usedAtMs - b.usedAtMs)
       .slice(0, countMax)
       .map(({ digest, kind, size }) => ({ digest, kind, size }))
+    this.retainers.beginLeaving(oldest)
+    return oldest
   }
 
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats> {

@@ -68,3 +68,25 @@ test('leave-to-others: a blob handed to another node keeps its retainer, but a n
   const { evicted } = await store.collect({ freeBytes: Infinity })
   assert.equal(evicted.count, 1)
 })
+
+for (const when of ['during', 'after'])
+  test(`leave-to-others: a blob that is built again ${when} its move is retained`, async () => {
+    using directory = temporaryDirectory()
+    const clock = new StepClock()
+    await using store = await openFsBlobStore(
+      { clock, log },
+      { directory: directory.path, floorBytes: 0 },
+    )
+    const ref = await store.put(bytesOf(1_000))
+    store.retainers.hold('owner', [file(ref)], 10 * HOUR_MS)
+    const moved = await store.keptForOthers(1)
+    if (when === 'after') await store.leaveToOthers(moved)
+    {
+      using _ = store.retainers.use([file(ref)])
+      await store.put(bytesOf(1_000))
+    }
+    if (when === 'during') await store.leaveToOthers(moved)
+    clock.step(2 * HOUR_MS)
+    await store.collect({ freeBytes: Infinity })
+    assert(store.isListed(ref.digest))
+  })

@@ -58,6 +58,8 @@ export class BlobRetainers {
   readonly #local = new Map<Kinds, BlobHolder>()
   /** Retained digests that have been handed over to other nodes. */
   readonly #elsewhere = new Set<Digest>()
+  /** The digests that are being handed over, and whether each has got a new retainer since. */
+  #leaving = new Map<Digest, boolean>()
   /** The local retainers that have ended since `rememberEnded`. */
   #ended: Kinds[] | undefined
   #entryCount = 0
@@ -129,7 +131,7 @@ export class BlobRetainers {
     const add = (more: Iterable<RetainedRef>): void => {
       for (const entry of more) {
         addKind(kinds, entry)
-        this.#onAdded(entry)
+        this.#needHere(entry)
       }
     }
     add(entries)
@@ -195,10 +197,24 @@ export class BlobRetainers {
     }
   }
 
-  /** Records that another node now keeps these entries. The holders' sets do not change. */
+  /** To be called before entries are copied to other nodes for `leaveToOthers`. */
+  beginLeaving(entries: readonly RetainedRef[]): void {
+    this.#leaving = new Map(entries.map(({ digest }) => [digest, false]))
+  }
+
+  /** Records that another node now keeps these entries, unless they were retained anew. The holders' sets do not change. */
   leaveToOthers(digests: readonly Digest[]): void {
     for (const digest of this.#elsewhere) if (!this.#isHeld(digest)) this.#elsewhere.delete(digest)
-    for (const digest of digests) this.#elsewhere.add(digest)
+    for (const digest of digests)
+      if (this.#leaving.get(digest) !== true) this.#elsewhere.add(digest)
+    this.#leaving.clear()
+  }
+
+  /** The other node's copy may have been evicted before this need arose. */
+  #needHere(entry: RetainedRef): void {
+    this.#elsewhere.delete(entry.digest)
+    if (this.#leaving.has(entry.digest)) this.#leaving.set(entry.digest, true)
+    this.#onAdded(entry)
   }
 
   #isHeld(digest: Digest): boolean {
@@ -222,7 +238,7 @@ export class BlobRetainers {
       if (entry.isOptional === true) optional.add(entry.digest)
       else {
         optional.delete(entry.digest)
-        this.#onAdded(entry)
+        this.#needHere(entry)
       }
     }
   }

@@ -160,13 +160,15 @@ export class SimStore {
   }
 
   async keptForOthers(countMax: number): Promise<RetainedEntry[]> {
-    return [...this.retainers.forOthers()]
+    const oldest = [...this.retainers.forOthers()]
       .flatMap((entry) => {
         const record = this.#deps.disk.records.get(entry.digest)
         return record ? { ...entry, size: record.sizeBytes, usedAtMs: record.usedAtMs } : []
       })
       .toSorted((a, b) => a.usedAtMs - b.usedAtMs)
       .slice(0, countMax)
+    this.retainers.beginLeaving(oldest)
+    return oldest
   }
 
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<StoreStats> {
