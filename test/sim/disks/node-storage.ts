@@ -134,6 +134,10 @@ export class NodeStorage implements Disposable {
     let problem = NO_STORE_NODE_MESSAGE
     for (const to of this.#disks.storesFor(this.#worker))
       try {
+        // As in offer-handlers.ts.
+        using _ = to.store.retainers.use(
+          blobsOf(entries).map((blob) => ({ ...blob, kind: 'file' })),
+        )
         for (const blob of blobsOf(entries)) {
           if (!this.store.use(blob.digest)) throw new Error('the blob is gone')
           await to.write(blob)
