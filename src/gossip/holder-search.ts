@@ -35,7 +35,8 @@ interface HolderSearchDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly selfId: string
-  readonly isHere: (digest: Digest) => boolean
+  /** Never rejects. */
+  readonly isHere: (digest: Digest) => boolean | Promise<boolean>
   readonly children: () => readonly SearchedChild[]
   /** Aborts when the node stops. */
   readonly signal: AbortSignal
@@ -69,8 +70,9 @@ export class HolderSearch {
         limitMs,
         late: undefined,
       })
-    const holders = search.digests.flatMap((digest): BlobHolders['holders'] => {
-      const all = [...(isHere(digest) ? [selfId] : []), ...(round?.found.get(digest) ?? [])]
+    const own = await Promise.all(search.digests.map(async (digest) => isHere(digest)))
+    const holders = search.digests.flatMap((digest, at): BlobHolders['holders'] => {
+      const all = [...(own[at] === true ? [selfId] : []), ...(round?.found.get(digest) ?? [])]
       return all.length === 0 ? [] : [[digest, all.slice(0, SEARCH_HOLDERS_MAX)]]
     })
     return { holders }

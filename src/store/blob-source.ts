@@ -39,6 +39,15 @@ export interface WholeBlobResponse {
   readonly body?: AsyncIterable<Uint8Array>
 }
 
+export interface SizeOptions {
+  readonly signal: AbortSignal
+  /** The blob is a directory, and counts only with all its contents. Mirrors and nodes of 0.6 ignore that. */
+  readonly isWholeTree?: boolean | undefined
+}
+
+/** Asks for `isWholeTree` in a HEAD request. */
+export const WHOLE_TREE_HEADER = 'mesh-whole-tree'
+
 export interface BlobSource {
   /** Name that is unique among the node's sources; used for display, bans and scores. */
   readonly name: string
@@ -71,7 +80,7 @@ export interface BlobSource {
   /** Whether a local index shows that the source has none of the blobs, so that it need not be queried. */
   lacksAll?(refs: readonly BlobRef[]): boolean
   /** Returns the blob's size as the source reports it; undefined if the blob is missing or its size unknown. */
-  sizeOf?(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
+  sizeOf?(digest: Digest, options: SizeOptions): Promise<number | undefined>
   /** Whether a firewall seems to drop the requests, so that the next source should be asked at once. Never rejects. */
   isBlocked?(): Promise<boolean>
   /** Reports that the source sent wrong bytes for the blob, so that it can check its copy. Never rejects. */

@@ -102,6 +102,8 @@ export interface FsBlobStore extends BlobStore {
   reserveMoved(sizeBytes: number): Promise<Disposable>
   /** Throws MESH0503, and evicts nothing for them, if the blobs cannot all be in the store at once. */
   checkRoom(refs: readonly BlobRef[]): Promise<void>
+  /** The same for blobs of this total size. */
+  checkRoomFor(sizeBytes: number): Promise<void>
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reservePartialBlob(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
@@ -541,6 +543,9 @@ class FileStore implements FsBlobStore {
   }
   reserveMoved(sizeBytes: number): Promise<Disposable> {
     return this.#components.spaceManager.reserveMoved(sizeBytes)
+  }
+  checkRoomFor(sizeBytes: number): Promise<void> {
+    return this.#components.spaceManager.checkRoom(() => sizeBytes)
   }
   async checkRoom(refs: readonly BlobRef[]): Promise<void> {
     const { meter, spaceManager } = this.#components

@@ -35,6 +35,7 @@ import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { BlobMemory } from './fs/hot-blobs.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
 import { BlobCompressor, compressWithZstd } from '../formats/transfer-compression.ts'
+import { WHOLE_TREE_HEADER } from './blob-source.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
@@ -181,7 +182,10 @@ async function sendBlob(
   headers['content-length'] = end - start
   if (range !== undefined) headers['content-range'] = `bytes ${start}-${end - 1}/${sizeBytes}`
   if (request.method === 'HEAD') {
-    response.writeHead(status, headers).end()
+    const isAsked = request.headers[WHOLE_TREE_HEADER] !== undefined
+    if (isAsked && (await deps.listings?.hasWhole({ digest, size: sizeBytes })) === false)
+      refuse(response, 404, 'not all of it is here')
+    else response.writeHead(status, headers).end()
     return
   }
   const presigner = presignerOf(deps, request)

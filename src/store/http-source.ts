@@ -28,6 +28,8 @@ import {
   RangeUnsupportedError,
   CONCURRENT_FETCHES_MAX,
   SourceError,
+  WHOLE_TREE_HEADER,
+  type SizeOptions,
   type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
@@ -50,7 +52,7 @@ const BUSY_MS_MAX = 60_000
 
 export interface HttpSource extends BlobSource, AsyncDisposable {
   /** Returns a blob's size; undefined if the blob is missing or the server reports no size. Throws if the server fails. */
-  sizeOf(digest: Digest, options: { readonly signal: AbortSignal }): Promise<number | undefined>
+  sizeOf(digest: Digest, options: SizeOptions): Promise<number | undefined>
 }
 
 interface HttpSourceOptions {
@@ -189,13 +191,11 @@ class Http implements HttpSource {
     }
   }
 
-  async sizeOf(
-    digest: Digest,
-    { signal }: { readonly signal: AbortSignal },
-  ): Promise<number | undefined> {
+  async sizeOf(digest: Digest, { signal, isWholeTree }: SizeOptions): Promise<number | undefined> {
+    const headers: Record<string, string> = isWholeTree === true ? { [WHOLE_TREE_HEADER]: '1' } : {}
     for (const layout of this.#layouts) {
       const path = `${this.#base}${layout(digest)}`
-      const response = await this.#request({ method: 'HEAD', path }, signal)
+      const response = await this.#request({ method: 'HEAD', path, headers }, signal)
       discard(response)
       const sizeBytes = sizeIn(response)
       if (sizeBytes !== undefined) return sizeBytes

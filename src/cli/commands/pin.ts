@@ -32,11 +32,27 @@ interface PinnedClosure {
   readonly replaced: PathPin | undefined
 }
 
+const ONE_COPY =
+  'only one store node is connected; the closure is copied to a second one when that comes'
+const LABEL_CHARS_MAX = 200
+
+/** A label must look as it is, or the next release would not take it over. */
+function checkLabel(label: string): void {
+  if (label !== printableLine(label).trim() || label.length > LABEL_CHARS_MAX)
+    throw new MeshError(
+      'MESH0002',
+      `mesh pin: the label ${JSON.stringify(label.slice(0, LABEL_CHARS_MAX))} has control characters, blanks at an end, or over ${LABEL_CHARS_MAX} characters`,
+    )
+}
+
 export async function pin(context: Context, args: Arguments): Promise<number> {
   const { operands } = args
   const label = args.text('label') ?? ''
   const cid = operands.length === 1 ? parseCid(args.operand(0)) : undefined
   const paths = cid === undefined ? operands.map((text) => storePathOf(context, text)) : []
+  if (operands.length === 0 && label !== '')
+    throw new MeshError('MESH0002', 'mesh pin: --label needs a store path or a CID')
+  if (paths.length > 0) checkLabel(label)
   if (paths.length > 1 && label === '')
     throw new MeshError('MESH0002', 'mesh pin: several paths need a --label')
   using client = await openClient(context, args)
@@ -45,8 +61,8 @@ export async function pin(context: Context, args: Arguments): Promise<number> {
   const closure = own ? await pinOutput(client, own) : await pinClosure(client, { label, paths })
   const { pin: made, replaced } = closure ?? {}
   if (replaced !== undefined) await unpinOwnOf(client, replaced)
-  if (made?.problem !== undefined)
-    await context.stderr.write(`warning: ${printableLine(made.problem)}\n`)
+  const warning = made?.problem ?? (made?.stores.length === 1 ? ONE_COPY : undefined)
+  if (warning !== undefined) await context.stderr.write(`warning: ${printableLine(warning)}\n`)
   const shown = made ?? own
   if (args.flag('json'))
     await printJson(context.stdout, {
@@ -76,6 +92,7 @@ async function pinOutput(client: Client, own: Pin): Promise<PinnedClosure | unde
   const { digest, size, kind, label } = own
   if (kind !== 'dir' || !isClosureListing(await readTree(client.blob, own))) return undefined
   try {
+    checkLabel(label)
     return await pinClosure(client, { label, paths: [], closure: { digest, size } })
   } catch (error) {
     if (!(error instanceof MeshError)) throw error
@@ -155,9 +172,10 @@ export async function unpin(context: Context, args: Arguments): Promise<number> 
     throw new MeshError('MESH0002', 'mesh unpin: expected a CID, a store path or --label', {
       hints: ['list the pins: mesh pin'],
     })
-  const cid = text === undefined ? undefined : parseCid(text)
-  const path = text === undefined || cid !== undefined ? undefined : storePathOf(context, text)
+  const named = text === undefined ? undefined : parseCid(text)
+  const path = text === undefined || named !== undefined ? undefined : storePathOf(context, text)
   using client = await openClient(context, args)
+  const cid = text === undefined ? await ownPinLabelled(client, label) : named
   const isOfMesh =
     cid === undefined ||
     (cid.kind === 'object' &&
@@ -183,6 +201,22 @@ export async function unpin(context: Context, args: Arguments): Promise<number> 
   return 0
 }
 
+/** Returns the node's only pin with this label, unless the mesh has a closure with it. Throws MESH0602. */
+async function ownPinLabelled(
+  client: Client,
+  label: string | undefined,
+): Promise<ParsedCid | undefined> {
+  const [first, second] = (await client.call('GET /api/pins', z.array(Pin))).filter(
+    (one) => one.label === label,
+  )
+  if (first === undefined || (await pathPinsIfReached(client)).some((one) => one.label === label))
+    return undefined
+  if (second === undefined) return parseCid(pinnedCid(first))
+  throw new MeshError('MESH0602', `several CIDs have the label ${JSON.stringify(label)}`, {
+    hints: ['name one of them: mesh unpin CID'],
+  })
+}
+
 const unpinOwn = (client: Client, digest: Digest): Promise<Pin | undefined> =>
   ignoreNotFound(client.call('POST /api/pins/remove', Pin, { body: { digest } }))
 
@@ -206,5 +240,10 @@ function storePathOf({ cwd }: Context, text: string): string {
   throw new MeshError(
     'MESH0002',
     `${JSON.stringify(text)} is no store path, and no single CID of a file or directory (bafkrei…, bafyrei… or 64 hex digits)`,
+    {
+      hints: [
+        'for a directory that mesh submit has written, name the store path or the CID that it printed',
+      ],
+    },
   )
 }

@@ -1,5 +1,5 @@
 /** Reads a store path of Nix or Guix from the command line. */
-import { realpathSync } from 'node:fs'
+import { readlinkSync, realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { parseNixPath } from '../../nix/store-path.ts'
@@ -11,4 +11,7 @@ function objectOf(file: string): string | undefined {
 
 /** Accepts a store path, also in a store below another directory, a file below one, or a link to one such as Nix's `result`. */
 export const findStorePath = (cwd: string, text: string): string | undefined =>
-  objectOf(text) ?? objectOf(ifAccessible(() => realpathSync(resolve(cwd, text))) ?? '')
+  objectOf(text) ??
+  objectOf(ifAccessible(() => realpathSync(resolve(cwd, text))) ?? '') ??
+  // A link into a store below another directory leads nowhere.
+  objectOf(ifAccessible(() => readlinkSync(resolve(cwd, text))) ?? '')

@@ -97,20 +97,21 @@ export class Upload {
 
   /** Uploads the blobs that the daemon lacks, with a notice if the upload is large. */
   async send(client: Client, onNotice: (text: string) => void = () => undefined): Promise<void> {
-    let sentBytes = 0
-    for await (const missing of this.#missingAt(client)) {
-      const bytes = missing.reduce(
-        (sum, digest) => sum + (this.#blobs.get(digest)?.ref.size ?? 0),
-        0,
+    const missing = (await Array.fromAsync(this.#missingAt(client)))
+      .flat()
+      .flatMap((digest) => this.#blobs.get(digest) ?? [])
+    const sentBytes = missing.reduce((sum, { ref }) => sum + ref.size, 0)
+    // Otherwise the blobs would evict the whole cache, and then each other.
+    if (sentBytes > RECHECKED_BYTES && missing.length > 1)
+      await client.call('POST /api/blobs/missing', Digests, {
+        body: [],
+        query: { room: sentBytes },
+      })
+    if (sentBytes > NOTICED_BYTES)
+      onNotice(
+        `uploading ${formatSize(sentBytes)} in ${plural(missing.length, 'blob')} to the store`,
       )
-      if (bytes > NOTICED_BYTES)
-        onNotice(`uploading ${formatSize(bytes)} in ${plural(missing.length, 'blob')} to the store`)
-      await uploadAll(
-        client,
-        missing.flatMap((digest) => this.#blobs.get(digest) ?? []),
-      )
-      sentBytes += bytes
-    }
+    await uploadAll(client, missing)
     if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.checkComplete(client)
   }
 

@@ -51,8 +51,12 @@ export interface NixObjectsDeps extends Omit<PathLookupsDeps, 'upstreams'> {
   readonly obtainBlob: (ref: BlobRef, signal: AbortSignal, within?: BlobRef) => Promise<unknown>
   /** The size of a blob that another endpoint has. */
   readonly sizeAtEndpoints: (digest: Digest) => Promise<number | undefined>
-  /** True if another node has this content, and this node should not fetch it before a client downloads it. */
-  readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal, within?: BlobRef) => Promise<boolean>
+  /** True if another node has all of this content, and this node has room but should not fetch it before a client downloads it. */
+  readonly mayFetchLater: (
+    object: NixObject,
+    signal: AbortSignal,
+    within?: BlobRef,
+  ) => Promise<boolean>
   /** Downloads an object from an upstream binary cache into the store. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
   readonly kept: Pick<KeptArchives, 'received' | 'receivedOf' | 'of'>
@@ -265,9 +269,8 @@ export class NixObjects {
     const { clock, mayFetchLater } = this.#deps
     if (this.#lost.has(hash)) return this.findWhole(hash, signal)
     const known = await this.find(hash, signal)
-    const content = known && blobOf(known.entry)
-    if (content === undefined || (await mayFetchLater(content, signal, known && treeAround(known))))
-      return known
+    if (known === undefined || blobOf(known.entry) === undefined) return known
+    if (await mayFetchLater(known, signal, treeAround(known))) return known
     return withTimeoutFallback(clock, this.findWhole(hash, signal), {
       limitMs: CHECK_MS,
       late: known,

@@ -62,6 +62,8 @@ export class PathLookups {
   #pausedUntilMs = Number.NEGATIVE_INFINITY
   readonly #onRootUpgraded: () => void
   #hasOldRoot = false
+  /** Set from a lookup that was late until the next answer. */
+  #isRootSilent = false
 
   constructor(deps: PathLookupsDeps, onRootUpgraded: () => void) {
     this.#deps = deps
@@ -106,6 +108,7 @@ export class PathLookups {
     )
     if (told !== undefined) return told
     this.#pausedUntilMs = clock.nowMs() + PAUSE_MS
+    this.#isRootSilent = true
     return (await standIn()) ?? asking
   }
 
@@ -114,8 +117,7 @@ export class PathLookups {
    * have been rebuilt or uploaded, or the root may have found its files in another closure.
    */
   async afterLoss(hash: string, lost: BlobRef): Promise<IndexedObject | undefined> {
-    const isPaused = this.#deps.clock.nowMs() < this.#pausedUntilMs
-    const told = isPaused ? undefined : await this.#ask(hash, true).catch(() => undefined)
+    const told = this.#isRootSilent ? undefined : await this.#ask(hash, true).catch(() => undefined)
     const { decided, record } = told ?? (await this.#local(hash))
     const entry = decided ?? record
     const isNew = told?.isRestored === true || entry?.closure.digest !== lost.digest
@@ -184,6 +186,7 @@ export class PathLookups {
           this.#onRootUpgraded()
         }
         this.#hasOldRoot = !isDecided
+        this.#isRootSilent = false
         return { found: byHashPart(objects), restored }
       })
       question = { hashes, answer }

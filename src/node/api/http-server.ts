@@ -324,8 +324,10 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       )
     reply.raw.end()
   })
-  serveRoute(app, 'POST /api/blobs/missing', async ({ body }) => {
+  serveRoute(app, 'POST /api/blobs/missing', async ({ body, query }) => {
     const refs = body()
+    const roomBytes = Number(query.room)
+    if (roomBytes > 0) await backend.storage.store.checkRoomFor(roomBytes)
     return (await backend.store.missing(refs)).map((ref) => ref.digest)
   })
   serveRoute(app, 'POST /api/blobs/announce', async ({ body }) => backend.announceBlobs(body()))

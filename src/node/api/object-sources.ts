@@ -2,13 +2,14 @@
 import { hasCode } from '../../base/errors.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import type { NixObjectsDeps } from '../../gateway/nix/nix-objects.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
+import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { isBlobEntry } from '../../store/incomplete-entries.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 interface Deps {
-  readonly store: BlobStore
+  readonly store: FsBlobStore
   readonly blobs: BlobTransfers
   readonly endpointLinks: EndpointLinks
 }
@@ -49,7 +50,11 @@ export function binaryCacheBlobSources(
     announce: ({ digest, size }) => blobs.index.announcer.add(digest, size, 'root'),
     sizeAtEndpoints: async (digest) => (await endpointLinks.callAll({ kind: 'size', digest }))[0],
     // Except on endpoints, fetch content only when it is read: a laptop must not download every path that Nix queries.
-    mayFetchLater: async (ref, signal, within) =>
-      !isEndpoint && (await isMissing(ref)) && (await blobs.isHeld(ref, signal, within?.digest)),
+    mayFetchLater: async ({ entry, nar }, signal, within) =>
+      !isEndpoint &&
+      isBlobEntry(entry) &&
+      nar.sizeBytes <= store.space().writeBytesMax &&
+      (await isMissing(entry)) &&
+      (await blobs.isHeld(entry, signal, within?.digest)),
   }
 }

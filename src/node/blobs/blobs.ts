@@ -6,7 +6,12 @@ import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { SIZE_QUERY_TIMEOUT_MS, SourceError, type BlobSource } from '../../store/blob-source.ts'
+import {
+  SIZE_QUERY_TIMEOUT_MS,
+  SourceError,
+  type BlobSource,
+  type SizeOptions,
+} from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BulkPeers } from '../../store/bulk/bulk-peers.ts'
 import type { BulkThread } from '../../store/bulk/bulk-thread.ts'
@@ -31,6 +36,7 @@ import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlob, PartialBlobs } from '../../store/partial/partial-blobs.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { Swarms } from '../../store/swarm/swarms.ts'
+import type { BlobEntry } from '../../store/incomplete-entries.ts'
 import { ListingSender } from '../../store/trees/listing-sender.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -68,10 +74,9 @@ const FAIL_WITHOUT_ROUTE: FetchRelay = {
 
 type ToldSize = readonly [sizeBytes: number, source: BlobSource]
 
-interface SizeQuery {
+interface SizeQuery extends SizeOptions {
   /** Collects the responses of sources that report no size, keyed by source name. */
   readonly results?: Map<string, string> | undefined
-  readonly signal: AbortSignal
 }
 
 interface TransferOptions {
@@ -468,12 +473,16 @@ export class BlobTransfers implements AsyncDisposable {
     throw new MeshError('MESH0501', `no node has ${cidOf(ref.digest)}`)
   }
 
-  /** Whether another node, the bucket or a mirror says that it has the blob. `within` is a tree that contains it. */
-  async isHeld({ digest, size }: BlobRef, signal: AbortSignal, within?: Digest): Promise<boolean> {
+  /** Whether another node, the bucket or a mirror says that it has the entry. `within` is a tree that contains it. */
+  async isHeld(
+    { kind, digest, size }: BlobEntry,
+    signal: AbortSignal,
+    within?: Digest,
+  ): Promise<boolean> {
     const { sources } = await this.#holdersOf(within, signal)
-    for await (const [told] of this.#sizesAt(sources, digest, { signal }))
-      if (told === size) return true
-    for await (const [told] of this.#toldSizes(digest, { signal })) if (told === size) return true
+    const query = { signal, isWholeTree: kind === 'dir' }
+    for await (const [told] of this.#sizesAt(sources, digest, query)) if (told === size) return true
+    for await (const [told] of this.#toldSizes(digest, query)) if (told === size) return true
     return false
   }
 
@@ -508,15 +517,17 @@ export class BlobTransfers implements AsyncDisposable {
    * Yields the sizes that nodes and mirrors report for the blob, over any route. A size is unverified until the blob is
    * fetched. `results` collects the responses of sources that report no size.
    */
-  async *#toldSizes(digest: Digest, { results, signal }: SizeQuery): AsyncGenerator<ToldSize> {
+  async *#toldSizes(digest: Digest, query: SizeQuery): AsyncGenerator<ToldSize> {
+    const { signal } = query
     const { peers, sources: near } = await this.#holdersOf(digest, signal)
     using relay = this.#openRelay([{ kind: 'file', digest, size: 0, executable: false }], signal)
     const lastly = (): Promise<readonly BlobSource[]> => relay.find(near)
-    yield* this.#sizesAt([...near, ...this.#outside], digest, { lastly, results, signal })
-    if (peers.length === 0) return
+    yield* this.#sizesAt([...near, ...this.#outside], digest, { ...query, lastly })
+    // A relay would copy only the listing.
+    if (peers.length === 0 || query.isWholeTree === true) return
     const early = await relay.askWhileCopying((source) => this.#sizeAt([source], digest, signal))
     if (early !== undefined) yield early
-    yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
+    yield* this.#sizesAt(await relay.use(near), digest, query)
   }
 
   /** Like `#toldSizes`, and goes on with the holders that only a search finds. */
@@ -537,13 +548,13 @@ export class BlobTransfers implements AsyncDisposable {
   ): AsyncGenerator<ToldSize> {
     const { clock } = this.#deps
     const { health } = this
-    const { lastly, results, signal } = options
+    const { lastly, results, signal, isWholeTree } = options
     const sourceQueue = new SourceQueue({ health }, [async () => sources], new Map(), lastly)
     for (;;) {
       const told = await hedgedQuery(
         { clock, health },
         sourceQueue,
-        (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
+        (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal, isWholeTree }),
         { signal, limitMs: () => SIZE_QUERY_TIMEOUT_MS },
       )
       if (told === undefined) {

@@ -19,6 +19,8 @@ export interface FailedCopy {
   readonly problem: string
   /** Whether the download failed because of its sources rather than this node. */
   readonly isNotGiven?: boolean
+  /** Whether the target has no room for the entry. */
+  readonly lacksSpace?: boolean
 }
 
 /** Tries once to copy the entries and returns the failed ones. A rejection means that all entries failed. */

@@ -12,7 +12,7 @@ import type { Document } from './documents.ts'
 const Stored = RestoreLossPeriod.extend({ v: z.literal(1), isConfirmed: z.boolean() })
 
 export const CONFIRM_RESTORE_HINT =
-  'repeat the revocations of tokens, removals of secrets and clearings of caches from that time, then run: mesh root confirm-restore'
+  'repeat the revocations of tokens, removals of secrets, clearings of caches and pins of store paths from that time, then run: mesh root confirm-restore'
 
 export class RestoreTracker {
   readonly #document: Document

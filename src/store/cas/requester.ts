@@ -26,6 +26,7 @@ import {
   type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
+  type SizeOptions,
 } from '../blob-source.ts'
 import { WeightedSemaphore } from '../byte-window.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
@@ -321,20 +322,17 @@ export class CasRequester implements BlobSource {
     return present
   }
 
-  async sizeOf(
-    digest: Digest,
-    { signal }: { readonly signal: AbortSignal },
-  ): Promise<number | undefined> {
-    const { bits, size } = await this.#askHave([digest], signal)
+  async sizeOf(digest: Digest, { signal, isWholeTree }: SizeOptions): Promise<number | undefined> {
+    const { bits, size } = await this.#askHave([digest], signal, isWholeTree)
     if (size !== undefined || bits[0] !== 1) return size
     // A peer of an older version reports no sizes, but the chunk list of a big blob contains its size.
     return (await this.chunkList(digest, { signal }))?.size
   }
 
-  async #askHave(digests: Digest[], signal: AbortSignal): Promise<HaveReply> {
+  async #askHave(digests: Digest[], signal: AbortSignal, isWholeTree = false): Promise<HaveReply> {
     return this.#ask(
       this.#haves,
-      (id) => ({ type: 'have', id, digests }),
+      (id) => ({ type: 'have', id, digests, ...(isWholeTree && { isWholeTree }) }),
       signal,
       (answer) => this.#wait(answer, signal),
     )

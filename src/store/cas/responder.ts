@@ -234,7 +234,7 @@ export class CasResponder {
     ]
   }
 
-  async #answerHave({ id, digests }: HaveMessage): Promise<Uint8Array> {
+  async #answerHave({ id, digests, isWholeTree }: HaveMessage): Promise<Uint8Array> {
     const bits = new Uint8Array(Math.ceil(digests.length / 8))
     for (const [at, digest] of digests.entries())
       if (this.#mayRead(digest) && (await this.#store.has(digest)))
@@ -242,6 +242,9 @@ export class CasResponder {
     const [only] = digests
     const size =
       digests.length === 1 && only && bits[0] ? await this.#store.sizeOf(only) : undefined
+    const isAsked = isWholeTree === true && only !== undefined && size !== undefined
+    if (isAsked && (await this.#listings?.hasWhole({ digest: only, size })) === false)
+      return encodeCasMessage({ type: 'haveReply', id, bits: new Uint8Array(1) })
     return encodeCasMessage({
       type: 'haveReply',
       id,

@@ -31,7 +31,7 @@ const QUOTA_SETTING = 'store.quota or MESH_QUOTA'
 
 export interface StoreSpaceReport extends Pick<
   SpacePlan,
-  'shortage' | 'optionalBytes' | 'spareBytes'
+  'shortage' | 'optionalBytes' | 'spareBytes' | 'writeBytesMax'
 > {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
@@ -106,7 +106,7 @@ export class SpaceManager implements AsyncDisposable {
     const { meter } = this.#deps
     const { disk, floor } = meter
     const facts = meter.facts()
-    const { cachedBytes, optionalBytes, spareBytes } = planSpace(facts)
+    const { cachedBytes, optionalBytes, spareBytes, writeBytesMax } = planSpace(facts)
     const shortage = this.#shortage
     return {
       state: shortage === undefined ? 'ok' : 'full',
@@ -116,7 +116,7 @@ export class SpaceManager implements AsyncDisposable {
       freeBytes: disk.freeBytes,
       floorBytes: floor.bytes,
       freeableBytes: cachedBytes,
-      ...{ shortage, optionalBytes, spareBytes },
+      ...{ shortage, optionalBytes, spareBytes, writeBytesMax },
       ...(shortage === 'inodes' && {
         lowInodes: { free: disk.inodes?.free ?? 0, floor: floor.count },
       }),

@@ -9,7 +9,8 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { BATCH_HEAD_BYTES, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { findIncompleteEntries } from '../incomplete-entries.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
 
@@ -21,6 +22,7 @@ const READ_BYTES_PER_TURN = 64 * 1024
 /** Maximum number of cached directories and subdirectories; the cache is cleared when full. */
 const CACHED_MAX = 20_000
 
+type Store = Pick<BlobStore, 'read' | 'missing'>
 type Subdirectories = ReadonlyMap<string, Digest>
 interface Work {
   readBytes: number
@@ -28,15 +30,20 @@ interface Work {
 }
 
 export class ListingSender {
-  readonly #store: Pick<BlobStore, 'read'>
+  readonly #store: Store
   readonly #onSent: (byteCount: number) => void
   readonly #cache = new Map<Digest, Subdirectories>()
   #cachedCount = 0
 
   /** `store` must be local: the trees that the receiver has are read only for diffing, and are not worth downloading. */
-  constructor(store: Pick<BlobStore, 'read'>, onSent: (byteCount: number) => void) {
+  constructor(store: Store, onSent: (byteCount: number) => void) {
     this.#store = store
     this.#onSent = onSent
+  }
+
+  /** Whether the store has this directory with all its contents. That counts as a use, since a download may follow. */
+  async hasWhole({ digest, size }: BlobRef): Promise<boolean> {
+    return (await findIncompleteEntries(this.#store, [{ kind: 'dir', digest, size }])).length === 0
   }
 
   /** Yields the listings of all subdirectories of `roots`, parents first, up to LISTINGS_BYTES_MAX. Skips missing ones. */

@@ -57,7 +57,12 @@ const ChunkNumber = z
 const MESSAGES = {
   /** The handshake, which both ends send as their first frame. */
   hello: z.object({ v: z.literal(1), features: z.array(z.string().max(64)).max(64) }),
-  have: z.object({ id: RequestNumber, digests: z.array(DigestBytes).min(1).max(HAVE_ITEMS_MAX) }),
+  have: z.object({
+    id: RequestNumber,
+    digests: z.array(DigestBytes).min(1).max(HAVE_ITEMS_MAX),
+    /** The one digest is a directory, and counts only with all its contents. */
+    isWholeTree: z.boolean().optional(),
+  }),
   /** One bit per requested digest, least significant bit first. */
   haveReply: z.object({
     id: RequestNumber,

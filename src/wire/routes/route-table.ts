@@ -394,7 +394,9 @@ export const ROUTES_BY_TAG = {
       description:
         'Each blob is preceded by its SHA-256 digest (32 bytes) and its size (u64, big-endian).',
     }),
-    'POST /api/blobs/missing': post('writeBlobs', 'Find the blobs that this node lacks', BlobRefs, Digests),
+    'POST /api/blobs/missing': post('writeBlobs', 'Find the blobs that this node lacks', BlobRefs, Digests, {
+      query: z.object({ room: z.int().min(0).optional().describe('Fail with MESH0503 if an upload of this many bytes cannot fit.') }),
+    }),
     'POST /api/blobs/announce': post('writeBlobs', 'Announce blobs to other nodes', BlobRefs, Digests, {
       description: 'The response lists those that this node has.',
     }),

@@ -81,7 +81,7 @@ const TABLE = {
   ]),
   drain: row('drain nodes', ['operator']),
   dropPaths: row('drop store paths of Nix and Guix', ['operator']),
-  pinPaths: row('pin store paths of Nix and Guix on the store nodes', ['operator']),
+  pinPaths: row('pin and unpin store paths of Nix and Guix on the store nodes', ['operator']),
   slots: row("set the CPUs of nodes, and of other users' jobs", ['operator']),
   machines: row('add machines, and switch them on and off', ['operator']),
   tend: row('free space on a node, pin blobs there, and test its mirrors', ['operator']),

@@ -1,7 +1,7 @@
 /** A store path is served while any node has its files, and a pinned closure outlasts full stores and lost machines. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
-import { rmSync } from 'node:fs'
+import { rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import * as z from 'zod'
@@ -81,6 +81,9 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
     assert.match((await failure('pin', first)).message, /no connected node has .*-release1$/)
     assert.equal((await failure('pin', await own.drv('release1'))).code, 'MESH0210')
     assert.equal((await failure('pin', first, second)).code, 'MESH0002')
+    for (const label of ['prod ', 'a\nb'])
+      assert.equal((await failure('pin', first, '--label', label)).code, 'MESH0002')
+    assert.equal((await failure('pin', '--label', 'prod')).code, 'MESH0002')
     await own.lines(desk, 'release1')
     assert.equal(problem(await dev.mesh('pin', '--json', first)).code, 'MESH0603')
     assert.deepEqual(await pins(desk), [])
@@ -97,7 +100,9 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
       [[first]],
     )
     await own.lines(desk, 'release2')
-    const made = await pin(desk, second, '--label', 'prod')
+    // As nix-build makes it for a store below another directory.
+    symlinkSync(second, join(desk.directory, 'result'))
+    const made = await pin(desk, './result', '--label', 'prod')
     assert.deepEqual([made.paths, made.replaced?.paths], [[second], [first]])
     assert.match(await printed(dev, 'pin'), /^LABEL .*\nprod +2 .*-release2\n$/)
     assert.doesNotMatch(await printed(desk, 'image', 'ls'), /prod/)
@@ -170,7 +175,12 @@ test(
     const made = await pin(desk, release.info.path, '--label', 'system')
     assert.deepEqual([made.pathCount, made.stores], [3, ['s1']])
     const refused = problem(await desk.mesh('pin', '--json', large.info.path, '--label', 'system'))
-    assert.match(refused.message, /no store node took the closure: .*s1/)
+    assert.match(refused.message, /^no store node has room for the closure:\n[^\n]*s1[^\n]*$/)
+    assert.equal(refused.code, 'MESH0503')
+    assert.match(
+      (await desk.mesh('pin', release.info.path, '--label', 'system')).stderr,
+      /^warning: only one store node/,
+    )
 
     upstream.state.objects = []
     await root.stop()

@@ -5,9 +5,9 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import type { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
 import {
-  failedCopiesOf,
   NO_STORE_NODE_MESSAGE,
   type CopyBlobsFunction,
+  type FailedCopy,
 } from '../../blobs/copy-routes.ts'
 
 const PULLED_FROM_MAX = 16
@@ -43,9 +43,9 @@ export class RemoteBlobCopier {
   ): CopyBlobsFunction {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
-      let problem: string | undefined
+      let first: Pick<FailedCopy, 'problem' | 'lacksSpace'> | undefined
       for (const store of stores()) {
-        const { bytes, problems } = await copyToStoreNode(
+        const { bytes, problems, lacksSpace } = await copyToStoreNode(
           this.#deps.carry,
           { entries, providers, store, isOptional },
           signal,
@@ -54,9 +54,12 @@ export class RemoteBlobCopier {
           for (const entry of entries) this.#deps.onCopied(entry, store.peerId)
           return []
         }
-        problem ??= problems.join('; ')
+        // The pushes then fail for the same reason.
+        first ??= lacksSpace
+          ? { problem: problems[0] ?? '', lacksSpace }
+          : { problem: problems.join('; ') }
       }
-      return failedCopiesOf(entries, problem ?? NO_STORE_NODE_MESSAGE)
+      return entries.map((entry) => ({ entry, ...(first ?? { problem: NO_STORE_NODE_MESSAGE }) }))
     }
   }
 
@@ -74,6 +77,8 @@ export interface BlobCopyResult {
   /** Bytes transferred; undefined if every attempt failed. */
   readonly bytes: number | undefined
   readonly problems: readonly string[]
+  /** Whether the store node's own download failed for lack of space. */
+  readonly lacksSpace?: boolean
 }
 
 /** Has the store node pull the entries, and falls back to a push by each provider. Throws only on abort. */
@@ -105,11 +110,13 @@ export async function copyToStoreNode(
     ]),
   ]
   const problems: string[] = []
+  let isFull = false
   for (const [{ peerId, name }, what] of tries) {
     try {
       const { ok, bytes, message, lacksSpace } = await call(peerId, what, signal)
       if (ok) return { bytes, problems }
       problems.push(`${what.method} at ${name}: ${message}`)
+      isFull ||= what.method === 'pull' && lacksSpace === true
       // A push would not be limited to the share of optional writes.
       if (isOptional && lacksSpace === true) break
     } catch (error) {
@@ -117,5 +124,5 @@ export async function copyToStoreNode(
       problems.push(`${what.method} at ${name}: ${messageOf(error)}`)
     }
   }
-  return { bytes: undefined, problems }
+  return { bytes: undefined, problems, lacksSpace: isFull }
 }

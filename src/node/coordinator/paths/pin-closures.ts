@@ -8,11 +8,13 @@ import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../../store/incomplete-entries.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import type { FailedCopy } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import type { PathDecisionTable } from './decision-table.ts'
 
 const PATHS_AT_ONCE = 16
+const REASONS_MAX = 4
 const CLOSURE_PATHS_MAX = 25_000
 
 export interface PinClosureDeps {
@@ -98,7 +100,7 @@ export async function placeClosure(
   const holders = copier.holdersOf([...places].map((place) => place.entry))
   const from = [deps.self(), ...holders].map(({ peerId }) => peerId)
   let copied = await copyToFirst(deps, closure, from)
-  if ('problems' in copied) {
+  if ('failures' in copied && !lackSpace(copied.failures)) {
     // A store node asks only a few holders, and the root can reach all of them.
     const objects = [...closure.values()].filter((object) => isBlobEntry(object.entry))
     await mapLimited(objects, PATHS_AT_ONCE, (object) =>
@@ -114,10 +116,7 @@ export async function placeClosure(
     )
     copied = await copyToFirst(deps, closure, from.slice(0, 1))
   }
-  if ('problems' in copied)
-    throw new MeshError('MESH0505', `no store node took the closure: ${copied.problems}`, {
-      hints: ['see their space: mesh nodes', 'remove a pin that is not needed: mesh pin'],
-    })
+  if ('failures' in copied) throw refusalOf(copied.failures)
   const held = stack.move()
   return {
     ref: { digest: entry.digest, size: entry.size },
@@ -130,15 +129,34 @@ async function copyToFirst(
   { replicator, copier, candidatesFor, signal }: PinClosureDeps,
   closure: Closure,
   from: readonly string[],
-): Promise<PeerRecord | { readonly problems: string }> {
+): Promise<PeerRecord | { readonly failures: readonly FailedCopy[] }> {
   const { entry } = encodeClosure(closure)
-  let problems: string | undefined
+  const failures: FailedCopy[] = []
   for (const store of candidatesFor(entry.digest)) {
     const route = copier.routeTo(() => [store], from)
     const [failed] = await replicator.copy({ reason: 'pin', entries: [entry], route }, signal)
     signal.throwIfAborted()
     if (failed === undefined) return store
-    problems ??= failed.problem
+    failures.push(failed)
   }
-  return { problems: problems ?? 'no node with the role "store" is connected' }
+  return { failures }
+}
+
+const lackSpace = (failures: readonly FailedCopy[]): boolean =>
+  failures.length > 0 && failures.every(({ lacksSpace }) => lacksSpace === true)
+
+function refusalOf(failures: readonly FailedCopy[]): MeshError {
+  const reasons = failures.slice(0, REASONS_MAX).map(({ problem }) => `\n${problem}`)
+  return lackSpace(failures)
+    ? new MeshError('MESH0503', `no store node has room for the closure:${reasons.join('')}`, {
+        hints: [
+          'raise a quota, or remove a pin that is not needed',
+          'a label moves only if both closures fit; else first run: mesh unpin --label LABEL',
+        ],
+      })
+    : new MeshError(
+        'MESH0505',
+        `no store node took the closure:${reasons.join('') || ' none is connected'}`,
+        { hints: ['see them: mesh nodes'] },
+      )
 }

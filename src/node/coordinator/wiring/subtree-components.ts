@@ -1,6 +1,7 @@
 /** Creates the components that reach the nodes below this one: their connections, calls to them, and the index of their blobs. */
 import { MeshError } from '../../../base/errors.ts'
 import { HolderSearch } from '../../../gossip/holder-search.ts'
+import { hasUnannounced } from '../../blobs/has-unannounced.ts'
 import { ChildConnections } from '../children/children.ts'
 import { EphemeralMembers } from '../fleet/ephemeral-members.ts'
 import { LocalBlobIndex } from '../blobs/local-blob-index.ts'
@@ -62,7 +63,7 @@ export function createSubtreeComponents(
     clock,
     log: log.child({ component: 'locator' }),
     selfId: signer.peerId,
-    isHere: (digest) => blobs.index.announcer.has(digest) || deps.store.isListed(digest),
+    isHere: (digest) => blobs.index.announcer.has(digest) || hasUnannounced(deps.store, digest),
     children: () => laterChildren().searchable,
     signal,
   })
