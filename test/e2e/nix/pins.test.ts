@@ -10,7 +10,7 @@ import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { joinRoot } from '../join-root.ts'
-import { freePort, openMesh, problem, tcp, type Daemon } from '../meshes.ts'
+import { freePort, openMesh, problem, tcp, until, type Daemon } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from '../roots/several-roots.ts'
 import { make, openUpstream, signedForGuix, upload } from './archives.ts'
 import { Contents, servedBy } from './contents.ts'
@@ -152,6 +152,28 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
     await printed(desk, 'unpin', cids[1] ?? '')
     assert.deepEqual(JSON.parse(await printed(desk, 'pin', '--json')), [])
   })
+})
+
+test('nix: a slow pin undoes no later command for its label', { timeout: 120_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  using upstream = await openUpstream([])
+  const root = await mesh.start(upstream.options)
+  const desk = mesh.desk(root)
+  const quick = await make('zstd', 1_000)
+  assert.equal(await upload(root, quick), 201)
+  const overtake = async (...command: string[]): Promise<string[]> => {
+    const slow = await make('zstd', 200_000)
+    const gate = Promise.withResolvers<void>()
+    Object.assign(upstream.state, { objects: [slow], gate: gate.promise })
+    const pinning = desk.mesh('pin', '--json', slow.info.path, '--label', 'prod')
+    await until('the download', async () => upstream.downloadsOf(slow) > 0 || undefined)
+    await printed(desk, ...command, '--label', 'prod')
+    gate.resolve()
+    assert.equal(problem(await pinning).code, 'MESH0604')
+    return (await pins(desk)).flatMap(({ paths }) => paths)
+  }
+  assert.deepEqual(await overtake('pin', quick.info.path), [quick.info.path])
+  assert.deepEqual(await overtake('unpin'), [])
 })
 
 test(

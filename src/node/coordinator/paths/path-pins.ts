@@ -56,11 +56,19 @@ interface Run {
   readonly outcome: Promise<PinPathsState>
 }
 
+/** A pin that is being made. */
+interface Making {
+  readonly label: string
+  /** Whether a command that started later has moved or removed the label. */
+  isOvertaken: boolean
+}
+
 export class PathPins {
   readonly #deps: Deps & PinClosureDeps
   readonly #decisions: PinnedDecisions
   readonly #runs = new BoundedMap<string, Run>(OUTCOMES_MAX)
-  #runningCount = 0
+  /** Oldest first. */
+  readonly #making = new Set<Making>()
   #task: BackgroundTask | undefined
 
   constructor(deps: Deps) {
@@ -99,7 +107,7 @@ export class PathPins {
   }
 
   #start(request: PinPathsRequest, by: string): Run {
-    if (this.#runningCount >= RUNNING_MAX)
+    if (this.#making.size >= RUNNING_MAX)
       throw new MeshError('MESH0605', `${RUNNING_MAX} pins are being made, and that is the limit`, {
         hints: ['try again when they have ended'],
       })
@@ -107,15 +115,26 @@ export class PathPins {
       ...{ step: 'reading', pathCount: 0, narBytes: 0 },
       ...{ copies: 0, copiesWanted: 0 },
     }
-    this.#runningCount++
-    return {
-      progress,
-      outcome: this.#run(request, by, progress).finally(() => this.#runningCount--),
+    const making: Making = { label: request.label, isOvertaken: false }
+    this.#making.add(making)
+    const running = this.#run(request, by, { progress, making })
+    return { progress, outcome: running.finally(() => this.#making.delete(making)) }
+  }
+
+  /** Keeps the pins of this label that started before `later`, or before now, from taking it. */
+  #overtake(label: string, later?: Making): void {
+    for (const making of this.#making) {
+      if (making === later) return
+      if (label !== '' && making.label === label) making.isOvertaken = true
     }
   }
 
   /** The old pin of the label is given up only when a store node has all of the new closure. */
-  async #run(request: PinPathsRequest, by: string, progress: PinProgress): Promise<PinPathsState> {
+  async #run(
+    request: PinPathsRequest,
+    by: string,
+    { progress, making }: { readonly progress: PinProgress; readonly making: Making },
+  ): Promise<PinPathsState> {
     const { clock, images, record, onChange, audit, replicationGoal } = this.#deps
     const offered = request.closure && (await this.#read(request.closure))
     const pin = {
@@ -129,6 +148,12 @@ export class PathPins {
     if (offered !== undefined) checkSame(offered, closure)
     progress.step = 'copying'
     using placed = await placeClosure(this.#deps, closure)
+    if (making.isOvertaken)
+      throw new MeshError(
+        'MESH0604',
+        `a later command has moved or removed the label ${JSON.stringify(pin.label)}`,
+        { hints: ['see the pins: mesh pin'] },
+      )
     const { digest, size } = placed.ref
     const name = nameOfPin(pin)
     const before = images.find(name)
@@ -148,6 +173,7 @@ export class PathPins {
       version: (before?.version ?? 0) + 1,
       atWall: clock.wallMs(),
     }
+    this.#overtake(pin.label, making)
     await record({ type: 'image-set', ...named })
     onChange()
     await this.#decisions.pointTo(placed.ref, closure)
@@ -200,6 +226,7 @@ export class PathPins {
           .map(({ pin }) => `mesh unpin --label ${JSON.stringify(pin.label)}`),
       })
     const view = this.#viewOf(meant)
+    this.#overtake(meant.pin.label)
     await record({ type: 'image-removed', name: meant.name, by, atWall: clock.wallMs() })
     onChange()
     this.review()
