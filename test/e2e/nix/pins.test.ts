@@ -177,6 +177,36 @@ test('nix: a slow pin undoes no later command for its label', { timeout: 120_000
 })
 
 test(
+  'nix: a pinned content wins although its pin exceeds the root',
+  { timeout: 240_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const ann = openNix(t, join(mesh.directory, 'ann'))
+    if (ann === undefined) return
+    const root = await mesh.start({ name: 'root', role: 'root', args: QUOTA })
+    const parents = [root]
+    const store = await mesh.start({ name: 's1', role: 'store,worker,client', parents })
+    const desk = mesh.desk(store)
+    await desk.untilReady('s1')
+    const own = new Contents(ann, 'race')
+    const other = new Contents(new Nix(join(mesh.directory, 'bob')), 'race')
+    const waiting = own.lines(desk, 'left')
+    await desk.untilRequest('the first', ({ name }) => name === 'race-left')
+    const imported = (await other.build('random')).trimEnd()
+    await other.lines(desk, 'right')
+    const paths = [await own.path('random')]
+    for (let count = 0; count < 4; count++) {
+      const large = await make('none', 2_000_000)
+      assert.equal(await upload(store, large), 201)
+      paths.push(large.info.path)
+    }
+    await pin(mesh.desk(root), ...paths, '--label', 'system')
+    await mesh.start({ name: 'w2', role: 'worker', parents, args: ['--feature', 'gate'] })
+    assert.equal((await waiting)[1], imported)
+  },
+)
+
+test(
   'guix: a pin joins uploads and the paths of an upstream, and needs room',
   { timeout: 240_000 },
   async (t) => {

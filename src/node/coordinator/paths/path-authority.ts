@@ -9,7 +9,12 @@ import { hasCode, messageOf } from '../../../base/errors.ts'
 import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import { encodeClosure, METADATA_FILE_BYTES_MAX, type Closure } from '../../../nix/closure.ts'
+import {
+  closureOf,
+  encodeClosure,
+  METADATA_FILE_BYTES_MAX,
+  type Closure,
+} from '../../../nix/closure.ts'
 import { contentIdOf, filesIdOf, isDecidedAs } from '../../../nix/content-id.ts'
 import { parseNarInfoList } from '../../../nix/narinfo.ts'
 import { agreeOn, type Agreement, type Offer } from '../../../nix/path-agreement.ts'
@@ -19,6 +24,7 @@ import { refusal, type JobInputs } from '../../../nix/path-origin.ts'
 import { hashPartOfPath } from '../../../nix/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
+import { isBlobEntry } from '../../../store/incomplete-entries.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { PathRefusal } from '../../../wire/jobs/nix-object-messages.ts'
 import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
@@ -201,10 +207,15 @@ export class NixPathAuthority {
     const fetched = new Map<Digest, Closure | 'lost'>()
     const wanted = new Set<string>()
     const seen: Pick<OfferedClosure, 'ref' | 'objects'>[] = []
-    const want = (closure: (typeof seen)[number]): void => {
+    /** Those of `wanted` that a closure other than a pin names. */
+    const needed = new Set<string>()
+    const want = (closure: (typeof seen)[number], isPin = false): void => {
       seen.push(closure)
       for (const { path, references } of closure.objects.values())
-        for (const one of [path, ...references]) wanted.add(one)
+        for (const one of [path, ...references]) {
+          wanted.add(one)
+          if (!isPin) needed.add(one)
+        }
     }
     for (const closure of given.closures) want(closure)
     const evidence = new OfferEvidence(
@@ -242,9 +253,13 @@ export class NixPathAuthority {
       if (agreement.kind === 'dropped' || agreement.kind === 'rejected') return agreement
       if (agreement.kind === 'undecided') {
         for (const ref of agreement.closures) {
-          const objects = await this.#patiently(() => this.#fetch(ref))
+          const pinned = [...needed].filter((path) => decisionOf(path)?.pinnedIn === ref.digest)
+          const isPin = pinned.length > 0
+          const objects = await this.#patiently(() =>
+            isPin ? this.#fetchPart(ref, pinned) : this.#fetch(ref),
+          )
           fetched.set(ref.digest, objects ?? 'lost')
-          if (objects !== undefined) want({ ref, objects })
+          if (objects !== undefined) want({ ref, objects }, isPin)
         }
         const falseInput = await evidence.gather(agreement.evidence)
         if (falseInput !== undefined) return { kind: 'rejected', refusal: falseInput }
@@ -371,6 +386,27 @@ export class NixPathAuthority {
       throw error
     }
     return this.#read(closure)
+  }
+
+  /** Like `#fetch`, but downloads only these paths and their references, since a pin may exceed this node's store. */
+  async #fetchPart(closure: BlobRef, paths: readonly string[]): Promise<Closure | undefined> {
+    const { blobs, signal } = this.#deps
+    const objects = await this.#read(closure)
+    if (objects === undefined) return undefined
+    const part = closureOf(
+      objects,
+      paths.filter((path) => objects.has(path)),
+    )
+    const entries = [...part.values()].map(({ entry }) => entry).filter(isBlobEntry)
+    try {
+      await mapLimited(entries, READS_AT_ONCE, (entry) =>
+        blobs.obtainWithin(entry, closure, { peers: [], signal }),
+      )
+    } catch (error) {
+      if (hasCode(error, 'MESH0501')) return undefined
+      throw error
+    }
+    return objects
   }
 
   /** Repeats a search while the nodes reconnect after a restart or a fail-over, when nothing is known to be lost. */
