@@ -4,6 +4,8 @@ import { randomBytes } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { test } from 'node:test'
 import { Status } from '../../src/wire/api/api.ts'
+import { cidOf, refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
+import { encodeTree } from '../../src/wire/core/tree.ts'
 import { blobPathAt } from '../support/rot.ts'
 import { openMesh, problem, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
@@ -66,6 +68,56 @@ test(
       'the small outputs to be copied',
       async () => sizes.every((size) => has(root, Buffer.alloc(size))) || undefined,
     )
+  },
+)
+
+test(
+  'optional writes: a refused copy does not count as a holder of an input',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const args = ['--quota', `${10 * MB}`]
+    const root = await mesh.start({ name: 'root', role: 'root,store', args })
+    const store = await mesh.start({ name: 's2', role: 'store', parents: [root], args })
+    const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args })
+    const desk = mesh.desk(root)
+    await desk.untilReady('w1')
+    for (const node of [root, store]) await fill(mesh, node, 10 * MB)
+    const files = [0, 1, 2, 3].map((at) => Buffer.alloc(MB + at))
+    const listing = encodeTree(
+      files.map((bytes, at) => ({
+        name: `${at}`,
+        entry: { kind: 'file', ...refOfBytes(bytes), executable: false },
+      })),
+    )
+    const write = files.map(({ length }, at) => `head -c ${length} /dev/zero > $out/${at}`)
+    const first = job('tree', `mkdir $out; ${write.join('; ')}`)
+    const last = job('last', 'echo > $out', 'inputs.tree = { output = "tree" }')
+    desk.write('g.mesh.toml', `mesh = 1\n${first}${last}`)
+    assert.equal((await desk.mesh('submit', 'g.mesh.toml', '-A', 'last')).code, 0)
+    await until(
+      'the keepers to have the listing',
+      async () => [root, store].every((node) => has(node, listing)) || undefined,
+    )
+
+    // A store node copies its sources to no other node.
+    const dev = mesh.desk(await mesh.start({ name: 's3', role: 'client,store', parents: [root] }))
+    await dev.untilReady('w1')
+    const input = `inputs.tree = { cid = "${cidOf(sha256(listing), 'object')}" }`
+    dev.write(
+      'g.mesh.toml',
+      `mesh = 1\n${job('late', 'cat $tree/* > $out', `${input}\nneeds.features = ["gate"]`)}`,
+    )
+    const waiting = dev.mesh('submit', 'g.mesh.toml')
+    await until('the job', async () => (await desk.jobs()).find(({ name }) => name === 'late'))
+    const own = mesh.desk(worker)
+    for (let round = 0; round < 6; round++) {
+      writeFiles(own, 'new', 1, 2 * MB)
+      assert.equal((await own.mesh('put', 'new')).code, 0)
+    }
+    await mesh.start({ name: 'w2', role: 'worker', parents: [root], args: ['--feature', 'gate'] })
+    const { code, stderr } = await waiting
+    assert.equal(code, 0, stderr)
   },
 )
 

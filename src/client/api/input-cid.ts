@@ -1,6 +1,6 @@
 /** Resolves a CID among the inputs of a graph. The daemon downloads a file only if no worker can get it by itself. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { InputSize } from '../../wire/blobs/blob-size.ts'
+import { InputSize, type InputSizeQuery } from '../../wire/blobs/blob-size.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from './client.ts'
@@ -16,7 +16,7 @@ export async function inputOfCid(client: Client, text: string, given?: number): 
   const { digest } = object
   const size =
     (await client.storedSizeOf(digest)) ??
-    (await sizeAtWorkers(client, digest, given)) ??
+    (await sizeAtWorkers(client, { digest, size: given, isTree: object.kind === 'object' })) ??
     (await downloadedSize(client, digest, given))
   if (size === undefined) throw cidNotFoundError(text, [SIZE_HINT])
   if (given !== undefined && size !== given)
@@ -26,12 +26,8 @@ export async function inputOfCid(client: Client, text: string, given?: number): 
   return entryOfObject(object, size)
 }
 
-async function sizeAtWorkers(
-  client: Client,
-  digest: Digest,
-  size: number | undefined,
-): Promise<number | undefined> {
-  const asking = client.call('POST /api/input-size', InputSize, { body: { digest, size } })
+async function sizeAtWorkers(client: Client, body: InputSizeQuery): Promise<number | undefined> {
+  const asking = client.call('POST /api/input-size', InputSize, { body })
   // An older root lacks the route, and a submission does not need a reachable one.
   return (await ignoreNotFound(asking, 'MESH0120', 'MESH0505'))?.size ?? undefined
 }

@@ -5,7 +5,12 @@ import { DigestHex, Size } from '../core/digest.ts'
 export const MIRROR_SIZES_MAX = 8
 
 /** `POST /api/input-size`. With a `size`, sources that tell another one are ignored. */
-export const InputSizeQuery = z.object({ digest: DigestHex, size: Size.optional() })
+export const InputSizeQuery = z.object({
+  digest: DigestHex,
+  size: Size.optional(),
+  /** Whether the blob is the listing of a directory. */
+  isTree: z.boolean().optional(),
+})
 export type InputSizeQuery = z.infer<typeof InputSizeQuery>
 
 /** The size is null unless workers can get the blob without the node that the graph is submitted to. */

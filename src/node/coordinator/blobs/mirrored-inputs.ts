@@ -91,15 +91,16 @@ export class MirroredInputs {
 
   /** Returns the size if a worker's mirror or a store node has the blob. `entryNode` is the client's node. */
   async sizeOf(
-    { digest, size: given }: InputSizeQuery,
+    { digest, size: given, isTree = false }: InputSizeQuery,
     entryNode: string,
     signal: AbortSignal,
   ): Promise<number | undefined> {
     const told = await this.#claims(digest, [entryNode], signal)
     const size = given ?? (await this.#decide(digest, told, signal))
     const claims = told.filter((claim) => claim.size === size)
+    // A node may have only the listing, and would be asked to retain the tree instead of one that has its files.
     for (const { node, isStored } of claims)
-      if (isStored) this.#deps.onCopied(fileOf(digest, 0), node.peerId)
+      if (isStored && !isTree) this.#deps.onCopied(fileOf(digest, 0), node.peerId)
     const workers = claims.filter(({ node, isStored }) => !isStored && isWorker(node))
     if (workers.length === 0) {
       this.#named.delete(digest)
