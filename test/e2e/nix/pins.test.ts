@@ -154,6 +154,21 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
   })
 })
 
+test('nix: a pin covers a dropped content that returns', { timeout: 120_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const desk = mesh.desk(root)
+  const one = await make('zstd', 1_000)
+  assert.equal(await upload(root, one), 201)
+  await pin(desk, one.info.path, '--label', 'prod')
+  await printed(desk, 'drop', one.info.path)
+  assert.match((await pins(desk))[0]?.problem ?? '', /dropped the pinned content/)
+  assert.equal(await upload(root, one), 201)
+  await until('a sound pin', async () =>
+    (await pins(desk)).find((made) => made.problem === undefined),
+  )
+})
+
 test('nix: a slow pin undoes no later command for its label', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   using upstream = await openUpstream([])

@@ -58,6 +58,8 @@ interface NixPathAuthorityDeps {
   readonly provide: (entry: Entry) => void
   /** Called with the peer id of a node whose outputs have become valid. */
   readonly onBuilt: (peerId: string) => void
+  /** Called when a dropped path has a content again. */
+  readonly onRevived: () => void
   readonly signal: AbortSignal
 }
 
@@ -324,7 +326,9 @@ export class NixPathAuthority {
         note: 'its content was lost or disproved',
       })
     }
+    const revives = decisions.some(({ path }) => decisionOf(path)?.isDropped === true)
     void this.table.write(decisions)
+    if (revives) this.#deps.onRevived()
     const decided = new Set(decisions.map(({ path }) => path))
     const isValid = (path: string): boolean => decided.has(path) || decisionOf(path) !== undefined
     const isDropped = (path: string): boolean =>

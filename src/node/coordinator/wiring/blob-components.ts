@@ -61,13 +61,14 @@ export function createBlobComponents(
     ...{ ...deps, driver, signal, audit, log: log.child({ component: 'store-paths' }) },
     provide: (entry) => locator.add(entry, deps.signer.peerId),
     onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
+    onRevived: () => pathPins.review(),
   })
   const pathWithdrawals = new PathWithdrawals({
     ...{ ...deps, audit, signal },
     authority: pathAuthority,
     onDropped: () => pathPins.review(),
   })
-  const pathPins = new PathPins({
+  const pathPins: PathPins = new PathPins({
     ...{ ...deps, ...naming, audit, signal },
     table: pathAuthority.table,
     copier: copying.copier,
