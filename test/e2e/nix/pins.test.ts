@@ -309,6 +309,7 @@ test(
     // While no copy is online, a build gets its own library, and the mesh does not take that for the path.
     await s3.kill()
     const builder = mesh.desk(await add('w2', 'worker,client'))
+    await builder.untilReady('w2')
     assert.notEqual((await own.lines(builder, 'release2'))[1], built)
     const back = await mesh.start({ name: 's3', args: QUOTA, isProcess: true })
     await untilKept(desk, 's3')
