@@ -6,6 +6,7 @@ import type { BackgroundTask, BackgroundTasks } from '../../../base/background-t
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 import { withTimeoutFallback } from '../../../base/timeout-fallback.ts'
 import type { Closure } from '../../../nix/closure.ts'
 import { filesIdOf, contentIdOf } from '../../../nix/content-id.ts'
@@ -223,7 +224,7 @@ export class PathPins {
       throw new MeshError('MESH0602', `${asked} is pinned beside other paths, or more than once`, {
         hints: matching
           .slice(0, 8)
-          .map(({ pin }) => `mesh unpin --label ${JSON.stringify(pin.label)}`),
+          .map(({ pin }) => `mesh unpin --label ${quoteIfNeeded(pin.label)}`),
       })
     const view = this.#viewOf(meant)
     this.#overtake(meant.pin.label)
