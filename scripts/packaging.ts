@@ -26,9 +26,9 @@ export function sourceDate(): Date {
   return new Date(Number(seconds) * 1000)
 }
 
-/** Parses a packaging script's arguments: the output path and the architecture. */
+/** Parses a packaging script's arguments: the output path, and the architecture, by default that in its name. */
 export function withArch(
-  [out, arch = process.arch]: readonly string[],
+  [out, arch = /-linux-(x64|arm64)$/.exec(out ?? '')?.[1] ?? process.arch]: readonly string[],
   usage: string,
 ): readonly [out: string, arch: Arch] {
   if (out !== undefined && (arch === 'x64' || arch === 'arm64')) return [out, arch]

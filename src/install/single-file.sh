@@ -66,6 +66,7 @@ for _mesh_place in "${MESH_PROGRAMS:-$_mesh_first/programs}" "/var/tmp/mesh-$(id
 done
 case $_mesh_why in
   *libstdc++*) _mesh_hint='install the package libstdc++6' ;;
+  *"format error"* | *"Syntax error"*) _mesh_hint="this file is for @PLATFORM@; get the one for $(uname -m)" ;;
   # So a shell says that there is no loader for the program.
   *"not found"*) _mesh_hint='its Node needs glibc 2.28; elsewhere, as on Alpine and NixOS, install Node 24 or newer first' ;;
   *) _mesh_hint='name a directory with 200 MB of room, where programs may run, in MESH_PROGRAMS' ;;

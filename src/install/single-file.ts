@@ -1,5 +1,5 @@
 /** Packs mesh into one self-extracting file: a short shell script followed by the installation's archive. */
-import { readFile } from 'node:fs/promises'
+import { open, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline, Readable } from 'node:stream'
 import { createGzip } from 'node:zlib'
@@ -49,4 +49,18 @@ export async function packSelfExtractingFile(
       yield* pipeline(Readable.from(tarOf(files)), createGzip(), () => undefined)
     })(),
   )
+}
+
+/** Reads what a single file says about itself. Undefined for any other file, or if it cannot be read. */
+export async function singleFileOf(
+  path: string,
+): Promise<{ readonly version: string; readonly arch: string } | undefined> {
+  try {
+    await using file = await open(path)
+    const { buffer } = await file.read(Buffer.alloc(SCRIPT_BYTES))
+    const [, version, arch] = /^#!.*\n# mesh (\S+) for linux-(\w+):/.exec(buffer.toString()) ?? []
+    return version === undefined || arch === undefined ? undefined : { version, arch }
+  } catch {
+    return undefined
+  }
 }

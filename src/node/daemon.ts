@@ -119,6 +119,7 @@ function openOwner(
       http: config.http !== undefined && !isLoopback(config.http.host),
     },
     tlsKeyFingerprint: () => listeners.keyFingerprint,
+    missingPrograms: () => components.programs.missing(),
     self: { name: config.name, peerId: signer.peerId },
   })
   return openCoordinator(

@@ -91,6 +91,7 @@ export interface StartupContext {
 export interface NodeComponents extends Self, Base, BlobServices, Work {
   readonly nixObjects: NixObjects
   readonly nixKeys: NarinfoSigningKeys
+  readonly programs: MeshExecutables
   readonly listeners: HttpListeners
   readonly record: () => PeerRecord
 }
@@ -187,6 +188,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
     ...work,
     nixObjects,
     nixKeys,
+    programs,
     listeners,
     record,
   }

@@ -45,7 +45,12 @@ export function tokenCreatedLines(
           '',
           'A machine without mesh gets it from this one, joins, and starts it at each boot:',
           '',
-          `    curl -fk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
+          `    curl -fk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)?sh" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
+          ...(install.missing ?? []).flatMap(({ reason, command }) => [
+            '',
+            printableLine(`  ${reason}; for such machines, first run this there in a checkout:`),
+            printableLine(`  ${command}`),
+          ]),
         ]),
     ...(isNode && !isMachine
       ? [

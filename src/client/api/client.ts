@@ -368,14 +368,19 @@ export async function openClient(
   return new Client(context, await selectDaemonTransport(context, args), options)
 }
 
+/** The client has connected before. Under a unit of 0.6, a restarted node's socket gets its group a moment late. */
+const isDisconnection = (error: unknown): boolean =>
+  hasCode(error, ...LOST) ||
+  (hasCode(error, 'EACCES') && Reflect.get(Object(error), 'syscall') === 'connect')
+
 /** Returns whether the error is retryable: a broken connection, or a daemon that is stopping or overloaded. */
 function isLost(error: unknown): boolean {
-  if (hasCode(error, ...LOST)) return true
+  if (isDisconnection(error)) return true
   return error instanceof MeshError && (error.code === 'MESH0108' || error.code === 'MESH0605')
 }
 
 function unavailable(error: unknown, patienceMs: number): unknown {
-  return hasCode(error, ...LOST)
+  return isDisconnection(error)
     ? new MeshError(
         'MESH0101',
         `the connection to the daemon was lost and not restored within ${patienceMs / 1000} s: ${messageOf(error)}`,

@@ -246,6 +246,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           await listenOnSocket(withCaches(api.shared, 'shared'), {
             path: config.sharedSocket,
             isShared: true,
+            group: config.socketGroup,
           }),
         )
     },

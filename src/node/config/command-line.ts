@@ -15,6 +15,8 @@ export interface SubcommandFlag {
   readonly name: string
   /** Describes the value for error messages, as in `--root needs a directory`. Absent for a boolean flag. */
   readonly value?: string
+  /** Whether repeated values are joined with commas. */
+  readonly isList?: boolean
 }
 
 export interface SubcommandLine extends CommandLine {
@@ -67,7 +69,9 @@ export function readCommandLine(
     own: new Map<string, string>(),
   }
   for (const { name, value } of options)
-    if (own.some((flag) => flag.name === name)) line.own.set(name, value ?? '')
+    if (line.own.has(name) && own.some((flag) => flag.name === name && flag.isList === true))
+      line.own.set(name, `${line.own.get(name)},${value}`)
+    else if (own.some((flag) => flag.name === name)) line.own.set(name, value ?? '')
     else if (SWITCHES.includes(name)) line.flags.set(name, [])
     else if (value === undefined) line.flags.set(name, ['true'])
     else line.flags.set(name, [...(line.flags.get(name) ?? []), value])

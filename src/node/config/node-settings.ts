@@ -117,4 +117,22 @@ export const NodeSettings = z.strictObject({
     meaning: 'a second socket, for the group that its directory belongs to; see below',
     toConfig: (sharedSocket) => ({ sharedSocket }),
   }),
+  'socket-group': setting({
+    flag: '--socket-group GROUP',
+    env: 'MESH_SOCKET_GROUP',
+    schema: written((text) => /^[^-:\s][^:\n]*$/.test(text), 'the name of a group').optional(),
+    help: 'group of the shared socket, if it exists',
+    meaning: 'the group that gets `node.shared-socket`, if that group exists',
+    defaultText: "that of the socket's directory",
+    toConfig: (socketGroup) => ({ socketGroup }),
+  }),
+  joined: setting({
+    flag: '--joined',
+    env: 'MESH_JOINED',
+    schema: z.boolean().default(false),
+    help: 'start only as a member, and never as a new mesh',
+    meaning:
+      'the node does not start unless its data directory has a membership, so that a missing disk founds no new mesh; the service of a member sets it',
+    toConfig: (isJoined) => ({ isJoined }),
+  }),
 })

@@ -160,6 +160,11 @@ export async function openCoordinator(
           .catch((error: unknown) => log.warn({ err: error }, 'addresses not kept'))
         return link
       },
+      peerAt: (address) =>
+        probeHandshake({ clock, log }, address, { seed: deps.seed, limitMs: PROBE_MS }).then(
+          ({ peerId }) => peerId,
+          () => undefined,
+        ),
       authenticator,
       may: (operation) => hasPermission(members.own().roles, operation),
     },

@@ -87,7 +87,7 @@ import {
 import type { RootFinder } from './uplink/root-finder.ts'
 import { UnreportedResults } from './uplink/unreported-results.ts'
 import { rootUnreachableError, queuedRequestView } from './uplink/waiting-requests.ts'
-import { Uplink } from './uplink/uplink.ts'
+import { Uplink, type UplinkDeps } from './uplink/uplink.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 import type { RenewalRequest } from '../trust/peer-authorizer.ts'
 import { toSignedSubmission, withSubmittedBytes } from '../../wire/work/signed-submission.ts'
@@ -113,6 +113,7 @@ export interface TreeCoordinatorDeps {
     handlers: LinkHandlers,
     signal: AbortSignal,
   ) => Promise<PeerLink>
+  readonly peerAt: UplinkDeps['peerAt']
   /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
   readonly finder: Pick<RootFinder, 'start' | 'take'>
@@ -180,6 +181,7 @@ class TreeCoordinator implements Coordinator {
         },
         catchUp: () => local.catchUp(),
         connect: deps.connect,
+        peerAt: deps.peerAt,
         serve: (call, options) => this.#serveParent(call, options),
         onWay: (parent) => deps.blobs.index.reached(parent),
         onLink: () => {

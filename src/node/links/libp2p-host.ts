@@ -572,7 +572,8 @@ function listenError(error: unknown, addresses: readonly string[]): unknown {
   if (errno !== 'EADDRINUSE')
     return new MeshError('MESH0104', `cannot listen on ${address}: ${text}`, {
       where: address,
-      cause: error,
+      // libp2p has the system's error only as text.
+      cause: Object.assign(new Error(text), { code: errno }),
     })
   const pid = findListeningPid(Number(port))
   const holder = pid === undefined ? 'another process' : `process ${pid}`

@@ -1,5 +1,6 @@
 /**
- * Maintains one link to the first reachable parent, retrying forever. libp2p's own reconnect logic is not used, since
+ * Maintains one link to the first reachable parent, retrying forever, and returns to an earlier one when that is back.
+ * libp2p's own reconnect logic is not used, since
  * it gives up after half a minute.
  */
 import type { Logger } from 'pino'
@@ -11,6 +12,8 @@ import type { PeerLink } from './peer-link.ts'
 
 /** Timeout for dialling one address and exchanging hellos. */
 const CONNECT_MS_MAX = 15_000
+/** The interval at which preferred parents are probed. It doubles with each move, since one may answer and yet refuse. */
+const RETURN_MS = { first: 30_000, max: 3_600_000 }
 
 export interface ParentStatus {
   readonly address: string
@@ -41,10 +44,12 @@ interface ParentsDeps {
     address: string,
     options: { readonly signal: AbortSignal },
   ) => Promise<PeerLink>
+  /** Whether another node than the current parent answers at this address, and could be the parent. Never rejects. */
+  readonly isBack?: (address: string, current: PeerLink) => Promise<boolean>
 }
 
 interface ParentsOptions {
-  /** Parent addresses in order of preference. An existing link is kept when a preferred parent returns. */
+  /** Parent addresses in order of preference. */
   readonly addresses: readonly string[]
   readonly onLink: (link: PeerLink) => void
 }
@@ -64,6 +69,7 @@ class ParentSupervisor implements ParentConnector {
   #current: { readonly address: string; readonly link: PeerLink } | undefined
   #loop: Promise<void> | undefined
   #redial = new AbortController()
+  #returnMs = RETURN_MS.first
 
   constructor(deps: ParentsDeps, options: ParentsOptions) {
     this.#deps = deps
@@ -139,10 +145,32 @@ class ParentSupervisor implements ParentConnector {
     this.#current = { address, link }
     this.#errors.delete(address)
     this.#options.onLink(link)
+    const ended = new AbortController()
+    void this.#returnToPreferred(address, link, ended.signal).catch(() => undefined)
     const reason = await link.closed
+    ended.abort()
     this.#current = undefined
+    const isFirst = address === this.#options.addresses[0]
+    if (isFirst && clock.nowMs() - sinceMs >= this.#returnMs) this.#returnMs = RETURN_MS.first
     this.#errors.set(address, { error: reason, code: null, hints: [] })
     return clock.nowMs() - sinceMs
+  }
+
+  /** Closes the link once a preferred parent answers, so that the next round begins with that one. */
+  async #returnToPreferred(address: string, link: PeerLink, signal: AbortSignal): Promise<void> {
+    const { clock, isBack } = this.#deps
+    const { addresses } = this.#options
+    const preferred = addresses.slice(0, addresses.indexOf(address))
+    if (preferred.length === 0 || isBack === undefined) return
+    for (;;) {
+      await sleep(clock, this.#returnMs, signal)
+      for (const other of preferred) {
+        if (!(await isBack(other, link)) || signal.aborted) continue
+        this.#returnMs = Math.min(this.#returnMs * 2, RETURN_MS.max)
+        this.#log.info({ address: other }, 'preferred parent is back')
+        return link.close('a preferred parent is back')
+      }
+    }
   }
 
   async #connect(address: string, turn: AbortSignal): Promise<PeerLink | undefined> {

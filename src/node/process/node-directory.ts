@@ -38,6 +38,15 @@ const SOCKET_PATH_BYTES_MAX = 107
 /** The exit status of flock(1) when another process has the lock. */
 const FLOCK_CONFLICT = 1
 
+/** What a node may write into its data directory. */
+export const DATA_ENTRIES: ReadonlySet<string> = new Set([
+  ...[LOCK_FILE, NODE_FILE, SOCKET_FILE, 'bearer', 'identity', 'members', 'facts', 'audit'],
+  ...['journal', 'before-etcd', 'state', 'outbox', 'known-nodes.json', 'reloaded.json', 'power'],
+  ...['store', 'caches', 'archives', 'bucket', 'programs', 'cache-history.json', 'spare'],
+  ...['actions', 'objects'],
+  ...['build', 'trees', 'sandbox', 'vm', 'attempts.ndjson', 'file-hashes.json'],
+])
+
 const Holder = z.object({ pid: z.int().min(1), startTicks: z.string() })
 type Holder = z.infer<typeof Holder>
 

@@ -6,7 +6,7 @@ import {
   type ErrorReport,
   type SystemErrorCodeMap,
 } from '../../base/error-report.ts'
-import { EXIT, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { wordWrapText } from '../../base/fold.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { COMMANDS } from './commands/command-table.ts'
@@ -14,6 +14,7 @@ import type { NodeCommand, CustomFlagsCommand } from './commands/node-command.ts
 import { nodeHelp } from './commands/node-help.ts'
 import { readCommandLine, type CommandLine } from '../config/command-line.ts'
 import { resolveConfig, type ResolvedConfig } from '../config/resolve-config.ts'
+import { MissingMembershipError } from './join/has-joined.ts'
 import type { ProcessServices } from './node-system.ts'
 import { packageVersion } from '../process/version.ts'
 
@@ -39,9 +40,16 @@ export async function runNode(argv: readonly string[], system: ProcessServices):
     system.err(textOf(report))
     if (own !== undefined && argv.includes('--json'))
       system.out(`${JSON.stringify(errorJson(report))}\n`)
-    return report.exit
+    const isService = system.env['NOTIFY_SOCKET'] !== undefined
+    return isService && mayComeLater(error) ? EXIT.temporary : report.exit
   }
 }
+
+/** At boot, a disk, an address or a name may come after the service, which systemd must then start again. */
+const mayComeLater = (error: unknown): boolean =>
+  error instanceof MissingMembershipError ||
+  hasCode(error, 'EADDRNOTAVAIL', 'ENOTFOUND', 'EAI_AGAIN') ||
+  (error instanceof Error && error.cause !== undefined && mayComeLater(error.cause))
 
 const hasOwnLine = (command: NodeCommand): command is CustomFlagsCommand =>
   command.reads === 'its own line'

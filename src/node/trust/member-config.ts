@@ -12,6 +12,7 @@ import {
   type HostPort,
 } from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
+import { readJoinFlags } from './join-flags.ts'
 import { readMembership } from './membership-file.ts'
 import { servesOthers } from '../../wire/trust/roles.ts'
 
@@ -45,10 +46,12 @@ export async function configFromMembership(
         ],
       },
     )
+  const { parent, mirror } = readJoinFlags(config.data)
   const joined: Config = {
     ...config,
     name,
-    parents: config.parents.length > 0 ? config.parents : membership.parents,
+    parents: config.parents.length > 0 ? config.parents : (parent ?? membership.parents),
+    mirrors: isExplicitlySet(resolution, 'store.mirrors') ? config.mirrors : (mirror ?? []),
     roles: areRolesSaid ? config.roles : roles,
   }
   return membership.isOnNetwork === true ? withPeerPorts(resolution, joined) : joined

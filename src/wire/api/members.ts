@@ -107,6 +107,10 @@ export type TokenView = z.infer<typeof TokenView>
 /** The caller's public key for encrypting the new token (../trust/sealed-box.ts), in base64url. */
 export const TokenQuery = z.object({ key: z.base64url().length(43) })
 
+/** A kind of machine, as `uname -m` names it, for which the root has no program, and the command that makes one. */
+const MissingProgram = z.object({ machine: z.string(), reason: z.string(), command: z.string() })
+export type MissingProgram = z.infer<typeof MissingProgram>
+
 export const CreateTokenResponse = TokenView.extend({
   /** The token, encrypted to the caller's key so that no intermediary can use it. */
   sealed: z.base64(),
@@ -115,7 +119,9 @@ export const CreateTokenResponse = TokenView.extend({
   /** Problems that would keep other machines from using the token. */
   notices: z.array(z.string()),
   /** URL for installing mesh on a new machine, and the server's public key pin (RFC 7469). */
-  install: z.object({ url: z.string(), pin: z.string() }).optional(),
+  install: z
+    .object({ url: z.string(), pin: z.string(), missing: z.array(MissingProgram).optional() })
+    .optional(),
 })
 export type CreateTokenResponse = z.infer<typeof CreateTokenResponse>
 

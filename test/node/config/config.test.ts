@@ -89,6 +89,8 @@ test('config: without any setting one machine is root, worker and store on loopb
     allow: 'loopback',
     joinTokenFile: undefined,
     sharedSocket: undefined,
+    socketGroup: undefined,
+    isJoined: false,
     isolation: 'auto',
     checks: [],
     facts: [],

@@ -30,7 +30,7 @@ import { problemDocumentOf } from '../../process/problem.ts'
 import type { WebAuthenticator } from './access.ts'
 import { loadAssets, type Asset, type Assets } from './assets.ts'
 import { isBuildLogPath, dashboardPage, ICON, LOG_PATH_PREFIX, loginPage } from './pages.ts'
-import { INSTALL_PATH, type MeshExecutables } from './program-file.ts'
+import { INSTALL_PATH, scriptOfError, type MeshExecutables } from './program-file.ts'
 import { LOGIN_SCRIPT } from './login-script.ts'
 import type { RootLogins } from './root-logins.ts'
 import type { BrowserSessions } from './sessions.ts'
@@ -107,7 +107,7 @@ export class WebListener {
       if (!PATHS.has(path)) await this.#deps.logins.guard(request.headers.cookie, response)
       if (path === HANDSHAKE_PATH) await this.#greet(request, response)
       else if (isPage(path)) await this.#page(path, request, response)
-      else if (path.startsWith(INSTALL_PATH)) await this.#install(path, response)
+      else if (path.startsWith(INSTALL_PATH)) await this.#install(path, request, response)
       else if (this.api === undefined) throw new MeshError('MESH0108', 'this node is starting')
       else this.api[(await this.#isOwnNix(path, request)) ? 'own' : 'tcp'](request, response)
     } catch (error) {
@@ -167,7 +167,7 @@ export class WebListener {
   }
 
   /** Serves the mesh program. It needs no authentication, since joining still requires a token. */
-  async #install(path: string, response: ServerResponse): Promise<void> {
+  async #install(path: string, request: IncomingMessage, response: ServerResponse): Promise<void> {
     if (this.#downloadCount >= DOWNLOADS_MAX)
       throw new MeshError('MESH0605', `${DOWNLOADS_MAX} machines fetch the program now`, {
         hints: ['try again in a minute'],
@@ -189,6 +189,10 @@ export class WebListener {
       await pipeline(createReadStream(file), response).catch((error: unknown) => {
         if (!hasCode(error, 'ERR_STREAM_PREMATURE_CLOSE', 'ECONNRESET', 'EPIPE')) throw error
       })
+    } catch (error) {
+      const isRun = request.url?.endsWith('?sh') === true
+      if (!isRun || !(error instanceof MeshError) || error.code !== 'MESH0601') throw error
+      send(response, 200, 'text/x-shellscript', scriptOfError(error))
     } finally {
       this.#downloadCount -= 1
     }

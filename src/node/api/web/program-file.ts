@@ -8,9 +8,12 @@ import { mkdir, rename, rm, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
+import { errorLines, toErrorReport } from '../../../base/error-report.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { NODEJS_BINARY_PATHS, type Arch } from '../../../install/installation.ts'
-import { packSelfExtractingFile } from '../../../install/single-file.ts'
+import type { MissingProgram } from '../../../wire/api/members.ts'
+import { packSelfExtractingFile, singleFileOf } from '../../../install/single-file.ts'
 
 export const INSTALL_PATH = '/install/'
 /** Root directory of this installation; the relative path is the same from src/ and dist/. */
@@ -50,12 +53,43 @@ export class MeshExecutables {
     return { path, sizeBytes: (await stat(path)).size }
   }
 
+  /** Returns the kinds of machines that this node cannot serve, each with the reason and the command that mends it. */
+  async missing(): Promise<MissingProgram[]> {
+    const all = Object.entries(ARCHES).map(([machine, arch]) => this.#lackOf(arch, machine))
+    return (await Promise.all(all)).filter((lack) => lack !== undefined)
+  }
+
+  #givenFor(arch: Arch): string {
+    return join(this.#directory, `mesh-linux-${arch}`)
+  }
+
+  /** Returns why the operator's file is not served; undefined if it is right. */
+  async #flawOf(arch: Arch): Promise<string | undefined> {
+    const path = this.#givenFor(arch)
+    const given = await singleFileOf(path)
+    if (given === undefined) return existsSync(path) ? `${path} is no single file of mesh` : ''
+    return given.arch === arch && given.version === this.#version
+      ? undefined
+      : `${path} is mesh ${given.version} for ${given.arch}`
+  }
+
+  async #lackOf(arch: Arch, machine: string): Promise<MissingProgram | undefined> {
+    const flaw = await this.#flawOf(arch)
+    if (flaw === undefined || existsSync(join(this.#root, NODEJS_BINARY_PATHS[arch])))
+      return undefined
+    return {
+      machine,
+      reason: `the root has no mesh ${this.#version} for ${machine}${flaw === '' ? '' : `: ${flaw}`}`,
+      command: `npm run package:file -- ${quoteIfNeeded(this.#givenFor(arch))} ${arch}`,
+    }
+  }
+
   async #fileFor(arch: Arch, machine: string): Promise<string> {
-    const given = join(this.#directory, `mesh-linux-${arch}`)
-    if (existsSync(given)) return given
-    if (!existsSync(join(this.#root, NODEJS_BINARY_PATHS[arch])))
-      throw new MeshError('MESH0601', `this node has no mesh for ${machine}`, {
-        hints: [`put mesh-linux-${arch} into ${this.#directory} there`],
+    if ((await this.#flawOf(arch)) === undefined) return this.#givenFor(arch)
+    const lack = await this.#lackOf(arch, machine)
+    if (lack !== undefined)
+      throw new MeshError('MESH0601', lack.reason, {
+        hints: [`run this at the root, in a checkout of that version: ${lack.command}`],
       })
     const made = this.#made.get(arch)
     if (made !== undefined && existsSync(made)) return made
@@ -80,4 +114,12 @@ export class MeshExecutables {
     this.#made.set(arch, made)
     return made
   }
+}
+
+/** A program that only prints the error. The printed line runs what it downloads, and curl hides the body of a 404. */
+export function scriptOfError(error: MeshError): string {
+  const lines = errorLines(toErrorReport(error, {})).map(
+    (line) => `printf '%s\\n' ${quoteIfNeeded(line)} >&2`,
+  )
+  return ['#!/bin/sh', ...lines, `exit ${error.exit}`, ''].join('\n')
 }

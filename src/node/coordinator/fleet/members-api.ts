@@ -1,5 +1,6 @@
 /** The coordinator's API for members and join tokens: see wire/api/members.ts. */
 import { isIP } from 'node:net'
+import type { MissingProgram } from '../../../wire/api/members.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
@@ -76,6 +77,7 @@ export interface MembersApiDeps {
   readonly self: { readonly name: string; readonly peerId: string }
   /** Returns the fingerprint of this node's TLS public key, for curl. See TlsIdentity. */
   readonly tlsKeyFingerprint: () => string
+  readonly missingPrograms?: () => Promise<MissingProgram[]>
 }
 
 export class MembersApi {
@@ -161,7 +163,7 @@ export class MembersApi {
             ]
           : []),
       ],
-      ...this.#install(places),
+      ...(await this.#install(places)),
     }
   }
 
@@ -272,12 +274,17 @@ export class MembersApi {
     })
   }
 
-  #install(places: readonly RootAddress[]): Pick<CreateTokenResponse, 'install'> {
+  async #install(places: readonly RootAddress[]): Promise<Pick<CreateTokenResponse, 'install'>> {
     const [host, , port] = places.find(([, , https]) => https !== 0) ?? []
     if (host === undefined) return {}
     const name = host.includes(':') ? `[${host}]` : host
+    const missing = (await this.#deps.missingPrograms?.()) ?? []
     return {
-      install: { url: `https://${name}:${port}/install/`, pin: this.#deps.tlsKeyFingerprint() },
+      install: {
+        url: `https://${name}:${port}/install/`,
+        pin: this.#deps.tlsKeyFingerprint(),
+        ...(missing.length > 0 && { missing }),
+      },
     }
   }
 

@@ -50,6 +50,8 @@ export interface UplinkDeps {
     handlers: LinkHandlers,
     signal: AbortSignal,
   ) => Promise<PeerLink>
+  /** Returns the peer id of the node that answers at an address, without joining it. Never rejects. */
+  readonly peerAt: (address: string) => Promise<string | undefined>
   readonly serve: LinkHandlers['onCall']
   /** Called when the path to the root changes or is restored. */
   readonly onWay: (parent: string) => void
@@ -93,6 +95,14 @@ export class Uplink implements AsyncDisposable {
             { onCall: deps.serve, onDesired: (message) => this.#take(message) },
             signal,
           ),
+        async isBack(address, current) {
+          // The root has several addresses.
+          if (address.endsWith(`/p2p/${current.peerId}`)) return false
+          const peerId = await deps.peerAt(address)
+          if (peerId === undefined || peerId === current.peerId) return false
+          const parent = { peerId, name: address }
+          return parentCycleReasonOf(deps.scheduler, deps.self().peerId, parent) === undefined
+        },
       },
       { addresses, onLink: (link) => this.#use(link) },
     )

@@ -114,6 +114,7 @@ export const COMMANDS: readonly NodeCommand[] = [
   setup('calibrate', 'measure this machine, and propose a configuration'),
   setup('init', 'write a configuration, with proposals'),
   setup('install-service', 'have systemd start the node now and at each boot'),
+  setup('uninstall', 'stop the service, and remove its files'),
 ]
 
 function setup(name: SetupCommand, help: string): CustomFlagsCommand {

@@ -11,6 +11,7 @@ import { createServiceManager } from '../../process/sd-notify.ts'
 import { packageVersion } from '../../process/version.ts'
 import { readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { memberConfig } from '../../trust/member-config.ts'
+import { hasJoined, MissingMembershipError } from '../join/has-joined.ts'
 import { announceReady } from './announce.ts'
 import { drainDaemon, shutdownMsMax, returnUnfinishedBuilds, stopDaemon } from './ending.ts'
 import type { LoadedConfig } from './node-command.ts'
@@ -26,6 +27,8 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
+  if (written.isJoined && !(await hasJoined(written.data)))
+    throw new MissingMembershipError(written.data)
   const joined = readEtcdEnrollment(written.data)
   const config = await memberConfig(resolution, {
     ...written,

@@ -17,6 +17,7 @@ function joinedValueOf(
     'node.roles': config.roles,
     'node.parents': config.parents,
     'node.listen': config.listen,
+    'store.mirrors': config.mirrors,
     'http.listen': config.isHttpForMembers === true ? `:${HTTP_PORT}` : undefined,
   }[name]
 }

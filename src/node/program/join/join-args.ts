@@ -1,6 +1,7 @@
 /** Parses the `mesh-node join` command line: a token, join flags and daemon flags. */
 import { MeshError } from '../../../base/errors.ts'
 import { helpLine, readCommandLine, type CommandLine } from '../../config/command-line.ts'
+import { parseUnset, UNSET } from '../setup/service-settings.ts'
 
 const OWN = [
   { name: 'run' },
@@ -16,11 +17,13 @@ export interface JoinArgs {
   readonly token: string
   readonly switches: ReadonlySet<Switch>
   readonly line: CommandLine
+  /** The flags of an earlier join, or of the service, that no longer apply. */
+  readonly unset: ReadonlySet<string>
 }
 
 /** Parses `argv`, which starts with the subcommand. Returns undefined for `--help`. Throws MESH0002 and MESH0104. */
 export function parseJoinArgs(argv: readonly string[]): JoinArgs | undefined {
-  const line = readCommandLine(argv.slice(1), OWN)
+  const line = readCommandLine(argv.slice(1), [...OWN, UNSET])
   if (line.flags.has('help')) return undefined
   const [token = '-', stray] = line.words
   if (stray !== undefined)
@@ -30,7 +33,7 @@ export function parseJoinArgs(argv: readonly string[]): JoinArgs | undefined {
       { hints: ['mesh-node join --help'] },
     )
   const switches = new Set(OWN.map(({ name }) => name).filter((name) => line.own.has(name)))
-  return { token, switches, line: { ...line, words: [] } }
+  return { token, switches, line: { ...line, words: [] }, unset: parseUnset(line) }
 }
 
 export function joinHelp(): string {
@@ -55,8 +58,9 @@ export function joinHelp(): string {
     helpLine('--data DIR', 'data directory of the node'),
     helpLine('--new-key', 'generate a new key first: for a machine whose key was revoked'),
     helpLine('--force', 'leave the mesh that this node belongs to, or is the root of'),
+    helpLine('--unset FLAG', 'remove a flag of the service, or an earlier --parent or --mirror'),
     helpLine('--json', 'the result as one line of JSON on stdout'),
-    '  all others are for the node that --run starts: mesh-node --help',
+    '  all others are for the node, which remembers --parent and --mirror: mesh-node --help',
     '',
     'Exit status: 0 joined, 2 damaged token or bad usage, 69 not reached or the clock is wrong,',
     '77 the token is used up, expired or for another mesh, or the key was revoked.',

@@ -2,14 +2,12 @@
 import { readFile } from 'node:fs/promises'
 import { backoffMs } from '../../../base/backoff.ts'
 import { sleep } from '../../../base/clock.ts'
-import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
 import { keepAlive } from '../../../base/keep-alive.ts'
 import { decodeTextOrThrow } from '../../../base/text.ts'
 import type { Config } from '../../config/config.ts'
-import { identityDirectory } from '../../process/identity.ts'
-import { readEtcdEnrollment } from '../../roots/etcd-marker.ts'
-import { readMembership } from '../../trust/membership-file.ts'
 import type { ProcessServices } from '../node-system.ts'
+import { hasJoined } from './has-joined.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
 
 const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
@@ -69,15 +67,4 @@ export async function readTokenFile(path: string): Promise<string> {
       hints: ['put there what this prints at the root: mesh token create --quiet'],
     })
   return text
-}
-
-async function hasJoined(data: string): Promise<boolean> {
-  try {
-    return (
-      (readEtcdEnrollment(data) ?? (await readMembership(identityDirectory(data)))) !== undefined
-    )
-  } catch (error) {
-    if (hasCode(error, 'ENOENT', 'ENOTDIR')) return false
-    throw error
-  }
 }

@@ -6,10 +6,13 @@ import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { resolveConfig, type ResolvedConfig } from '../../config/resolve-config.ts'
 import type { ProcessServices } from '../node-system.ts'
-import { joinHelp, parseJoinArgs } from './join-args.ts'
+import { joinHelp, parseJoinArgs, type JoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
 import { configFromMembership, externalPortsOf } from '../../trust/member-config.ts'
+import type { Config } from '../../config/config.ts'
+import { forgetJoinFlags, readJoinFlags, writeJoinFlags } from '../../trust/join-flags.ts'
+import type { ServicePlan } from '../setup/service-plan.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 
 const TOKEN_BYTES_MAX = 4096
@@ -24,7 +27,11 @@ export async function joinCommand(
     system.out(wordWrapText(joinHelp(), system.columns))
     return EXIT.ok
   }
-  const { switches, line } = asked
+  const { switches, unset } = asked
+  const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
+  // The flags for the systemd unit are validated before the token is used up.
+  const plan = service && (await planJoinedService(asked, system))
+  const line = plan?.line ?? asked.line
   const read = (): ResolvedConfig => resolveConfig(line, system.env, system.io)
   const resolution = read()
   const { config, problems } = resolution
@@ -37,17 +44,16 @@ export async function joinCommand(
       hasNewKey: switches.has('new-key'),
       isForced: switches.has('force'),
     })
-  const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
-  // Validate the flags for the systemd unit before the token is used up.
-  const unit = service?.unitOptionsOf(line, system.io)
   const joined =
     service === undefined ? await join() : await service.withServiceStopped(system, join)
+  const remembered = await rememberFlags(config, { ...asked, isInUnit: plan !== undefined })
   const runs = switches.has('run') || service !== undefined
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
   else {
     const ports = externalPortsOf((await configFromMembership(resolution, config)) ?? config)
     const configFile = line.flags.get('config')?.at(-1)
     system.err(formatJoinResult(joined, config, { runs, configFile, ports }))
+    for (const change of remembered) system.err(`  the node ${change}\n`)
     const file = system.env['MESH_FILE']
     if (
       file !== undefined &&
@@ -58,10 +64,48 @@ export async function joinCommand(
         `  only --service installs mesh; run its commands as: sh ${quoteIfNeeded(file)} status\n`,
       )
   }
-  if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
+  if (service !== undefined && plan !== undefined)
+    return await service.startService(
+      system,
+      { ...plan.options, isJoined: !unset.has('joined') },
+      plan.report,
+    )
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
   return runDaemon({ line, resolution, config, read }, system)
+}
+
+/** The service does not get the caller's variables, so a data directory that they choose becomes a flag. */
+async function planJoinedService(
+  { line, unset }: JoinArgs,
+  { io, env }: ProcessServices,
+): Promise<ServicePlan> {
+  const { planService } = await import('../setup/service-plan.ts')
+  const plan = await planService(io, line, unset)
+  const data = resolveConfig(plan.line, env, io).config?.data
+  if (data === undefined || data === plan.options.data || plan.line.flags.has('data')) return plan
+  return planService(io, { ...line, flags: new Map([...line.flags, ['data', [data]]]) }, unset)
+}
+
+/** Returns what has changed. A flag that goes into a unit replaces the remembered one. */
+async function rememberFlags(
+  { data, parents, mirrors }: Config,
+  { line, unset, switches, isInUnit }: JoinArgs & { readonly isInUnit: boolean },
+): Promise<string[]> {
+  const given = Object.entries({ parent: parents, mirror: mirrors }).filter(([name]) =>
+    line.flags.has(name),
+  )
+  // The parents of another mesh would refuse this node.
+  const outdated = [...unset, ...(switches.has('force') ? ['parent'] : [])]
+  const replaced = isInUnit ? given.map(([name]) => name) : []
+  const forgotten = await forgetJoinFlags(data, new Set([...outdated, ...replaced]))
+  const added = isInUnit ? [] : given
+  if (added.length > 0)
+    await writeJoinFlags(data, { ...readJoinFlags(data), ...Object.fromEntries(added) })
+  return [
+    ...forgotten.filter((flag) => !line.flags.has(flag.slice(2))).map((flag) => `forgets ${flag}`),
+    ...Object.keys(readJoinFlags(data)).map((name) => `remembers --${name}`),
+  ]
 }
 
 /** Reads the token from stdin, prompting for it on a terminal. */

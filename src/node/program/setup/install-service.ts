@@ -1,22 +1,20 @@
 /** `mesh-node install-service`: installs, enables and starts a systemd unit. `--print` only prints the unit. */
 import { execFile } from 'node:child_process'
-import { chmod, copyFile, mkdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
-import { dirname, join, resolve } from 'node:path'
+import { mkdir, writeFile } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
-import { expandHome } from '../../../base/home-path.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
-import type { CommandLine } from '../../config/command-line.ts'
-import { hasUrlCredentials } from '../../config/url-credentials.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
-import { SETTINGS } from '../../config/settings.ts'
+import { forgetJoinFlags } from '../../trust/join-flags.ts'
+import { binOf, installationNotes, placeFile, removeOldVersions } from './installed-files.ts'
+import { isMemberService, planService, type UnitOptions } from './service-plan.ts'
 import { serviceUnit, type ServiceUnit } from './service-unit.ts'
 import type { SetupArgs } from './setup-flags.ts'
 import type { SetupProcessServices } from './setup-system.ts'
 
 /** Path of this package's `bin/mesh-node`; the relative path works from both src/ and dist/. */
 const PROGRAM = join(import.meta.dirname, '../../../../bin/mesh-node')
-const NAMES = ['mesh', 'mesh-node', 'mesh-serve'] as const
 const JOURNAL_MS = 10_000
 /** Matches the trailing comment on one of a unit's setup commands. */
 const REMARK = / #.*/
@@ -25,61 +23,19 @@ interface ServiceSystem extends Pick<SetupProcessServices, 'env' | 'err' | 'cloc
   readonly io: Pick<SetupProcessServices['io'], 'isRoot' | 'home'>
 }
 
-interface UnitOptions {
-  readonly config: string | undefined
-  /** Extra flags for the unit's command line. */
-  readonly flags?: readonly string[]
-}
-
-/** Placeholders of settings whose values are paths. */
-const PATHS = ['DIR', 'FILE', 'PATH']
-
-/** Converts flags to unit options, making paths absolute. Throws MESH0604 if a flag contains a password. */
-export function unitOptionsOf(
-  { flags }: CommandLine,
-  { cwd, home }: Pick<SetupProcessServices['io'], 'cwd' | 'home'>,
-): Required<UnitOptions> {
-  const absolute = (path: string): string => resolve(cwd, expandHome(path, home))
-  const config = flags.get('config')?.at(-1)
-  refuseLogins(flags)
-  return {
-    config: config === undefined ? undefined : absolute(config),
-    flags: SETTINGS.flatMap(({ flag, value }) =>
-      (flags.get(flag) ?? []).map(
-        (text) => `--${flag}=${PATHS.includes(value) ? absolute(text) : text}`,
-      ),
-    ),
-  }
-}
-
-/** Rejects flags with credentials, since systemd and the process list show the command line to every user. */
-function refuseLogins(flags: CommandLine['flags']): void {
-  const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(hasUrlCredentials))
-  if (setting === undefined) return
-  const { flag, section, key } = setting
-  throw new MeshError(
-    'MESH0604',
-    `--${flag} has a URL with a user or a password, and every user can read the flags of a service`,
-    {
-      hints: [
-        `leave the flag out, and set ${section}.${key} in a configuration of mode 600`,
-        `this writes one: mesh-node init --${flag} URL`,
-      ],
-    },
-  )
-}
-
 export function systemdUnitFor(
   { io, env }: Pick<ServiceSystem, 'io' | 'env'>,
   options: UnitOptions,
 ): ServiceUnit {
   const { isRoot, home } = io
-  const program = env['MESH_FILE'] === undefined ? PROGRAM : join(binOf(io), 'mesh-node')
-  return serviceUnit({ program, isRoot, home, ...options })
+  return serviceUnit({ program: programOf({ io, env }), isRoot, home, ...options })
 }
 
+const programOf = ({ io, env }: Pick<ServiceSystem, 'io' | 'env'>): string =>
+  env['MESH_FILE'] === undefined ? PROGRAM : join(binOf(io), 'mesh-node')
+
 export async function installService(
-  { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
+  { line, switches, unset }: Pick<SetupArgs, 'line' | 'switches' | 'unset'>,
   system: SetupProcessServices,
 ): Promise<number> {
   const { io } = system
@@ -87,10 +43,14 @@ export async function installService(
   // Validate only the flags, since the configuration file may be written later.
   const { problems } = resolveConfig({ words: [], flags }, {}, { ...io, readFile: () => undefined })
   if (problems[0] !== undefined) throw problems[0]
-  const options = unitOptionsOf(line, io)
+  const plan = await planService(io, line, unset)
+  const options = { ...plan.options, isJoined: await isMemberService(io, plan, unset) }
   if (!switches.has('print')) {
-    const isAsBefore = options.config === undefined && options.flags?.length === 0
-    return await startService(system, options, { isAsBefore })
+    const forgotten = options.data === undefined ? [] : await forgetJoinFlags(options.data, unset)
+    return await startService(system, options, [
+      ...forgotten.map((flag) => `removes ${flag}`),
+      ...plan.report,
+    ])
   }
   const unit = systemdUnitFor(system, options)
   system.out(unit.text)
@@ -100,21 +60,11 @@ export async function installService(
   return EXIT.ok
 }
 
-/** Matches a unit's ExecStart line, capturing the command and its flags. */
-const START = /^(ExecStart=(?:"(?:[^"\\]|\\.)*"|\S+) run)(.*)$/m
-
-/** Returns the unit's text, keeping the flags of the installed unit if there is one. */
-async function textAsBefore({ path, text }: ServiceUnit): Promise<string> {
-  const before = await readFile(path, 'utf8').catch(() => '')
-  const [, , told] = START.exec(before) ?? []
-  return told === undefined ? text : text.replace(START, (_, start: string) => start + told)
-}
-
-/** Installs and starts the unit; `isAsBefore` keeps its flags on upgrade. Throws MESH0604 if systemd cannot start it. */
+/** Installs and starts the unit. `changes` are printed before that. Throws MESH0604 if systemd cannot start it. */
 export async function startService(
   system: ServiceSystem,
   options: UnitOptions,
-  { isAsBefore = false }: { readonly isAsBefore?: boolean } = {},
+  changes: readonly string[] = [],
 ): Promise<number> {
   const { env, io, err } = system
   const file = env['MESH_FILE']
@@ -132,7 +82,8 @@ export async function startService(
     })
   })
   if (file !== undefined) await placeFile(file, binOf(io))
-  await writeUnit(unit, isAsBefore ? await textAsBefore(unit) : unit.text)
+  await writeUnit(unit)
+  for (const change of changes) err(`the service ${change}\n`)
   // Members of this group may use the node's socket. Systems without groupadd manage groups elsewhere.
   if (io.isRoot) await run('groupadd --system --force mesh').catch(() => undefined)
   // Use restart instead of `--now`, since an older version may already be running.
@@ -160,11 +111,13 @@ export async function startService(
       })
     })
   err(`the node runs, and starts at each boot: ${unit.path}\n`)
+  if (file !== undefined) await removeOldVersions()
+  for (const note of await installationNotes(programOf(system), system)) err(`${note}\n`)
   return EXIT.ok
 }
 
 /** Writes the unit file. Throws MESH0604 if units are read-only, as on NixOS. */
-async function writeUnit({ path }: ServiceUnit, text: string): Promise<void> {
+async function writeUnit({ path, text }: ServiceUnit): Promise<void> {
   try {
     await mkdir(dirname(path), { recursive: true })
     await writeFile(path, text)
@@ -216,28 +169,7 @@ async function lastError(journal: string, env: ServiceSystem['env']): Promise<st
 }
 
 /** Runs a command without a timeout, since stopping the service waits for the node to drain. */
-async function runLine(line: string, env: ServiceSystem['env']): Promise<void> {
+export async function runLine(line: string, env: ServiceSystem['env']): Promise<void> {
   const [program = '', ...args] = line.replace(REMARK, '').split(' ')
   await promisify(execFile)(program, args, { env })
-}
-
-/** Returns the system-wide or per-user directory for executables. */
-const binOf = ({ isRoot, home }: ServiceSystem['io']): string =>
-  isRoot ? '/usr/local/bin' : join(home, '.local/bin')
-
-/** Installs the single-file executable and symlinks for its other names. */
-async function placeFile(file: string, bin: string): Promise<void> {
-  await mkdir(bin, { recursive: true })
-  const [first, ...others] = NAMES
-  const target = join(bin, first)
-  if (resolve(file) !== target && !NAMES.some((name) => file === join(bin, name))) {
-    // A running executable cannot be overwritten, so replace it by renaming.
-    await copyFile(file, `${target}.new`)
-    await chmod(`${target}.new`, 0o755)
-    await rename(`${target}.new`, target)
-  }
-  for (const name of others) {
-    await rm(join(bin, name), { force: true })
-    await symlink(first, join(bin, name))
-  }
 }

@@ -1,6 +1,7 @@
 /** Generates the systemd unit that starts a node at boot: a system unit for root, otherwise a user unit. */
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
+import { systemdWord, type UnitWord } from './unit-words.ts'
 import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
 
 export interface ServiceUnit {
@@ -15,30 +16,56 @@ export interface ServiceOptions {
   /** Path of the configuration file; undefined if it is the default. */
   readonly config: string | undefined
   readonly flags?: readonly string[]
+  /** The arguments and the lines with variables that are taken over from the installed unit. */
+  readonly kept?: { readonly words: readonly UnitWord[]; readonly lines: readonly string[] }
+  /** The data directory, if it is known. */
+  readonly data?: string | undefined
+  readonly isJoined?: boolean
   readonly isRoot: boolean
   readonly home: string
 }
 
 const NAME = 'mesh-node.service'
+const UNIT_NAME_CHARS_MAX = 255
 const GROUP = 'mesh'
+/** These are variables, because a release that lacks the setting would refuse a flag. */
+export const JOINED_LINE = 'Environment=MESH_JOINED=true'
+export const GROUP_LINE = `Environment=MESH_SOCKET_GROUP=${GROUP}`
+
+export const unitPathOf = ({ isRoot, home }: Pick<ServiceOptions, 'isRoot' | 'home'>): string =>
+  isRoot ? `/etc/systemd/system/${NAME}` : join(home, '.config/systemd/user', NAME)
 
 export function serviceUnit({
   program,
   config,
   flags = [],
+  kept,
+  data,
+  isJoined = false,
   isRoot,
   home,
 }: ServiceOptions): ServiceUnit {
-  const words = [program, 'run', ...(config === undefined ? [] : ['--config', config]), ...flags]
+  const named = [...(config === undefined ? [] : ['--config', config]), ...flags]
+  const words = [
+    systemdWord(program),
+    'run',
+    ...(kept?.words ?? []).map(({ raw }) => raw),
+    ...named.map(systemdWord),
+  ]
   const text = [
     '[Unit]',
     'Description=Build mesh node',
     ...(isRoot ? ['After=network-online.target', 'Wants=network-online.target'] : []),
+    ...(data === undefined ? [] : diskLines(data, { isJoined })),
+    // A disk or an address may come at any later time.
+    'StartLimitIntervalSec=0',
     '',
     '[Service]',
     'Type=notify',
     'NotifyAccess=all',
-    `ExecStart=${words.map(systemdWord).join(' ')}`,
+    ...(kept?.lines ?? []),
+    ...(isJoined ? [JOINED_LINE] : []),
+    `ExecStart=${words.join(' ')}`,
     'ExecReload=/bin/kill -HUP $MAINPID',
     'WatchdogSec=60',
     'Restart=on-failure',
@@ -48,10 +75,14 @@ export function serviceUnit({
     'TimeoutStopSec=5min',
     'KillMode=mixed',
     ...(isRoot ? ['StateDirectory=mesh', 'StateDirectoryMode=0700'] : []),
-    // Give the group, if it exists, the socket rather than the runtime directory: systemd resets the directory's group
-    // before each command of the unit.
+    // The socket gets the group, since systemd resets that of the runtime directory before each command of the unit.
+    // 0.6 ignores the variable, and needs the chgrp after a rollback.
     ...(isRoot
-      ? ['RuntimeDirectory=mesh', `ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`]
+      ? [
+          'RuntimeDirectory=mesh',
+          GROUP_LINE,
+          `ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`,
+        ]
       : []),
     'Delegate=yes',
     // Each build has its own limit of processes; systemd's default limit counts those of all builds together with the
@@ -65,7 +96,7 @@ export function serviceUnit({
   const control = isRoot ? 'systemctl' : 'systemctl --user'
   return {
     text: `${text.join('\n')}\n`,
-    path: isRoot ? `/etc/systemd/system/${NAME}` : join(home, '.config/systemd/user', NAME),
+    path: unitPathOf({ isRoot, home }),
     commands: [
       `${control} daemon-reload`,
       `${control} enable --now mesh-node`,
@@ -74,9 +105,22 @@ export function serviceUnit({
   }
 }
 
-/** Escapes one ExecStart argument; see "COMMAND LINES" in systemd.service(5) and specifiers in systemd.unit(5). */
-function systemdWord(word: string): string {
-  const text = word.replaceAll('%', '%%').replaceAll('$', '$$$$')
-  if (/^[^\s"'\\;]+$/.test(text)) return text
-  return `"${text.replaceAll('\\', '\\\\').replaceAll('"', String.raw`\"`)}"`
+/**
+ * systemd gives up for good on a unit whose required mount has timed out. A member refuses an empty directory by itself,
+ * and is started again, so its unit is only ordered after the mounts that it may be on.
+ */
+function diskLines(data: string, { isJoined }: { readonly isJoined: boolean }): string[] {
+  if (!isJoined) return [`RequiresMountsFor=${systemdWord(data).replaceAll('$$', '$')}`]
+  const mounts: string[] = []
+  for (let path = data; path !== '/'; path = dirname(path)) mounts.unshift(mountUnitOf(path))
+  const named = mounts.filter((name) => name.length <= UNIT_NAME_CHARS_MAX)
+  return named.length === 0 ? [] : [`After=${named.join(' ')}`]
+}
+
+/** See "STRING ESCAPING FOR INCLUSION IN UNIT NAMES" in systemd.unit(5). */
+function mountUnitOf(path: string): string {
+  const name = Buffer.from(path.slice(1))
+    .toString('latin1')
+    .replaceAll(/^\.|[^\w:./]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, '0')}`)
+  return `${name.replaceAll('/', '-')}.mount`
 }

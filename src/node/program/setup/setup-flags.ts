@@ -1,4 +1,4 @@
-/** Parses the command lines of `calibrate`, `init` and `install-service`. */
+/** Parses the command lines of `calibrate`, `init`, `install-service` and `uninstall`. */
 import { MeshError } from '../../../base/errors.ts'
 import {
   checkCommandLine,
@@ -7,20 +7,23 @@ import {
   type SubcommandFlag,
 } from '../../config/command-line.ts'
 import { isJobKind, JOB_KIND_NAMES, type JobKindName } from './job-kinds.ts'
+import { parseUnset, UNSET } from './service-settings.ts'
 
-export type SetupCommand = 'calibrate' | 'init' | 'install-service'
+export type SetupCommand = 'calibrate' | 'init' | 'install-service' | 'uninstall'
 
 const JOBS: SubcommandFlag = { name: 'for', value: 'a kind of jobs' }
 const OWN_FLAGS: Readonly<Record<SetupCommand, readonly SubcommandFlag[]>> = {
   calibrate: [JOBS, { name: 'json' }],
   init: [JOBS, { name: 'json' }, { name: 'yes' }, { name: 'force' }, { name: 'unit' }],
-  'install-service': [{ name: 'print' }],
+  'install-service': [{ name: 'print' }, UNSET],
+  uninstall: [{ name: 'delete-data' }, { name: 'json' }],
 }
 /** The daemon flags that each command accepts. */
 const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = {
   calibrate: ['data', 'config', 'help'],
   init: 'all',
   'install-service': 'all',
+  uninstall: ['data', 'config', 'help'],
 }
 
 export interface SetupArgs {
@@ -28,6 +31,8 @@ export interface SetupArgs {
   readonly jobs: JobKindName | undefined
   readonly switches: ReadonlySet<string>
   readonly line: CommandLine
+  /** The flags to remove from the service. */
+  readonly unset: ReadonlySet<string>
 }
 
 /** Parses `argv`, whose first element is the subcommand's name. Throws MESH0002 and MESH0104. */
@@ -42,6 +47,7 @@ export function parseSetupArgs(command: SetupCommand, argv: readonly string[]): 
     jobs: jobs === undefined ? undefined : jobKind(jobs),
     switches: new Set(line.own.keys()),
     line,
+    unset: parseUnset(line),
   }
 }
 

@@ -1,4 +1,4 @@
-/** Dispatches the `mesh-node` setup commands: `calibrate`, `init` and `install-service`. */
+/** Dispatches the `mesh-node` setup commands: `calibrate`, `init`, `install-service` and `uninstall`. */
 import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
 import { calibrate } from './calibrate.ts'
@@ -8,6 +8,7 @@ import { wordWrapText } from '../../../base/fold.ts'
 import { parseSetupArgs, type SetupCommand, type SetupArgs } from './setup-flags.ts'
 import { setupHelp } from './setup-help.ts'
 import type { SetupProcessServices } from './setup-system.ts'
+import { uninstall } from './uninstall.ts'
 
 /** Runs a setup subcommand and returns the exit code. `argv[0]` is the subcommand's name. */
 export async function runSetup(
@@ -47,5 +48,7 @@ async function run(
       return init(setup, system, signal)
     case 'install-service':
       return installService(setup, system)
+    case 'uninstall':
+      return uninstall(setup, system)
   }
 }

@@ -15,11 +15,8 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { MeshError } from '../../../../src/base/errors.ts'
 import { readCommandLine } from '../../../../src/node/config/command-line.ts'
-import {
-  installService,
-  startService,
-  unitOptionsOf,
-} from '../../../../src/node/program/setup/install-service.ts'
+import { installService, startService } from '../../../../src/node/program/setup/install-service.ts'
+import { unitOptionsOf } from '../../../../src/node/program/setup/service-plan.ts'
 import { parseSetupArgs } from '../../../../src/node/program/setup/setup-flags.ts'
 import { systemClock } from '../../../../src/base/clock.ts'
 

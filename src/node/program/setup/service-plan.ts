@@ -1,0 +1,117 @@
+/** Works out the unit that `install-service` and `join --service` install, from their flags and the installed unit. */
+import { readFile } from 'node:fs/promises'
+import { resolve } from 'node:path'
+import { MeshError } from '../../../base/errors.ts'
+import { expandHome } from '../../../base/home-path.ts'
+import { readCommandLine, type CommandLine } from '../../config/command-line.ts'
+import type { ConfigIo } from '../../config/config-io.ts'
+import { resolveConfig } from '../../config/resolve-config.ts'
+import { SETTINGS } from '../../config/settings.ts'
+import { hasUrlCredentials } from '../../config/url-credentials.ts'
+import { hasJoined, MissingMembershipError } from '../join/has-joined.ts'
+import { mergeFlags, parseUnit, type InstalledUnit } from './service-settings.ts'
+import { unitPathOf, type ServiceOptions } from './service-unit.ts'
+
+export type UnitOptions = Pick<ServiceOptions, 'config' | 'flags' | 'kept' | 'data' | 'isJoined'>
+
+export interface ServicePlan {
+  readonly options: UnitOptions
+  /** The whole command line of the service. */
+  readonly line: CommandLine
+  /** What changes and stays; empty if no unit is installed. */
+  readonly report: readonly string[]
+  readonly installed: InstalledUnit
+}
+
+/** Placeholders of settings whose values are paths. */
+const PATHS = ['DIR', 'FILE', 'PATH']
+
+/** Converts flags to unit options, making paths absolute. Throws MESH0604 if a flag contains a password. */
+export function unitOptionsOf(
+  { flags }: CommandLine,
+  { cwd, home }: Pick<ConfigIo, 'cwd' | 'home'>,
+): { readonly config: string | undefined; readonly flags: readonly string[] } {
+  const absolute = (path: string): string => resolve(cwd, expandHome(path, home))
+  const config = flags.get('config')?.at(-1)
+  refuseLogins(flags)
+  return {
+    config: config === undefined ? undefined : absolute(config),
+    flags: SETTINGS.flatMap(({ flag, value }) =>
+      (flags.get(flag) ?? []).map(
+        (text) => `--${flag}=${PATHS.includes(value) ? absolute(text) : text}`,
+      ),
+    ),
+  }
+}
+
+/** Rejects flags with credentials, since systemd and the process list show the command line to every user. */
+function refuseLogins(flags: CommandLine['flags']): void {
+  const setting = SETTINGS.find(({ flag }) => flags.get(flag)?.some(hasUrlCredentials))
+  if (setting === undefined) return
+  const { flag, section, key } = setting
+  throw new MeshError(
+    'MESH0604',
+    `--${flag} has a URL with a user or a password, and every user can read the flags of a service`,
+    {
+      hints: [
+        `leave the flag out, and set ${section}.${key} in a configuration of mode 600`,
+        `this writes one: mesh-node init --${flag} URL`,
+      ],
+    },
+  )
+}
+
+/** Throws MESH0104 if the installed unit has a flag that this version cannot read, and like `unitOptionsOf`. */
+export async function planService(
+  io: ConfigIo,
+  asked: CommandLine,
+  unset: ReadonlySet<string> = new Set(),
+): Promise<ServicePlan> {
+  const text = await readFile(unitPathOf(io), 'utf8').catch(() => undefined)
+  const installed = parseUnit(text ?? '')
+  const { config, flags } = unitOptionsOf(asked, io)
+  const named = Map.groupBy(flags, (word) => word.slice(2, word.indexOf('=')))
+  if (config !== undefined) named.set('config', ['--config', config])
+  const { kept, report } = mergeFlags(installed, named, unset)
+  const line = readCommandLine([...kept.map((word) => word.text), ...[...named.values()].flat()])
+  const data = dataOf(line, installed, io)
+  return {
+    options: { config, flags, kept: { words: kept, lines: installed.lines }, data },
+    ...{ line, installed, report: text === undefined ? [] : report },
+  }
+}
+
+/** The service does not get the caller's variables. Undefined if the configuration is wrong, or is not written yet. */
+function dataOf(line: CommandLine, { env }: InstalledUnit, io: ConfigIo): string | undefined {
+  const flags = new Map([...line.flags].filter(([name]) => name === 'data' || name === 'config'))
+  const resolved = (from: ConfigIo): string | undefined =>
+    resolveConfig({ words: [], flags }, env, { ...from, cwd: io.isRoot ? '/' : io.home }).config
+      ?.data
+  try {
+    const data = resolved(io)
+    // Only systemd knows the values of an operator's variables and specifiers.
+    return data !== undefined && /%[a-zA-Z]|\$[{\w]/.test(data) ? undefined : data
+  } catch (error) {
+    if (error instanceof MeshError) return undefined
+    throw error
+  }
+}
+
+/**
+ * Returns whether the service is that of a member. Throws MESH0104 if it was, and would now start without its
+ * membership. A unit of 0.6 does not say so, but its data directory does.
+ */
+export async function isMemberService(
+  io: ConfigIo,
+  { options: { data }, installed, line }: ServicePlan,
+  unset: ReadonlySet<string>,
+): Promise<boolean> {
+  if (unset.has('joined')) return false
+  if (data === undefined) return installed.isJoined
+  if (await hasJoined(data)) return true
+  const words = ['data', 'config'].flatMap((name) => installed.flags.get(name) ?? [])
+  const before = dataOf(readCommandLine(words.map(({ text }) => text)), installed, io)
+  const wasJoined = installed.isJoined || (before !== undefined && (await hasJoined(before)))
+  if (wasJoined && !line.flags.has('join-token-file')) throw new MissingMembershipError(data)
+  return wasJoined
+}

@@ -1,0 +1,84 @@
+/** `mesh-node uninstall`: stops the service, and removes what `install-service` has installed. */
+import { existsSync } from 'node:fs'
+import { readdir, rm, rmdir } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { EXIT, MeshError } from '../../../base/errors.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
+import { removeTree } from '../../../files/threads/remove-job.ts'
+import { identityDirectory } from '../../process/identity.ts'
+import { DATA_ENTRIES, openNodeDirectory } from '../../process/node-directory.ts'
+import { runLine } from './install-service.ts'
+import { binOf, placedFiles, unpackedVersions } from './installed-files.ts'
+import { planService } from './service-plan.ts'
+import { unitPathOf } from './service-unit.ts'
+import type { SetupArgs } from './setup-flags.ts'
+import type { SetupProcessServices } from './setup-system.ts'
+
+const PACKAGE_UNIT = '/usr/lib/systemd/system/mesh-node.service'
+
+export async function uninstall(
+  { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
+  system: Pick<SetupProcessServices, 'io' | 'env' | 'out' | 'err'>,
+): Promise<number> {
+  const { io, env } = system
+  const { data } = (await planService(io, line)).options
+  const unit = unitPathOf(io)
+  const hasPackage = io.isRoot && existsSync(PACKAGE_UNIT)
+  const deletesData = switches.has('delete-data')
+  if (deletesData && data === undefined)
+    throw new MeshError('MESH0104', 'the configuration does not tell the data directory', {
+      hints: ['name it: mesh-node uninstall --delete-data --data DIR'],
+    })
+  const control = `systemctl ${io.isRoot ? '' : '--user '}`
+  const removed: string[] = []
+  const hasUnit = existsSync(unit)
+  if (hasUnit || hasPackage) await runLine(`${control}disable --now mesh-node`, env)
+  // The unit names the data directory, so it stays until that is gone, for a second try.
+  if (deletesData && data !== undefined) removed.push(...(await deleteData(data)))
+  if (hasUnit) {
+    await rm(unit)
+    removed.push(unit)
+    await runLine(`${control}daemon-reload`, env)
+  }
+  for (const path of [...(await placedFiles(binOf(io))), ...(await unpackedVersions(io, env))]) {
+    await rm(path, { recursive: true, force: true })
+    removed.push(path)
+    if (dirname(path).endsWith('/mesh/programs'))
+      for (const empty of [dirname(path), dirname(dirname(path))])
+        await rmdir(empty).catch(() => undefined)
+  }
+  const kept = data !== undefined && existsSync(data) ? data : null
+  if (switches.has('json')) system.out(`${JSON.stringify({ v: 1, removed, kept })}\n`)
+  else
+    system.err(
+      [
+        ...removed.map((path) => `removed ${path}`),
+        ...(removed.length === 0
+          ? [`${io.isRoot ? 'the system' : 'this user'} has no unit and no single file of mesh`]
+          : []),
+        ...(kept === null
+          ? []
+          : [
+              deletesData
+                ? `kept ${kept}, which is a mount point or has other files`
+                : `kept the data directory: ${quoteIfNeeded(kept)}`,
+            ]),
+        ...(hasPackage ? ['the package is still installed; remove it: dpkg -P mesh'] : []),
+        '',
+      ].join('\n'),
+    )
+  return EXIT.ok
+}
+
+/** Leaves what a node does not write, since the directory may have had other uses. Throws MESH0105 while a node runs. */
+async function deleteData(data: string): Promise<string[]> {
+  if (!existsSync(identityDirectory(data))) return []
+  {
+    await using _ = await openNodeDirectory({ path: data, temporary: tmpdir() })
+    for (const name of await readdir(data))
+      if (DATA_ENTRIES.has(name.replace(/\.new$/, ''))) await removeTree(join(data, name))
+  }
+  await rmdir(data).catch(() => undefined)
+  return [existsSync(data) ? `the node's files in ${data}` : data]
+}
