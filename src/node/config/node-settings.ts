@@ -77,7 +77,7 @@ export const NodeSettings = z.strictObject({
       .default([]),
     help: 'address of the node that gives work to this one',
     meaning:
-      "addresses of the parent node, which are tried in this order whenever the node has no parent, as `root.lan:7421`, `[2001:db8::7]:7421`, or a multiaddr; `/p2p/PEERID` at the end pins the parent's identity",
+      "addresses of the parent node, which are tried in this order; the node returns to an earlier one when that is back. Write them as `root.lan:7421`, `[2001:db8::7]:7421`, or a multiaddr; `/p2p/PEERID` at the end pins the parent's identity",
     toConfig: (addresses) => ({
       /** Multiaddrs, in order of preference; empty for the root. */
       parents: addresses.map(dialMultiaddr),

@@ -21,6 +21,8 @@ class World {
   readonly clock = new StepClock()
   readonly up = new Set<string>()
   readonly hanging = new Set<string>()
+  /** These answer a probe, and then give no link. */
+  readonly refusing = new Set<string>()
   /** When each try was made, and where. */
   readonly tries: [number, string][] = []
   readonly links: PeerLink[] = []
@@ -42,6 +44,7 @@ class World {
             throw new MeshError('MESH0120', `${address}: down`, { hints: ['start it'] })
           return fakeLink(address)
         },
+        isBack: async (address) => this.up.has(address) || this.refusing.has(address),
       },
       { addresses, onLink: (link) => this.links.push(link) },
     )
@@ -93,8 +96,8 @@ test('parents: connects to the first reachable parent in order of preference', a
     { address: SECOND, connected: true, error: null, code: null, hints: [] },
   ])
   world.up.add(FIRST)
-  await world.pass(60_000)
-  assert.equal(world.links.length, 1, 'a link that works is kept')
+  await world.pass(20_000)
+  assert.equal(world.links.length, 1, 'a link that works is kept for a while')
   world.links[0]?.close('the peer hung up')
   await turnOver()
   assert.equal(world.parents.link()?.peerId, FIRST, 'reconnects at once, by preference')
@@ -222,4 +225,29 @@ test('parents: the link comes back after the parent was killed and started again
     { address: first.address, connected: true, error: null, code: null, hints: [] },
   ])
   second.child.kill('SIGKILL')
+})
+
+test('parents: a node returns to its preferred parent, and ever more rarely to one that refuses it', async () => {
+  const world = new World([FIRST, SECOND])
+  await using parents = world.parents
+  const leap = async (ms: number): Promise<void> => {
+    for (let left = ms; left > 0; left -= 5_000) {
+      world.clock.step(5_000)
+      await turnOver()
+    }
+  }
+  world.up.add(SECOND)
+  parents.start()
+  await leap(120_000)
+  assert.deepEqual(
+    world.links.map(({ peerId }) => peerId),
+    [SECOND],
+  )
+  world.refusing.add(FIRST)
+  await leap(600_000)
+  assert.equal(world.links.length, 5)
+  assert.equal(parents.link()?.peerId, SECOND)
+  world.up.add(FIRST)
+  await leap(600_000)
+  assert.deepEqual([world.links.length, parents.link()?.peerId], [6, FIRST])
 })

@@ -1,10 +1,12 @@
 /** A root that has Node for both architectures serves the single file to both. */
 import assert from 'node:assert/strict'
+import { spawnSync } from 'node:child_process'
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
+import { MeshError } from '../../../../src/base/errors.ts'
 import { NODEJS_BINARY_PATHS, UNBUNDLED_PACKAGES } from '../../../../src/install/installation.ts'
-import { MeshExecutables } from '../../../../src/node/api/web/program-file.ts'
+import { MeshExecutables, scriptOfError } from '../../../../src/node/api/web/program-file.ts'
 import { temporaryDirectory } from '../../../store/support.ts'
 
 /** Creates a small installation of the published package, which is also the data directory. */
@@ -47,4 +49,32 @@ test('program file: overlapping downloads succeed, also after the files were del
     assert.deepEqual(platforms, ['linux-x64', 'linux-arm64', 'linux-x64'])
     rmSync(join(root.path, 'programs'), { recursive: true })
   }
+})
+
+test("program file: an operator's file is served only for its architecture and this version", async () => {
+  using root = temporaryDirectory()
+  const executables = openExecutables(root.path, 'programs/mesh-linux-x64')
+  rmSync(join(root.path, NODEJS_BINARY_PATHS.arm64))
+  const given = join(root.path, 'programs/mesh-linux-arm64')
+  const command = `npm run package:file -- ${given} arm64`
+  assert.deepEqual(await executables.missing(), [
+    { machine: 'aarch64', reason: 'the root has no mesh 1 for aarch64', command },
+  ])
+  for (const said of ['0.5.0 for linux-arm64', '1 for linux-x64']) {
+    writeFileSync(given, `#!/bin/sh\n# mesh ${said}: all in one\n`)
+    const error: unknown = await executables.find('aarch64').catch((thrown: unknown) => thrown)
+    assert(error instanceof MeshError)
+    const { status, stderr } = spawnSync('sh', { input: scriptOfError(error), encoding: 'utf8' })
+    assert.equal(status, 5)
+    assert(
+      stderr.includes(`is mesh ${said.replace('linux-', '')}\n`) && stderr.includes(command),
+      stderr,
+    )
+  }
+  writeFileSync(given, '#!/bin/sh\n# mesh 1 for linux-arm64: all in one\n')
+  assert.deepEqual(
+    [(await executables.find('aarch64')).path, await executables.missing()],
+    [given, []],
+  )
+  assert.match((await executables.find('x86_64')).path, /own-x64$/)
 })

@@ -1,0 +1,186 @@
+/** A service keeps its settings, a member founds no mesh, and a removal deletes only mesh's files. systemd is a fake here. */
+import assert from 'node:assert/strict'
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  writeFileSync,
+} from 'node:fs'
+import { dirname, join } from 'node:path'
+import { test, type TestContext } from 'node:test'
+import { runNode } from '../../../../src/node/program/run-node.ts'
+import { removeOldVersions } from '../../../../src/node/program/setup/installed-files.ts'
+import { serviceUnit } from '../../../../src/node/program/setup/service-unit.ts'
+import { systemdWord, unitWordsOf } from '../../../../src/node/program/setup/unit-words.ts'
+import { temporaryDirectory } from '../../../store/support.ts'
+import { machine } from '../../machine-here.ts'
+import { startNode, tokenFrom } from '../../nodes-here.ts'
+
+function write(path: string, text = ''): void {
+  mkdirSync(dirname(path), { recursive: true })
+  writeFileSync(path, text, { mode: 0o755 })
+}
+
+function withSystemd(t: TestContext, more: Record<string, string> = {}) {
+  const tools = temporaryDirectory()
+  t.after(() => tools[Symbol.dispose]())
+  for (const name of ['systemctl', 'loginctl']) write(join(tools.path, name), '#!/bin/sh\n')
+  const file = join(tools.path, 'downloaded')
+  write(file, '#!/bin/sh\n# mesh 0.7.0 for linux-x64: all in one\n')
+  const here = machine(t, { env: { PATH: tools.path, MESH_FILE: file, ...more } })
+  const path = join(here.directory, '.config/systemd/user/mesh-node.service')
+  const run = async (argv: readonly string[], env: Record<string, string> = {}) => {
+    let said = ''
+    const say = (text: string): void => void (said += text)
+    const system = { ...here.system, env: { ...here.system.env, ...env }, out: say, err: say }
+    return { code: await runNode(argv, system), said }
+  }
+  const succeed = async (...argv: readonly string[]): Promise<string> => {
+    const { code, said } = await run(argv)
+    assert.equal(code, 0, said)
+    return said
+  }
+  const unit = (): string => readFileSync(path, 'utf8')
+  const flags = () => /^ExecStart=\S+ run ?(.*)$/m.exec(unit())?.[1]
+  return { ...here, tools: tools.path, path, unit, flags, run, succeed }
+}
+
+test('service: a new flag keeps the others, and the command says what it changes', async (t) => {
+  const { succeed, run, flags, unit, path } = withSystemd(t)
+  await succeed('install-service', '--cpus', '2', '--mirror', 'http://a/', '--mirror', 'http://b/')
+  writeFileSync(
+    path,
+    unit().replace(' run ', ' run --name %H ').replace('[Service]', '$&\nEnvironment=A=1'),
+  )
+  const said = await succeed('install-service', '--listen', ':7421', '--cpus', '3')
+  assert.equal(flags(), '--name %H --mirror=http://a/ --mirror=http://b/ --listen=:7421 --cpus=3')
+  assert.match(
+    said,
+    /^the service adds --listen=:7421\nthe service changes --cpus=2 to --cpus=3\nthe service keeps --name %H --mirror/,
+  )
+  assert.match(unit(), /^Environment=A=1$/m)
+  assert.match(
+    await succeed('install-service', '--unset', 'mirror', '--unset=--name'),
+    /removes --name %H/,
+  )
+  assert.equal(flags(), '--listen=:7421 --cpus=3')
+  assert.match(
+    (await run(['install-service', '--unset', 'mirrors'])).said,
+    /nearest: --unset mirror$/m,
+  )
+})
+
+test('service: a member waits for its data, and founds a mesh only when told to', async (t) => {
+  const root = await startNode(t, 'root')
+  const { succeed, run, flags, unit, data, directory } = withSystemd(t)
+  await succeed('install-service', '--data', data, '--cpus', '1')
+  assert.match(unit(), new RegExp(`^RequiresMountsFor=${data}$`, 'm'))
+  await succeed('join', await tokenFrom(t, root, ['worker']), '--service')
+  await succeed('install-service', '--listen', ':7421')
+  assert.equal(flags(), `--data=${data} --cpus=1 --listen=:7421`)
+  assert.match(unit(), /^Environment=MESH_JOINED=true$/m)
+
+  const before = unit()
+  renameSync(data, `${data}.away`)
+  const start = ['run', '--data', data]
+  const service = await run(start, { MESH_JOINED: 'true', NOTIFY_SOCKET: '@none' })
+  assert.match(
+    service.said,
+    /^error\[MESH0104\]: this node has joined a mesh, but .* has no membership/,
+  )
+  assert.deepEqual([service.code, (await run([...start, '--joined'])).code], [75, 2])
+  assert.equal((await run(['install-service'])).code, 2)
+  assert.deepEqual([existsSync(data), unit()], [false, before])
+
+  // A unit of 0.6 has no such variable.
+  renameSync(`${data}.away`, data)
+  write(join(directory, '.config/systemd/user/mesh-node.service'), before.replace(/^Env.*$/m, ''))
+  assert.equal((await run(['install-service', '--data', 'typo'])).code, 2)
+  await succeed('install-service', '--data', 'other', '--unset', 'joined')
+  assert.doesNotMatch(unit(), /MESH_JOINED/)
+})
+
+test("service: a data directory from the caller's variables becomes a flag", async (t) => {
+  const root = await startNode(t, 'root')
+  const { run, flags, data } = withSystemd(t)
+  const joined = await run(['join', await tokenFrom(t, root, ['worker']), '--service'], {
+    MESH_DATA: data,
+  })
+  assert.deepEqual([joined.code, flags()], [0, `--data=${data}`])
+})
+
+test('join: the node remembers --parent and --mirror until they are unset', async (t) => {
+  const root = await startNode(t, 'root')
+  const { join: joinMesh, check, succeed, data } = withSystemd(t)
+  const given = ['--parent', '192.0.2.1:7421', '--mirror', 'http://mirror.example']
+  assert.match(await joinMesh(await tokenFrom(t, root, ['worker']), ...given), /remembers --mirror/)
+  await joinMesh(await tokenFrom(t, root, ['worker']))
+  assert.match(await check(), /^parents = \["\/ip4\/192\.0\.2\.1\/tcp\/7421"\]/m)
+  assert.match(await check(), /^mirrors = \["http:\/\/mirror\.example\/"\]/m)
+  assert.match(await check('--mirror', 'http://other.example'), /^mirrors = \["http:\/\/other/m)
+  assert.match(
+    await succeed('install-service', '--data', data, '--unset', 'parent'),
+    /removes --parent/,
+  )
+  await joinMesh(await tokenFrom(t, root, ['worker']), '--unset', 'mirror')
+  assert.match(await check(), /^parents = \["\/ip4\/127\.[^]*^mirrors = \[\]/m)
+})
+
+test('service: a second installation is noticed', async (t) => {
+  const { succeed, tools } = withSystemd(t)
+  assert.doesNotMatch(
+    await succeed('install-service'),
+    new RegExp(`${tools}/mesh-node is a second`),
+  )
+  write(join(tools, 'mesh-node'))
+  assert.match(
+    await succeed('install-service'),
+    new RegExp(`warning: ${tools}/mesh-node is a second`),
+  )
+})
+
+test("uninstall: removes only mesh's files, and the data only on request", async (t) => {
+  const root = await startNode(t, 'root')
+  const { succeed, directory, data, path } = withSystemd(t)
+  const token = await tokenFrom(t, root, ['worker'])
+  const [bin, cache] = [join(directory, '.local/bin'), join(directory, '.cache/mesh')]
+  await succeed('join', token, '--service', '--data', data)
+  for (const file of [
+    `${bin}/meshtastic`,
+    `${cache}/programs/0.6.0-0123456789abcdef/bin/mesh`,
+    `${cache}/cc/object`,
+  ])
+    write(file)
+  assert.match(await succeed('uninstall'), /kept the data directory/)
+  assert.deepEqual(
+    [readdirSync(bin), readdirSync(cache), existsSync(path)],
+    [['meshtastic'], ['cc'], false],
+  )
+  write(join(data, 'notes.txt'))
+  const { kept } = JSON.parse(await succeed('uninstall', '--delete-data', '--data', data, '--json'))
+  assert.deepEqual([kept, readdirSync(data)], [data, ['notes.txt']])
+})
+
+test('service: an upgrade removes the versions that no process runs', async () => {
+  using place = temporaryDirectory()
+  const names = ['0.6.0-0123456789abcdef', '0.7.0-0123456789abcdef', 'other']
+  for (const name of names) write(join(place.path, name, 'bin/mesh'))
+  await removeOldVersions(join(place.path, '0.7.0-0123456789abcdef'))
+  assert.deepEqual(readdirSync(place.path), names.slice(1))
+})
+
+test("service unit: words are read back as they were written, and mounts have systemd's names", () => {
+  const words = ['a b', '100%', '$x', '"q"', "it's", 'back\\slash', '--data=/a b']
+  assert.deepEqual(
+    unitWordsOf(words.map(systemdWord).join(' ')).map(({ text }) => text),
+    words,
+  )
+  const options = { program: '/m', config: undefined, isRoot: true, home: '/root', isJoined: true }
+  const { text } = serviceUnit({ ...options, data: '/srv/my-disk/é' })
+  assert(
+    text.includes(String.raw`After=srv.mount srv-my\x2ddisk.mount srv-my\x2ddisk-\xc3\xa9.mount`),
+    text,
+  )
+})
