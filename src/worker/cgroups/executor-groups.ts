@@ -3,11 +3,11 @@
  * daemon and the rest of the machine need, whatever they declared.
  */
 import { readFileSync, statSync } from 'node:fs'
-import { availableParallelism, totalmem } from 'node:os'
 import { basename, dirname, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { liveStatOf, statOf } from '../../proc/process-stat.ts'
+import { probeCpuCount, probeMemoryBytes } from '../probe/limits.ts'
 import { BuildCgroup, limitMemory, type CgroupPaths } from './build-group.ts'
 import { MemoryWatchdog } from './memory-watch.ts'
 import { kernelControlFiles, type ControlFiles } from './control-files.ts'
@@ -47,10 +47,11 @@ export interface ExecutorCgroups {
   close(): void
 }
 
-/** Creates the executor's cgroups. `directory` is the data directory, used by one executor at a time. */
+/** Creates the executor's cgroups. `directory` is the data directory, used by one executor at a time. Tests override `root`. */
 export function openExecutorCgroups(
   directory: string,
   files: ControlFiles = kernelControlFiles,
+  root = '/',
 ): ExecutorCgroups {
   const prefix = prefixOf(directory)
   const name = `${prefix}${process.pid}`
@@ -62,14 +63,17 @@ export function openExecutorCgroups(
     kernelNumber('/proc/sys/kernel/pid_max'),
     kernelNumber('/proc/sys/kernel/threads-max'),
   )
-  const wanted = PROCESSES_PER_CPU * availableParallelism()
+  const wanted = PROCESSES_PER_CPU * probeCpuCount(root).value
   const processesMax = Math.min(
     Math.max(PROCESSES_MAX.least, Math.min(PROCESSES_MAX.most, wanted)),
     Math.max(64, Math.floor(machineMax / 4)),
   )
   const { memory, processes } = parentCgroups.of
-  const watchedBytes = memoryBut(() => WATCHED_RESERVE_BYTES)
-  const memoryBytesMax = memory === undefined ? watchedBytes : memoryBut(reserveOf)
+  // Node's own figure is that of the daemon's leaf, which has no limit.
+  const totalBytes = probeMemoryBytes(root).value
+  const watchedBytes = memoryBut(totalBytes, WATCHED_RESERVE_BYTES)
+  const memoryBytesMax =
+    memory === undefined ? watchedBytes : memoryBut(totalBytes, reserveOf(totalBytes))
   if (memory !== undefined) limitMemory(files, memory, memoryBytesMax)
   if (processes !== undefined && Number.isFinite(machineMax))
     limitProcesses(files, processes, Math.floor((machineMax * 3) / 4))
@@ -168,12 +172,9 @@ function limitProcesses(files: ControlFiles, { path }: CgroupLocation, max: numb
 const reserveOf = (totalBytes: number): number =>
   Math.min(RESERVE_BYTES.most, Math.max(RESERVE_BYTES.least, totalBytes / 16))
 
-/** The memory that this process may use, less the reserve, but at least half. */
-function memoryBut(reserve: (totalBytes: number) => number): number {
-  const constrained = process.constrainedMemory()
-  const total = constrained > 0 ? Math.min(constrained, totalmem()) : totalmem()
-  return Math.floor(Math.max(total / 2, total - reserve(total)))
-}
+/** The total less the reserve, but at least half. */
+const memoryBut = (totalBytes: number, reserveBytes: number): number =>
+  Math.floor(Math.max(totalBytes / 2, totalBytes - reserveBytes))
 
 function kernelNumber(path: string): number {
   try {

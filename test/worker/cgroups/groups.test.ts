@@ -22,6 +22,7 @@ import { findHierarchies } from '../../../src/worker/cgroups/hierarchies.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
 import { until } from '../builds.ts'
 import { FakeCgroups } from '../fake-cgroups.ts'
+import { makeRoot } from '../probe/roots.ts'
 
 /** Parent PIDs. 13 is a probe started by the daemon and 14 its child; 6 and 7 are an unrelated shell and its child. */
 const PARENTS: Readonly<Record<number, number>> = { 14: 13, 13: 11, 12: 11, 11: 1, 7: 6, 6: 1 }
@@ -127,6 +128,19 @@ test('cgroups: limits, weights and quotas are written to the cgroup v2 files', a
     files.groups().filter((path) => /\/(?:mesh-[0-9a-f]{16}-|build-|trial-)/.test(path)),
     [],
   )
+})
+
+test("cgroups: builds get the unit's memory less the reserve, although the daemon's leaf has no limit", async () => {
+  const files = new FakeCgroups(`${SERVICE}/mesh-daemon`)
+  files.prepare(`${SERVICE}/mesh-daemon`, { pids: [process.pid, process.ppid] })
+  await using root = await makeRoot({
+    'proc/self/cgroup': `0::${SERVICE}/mesh-daemon\n`,
+    [`sys/fs/cgroup${SERVICE}/memory.max`]: `${900 * 2 ** 20}\n`,
+    [`sys/fs/cgroup${SERVICE}/mesh-daemon/memory.max`]: 'max\n',
+  })
+  const { parentCgroups, memoryBytesMax } = openExecutorCgroups(root.path, files, root.path)
+  assert.equal(memoryBytesMax, 644 * 2 ** 20)
+  assert.equal(files.read(`${parentCgroups.of.memory?.path}/memory.max`), `${memoryBytesMax}`)
 })
 
 test('cgroups: without cgroup.kill (before Linux 5.14), processes are killed one by one', async () => {
