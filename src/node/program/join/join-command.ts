@@ -1,6 +1,6 @@
 /** `mesh-node join`. */
 import { dirname } from 'node:path'
-import { EXIT } from '../../../base/errors.ts'
+import { EXIT, MeshError } from '../../../base/errors.ts'
 import { wordWrapText } from '../../../base/fold.ts'
 import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
@@ -32,10 +32,12 @@ export async function joinCommand(
   // The flags for the systemd unit are validated before the token is used up.
   const plan = service && (await planJoinedService(asked, system))
   const line = plan?.line ?? asked.line
-  const read = (): ResolvedConfig => resolveConfig(line, system.env, system.io)
+  const env = { ...plan?.installed.env, ...system.env }
+  const read = (): ResolvedConfig => resolveConfig(line, env, system.io)
   const resolution = read()
   const { config, problems } = resolution
   if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
+  if (plan !== undefined && !isDataOf(plan, config)) throw otherDataError(plan, config)
   const text = asked.token === '-' ? await askToken(system) : asked.token
   // Validate the token before stopping a running node.
   decodeJoinToken(text)
@@ -82,9 +84,24 @@ async function planJoinedService(
 ): Promise<ServicePlan> {
   const { planService } = await import('../setup/service-plan.ts')
   const plan = await planService(io, line, unset)
-  const data = resolveConfig(plan.line, env, io).config?.data
+  const data = resolveConfig(plan.line, { ...plan.installed.env, ...env }, io).config?.data
   if (data === undefined || data === plan.options.data || plan.line.flags.has('data')) return plan
   return planService(io, { ...line, flags: new Map([...line.flags, ['data', [data]]]) }, unset)
+}
+
+/** The plan cannot tell a path with `%` or `$` from a specifier, but `join` takes its own flag as it is. */
+const isDataOf = ({ options, installed }: ServicePlan, { data }: Config): boolean =>
+  options.data === data ||
+  (installed.override === undefined && options.flags?.includes(`--data=${data}`) === true)
+
+function otherDataError({ installed: { override } }: ServicePlan, { data }: Config): MeshError {
+  return new MeshError('MESH0604', `the service may have another data directory than ${data}`, {
+    hints: [
+      override === undefined
+        ? 'name it: --data DIR'
+        : `its command is in ${override}: change that, or join without --service and restart it`,
+    ],
+  })
 }
 
 /** Returns what has changed. A flag that goes into a unit replaces the remembered one. */

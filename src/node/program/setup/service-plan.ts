@@ -1,5 +1,4 @@
 /** Works out the unit that `install-service` and `join --service` install, from their flags and the installed unit. */
-import { readFile } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { MeshError } from '../../../base/errors.ts'
 import { expandHome } from '../../../base/home-path.ts'
@@ -9,8 +8,10 @@ import { resolveConfig } from '../../config/resolve-config.ts'
 import { SETTINGS } from '../../config/settings.ts'
 import { hasUrlCredentials } from '../../config/url-credentials.ts'
 import { hasJoined, MissingMembershipError } from '../join/has-joined.ts'
-import { mergeFlags, parseUnit, type InstalledUnit } from './service-settings.ts'
-import { unitPathOf, type ServiceOptions } from './service-unit.ts'
+import { readInstalledService, type InstalledService } from './installed-service.ts'
+import { mergeFlags } from './service-settings.ts'
+import type { ServiceOptions } from './service-unit.ts'
+import { expandWords } from './unit-words.ts'
 
 export type UnitOptions = Pick<ServiceOptions, 'config' | 'flags' | 'kept' | 'data' | 'isJoined'>
 
@@ -20,7 +21,7 @@ export interface ServicePlan {
   readonly line: CommandLine
   /** What changes and stays; empty if no unit is installed. */
   readonly report: readonly string[]
-  readonly installed: InstalledUnit
+  readonly installed: InstalledService
 }
 
 /** Placeholders of settings whose values are paths. */
@@ -67,34 +68,63 @@ export async function planService(
   asked: CommandLine,
   unset: ReadonlySet<string> = new Set(),
 ): Promise<ServicePlan> {
-  const text = await readFile(unitPathOf(io), 'utf8').catch(() => undefined)
-  const installed = parseUnit(text ?? '')
+  const installed = await readInstalledService(io)
+  const { unit, override, env } = installed
   const { config, flags } = unitOptionsOf(asked, io)
   const named = Map.groupBy(flags, (word) => word.slice(2, word.indexOf('=')))
   if (config !== undefined) named.set('config', ['--config', config])
-  const { kept, report } = mergeFlags(installed, named, unset)
-  const line = readCommandLine([...kept.map((word) => word.text), ...[...named.values()].flat()])
-  const data = dataOf(line, installed, io)
+  const { kept, report } = mergeFlags(unit, named, unset)
+  const given = [...named.values()].flat()
+  const argv = [...expandWords(override === undefined ? kept : installed.words, io, env), ...given]
+  const data = dataOf(io, installed, override === undefined ? argv : undefined)
   return {
-    options: { config, flags, kept: { words: kept, lines: installed.lines }, data },
-    ...{ line, installed, report: text === undefined ? [] : report },
+    options: { config, flags, kept: { words: kept, lines: unit.lines }, data },
+    line: readCommandLine(argv),
+    installed,
+    report: [
+      ...(installed.hasUnit ? report : []),
+      ...(override === undefined
+        ? []
+        : [`ignores the flags of its unit: ${override} has its command`]),
+    ],
   }
 }
 
-/** The service does not get the caller's variables. Undefined if the configuration is wrong, or is not written yet. */
-function dataOf(line: CommandLine, { env }: InstalledUnit, io: ConfigIo): string | undefined {
-  const flags = new Map([...line.flags].filter(([name]) => name === 'data' || name === 'config'))
-  const resolved = (from: ConfigIo): string | undefined =>
-    resolveConfig({ words: [], flags }, env, { ...from, cwd: io.isRoot ? '/' : io.home }).config
-      ?.data
+/**
+ * Returns a setting as the service gets it, which is without the caller's variables. `argv` replaces the installed
+ * arguments. Undefined if the configuration is wrong, or is not written yet.
+ */
+export function serviceSettingOf(
+  io: ConfigIo,
+  { words, env }: InstalledService,
+  key: string,
+  argv: readonly string[] = expandWords(words, io, env),
+): string | undefined {
   try {
-    const data = resolved(io)
-    // Only systemd knows the values of an operator's variables and specifiers.
-    return data !== undefined && /%[a-zA-Z]|\$[{\w]/.test(data) ? undefined : data
+    const line = readCommandLine(argv)
+    // A script starts the node, with flags of its own.
+    if (line.words.some((word) => word !== 'run')) return undefined
+    const flags = new Map([...line.flags].filter(([name]) => name === key || name === 'config'))
+    const { settings } = resolveConfig({ words: [], flags }, env, {
+      ...io,
+      cwd: io.isRoot ? '/' : io.home,
+    })
+    const toml = settings.find(({ flag }) => flag === key)?.toml
+    return toml === undefined ? undefined : String(JSON.parse(toml))
   } catch (error) {
     if (error instanceof MeshError) return undefined
     throw error
   }
+}
+
+export function dataOf(
+  io: ConfigIo,
+  installed: InstalledService,
+  argv?: readonly string[],
+): string | undefined {
+  const data = serviceSettingOf(io, installed, 'data', argv)
+  // Only systemd knows the values of the other variables and specifiers.
+  return data !== undefined && /%[a-zA-Z]|\$[{\w]/.test(data) ? undefined : data
 }
 
 /**
@@ -107,11 +137,10 @@ export async function isMemberService(
   unset: ReadonlySet<string>,
 ): Promise<boolean> {
   if (unset.has('joined')) return false
-  if (data === undefined) return installed.isJoined
+  if (data === undefined) return installed.unit.isJoined
   if (await hasJoined(data)) return true
-  const words = ['data', 'config'].flatMap((name) => installed.flags.get(name) ?? [])
-  const before = dataOf(readCommandLine(words.map(({ text }) => text)), installed, io)
-  const wasJoined = installed.isJoined || (before !== undefined && (await hasJoined(before)))
+  const before = dataOf(io, installed)
+  const wasJoined = installed.unit.isJoined || (before !== undefined && (await hasJoined(before)))
   if (wasJoined && !line.flags.has('join-token-file')) throw new MissingMembershipError(data)
   return wasJoined
 }

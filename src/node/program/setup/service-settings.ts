@@ -4,38 +4,58 @@ import { closestWords } from '../../../base/nearest.ts'
 import type { SubcommandLine } from '../../config/command-line.ts'
 import { SETTINGS } from '../../config/settings.ts'
 import { GROUP_LINE, JOINED_LINE } from './service-unit.ts'
-import { unitWordsOf, type UnitWord } from './unit-words.ts'
+import { isWordList, unitWordsOf, type UnitWord } from './unit-words.ts'
 
 export interface InstalledUnit {
-  /** The arguments after `run`, by the name of their flag. */
+  /** The arguments after `run`, by the name of their flag. A variable with further flags is its own name. */
   readonly flags: ReadonlyMap<string, readonly UnitWord[]>
   /** The lines with variables that an operator has added. */
   readonly lines: readonly string[]
-  readonly env: Readonly<Record<string, string>>
   readonly isJoined: boolean
 }
 
-export function parseUnit(text: string): InstalledUnit {
-  const all = text
+/** systemd skips comments even within a continued line; see systemd.syntax(7). */
+const linesOf = (text: string): string[] =>
+  text
+    .split(/\r?\n/)
+    .filter((line) => !/^\s*[#;]/.test(line))
+    .join('\n')
     .replaceAll(/\\\n/g, ' ')
     .split('\n')
-    .map((line) => line.trim())
-  const valuesOf = (key: string): string[] =>
-    all.filter((line) => line.startsWith(`${key}=`)).map((line) => line.slice(key.length + 1))
-  const words = unitWordsOf(valuesOf('ExecStart').at(-1) ?? '')
+    .map((line) => line.trim().replace(/^(\w+)\s*=\s*/, '$1='))
+
+/** Returns the values of a key after the last empty one, which resets the list. */
+export function unitValuesOf(text: string, key: string): string[] {
+  const values = linesOf(text).flatMap((line) =>
+    line.startsWith(`${key}=`) ? line.slice(key.length + 1) : [],
+  )
+  return values.slice(values.lastIndexOf('') + 1)
+}
+
+/** Returns the node's arguments, without `run` and without a wrapper such as `nice`. */
+export function argumentsOf(text: string): UnitWord[] {
+  const words = unitWordsOf(unitValuesOf(text, 'ExecStart').at(-1) ?? '')
+  const program = words.findIndex((word) => /^(?:[^\s=]*\/)?mesh-node$/.test(word.text))
+  const rest = words.slice(Math.max(program, 0) + 1)
+  return rest[0]?.text === 'run' ? rest.slice(1) : rest
+}
+
+export function parseUnit(text: string): InstalledUnit {
+  const all = linesOf(text)
   const flags = new Map<string, UnitWord[]>()
   let name: string | undefined
-  for (const word of words.slice(1)) {
-    name = /^--([^=]+)/.exec(word.text)?.[1] ?? name
+  let isValue = false
+  for (const word of argumentsOf(text)) {
+    name = isWordList(word) && !isValue ? word.raw : (/^--([^=]+)/.exec(word.text)?.[1] ?? name)
     if (name !== undefined) flags.set(name, [...(flags.get(name) ?? []), word])
+    isValue =
+      word.text === `--${name}` && !SETTINGS.some(({ flag, isSwitch }) => flag === name && isSwitch)
   }
-  const variables = valuesOf('Environment').flatMap(unitWordsOf)
   return {
     flags,
     lines: all.filter(
       (line) => /^Environment(?:File)?=/.test(line) && line !== JOINED_LINE && line !== GROUP_LINE,
     ),
-    env: Object.fromEntries(variables.map((word) => word.text.split(/=(.*)/s, 2))),
     isJoined: all.includes(JOINED_LINE),
   }
 }

@@ -14,11 +14,31 @@ export function systemdWord(word: string): string {
 
 const WORD = /(?:"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|\\.|[^\s"'\\])+/g
 
+const unquoted = (raw: string): string =>
+  raw.replaceAll(/"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'/g, '$1$2').replaceAll(/\\(.)/g, '$1')
+
 export const unitWordsOf = (line: string): UnitWord[] =>
   (line.match(WORD) ?? []).map((raw) => ({
     raw,
-    text: raw
-      .replaceAll(/"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'/g, '$1$2')
-      .replaceAll(/\\(.)/g, '$1')
-      .replaceAll(/([%$])\1/g, '$1'),
+    text: unquoted(raw).replaceAll(/([%$])\1/g, '$1'),
   }))
+
+/** Whether the word is a variable, such as `$OPTIONS`, that stands for any number of arguments. */
+export const isWordList = ({ raw }: UnitWord): boolean => /^\$\w+$/.test(raw)
+
+/** Fills in the specifiers of the home and the host, and the variables of `env`. Others stay as they are written. */
+export function expandWords(
+  words: readonly UnitWord[],
+  { home, hostname }: { readonly home: string; readonly hostname: string },
+  env?: Readonly<Record<string, string>>,
+): string[] {
+  const fixed: Record<string, string> = { '%%': '%', $$: '$', '%h': home, '%H': hostname }
+  return words.flatMap((word) =>
+    env !== undefined && isWordList(word)
+      ? unitWordsOf(env[word.raw.slice(1)] ?? '').map(({ raw }) => unquoted(raw))
+      : unquoted(word.raw).replaceAll(
+          /%[%hH]|\$\$|\$\{(\w+)\}/g,
+          (all, name: string = '') => fixed[all] ?? env?.[name] ?? all,
+        ),
+  )
+}

@@ -184,3 +184,58 @@ test("service unit: words are read back as they were written, and mounts have sy
     text,
   )
 })
+
+test('service: a unit that was edited by hand is read as systemd reads it', async (t) => {
+  const { succeed, flags, path } = withSystemd(t)
+  const lines = ['[Service]', '# as advised: \\', 'ExecStart = /m run $FIRST --cpus $CPUS $MORE \\']
+  write(path, [...lines, '#  --data /old \\', '  --name a', 'Environment=CPUS=1', ''].join('\r\n'))
+  await succeed('install-service', '--cpus', '3')
+  assert.equal(flags(), '$FIRST $MORE --name a --cpus=3')
+})
+
+/** Ways to give a service its data directory. Each returns the unit's `[Service]` section, and that of a drop-in. */
+const DATA_SETTINGS: Record<string, (data: string, variables: string) => readonly string[]> = {
+  variable: (data) => [`Environment=MESH_DATA=${data}\nExecStart=/m run`],
+  'file of variables': (_, variables) => [`EnvironmentFile=-${variables}\nExecStart=/m run`],
+  'flags in a variable': (data) => [`Environment="ARGS=--data ${data}"\nExecStart=/m run $ARGS`],
+  specifier: () => ['ExecStart=/m run --data %h/data'],
+  "drop-in's variable": (data) => ['ExecStart=/m run', `Environment=MESH_DATA=${data}`],
+  "drop-in's command": (data) => [
+    'ExecStart=/m run',
+    `ExecStart=\nExecStart=/m run --data ${data}`,
+  ],
+}
+
+for (const [name, sectionsOf] of Object.entries(DATA_SETTINGS))
+  test(`service: join and uninstall use the data directory of a ${name}`, async (t) => {
+    const root = await startNode(t, 'root')
+    const { succeed, unit, flags, path, data, directory, nameNow } = withSystemd(t)
+    const variables = join(directory, 'variables')
+    write(variables, `# the disk\nMESH_DATA="${data}"\n`)
+    const [own, dropIn] = sectionsOf(data, variables)
+    write(path, `[Service]\n${own}\n`)
+    if (dropIn !== undefined) write(`${path}.d/override.conf`, `[Service]\n${dropIn}\n`)
+    const otherKey = join(directory, '.local/share/mesh/identity/key')
+    write(otherKey, 'k'.repeat(32))
+    const before = flags()
+
+    await succeed('join', await tokenFrom(t, root, ['worker']), '--service')
+    assert.notEqual(await nameNow(), undefined)
+    await succeed('install-service')
+    assert.equal(flags(), before)
+    assert.match(unit(), /^After=.*-data\.mount$[^]*MESH_JOINED/m)
+    await succeed('uninstall', '--delete-data')
+    assert.deepEqual([existsSync(data), existsSync(otherKey)], [false, true])
+  })
+
+test('service: a join that the service would not see leaves the token unused', async (t) => {
+  const root = await startNode(t, 'root')
+  const { succeed, run, path, data } = withSystemd(t)
+  const token = await tokenFrom(t, root, ['worker'])
+  write(path, '[Service]\nExecStart=/m run --data %S/mesh\n')
+  assert.match((await run(['join', token, '--service'])).said, /^error.* data directory/)
+  write(`${path}.d/override.conf`, '[Service]\nExecStart=\nExecStart=/m run\n')
+  const { said } = await run(['join', token, '--service', '--data', data])
+  assert.match(said, /^error.* data directory[^]*override\.conf/)
+  assert.match(await succeed('install-service', '--cpus', '1'), /override\.conf/)
+})
