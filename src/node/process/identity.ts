@@ -4,6 +4,7 @@
  * The file holds only the 32-byte seed. Anyone who has it can impersonate the node, so only the file's owner may read
  * it. libp2p derives the same peer ID from the seed.
  */
+import { existsSync } from 'node:fs'
 import { copyFile, rename, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
@@ -23,6 +24,9 @@ export interface Identity {
 }
 
 export const identityDirectory = (dataDirectory: string): string => join(dataDirectory, 'identity')
+
+export const hasIdentity = (dataDirectory: string): boolean =>
+  existsSync(join(identityDirectory(dataDirectory), KEY_FILE))
 
 /**
  * Reads the identity in a data directory, or makes one. The caller holds the directory exclusively.

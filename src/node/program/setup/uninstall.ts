@@ -6,11 +6,14 @@ import { dirname, join } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
-import { identityDirectory } from '../../process/identity.ts'
+import type { CommandLine } from '../../config/command-line.ts'
+import { resolveConfig } from '../../config/resolve-config.ts'
+import { hasIdentity } from '../../process/identity.ts'
 import { DATA_ENTRIES, openNodeDirectory } from '../../process/node-directory.ts'
 import { runLine } from './install-service.ts'
+import { readInstalledService } from './installed-service.ts'
 import { binOf, placedFiles, unpackedVersions } from './installed-files.ts'
-import { planService } from './service-plan.ts'
+import { dataOf, planService } from './service-plan.ts'
 import { unitPathOf } from './service-unit.ts'
 import type { SetupArgs } from './setup-flags.ts'
 import type { SetupProcessServices } from './setup-system.ts'
@@ -22,17 +25,17 @@ export async function uninstall(
   system: Pick<SetupProcessServices, 'io' | 'env' | 'out' | 'err'>,
 ): Promise<number> {
   const { io, env } = system
-  const { data } = (await planService(io, line)).options
   const unit = unitPathOf(io)
   const hasPackage = io.isRoot && existsSync(PACKAGE_UNIT)
+  const hasUnit = existsSync(unit)
+  const data = await certainData(line, system, { hasService: hasUnit || hasPackage })
   const deletesData = switches.has('delete-data')
   if (deletesData && data === undefined)
-    throw new MeshError('MESH0104', 'the configuration does not tell the data directory', {
+    throw new MeshError('MESH0104', 'it is not certain which data directory is meant', {
       hints: ['name it: mesh-node uninstall --delete-data --data DIR'],
     })
   const control = `systemctl ${io.isRoot ? '' : '--user '}`
   const removed: string[] = []
-  const hasUnit = existsSync(unit)
   if (hasUnit || hasPackage) await runLine(`${control}disable --now mesh-node`, env)
   // The unit names the data directory, so it stays until that is gone, for a second try.
   if (deletesData && data !== undefined) removed.push(...(await deleteData(data)))
@@ -71,9 +74,23 @@ export async function uninstall(
   return EXIT.ok
 }
 
+/** The default directory may be that of another node, so it counts only if the service has it and the caller means no other. */
+async function certainData(
+  line: CommandLine,
+  { io, env }: Pick<SetupProcessServices, 'io' | 'env'>,
+  { hasService }: { readonly hasService: boolean },
+): Promise<string | undefined> {
+  if (line.flags.has('data'))
+    return resolveConfig(line, {}, { ...io, readFile: () => '' }).config?.data
+  if (line.flags.has('config')) return (await planService(io, line)).options.data
+  const data = hasService ? dataOf(io, await readInstalledService(io)) : undefined
+  const isNamed = Boolean(env['MESH_DATA'] || env['MESH_CONFIG'])
+  return isNamed && resolveConfig(line, env, io).config?.data !== data ? undefined : data
+}
+
 /** Leaves what a node does not write, since the directory may have had other uses. Throws MESH0105 while a node runs. */
 async function deleteData(data: string): Promise<string[]> {
-  if (!existsSync(identityDirectory(data))) return []
+  if (!hasIdentity(data)) return []
   {
     await using _ = await openNodeDirectory({ path: data, temporary: tmpdir() })
     for (const name of await readdir(data))

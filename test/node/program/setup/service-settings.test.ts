@@ -239,3 +239,18 @@ test('service: a join that the service would not see leaves the token unused', a
   assert.match(said, /^error.* data directory[^]*override\.conf/)
   assert.match(await succeed('install-service', '--cpus', '1'), /override\.conf/)
 })
+
+test('uninstall: deletes no directory that it only guesses, or that has no key of a node', async (t) => {
+  const { succeed, run, directory, data } = withSystemd(t)
+  const files = [
+    join(directory, '.local/share/mesh/identity/key'),
+    ...['identity/index.ts', 'build/app'].map((name) => join(data, name)),
+  ]
+  for (const file of files) write(file, 'k'.repeat(32))
+  await succeed('install-service')
+  assert.equal((await run(['uninstall', '--delete-data'], { MESH_DATA: data })).code, 2)
+  await succeed('install-service', '--data', data)
+  await succeed('uninstall', '--delete-data')
+  assert.equal((await run(['uninstall', '--delete-data'])).code, 2)
+  assert.deepEqual(files.filter(existsSync), files)
+})
