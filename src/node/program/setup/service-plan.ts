@@ -1,5 +1,6 @@
 /** Works out the unit that `install-service` and `join --service` install, from their flags and the installed unit. */
-import { resolve } from 'node:path'
+import { realpath } from 'node:fs/promises'
+import { basename, dirname, join, resolve } from 'node:path'
 import { MeshError } from '../../../base/errors.ts'
 import { expandHome } from '../../../base/home-path.ts'
 import { readCommandLine, type CommandLine } from '../../config/command-line.ts'
@@ -13,7 +14,10 @@ import { mergeFlags } from './service-settings.ts'
 import type { ServiceOptions } from './service-unit.ts'
 import { expandWords } from './unit-words.ts'
 
-export type UnitOptions = Pick<ServiceOptions, 'config' | 'flags' | 'kept' | 'data' | 'isJoined'>
+export type UnitOptions = Pick<
+  ServiceOptions,
+  'config' | 'flags' | 'kept' | 'data' | 'realData' | 'isJoined' | 'hasTokenFile'
+>
 
 export interface ServicePlan {
   readonly options: UnitOptions
@@ -76,9 +80,17 @@ export async function planService(
   const { kept, report } = mergeFlags(unit, named, unset)
   const given = [...named.values()].flat()
   const argv = [...expandWords(override === undefined ? kept : installed.words, io, env), ...given]
-  const data = dataOf(io, installed, override === undefined ? argv : undefined)
+  const started = override === undefined ? argv : undefined
+  const data = dataOf(io, installed, started)
   return {
-    options: { config, flags, kept: { words: kept, lines: unit.lines }, data },
+    options: {
+      config,
+      flags,
+      kept: { words: kept, lines: unit.lines },
+      data,
+      realData: data === undefined ? undefined : await realPathOf(data),
+      hasTokenFile: serviceSettingOf(io, installed, 'join-token-file', started) !== undefined,
+    },
     line: readCommandLine(argv),
     installed,
     report: [
@@ -89,6 +101,10 @@ export async function planService(
     ],
   }
 }
+
+/** The end of the path need not exist yet. */
+const realPathOf = (path: string): Promise<string> =>
+  realpath(path).catch(async () => join(await realPathOf(dirname(path)), basename(path)))
 
 /**
  * Returns a setting as the service gets it, which is without the caller's variables. `argv` replaces the installed
@@ -133,7 +149,7 @@ export function dataOf(
  */
 export async function isMemberService(
   io: ConfigIo,
-  { options: { data }, installed, line }: ServicePlan,
+  { options: { data, hasTokenFile }, installed }: ServicePlan,
   unset: ReadonlySet<string>,
 ): Promise<boolean> {
   if (unset.has('joined')) return false
@@ -141,6 +157,6 @@ export async function isMemberService(
   if (await hasJoined(data)) return true
   const before = dataOf(io, installed)
   const wasJoined = installed.unit.isJoined || (before !== undefined && (await hasJoined(before)))
-  if (wasJoined && !line.flags.has('join-token-file')) throw new MissingMembershipError(data)
+  if (wasJoined && hasTokenFile !== true) throw new MissingMembershipError(data)
   return wasJoined
 }

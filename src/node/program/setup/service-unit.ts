@@ -20,7 +20,10 @@ export interface ServiceOptions {
   readonly kept?: { readonly words: readonly UnitWord[]; readonly lines: readonly string[] }
   /** The data directory, if it is known. */
   readonly data?: string | undefined
+  /** Where symbolic links lead from `data`; systemd does not follow them. */
+  readonly realData?: string | undefined
   readonly isJoined?: boolean
+  readonly hasTokenFile?: boolean
   readonly isRoot: boolean
   readonly home: string
 }
@@ -41,7 +44,9 @@ export function serviceUnit({
   flags = [],
   kept,
   data,
+  realData = data,
   isJoined = false,
+  hasTokenFile = false,
   isRoot,
   home,
 }: ServiceOptions): ServiceUnit {
@@ -52,11 +57,13 @@ export function serviceUnit({
     ...(kept?.words ?? []).map(({ raw }) => raw),
     ...named.map(systemdWord),
   ]
+  const disks = [...new Set([data, realData])].filter((path) => path !== undefined)
   const text = [
     '[Unit]',
     'Description=Build mesh node',
     ...(isRoot ? ['After=network-online.target', 'Wants=network-online.target'] : []),
-    ...(data === undefined ? [] : diskLines(data, { isJoined })),
+    // With a token file, the node would join anew in an empty directory.
+    ...diskLines(disks, { refusesEmpty: isJoined && !hasTokenFile }),
     // A disk or an address may come at any later time.
     'StartLimitIntervalSec=0',
     '',
@@ -109,13 +116,20 @@ export function serviceUnit({
  * systemd gives up for good on a unit whose required mount has timed out. A member refuses an empty directory by itself,
  * and is started again, so its unit is only ordered after the mounts that it may be on.
  */
-function diskLines(data: string, { isJoined }: { readonly isJoined: boolean }): string[] {
-  if (!isJoined) return [`RequiresMountsFor=${systemdWord(data).replaceAll('$$', '$')}`]
-  const mounts: string[] = []
-  for (let path = data; path !== '/'; path = dirname(path)) mounts.unshift(mountUnitOf(path))
-  const named = mounts.filter((name) => name.length <= UNIT_NAME_CHARS_MAX)
+function diskLines(
+  paths: readonly string[],
+  { refusesEmpty }: { readonly refusesEmpty: boolean },
+): string[] {
+  if (paths.length === 0) return []
+  if (!refusesEmpty)
+    return [`RequiresMountsFor=${paths.map(systemdWord).join(' ').replaceAll('$$', '$')}`]
+  const mounts = paths.flatMap(mountUnitsOf)
+  const named = [...new Set(mounts)].filter((name) => name.length <= UNIT_NAME_CHARS_MAX)
   return named.length === 0 ? [] : [`After=${named.join(' ')}`]
 }
+
+const mountUnitsOf = (path: string): string[] =>
+  path === '/' ? [] : [...mountUnitsOf(dirname(path)), mountUnitOf(path)]
 
 /** See "STRING ESCAPING FOR INCLUSION IN UNIT NAMES" in systemd.unit(5). */
 function mountUnitOf(path: string): string {

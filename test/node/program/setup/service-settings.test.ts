@@ -6,6 +6,7 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
+  symlinkSync,
   writeFileSync,
 } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -253,4 +254,19 @@ test('uninstall: deletes no directory that it only guesses, or that has no key o
   await succeed('uninstall', '--delete-data')
   assert.equal((await run(['uninstall', '--delete-data'])).code, 2)
   assert.deepEqual(files.filter(existsSync), files)
+})
+
+test('service: the disk behind a link is waited for, also by a member with a token file', async (t) => {
+  const { succeed, unit, data, directory, join: joinMesh } = withSystemd(t)
+  const link = join(directory, 'link')
+  mkdirSync(data)
+  symlinkSync(data, link)
+  await succeed('install-service', '--data', link)
+  assert.match(unit(), new RegExp(`^RequiresMountsFor=${link} ${data}$`, 'm'))
+
+  await joinMesh(await tokenFrom(t, await startNode(t, 'root'), ['worker']))
+  await succeed('install-service')
+  assert.match(unit(), /^After=.*-link\.mount .*-data\.mount$/m)
+  await succeed('install-service', '--join-token-file', 'token')
+  assert.match(unit(), /^RequiresMountsFor=/m)
 })
