@@ -5,6 +5,7 @@ import { wordWrapText } from '../../../base/fold.ts'
 import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { resolveConfig, type ResolvedConfig } from '../../config/resolve-config.ts'
+import type { LoadedConfig } from '../commands/node-command.ts'
 import type { ProcessServices } from '../node-system.ts'
 import { joinHelp, parseJoinArgs, type JoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
@@ -27,28 +28,30 @@ export async function joinCommand(
     system.out(wordWrapText(joinHelp(), system.columns))
     return EXIT.ok
   }
-  const { switches, unset } = asked
+  const { switches } = asked
   const service = switches.has('service') ? await import('../setup/install-service.ts') : undefined
+  // The parents of another mesh would refuse this node.
+  const unset = new Set([...asked.unset, ...(switches.has('force') ? ['parent'] : [])])
   // The flags for the systemd unit are validated before the token is used up.
-  const plan = service && (await planJoinedService(asked, system))
-  const line = plan?.line ?? asked.line
-  const env = { ...plan?.installed.env, ...system.env }
-  const read = (): ResolvedConfig => resolveConfig(line, env, system.io)
-  const resolution = read()
-  const { config, problems } = resolution
-  if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
-  if (plan !== undefined && !isDataOf(plan, config)) throw otherDataError(plan, config)
+  const planned = await planJoin({ ...asked, unset }, system)
   const text = asked.token === '-' ? await askToken(system) : asked.token
   // Validate the token before stopping a running node.
   decodeJoinToken(text)
   const join = (): Promise<JoinResult> =>
-    joinNode(text, config, system, {
+    joinNode(text, planned.config, system, {
       hasNewKey: switches.has('new-key'),
       isForced: switches.has('force'),
     })
   const joined =
     service === undefined ? await join() : await service.withServiceStopped(system, join)
-  const remembered = await rememberFlags(config, { ...asked, isInUnit: plan !== undefined })
+  // The service would not start with a role of its former certificate.
+  const { roles } = joined.certificate
+  if (planned.config.roles.some((role) => !roles.includes(role))) unset.add('role')
+  const { plan, line, read, resolution, config } =
+    service !== undefined && unset.has('role')
+      ? await planJoin({ ...asked, unset }, system)
+      : planned
+  const remembered = await rememberFlags(config, { ...asked, unset, isInUnit: plan !== undefined })
   const runs = switches.has('run') || service !== undefined
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
   else {
@@ -75,6 +78,23 @@ export async function joinCommand(
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
   return runDaemon({ line, resolution, config, read }, system)
+}
+
+interface JoinPlan extends LoadedConfig {
+  /** Undefined without `--service`. */
+  readonly plan: ServicePlan | undefined
+}
+
+async function planJoin(asked: JoinArgs, system: ProcessServices): Promise<JoinPlan> {
+  const plan = asked.switches.has('service') ? await planJoinedService(asked, system) : undefined
+  const line = plan?.line ?? asked.line
+  const env = { ...plan?.installed.env, ...system.env }
+  const read = (): ResolvedConfig => resolveConfig(line, env, system.io)
+  const resolution = read()
+  const { config, problems } = resolution
+  if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
+  if (plan !== undefined && !isDataOf(plan, config)) throw otherDataError(plan, config)
+  return { plan, line, read, resolution, config }
 }
 
 /** The service does not get the caller's variables, so a data directory that they choose becomes a flag. */
@@ -107,15 +127,13 @@ function otherDataError({ installed: { override } }: ServicePlan, { data }: Conf
 /** Returns what has changed. A flag that goes into a unit replaces the remembered one. */
 async function rememberFlags(
   { data, parents, mirrors }: Config,
-  { line, unset, switches, isInUnit }: JoinArgs & { readonly isInUnit: boolean },
+  { line, unset, isInUnit }: JoinArgs & { readonly isInUnit: boolean },
 ): Promise<string[]> {
   const given = Object.entries({ parent: parents, mirror: mirrors }).filter(([name]) =>
     line.flags.has(name),
   )
-  // The parents of another mesh would refuse this node.
-  const outdated = [...unset, ...(switches.has('force') ? ['parent'] : [])]
   const replaced = isInUnit ? given.map(([name]) => name) : []
-  const forgotten = await forgetJoinFlags(data, new Set([...outdated, ...replaced]))
+  const forgotten = await forgetJoinFlags(data, new Set([...unset, ...replaced]))
   const added = isInUnit ? [] : given
   if (added.length > 0)
     await writeJoinFlags(data, { ...readJoinFlags(data), ...Object.fromEntries(added) })

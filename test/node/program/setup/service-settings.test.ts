@@ -270,3 +270,15 @@ test('service: the disk behind a link is waited for, also by a member with a tok
   await succeed('install-service', '--join-token-file', 'token')
   assert.match(unit(), /^RequiresMountsFor=/m)
 })
+
+test('service: a new membership drops the roles and parents that do not fit it', async (t) => {
+  const [root, other] = [await startNode(t, 'root'), await startNode(t, 'other')]
+  const { succeed, flags } = withSystemd(t)
+  const given = ['--role', 'worker', '--parent', '127.0.0.1:1', '--cpus', '1']
+  await succeed('join', await tokenFrom(t, root, ['worker']), '--service', ...given)
+  await succeed('join', await tokenFrom(t, root, ['worker', 'store']), '--service')
+  assert.equal(flags(), '--role=worker --parent=127.0.0.1:1 --cpus=1')
+  const said = await succeed('join', await tokenFrom(t, other, ['client']), '--service', '--force')
+  assert.match(said, /removes --role=worker/)
+  assert.equal(flags(), '--cpus=1')
+})
