@@ -19,6 +19,10 @@ export function applyMachineDefaults(
 ): SettingsWithDefaults {
   const { node } = settings
   const sharedSocket = node['shared-socket'] ?? sharedSocketOfService(env)
+  // A socket at another place keeps the group of its directory, and only root may choose any group.
+  const isOfService =
+    io.isRoot && sharedSocket !== undefined && sharedSocket === sharedSocketOfService(env)
+  const group = node['socket-group'] ?? (isOfService ? env['MESH_SERVICE_GROUP'] : undefined)
   const roles: readonly Role[] =
     node.roles ?? (node.parents.length === 0 ? ['root', 'worker', 'store'] : ['worker', 'store'])
   return {
@@ -29,6 +33,7 @@ export function applyMachineDefaults(
       name: node.name ?? nameOfHost(io.hostname),
       roles: ROLES.filter((role) => roles.includes(role)),
       ...(sharedSocket === undefined ? {} : { 'shared-socket': sharedSocket }),
+      ...(group === undefined ? {} : { 'socket-group': group }),
     },
   }
 }

@@ -16,7 +16,7 @@ import { expandWords } from './unit-words.ts'
 
 export type UnitOptions = Pick<
   ServiceOptions,
-  'config' | 'flags' | 'kept' | 'data' | 'realData' | 'isJoined' | 'hasTokenFile'
+  'config' | 'flags' | 'kept' | 'data' | 'realData' | 'isJoined' | 'hasTokenFile' | 'hasSocketGroup'
 >
 
 export interface ServicePlan {
@@ -80,6 +80,7 @@ export async function planService(
   const { kept, report } = mergeFlags(unit, named, unset)
   const given = [...named.values()].flat()
   const argv = [...expandWords(override === undefined ? kept : installed.words, io, env), ...given]
+  const { MESH_SERVICE_GROUP: _, ...ownEnv } = env
   const started = override === undefined ? argv : undefined
   const data = dataOf(io, installed, started)
   return {
@@ -90,6 +91,8 @@ export async function planService(
       data,
       realData: data === undefined ? undefined : await realPathOf(data),
       hasTokenFile: serviceSettingOf(io, installed, 'join-token-file', started) !== undefined,
+      hasSocketGroup:
+        serviceSettingOf(io, { ...installed, env: ownEnv }, 'socket-group', started) !== undefined,
     },
     line: readCommandLine(argv),
     installed,

@@ -24,6 +24,8 @@ export interface ServiceOptions {
   readonly realData?: string | undefined
   readonly isJoined?: boolean
   readonly hasTokenFile?: boolean
+  /** Whether the operator has set `node.socket-group`. */
+  readonly hasSocketGroup?: boolean
   readonly isRoot: boolean
   readonly home: string
 }
@@ -33,7 +35,7 @@ const UNIT_NAME_CHARS_MAX = 255
 const GROUP = 'mesh'
 /** These are variables, because a release that lacks the setting would refuse a flag. */
 export const JOINED_LINE = 'Environment=MESH_JOINED=true'
-export const GROUP_LINE = `Environment=MESH_SOCKET_GROUP=${GROUP}`
+export const GROUP_LINE = `Environment=MESH_SERVICE_GROUP=${GROUP}`
 
 export const unitPathOf = ({ isRoot, home }: Pick<ServiceOptions, 'isRoot' | 'home'>): string =>
   isRoot ? `/etc/systemd/system/${NAME}` : join(home, '.config/systemd/user', NAME)
@@ -47,6 +49,7 @@ export function serviceUnit({
   realData = data,
   isJoined = false,
   hasTokenFile = false,
+  hasSocketGroup = false,
   isRoot,
   home,
 }: ServiceOptions): ServiceUnit {
@@ -83,13 +86,10 @@ export function serviceUnit({
     'KillMode=mixed',
     ...(isRoot ? ['StateDirectory=mesh', 'StateDirectoryMode=0700'] : []),
     // The socket gets the group, since systemd resets that of the runtime directory before each command of the unit.
-    // 0.6 ignores the variable, and needs the chgrp after a rollback.
-    ...(isRoot
-      ? [
-          'RuntimeDirectory=mesh',
-          GROUP_LINE,
-          `ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`,
-        ]
+    // The chgrp is for 0.6 after a rollback, and for a node that a drop-in runs as another user.
+    ...(isRoot ? ['RuntimeDirectory=mesh', GROUP_LINE] : []),
+    ...(isRoot && !hasSocketGroup
+      ? [`ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`]
       : []),
     'Delegate=yes',
     // Each build has its own limit of processes; systemd's default limit counts those of all builds together with the

@@ -11,8 +11,12 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { readCommandLine } from '../../../../src/node/config/command-line.ts'
+import { resolveConfig } from '../../../../src/node/config/resolve-config.ts'
 import { runNode } from '../../../../src/node/program/run-node.ts'
 import { removeOldVersions } from '../../../../src/node/program/setup/installed-files.ts'
+import { planService } from '../../../../src/node/program/setup/service-plan.ts'
+import { unitValuesOf } from '../../../../src/node/program/setup/service-settings.ts'
 import { serviceUnit } from '../../../../src/node/program/setup/service-unit.ts'
 import { systemdWord, unitWordsOf } from '../../../../src/node/program/setup/unit-words.ts'
 import { temporaryDirectory } from '../../../store/support.ts'
@@ -281,4 +285,27 @@ test('service: a new membership drops the roles and parents that do not fit it',
   const said = await succeed('join', await tokenFrom(t, other, ['client']), '--service', '--force')
   assert.match(said, /removes --role=worker/)
   assert.equal(flags(), '--cpus=1')
+})
+
+test("service: the group mesh gets only the service's own socket, and only by default", async (t) => {
+  const { succeed, system } = withSystemd(t)
+  const io = { ...system.io, isRoot: true }
+  const options = { program: '/m', config: undefined, isRoot: true, home: '/root' }
+  const variables = unitValuesOf(serviceUnit(options).text, 'Environment')
+  const env = {
+    ...Object.fromEntries(variables.map((one) => one.split('='))),
+    RUNTIME_DIRECTORY: '/run/mesh',
+  }
+  const groupOf = (toml: string, isRoot = true): string | undefined =>
+    resolveConfig(readCommandLine([]), env, { ...io, isRoot, readFile: () => `[node]\n${toml}` })
+      .config?.socketGroup
+  assert.equal(groupOf(''), 'mesh')
+  assert.equal(groupOf('shared-socket = "/srv/team/node.sock"'), undefined)
+  assert.equal(groupOf('socket-group = "team"'), 'team')
+  // Under `User=`, the node may not give its socket away.
+  assert.equal(groupOf('', false), undefined)
+
+  await succeed('install-service', '--socket-group', 'team')
+  const plan = await planService(system.io, readCommandLine([]))
+  assert.doesNotMatch(serviceUnit({ ...options, ...plan.options }).text, /chgrp/)
 })
