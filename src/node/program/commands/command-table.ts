@@ -55,7 +55,7 @@ export const COMMANDS: readonly NodeCommand[] = [
       const log = await createLogger({ ...config.log, level: 'error' })
       const name = await leaveEtcd({ clock, random, log }, config)
       err(
-        `the state is in ${config.data} now, and no longer in etcd\nnext: start this root without --etcd, as --name ${name}; delete the data directories of the others\n`,
+        `the state is in ${config.data} now, and no longer in etcd\nnext: start this root without --etcd, as --name ${name}; delete the data directories of the others\n  for a service: mesh-node install-service --unset joined,etcd --name ${name}\n`,
       )
       return EXIT.ok
     },

@@ -21,6 +21,7 @@ export class MissingMembershipError extends MeshError {
       hints: [
         'mount its disk; the service then starts by itself',
         'or, if the data is lost, join again: mesh-node join --service TOKEN',
+        'or, after leave-etcd or restore, run it as the root: mesh-node install-service --unset joined,etcd',
         'or make it the root of a new mesh: mesh-node install-service --unset joined',
       ],
     })

@@ -19,6 +19,10 @@ import { planService } from '../../../../src/node/program/setup/service-plan.ts'
 import { unitValuesOf } from '../../../../src/node/program/setup/service-settings.ts'
 import { serviceUnit } from '../../../../src/node/program/setup/service-unit.ts'
 import { systemdWord, unitWordsOf } from '../../../../src/node/program/setup/unit-words.ts'
+import {
+  etcdEnrollmentWriter,
+  removeEtcdEnrollment,
+} from '../../../../src/node/roots/etcd-marker.ts'
 import { temporaryDirectory } from '../../../store/support.ts'
 import { machine } from '../../machine-here.ts'
 import { startNode, tokenFrom } from '../../nodes-here.ts'
@@ -308,4 +312,23 @@ test("service: the group mesh gets only the service's own socket, and only by de
   await succeed('install-service', '--socket-group', 'team')
   const plan = await planService(system.io, readCommandLine([]))
   assert.doesNotMatch(serviceUnit({ ...options, ...plan.options }).text, /chgrp/)
+})
+
+test('service: a root that has left etcd starts by the advised command', async (t) => {
+  const { succeed, run, data, unit, flags } = withSystemd(t)
+  const marker = {
+    v: 1,
+    urls: ['http://127.0.0.1:1'],
+    prefix: '/m',
+    instance: 'i',
+    mayFound: false,
+  } as const
+  mkdirSync(join(data, 'identity'), { recursive: true, mode: 0o700 })
+  await etcdEnrollmentWriter(data).write({ ...marker, urls: [...marker.urls] })
+  await succeed('install-service', '--data', data, '--etcd', marker.urls[0])
+  await removeEtcdEnrollment(data)
+  const { said } = await run(['install-service', '--unset', 'etcd'])
+  const [, advised = ''] = /leave-etcd.*?mesh-node (.*)/s.exec(said) ?? []
+  await succeed(...advised.split(/\s+/, 3))
+  assert.deepEqual([flags(), unit().includes('MESH_JOINED')], [`--data=${data}`, false])
 })
