@@ -279,6 +279,7 @@ const TEST_ONLY_FOLDERS = new Set([
   'examples',
   'fuzz',
   'hostile',
+  'machines',
   'runner',
   'sim',
   'support',

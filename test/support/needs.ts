@@ -86,6 +86,7 @@ const PACKAGES = {
   'systemd-notify': 'systemd',
   umoci: 'umoci',
   setfacl: 'acl',
+  ssh: 'openssh-client',
   strace: 'strace',
   unshare: 'util-linux',
   virsh: 'libvirt-clients',
@@ -119,6 +120,10 @@ export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
 export const NEWEST_BAZEL = placeOf('MESH_NEWEST_BAZEL', 'bazel9/bazel')
 export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
+export type MachineKind = 'container' | 'guix' | 'amd64' | 'arm64'
+export const machineUserland = (kind: MachineKind): string =>
+  join(placeOf('MESH_TEST_MACHINES', 'machines'), kind)
+
 interface Made {
   readonly isThere: () => boolean
   /** Shell command that root runs in the checkout. */
@@ -129,6 +134,12 @@ interface Made {
 
 const has = (name: string): boolean =>
   name.startsWith('/') ? existsSync(name) : findTool(name, process.env['PATH']) !== undefined
+
+const machineOf = (kind: MachineKind): Made => ({
+  isThere: () => has(join(machineUserland(kind), 'etc/mesh-test-machine')),
+  command: `scripts/machine-userland.sh ${kind} ${machineUserland(kind)}`,
+  after: ['mmdebstrap'],
+})
 
 /** Dependencies that scripts create, in dependency order. */
 const MADE = {
@@ -182,6 +193,16 @@ const MADE = {
     isThere: () => has(join(GUEST_TOOLS, 'usr/bin/make')),
     command: `scripts/guest-userland.sh ${GUEST_TOOLS}`,
     after: ['mmdebstrap'],
+  },
+  'a container with systemd': machineOf('container'),
+  'a container with Guix': machineOf('guix'),
+  'an amd64 machine': machineOf('amd64'),
+  'an arm64 machine': machineOf('arm64'),
+  // Not among the packages, all of which CI installs.
+  'an emulator of arm64 machines': {
+    isThere: () => has('qemu-system-aarch64'),
+    command: 'apt-get install -y --no-install-recommends qemu-system-arm',
+    after: [],
   },
   'a newer make and ninja': {
     isThere: () => has(join(NEWER_TOOLS, 'bin/make')),
