@@ -52,7 +52,7 @@ if [ "$kind" = amd64 ] || [ "$kind" = arm64 ]; then
   (cd "$work" && apt-get "${apt[@]}" download -q "$kernel" >/dev/null)
   dpkg-deb --fsys-tarfile "$work"/*.deb | tar -C "$root" -x --keep-directory-symlink
   # This machine's depmod, since that of the userland may be for another architecture.
-  (mkdir "$work/kmod" && cd "$work/kmod" && apt-get download -q kmod libkmod2 >/dev/null)
+  (mkdir -m 777 "$work/kmod" && cd "$work/kmod" && apt-get download -q kmod libkmod2 >/dev/null)
   for package in "$work"/kmod/*.deb; do dpkg-deb -x "$package" "$work/kmod"; done
   libraries=$(dirname "$(find "$work/kmod" -name 'libkmod.so.2')")
   ln -s "$(find "$work/kmod" -type f -path '*/bin/kmod')" "$work/depmod"

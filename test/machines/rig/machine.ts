@@ -112,7 +112,7 @@ export class Machine implements AsyncDisposable {
       'KexAlgorithms=curve25519-sha256',
       'ServerAliveInterval=60',
     ].flatMap((option) => ['-o', option])
-    const [program, ...args] = [...within, 'ssh', '-F', 'none', '-i', key, ...options]
+    const [program = '', ...args] = [...within, 'ssh', '-F', 'none', '-i', key, ...options]
     const child = spawn(program, [...args, `${user}@${address}`, command])
     // The exit code tells of a connection that has ended early.
     child.stdin.on('error', () => undefined)
