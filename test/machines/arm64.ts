@@ -10,7 +10,7 @@ const FILE = '/var/lib/mesh/programs/mesh-linux-arm64'
 const COMMAND = new RegExp(`npm run package:file -- ${FILE} arm64`)
 
 test('arm64: a mixed mesh', { skip: lacksMachine('arm64') }, async (t) => {
-  await using site = new Site()
+  using site = new Site()
   const head = await bootRoot(site, { isWorker: true })
   const arm = await site.boot('arm', 'arm64')
   const line = await printedLine(head)

@@ -14,7 +14,7 @@ test(
   'guix: the hook offloads, also after a reboot',
   { skip: lacksMachine('guix', '/bin/busybox') },
   async () => {
-    await using site = new Site()
+    using site = new Site()
     const head = await bootRoot(site)
     const box = await site.boot('box', 'guix')
     await box.output(await printedLine(head))

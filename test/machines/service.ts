@@ -21,7 +21,7 @@ async function leave(head: Machine, { name }: Machine): Promise<void> {
 
 for (const kind of ['container'] as const)
   test(`${kind}: the service`, { skip: lacksMachine(kind) }, async (t) => {
-    await using site = new Site()
+    using site = new Site()
     const head = await bootRoot(site)
     const box = await site.boot('box', kind)
     const step = stepsOf(t)

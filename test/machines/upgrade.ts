@@ -17,7 +17,7 @@ for (const kind of ['container'] as const) {
   const skip = lacksMachine(kind, 'git')
 
   test(`${kind}: an upgrade by the single file`, { skip }, async (t) => {
-    await using site = new Site()
+    using site = new Site()
     const head = await bootRoot(site, { version: 'released' })
     const box = await site.boot('box', kind)
     await box.output(`${await printedLine(head)} --cpus 1`)
@@ -50,7 +50,7 @@ for (const kind of ['container'] as const) {
   })
 
   test(`${kind}: an upgrade by the package`, { skip }, async (t) => {
-    await using site = new Site()
+    using site = new Site()
     const head = await bootRoot(site)
     const box = await site.boot('box', kind)
     await installPackage(box, 'released')

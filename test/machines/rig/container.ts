@@ -1,13 +1,14 @@
 /** A machine in namespaces of its own, on the host's kernel. Its cgroups are of version 2, and have no controllers. */
+import { execFileSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
-import { until } from '../../../scripts/cluster.ts'
 import { kernelControlFiles as files } from '../../../src/worker/cgroups/control-files.ts'
 import { findHierarchies } from '../../../src/worker/cgroups/hierarchies.ts'
 import { HostProcess } from './host-process.ts'
 import type { Backend } from './machine.ts'
 
 const INIT = join(import.meta.dirname, 'container-init.sh')
+const END_MS_MAX = 300_000
 const NAMESPACES = ['--mount', '--pid', '--uts', '--ipc', '--cgroup', '--fork', '--kill-child']
 
 /** `within` enters the machine's network namespace. */
@@ -17,25 +18,24 @@ export function openContainer(name: string, root: string, within: readonly strin
   const cgroup = join(hierarchy.own, `machine-${process.pid}-${name}`)
   const enter = ['sh', '-c', 'echo $$ >"$0/cgroup.procs" && exec "$@"', cgroup]
   const host = new HostProcess()
-  const release = async (): Promise<void> => {
-    await until(`the processes of ${name} to end`, () =>
-      Promise.resolve(
-        files.read(join(cgroup, 'cgroup.events'))?.includes('populated 1') ? undefined : true,
-      ),
-    )
-    removeTree(cgroup)
-  }
   return {
-    async run() {
-      await release()
+    run() {
+      removeWhenEmpty(cgroup)
       mkdirSync(cgroup)
-      return await host.run([...enter, ...within, 'unshare', ...NAMESPACES, INIT, root])
+      return host.run([...enter, ...within, 'unshare', ...NAMESPACES, INIT, root])
     },
-    kill() {
+    stop() {
       host.kill()
+      removeWhenEmpty(cgroup)
     },
-    release,
   }
+}
+
+/** Blocks, since it also runs when the test's process exits. */
+function removeWhenEmpty(cgroup: string): void {
+  const wait = 'while grep -qs "populated 1" "$0/cgroup.events"; do sleep 0.05; done'
+  execFileSync('sh', ['-c', wait, cgroup], { timeout: END_MS_MAX })
+  removeTree(cgroup)
 }
 
 function removeTree(cgroup: string): void {

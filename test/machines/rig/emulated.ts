@@ -59,5 +59,5 @@ export function openEmulated(
     ...['-device', `virtio-net-pci,netdev=net,mac=${mac},romfile=`],
   ]
   const host = new HostProcess()
-  return { run: () => host.run(command), kill: () => host.kill(), release: () => Promise.resolve() }
+  return { run: () => host.run(command), stop: () => host.kill() }
 }

@@ -15,10 +15,8 @@ const POLL_MS = 200
 export interface Backend {
   /** Starts the machine. Resolves with its console's output when it has ended, also for a reboot. */
   run(): Promise<string>
-  /** Ends the machine as a power cut would. */
-  kill(): void
-  /** Frees what the ended machine has used on the host. */
-  release(): Promise<void>
+  /** Ends the machine as a power cut would, and frees what it has used on the host. */
+  stop(): void
 }
 
 export interface Access {
@@ -30,7 +28,7 @@ export interface Access {
   readonly key: string
 }
 
-export class Machine implements AsyncDisposable {
+export class Machine {
   readonly name: string
   readonly address: string
   readonly #access: Access
@@ -53,7 +51,7 @@ export class Machine implements AsyncDisposable {
       const { code, stderr } = await this.run('! test -e /run/nologin')
       if (code === 0) return
       if (output !== undefined) throw new Error(`${this.name} did not boot: ${stderr}\n${output}`)
-      if (performance.now() > endMs) this.#backend.kill()
+      if (performance.now() > endMs) this.stop()
       await delay(POLL_MS)
     }
   }
@@ -95,10 +93,8 @@ export class Machine implements AsyncDisposable {
     if (code !== 0) throw new Error(`${from} was not copied to ${this.name}: ${stderr}`)
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    this.#backend.kill()
-    await this.#ended
-    await this.#backend.release()
+  stop(): void {
+    this.#backend.stop()
   }
 
   async #ssh(user: string, command: string, input?: string): Promise<Finished> {

@@ -10,7 +10,6 @@ import { makeFileSystem } from './file-system.ts'
 import { Machine } from './machine.ts'
 
 const MACHINES_MAX = 4
-const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 const NEEDS: Readonly<Record<MachineKind, readonly Need[]>> = {
   container: [],
   guix: ['a container with Guix'],
@@ -25,7 +24,10 @@ export function lacksMachine(kind: MachineKind, ...more: readonly Need[]): strin
   return reason && `${reason}; run: ${installCommand([reason])}`
 }
 
-export class Site implements AsyncDisposable {
+// A signal would end the process without the event `exit`.
+for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.once(signal, () => process.exit(1))
+
+export class Site implements Disposable {
   // Not in /tmp, which may be in memory or forbid devices.
   readonly directory: string = mkdtempSync('/var/tmp/mesh-machines-')
   readonly #key = join(this.directory, 'key')
@@ -33,10 +35,10 @@ export class Site implements AsyncDisposable {
   readonly #lan: Lan = openLan({ hosts: MACHINES_MAX + 1 })
   readonly #machines: Machine[] = []
 
-  readonly #onSignal = (): void => void this[Symbol.asyncDispose]().finally(() => process.exit(1))
+  readonly #onExit = (): void => this[Symbol.dispose]()
 
   constructor() {
-    for (const signal of SIGNALS) process.once(signal, this.#onSignal)
+    process.once('exit', this.#onExit)
     execFileSync('ssh-keygen', ['-q', '-t', 'ed25519', '-N', '', '-f', this.#key])
   }
 
@@ -57,13 +59,13 @@ export class Site implements AsyncDisposable {
     return machine
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    for (const signal of SIGNALS) process.off(signal, this.#onSignal)
+  [Symbol.dispose](): void {
+    process.off('exit', this.#onExit)
     try {
-      await Promise.all(this.#machines.map((machine) => machine[Symbol.asyncDispose]()))
+      for (const machine of this.#machines) machine.stop()
     } finally {
       this.#lan[Symbol.dispose]()
-      rmSync(this.directory, { recursive: true, force: true })
+      rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 })
     }
   }
 }
