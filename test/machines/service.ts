@@ -1,8 +1,9 @@
 /** The life of one machine, from the printed line to the removal. Each step starts where the last one ended. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { checkLimits } from './rig/limit-steps.ts'
 import { USER, type Machine } from './rig/machine.ts'
-import { stepsOf } from './rig/sequence.ts'
+import { stepsOf, type Step } from './rig/sequence.ts'
 import { lacksMachine, Site } from './rig/site.ts'
 import { assertBuilds, assertMember, bootRoot, commandOfNode } from './rig/steps.ts'
 import { printedLine, underWaitingClients, untilReady } from './rig/steps.ts'
@@ -19,12 +20,55 @@ async function leave(head: Machine, { name }: Machine): Promise<void> {
   await head.output(`mesh drain ${name} --deadline 1h; mesh nodes revoke ${name}`)
 }
 
-for (const kind of ['container'] as const)
+/** No kernel matters to these steps, and their many starts would take long under emulation. */
+async function checkSettings(step: Step, head: Machine, box: Machine): Promise<void> {
+  await step('a new flag keeps the others, and --unset removes one', async () => {
+    await box.output('mesh-node install-service --cpus 1')
+    assert.match(await box.output('mesh-node install-service --quota 5GiB'), /--quota/)
+    assert.match(await commandOfNode(box), /^(?=.* --cpus=1\b)(?=.* --quota=5GiB\b)/)
+    assert.match(await box.output('mesh-node install-service --unset cpus'), /--cpus/)
+    assert.match(await commandOfNode(box), /^(?!.* --cpus)(?=.* --quota=5GiB\b)/)
+    await assertMember(box)
+  })
+
+  await step('an address that comes late is retried', async () => {
+    const address = `${LATE_ADDRESS}/32 dev lo`
+    await box.output(`ip address add ${address}
+        mesh-node install-service --listen ${LATE_ADDRESS}:7421
+        systemctl stop mesh-node
+        ip address delete ${address}
+        systemctl start --no-block mesh-node`)
+    await box.until('journalctl -b -u mesh-node | grep -c EADDRNOTAVAIL | grep -vx "[01]"')
+    await box.output(`ip address add ${address}`)
+    await assertMember(box)
+    await box.output('mesh-node install-service --unset listen')
+  })
+
+  await step('a member waits for its data disk, and founds no mesh', async () => {
+    const mount = 'mount --bind /srv/disk /srv/d'
+    await leave(head, box)
+    await box.output('systemctl stop mesh-node; rm -r /var/lib/mesh')
+    await head.output('mesh nodes forget box')
+    await box.output(`mkdir /srv/disk /srv/d; ${mount}`)
+    await box.output(`${await printedLine(head)} --data /srv/d/mesh`)
+    assert.match(await commandOfNode(box), / --quota=5GiB\b/)
+    await box.reboot()
+    await untilRetried(box)
+    assert.match(await box.output('journalctl -b -u mesh-node'), /MESH0104/)
+    assert.equal(await box.output('ls -A /srv/d'), '')
+    await box.output(mount)
+    await assertMember(box)
+    await assertBuilds(box, USER)
+  })
+}
+
+for (const kind of ['container', 'amd64'] as const)
   test(`${kind}: the service`, { skip: lacksMachine(kind) }, async (t) => {
     using site = new Site()
     const head = await bootRoot(site)
     const box = await site.boot('box', kind)
     const step = stepsOf(t)
+    const isEmulated = kind === 'amd64'
 
     await step('root pastes the printed line', async () => {
       assert.match(
@@ -35,9 +79,11 @@ for (const kind of ['container'] as const)
       await assertBuilds(box)
     })
 
+    if (isEmulated) await checkLimits(step, { head, box, directory: site.directory })
+
     await step("a user's commands wait through restarts", () =>
       underWaitingClients({ head, machine: box, count: 4 }, async () => {
-        for (let done = 0; done < RESTARTS; done++) {
+        for (let done = 0; done < (isEmulated ? 1 : RESTARTS); done++) {
           await box.output('systemctl restart mesh-node')
           await assertMember(box, USER)
         }
@@ -50,44 +96,7 @@ for (const kind of ['container'] as const)
       await assertBuilds(box, USER)
     })
 
-    await step('a new flag keeps the others, and --unset removes one', async () => {
-      await box.output('mesh-node install-service --cpus 1')
-      assert.match(await box.output('mesh-node install-service --quota 5GiB'), /--quota/)
-      assert.match(await commandOfNode(box), /^(?=.* --cpus=1\b)(?=.* --quota=5GiB\b)/)
-      assert.match(await box.output('mesh-node install-service --unset cpus'), /--cpus/)
-      assert.match(await commandOfNode(box), /^(?!.* --cpus)(?=.* --quota=5GiB\b)/)
-      await assertMember(box)
-    })
-
-    await step('an address that comes late is retried', async () => {
-      const address = `${LATE_ADDRESS}/32 dev lo`
-      await box.output(`ip address add ${address}
-        mesh-node install-service --listen ${LATE_ADDRESS}:7421
-        systemctl stop mesh-node
-        ip address delete ${address}
-        systemctl start --no-block mesh-node`)
-      await box.until('journalctl -b -u mesh-node | grep -c EADDRNOTAVAIL | grep -vx "[01]"')
-      await box.output(`ip address add ${address}`)
-      await assertMember(box)
-      await box.output('mesh-node install-service --unset listen')
-    })
-
-    await step('a member waits for its data disk, and founds no mesh', async () => {
-      const mount = 'mount --bind /srv/disk /srv/d'
-      await leave(head, box)
-      await box.output('systemctl stop mesh-node; rm -r /var/lib/mesh')
-      await head.output('mesh nodes forget box')
-      await box.output(`mkdir /srv/disk /srv/d; ${mount}`)
-      await box.output(`${await printedLine(head)} --data /srv/d/mesh`)
-      assert.match(await commandOfNode(box), / --quota=5GiB\b/)
-      await box.reboot()
-      await untilRetried(box)
-      assert.match(await box.output('journalctl -b -u mesh-node'), /MESH0104/)
-      assert.equal(await box.output('ls -A /srv/d'), '')
-      await box.output(mount)
-      await assertMember(box)
-      await assertBuilds(box, USER)
-    })
+    if (!isEmulated) await checkSettings(step, head, box)
 
     await step("the removal deletes mesh's files, and no others", async () => {
       await box.write('/usr/local/bin/meshtastic', 'another program')
@@ -95,9 +104,10 @@ for (const kind of ['container'] as const)
       await box.output('mesh-node uninstall --delete-data')
       await head.output('mesh nodes forget box')
       assert.equal(await box.output('ls /usr/local/bin'), 'meshtastic')
+      // systemd makes the state directory even if the data is elsewhere.
       assert.equal(
         await box.output(
-          'find /etc/systemd /srv/d /var/cache /run -name "mesh*" -not -path "/run/user/*" -not -path "/run/host/*"',
+          'find /etc/systemd /srv /var/lib /var/cache /run -name "mesh*" -not -path "/run/user/*" -not -path "/run/host/*" -not \\( -path /var/lib/mesh -empty \\)',
         ),
         '',
       )

@@ -1,7 +1,7 @@
 /** Subtests that build on each other. */
 import type { TestContext } from 'node:test'
 
-type Step = (title: string, work: () => Promise<void>) => Promise<void>
+export type Step = (title: string, work: () => Promise<void>) => Promise<void>
 
 /** After a step has failed, the later ones are skipped: each would wait for its time limit. */
 export function stepsOf(t: TestContext): Step {
