@@ -139,6 +139,16 @@ test(
       machine,
       `dpkg --force-unsafe-io -i /root/${name} >&2 && dpkg -r mesh >&2 && test -e /var/lib/mesh && ! test -e /usr/lib/mesh`,
     )
-    runInside(machine, 'dpkg -P mesh >&2 && ! test -e /var/lib/mesh')
+    const unit = '/etc/systemd/system/mesh-node.service'
+    runInside(
+      machine,
+      `mkdir -p /etc/systemd/system && echo ExecStart=/usr/local/bin/mesh-node >${unit}`,
+    )
+    assert.match(runInside(machine, 'dpkg -P mesh'), /runs another installation/)
+    runInside(machine, `test -e /var/lib/mesh && rm ${unit}`)
+    runInside(
+      machine,
+      `dpkg --force-unsafe-io -i /root/${name} >&2 && dpkg -P mesh >&2 && ! test -e /var/lib/mesh`,
+    )
   },
 )
