@@ -7,6 +7,7 @@ import {
   isBuild,
   shownCountsOf,
 } from '../../views/build.ts'
+import { inputBytesText } from '../../views/input-bytes.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
@@ -291,33 +292,9 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
   lines.push(...unbuiltLines(style, state, request))
   if (downloads !== undefined) lines.push(`  downloads  ${downloadsText(downloads)}`)
-  const perNode = new Map<string, number>()
-  for (const job of state.jobs.values()) {
-    const attempt = decisiveAttempt(job.attempts)
-    if (job.state === 'done' && !job.cached && !job.isDownload && attempt !== undefined)
-      perNode.set(attempt.node, (perNode.get(attempt.node) ?? 0) + 1)
-  }
-  if (perNode.size > 0)
-    lines.push(
-      `  built on   ${[...perNode]
-        .toSorted(([, a], [, b]) => b - a)
-        .map(([node, count]) => `${printableLine(node)} ${count}`)
-        .join(
-          ', ',
-        )}${isBuild(request) || downloads !== undefined ? '' : `; ran locally: ${request.ranLocally}`}`,
-    )
-  lines.push(...unsandboxedLines(state))
-  const moved = [
-    [bytes.peer, 'from peers'],
-    [bytes.mirror, 'from mirrors'],
-    [bytes.local, 'already present'],
-    // Includes bytes that the root sent for other requests during this one.
-    [bytes.root, 'sent by the root meanwhile'],
-  ] as const
-  const movedPhrases = moved.flatMap(([size, how]) =>
-    size > 0 ? [`${formatSize(size)} ${how}`] : [],
-  )
-  if (movedPhrases.length > 0) lines.push(`  moved      ${movedPhrases.join(', ')}`)
+  lines.push(...builtOnLines(state, request), ...unsandboxedLines(state))
+  const inputs = inputBytesText(bytes)
+  if (inputs !== undefined) lines.push(`  inputs     ${inputs}`)
   if (request.state === 'done' && request.replicas !== null && request.replicas < 2)
     lines.push(
       `  copies     ${request.replicas} of 2; missing copies are made when a store node is available`,
@@ -333,6 +310,23 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
       `  limited by ${printableLine(limitText(utilization))}`,
     )
   return lines
+}
+
+function builtOnLines(state: ProgressState, request: RequestView): string[] {
+  const perNode = new Map<string, number>()
+  for (const job of state.jobs.values()) {
+    const attempt = decisiveAttempt(job.attempts)
+    if (job.state === 'done' && !job.cached && !job.isDownload && attempt !== undefined)
+      perNode.set(attempt.node, (perNode.get(attempt.node) ?? 0) + 1)
+  }
+  if (perNode.size === 0) return []
+  const nodes = [...perNode]
+    .toSorted(([, a], [, b]) => b - a)
+    .map(([node, count]) => `${printableLine(node)} (${plural(count, 'job')})`)
+  const showsLocal = request.ranLocally > 0 && !isBuild(request) && request.downloads === undefined
+  return [
+    `  built on   ${nodes.join(', ')}${showsLocal ? `; ${request.ranLocally} ran locally` : ''}`,
+  ]
 }
 
 /** Formats the periodic status line of `--progress plain`. */

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { fallbackNote } from '../../views/fallbacks.ts'
-import { formatDuration, formatSize, plural } from '../../base/units.ts'
+import { formatDuration, plural } from '../../base/units.ts'
 import {
   countsWithoutDownloads,
   downloadsText,
@@ -11,6 +11,7 @@ import {
   withTestVerdicts,
 } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
+import { inputBytesText } from '../../views/input-bytes.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
 import { RECENT_REQUESTS, readPreviousGraph, explainCacheMisses } from '../../views/why-built.ts'
@@ -140,7 +141,7 @@ function OfLargeGraph({ id }: { readonly id: string }) {
       ))}
       <Failures request={request} report={undefined} />
       <JobSearch request={request} />
-      <Moved request={request} />
+      <Totals request={request} />
     </>
   )
 }
@@ -378,7 +379,7 @@ export function RequestPage({ request, notices, needs, report, children, ...told
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
       {request.counts.total > 0 && <Jobs jobs={jobs} />}
-      <Moved request={request} />
+      <Totals request={request} />
     </>
   )
 }
@@ -550,21 +551,15 @@ const rank = (job: JobView): number =>
 
 const groupOf = (job: JobView): string => (job.isDownload ? 'downloads' : stateOfJob(job))
 
-function Moved({
+function Totals({
   request: { bytes, serialMs, wallMs, replicas, utilization },
 }: {
   readonly request: RequestView
 }) {
-  const transfers = [
-    [bytes.peer, 'from other machines'],
-    [bytes.mirror, 'from mirrors'],
-    [bytes.local, 'were there already'],
-    [bytes.root, 'sent by the root meanwhile'],
-  ] as const
-  const moved = transfers.flatMap(([size, how]) => (size > 0 ? [`${formatSize(size)} ${how}`] : []))
+  const inputs = inputBytesText(bytes)
   return (
     <p class="dim">
-      {moved.length > 0 && `Inputs and outputs: ${moved.join(', ')}. `}
+      {inputs !== undefined && `Inputs: ${inputs}. `}
       {serialMs > 1.2 * wallMs &&
         `One after the other its jobs would have taken ${formatDuration(serialMs)}, ${(serialMs / wallMs).toFixed(1)} times as long. `}
       {utilization !== undefined &&

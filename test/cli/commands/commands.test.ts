@@ -57,8 +57,8 @@ test('submit: builds the graph, writes the outputs and prints a summary', async 
   assert.equal(readFileSync(join(place.directory, 'result/test'), 'utf8'), 'world\n')
   assert.match(ended.stderr, /^\d{4}-\S+Z ✔ done {3}hello .* ci-a$/m)
   assert.match(ended.stderr, /r-\w+ done in .*: 2 built, 0 cached, 0 failed\n/)
-  assert.match(ended.stderr, /built on {3}ci-a 2; ran locally: 2\n/)
-  assert.match(ended.stderr, /\n {2}moved {6}.*\n/)
+  assert.match(ended.stderr, /built on {3}ci-a \(2 jobs\); 2 ran locally\n/)
+  assert.match(ended.stderr, /\n {2}inputs {5}.*\n/)
 })
 
 test('submit: --json prints the documented fields, and a second run is fully cached', async () => {

@@ -347,8 +347,8 @@ test('progress: the summary shows counts, nodes, traffic and speed-up', () => {
   const ended = request({ state: 'failed', counts: { ...request().counts, cancelled: 3 } })
   assert.deepEqual(summaryLines(PLAIN, state, ended), [
     'r-91kabcdefgh failed in 3m10s: 212 built, 88 cached, 1 failed, 3 cancelled',
-    '  built on   ci-a 1; ran locally: 37',
-    '  moved      1.5 GiB from peers, 34 MiB from mirrors, 1 KiB already present',
+    '  built on   ci-a (1 job); 37 ran locally',
+    "  inputs     1.5 GiB from peers, 34 MiB from mirrors, 1 KiB from the workers' own stores",
     '  time       3m10s; serial 40m51s: speed-up 12.9x',
   ])
 })
