@@ -9,11 +9,9 @@ import { accessSync, constants } from 'node:fs'
 import { appendFile, cp, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
-import { z } from 'zod'
 import { sourcesDirectory } from '../examples/leveldb/steps.ts'
 import { EXIT, messageOf } from '../src/base/errors.ts'
-import { JobView } from '../src/wire/api/api.ts'
-import { interruptSignal, lastJson, openCluster, type Cluster, type Daemon } from './cluster.ts'
+import { interruptSignal, openCluster, type Cluster } from './cluster.ts'
 import { RESULT, startSmallMesh, submit, SubmitFailed } from './small-mesh.ts'
 
 const EXAMPLES = join(import.meta.dirname, '../examples')
@@ -21,6 +19,8 @@ const EXAMPLES = join(import.meta.dirname, '../examples')
 /** An example with its own copy of the sources, which the demo may change. */
 interface Staged {
   readonly file: string
+  /** The graph's path in the checkout. */
+  readonly shown: string
   readonly env: Readonly<Record<string, string>>
   /** The output to show to the user. */
   readonly result: string
@@ -33,6 +33,7 @@ async function stageLeveldb(directory: string, sealed: boolean): Promise<Staged>
   const unit = join(sources, 'leveldb/leveldb-1.20/util/hash.cc')
   return {
     file: join(EXAMPLES, 'leveldb/graph.ts'),
+    shown: 'examples/leveldb/graph.ts',
     env: { LEVELDB_SOURCES: sources, ...(sealed ? {} : { LEVELDB_SEALED: 'no' }) },
     result: 'run',
     edits: [
@@ -56,6 +57,7 @@ async function stageText(directory: string, sealed: boolean): Promise<Staged> {
   if (!sealed) await appendFile(file, '\n[defaults]\nsealed = false\n')
   return {
     file,
+    shown: 'examples/text/graph.mesh.toml',
     env: {},
     result: 'report',
     edits: [
@@ -92,22 +94,6 @@ class Failed extends Error {
 }
 
 const seconds = (ms: number): string => `${(ms / 1000).toFixed(ms < 10_000 ? 2 : 1)} s`
-const mebibytes = (bytes: number): string => `${(bytes / 2 ** 20).toFixed(1)} MiB`
-
-/** How many jobs of the request ran on each node, and how many attempts were lost. */
-async function placesOf(cluster: Cluster, dev: Daemon, request: string): Promise<string> {
-  const jobs = z
-    .array(JobView)
-    .parse(lastJson(await cluster.mesh(dev, ['jobs', request, '--json'])))
-  const attempts = jobs.flatMap((job) => job.attempts)
-  const done = Map.groupBy(
-    attempts.filter((attempt) => attempt.state === 'done'),
-    (attempt) => attempt.node,
-  )
-  const places = [...done].map(([node, list]) => `${node} ${list.length}`).toSorted()
-  const lost = attempts.filter((attempt) => attempt.state === 'lost').length
-  return places.join(', ') + (lost === 0 ? '' : `; ${lost} lost and run again`)
-}
 
 async function demo(
   cluster: Cluster,
@@ -119,29 +105,17 @@ async function demo(
     'Starting four nodes: root (schedules), dev (your machine), w1 and w2 (build, one CPU each) ...',
   )
   const { root, dev, workers, canSeal } = await startSmallMesh(cluster)
-  if (!canSeal)
-    say('This machine lets no sandbox be made: builds run as plain processes, unsealed.')
+  if (!canSeal) say('This machine allows no sandbox: builds run as plain processes.')
   const stage = options.example === 'text' ? stageText : stageLeveldb
   const staged = await stage(cluster.directory, canSeal)
+  say(`\n$ mesh submit ${staged.shown}`)
   const first = await submit(cluster, dev, staged.file, {
     env: staged.env,
     progress: process.stderr.isTTY ? 'tty' : 'plain',
   })
-
-  say(
-    `\nBuilt from nothing: ${first.jobs.built} jobs built, ${first.jobs.cached} cached, ${first.jobs.failed} failed`,
-  )
-  say(`  where they ran               ${await placesOf(cluster, dev, first.request)}`)
-  say(
-    `  bytes from peers, mirrors    ${mebibytes(first.bytes.peer)}, ${mebibytes(first.bytes.mirror)}`,
-  )
-  say(`  blob bytes through the root  ${first.bytes.root}`)
-  say(
-    `  wall time                    ${seconds(first.wallMs)} for ${seconds(first.serialMs)} of work (${(first.serialMs / first.wallMs).toFixed(2)} times as fast as one job after the other)`,
-  )
-  say(`  its result, ${staged.result}:`)
+  say(`$ cat result/${staged.result}`)
   const result = await readFile(join(cluster.directory, RESULT, staged.result), 'utf8')
-  for (const line of result.trimEnd().split('\n')) say(`    ${line}`)
+  say(result.trimEnd())
 
   const again = await submit(cluster, dev, staged.file, { env: staged.env })
   say(
@@ -155,22 +129,20 @@ async function demo(
         `With ${edit.what}: ${changed.jobs.built} built, ${changed.jobs.cached} cached, in ${seconds(changed.wallMs)}`,
       )
     }
-    say(
-      '  (only what depends on a change is built, and nothing beyond an output that came out the same)',
-    )
+    say('Only what depends on a change is built, and an unchanged output ends the rebuild.')
   }
 
   if (options.keep) {
     cluster.keep()
     const pids = [root, dev, ...workers].map((daemon) => daemon.pid).join(' ')
-    say(`\nThe nodes go on. Try:
+    say(`\nThe nodes keep running. Try:
   export MESH_SOCKET=${dev.file.socket}
   bin/mesh status; bin/mesh nodes; bin/mesh jobs
   bin/mesh run -- c++ --version
   kill -9 ${workers[0]?.pid}    # a worker, in the middle of a submit
 Stop them: kill ${pids}; rm -r ${cluster.directory}`)
   } else {
-    say('\nStopping everything. With --keep the nodes stay up, to be tried out.')
+    say('\nStopping the nodes. With --keep they keep running, so that you can try them.')
   }
   if (options.json)
     process.stdout.write(
