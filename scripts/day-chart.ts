@@ -5,12 +5,14 @@ export interface ChartRow {
   readonly label: string
   readonly peerName: string
   readonly figure: Figure
+  /** A simulation is deterministic, and so has no range. Its bar is pale. */
+  readonly isSimulated?: boolean
 }
 
-const WIDTH = 760
-const PLOT = { left: 220, right: 500, top: 82 }
+const WIDTH = 820
+const PLOT = { left: 260, right: 530, top: 82 }
 /** The right edges of the times. */
-const COLUMNS = { own: 550, peer: 605 }
+const COLUMNS = { own: 595, peer: 660 }
 const ROW = { height: 28, bar: 16 }
 const TICKS = [1 / 8, 1 / 4, 1 / 2, 1, 2, 4]
 const [LEAST, MOST] = [1 / 10, 5]
@@ -25,6 +27,7 @@ const STYLE = `
   .equal, .range { stroke: #1f2328; fill: none }
   .faster { fill: #54aeff }
   .slower { fill: #e09b3d }
+  .simulated { fill-opacity: 0.25; stroke: #8c959f }
   @media (prefers-color-scheme: dark) {
     text { fill: #f0f6fc }
     .note { fill: #aab2bc }
@@ -53,34 +56,36 @@ function xOf(ratio: number): number {
   return PLOT.left + ((PLOT.right - PLOT.left) * Math.log(ratio / LEAST)) / Math.log(MOST / LEAST)
 }
 
-const secondsText = (seconds: number): string =>
-  `${Number(seconds.toPrecision(seconds < 100 ? 2 : 3))} s`
+const timeText = (value: number, unit: string): string =>
+  `${Number(value.toPrecision(value < 100 ? 2 : 3))} ${unit}`
 
 function rowOf(
-  { label, peerName, figure: { value, peer, ratio, range } }: ChartRow,
+  { label, peerName, figure: { value, unit, peer, ratio, range }, isSimulated = false }: ChartRow,
   at: number,
 ): string[] {
-  if (typeof peer !== 'number' || ratio === undefined || range === undefined)
+  if (typeof peer !== 'number' || ratio === undefined || (range === undefined && !isSimulated))
     throw new Error(`${label} was not measured in paired rounds`)
   const y = PLOT.top + (at + 0.5) * ROW.height
-  const [from, to] = range.map((one) => rounded(xOf(one)))
+  const [from, to] = range?.map((one) => rounded(xOf(one))) ?? []
   const onRight = (x: number, text: string): string =>
     element('text', { x, y: y + 4, 'text-anchor': 'end' }, text)
   return [
     element('text', { x: 20, y: y + 4 }, label),
     element('rect', {
-      class: ratio > 1 ? 'slower' : 'faster',
+      class: (ratio > 1 ? 'slower' : 'faster') + (isSimulated ? ' simulated' : ''),
       ...{ x: Math.min(xOf(ratio), xOf(1)), y: y - ROW.bar / 2 },
       ...{ width: Math.abs(xOf(ratio) - xOf(1)), height: ROW.bar },
     }),
-    element('path', { class: 'range', d: `M${from} ${y - 4}v8m0 -4H${to}m0 -4v8` }),
-    onRight(COLUMNS.own, secondsText(value)),
-    onRight(COLUMNS.peer, secondsText(peer)),
+    ...(range
+      ? [element('path', { class: 'range', d: `M${from} ${y - 4}v8m0 -4H${to}m0 -4v8` })]
+      : []),
+    onRight(COLUMNS.own, timeText(value, unit)),
+    onRight(COLUMNS.peer, timeText(peer, unit)),
     note(COLUMNS.peer + 10, y + 4, peerName),
   ]
 }
 
-/** Returns SVG. Throws for a figure without a peer or a range. */
+/** Returns SVG. Throws for a figure without a peer, and for a measured one without a range. */
 export function dayChart(rows: readonly ChartRow[]): string {
   const bottom = PLOT.top + rows.length * ROW.height
   const size = { width: WIDTH, height: bottom + 56 }
@@ -94,8 +99,16 @@ export function dayChart(rows: readonly ChartRow[]): string {
   const parts = [
     element('style', {}, STYLE),
     element('rect', { class: 'page', ...size, rx: 6 }),
-    element('text', { class: 'title', x: 20, y: 28 }, 'Elapsed time on an emulated farm'),
-    note(20, 48, 'Six workers build the Nix graphs, and eight the rest. All share one machine.'),
+    element(
+      'text',
+      { class: 'title', x: 20, y: 28 },
+      'Elapsed time beside the tools that mesh replaces',
+    ),
+    note(
+      20,
+      48,
+      'The farms are emulated on one machine: six workers build the Nix graphs, and eight the projects.',
+    ),
     note(xOf(1) - 8, PLOT.top - 8, 'mesh is faster', 'end'),
     note(xOf(1) + 8, PLOT.top - 8, 'slower'),
     note(COLUMNS.own, PLOT.top - 8, 'mesh', 'end'),
@@ -105,7 +118,7 @@ export function dayChart(rows: readonly ChartRow[]): string {
     note(
       20,
       bottom + 42,
-      'Bars are the median ratio of three paired rounds, and whiskers their range.',
+      'Bars are the median ratio of three paired rounds, and whiskers their range. Pale bars are simulated, with invented durations.',
     ),
   ]
   const frame = {

@@ -9,14 +9,35 @@ export const CHART_FILE = 'docs/images/day.svg'
 
 const COMPILERS = 'ccache with icecream'
 const LAPTOP = 'the laptop alone'
+const MODEL = 'a model of Nix'
+/** The only subject that is not measured in paired rounds. */
+export const SIMULATED = 'collection'
 const CHART_ROWS = [
-  ['a Nix graph on new machines', "Nix's offloading", 'offload.long', 'new machines'],
-  ['the next graph', "Nix's offloading", 'offload.long', 'the next graph'],
-  ['TagLib: a clean build', COMPILERS, 'farm.long', 'a day, clean'],
-  ['a source is edited', COMPILERS, 'farm.long', 'a day, a long source edited'],
-  ['ninja: clang-tidy', LAPTOP, 'pipeline.long', 'ninja, clang-tidy'],
-  ['libjpeg-turbo: all tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, long tests, first run'],
-  ['only its tiny tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, tiny tests, first run'],
+  ['a Nix graph on new machines', "Nix's offloading", 'offload.long', 'new machines: elapsed'],
+  ['the next graph', "Nix's offloading", 'offload.long', 'the next graph: elapsed'],
+  ['7 real packages on one worker', 'Nix', 'packages', 'large among small: elapsed'],
+  [
+    'simulated: 667 packages, 8 workers',
+    MODEL,
+    SIMULATED,
+    '8 × 16 CPUs, new versions: beside the model of Nix',
+  ],
+  [
+    'simulated: mixed workers, first run',
+    MODEL,
+    SIMULATED,
+    '8 × 4, 2 × 16 and 64 CPUs, no history: beside the model of Nix',
+  ],
+  ['TagLib: a clean build', COMPILERS, 'farm.long', 'a day, clean: elapsed'],
+  ['a source is edited', COMPILERS, 'farm.long', 'a day, a long source edited: elapsed'],
+  ['ninja: clang-tidy', LAPTOP, 'pipeline.long', 'ninja, clang-tidy: elapsed'],
+  [
+    'libjpeg-turbo: all tests',
+    LAPTOP,
+    'pipeline.long',
+    'libjpeg-turbo, long tests, first run: elapsed',
+  ],
+  ['only its tiny tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, tiny tests, first run: elapsed'],
 ] as const
 
 export const currentChart = (): string =>
@@ -24,7 +45,8 @@ export const currentChart = (): string =>
     CHART_ROWS.map(([label, peerName, subject, name]) => ({
       label,
       peerName,
-      figure: figureOf(subject, `${name}: elapsed`),
+      figure: figureOf(subject, name),
+      isSimulated: subject === SIMULATED,
     })),
   )
 

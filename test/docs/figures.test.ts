@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { dayChart } from '../../scripts/day-chart.ts'
-import { cellsOf, CHART_FILE, currentChart, withFigures } from '../../scripts/figures.ts'
+import { cellsOf, CHART_FILE, currentChart, SIMULATED, withFigures } from '../../scripts/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */
@@ -32,11 +32,15 @@ test('docs: a figure missing from bench/results is an error', () => {
   )
 })
 
-test('docs: figures.md has at most 30 figures, all from paired rounds', () => {
+test('docs: figures.md has at most 30 figures, from paired rounds or labelled as simulated', () => {
   const rows = page.match(/^.*` +\|$/gm) ?? []
   assert(rows.length > 0 && rows.length <= 30)
   assert.deepEqual(
-    rows.filter((row) => !/ \([\d.]+ to [\d.]+\) /.test(row)),
+    rows.filter((row) =>
+      row.includes(`\`${SIMULATED}: `)
+        ? !row.startsWith('| simulated: ')
+        : !/ \([\d.]+ to [\d.]+\) /.test(row),
+    ),
     [],
   )
 })
@@ -64,4 +68,7 @@ test('docs: the chart draws a win to the left and a loss to the right, and needs
     figure: { value: 1, unit: 's', peer: 1, ratio: 1 },
   }
   assert.throws(() => dayChart([single]), /once was not measured in paired rounds/)
+  const simulated = dayChart([{ ...single, isSimulated: true }])
+  assert.match(simulated, /<rect class="faster simulated"/)
+  assert.doesNotMatch(simulated, /<path/)
 })
