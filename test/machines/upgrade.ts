@@ -7,7 +7,7 @@ import { lacksMachine, Site } from './rig/site.ts'
 import { assertBuilds, assertMember, bootRoot, commandOfNode, installPackage } from './rig/steps.ts'
 import { printedLine, underWaitingClients, untilReady } from './rig/steps.ts'
 
-/** Identifies the code that the node runs, since a checkout has the version number of the last release. */
+/** Identifies the code that the node runs, since a checkout may have the version number of the last release. */
 async function codeOf(machine: Machine): Promise<string> {
   const [dist] = /\S+\/dist(?=\/node\/)/.exec(await commandOfNode(machine)) ?? []
   return await machine.output(`sha256sum <${dist}/node/main.cjs`)
