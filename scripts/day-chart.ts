@@ -88,7 +88,7 @@ function rowOf(
 /** Returns SVG. Throws for a figure without a peer, and for a measured one without a range. */
 export function dayChart(rows: readonly ChartRow[]): string {
   const bottom = PLOT.top + rows.length * ROW.height
-  const size = { width: WIDTH, height: bottom + 56 }
+  const size = { width: WIDTH, height: bottom + 74 }
   const grid = TICKS.flatMap((tick) => [
     element('line', {
       ...(tick === 1 && { class: 'equal' }),
@@ -118,7 +118,12 @@ export function dayChart(rows: readonly ChartRow[]): string {
     note(
       20,
       bottom + 42,
-      'Bars are the median ratio of three paired rounds, and whiskers their range. Pale bars are simulated, with invented durations.',
+      'Bars are the median ratio of three paired rounds, and whiskers their range.',
+    ),
+    note(
+      20,
+      bottom + 60,
+      'Pale bars are simulated: the dependencies are real, and the durations are invented.',
     ),
   ]
   const frame = {
