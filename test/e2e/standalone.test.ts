@@ -102,13 +102,12 @@ test("standalone: the README's first line builds a program, and nothing the seco
   })
   symlinkSync(PROGRAMS, join(laptop.directory, 'bin'))
   const readme = readFileSync(join(ROOT, 'README.md'), 'utf8')
-  const [, line = '', shown = ''] = /```sh\nnpm ci && (.*)\n```\n\n```\n([^`]*)/.exec(readme) ?? []
-  assert.match(shown, /^r-\w+ done in \S+: 3 built, 0 cached, 0 failed\n {2}built on /)
+  const [, shown, line = ''] = /prints `(.+)`\n\n```sh\nnpm ci && (.*)\n/.exec(readme) ?? []
+  assert.equal(shown, 'There are 78498 primes below one million.')
   const notes: string[] = []
   for (const counts of [/: 3 built, 0 cached/, /: 0 built, 3 cached/]) {
     const { stdout, stderr } = await succeeds(laptop, line)
-    assert.equal(stdout, 'result/primes\nThere are 78498 primes below one million.\n')
-    assert(shown.endsWith(stdout), shown)
+    assert.equal(stdout, `result/primes\n${shown}\n`)
     assert.match(stderr, counts)
     notes.push(...(stderr.match(/\d+ jobs ran without a sandbox/g) ?? []))
     assert.deepEqual(await laptop.nodes(), [])
