@@ -206,7 +206,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   ],
   [
     /['`]\/api\/[a-z]/,
-    /^(?:node\/api\/(?:http-server|web\/login-script)|node\/coordinator\/(?:children\/survey|tree-coordinator)|wire\/trust\/proof)\.ts$/,
+    /^(?:node\/api\/(?:http-server|web\/login-script)|node\/coordinator\/(?:children\/subtree-queries|tree-coordinator)|wire\/trust\/proof)\.ts$/,
     'name a route of the table, with `call` or `pathOf`',
   ],
   [/\bconsole\./, /^cli\//, 'log with the logger passed in'],
@@ -233,7 +233,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
 /** The daemon's files that loop until a signal aborts, or compute a backoff, without base/background-tasks.ts. */
 const OWN_LOOPS = new Set([
   // A caller waits for these loops, and gets their errors.
-  'node/api/live/feed',
+  'node/api/live/query-poller',
   'node/api/live/live',
   'node/caches/sweeper',
   'node/coordinator/driver/event-feed',
@@ -241,7 +241,7 @@ const OWN_LOOPS = new Set([
   'node/coordinator/tree-coordinator',
   'node/logs/local-logs',
   'node/logs/logs',
-  'node/machine/own-node',
+  'node/machine/local-worker-link',
   'node/program/join/join-at-start',
   'store/registry/repository',
   // These back off for each peer or object.
@@ -491,6 +491,22 @@ test('tidy: file names are in kebab case', () => {
     .filter(
       (path) => !/^(?:[a-z0-9]+(?:-[a-z0-9]+)*\/)*[a-z0-9]+(?:[-.][a-z0-9]+)*\.tsx?$/.test(path),
     )
+  assert.deepEqual(wrong, [])
+})
+
+test('tidy: a file that exports only a class is named after it', () => {
+  const wrong: string[] = []
+  for (const { path, text } of src) {
+    const values = [
+      ...text.matchAll(/^export (?:abstract |async )?(class|function|const)\W+(\w+)/gm),
+    ]
+    const [, kind, name = ''] = values[0] ?? []
+    if (values.length !== 1 || kind !== 'class' || name.endsWith('Error')) continue
+    // Four letters of each word suffice, so that `grants.ts` may hold a `LeaseGranter`.
+    const words = posix.parse(path).name.split('-')
+    if (!words.every((word) => name.toLowerCase().includes(word.slice(0, 4))))
+      wrong.push(`${path} exports ${name}`)
+  }
   assert.deepEqual(wrong, [])
 })
 

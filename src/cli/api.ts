@@ -7,7 +7,7 @@
 import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
-import { ProjectInputFinder } from '../compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../compile/cc/project-input-finder.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/graph-pieces.ts'
 import { recordOf } from '../base/record-of.ts'
 

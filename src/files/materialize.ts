@@ -11,7 +11,7 @@ import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
 import { decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/core/tree.ts'
-import { verifyBlobStream } from './checked-bytes.ts'
+import { verifyBlobStream } from './verify-blob-stream.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { mapLimited } from '../io/async/map-limited.ts'
 

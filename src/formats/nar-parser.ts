@@ -1,6 +1,6 @@
 /** Parses a NAR (Nix archive) into blobs and trees. Only the canonical form is accepted. */
 import { MeshError } from '../base/errors.ts'
-import { truncateText } from '../base/shortened.ts'
+import { truncateText } from '../base/truncate-text.ts'
 import { BLOB_BYTES_MAX, type BlobRef } from '../wire/core/digest.ts'
 import {
   compareNames,

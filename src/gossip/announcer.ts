@@ -19,7 +19,7 @@ import {
 } from '../wire/core/announcement.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
-import type { IndexNodeResolver } from './directory.ts'
+import type { IndexNodeResolver } from './index-node-resolver.ts'
 import { BatchDelay } from '../base/batch-delay.ts'
 
 /** Minimum interval between announcements to one index node. */

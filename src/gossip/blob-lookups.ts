@@ -15,7 +15,7 @@ import {
   type BlobLocations,
   type LocateBlobsRequest,
 } from '../wire/work/work-messages.ts'
-import type { IndexNodeResolver } from './directory.ts'
+import type { IndexNodeResolver } from './index-node-resolver.ts'
 import { BlobMissCache, type PossibleHolders } from './blob-miss-cache.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'

@@ -21,7 +21,7 @@ import {
   type AssignedRequestRef,
 } from './port.ts'
 import { RequestStreams } from './request-streams.ts'
-import type { RootWaitPolicy } from './root-deadline.ts'
+import type { RootWaitPolicy } from './root-outage-timeout.ts'
 import { SlotCalls } from './slot-calls.ts'
 
 /** Batching window for cancellations, and for jobs that clients resume after a restart. */

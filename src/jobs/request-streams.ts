@@ -3,7 +3,7 @@ import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Event } from '../wire/api/api.ts'
 import type { JobApi, AssignedRequestRef } from './port.ts'
-import { RootOutageTimeout, type RootWaitPolicy } from './root-deadline.ts'
+import { RootOutageTimeout, type RootWaitPolicy } from './root-outage-timeout.ts'
 
 interface RequestStreamsDeps {
   readonly clock: Clock

@@ -1,4 +1,4 @@
-/** The layout of the memory that token-taker.ts shares with its threads: integers, changed only with Atomics. */
+/** The layout of the memory that token-reclaimer.ts shares with its threads: integers, changed only with Atomics. */
 
 /** Maximum number of builds from which jobserver tokens are being reclaimed at once. */
 export const RECLAIM_FIFOS_MAX = 1024

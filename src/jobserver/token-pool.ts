@@ -2,12 +2,12 @@
  * Applies the token ledger's decisions to the jobserver FIFOs of all builds of one process.
  *
  * Giving a token is a write and takes effect at once. Taking reads the free tokens at once, and leaves the rest to
- * token-taker.ts, which reclaims each further token when a job of the build ends.
+ * token-reclaimer.ts, which reclaims each further token when a job of the build ends.
  */
 import type { Clock, Timer } from '../base/clock.ts'
 import { TokenLedger, type TokenAccount, type TokenSample } from './token-ledger.ts'
 import type { TokenFifo } from './token-fifo.ts'
-import { TokenReclaimer } from './token-taker.ts'
+import { TokenReclaimer } from './token-reclaimer.ts'
 
 /** Sampling interval. A token is lent after two idle samples, so within half a second. */
 const SAMPLE_MS = 200

@@ -15,7 +15,7 @@ import type { Drains } from './nodes/drains.ts'
 import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
 import type { RelayDesiredState } from './tree/relay-desired-state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
-import type { JobClassAnnouncer } from './tree/waiting-classes.ts'
+import type { JobClassAnnouncer } from './tree/job-class-announcer.ts'
 import { cpuRangeOf } from './state/cpu-range.ts'
 import type { DesiredNodeState, Grant } from './state/events.ts'
 import {

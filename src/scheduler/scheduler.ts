@@ -13,7 +13,7 @@ import type { Lease, SyncMessage } from '../wire/work/work-messages.ts'
 import type { Explainer } from './explain/explainer.ts'
 import type { Drains } from './nodes/drains.ts'
 import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
-import type { NodePlacementIndex } from './nodes/profiles.ts'
+import type { NodePlacementIndex } from './nodes/node-placement-index.ts'
 import type { Quarantine } from './nodes/quarantine.ts'
 import type { JobRefusalTracker } from './nodes/refusals.ts'
 import {
@@ -31,7 +31,7 @@ import type { ClientDownloads } from './state/client-downloads.ts'
 import { acceptsCachedResult } from './state/credentials.ts'
 import { hasNoChildWorkers } from './tree/subtree-offer.ts'
 import type { DesiredNodeState, Effect, Event, EventTime } from './state/events.ts'
-import type { DescendantNodes } from './state/members.ts'
+import type { DescendantNodes } from './state/descendant-nodes.ts'
 import {
   hasWorkLeft,
   isAttemptLive,

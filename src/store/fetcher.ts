@@ -13,7 +13,7 @@ import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/dig
 import { blobOf, type Entry, type Tree } from '../wire/core/tree.ts'
 import { CONCURRENT_FETCHES_MAX, SMALL_BLOB_BYTES_MAX, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
-import { WeightedSemaphore } from './byte-window.ts'
+import { WeightedSemaphore } from './weighted-semaphore.ts'
 import { splitIntoBatches } from './fetch/batches.ts'
 import { allFrom, Download, type FetchedBytes } from './fetch/download.ts'
 import { downloadBatch } from './fetch/download-batch.ts'

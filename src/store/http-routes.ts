@@ -8,7 +8,7 @@ import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:
 import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
-import { abortOnDisconnect } from '../io/async/client-left.ts'
+import { abortOnDisconnect } from '../io/async/abort-on-disconnect.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { writeAndFlush } from '../io/async/drained.ts'
 import {

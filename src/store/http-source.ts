@@ -35,7 +35,7 @@ import {
   type FetchRange,
   type WholeBlobResponse,
 } from './blob-source.ts'
-import { PresignedUrlReader } from './bucket/direct-reads.ts'
+import { PresignedUrlReader } from './bucket/presigned-url-reader.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'

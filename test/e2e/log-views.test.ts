@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { z } from 'zod'
-import { bearerTokenPath } from '../../src/node/api/web/access.ts'
+import { bearerTokenPath } from '../../src/node/api/web/web-authenticator.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import {
   freePort,

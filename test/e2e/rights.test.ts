@@ -1,7 +1,7 @@
 /** Calls every route and gRPC method as a non-member, as another member, and as the request's submitter. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { SignedHttpsTransport } from '../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../src/client/remote/signed-https-transport.ts'
 import { encode, Message, set } from '../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../src/gateway/grpc/status.ts'
 import * as m from '../../src/gateway/reapi/messages.ts'

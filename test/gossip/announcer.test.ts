@@ -6,7 +6,10 @@ import {
   ANNOUNCE_INTERVAL_MS_MIN,
   Announcer,
 } from '../../src/gossip/announcer.ts'
-import { singleIndexResolver, type IndexNodeResolver } from '../../src/gossip/directory.ts'
+import {
+  singleIndexResolver,
+  type IndexNodeResolver,
+} from '../../src/gossip/index-node-resolver.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
   ANNOUNCE_BYTES_MIN,

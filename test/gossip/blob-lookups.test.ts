@@ -1,7 +1,10 @@
 /** Blob lookups: message counts, caching, and the cost of a digest that no node has. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { singleIndexResolver, type IndexNodeResolver } from '../../src/gossip/directory.ts'
+import {
+  singleIndexResolver,
+  type IndexNodeResolver,
+} from '../../src/gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'

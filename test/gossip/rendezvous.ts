@@ -3,7 +3,7 @@
  * records (docs/adr/0011). The simulation and the tests of the announcer and the lookups run with it.
  */
 import { hash } from 'node:crypto'
-import type { IndexNodeResolver } from '../../src/gossip/directory.ts'
+import type { IndexNodeResolver } from '../../src/gossip/index-node-resolver.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 
 /** Index nodes that keep each record. */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { CompileTimeEstimator } from '../../src/compile/build/compile-times.ts'
-import { LocalCompileLimiter } from '../../src/compile/build/local-cpus.ts'
+import { LocalCompileLimiter } from '../../src/compile/build/local-compile-limiter.ts'
 import {
   Placement,
   type LocalRunTerms,

@@ -23,12 +23,12 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
   'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
-  'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,session-objects.ts,lacking-copies.ts}':
+  'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,path-keeper.ts,lacking-copies.ts}':
     ['e2e/eviction', 'e2e/soak/soak'],
   'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,nix-graph}.ts': [
     'e2e/prefetch',
   ],
-  'src/**/{optional-share,keeper-blob-fetcher,copy-routes,move-blobs,fetcher}.ts': [
+  'src/**/{optional-share,keeper-blob-fetcher,copy-routes,blob-transfer,fetcher}.ts': [
     'e2e/optional-writes',
   ],
   'src/worker/{throttle/*,sandbox/pauses.c}': ['worker/throttle/*', 'e2e/whole-worker'],
@@ -108,7 +108,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/registry',
   ],
   'src/**/{request-outputs,unpaged-outputs,older-downloads}.ts': ['e2e/partial-results'],
-  'src/client/api/lost-root.ts': ['e2e/lost-root'],
+  'src/client/api/unreachable-root.ts': ['e2e/lost-root'],
   'src/client/{api,outputs,upload}/*': ['e2e/get-large', 'e2e/no-store', 'cli/run/run'],
   'src/client/text/*': ['cli/views/*', 'cli/progress/*'],
   'src/cli/{cache/**,commands/{cache,token}.ts}': ['cli/cache/*', 'e2e/cache-commands'],
@@ -175,7 +175,10 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/{blobs,data-plane,relay,replicator,durability,late-announcements}',
   ],
   'src/{node/coordinator/pulls,store/registry}/*': ['e2e/registry'],
-  'src/node/{departure/*,coordinator/fleet/departures.ts}': ['e2e/safe-to-remove', 'e2e/hand-over'],
+  'src/node/{departure/*,coordinator/fleet/node-shutdown-tracker.ts}': [
+    'e2e/safe-to-remove',
+    'e2e/hand-over',
+  ],
   'src/node/{roots/*,state/*,elected-root.ts}': [
     'node/state/*',
     'e2e/roots/backup',

@@ -36,7 +36,7 @@ test('quick: tests are found through imports, helpers, programs and the browser'
   for (const [file, expected] of Object.entries({
     'src/jobs/part-sender.ts': 'jobs/job-queue',
     'src/node/departure/pass.ts': 'node/departure/hand-over',
-    'src/compile/lto/link.ts': 'e2e/thinlto',
+    'src/compile/lto/distributor-options.ts': 'e2e/thinlto',
     'src/worker/sandbox/mesh-filter.c': 'worker/sandbox/filter',
     'src/web/pages/queue.tsx': 'web/dashboard',
     'test/worker/sandbox/forbidden-calls.c': 'worker/sandbox/filter',

@@ -1,7 +1,7 @@
 /** Sessions, slots and the reports of direct jobs in the scheduler. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.ts'
+import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-job-updates.ts'
 import { schedulerTotals, waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { TRUSTED_BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'

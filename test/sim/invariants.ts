@@ -13,7 +13,7 @@ import {
   type Step,
 } from '../../src/scheduler/state/model.ts'
 import type { DesiredNodeState } from '../../src/scheduler/state/events.ts'
-import { REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/copies.ts'
+import { REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/output-replication.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Simulation } from './simulation.ts'
 

@@ -31,7 +31,7 @@ import { SimPathAuthority } from './sim-path-authority.ts'
 import type { Simulation } from './simulation.ts'
 import type { Orders, SimWorker } from './sim-worker.ts'
 import { checkRunsOnce } from './sim-slots.ts'
-import { compressInMemory } from '../../src/node/coordinator/driver/pack.ts'
+import { compressInMemory } from '../../src/node/coordinator/driver/compress-in-memory.ts'
 
 /** The state that survives a crash. */
 export class Disk {

@@ -1,5 +1,5 @@
 /** Direct jobs in a simulation: the slots of a worker, and the client that sends jobs to them. */
-import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.ts'
+import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-job-updates.ts'
 import type { ReportedDirectJob } from '../../src/scheduler/state/events.ts'
 import type { Attempt } from '../../src/scheduler/state/model.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'

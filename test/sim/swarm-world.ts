@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
-import { SwarmStateMachine, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
+import { SwarmStateMachine, type SwarmEffect } from '../../src/store/swarm/swarm-state-machine.ts'
 import { Dice } from './dice.ts'
 
 const FRAME_BYTES = 64 * 1024

@@ -8,7 +8,7 @@ import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
 import { openApi, type ApiBackend } from '../../src/node/api/http-server.ts'
 import { LiveQueries } from '../../src/node/api/live/live.ts'
 import { openPublicServer } from '../../src/node/api/public-server.ts'
-import { openWebAuthenticator } from '../../src/node/api/web/access.ts'
+import { openWebAuthenticator } from '../../src/node/api/web/web-authenticator.ts'
 import { WebListener } from '../../src/node/api/web/listener.ts'
 import { RootLogins } from '../../src/node/api/web/root-logins.ts'
 import { BrowserSessions } from '../../src/node/api/web/sessions.ts'
@@ -21,7 +21,7 @@ import {
   CallerAuthenticator,
   type Caller,
   type Principal,
-} from '../../src/node/trust/principals.ts'
+} from '../../src/node/trust/caller-authenticator.ts'
 import { permissionsOfCertificate } from '../../src/node/trust/peer-permissions.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { verifyCertificateSignature } from '../../src/wire/trust/certificate.ts'

@@ -17,7 +17,7 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { valueIfInRange } from '../../client/options/within.ts'
+import { valueIfInRange } from '../../client/options/value-in-range.ts'
 import {
   cacheTokenColumns,
   cacheTokenCreatedLine,

@@ -7,7 +7,7 @@ import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../clie
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { buildStartMs, logPrinter, type LogJobAndAttempt } from '../views/log-printer.ts'
-import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
+import { warnIfRootUnreachable } from '../../client/api/unreachable-root.ts'
 import { parseTimeOption } from '../../client/options/moment.ts'
 import { readLog } from '../../client/api/read-log.ts'
 import { refersToRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'

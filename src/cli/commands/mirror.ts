@@ -2,7 +2,7 @@
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { parseCid } from '../../wire/core/digest.ts'
 import { MirrorTest, MirrorView, type MirrorTestQuery } from '../../wire/blobs/mirrors.ts'

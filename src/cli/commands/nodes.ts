@@ -1,7 +1,7 @@
 /** `mesh nodes`: all nodes as a table, or one of them in full. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import {
   ForgetNodeResponse,
   JobView,

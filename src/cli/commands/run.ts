@@ -31,7 +31,7 @@ import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import { errorJson } from '../../base/error-report.ts'
 import { errorLines, toClientErrorReport } from '../../client/invocation/report-error.ts'
 import { checkWritable } from '../../client/outputs/output-directory.ts'
-import { ProjectInputFinder } from '../../compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../../compile/cc/project-input-finder.ts'
 import { inferInputFiles, isPathUnder, missingInputHint } from '../run/run-inputs.ts'
 import { downloadRunOutputs } from '../run/run-outputs.ts'
 import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
@@ -42,8 +42,8 @@ import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import { resultJson } from '../submit/follow.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
-import { CommandOutputStreamer } from '../run/run-log.ts'
+import { warnIfRootUnreachable } from '../../client/api/unreachable-root.ts'
+import { CommandOutputStreamer } from '../run/command-output-streamer.ts'
 import {
   EXIT_INTERRUPTED,
   followRun,
@@ -51,7 +51,7 @@ import {
   type RunDeps,
   type SubmittedRun,
 } from '../run/run-follow.ts'
-import { parseVmOptions } from '../run/run-vm.ts'
+import { parseVmOptions } from '../run/vm-options.ts'
 import { withRequiredProgram } from '../run/run-program.ts'
 import { offerSources } from '../../client/upload/source-offers.ts'
 

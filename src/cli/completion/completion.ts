@@ -11,7 +11,7 @@ import {
   type CommandTable,
   type CompletionChoices,
 } from './choices.ts'
-import type { CompletionItem } from './known-names.ts'
+import type { CompletionItem } from './placeholder-completers.ts'
 import { COMPLETION_SCRIPTS } from './scripts.ts'
 
 const FILES = ['FILE', 'PATH', 'DIR', 'ARG']
@@ -71,7 +71,7 @@ async function askNode(
   { choices, globals }: CompletionChoices,
 ): Promise<CompletionItem[]> {
   if (!choices.some(isPlaceholder)) return []
-  const { PLACEHOLDER_COMPLETERS } = await import('./known-names.ts')
+  const { PLACEHOLDER_COMPLETERS } = await import('./placeholder-completers.ts')
   const questions = [...new Set(choices)]
     .filter(isPlaceholder)
     .flatMap((choice) => PLACEHOLDER_COMPLETERS[choice] ?? [])

@@ -469,7 +469,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     ],
     options: [],
     exit: EXIT_QUERY,
-    load: async () => (await import('../commands/queries.ts')).status,
+    load: async () => (await import('../commands/status.ts')).status,
   },
   {
     name: 'nodes',

@@ -5,7 +5,7 @@
  * Imports only what `mesh version` needs; commands load the rest lazily.
  */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { spellingSuggestions } from '../../base/nearest.ts'
+import { spellingSuggestions } from '../../base/spelling-suggestions.ts'
 import { COMMANDS, COMMAND_GROUPS, COMMAND_SYNONYMS } from './command-table.ts'
 import {
   commandIndex,

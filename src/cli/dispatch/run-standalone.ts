@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments, CommandHandler } from '../../client/invocation/command.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
-import { nodeFlagOf } from '../../client/remote/find-route.ts'
+import { nodeFlagOf } from '../../client/remote/select-transport.ts'
 import { HeldPrivateNode } from '../../client/remote/private-node.ts'
 
 /** These commands need a node that runs on after them, or that has a port. */

@@ -23,7 +23,7 @@ import {
 } from '../../wire/core/names.ts'
 import { AnySystem } from '../../wire/core/systems.ts'
 import { ImageRequirement, IsolationRequirement, Layer } from './image-description.ts'
-import { spellingSuggestions } from '../../base/nearest.ts'
+import { spellingSuggestions } from '../../base/spelling-suggestions.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { isPathSegment } from '../../wire/core/tree.ts'
 import { JobExtensions } from '../../wire/jobs/job-extensions.ts'

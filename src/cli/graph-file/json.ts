@@ -1,6 +1,6 @@
 /** A JSON (RFC 8259) parser that tracks source positions and rejects duplicate keys. */
 import { describeLookalike } from '../../base/odd-characters.ts'
-import type { KeyPositionIndex } from '../../formats/outline.ts'
+import type { KeyPositionIndex } from '../../formats/key-position-index.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 import { scanWithinLimits } from './size-limits.ts'
 import { recordOf } from '../../base/record-of.ts'

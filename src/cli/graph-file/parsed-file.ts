@@ -1,7 +1,7 @@
 /** A parsed file with the source position of each value, so that errors can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
-import type { KeyPositionIndex, Position } from '../../formats/outline.ts'
+import { truncateText } from '../../base/truncate-text.ts'
+import type { KeyPositionIndex, Position } from '../../formats/key-position-index.ts'
 import { displayWidth } from '../../client/text/style.ts'
 
 export type KeyPath = readonly (string | number)[]

@@ -14,7 +14,7 @@ import { isDigest } from '../../wire/core/digest.ts'
 import { InputName } from '../../wire/core/names.ts'
 import { makeDownloadDerivation } from '../../wire/jobs/source-derivation.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
-import { spellingSuggestions } from '../../base/nearest.ts'
+import { spellingSuggestions } from '../../base/spelling-suggestions.ts'
 import {
   sourceDerivationName,
   type DerivationDescription,

@@ -1,5 +1,9 @@
 /** Refuses a derivation file that is over a limit, before its values are built or checked. */
-import { DEPTH_MAX, KeyPositionIndex, type KeyPositionIndexOptions } from '../../formats/outline.ts'
+import {
+  DEPTH_MAX,
+  KeyPositionIndex,
+  type KeyPositionIndexOptions,
+} from '../../formats/key-position-index.ts'
 import { INPUTS_MAX } from '../../wire/jobs/derivation.ts'
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'

@@ -1,6 +1,6 @@
 /** `mesh explain` and the generator of docs/errors.md, both based on the error table in base/errors.ts. */
 import { ERRORS, isErrorCode, MeshError, type ErrorCode } from '../../base/errors.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { wrap } from '../../client/text/wrap.ts'

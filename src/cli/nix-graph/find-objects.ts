@@ -19,7 +19,7 @@ import {
   type NixPathQuery,
   type PathRights,
 } from '../../wire/jobs/nix-object-messages.ts'
-import type { LocalNixStoreReader } from './local-objects.ts'
+import type { LocalNixStoreReader } from './local-nix-store-reader.ts'
 import type { LocalNixStore, Registration, SubstituterSettings } from './local-nix-store.ts'
 import { checkSubstituters, sortSubstituters } from './substituters.ts'
 

@@ -10,7 +10,7 @@ import { provenReferences } from '../../nix/proven-references.ts'
 import { CandidateHashSet, ReferenceScanner } from '../../formats/nix-references.ts'
 import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { LocalNixStoreReader } from './local-objects.ts'
+import type { LocalNixStoreReader } from './local-nix-store-reader.ts'
 import type { LocalNixStore, Registration } from './local-nix-store.ts'
 import { readDrvFile } from './read-derivations.ts'
 

@@ -11,7 +11,7 @@ import { inputBytesText } from '../../views/input-bytes.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
-import { applyCarriageReturns } from '../../client/text/redrawn-lines.ts'
+import { applyCarriageReturns } from '../../client/text/carriage-return-splitter.ts'
 import {
   displayWidth,
   padEnd,

@@ -7,7 +7,7 @@ import { dirname, join, normalize } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { shellQuote } from '../../base/quote.ts'
 import { segmentsOf } from '../../client/upload/compose-tree.ts'
-import { ProjectInputFinder } from '../../compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../../compile/cc/project-input-finder.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
 /** Matches the "file not found" messages of compilers, interpreters and shells. */

@@ -5,7 +5,7 @@ import type { LogStream } from '../../wire/logs/log-record.ts'
 import { printJson, type Context } from '../../client/invocation/context.ts'
 import type { LogRecordWithOffset } from '../../client/api/read-log.ts'
 import { EscapeFilter, type EscapePolicy } from '../../client/text/escape-filter.ts'
-import { CarriageReturnSplitter } from '../../client/text/redrawn-lines.ts'
+import { CarriageReturnSplitter } from '../../client/text/carriage-return-splitter.ts'
 
 export interface LogPrinter {
   print(record: LogRecordWithOffset): Promise<void>

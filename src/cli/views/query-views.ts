@@ -17,7 +17,7 @@ import { paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table, type Column, type TableOptions } from '../../client/text/table.ts'
 import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
 import { formatBucketStatus } from './bucket-text.ts'
-import { withoutAddress } from '../../base/connect-reason.ts'
+import { withoutAddress } from '../../base/connect-error-text.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 
 export interface ViewOptions extends TableOptions {

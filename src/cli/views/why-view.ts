@@ -6,7 +6,7 @@ import { displayWidth, padEnd, paint, printableLine, type Style } from '../../cl
 import { table } from '../../client/text/table.ts'
 import { wrap } from '../../client/text/wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
-import { requirementTableLines } from './why-matrix.ts'
+import { requirementTableLines } from './requirement-table.ts'
 import { loadText } from '../../views/load.ts'
 
 export interface WhyViewOptions {

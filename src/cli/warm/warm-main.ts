@@ -20,7 +20,11 @@ import {
   removeDeadSockets,
   removeSocket,
 } from '../../client/invocation/resident-sockets.ts'
-import { CommandExitedError, currentCommand, ResidentCommandRunner } from './warm-command.ts'
+import {
+  CommandExitedError,
+  currentCommand,
+  ResidentCommandRunner,
+} from './resident-command-runner.ts'
 import { watchFile, watchSources } from './watch-sources.ts'
 
 /** Idle timeout in a CI job, and under a preloaded library such as fakeroot, whose session it must not outlast. */
@@ -140,7 +144,7 @@ async function listen(): Promise<void> {
       idle.start((idleMs = Math.min(idleMs, PAUSE_MS)))
     // Preload the most latency-sensitive commands.
     if (purpose === 'cc') void import('../commands/cc.ts')
-    else void Promise.all([import('../commands/run.ts'), import('../commands/queries.ts')])
+    else void Promise.all([import('../commands/run.ts'), import('../commands/status.ts')])
   })
 }
 

@@ -2,7 +2,7 @@
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { LOG_RECORD_HEAD_BYTES, LogDecoder, type LogRecord } from '../../wire/logs/log-record.ts'
-import { LogResumeTracker } from '../../wire/logs/log-progress.ts'
+import { LogResumeTracker } from '../../wire/logs/log-resume-tracker.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 import type { Client } from './client.ts'
 import type { Context } from '../invocation/context.ts'

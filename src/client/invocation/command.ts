@@ -5,7 +5,7 @@
 import { splitCommandLine } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Context } from './context.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 
 export interface OptionSpec {
   readonly name: string

@@ -1,7 +1,7 @@
 /** The context of a command: streams, environment and clock. Created by main.ts or by tests. */
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
-import { wordWrapLines } from '../../base/fold.ts'
+import { wordWrapLines } from '../../base/word-wrap.ts'
 import { displayWidth, type Style } from '../text/style.ts'
 
 export interface Output {

@@ -1,6 +1,6 @@
 /** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
 import { MeshError } from '../../base/errors.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import { LIST_ROWS_MAX } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'

@@ -1,6 +1,6 @@
 /** Opens a member's connections to a node over HTTPS, or to the leader of several roots. */
 import type { Clock } from '../../base/clock.ts'
-import { connectErrorText } from '../../base/connect-reason.ts'
+import { connectErrorText } from '../../base/connect-error-text.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { IssuedCertificate } from '../../wire/trust/handshake.ts'

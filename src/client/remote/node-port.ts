@@ -16,7 +16,7 @@ import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { CLIENT_VERIFIES_HEADER, sha256, type BlobRef } from '../../wire/core/digest.ts'
 import { DELEGATION_HEADER } from '../../wire/trust/delegation.ts'
 import { JOB_FRAME_BYTES_MAX, JOB_STREAM_PATH } from '../../wire/work/job-messages.ts'
-import type { HttpTarget } from './route.ts'
+import type { HttpTarget } from './transport.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 const PORTS_MAX = 2_048

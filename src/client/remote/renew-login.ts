@@ -8,7 +8,7 @@ import { HANDSHAKE_RESPONSE_BYTES_MAX, JoinResponse } from '../../wire/trust/han
 import { RenewCertificateResponse } from '../../wire/api/members.ts'
 import type { Context } from '../invocation/context.ts'
 import { readLogin, writeLogin, type StoredLogin } from './login-file.ts'
-import type { HttpTarget, OutgoingCall } from './route.ts'
+import type { HttpTarget, OutgoingCall } from './transport.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 const PATH = pathOf('POST /api/renewals')

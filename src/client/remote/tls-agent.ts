@@ -8,7 +8,7 @@ import { connect, createSecureContext, type TLSSocket } from 'node:tls'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { SOCKETS_MAX } from './route.ts'
+import { SOCKETS_MAX } from './transport.ts'
 
 const CONNECT_MS = 10_000
 /** Half of what a node accepts from one address. */

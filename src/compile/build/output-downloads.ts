@@ -2,7 +2,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Client } from '../../client/api/client.ts'
 import { NodePort, withProgress, type TransferOptions } from '../../client/remote/node-port.ts'
-import { verifyBlobStream } from '../../files/checked-bytes.ts'
+import { verifyBlobStream } from '../../files/verify-blob-stream.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { BlobAccess, LOCATED_BLOBS_MAX, type NodeAccess } from '../../wire/api/node-access.ts'

@@ -9,7 +9,7 @@ import {
 } from '../../jobs/compile-scheduler.ts'
 import type { Job } from '../../jobs/port.ts'
 import type { CompileTimeEstimator, CompileTimeHistory } from './compile-times.ts'
-import type { LocalCompileLimiter } from './local-cpus.ts'
+import type { LocalCompileLimiter } from './local-compile-limiter.ts'
 
 /** The poll interval. Idle CPUs and stalled compiles raise no event. */
 const TICK_MS = 100

@@ -26,7 +26,7 @@ import {
 import { isClangTidy } from '../tools/tidy-programs.ts'
 import { isCompiler } from './command/compile-command.ts'
 import { hasClient } from '../../install/c-client.ts'
-import { LauncherWriter } from './launcher-files.ts'
+import { LauncherWriter } from './launcher-writer.ts'
 import { isBuildTool } from './nested-tools.ts'
 import { launcherHomeOf, writeToolHooks } from './tool-hooks.ts'
 

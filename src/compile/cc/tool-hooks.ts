@@ -9,7 +9,7 @@ import { BUILD_PID_ENV } from '../build/wrapper.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
 import { CMAKE_HOOK, CMAKE_HOOK_SUFFIX, initialCacheOf } from '../tools/cmake-hook.ts'
 import { COMPILER } from './command/compile-command.ts'
-import type { LauncherWriter } from './launcher-files.ts'
+import type { LauncherWriter } from './launcher-writer.ts'
 
 type Env = Context['env']
 

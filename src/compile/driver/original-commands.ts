@@ -2,7 +2,7 @@
 import type { Timer } from '../../base/clock.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
-import type { LocalCompileLimiter } from '../build/local-cpus.ts'
+import type { LocalCompileLimiter } from '../build/local-compile-limiter.ts'
 
 const DEPTH_MAX = 64
 const POLL_MS = 1_000

@@ -10,7 +10,7 @@ import type { Build, LocalCompileResult, RemoteCompileResult } from '../build/bu
 import { CancelledByUser } from '../build/cancellation.ts'
 import type { LocalRunTerms } from '../build/placement.ts'
 import { loggedReason, type CompileLogEntry } from '../build/build-log.ts'
-import type { LocalCompileLimiter } from '../build/local-cpus.ts'
+import type { LocalCompileLimiter } from '../build/local-compile-limiter.ts'
 import { UNCHECKED_MS_MAX } from '../inputs/file-index.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { because, isByChoice, type LocalReason } from '../local/local-reason.ts'

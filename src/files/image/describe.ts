@@ -4,7 +4,7 @@ import type { PutImageRequest } from '../../wire/images/images.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { ReadBlob } from '../materialize.ts'
 import { ImageRootFs } from './image-root-fs.ts'
-import { detectImageInfo } from './recognise.ts'
+import { detectImageInfo } from './detect-image-info.ts'
 
 export type ImageDescription = Pick<
   PutImageRequest,

@@ -1,6 +1,6 @@
 /** Reads paths in a tree as if chrooted into it: symlinks resolve within the tree, never on the host. */
 import { MeshError } from '../../base/errors.ts'
-import { verifyBlobStream } from '../checked-bytes.ts'
+import { verifyBlobStream } from '../verify-blob-stream.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { ReadBlob } from '../materialize.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'

@@ -1,6 +1,6 @@
 /** Stores the rows, console output and test logs of one stream as a tree of blobs. Holds one segment per table in memory. */
 import { messageOf } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { formatSize } from '../../base/units.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'

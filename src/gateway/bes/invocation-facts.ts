@@ -11,7 +11,7 @@ import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import { actionReportOf } from './action-counts.ts'
 import * as proto from './event-fields.ts'
-import { FAILURE_MESSAGE, millisecondsOf } from './event-rows.ts'
+import { FAILURE_MESSAGE, millisecondsOf } from './event-row-parser.ts'
 
 const { BUILD_EVENT: EVENT } = proto
 const EXIT_INTERRUPTED = 8

@@ -14,7 +14,7 @@ import type {
 import type { EventFile } from '../../wire/jobs/build-events.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { BUILD_EVENT, PROGRESS } from './event-fields.ts'
-import { EventRowParser } from './event-rows.ts'
+import { EventRowParser } from './event-row-parser.ts'
 import { EventWriter, type EventWriterDeps } from './event-writer.ts'
 import { InvocationFacts } from './invocation-facts.ts'
 

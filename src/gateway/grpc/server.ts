@@ -7,7 +7,7 @@ import {
 } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { drained } from '../../io/async/drained.ts'
 import { GrpcError, grpcErrorOf, STATUS } from './status.ts'
 

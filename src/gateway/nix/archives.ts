@@ -27,7 +27,7 @@ import { ownArchiveNameOf, type KeptArchive, type KeptArchives } from './kept-ar
 import type { Archive } from './responses.ts'
 import type { NixObjects } from './nix-objects.ts'
 import { archiveBytesMaxOf, receiveArchive, relayArchive } from './upstream-archive.ts'
-import { WeightedSemaphore } from '../../store/byte-window.ts'
+import { WeightedSemaphore } from '../../store/weighted-semaphore.ts'
 
 const COMPRESSED_BYTES_MIN = 4096
 /** A compressed archive that is larger than this share of its NAR is not worth its disk space. */

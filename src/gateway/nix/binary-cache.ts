@@ -8,7 +8,7 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { abortOnDisconnect } from '../../io/async/client-left.ts'
+import { abortOnDisconnect } from '../../io/async/abort-on-disconnect.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import type { NixObject } from '../../nix/closure.ts'
 import {

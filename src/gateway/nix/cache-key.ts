@@ -2,7 +2,7 @@
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { lazyResource } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/lazy-resource.ts'
 import { publicKeyFromSecret, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import { publicKeyOf, signBytes, type Signer } from '../../wire/core/signature.ts'

@@ -1,6 +1,6 @@
 /** Reads the values that Nix's two remote protocols have in common, within limits. */
 import { MeshError } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
 import type { NixDerivation } from '../../nix/derivation-text.ts'
 import { parseHash } from '../../nix/hash-text.ts'

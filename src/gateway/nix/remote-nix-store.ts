@@ -1,6 +1,6 @@
 /** The mesh as the store of one Nix client: valid paths, and builds of whole graphs from uploaded `.drv` files. */
 import { MeshError } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import { METADATA_FILE_BYTES_MAX, type NixObject } from '../../nix/closure.ts'
 import {

@@ -11,7 +11,7 @@ import { lazyRepeatedField, encodeWithoutCopy, encode, Message, set } from '../g
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import { readUnaryRequest, unary } from '../grpc/unary.ts'
-import { ZstdBlobCodec } from './compressed-blobs.ts'
+import { ZstdBlobCodec } from './zstd-blob-codec.ts'
 import {
   REAPI_PACKAGE,
   digestMessage,

@@ -25,7 +25,7 @@ import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
 import { eventsOf, type GatewayRequestApi } from '../requests.ts'
 import { digestMessage, SHA256, requireSha256 } from './messages.ts'
-import { RootOutageTimeout } from '../../jobs/root-deadline.ts'
+import { RootOutageTimeout } from '../../jobs/root-outage-timeout.ts'
 import { ROOT_WAIT_POLICY } from './job-port.ts'
 import * as proto from './fields.ts'
 

@@ -1,6 +1,6 @@
 /** Connects the job queue to this node's API, with the credentials of one gRPC call. */
 import type { JobApi } from '../../jobs/port.ts'
-import type { RootWaitPolicy } from '../../jobs/root-deadline.ts'
+import type { RootWaitPolicy } from '../../jobs/root-outage-timeout.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'

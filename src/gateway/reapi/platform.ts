@@ -3,7 +3,7 @@
  * ones, since the action would otherwise wait forever for a matching node.
  */
 import { MeshError } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { parseSize } from '../../base/units.ts'
 import { DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { Feature } from '../../wire/core/names.ts'

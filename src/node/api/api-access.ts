@@ -5,7 +5,7 @@ import { hasPermission } from '../../wire/trust/roles.ts'
 import { ROUTES } from '../../wire/routes/route-table.ts'
 import type { Permission } from '../../wire/routes/route.ts'
 import { permissionDeniedError } from '../trust/denied.ts'
-import type { Principal } from '../trust/principals.ts'
+import type { Principal } from '../trust/caller-authenticator.ts'
 
 /** The pattern of the routes that a node forwards to the coordinator, which checks their permissions. */
 export const FORWARDED_ROUTE_PATTERN = '/api/*'

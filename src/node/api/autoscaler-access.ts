@@ -4,7 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import { AUTOSCALE_TOKEN_SCOPE, CACHE_TOKEN_PREFIX } from '../../wire/caches/caches.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
-import { bearerTokenIn } from './web/access.ts'
+import { bearerTokenIn } from './web/web-authenticator.ts'
 
 const PATH: string = pathOf('GET /api/autoscale')
 

@@ -11,7 +11,7 @@ import {
 } from '../../wire/jobs/build-details.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
-import type { Caller } from '../trust/principals.ts'
+import type { Caller } from '../trust/caller-authenticator.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
 import { callRoute } from '../../wire/routes/route-call.ts'
 

@@ -1,6 +1,6 @@
 /** Opens a node's API lazily, at its first request: the router costs time and memory, and most workers get none. */
 import type { RequestListener } from 'node:http'
-import { lazyResource } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/lazy-resource.ts'
 import type { Api, ApiBackend, ListenerName } from './http-server.ts'
 
 export function lazyApi(backend: ApiBackend): Api {

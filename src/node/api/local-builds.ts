@@ -2,7 +2,7 @@
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import type { LocalBuildCpuGrant } from '../../wire/machines/local-build.ts'
-import type { LocalBuildCpus } from '../machine/local-build-cpus.ts'
+import type { LocalBuildCpus } from '../machine/local-build-cpu-pool.ts'
 import { serveRoute } from './serve-route.ts'
 
 /** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */

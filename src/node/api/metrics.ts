@@ -2,7 +2,7 @@
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
 import { FallbackReason, type FallbackCounts } from '../../wire/jobs/fallbacks.ts'
 import type { FailingTask } from '../../wire/api/node-health.ts'
-import type { DurationHistogram, JobMetrics } from '../coordinator/driver/job-tally.ts'
+import type { DurationHistogram, JobMetrics } from '../coordinator/driver/job-metrics.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus, CopyReason } from '../../wire/blobs/copies.ts'
 import type { CopyCounts } from '../blobs/replicator.ts'

@@ -24,7 +24,7 @@ import {
 import type { PublicCall, PublicRouteDeps } from './public-call.ts'
 import { pathOf } from './web/listener.ts'
 import { isBuildLogPath } from './web/pages.ts'
-import { INSTALL_PATH } from './web/program-file.ts'
+import { INSTALL_PATH } from './web/mesh-executables.ts'
 
 /** Pattern of the metric lines that contain a cache name. */
 const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm

@@ -11,7 +11,7 @@ import { FULL_NODES_HINT, LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
-import type { Caller } from '../trust/principals.ts'
+import type { Caller } from '../trust/caller-authenticator.ts'
 import { CoordinatorTotals, type FullNode } from '../../wire/api/totals.ts'
 import { pathOf, type ApiPath } from '../../wire/routes/route-path.ts'
 

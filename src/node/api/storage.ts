@@ -2,7 +2,7 @@
 import type { FastifyInstance } from 'fastify'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { abortOnDisconnect } from '../../io/async/client-left.ts'
+import { abortOnDisconnect } from '../../io/async/abort-on-disconnect.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space-manager.ts'
 import type { StoredPin } from '../../store/retention/pins.ts'

@@ -15,7 +15,7 @@ import {
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { memoizeLast } from '../../base/memoize-last.ts'
-import { addressPrefixOf } from '../../base/network-of.ts'
+import { addressPrefixOf } from '../../base/address-prefix.ts'
 import { hasFirstTlsRecord, isMemberHello, alpnProtocolOf } from './client-hello.ts'
 import { ignoreResponseErrors } from './response-errors.ts'
 

@@ -9,7 +9,7 @@ import { deadline, sleep, type Clock, type Timer } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import {
   COPY_PROBLEM_CHARS_MAX,

@@ -28,7 +28,7 @@ import { CacheSaver } from './cache-saver.ts'
 import { gatherBlobs, type GatherBlobsDeps } from './gatherer.ts'
 import { BucketHoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
-import { BucketWorkPoller } from './root-link.ts'
+import { BucketWorkPoller } from './bucket-work-poller.ts'
 import type { AskJson } from '../../wire/routes/route-call.ts'
 
 const ROUND_MS = 1_000

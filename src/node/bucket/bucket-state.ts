@@ -1,6 +1,6 @@
 /** Describes a store node's bucket for `mesh status` and `mesh du`. */
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { protectedBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'

@@ -13,9 +13,9 @@ import { CACHE_TOKEN_PREFIX } from '../../wire/caches/caches.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
-import type { Principal, CallerAuthenticator } from '../trust/principals.ts'
+import type { Principal, CallerAuthenticator } from '../trust/caller-authenticator.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
-import type { CacheCatalogPoller } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './cache-catalog-poller.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** Maximum number of OIDC access grants, and of verified bearer tokens, kept in memory. */

@@ -4,7 +4,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { ObjectIndex, LEGACY_OBJECT_INDEX } from '../../gateway/nix/object-index.ts'
 import { diskSpace } from '../../io/fs/disk-space.ts'
-import { LocalCacheSet, type LocalCacheCatalog } from '../../store/caches/cache-scope.ts'
+import { LocalCacheSet, type LocalCacheCatalog } from '../../store/caches/local-cache-set.ts'
 import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
 import { startMigration } from '../../store/caches/migration.ts'
 import { Replica } from '../../store/caches/replica.ts'
@@ -14,7 +14,7 @@ import { LEGACY_ACTION_CACHE_FORMAT } from '../../store/results/old-format.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { Document } from '../state/documents.ts'
 import { KeeperLookups } from './keeper-lookups.ts'
-import { DurableActionCacheState } from './result-state.ts'
+import { DurableActionCacheState } from './durable-action-cache-state.ts'
 
 export interface CacheIndex extends AsyncDisposable {
   readonly table: EntryTable

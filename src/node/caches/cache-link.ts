@@ -2,7 +2,7 @@
 import type * as z from 'zod'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { CacheCall, CacheFrame } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'

@@ -23,7 +23,7 @@ import {
 } from '../blobs/verified-copies.ts'
 import type { CachePeers } from './cache-peers.ts'
 import { LackingCopies, type WantedCopy } from './lacking-copies.ts'
-import type { BlobFetchPass } from './keeper-goal.ts'
+import type { BlobFetchPass } from './keeper-blob-sync.ts'
 
 const NO_SOURCE = 'no connected node has it'
 /** Number of trees in one download. */

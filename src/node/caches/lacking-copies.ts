@@ -8,7 +8,7 @@ import { findIncompleteEntries, type BlobEntry } from '../../store/incomplete-en
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { encodeTree } from '../../wire/core/tree.ts'
 import { findUnconfirmed, storeHolder } from '../blobs/verified-copies.ts'
-import type { BlobFetchPass } from './keeper-goal.ts'
+import type { BlobFetchPass } from './keeper-blob-sync.ts'
 
 /** Number of damaged blobs that are replaced whatever their age. */
 const DAMAGED_MAX = 10_000

@@ -1,5 +1,5 @@
 /** Lazily opens a node's cache service, which most nodes never need. */
-import { lazyResource } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/lazy-resource.ts'
 import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
 import { CACHE_FRAME_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'

@@ -6,8 +6,8 @@ import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { COPY_BATCH_DELAY_MS } from '../blobs/copy-goal.ts'
 import type { CachePeers } from './cache-peers.ts'
-import type { CacheCatalogPoller } from './catalog-follower.ts'
-import { KeeperBlobSync } from './keeper-goal.ts'
+import type { CacheCatalogPoller } from './cache-catalog-poller.ts'
+import { KeeperBlobSync } from './keeper-blob-sync.ts'
 import {
   KeeperBlobFetcher,
   type KeeperBlobFetcherDeps,

@@ -7,7 +7,7 @@ import { isPeerUnavailable, type BackgroundTasks } from '../../base/background-t
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
-import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
+import type { LocalCacheSet } from '../../store/caches/local-cache-set.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import {
@@ -17,7 +17,7 @@ import {
   type CacheEntry,
 } from '../../wire/caches/cache-messages.ts'
 import type { CachePeer } from './cache-peers.ts'
-import type { CacheCatalogPoller } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './cache-catalog-poller.ts'
 import type { Keeper } from './open-keeper.ts'
 import { BatchDelay } from '../../base/batch-delay.ts'
 

@@ -4,13 +4,13 @@
  */
 import type { Logger } from 'pino'
 import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
-import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
+import type { LocalCacheSet } from '../../store/caches/local-cache-set.ts'
 import { isCacheEntryCleared } from '../../store/caches/entry-rules.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { CacheCatalogPoller } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './cache-catalog-poller.ts'
 
 const SWEEP_MS = 60_000
 /** Number of values evicted per batch. Large, because the store walks all pins and retainers for each batch. */

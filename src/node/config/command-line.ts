@@ -1,7 +1,7 @@
 /** The flags of `mesh-node`: one for each setting, each with a line of help. */
 import { splitCommandLine, type OptionSyntax } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import { parseBoolean } from './config-values.ts'
 import { SETTINGS } from './settings.ts'
 

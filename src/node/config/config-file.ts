@@ -1,7 +1,12 @@
 /** A parsed TOML configuration file that keeps source positions, so that errors can quote the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
-import { DEPTH_MAX, KeyPositionIndex, type Path, type Position } from '../../formats/outline.ts'
+import { truncateText } from '../../base/truncate-text.ts'
+import {
+  DEPTH_MAX,
+  KeyPositionIndex,
+  type Path,
+  type Position,
+} from '../../formats/key-position-index.ts'
 import { TomlSyntaxError, parseTomlValue } from '../../formats/toml-value.ts'
 
 const EXCERPT_COLUMNS_MAX = 160

@@ -1,8 +1,8 @@
 /** Turns configuration errors into user-facing messages with a source location and a suggestion. */
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
-import { spellingSuggestions } from '../../base/nearest.ts'
-import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
+import { spellingSuggestions } from '../../base/spelling-suggestions.ts'
+import { describeSchemaIssue } from '../../wire/jobs/describe-schema-issue.ts'
 import type { ConfigFile } from './config-file.ts'
 import { IMAGE_KEYS } from './image-settings.ts'
 import { POLICY_KEYS } from './policy-settings.ts'

@@ -4,7 +4,7 @@
  * Capacity drops quickly and rises slowly (as in FASTBuild's worker modes: up in 5 s, down twice as fast), so a
  * returning user does not wait and short load spikes cause no flapping. The measurements exclude mesh's own builds.
  */
-import type { MachineLoadSample } from './reading.ts'
+import type { MachineLoadSample } from './machine-load-sample.ts'
 import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours.ts'
 
 export const WORKER_POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const

@@ -56,7 +56,7 @@ import {
 } from './calls/coordinator.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type RetentionStore } from '../blobs/keep-and-check.ts'
-import { runBlobTransfer } from '../blobs/move-blobs.ts'
+import { runBlobTransfer } from '../blobs/blob-transfer.ts'
 import { problemResponse } from '../process/problem.ts'
 import { requireParentCall } from '../trust/link-rules.ts'
 import { usesSecrets } from '../trust/secret-vault.ts'
@@ -65,16 +65,16 @@ import {
   SUBMISSION_SIGNATURE_TTL_MS,
   type Caller,
   type CallerAuthenticator,
-} from '../trust/principals.ts'
+} from '../trust/caller-authenticator.ts'
 import { BuildUpdateRouter, isBuildUpdate } from './build-update-router.ts'
 import { forwardNodeCommands } from './uplink/forward-node-commands.ts'
 import { syncImagePins } from './blobs/image-pins.ts'
 import { HandOverResponse } from '../../wire/caches/hand-over.ts'
 import type { ParentStatus } from '../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
-import { checkMayControlRequest } from './routes/api-rules.ts'
+import { checkMayControlRequest } from './routes/api-authorizer.ts'
 import { openOutbox, type Outbox } from './uplink/outbox.ts'
-import { mergeListResponses } from './queries/join-lists.ts'
+import { mergeListResponses } from './queries/merge-list-responses.ts'
 import { isPermanentRejection, OutgoingRequests } from './uplink/outgoing-requests.ts'
 import { hasEndEvent, encodeEventLines } from './driver/event-feed.ts'
 import { decodePathSegment, urlOfPath } from './calls/api-path.ts'

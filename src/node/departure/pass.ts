@@ -21,7 +21,7 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { findUnconfirmed } from '../blobs/verified-copies.ts'
 import type { BucketSaver, BucketContents } from '../bucket/bucket-saver.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
-import type { HandOverReceiverDeps } from './offer-receiver.ts'
+import type { HandOverReceiverDeps } from './hand-over-receiver.ts'
 import {
   Successors,
   type HandOverPassOptions,

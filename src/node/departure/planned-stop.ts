@@ -1,6 +1,6 @@
 /** Sequences a planned stop: one hand-over while running builds finish, and another for their outputs. */
 import { deadline, type Clock } from '../../base/clock.ts'
-import type { LocalWorkerLink } from '../machine/own-node.ts'
+import type { LocalWorkerLink } from '../machine/local-worker-link.ts'
 import type { HandOver } from './hand-over.ts'
 
 /** Maximum wait for an offline root to accept results. Bounded: the root may need this machine's resources to start. */

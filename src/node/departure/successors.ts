@@ -18,7 +18,7 @@ import type { BlobTransfers } from '../blobs/blobs.ts'
 import { uploadCopier } from '../blobs/copy-routes.ts'
 import { transferTimeoutMs } from '../blobs/transfer-limit.ts'
 import { copyUntilConfirmed, findUnconfirmed, type CopyHolder } from '../blobs/verified-copies.ts'
-import type { HandOverReceiverDeps } from './offer-receiver.ts'
+import type { HandOverReceiverDeps } from './hand-over-receiver.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** How long a successor may answer that it is busy with one offer, plus the time to transfer its blobs. */

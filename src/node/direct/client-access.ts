@@ -9,7 +9,7 @@ import { DELEGATION_TTL_MS, signDelegation } from '../../wire/trust/delegation.t
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
-import type { Principal } from '../trust/principals.ts'
+import type { Principal } from '../trust/caller-authenticator.ts'
 
 interface Deps {
   readonly clock: Clock

@@ -4,7 +4,7 @@
  * A handshake costs this node milliseconds and the dialer almost nothing, so handshakes are rate-limited per address.
  * Accepted peers are refunded, so a whole site can reconnect at once.
  */
-import { addressPrefixOf } from '../../base/network-of.ts'
+import { addressPrefixOf } from '../../base/address-prefix.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Handshake rate limit per address. The burst allows for many nodes behind one NAT. */

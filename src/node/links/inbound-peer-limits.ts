@@ -13,7 +13,7 @@ import type {
 import type { Logger } from 'pino'
 import { preciseNowMs, sleep, threadCpuMs, type Clock } from '../../base/clock.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { PeerTimeBudgets } from './time-shares.ts'
+import { PeerTimeBudgets } from './peer-time-budgets.ts'
 import { HandshakeLimiter } from './handshake-limiter.ts'
 import type { FrameReadHooks } from './frame-stream.ts'
 import { PacedMuxer, type PacedMuxerDeps } from './paced-muxer.ts'

@@ -9,7 +9,7 @@ import type { Connection, Libp2p, Listener, PeerId, Stream } from '@libp2p/inter
 import type { Multiaddr } from '@multiformats/multiaddr'
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { connectErrorText } from '../../base/connect-reason.ts'
+import { connectErrorText } from '../../base/connect-error-text.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { allPids } from '../../proc/process-stat.ts'
@@ -21,7 +21,7 @@ import { frameStream } from './frame-stream.ts'
 import { HandshakeEncrypter, type HandshakeHandler } from './handshake-encrypter.ts'
 import { PENDING_HANDSHAKES_MAX } from './handshake-limiter.ts'
 import { InboundPeerLimits, DELAYED_CONNECTIONS_MAX } from './inbound-peer-limits.ts'
-import { AddressLossMonitor, ownAddresses } from './lost-addresses.ts'
+import { AddressLossMonitor, ownAddresses } from './address-loss-monitor.ts'
 
 /** How long the listen addresses are cached. */
 const ADDRESSES_MS = 2_000

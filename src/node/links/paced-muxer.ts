@@ -8,7 +8,7 @@ import type {
   StreamMuxer,
   StreamMuxerFactory,
 } from '@libp2p/interface'
-import type { PeerTimeBudgets } from './time-shares.ts'
+import type { PeerTimeBudgets } from './peer-time-budgets.ts'
 
 /** Bytes processed per event loop turn for a peer that has exceeded its budget. */
 const PIECE_BYTES = 4 * 1024

@@ -7,7 +7,7 @@
 import type { Worker } from '../../worker/worker.ts'
 import type { SharingPolicyWire } from '../../wire/machines/policy.ts'
 import type { Resources } from '../../wire/work/work-messages.ts'
-import type { LocalBuildCpuPool } from './local-build-cpus.ts'
+import type { LocalBuildCpuPool } from './local-build-cpu-pool.ts'
 import type { PolicyController } from './policy-controller.ts'
 
 export interface WorkerCpuDividerDeps {

@@ -1,6 +1,6 @@
 /** Reports this node's failing background tasks and its full store to the root. A healthy node sends nothing. */
 import type { BackgroundTasks } from '../../base/background-tasks.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import {
   FAILING_TASKS_MAX,
   HEALTH_TEXT_MAX,

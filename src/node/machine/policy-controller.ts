@@ -15,7 +15,7 @@ import {
   type PolicySettings,
   type WorkerPolicyState,
 } from '../config/policy.ts'
-import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../config/reading.ts'
+import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../config/machine-load-sample.ts'
 import type { ReadSensors } from './sensors/sensors.ts'
 import {
   localTimeConverter,

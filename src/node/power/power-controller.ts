@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { lazyResource, type LazyResource } from '../../base/on-demand.ts'
+import { lazyResource, type LazyResource } from '../../base/lazy-resource.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import {
   JOIN_TOKEN_SECRET_NAME,

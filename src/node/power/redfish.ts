@@ -1,7 +1,7 @@
 /** Power driver for Redfish (DSP0266): finds the machine's system resource and invokes its reset action. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { lazyResource } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/lazy-resource.ts'
 import type { PowerDriverDeps, PowerDriver, PowerTarget, PowerOperation } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
 import { redfishService } from './redfish-service.ts'

@@ -3,7 +3,7 @@
  * I/O; the only state is how long each machine has been idle or wanted.
  */
 import { formatTimeLimit, plural } from '../../base/units.ts'
-import type { BootingNode, ClassBacklog } from '../../scheduler/explain/pressures.ts'
+import type { BootingNode, ClassBacklog } from '../../scheduler/explain/class-backlogs.ts'
 import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
 import type { MachineView, AutoscaleThresholds } from '../../wire/machines/machines.ts'

@@ -7,8 +7,8 @@ import {
   type SystemErrorCodeMap,
 } from '../../base/error-report.ts'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
-import { wordWrapText } from '../../base/fold.ts'
-import { closestWords } from '../../base/nearest.ts'
+import { wordWrapText } from '../../base/word-wrap.ts'
+import { closestWords } from '../../base/spelling-suggestions.ts'
 import { COMMANDS } from './commands/command-table.ts'
 import type { NodeCommand, CustomFlagsCommand } from './commands/node-command.ts'
 import { nodeHelp } from './commands/node-help.ts'

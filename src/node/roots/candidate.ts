@@ -22,7 +22,7 @@ import {
 } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
 import type { Documents } from '../state/documents.ts'
-import { RestoreTracker } from '../state/restoration.ts'
+import { RestoreTracker } from '../state/restore-tracker.ts'
 import { readAuthority } from '../trust/authority-key.ts'
 import { requestedMeshSettings } from '../trust/own-settings.ts'
 import { Election, removedRootError } from './election.ts'

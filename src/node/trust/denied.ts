@@ -1,7 +1,7 @@
 /** Ownership checks, and the error for a principal that lacks a role. */
 import { MeshError } from '../../base/errors.ts'
 import { OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
-import type { Principal } from './principals.ts'
+import type { Principal } from './caller-authenticator.ts'
 
 /** Returns whether `user` is the principal or a user on its node: `ann/local` belongs to `ann`. */
 export const belongsToPrincipal = (user: string, principal: Pick<Principal, 'user'>): boolean =>

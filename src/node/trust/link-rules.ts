@@ -1,6 +1,6 @@
 /**
  * Role-based authorization of messages between a parent and a child. Forwarded user requests are authorized by the node
- * that handles them (principals.ts).
+ * that handles them (caller-authenticator.ts).
  */
 import { MeshError } from '../../base/errors.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'

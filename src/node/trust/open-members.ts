@@ -27,8 +27,8 @@ import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
 import { TrustGossip } from './trust-gossip.ts'
 import { isPolicy } from '../../wire/trust/trust-fact.ts'
-import { ChildrenWithoutVmPolicy } from './older-children.ts'
-import { CallerAuthenticator } from './principals.ts'
+import { ChildrenWithoutVmPolicy } from './children-without-vm-policy.ts'
+import { CallerAuthenticator } from './caller-authenticator.ts'
 import {
   permissionsOfCertificate,
   FULL_PERMISSIONS,

@@ -40,7 +40,7 @@ import {
 } from '../../wire/trust/trust-fact.ts'
 import { verifyRenewalProof } from '../../wire/trust/renewal-proof.ts'
 import { wasLostInRestore } from '../../wire/trust/roots.ts'
-import type { RestoreTracker } from '../state/restoration.ts'
+import type { RestoreTracker } from '../state/restore-tracker.ts'
 import { belongsToPrincipal } from './denied.ts'
 import { outdatedCaKeyError, type AuthorityKey } from './authority-key.ts'
 import type { MemberRegistry } from './member-registry.ts'

@@ -29,7 +29,7 @@ import { isExternalHost } from '../links/own-hosts.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { fileBackedDocuments, type Document } from '../state/documents.ts'
 import type { DurableState } from '../state/durable-state.ts'
-import { RestoreTracker } from '../state/restoration.ts'
+import { RestoreTracker } from '../state/restore-tracker.ts'
 import {
   makeAuthority,
   outdatedCaKeyError,

@@ -19,12 +19,12 @@ import {
   isWorker,
   type ClassNodeMatchCache,
   type ClassNodeMatches,
-} from './class-view.ts'
+} from './class-node-match-cache.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { QueueOrder } from './order.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { WaitingJobs } from '../plan/waiting.ts'
-import type { OutputReplication } from '../plan/copies.ts'
+import type { OutputReplication } from '../plan/output-replication.ts'
 import { cpuOverrideOfSteps } from '../state/cpu-range.ts'
 import type { EventTime } from '../state/events.ts'
 import {
@@ -43,9 +43,9 @@ import {
   mergeRelayExplanations,
   type WaitExplanationContext,
 } from './merge.ts'
-import { nodeMatchRow } from './rows.ts'
+import { nodeMatchRow } from './node-match-row.ts'
 import { loadView, pauseReasonOf } from './pause.ts'
-import { classBacklogsOf, type ClassBacklog } from './pressures.ts'
+import { classBacklogsOf, type ClassBacklog } from './class-backlogs.ts'
 import { estimateStart, type StartEstimate } from './start.ts'
 import { formatRoughDuration } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'

@@ -23,9 +23,9 @@ import {
   type Step,
   type WaitReason,
 } from '../state/model.ts'
-import { busyCpusOf } from '../nodes/occupancy.ts'
+import { busyCpusOf } from '../nodes/node-resource-tracker.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { firstDifferingVote, votesWantedBy } from '../state/votes.ts'
+import { firstDifferingVote, votesWantedBy } from '../state/verification-history.ts'
 import type { EventTime } from '../state/events.ts'
 import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import { loadView, pauseReasonOf } from './pause.ts'

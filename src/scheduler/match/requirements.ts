@@ -3,9 +3,9 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.ts'
 import { hostSystemsOf, BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import { imageUseBySystem } from './job-places.ts'
-import { verificationSystemOf, verificationMachineOf } from '../state/votes.ts'
+import { verificationSystemOf, verificationMachineOf } from '../state/verification-history.ts'
 import { mergeUserlands } from './userlands.ts'
-import { RequirementCache } from './recent-requirements.ts'
+import { RequirementCache } from './requirement-cache.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import { requiredUserlandsOf, isAttemptLive, type Step } from '../state/model.ts'
@@ -22,7 +22,7 @@ export function requirementOf(waiters: Iterable<Step>): Requirement {
   return only === undefined ? requirementOfAll(steps) : recent.of(only)
 }
 
-/** Computes the requirement uncached. The cache in recent-requirements.ts must compare every step field read here. */
+/** Computes the requirement uncached. The cache in requirement-cache.ts must compare every step field read here. */
 function requirementOfAll(steps: readonly Step[]): Requirement {
   let first: Step | undefined
   let memoryBytes = 0

@@ -7,16 +7,16 @@
  */
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
-import type { LeaseForwarder } from '../tree/relays.ts'
+import type { LeaseForwarder } from '../tree/lease-forwarder.ts'
 import type { NodeStateUpdater } from '../nodes/node-state-updater.ts'
 import type { WaitingJobs } from './waiting.ts'
 import type { Drains, ActiveDrain } from '../nodes/drains.ts'
-import type { OutputReplication } from './copies.ts'
+import type { OutputReplication } from './output-replication.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import { hasWorkLeft, isAttemptLive, lacksPieces, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { OpenRequests } from '../work/open-requests.ts'
-import type { SlotProvisioner } from '../work/slot-supply.ts'
+import type { SlotProvisioner } from '../work/slot-provisioner.ts'
 import type { StepJobLinker } from '../work/steps.ts'
 
 interface Deps {

@@ -4,7 +4,7 @@
  */
 import type { JobDeferral, QueueItem } from '../queue/classes.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { fitsCapacity, type CapacityForecast } from '../queue/forecast.ts'
 import {
   acceptsLeases,

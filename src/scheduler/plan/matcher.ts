@@ -9,7 +9,7 @@ import { compareQueueItems, type QueueItem, type JobClass } from '../queue/class
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ChangeReconciler } from './change-reconciler.ts'
 import type { Reservations } from './reservations.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { LeaseGranter } from '../work/grants.ts'

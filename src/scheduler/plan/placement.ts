@@ -6,7 +6,7 @@
  * job, load comes first. A job may decline a free node for a bounded time (delay-scheduling.ts), and the next job of its class
  * then gets the node. A node to which its inputs were sent (input-prefetch.ts) wins if it is nearly as good.
  *
- * The cost depends on the number of node kinds (profiles.ts), not on the number of nodes or jobs.
+ * The cost depends on the number of node kinds (node-placement-index.ts), not on the number of nodes or jobs.
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
@@ -22,7 +22,7 @@ import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { DelayScheduling } from './delay-scheduling.ts'
 import type { InputPrefetch } from './input-prefetch.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import {
   environmentFor,

@@ -3,7 +3,7 @@
  * back when it ends; a busy slot would keep them for a whole build.
  */
 import { acceptsLeases, requiredResourcesOf } from '../nodes/kinds.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { fitsCapacity } from '../queue/forecast.ts'
 import { compareQueueItems, type QueueItem } from '../queue/classes.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
@@ -12,7 +12,7 @@ import type { FairShares } from '../queue/shares.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, unfinishedStepsOf, type Attempt, type Request } from '../state/model.ts'
 import type { SlotDemand, Sessions } from '../work/sessions.ts'
-import type { SlotProvisioner } from '../work/slot-supply.ts'
+import type { SlotProvisioner } from '../work/slot-provisioner.ts'
 import type { Reservations } from './reservations.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

@@ -4,7 +4,7 @@
  */
 import { BUILTIN_FETCH, hostSystemsOf } from '../../wire/jobs/derivation.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import type { StepRestarter } from '../work/step-restarter.ts'
 import type { StepJobLinker } from '../work/steps.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
@@ -21,7 +21,7 @@ import {
 import { stepsToRetry } from '../state/steps-to-retry.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import { requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
-import { barredNodesOf } from '../state/votes.ts'
+import { barredNodesOf } from '../state/verification-history.ts'
 import { waitsForDependency } from '../state/dependencies.ts'
 
 /** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */

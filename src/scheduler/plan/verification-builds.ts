@@ -5,14 +5,14 @@ import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Matcher } from './matcher.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { LeaseGranter } from '../work/grants.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import { canStart, environmentFor } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { bestRelayOfferFor } from '../nodes/offers.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
-import { barredNodesOf, buildersOf } from '../state/votes.ts'
+import { barredNodesOf, buildersOf } from '../state/verification-history.ts'
 
 /** Interval between checks of running jobs that need more verification builds. */
 const LOOK_MS = 1_000

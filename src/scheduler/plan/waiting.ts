@@ -4,7 +4,7 @@ import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
-import { FullWorkers } from '../work/lack-of-space.ts'
+import { FullWorkers } from '../work/full-workers.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import { waitLimitOf, type JobClassQueues } from '../queue/queue.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
@@ -13,7 +13,7 @@ import type { StepJobLinker } from '../work/steps.ts'
 import type { PoisonJobs } from '../work/poison.ts'
 import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { describeNodeMismatch } from '../match/match.ts'
 import {
   failureOf,
@@ -24,12 +24,12 @@ import {
   type Step,
 } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { isAuditJob } from '../state/votes.ts'
+import { isAuditJob } from '../state/verification-history.ts'
 import { canShareJob } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
-import type { SlotProvisioner } from '../work/slot-supply.ts'
-import type { DirectJobRecorder } from '../work/slot-reports.ts'
-import type { DirectJobAdmission } from '../work/clearing.ts'
+import type { SlotProvisioner } from '../work/slot-provisioner.ts'
+import type { DirectJobRecorder } from '../work/direct-job-recorder.ts'
+import type { DirectJobAdmission } from '../work/direct-job-admission.ts'
 
 /** Delay before cancelling a running job that no step needs any more. */
 const ABANDON_MS = 2_000

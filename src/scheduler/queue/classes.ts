@@ -2,7 +2,7 @@
  * A job class holds all waiting jobs that the same nodes can run, so nodes are checked once per class.
  *
  * Within a class, the user with the least recent usage goes first. Each user has one rank-ordered queue per request and
- * priority, and these queues take turns (turns.ts). A job that deliberately waits is deferred ("set aside") so that the
+ * priority, and these queues take turns (fair-queue-clocks.ts). A job that deliberately waits is deferred ("set aside") so that the
  * next job can be considered.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
@@ -15,7 +15,7 @@ import {
   type FairQueuePosition,
   type FairQueueClockListener,
   type FairQueueClock,
-} from './turns.ts'
+} from './fair-queue-clocks.ts'
 import type { Requirement } from '../state/requirement.ts'
 
 /** Maximum number of deferred jobs per class; further jobs start on any free node. */

@@ -19,7 +19,7 @@ import { isStepUnfinished, type Job, type ReplacedInputs, type Step } from '../s
 import type { PathQuestion } from '../state/events.ts'
 import { resolveStep } from '../state/resolved.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import { isAudit } from '../state/votes.ts'
+import { isAudit } from '../state/verification-history.ts'
 
 export type OpenQuestion =
   | { readonly kind: 'inputs'; readonly step: Step; readonly closures: readonly BlobRef[] }

@@ -5,7 +5,7 @@
  */
 import { BUILTIN_FETCH, hostSystemsOf, imageFor } from '../../wire/jobs/derivation.ts'
 import { toolDigestOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { environmentFitOf } from '../match/match.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'

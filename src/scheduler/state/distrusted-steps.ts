@@ -6,7 +6,7 @@ import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import { isAttemptLive, type Request, type Step } from './model.ts'
 import { resolvesToJobKey } from './resolved.ts'
-import { isAudit } from './votes.ts'
+import { isAudit } from './verification-history.ts'
 
 export interface RevocationTaint {
   /** Peer id of the revoked node. */

@@ -9,7 +9,7 @@
  * This is durable state: `State.evolve` builds it from journal records, and compaction writes a snapshot.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { SortedSlidingWindow } from '../../base/recent-numbers.ts'
+import { SortedSlidingWindow } from '../../base/sorted-sliding-window.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import {
   NIX_STORE_BUILDER,

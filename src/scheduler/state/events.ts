@@ -26,7 +26,7 @@ import type {
   SyncMessage,
 } from '../../wire/work/work-messages.ts'
 import type { ImageJournalRecord } from './images.ts'
-import type { SubtreeMembersReport } from './members.ts'
+import type { SubtreeMembersReport } from './descendant-nodes.ts'
 import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import type { Requirement } from './requirement.ts'

@@ -12,7 +12,7 @@ import {
   type Step,
 } from './model.ts'
 import { updateStepCounts } from './tally.ts'
-import { votesWantedBy } from './votes.ts'
+import { votesWantedBy } from './verification-history.ts'
 import { PagedMap } from './paged-map.ts'
 import { StepArchive } from './archive.ts'
 import { historyKindOf, RequestHistory, type HistoryKind } from './request-history.ts'

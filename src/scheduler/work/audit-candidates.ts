@@ -4,7 +4,7 @@ import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Attempt, Job } from '../state/model.ts'
-import { isAudit, voteOfAttempt } from '../state/votes.ts'
+import { isAudit, voteOfAttempt } from '../state/verification-history.ts'
 
 const CANDIDATES_MAX = 1_000
 

@@ -3,7 +3,7 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
-import type { AuditedRecord } from '../state/votes.ts'
+import type { AuditedRecord } from '../state/verification-history.ts'
 
 interface Deps {
   readonly divergences: DivergenceRecorder

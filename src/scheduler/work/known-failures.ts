@@ -10,7 +10,7 @@ import {
   type Step,
 } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import { OWN_FAILURES } from '../state/votes.ts'
+import { OWN_FAILURES } from '../state/verification-history.ts'
 import { userlandSuitsStep } from '../match/userlands.ts'
 import type { CacheFreshnessChecker } from './freshness.ts'
 import type { StepJobLinker } from './steps.ts'

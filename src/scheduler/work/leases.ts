@@ -1,6 +1,6 @@
 /** Expires the leases of nodes that have not reported in time. */
 import type { SchedulerContext } from '../state/scheduler-context.ts'
-import type { NodeResourceTracker } from '../nodes/occupancy.ts'
+import type { NodeResourceTracker } from '../nodes/node-resource-tracker.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
 import { classifyLostAttempt } from './poison.ts'

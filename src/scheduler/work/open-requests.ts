@@ -13,7 +13,7 @@ import type { Event } from '../state/events.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Request } from '../state/model.ts'
 import type { RequestFinisher } from './requests.ts'
-import { BuildReportAggregator, withFinalCounts } from './shared-reports.ts'
+import { BuildReportAggregator, withFinalCounts } from './build-report-aggregator.ts'
 
 /** Placeholder for the entry nodes that served a request before a restart, until they have had time to report. */
 const UNKNOWN_NODES = ''

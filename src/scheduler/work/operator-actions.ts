@@ -9,7 +9,7 @@ import type { RevocationHandler } from './revocation-handler.ts'
 import { isAttemptLive, type Request, type Step } from '../state/model.ts'
 import { isSelected, parseSelector } from '../match/selector.ts'
 import { stepsToRetry } from '../state/steps-to-retry.ts'
-import type { SlotProvisioner } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-provisioner.ts'
 
 interface Deps {
   readonly slotSupply: SlotProvisioner

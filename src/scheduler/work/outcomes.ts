@@ -25,10 +25,10 @@ import {
   type Step,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { voteOf, voteOfAttempt } from '../state/votes.ts'
+import { voteOf, voteOfAttempt } from '../state/verification-history.ts'
 import { userlandSuitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
-import type { SlotProvisioner } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-provisioner.ts'
 import { findReachedLimit, type ReachedLimit } from '../../wire/released/disguises.ts'
 
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */

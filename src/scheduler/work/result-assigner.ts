@@ -7,7 +7,7 @@ import type { StoreNodes } from '../nodes/stores.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { StepJobLinker } from './steps.ts'
 import { sameOutputs, type Job, type Step } from '../state/model.ts'
-import { voteOfAttempt } from '../state/votes.ts'
+import { voteOfAttempt } from '../state/verification-history.ts'
 import { bindUserland } from './bind.ts'
 
 /** The fields of a result that are kept with a step. */

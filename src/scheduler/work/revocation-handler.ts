@@ -8,7 +8,7 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { revocationMessageOf, type AttemptFinisher } from './attempts.ts'
 import type { StepRestarter } from './step-restarter.ts'
 import type { NodeLiveness } from './node-liveness.ts'
-import type { LeaseForwarder } from '../tree/relays.ts'
+import type { LeaseForwarder } from '../tree/lease-forwarder.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import {
   spreadTaintViaSources,
@@ -20,7 +20,7 @@ import {
 import type { Event } from '../state/events.ts'
 import type { Job, Request, Step } from '../state/model.ts'
 import type { NodeRevokedRecord } from '../state/durable-node-state.ts'
-import { isAuditJob } from '../state/votes.ts'
+import { isAuditJob } from '../state/verification-history.ts'
 
 /** Maximum number of derivations named in a notice; the rest are only counted. */
 const NAMED_MAX = 5

@@ -23,7 +23,7 @@ import {
 } from '../state/model.ts'
 import { declaredHostProgramsOf } from '../match/programs.ts'
 import { resolveAsSubmitted, withReplacedInputs } from '../state/resolved.ts'
-import { isAudit, isAuditJob } from '../state/votes.ts'
+import { isAudit, isAuditJob } from '../state/verification-history.ts'
 import type { CacheFreshnessChecker } from './freshness.ts'
 import { bindUserland } from './bind.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'

@@ -33,7 +33,7 @@ import {
   OWN_FAILURES,
   voteOf,
   votesWantedBy,
-} from '../state/votes.ts'
+} from '../state/verification-history.ts'
 import { bindUserland } from './bind.ts'
 import { isCacheable } from '../state/credentials.ts'
 import { sandboxOfVote } from '../match/sandboxes.ts'

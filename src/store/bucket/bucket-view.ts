@@ -17,7 +17,7 @@ import {
 } from '../../wire/caches/bucket-format.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { PACKS_MAX, type BucketInventory } from './collect-plan.ts'
-import { FailedObjectTracker } from './object-faults.ts'
+import { FailedObjectTracker } from './failed-object-tracker.ts'
 import type { BucketClient } from './bucket-client.ts'
 import type { PackIndex } from './pack-index.ts'
 

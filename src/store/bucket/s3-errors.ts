@@ -1,6 +1,6 @@
 /** Turns the error responses of an S3 server into errors that say what to do. */
 import { MeshError } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 
 const MESSAGE_CHARS_MAX = 200
 const CHECK_KEY = 'check the access key and its permissions'

@@ -6,7 +6,7 @@ import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry, EntryQuery, KeyedValue } from '../../wire/caches/cache-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isBuiltIn } from './built-in.ts'
-import type { LocalCacheSet } from './cache-scope.ts'
+import type { LocalCacheSet } from './local-cache-set.ts'
 import { isCacheEntryLive } from './entry-rules.ts'
 import type { EntryTable } from './entry-table.ts'
 

@@ -16,7 +16,7 @@ import {
   type BuiltInCache,
   type BuiltInKind,
 } from './built-in.ts'
-import type { LocalCacheSet } from './cache-scope.ts'
+import type { LocalCacheSet } from './local-cache-set.ts'
 import type { EntryTable } from './entry-table.ts'
 import type { Replica } from './replica.ts'
 

@@ -28,7 +28,7 @@ import {
   type FetchRange,
   type SizeOptions,
 } from '../blob-source.ts'
-import { WeightedSemaphore } from '../byte-window.ts'
+import { WeightedSemaphore } from '../weighted-semaphore.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { splitIntoBatches } from '../fetch/batches.ts'
 import { withExactLength } from '../http-body.ts'

@@ -19,7 +19,7 @@ import {
 } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { WeightedSemaphore } from '../byte-window.ts'
+import { WeightedSemaphore } from '../weighted-semaphore.ts'
 import { openChunkTable, type ChunkLocation, type ChunkTable } from './chunk-table.ts'
 
 /** Maximum number of indexed chunks: about 0.5 TiB of blobs, and 250 MB of index on disk. */

@@ -9,7 +9,7 @@ import { RangeUnsupportedError, SourceError, type BlobSource } from '../blob-sou
 import type { PartialBlob } from '../partial/partial-blobs.ts'
 import type { ChunkRequestOutcome } from '../swarm/picker.ts'
 import type { SwarmDownloader, Swarm } from '../swarm/swarm.ts'
-import type { SwarmEffect } from '../swarm/swarm-core.ts'
+import type { SwarmEffect } from '../swarm/swarm-state-machine.ts'
 import type { SwarmPeer, SwarmPeers } from '../swarm/swarm-peer.ts'
 import { ChunkTransfers, type ChunkTransfer } from './chunk-transfers.ts'
 import type { Download } from './download.ts'

@@ -1,11 +1,11 @@
 /** Moves the chunks of a request into a partial blob: over a bulk connection, or as a byte range of any source. */
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
-import { WeightedSemaphore } from '../byte-window.ts'
+import { WeightedSemaphore } from '../weighted-semaphore.ts'
 import type { PartialBlob } from '../partial/partial-blobs.ts'
 import type { ChunkRequestOutcome, ChunkRun } from '../swarm/picker.ts'
 import type { Swarm } from '../swarm/swarm.ts'
-import { ChunkStreamSplitter } from './chunk-cutter.ts'
+import { ChunkStreamSplitter } from './chunk-stream-splitter.ts'
 import type { Download } from './download.ts'
 import { activityOf, type SourceActivity } from './progress.ts'
 

@@ -9,7 +9,7 @@ import { inlineFileWorkers, runJob } from '../../files/threads/file-workers.ts'
 import type { FileToPack, Pack, PackFormat } from '../../files/threads/pack-job.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { PackedBlobs, PackOptions } from '../blob-store.ts'
-import { WeightedSemaphore } from '../byte-window.ts'
+import { WeightedSemaphore } from '../weighted-semaphore.ts'
 import { BLOB_MTIME_SECONDS, FILE_COST_BYTES, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
 import type { BlobStoreComponents } from './store-components.ts'
 

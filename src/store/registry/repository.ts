@@ -7,14 +7,14 @@
 import * as z from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
-import { connectErrorText } from '../../base/connect-reason.ts'
+import { connectErrorText } from '../../base/connect-error-text.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
 import { OciDigest } from '../../files/oci/content.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { parseAuthChallenge } from './challenge.ts'
-import type { SsrfSafeHttpClient, HttpRequest, HttpResponse } from './guarded-http.ts'
+import type { SsrfSafeHttpClient, HttpRequest, HttpResponse } from './ssrf-safe-http-client.ts'
 
 /** Maximum number of tries for a transient failure or an interrupted download. */
 const REQUEST_TRIES_MAX = 4

@@ -1,6 +1,6 @@
 /** Resolves a tag or digest to the image for one system, without downloading layers. */
 import { MeshError } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import {
   findImagesInManifest,

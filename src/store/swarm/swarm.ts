@@ -8,7 +8,11 @@ import type { Chunk, ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { SwarmPeerConnection, SwarmMessage } from '../cas/swarm-handler.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { SwarmStateMachine, type ChunkAnnouncement, type SwarmEffect } from './swarm-core.ts'
+import {
+  SwarmStateMachine,
+  type ChunkAnnouncement,
+  type SwarmEffect,
+} from './swarm-state-machine.ts'
 
 /** A join counts as refused after this long without a response. */
 const JOIN_MS = 5_000

@@ -2,7 +2,7 @@
 import { useEffect, useMemo, useRef } from 'preact/hooks'
 import uPlot from 'uplot'
 import { formatSize } from '../../base/units.ts'
-import { ChartDataTable } from './as-table.tsx'
+import { ChartDataTable } from './chart-data-table.tsx'
 import { HH_MM_FORMAT, HH_MM_SS_FORMAT } from './basics.tsx'
 
 interface Series {

@@ -3,7 +3,7 @@ import { useMemo } from 'preact/hooks'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'
 import type { TimelineRun } from './stream-layout.ts'
-import { TaskTimeline } from './stream.tsx'
+import { TaskTimeline } from './task-timeline.tsx'
 
 const barsOf = ({ id: job, name, attempts }: JobView): TimelineRun[] =>
   attempts.map(({ id, node, state, phases, startedAt, endedAt }) => ({

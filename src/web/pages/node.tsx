@@ -17,7 +17,7 @@ import {
 } from '../components/basics.tsx'
 import { useInputDraft } from '../components/draft.ts'
 import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../components/job-table.tsx'
-import { TaskTimeline } from '../components/stream.tsx'
+import { TaskTimeline } from '../components/task-timeline.tsx'
 import { usePermissionCheck } from '../current-user.ts'
 import { systemsOf } from './nodes.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'

@@ -12,7 +12,7 @@ import {
   PagePlaceholder,
 } from '../components/basics.tsx'
 import { Table, type Column } from '../components/table.tsx'
-import { TopologyMap } from '../components/tree-map.tsx'
+import { TopologyMap } from '../components/topology-map.tsx'
 import { setQuery } from '../route.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 

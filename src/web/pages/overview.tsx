@@ -23,8 +23,8 @@ import {
 } from '../components/basics.tsx'
 import { Chart } from '../components/chart.tsx'
 import { RequestTable } from '../components/request-table.tsx'
-import { TaskTimeline } from '../components/stream.tsx'
-import { TopologyMap } from '../components/tree-map.tsx'
+import { TaskTimeline } from '../components/task-timeline.tsx'
+import { TopologyMap } from '../components/topology-map.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
 const SPANS_MIN = [1, 5, 15, 60] as const

@@ -1,6 +1,6 @@
 /** Messages for finding the data that exists only on one node, and handing it over to other nodes. */
 import * as z from 'zod'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, ContentRef } from '../blobs/bucket.ts'
 import { CopyProof } from '../blobs/copies.ts'
 import { CACHE_ITEMS_MAX, CacheEntry } from './cache-messages.ts'

@@ -7,7 +7,7 @@
 import * as dagCbor from '@ipld/dag-cbor'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { truncateText } from '../../base/truncate-text.ts'
 import { CborWriter } from './cbor-writer.ts'
 import { CborReader } from './cbor-reader.ts'
 import { KEYS_MAX, parseUntilFirstError } from './parse-first.ts'

@@ -15,7 +15,7 @@ import { CodecSourceBuilder } from './coder-source.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { KEYS_MAX, parseUntilFirstError } from './parse-first.ts'
 import { DecodedStringCache } from './decoded-string-cache.ts'
-import { generateValidationCode } from './schema-checks.ts'
+import { generateValidationCode } from './validation-code.ts'
 import { EncodedStringCache } from './encoded-string-cache.ts'
 
 type Schema = z.core.$ZodType

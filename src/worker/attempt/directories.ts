@@ -13,7 +13,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { makeWritableDirectory } from './attempt-directory.ts'
 import { buildUserIds, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
-import { ReusableResourcePool } from '../executor/spares.ts'
+import { ReusableResourcePool } from '../executor/reusable-resource-pool.ts'
 
 /** Maximum delay before a small directory is cleaned up. The delay lets the result be reported first. */
 const LATER_MS = 100

@@ -14,7 +14,7 @@ import type { Action } from '../../wire/jobs/action.ts'
 import { cidOf } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import { takeOwnership } from './attempt-directory.ts'
-import { splitAtBuildRoot } from './moved-paths.ts'
+import { splitAtBuildRoot } from './split-at-build-root.ts'
 import { IMAGE_CHANGES_DIRECTORY, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
 
 /** Subdirectory of the attempt directory in which the tree is assembled. */

@@ -4,7 +4,7 @@
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
-import { lazyResource } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/lazy-resource.ts'
 
 /** Work units that the reference machine completes per measurement. Must not change between mesh versions. */
 const REFERENCE_PIECES = 500

@@ -1,7 +1,7 @@
 /** The in-memory record of a materialized directory. Its files are not recorded by name: the listing has those. */
 import { chmodSync, renameSync, utimesSync } from 'node:fs'
 import { dirname } from 'node:path'
-import type { FileMark } from '../../files/equal-files.ts'
+import type { FileMark } from '../../files/duplicate-file-detector.ts'
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 

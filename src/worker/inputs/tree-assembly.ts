@@ -4,7 +4,7 @@
  */
 import { mkdirSync, unlinkSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
-import { DuplicateFileDetector, markOf, NO_MARK } from '../../files/equal-files.ts'
+import { DuplicateFileDetector, markOf, NO_MARK } from '../../files/duplicate-file-detector.ts'
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'

@@ -12,7 +12,7 @@ import type { SecretPatterns } from '../credentials/secret-patterns.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
 import { LogSpool } from '../logs/log-spool.ts'
 import type { Pipe, PipePool } from '../executor/pipe-pool.ts'
-import { OutputInterleaver, type OutputPiece, type OutputStream } from './output-order.ts'
+import { OutputInterleaver, type OutputPiece, type OutputStream } from './output-interleaver.ts'
 import { watchPipeWrites } from './write-watch.ts'
 
 /** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */

@@ -1,4 +1,4 @@
-/** The interface of a build's first process, sandboxed (sealed-process.ts) or not (plain-process.ts). */
+/** The interface of a build's first process, sandboxed (sandboxed-process.ts) or not (unsandboxed-process.ts). */
 import type { ChildProcess } from 'node:child_process'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Usage } from '../../wire/jobs/result.ts'

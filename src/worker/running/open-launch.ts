@@ -11,8 +11,8 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 import { BuildOutputLogger, type OutputListener } from './build-output.ts'
 import type { BuildLauncher, BuildProcess, StartOptions } from './build-process.ts'
-import { startUnsandboxed } from './plain-process.ts'
-import { startSandboxed } from './sealed-process.ts'
+import { startUnsandboxed } from './unsandboxed-process.ts'
+import { startSandboxed } from './sandboxed-process.ts'
 import { SpawnerBuildLauncher, startViaSpawner } from './spawned-launch.ts'
 
 interface LaunchDeps {

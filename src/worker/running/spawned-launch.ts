@@ -18,7 +18,7 @@ import {
 import type { SpawnedBuild, SpawnedProcessExit, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'
 import type { BuildLauncher, BuildProcess, StartOptions } from './build-process.ts'
-import { interpretSandboxReport } from './sealed-process.ts'
+import { interpretSandboxReport } from './sandboxed-process.ts'
 
 /** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
 const DRAIN_MS = 1000

@@ -4,7 +4,7 @@
  *
  * Two pipes do not keep the order, but the kernel reports each write to a watched file. The report has no length, and
  * several writes to one pipe in a row may come as one. The lines of a stream are therefore spread evenly over its
- * writes, as in src/worker/running/output-order.ts, which explains when that is exact.
+ * writes, as in src/worker/running/output-interleaver.ts, which explains when that is exact.
  */
 #include <sys/epoll.h>
 #include <sys/inotify.h>

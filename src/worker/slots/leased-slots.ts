@@ -7,7 +7,7 @@ import type { SlotJob, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
 import type { IncomingDirectJob, SlotLease } from './job-lease.ts'
-import { SlotJobQueue } from './slot-pool.ts'
+import { SlotJobQueue } from './slot-job-queue.ts'
 import { SlotReporter, type SlotReportSender } from './slot-reporter.ts'
 import { Slot, type SlotDeps } from './slot.ts'
 

@@ -11,8 +11,8 @@ import { readHostLayout } from '../sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from '../sandbox/sandbox.ts'
 import type { PreparedVmLaunch } from './guest-build.ts'
 import type { GuestSize } from './guest-size.ts'
-import { VmProvisioner, type VmRuntimeConfig } from './guests.ts'
-import { probeVmSupport } from './trial-boot.ts'
+import { VmProvisioner, type VmRuntimeConfig } from './vm-provisioner.ts'
+import { probeVmSupport } from './probe-vm-support.ts'
 
 interface VmExecutorDeps {
   readonly executor: Pick<Executor, 'start' | 'sandbox'>

@@ -18,7 +18,7 @@ import { encodeNix32 } from '../../../src/nix/nix32.ts'
 import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { encodeTree } from '../../../src/wire/core/tree.ts'
-import { bearerTokenPath } from '../../../src/node/api/web/access.ts'
+import { bearerTokenPath } from '../../../src/node/api/web/web-authenticator.ts'
 import { serve } from '../../support/http-server.ts'
 import type { Daemon } from '../meshes.ts'
 

@@ -9,7 +9,7 @@ import { openMesh, until } from '../meshes.ts'
 import { openNix, type Nix } from './nix.ts'
 import { run } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
-import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/signed-https-transport.ts'
 import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
 import { uploadSource } from './upload-source.ts'
 

@@ -4,7 +4,10 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
 import { openCasLink, type CasLink, type CasLinkOptions } from '../../../src/store/cas-link.ts'
 import { ChunkSet } from '../../../src/store/swarm/chunk-set.ts'
-import { SwarmStateMachine, type ChunkAnnouncement } from '../../../src/store/swarm/swarm-core.ts'
+import {
+  SwarmStateMachine,
+  type ChunkAnnouncement,
+} from '../../../src/store/swarm/swarm-state-machine.ts'
 import {
   decodeCasFrame,
   encodeCasMessage,

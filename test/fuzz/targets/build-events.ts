@@ -1,7 +1,7 @@
 /** Bazel's build events. Whatever they hold, the root must accept the update that carries the verdict. */
 import { hasCode } from '../../../src/base/errors.ts'
 import { BUILD_EVENT } from '../../../src/gateway/bes/event-fields.ts'
-import { EventRowParser } from '../../../src/gateway/bes/event-rows.ts'
+import { EventRowParser } from '../../../src/gateway/bes/event-row-parser.ts'
 import { InvocationFacts } from '../../../src/gateway/bes/invocation-facts.ts'
 import { Message } from '../../../src/gateway/grpc/protobuf.ts'
 import { refOfBytes } from '../../../src/wire/core/digest.ts'

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { Client } from '../../../src/client/api/client.ts'
 import { readLogin, writeLogin } from '../../../src/client/remote/login-file.ts'
-import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/signed-https-transport.ts'
 import {
   CreateBearerTokenResponse,
   RenewCertificateResponse,

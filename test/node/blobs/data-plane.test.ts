@@ -9,7 +9,7 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemRandom } from '../../../src/base/random.ts'
 import { createSelfSignedCertificate } from '../../../src/node/blobs/certificate.ts'
-import { openPeerRecordSigner } from '../../../src/node/blobs/own-record.ts'
+import { openPeerRecordSigner } from '../../../src/node/blobs/peer-record-signer.ts'
 import { PeerRegistry } from '../../../src/node/blobs/peer-registry.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { AccessTokenSource } from '../../../src/node/blobs/tokens.ts'
@@ -139,7 +139,7 @@ const FACTS: UnsignedPeerRecord = {
   loopback: 'there',
 }
 
-test('own-record: sequence numbers increase even if the clock is set back', async () => {
+test('peer-record-signer: sequence numbers increase even if the clock is set back', async () => {
   await using place = await temporary()
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const open = () => openPeerRecordSigner({ clock, signer: NODE }, place)

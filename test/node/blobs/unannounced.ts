@@ -2,7 +2,7 @@
 import type { TestContext } from 'node:test'
 import { raceWithAbort } from '../../../src/base/or-aborted.ts'
 import { Announcer } from '../../../src/gossip/announcer.ts'
-import { CoordinatorProxy } from '../../../src/node/coordinator/calls/coordinator-port.ts'
+import { CoordinatorProxy } from '../../../src/node/coordinator/calls/coordinator-proxy.ts'
 import { NodeView } from '../../../src/wire/api/api.ts'
 import { until } from '../../../scripts/cluster.ts'
 import { ask, startNode, type Answer, type NodeHere } from '../nodes-here.ts'

@@ -17,7 +17,7 @@ import {
   EMPTY_LOAD_SAMPLE,
   type UserPresence,
   type MachineLoadSample,
-} from '../../../src/node/config/reading.ts'
+} from '../../../src/node/config/machine-load-sample.ts'
 import type { LocalTime } from '../../../src/base/week-hours.ts'
 
 const GIB = 1024 ** 3

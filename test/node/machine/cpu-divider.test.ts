@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { SharingPolicyWire } from '../../../src/wire/machines/policy.ts'
 import type { WorkerPolicyDecision } from '../../../src/node/config/policy.ts'
-import { LocalBuildCpuPool } from '../../../src/node/machine/local-build-cpus.ts'
+import { LocalBuildCpuPool } from '../../../src/node/machine/local-build-cpu-pool.ts'
 import { WorkerCpuDivider } from '../../../src/node/machine/cpu-divider.ts'
 
 class Machine {

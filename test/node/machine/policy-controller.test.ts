@@ -4,7 +4,10 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { PolicyController, SAMPLE_MS } from '../../../src/node/machine/policy-controller.ts'
 import type { PolicySettings } from '../../../src/node/config/policy.ts'
-import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../../../src/node/config/reading.ts'
+import {
+  EMPTY_LOAD_SAMPLE,
+  type MachineLoadSample,
+} from '../../../src/node/config/machine-load-sample.ts'
 import { localTimeConverter } from '../../../src/base/week-hours.ts'
 import { ManualClock } from '../manual-clock.ts'
 

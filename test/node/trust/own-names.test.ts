@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
-import { CallerAuthenticator } from '../../../src/node/trust/principals.ts'
+import { CallerAuthenticator } from '../../../src/node/trust/caller-authenticator.ts'
 import { FULL_PERMISSIONS } from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signCallerProof } from '../../../src/wire/trust/proof.ts'

@@ -7,7 +7,7 @@ import { secretsFetcher } from '../../../src/node/coordinator/calls/query-secret
 import { fileDocument } from '../../../src/node/state/documents.ts'
 import { SecretVault } from '../../../src/node/trust/secret-vault.ts'
 import { SecretsApi } from '../../../src/node/coordinator/routes/secrets-api.ts'
-import type { Principal } from '../../../src/node/trust/principals.ts'
+import type { Principal } from '../../../src/node/trust/caller-authenticator.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
 import {
   FetchSecretsResponse,

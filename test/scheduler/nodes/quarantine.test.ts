@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { QUARANTINE_MS, QUARANTINE_MS_MAX } from '../../../src/scheduler/nodes/quarantine.ts'
-import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/occupancy.ts'
+import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/node-resource-tracker.ts'
 import type { AttemptOutcome } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment } from '../samples.ts'
 import { broken, missing, World, type WorldNode } from '../world.ts'

@@ -1,7 +1,7 @@
 /** Tests the cost of incremental matching, and recovery from missed change notifications. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { NodePlacementIndex } from '../../../src/scheduler/nodes/profiles.ts'
+import { NodePlacementIndex } from '../../../src/scheduler/nodes/node-placement-index.ts'
 import { derivation, type DerivationOptions } from '../samples.ts'
 import { World } from '../world.ts'
 

@@ -2,7 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { REPLICA_REPAIRS_MAX, REPLICATION_WAIT_MS_MAX } from '../../../src/scheduler/plan/copies.ts'
+import {
+  REPLICA_REPAIRS_MAX,
+  REPLICATION_WAIT_MS_MAX,
+} from '../../../src/scheduler/plan/output-replication.ts'
 import { STORE_OFFLINE_GRACE_MS } from '../../../src/scheduler/nodes/stores.ts'
 import { waitExplanationView } from '../../../src/scheduler/explain/views.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'

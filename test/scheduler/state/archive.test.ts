@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobOutputsAndLogs } from '../../../src/node/coordinator/blobs/last-copies.ts'
-import { compressInMemory } from '../../../src/node/coordinator/driver/pack.ts'
+import { compressInMemory } from '../../../src/node/coordinator/driver/compress-in-memory.ts'
 import { TimelineRecorder } from '../../../src/node/coordinator/driver/timeline.ts'
 import { compactionFilterOf } from '../../../src/node/coordinator/journal/compaction-filter.ts'
 import { listJobs } from '../../../src/node/coordinator/queries/lists.ts'

@@ -1,7 +1,7 @@
 /** Tests leases that a worker with short jobs receives before it has a free CPU. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { busyCpusOf } from '../../../src/scheduler/nodes/occupancy.ts'
+import { busyCpusOf } from '../../../src/scheduler/nodes/node-resource-tracker.ts'
 import type { SchedulerContext } from '../../../src/scheduler/state/scheduler-context.ts'
 import type { NodeEntry } from '../../../src/scheduler/state/node-entry.ts'
 import { LeasePrefetch } from '../../../src/scheduler/tree/lease-prefetch.ts'

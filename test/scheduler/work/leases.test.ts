@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../../src/wire/work/work-messages.ts'
-import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/occupancy.ts'
+import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/node-resource-tracker.ts'
 import { RESTART_GRACE_MS } from '../../../src/scheduler/scheduler.ts'
 import { derivation } from '../samples.ts'
 import { liveOf, World } from '../world.ts'

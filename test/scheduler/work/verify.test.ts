@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EXIT } from '../../../src/base/errors.ts'
-import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/occupancy.ts'
+import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/node-resource-tracker.ts'
 import { waitReasonOf } from '../../../src/scheduler/explain/views.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { derivation, environment, peerOf } from '../samples.ts'

@@ -3,7 +3,7 @@ import { sleep } from '../../../src/base/clock.ts'
 import { messageOf } from '../../../src/base/errors.ts'
 import { failedCopiesOf, NO_STORE_NODE_MESSAGE } from '../../../src/node/blobs/copy-routes.ts'
 import { Replicator } from '../../../src/node/blobs/replicator.ts'
-import { DiskOffloadGoal } from '../../../src/node/blobs/space-goal.ts'
+import { DiskOffloadGoal } from '../../../src/node/blobs/disk-offload-goal.ts'
 import { waitForStoreSpace } from '../../../src/node/blobs/wait-for-space.ts'
 import { StoreSpaceMonitor } from '../../../src/node/machine/store-space-monitor.ts'
 import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
@@ -134,7 +134,7 @@ export class NodeStorage implements Disposable {
     let problem = NO_STORE_NODE_MESSAGE
     for (const to of this.#disks.storesFor(this.#worker))
       try {
-        // As in offer-handlers.ts.
+        // As in upload-handlers.ts.
         using _ = to.store.retainers.use(
           blobsOf(entries).map((blob) => ({ ...blob, kind: 'file' })),
         )

@@ -1,5 +1,5 @@
 /** The messages and calls of `/mesh/work/1` that the tree simulation uses. */
-import type { SubtreeMembersReport } from '../../../src/scheduler/state/members.ts'
+import type { SubtreeMembersReport } from '../../../src/scheduler/state/descendant-nodes.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { SignedResult } from '../../../src/wire/jobs/result.ts'

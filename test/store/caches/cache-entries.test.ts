@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { LocalCacheSet } from '../../../src/store/caches/cache-scope.ts'
+import { LocalCacheSet } from '../../../src/store/caches/local-cache-set.ts'
 import { isCacheEntryCleared, quotaCostOf } from '../../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../../src/store/caches/entry-table.ts'
 import { Replica } from '../../../src/store/caches/replica.ts'

@@ -9,7 +9,7 @@ import { parseAuthChallenge } from '../../../src/store/registry/challenge.ts'
 import {
   SsrfSafeHttpClient,
   type SsrfSafeHttpDeps,
-} from '../../../src/store/registry/guarded-http.ts'
+} from '../../../src/store/registry/ssrf-safe-http-client.ts'
 import { isPublicAddress } from '../../../src/store/registry/public-address.ts'
 import { Repository } from '../../../src/store/registry/repository.ts'
 import { resolveImage } from '../../../src/store/registry/resolve-image.ts'

@@ -22,7 +22,7 @@ import {
 import { buildUserIds } from '../../../src/worker/sandbox/sandbox-layout.ts'
 import { hashingSink, ingest } from '../../../src/files/ingest.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
-import { ByteCountingStore } from '../../../src/node/blobs/read-meter.ts'
+import { ByteCountingStore } from '../../../src/node/blobs/byte-counting-store.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type Tree } from '../../../src/wire/core/tree.ts'

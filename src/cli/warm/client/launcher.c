@@ -1,6 +1,6 @@
 /*
  * The launchers of `mesh with`; part of mesh-client.c. A copy of the client is a launcher if it has a file
- * `.NAME.command` beside it: see launcher-files.ts.
+ * `.NAME.command` beside it: see launcher-writer.ts.
  */
 
 /* Removes the launchers from PATH. With `compilers`, those of build tools stay, after these directories. */

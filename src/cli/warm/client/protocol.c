@@ -1,5 +1,5 @@
 /*
- * Runs one command in the server (warm-command.ts); part of mesh-client.c.
+ * Runs one command in the server (resident-command-runner.ts); part of mesh-client.c.
  *
  * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
  * (NUL-terminated fields: tty flags, pid and repeat flag; terminal size; directory; argument count; arguments;

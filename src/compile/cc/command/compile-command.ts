@@ -2,7 +2,7 @@
 import { basename } from 'node:path'
 import type { PathMapping } from '../../local/path-map.ts'
 import { because, type UncachedReason } from '../../local/local-reason.ts'
-import { sourceTypeOf, type SourceType } from './languages.ts'
+import { sourceTypeOf, type SourceType } from './source-type.ts'
 import {
   CONFIGURATION_OPTION,
   OUTPUT_OPTION,

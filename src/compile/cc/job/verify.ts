@@ -3,7 +3,7 @@
  * inputs. The trace has what the compile really read and looked for, and each line of it must hold here.
  */
 import { basename, dirname } from 'node:path'
-import { allGetSeparateInodes } from '../../../files/equal-files.ts'
+import { allGetSeparateInodes } from '../../../files/duplicate-file-detector.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'

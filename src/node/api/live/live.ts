@@ -8,8 +8,8 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
-import type { Caller } from '../../trust/principals.ts'
-import { QueryPoller, type QueryPollerDeps } from './feed.ts'
+import type { Caller } from '../../trust/caller-authenticator.ts'
+import { QueryPoller, type QueryPollerDeps } from './query-poller.ts'
 
 const ROUND_MS = 1_000
 const BEAT_MS = 10_000

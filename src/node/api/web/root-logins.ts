@@ -7,7 +7,7 @@ import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { LoginProviders, LoginResponse, LoginStartResponse } from '../../../wire/api/logins.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { throwIfRateLimited } from '../../coordinator/calls/member-rate-limits.ts'
-import type { Caller, CallerAuthenticator } from '../../trust/principals.ts'
+import type { Caller, CallerAuthenticator } from '../../trust/caller-authenticator.ts'
 import type { BrowserSessions } from './sessions.ts'
 import { pathOf } from '../../../wire/routes/route-path.ts'
 

@@ -12,7 +12,7 @@ import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { SESSION_MS_MAX } from '../../../wire/api/logins.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
-import type { Caller, CallerAuthenticator } from '../../trust/principals.ts'
+import type { Caller, CallerAuthenticator } from '../../trust/caller-authenticator.ts'
 import type { SharedLogins } from './shared-logins.ts'
 
 const CODE_MS = 5 * 60_000

@@ -15,7 +15,7 @@ import {
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
-import type { Principal } from '../../trust/principals.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
   cacheNamed,
@@ -23,7 +23,7 @@ import {
   type CacheState,
   type StoredCacheToken,
 } from './cache-registry.ts'
-import type { CacheCatalogPublisher } from './catalog-feed.ts'
+import type { CacheCatalogPublisher } from './cache-catalog-publisher.ts'
 
 /** Maximum number of usable tokens for a member who is not an operator. */
 const MEMBER_TOKENS_MAX = 50

@@ -8,7 +8,7 @@ import type {
   TrafficTimeRange,
 } from '../../../wire/caches/caches.ts'
 import type { CacheRegistry, StoredCache, StoredCacheNode } from './cache-registry.ts'
-import type { CacheCatalogPublisher } from './catalog-feed.ts'
+import type { CacheCatalogPublisher } from './cache-catalog-publisher.ts'
 import { KEEPER_COUNT } from './placement.ts'
 import type { TrafficHistory } from './traffic-history.ts'
 

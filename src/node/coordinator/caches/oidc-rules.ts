@@ -1,7 +1,7 @@
 /** The rights that the rules of `[[trust.oidc]]` give the holder of a verified token. Pure. */
 import { MeshError } from '../../../base/errors.ts'
 import { matchesGlob } from '../../../base/glob.ts'
-import { truncateText } from '../../../base/shortened.ts'
+import { truncateText } from '../../../base/truncate-text.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { Role } from '../../../wire/trust/roles.ts'
 import { DASHBOARD_ACCESS, type OidcRule } from '../../config/oidc-settings.ts'

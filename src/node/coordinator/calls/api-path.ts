@@ -1,6 +1,6 @@
 /** Parses API paths that other nodes forward for their users. No HTTP server has validated them. */
 import { MeshError } from '../../../base/errors.ts'
-import { truncateText } from '../../../base/shortened.ts'
+import { truncateText } from '../../../base/truncate-text.ts'
 
 const SHOWN_CHARS_MAX = 200
 

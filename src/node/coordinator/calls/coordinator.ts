@@ -32,7 +32,7 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import type { ParentStatus } from '../../links/parents.ts'
 import type { ChildCall } from '../../trust/link-rules.ts'
-import type { Caller } from '../../trust/principals.ts'
+import type { Caller } from '../../trust/caller-authenticator.ts'
 import type { RenewalRequest } from '../../trust/peer-authorizer.ts'
 import { parseSignedSubmission } from '../../../wire/work/signed-submission.ts'
 

@@ -7,8 +7,8 @@ import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
-import type { Principal } from '../../trust/principals.ts'
-import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/time-shares.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
+import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/peer-time-budgets.ts'
 import { estimateGraphBytes } from '../../../wire/jobs/graph-weight.ts'
 
 /** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */

@@ -2,7 +2,7 @@
 import type { AskJson } from '../../../wire/routes/route-call.ts'
 import { parseApiResponse } from '../../../wire/work/api-response.ts'
 import type { Coordinator } from './coordinator.ts'
-import type { Caller } from '../../trust/principals.ts'
+import type { Caller } from '../../trust/caller-authenticator.ts'
 
 export const queryCoordinator =
   (coordinator: Coordinator, by: Caller): AskJson =>

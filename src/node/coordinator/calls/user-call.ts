@@ -1,6 +1,6 @@
 /** An authenticated API call (query or command), as seen by the node that handles it. */
 import { MeshError } from '../../../base/errors.ts'
-import type { Principal } from '../../trust/principals.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
 
 export interface UserCall {
   readonly verb: 'GET' | 'POST'

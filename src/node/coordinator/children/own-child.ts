@@ -1,9 +1,9 @@
 /** Attaches this node to its own scheduler as a child; messages arrive on the next turn of the event loop. */
-import { CoalescedTask } from '../../../io/async/once-per-turn.ts'
+import { CoalescedTask } from '../../../io/async/coalesced-task.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { DesiredStateMessage } from '../../../wire/work/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'
-import type { LocalWorkerLink } from '../../machine/own-node.ts'
+import type { LocalWorkerLink } from '../../machine/local-worker-link.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
 export interface LocalHandshake {

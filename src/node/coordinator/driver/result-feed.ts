@@ -12,7 +12,7 @@ import type { Event, JobResult } from '../../../wire/api/api.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
 import { isoTimestamp } from '../../../scheduler/explain/cpu-override-view.ts'
 import type { EventFeedDeps } from './event-feed.ts'
-import { DirectJobUpdates } from './direct-feed.ts'
+import { DirectJobUpdates } from './direct-job-updates.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
 

@@ -1,7 +1,7 @@
 /** Autoscaling: powers machines on when waiting jobs need them, and off when they have been idle. */
 import { messageOf } from '../../../base/errors.ts'
 import { localTimeConverter } from '../../../base/week-hours.ts'
-import type { ClassBacklog } from '../../../scheduler/explain/pressures.ts'
+import type { ClassBacklog } from '../../../scheduler/explain/class-backlogs.ts'
 import { isSelected, tryParseSelector } from '../../../scheduler/match/selector.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type { AutoscaleView, StoredMachine } from '../../../wire/machines/machines.ts'

@@ -1,6 +1,6 @@
 /** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
-import { spellingSuggestions } from '../../../base/nearest.ts'
+import { spellingSuggestions } from '../../../base/spelling-suggestions.ts'
 import type { ForgetNodeRequest } from '../../../wire/api/api.ts'
 import { type ForgetNodeResponse } from '../../../wire/api/api.ts'
 import type { MembersApi } from './members-api.ts'

@@ -1,7 +1,7 @@
 /** The coordinator's API for image names: `/api/images`, see wire/images/images.ts. */
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
-import { closestWords } from '../../../base/nearest.ts'
+import { closestWords } from '../../../base/spelling-suggestions.ts'
 import type { ImageJournalRecord, ImageNameTable } from '../../../scheduler/state/images.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { cidOf } from '../../../wire/core/digest.ts'
@@ -16,7 +16,7 @@ import type { PutImageRequest } from '../../../wire/images/images.ts'
 import { IMAGES_MAX, type ImageView, type NamedImage } from '../../../wire/images/images.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
-import type { Principal } from '../../trust/principals.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageReplicationGoal } from '../blobs/image-goal.ts'
 

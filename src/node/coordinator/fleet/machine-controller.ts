@@ -20,7 +20,7 @@ import { isStarting, machineToNodeLookup, stateOfOfflineNode } from '../../power
 import { Autoscaler, type AutoscalerDeps } from './autoscale.ts'
 import type { ImageApi } from './image-api.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import type { SubtreeQueries } from '../children/survey.ts'
+import type { SubtreeQueries } from '../children/subtree-queries.ts'
 
 /** Time for a powered-on machine's node to connect before the machine is marked broken. */
 const WAKE_MS = 10 * 60_000

@@ -27,9 +27,9 @@ import {
   META_KEY,
   CompactedJournalWriter,
   sequenceOf,
-} from './generation.ts'
+} from './compacted-journal-writer.ts'
 import { HighWaterMarkFile } from './mark.ts'
-import { JournalLossDetector, type JournalLoss } from './tally.ts'
+import { JournalLossDetector, type JournalLoss } from './journal-loss-detector.ts'
 
 const READ_AT_ONCE = 1000
 /** Read size during compaction: a few milliseconds of work. */

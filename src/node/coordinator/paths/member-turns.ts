@@ -1,6 +1,6 @@
 /** Limits how many tasks of each member run at once, so that one member's slow tasks keep no other member waiting. */
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
-import { WeightedSemaphore } from '../../../store/byte-window.ts'
+import { WeightedSemaphore } from '../../../store/weighted-semaphore.ts'
 import type { Member } from '../../../wire/jobs/path-decisions.ts'
 
 interface Lane {

@@ -1,5 +1,5 @@
 /** Wires up the coordinator's components for pulling images. */
-import { SsrfSafeHttpClient } from '../../../store/registry/guarded-http.ts'
+import { SsrfSafeHttpClient } from '../../../store/registry/ssrf-safe-http-client.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { ImagePulls, type ImagePullsDeps } from './image-pulls.ts'
 import { PulledImages, type PulledImagesDeps } from './pulled-images.ts'

@@ -8,7 +8,7 @@ import {
   differingOutputs,
   firstDifferingVote,
   type Divergence,
-} from '../../../scheduler/state/votes.ts'
+} from '../../../scheduler/state/verification-history.ts'
 import type { VoteWire } from '../../../wire/work/journal-records.ts'
 import { DIVERGED_LISTED_MAX, type Audits, type JobDiff } from '../../../wire/jobs/comparisons.ts'
 import type { NameResolver } from './name-resolver.ts'

@@ -7,7 +7,7 @@ import {
   type BuildUpdate,
   type TokenBuildUpdate,
 } from '../../../wire/jobs/build-details.ts'
-import type { Principal } from '../../trust/principals.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { awaitReportedJobLookups } from './direct-api.ts'
 import { sha256 } from '../../../wire/core/digest.ts'

@@ -6,7 +6,7 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import type { TopSnapshot } from '../../../wire/api/api.ts'
 import type { ApiResponse } from '../../../wire/work/work-messages.ts'
 import { problemResponse } from '../../process/problem.ts'
-import type { Principal } from '../../trust/principals.ts'
+import type { Principal } from '../../trust/caller-authenticator.ts'
 import { decodePathSegment, urlOfPath } from '../calls/api-path.ts'
 import { ROUTES } from '../../../wire/routes/route-table.ts'
 import {
@@ -15,7 +15,7 @@ import {
   type CoordinatorApiDeps,
   type RouteHandlerDeps,
 } from './handlers.ts'
-import { ApiAuthorizer } from './api-rules.ts'
+import { ApiAuthorizer } from './api-authorizer.ts'
 import { CommandAuditor } from '../calls/command-auditor.ts'
 import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'

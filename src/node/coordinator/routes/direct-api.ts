@@ -15,7 +15,7 @@ import type { SlotReport } from '../../../wire/work/slot-leases.ts'
 import { SlotJobs } from '../../../wire/work/slot-leases.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { UserCall } from '../calls/user-call.ts'
-import { DirectJobUpdates } from '../driver/direct-feed.ts'
+import { DirectJobUpdates } from '../driver/direct-job-updates.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Workers report each second; in a large mesh less often, so that the root gets at most 500 reports a second. */

@@ -21,7 +21,7 @@ import { permissionDeniedError, type Submitter } from '../../trust/denied.ts'
 import { maySupply } from '../../trust/supply-right.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import { applyResultPolicy } from '../../trust/policy.ts'
-import type { Caller, Principal } from '../../trust/principals.ts'
+import type { Caller, Principal } from '../../trust/caller-authenticator.ts'
 import {
   certifiedTags,
   confineToVms,

@@ -5,7 +5,7 @@
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { MachineFactsSender } from '../../machine/machine-facts-sender.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
-import type { SubtreeMembersReport } from '../../../scheduler/state/members.ts'
+import type { SubtreeMembersReport } from '../../../scheduler/state/descendant-nodes.ts'
 import { sameEnvironments } from '../../../scheduler/match/same-environments.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'

@@ -1,5 +1,5 @@
 /** API views of requests that wait for a coordinator above, and the error for unreachable parents. */
-import { withoutAddress } from '../../../base/connect-reason.ts'
+import { withoutAddress } from '../../../base/connect-error-text.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'

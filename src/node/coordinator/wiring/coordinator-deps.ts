@@ -25,7 +25,7 @@ import type { MembersApi } from '../fleet/members-api.ts'
 import type { RootsApi } from '../fleet/roots.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import type { DuplicateRootDetector } from '../../trust/duplicate-root.ts'
-import type { LocalWorkerLink } from '../../machine/own-node.ts'
+import type { LocalWorkerLink } from '../../machine/local-worker-link.ts'
 
 export interface LocalCoordinatorDeps {
   readonly clock: Clock

@@ -1,11 +1,11 @@
 /** Creates the scheduler's driver, and routes its effects to the other components of the coordinator. */
 import { isResultTrusted } from '../../../store/results/action-cache.ts'
-import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
+import type { BucketUploadDispatcher } from '../blobs/bucket-upload-dispatcher.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
 import type { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import type { PrefetchRunner } from '../blobs/prefetch-runner.ts'
 import { auditUnrecordedJobs } from '../routes/direct-api.ts'
-import type { WorkerTrustChecker } from '../routes/builder-rules.ts'
+import type { WorkerTrustChecker } from '../routes/worker-trust-checker.ts'
 import type { NixPathAuthority } from '../paths/path-authority.ts'
 import type { NixPathIndex } from '../paths/path-index.ts'
 import { SchedulerDriver } from '../driver/driver.ts'

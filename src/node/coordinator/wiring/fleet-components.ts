@@ -1,7 +1,7 @@
 /** Creates the components that look after the fleet: nodes that are stopping, and the images that the store nodes keep. */
 import { systemOfKernel } from '../../../worker/probe/systems.ts'
 import type { ImageJournalRecord } from '../../../scheduler/state/images.ts'
-import { NodeShutdownTracker } from '../fleet/departures.ts'
+import { NodeShutdownTracker } from '../fleet/node-shutdown-tracker.ts'
 import { ImageApi, type ImageApiDeps } from '../fleet/image-api.ts'
 import { ImageReplicationGoal } from '../blobs/image-goal.ts'
 import type { Digest } from '../../../wire/core/digest.ts'

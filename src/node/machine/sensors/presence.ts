@@ -2,7 +2,7 @@
  * Detects user activity from terminal access times and from logind's idle hints for desktops. Remote logins count too,
  * since builds would also slow them down.
  */
-import type { UserPresence } from '../../config/reading.ts'
+import type { UserPresence } from '../../config/machine-load-sample.ts'
 import type { MachineFiles } from './machine-files.ts'
 import { sessionIdleTimes, readSessions, type LogindQuery } from './sessions.ts'
 

@@ -1,9 +1,9 @@
 /** Combines all sensors into one reading for the worker policy. */
 import type { Clock } from '../../../base/clock.ts'
 import type { PolicyName } from '../../config/policy.ts'
-import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../../config/reading.ts'
+import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../../config/machine-load-sample.ts'
 import { isOnBattery } from './battery.ts'
-import { NonMeshCpuMeter } from './cpu-time.ts'
+import { NonMeshCpuMeter } from './non-mesh-cpu-meter.ts'
 import { MachineFiles } from './machine-files.ts'
 import { memoryForBuilds, readMemoryPressure } from './memory.ts'
 import { pageBytes } from '../../../proc/process-stat.ts'

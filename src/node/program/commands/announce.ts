@@ -1,6 +1,6 @@
 /** Announces that the node is ready: a banner on a terminal, otherwise one log line. */
 import type { Logger } from 'pino'
-import { wordWrapLines } from '../../../base/fold.ts'
+import { wordWrapLines } from '../../../base/word-wrap.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet, type ResolvedConfig } from '../../config/resolve-config.ts'
 import type { Daemon } from '../node-system.ts'

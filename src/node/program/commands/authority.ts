@@ -14,7 +14,7 @@ import { identityDirectory, openIdentity } from '../../process/identity.ts'
 import { isEnrolledInEtcd } from '../../roots/etcd-marker.ts'
 import { exportAuthority, importAuthority, rotateAuthority } from '../../trust/authority-key.ts'
 import { readMembership } from '../../trust/membership-file.ts'
-import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
+import { checkNoOtherMembers } from '../../trust/check-no-other-members.ts'
 import { checkCaKeyIsCurrent } from '../../trust/trust.ts'
 import type { LoadedConfig, CommandWithConfig } from './node-command.ts'
 

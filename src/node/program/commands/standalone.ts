@@ -1,7 +1,7 @@
 /** `mesh-node standalone`: the private node of `mesh --standalone`. It is the ordinary daemon, without ports or parents. */
 import { dirname, join } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
-import { wordWrapText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/word-wrap.ts'
 import { HOLD_SOCKET_FILE, PRIVATE_DATA } from '../../../wire/machines/node-file.ts'
 import { helpLine, readCommandLine } from '../../config/command-line.ts'
 import type { Env } from '../../config/config-io.ts'

@@ -1,7 +1,7 @@
 /** `mesh-node join`. */
 import { dirname } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
-import { wordWrapText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/word-wrap.ts'
 import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { resolveConfig, type ResolvedConfig } from '../../config/resolve-config.ts'

@@ -25,7 +25,7 @@ import {
   writeMembership,
   writePendingMembership,
 } from '../../trust/membership-file.ts'
-import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
+import { checkNoOtherMembers } from '../../trust/check-no-other-members.ts'
 import { joinMesh, type JoinResult } from './join-mesh.ts'
 
 /** Joins with the node's key and stores the membership. No daemon may be running. Throws MESH0604, `joinMesh` errors. */

@@ -1,6 +1,6 @@
 /** Merges the flags that a command names into those of the installed unit. Pure. */
 import { MeshError } from '../../../base/errors.ts'
-import { closestWords } from '../../../base/nearest.ts'
+import { closestWords } from '../../../base/spelling-suggestions.ts'
 import type { SubcommandLine } from '../../config/command-line.ts'
 import { SETTINGS } from '../../config/settings.ts'
 import { GROUP_LINE, JOINED_LINE } from './service-unit.ts'

@@ -5,7 +5,7 @@ import { VersionedRows } from '../../../../src/node/api/live/versioned-rows.ts'
 import { LiveQueries } from '../../../../src/node/api/live/live.ts'
 import { MeshError } from '../../../../src/base/errors.ts'
 import { Problem } from '../../../../src/wire/api/api.ts'
-import type { Caller } from '../../../../src/node/trust/principals.ts'
+import type { Caller } from '../../../../src/node/trust/caller-authenticator.ts'
 import { turnOver } from '../../../store/support.ts'
 import { ManualClock } from '../../manual-clock.ts'
 

@@ -10,11 +10,17 @@ import { systemRandom } from '../../../../src/base/random.ts'
 import { openTlsIdentity } from '../../../../src/node/blobs/tls-identity.ts'
 import { BlobAccessGate } from '../../../../src/node/blobs/gate.ts'
 import { openPublicServer } from '../../../../src/node/api/public-server.ts'
-import { bearerTokenPath, openWebAuthenticator } from '../../../../src/node/api/web/access.ts'
+import {
+  bearerTokenPath,
+  openWebAuthenticator,
+} from '../../../../src/node/api/web/web-authenticator.ts'
 import { WebListener } from '../../../../src/node/api/web/listener.ts'
 import { RootLogins } from '../../../../src/node/api/web/root-logins.ts'
 import { BrowserSessions } from '../../../../src/node/api/web/sessions.ts'
-import { CallerAuthenticator, type Caller } from '../../../../src/node/trust/principals.ts'
+import {
+  CallerAuthenticator,
+  type Caller,
+} from '../../../../src/node/trust/caller-authenticator.ts'
 import { permissionsOfCertificate } from '../../../../src/node/trust/peer-permissions.ts'
 import { Problem } from '../../../../src/wire/api/api.ts'
 import { sha256 } from '../../../../src/wire/core/digest.ts'

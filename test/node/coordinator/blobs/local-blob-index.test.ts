@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Announcer } from '../../../../src/gossip/announcer.ts'
-import { singleIndexResolver } from '../../../../src/gossip/directory.ts'
+import { singleIndexResolver } from '../../../../src/gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../../../src/gossip/blob-lookups.ts'
 import { SWARM_MEMBERSHIP_MS, SWARM_PEERS_MAX } from '../../../../src/gossip/swarm-tracker.ts'
 import { openPeerLink, type PeerLink } from '../../../../src/node/links/peer-link.ts'

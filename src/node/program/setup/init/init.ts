@@ -18,7 +18,7 @@ import {
   writeConfig,
   type ConfigTarget,
 } from './config-target.ts'
-import { runWizard } from './conversation.ts'
+import { runWizard } from './run-wizard.ts'
 import {
   settingsToWrite,
   meshChoiceOf,

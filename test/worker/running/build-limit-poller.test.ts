@@ -1,0 +1,51 @@
+/** Polling of a running build: the slow directory scan must not delay the process limit check. */
+import assert from 'node:assert/strict'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { BuildLimitPoller } from '../../../src/worker/running/build-limit-poller.ts'
+import type { BuildEnd } from '../../../src/worker/executor/executor-protocol.ts'
+import { SimClock } from '../../sim/sim-clock.ts'
+import { temporaryDirectory } from '../../store/support.ts'
+
+function watched(directory: string) {
+  const clock = new SimClock()
+  const group = { refused: 0 }
+  const ends: BuildEnd[] = []
+  mkdirSync(join(directory, 'out'))
+  const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
+  new BuildLimitPoller({ clock, cgroup: group }, directory, limits, (end) => ends.push(end)).start()
+  /** Advances the clock synchronously, so that a running directory scan cannot finish. */
+  const pass = (seconds: number): void => {
+    const untilMs = clock.nowMs() + 1000 * seconds
+    while (clock.step(untilMs));
+  }
+  return { group, ends, pass }
+}
+
+test('build-limit-poller: hitting the process limit is detected within a second, even during a slow directory scan', async () => {
+  using directory = temporaryDirectory()
+  const { group, ends, pass } = watched(directory.path)
+  pass(6)
+  await setImmediate()
+  group.refused = 1
+  pass(1)
+  assert.deepEqual(ends, [{ kind: 'limit', limit: 'processes', value: 60 }])
+  pass(100)
+  assert.equal(ends.length, 1)
+})
+
+test('build-limit-poller: after a directory scan that took 5 s, the next scan waits 50 s', async () => {
+  using directory = temporaryDirectory()
+  const { ends, pass } = watched(directory.path)
+  pass(6)
+  await setImmediate()
+  writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1001))
+  pass(44)
+  await setImmediate()
+  assert.deepEqual(ends, [])
+  pass(1)
+  await setImmediate()
+  assert.deepEqual(ends, [{ kind: 'limit', limit: 'output', value: 1000 }])
+})
