@@ -5,7 +5,7 @@ import {
   DirectJob,
   DirectJobEvent,
   DirectJobOutcome,
-  ReleaseSlotsRequest as SlotRelease,
+  ReleaseSlotsRequest,
 } from '../src/wire/api/direct-jobs.ts'
 import { ReturnDirectJobsRequest } from '../src/wire/jobs/direct.ts'
 import { SlotReport, SlotReportResponse } from '../src/wire/work/slot-leases.ts'
@@ -132,7 +132,7 @@ const NAMES = {
   DirectJob,
   DirectEvent: DirectJobEvent,
   DirectOutcome: DirectJobOutcome,
-  SlotRelease,
+  SlotRelease: ReleaseSlotsRequest,
   BlobAccess,
   BlobAccessRequest,
   NodeAccess,

@@ -230,7 +230,10 @@ export class JobQueue {
     if (this.#options.onChange) queueMicrotask(this.#options.onChange)
   }
 
-  /** Lets jobs go directly to workers, unless they overwrite cache entries, which must precede the client's results. */
+  /**
+   * Lets jobs go directly to workers. A job that replaces a cache entry goes through the root, so that the entry is
+   * replaced before the client gets the result.
+   */
   #joinSession(records: readonly JobRecord[]): void {
     const { group, replacesCached } = this.#options
     if (!group || replacesCached || !this.#jobApi.direct) return

@@ -329,7 +329,7 @@ function keepInStep(
     config.bucket === undefined &&
     Object.values(outputs).some((output) => output.kind !== 'symlink' && isGone(output))
   actions.onHit = ({ outputs }) => store.touch(Object.values(outputs).filter(isBlobEntry))
-  const takeBack = stack.use(
+  const resultInvalidator = stack.use(
     new ResultInvalidator({
       tasks,
       log: log.child({ component: 'results' }),
@@ -348,7 +348,7 @@ function keepInStep(
       store,
       chunks,
       announcer,
-      takeBack: (doubt) => takeBack.take(doubt),
+      invalidateResults: (period) => resultInvalidator.invalidate(period),
     }),
   )
   stack.use(

@@ -147,7 +147,7 @@ test('job table: a job that is withheld while it runs is not sent again', () => 
   assert.deepEqual([sent, table.open.get('a')?.state], [['a@w1'], 'withheld'])
 })
 
-test('job table: an abandoned job is stopped only if it is pure, and holds its slot until the answer', () => {
+test('job table: a job that nobody awaits is killed only if it has no side effects, and keeps its slot until the worker confirms', () => {
   for (const isPure of [true, false]) {
     const { sent, stopped, outcomes, table, clear, act, end } = open(isPure, 'w1')
     table.fail(clear('a'), new Error('interrupted'), 'abandoned')

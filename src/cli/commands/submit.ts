@@ -5,9 +5,8 @@ import {
   DryRun,
   Priority,
   PRIORITY_DEFAULT,
-  RequestView as RequestViewSchema,
+  RequestView,
   WaitLimitMs,
-  type RequestView,
   type Submission,
 } from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
@@ -228,7 +227,7 @@ function parseWaitLimit(text: string): number | undefined {
 /** Reports that this client will not download the outputs, so that the mesh makes another replica. */
 async function leave(client: Client, id: string): Promise<void> {
   try {
-    await client.call('POST /api/requests/{id}/leave', RequestViewSchema, { id })
+    await client.call('POST /api/requests/{id}/leave', RequestView, { id })
   } catch (error) {
     // If the root is unreachable, the request continues with one replica fewer.
     if (!(error instanceof MeshError) || error.code !== 'MESH0120') throw error

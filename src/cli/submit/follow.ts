@@ -4,8 +4,7 @@ import {
   Digests,
   FetchBlobsResponse,
   FETCHED_ENTRIES_MAX,
-  RequestView as RequestViewSchema,
-  type RequestView,
+  RequestView,
 } from '../../wire/api/api.ts'
 import { sleep } from '../../base/clock.ts'
 import { EXIT, hasCode, isDiskFull, MeshError } from '../../base/errors.ts'
@@ -80,7 +79,7 @@ export async function fetchOrRebuildOutputs(
     for (const name of lost) {
       progress.notice(`no node has the outputs of ${name} any more; it is built again`)
       try {
-        await client.call('POST /api/requests/{id}/lost', RequestViewSchema, {
+        await client.call('POST /api/requests/{id}/lost', RequestView, {
           id: request.id,
           query: { derivation: name },
         })

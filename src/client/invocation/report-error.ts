@@ -1,7 +1,7 @@
 /** How `mesh` reports errors: its own, and those of a newer daemon. */
 import {
   errorLines as baseErrorLines,
-  toErrorReport as baseReportOf,
+  toErrorReport,
   type ErrorReport,
   type SystemErrorCodeMap,
 } from '../../base/error-report.ts'
@@ -46,7 +46,7 @@ const FILE_ERRORS: SystemErrorCodeMap = {
 }
 
 export function toClientErrorReport(error: unknown): ErrorReport {
-  if (!(error instanceof UnknownDaemonError)) return baseReportOf(error, FILE_ERRORS)
+  if (!(error instanceof UnknownDaemonError)) return toErrorReport(error, FILE_ERRORS)
   const { code, message, where, hints, exit } = error
   return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
 }

@@ -73,7 +73,7 @@ export const findValueIn = (
   secrets.entries().find(([value]) => texts.some((text) => text.includes(value)))?.[1]
 
 /** Returns a hashed file that contains a secret, which a generator or an earlier compile may have copied. */
-export function findFileWith(
+export function findFileWithSecret(
   secrets: SecretValueSet,
   nodes: Iterable<FileNode>,
 ): FileNode | undefined {

@@ -101,13 +101,13 @@ export interface CompileLayer {
 }
 
 /** Returns what an entry is, as text. */
-export function stateOf(entry: LayerEntry): string {
+export function layerEntryFingerprint(entry: LayerEntry): string {
   if (entry.kind === 'file') return entry.executable ? `${entry.digest}x` : entry.digest
   return entry.kind === 'link' ? `>${entry.target}` : '/'
 }
 
 export const layerOf = (entries: readonly LayerEntry[]): CompileLayer => ({
-  text: entries.map((one) => `${one.path}\0${stateOf(one)}\n`).join(''),
+  text: entries.map((one) => `${one.path}\0${layerEntryFingerprint(one)}\n`).join(''),
   entries,
 })
 

@@ -9,7 +9,7 @@ import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import {
   encodeTreeEntry,
-  joinTreeEntries,
+  encodeTreeFromEntries,
   TREE_DEPTH_MAX,
   type EncodedTreeEntry,
   type Entry,
@@ -142,7 +142,7 @@ function listingOf({ path, entries }: Directory, blobs: LayerBlob[], depth: numb
 }
 
 function encodeListing(path: string, items: readonly Item[], depth: number): Listing {
-  const bytes = joinTreeEntries(items)
+  const bytes = encodeTreeFromEntries(items)
   if (depth > TREE_DEPTH_MAX || bytes.byteLength > OBJECT_BYTES_MAX)
     throw new MeshError(
       'MESH0210',

@@ -7,7 +7,7 @@ import { ToolchainCache, toolchainNodesOf } from '../cc/inputs/toolchains.ts'
 import type { KeyedCompile, LanguageDeps } from '../driver/language.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import { generatedFile, layerOf, cacheKeyOf, tracedBy, type LayerEntry } from '../job/derivation.ts'
-import { findFileWith, secretValuesOf } from '../inputs/secret-values.ts'
+import { findFileWithSecret, secretValuesOf } from '../inputs/secret-values.ts'
 import { findSecretOutput } from '../job/secret-outputs.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { because } from '../local/local-reason.ts'
@@ -79,7 +79,7 @@ export class BackEndPlanner {
         deps.settings,
         [...inputs.values()].filter((one) => one.kind === 'file'),
       )?.from ??
-      findFileWith(
+      findFileWithSecret(
         secretValuesOf(deps.context),
         [module, ...backEnd.imports].map((name) => files.find(name)),
       )?.path

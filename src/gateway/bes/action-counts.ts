@@ -3,8 +3,8 @@ import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import {
   BUILD_METRICS,
-  BUILD_METRICS_ACTION_SUMMARY as SUMMARY,
-  BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT as RUNNER,
+  BUILD_METRICS_ACTION_SUMMARY,
+  BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT,
 } from './event-fields.ts'
 
 /** These rows stand for no lookup in the remote cache. */
@@ -12,16 +12,17 @@ const UNCOUNTED = /^(?:total|internal|deduplicated|(?!remote ).* cache hit)$/
 
 /** Returns undefined for a Bazel that sends no counts. */
 export function actionReportOf(metrics: Message): BuildReport | undefined {
-  const runners = metrics.get(BUILD_METRICS.actionSummary)?.get(SUMMARY.runnerCount) ?? []
+  const runners =
+    metrics.get(BUILD_METRICS.actionSummary)?.get(BUILD_METRICS_ACTION_SUMMARY.runnerCount) ?? []
   if (runners.length === 0) return undefined
   const counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   for (const runner of runners) {
-    const name = runner.get(RUNNER.name)
+    const name = runner.get(BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT.name)
     if (UNCOUNTED.test(name)) continue
     const outcome =
       name === 'remote cache hit' ? 'remoteHit' : name === 'remote' ? 'remote' : 'local'
     // The field is an int32. The root would refuse any other number, and the verdict with it.
-    counts[outcome] += Math.max(0, runner.get(RUNNER.count) | 0)
+    counts[outcome] += Math.max(0, runner.get(BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT.count) | 0)
   }
   return { unit: 'action', counts, misses: [], local: [], slowest: [], failed: [] }
 }

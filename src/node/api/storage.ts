@@ -4,7 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/abort-on-disconnect.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space-manager.ts'
+import type { StoreSpaceReport } from '../../store/retention/space-manager.ts'
 import type { StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -123,7 +123,7 @@ async function pin(
   return made
 }
 
-function spaceOf(space: StoreSpace): DiskUsageView {
+function spaceOf(space: StoreSpaceReport): DiskUsageView {
   const { state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes, lowInodes } = space
   return {
     ...{ state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes },

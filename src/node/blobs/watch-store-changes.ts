@@ -18,12 +18,12 @@ export interface StoreWatcherDeps {
   readonly chunks: Pick<ChunkIndex, 'add' | 'keep'>
   readonly announcer: Announcer
   /** Called when builds may have used damaged inputs. */
-  readonly takeBack: (doubt: Invalidation) => Promise<void>
+  readonly invalidateResults: (period: Invalidation) => Promise<void>
 }
 
 /** Watches the store until disposed. Existing blobs are announced in the background. */
 export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
-  const { tasks, store, chunks, announcer, takeBack } = deps
+  const { tasks, store, chunks, announcer, invalidateResults } = deps
   const stack = new DisposableStack()
   stack.use(store.onChunked((list) => chunks.keep(list)))
   stack.use(
@@ -35,9 +35,9 @@ export function watchStoreChanges(deps: StoreWatcherDeps): Disposable {
     }),
   )
   stack.use(
-    store.onGone(async ({ digests, doubt }) => {
+    store.onGone(async ({ digests, suspectPeriod }) => {
       announcer.forget(digests)
-      if (doubt !== undefined) await takeBack(doubt)
+      if (suspectPeriod !== undefined) await invalidateResults(suspectPeriod)
     }),
   )
   for (const { digest, size } of store.pins.list()) announcer.add(digest, size, 'root')

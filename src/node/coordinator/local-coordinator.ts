@@ -17,7 +17,7 @@ import type {
   NodeRpcCall,
   ApiResponse,
   BlobLocations,
-  SubmitResponse as OwnerAnswer,
+  SubmitResponse,
   LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
@@ -174,7 +174,7 @@ class LocalCoordinator implements Coordinator {
   submit(request: RequestWire): Promise<string | undefined> {
     return this.#components.submissions.submit(request)
   }
-  handOver(request: RequestWire, from: Pick<ForwardedCallContext, 'via'>): Promise<OwnerAnswer> {
+  handOver(request: RequestWire, from: Pick<ForwardedCallContext, 'via'>): Promise<SubmitResponse> {
     return this.#components.submissions.handOver(request, from)
   }
 

@@ -36,7 +36,7 @@ import {
   BlobLocations,
   CachedResultsResponse,
   CallStatus,
-  CertifyResponse as CertifiedAnswer,
+  CertifyResponse,
   CheckEntriesResponse,
   FEATURE_ACCESS_TOKENS,
   FEATURE_BLOB_ANNOUNCEMENTS,
@@ -44,7 +44,7 @@ import {
   FEATURE_GRAPH_PIECES,
   FEATURE_LEASE_RELAYING,
   NodeRpcCall,
-  SubmitResponse as OwnerAnswer,
+  SubmitResponse,
   type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
@@ -331,7 +331,7 @@ class TreeCoordinator implements Coordinator {
     return driver.scheduler.couldBuild(request)
   }
 
-  async handOver(asked: RequestWire, from: ForwardedCallContext): Promise<OwnerAnswer> {
+  async handOver(asked: RequestWire, from: ForwardedCallContext): Promise<SubmitResponse> {
     const { signal, hops, via } = from
     if (this.#answersFor(asked)) return this.#local.handOver(asked, from)
     const { proof, partOf } = asked
@@ -342,7 +342,7 @@ class TreeCoordinator implements Coordinator {
     const link = this.#link()
     if (link.remote.features.includes(FEATURE_EXTENSIONS)) {
       const submission = toSignedSubmission(request)
-      return link.call({ method: 'submitSigned', submission, hops }, OwnerAnswer, { signal })
+      return link.call({ method: 'submitSigned', submission, hops }, SubmitResponse, { signal })
     }
     checkSafeForReleasedNode(request, link.remote.record.name)
     if (asked.piece !== undefined && !link.remote.features.includes(FEATURE_GRAPH_PIECES))
@@ -350,7 +350,7 @@ class TreeCoordinator implements Coordinator {
         'MESH0121',
         `${link.remote.record.name} takes no graphs in pieces: upgrade it`,
       )
-    return link.call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
+    return link.call({ method: 'submit', request, hops }, SubmitResponse, { signal })
   }
 
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
@@ -621,7 +621,7 @@ class TreeCoordinator implements Coordinator {
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const call = { method: 'certify', holder, certificate, ...(renewal && { renewal }) } as const
-    return (await this.#link().call(call, CertifiedAnswer, { signal })).certificate
+    return (await this.#link().call(call, CertifyResponse, { signal })).certificate
   }
 
   async results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]> {

@@ -39,28 +39,28 @@ export class ResultInvalidator implements Disposable {
   }
 
   /** Invalidates the period's results locally, then notifies the coordinator in the background. */
-  async take(doubt: Invalidation): Promise<void> {
+  async invalidate(period: Invalidation): Promise<void> {
     const { actions, name, log, askOwner } = this.#deps
-    const forgotten = await actions.withdraw(name, doubt)
-    log.warn({ ...doubt, forgotten }, 'results that may come from a damaged blob were forgotten')
+    const forgotten = await actions.withdraw(name, period)
+    log.warn({ ...period, forgotten }, 'results that may come from a damaged blob were forgotten')
     if (askOwner === undefined) return
-    this.#untold = this.#untold === undefined ? doubt : span(this.#untold, doubt)
+    this.#untold = this.#untold === undefined ? period : span(this.#untold, period)
     this.#task.wake()
   }
 
   async #tellOwner(): Promise<void> {
     const { log, askOwner } = this.#deps
-    const doubt = this.#untold
-    if (doubt === undefined || askOwner === undefined) return
+    const period = this.#untold
+    if (period === undefined || askOwner === undefined) return
     try {
       const { forgotten } = await callRoute(askOwner, 'POST /api/doubts', InvalidationResponse, {
-        body: doubt,
+        body: period,
       })
-      log.warn({ ...doubt, forgotten }, 'the coordinator invalidated results that may be wrong')
-      if (this.#untold === doubt) this.#untold = undefined
+      log.warn({ ...period, forgotten }, 'the coordinator invalidated results that may be wrong')
+      if (this.#untold === period) this.#untold = undefined
     } catch (error) {
       if (!hasCode(error, 'MESH0601')) throw error
-      log.warn(doubt, 'the coordinator is too old to invalidate results that may be wrong')
+      log.warn(period, 'the coordinator is too old to invalidate results that may be wrong')
     }
   }
 

@@ -3,7 +3,7 @@
  * use the API schema because relays send them for their subtrees.
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import type { RequirementVerdict as VerdictWire, NodeMatchVerdicts } from '../../wire/api/api.ts'
+import type { RequirementVerdict, NodeMatchVerdicts } from '../../wire/api/api.ts'
 import { freeCapacityOf, runMatchChecks, type MatchCheckResult } from '../match/match.ts'
 import { busyCpusOf } from '../nodes/node-resource-tracker.ts'
 import type { Job } from '../state/model.ts'
@@ -55,7 +55,7 @@ function shownAs(
   verdict: MatchCheckResult,
   node: NodeEntry,
   context: NodeMatchRowContext,
-): Pick<VerdictWire, 'req' | 'brief'> & { have?: string } {
+): Pick<RequirementVerdict, 'req' | 'brief'> & { have?: string } {
   const { requirement, want, have, ok, permanent } = verdict
   if (requirement === STATE)
     return { req: STATE, have: stateText(verdict, node), brief: stateBrief(verdict, node, context) }

@@ -32,7 +32,7 @@ export interface BlobRemoval {
   /** Why the blobs were removed; `moved` means that another node stores them now. */
   readonly reason: 'evicted' | 'moved' | 'deleted' | 'damaged'
   /** The period in which corrupt bytes may have been used: from the last successful check to the last use. */
-  readonly doubt?: Invalidation
+  readonly suspectPeriod?: Invalidation
 }
 
 export interface BlobFilesDeps {
@@ -137,7 +137,7 @@ export class BlobFiles {
   async remove(
     digests: readonly Digest[],
     reason: BlobRemoval['reason'],
-    doubt?: BlobRemoval['doubt'],
+    suspectPeriod?: BlobRemoval['suspectPeriod'],
   ): Promise<void> {
     const { index, log } = this.#deps
     this.#deps.completeTrees.forget(digests)
@@ -153,7 +153,7 @@ export class BlobFiles {
       await this.gone.tell({
         digests: [...removed.keys()],
         reason,
-        ...(doubt === undefined ? {} : { doubt }),
+        ...(suspectPeriod === undefined ? {} : { suspectPeriod }),
       })
       // On a full disk the files must go first. If a crash then loses the change, the first use finds them missing.
       await index.flush().catch((error: unknown) => {
@@ -188,17 +188,17 @@ export class BlobFiles {
    * bytes may have been used.
    */
   async dropDamaged(digest: Digest, what: string, { isReadable = false } = {}): Promise<void> {
-    // The period of doubt must include the uses of its directories.
+    // The suspect period must include the uses of its directories.
     this.#deps.completeTrees.forget([digest])
     const record = this.#deps.index.find(digest)
     if (record === undefined) return
     this.#deps.log.warn({ digest, reason: what }, 'blob was damaged and is dropped')
-    await this.remove([digest], 'damaged', isReadable ? doubtOf(record) : undefined)
+    await this.remove([digest], 'damaged', isReadable ? suspectPeriodOf(record) : undefined)
   }
 }
 
 /** Returns the period in which corrupt bytes may have been used. Accurate only to USED_RESOLUTION_MS. */
-const doubtOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Invalidation => ({
+const suspectPeriodOf = ({ checkedAtMs, usedAtMs }: BlobRecord): Invalidation => ({
   sinceWallMs: checkedAtMs,
   untilWallMs: usedAtMs + USED_RESOLUTION_MS,
 })

@@ -101,7 +101,7 @@ export const encodeTreeEntry = (name: string, entry: Entry): EncodedTreeEntry =>
 })
 
 /** Gives the bytes of `encodeTree` for entries with distinct names. */
-export function joinTreeEntries(entries: readonly EncodedTreeEntry[]): Buffer {
+export function encodeTreeFromEntries(entries: readonly EncodedTreeEntry[]): Buffer {
   // The list comes last in a tree, and a zero takes one byte.
   const withZeros = encodeCbor({ v: 1, entries: entries.map(() => 0) })
   const head = withZeros.subarray(0, withZeros.byteLength - entries.length)

@@ -1,7 +1,11 @@
 /** Compares a directory on disk with a wanted one. It reads only the listings that differ at paths that both have. */
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { compareNames, sameEntry, type Tree } from '../../wire/core/tree.ts'
-import { LARGE_ENTRIES_MIN, MOVED_ENTRIES_MIN, type DiskDirectory } from './disk-directory.ts'
+import {
+  LARGE_DIRECTORY_ENTRIES_MIN,
+  MOVED_ENTRIES_MIN,
+  type DiskDirectory,
+} from './disk-directory.ts'
 
 /** A directory is changed into another only if this share of its entries stays. Else it is worth more as it is. */
 const KEPT_SHARE_MIN = 1 / 3
@@ -46,7 +50,8 @@ export async function diffDirectory(
   if (old === undefined || listing === undefined) return undefined
   const diff = emptyDiff(directory, wanted, listing)
   for (const { child, ref, at, origin } of compareListings(diff, old)) {
-    const isReplaced = child.entryCount >= LARGE_ENTRIES_MIN && deps.isAvailable(ref.digest)
+    const isReplaced =
+      child.entryCount >= LARGE_DIRECTORY_ENTRIES_MIN && deps.isAvailable(ref.digest)
     const below = isReplaced ? undefined : await diffDirectory(deps, child, ref)
     if (below !== undefined && (child.entryCount < MOVED_ENTRIES_MIN || keepsEnough(below))) {
       diff.origins[at] = origin

@@ -8,7 +8,7 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 /** Minimum number of entries below a directory that is worth moving to another tree. */
 export const MOVED_ENTRIES_MIN = 32
 /** From this many entries on, two versions of a directory may be worth keeping side by side. */
-export const LARGE_ENTRIES_MIN = 1_000
+export const LARGE_DIRECTORY_ENTRIES_MIN = 1_000
 
 /** Recursive totals of what is on disk. */
 export interface Totals {

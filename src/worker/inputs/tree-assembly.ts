@@ -21,7 +21,7 @@ import {
 import {
   addTotals,
   DiskDirectory,
-  LARGE_ENTRIES_MIN,
+  LARGE_DIRECTORY_ENTRIES_MIN,
   makeWritable,
   MOVED_ENTRIES_MIN,
   pathAt,
@@ -144,7 +144,8 @@ export class TreeAssembly {
       const diff = donor && (await diffDirectory(deps, candidate, ref))
       if (diff === undefined || !keepsEnough(diff)) continue
       found.push({ diff, donor, entryCount, gain: diff.keptCount - (entryCount - diff.keptCount) })
-      if (entryCount >= LARGE_ENTRIES_MIN && diff.keptCount >= entryCount * GOOD_SHARE) break
+      if (entryCount >= LARGE_DIRECTORY_ENTRIES_MIN && diff.keptCount >= entryCount * GOOD_SHARE)
+        break
     }
     for (const { diff, donor, entryCount } of found.toSorted((a, b) => b.gain - a.gain)) {
       // During the comparison, another assembly may have taken the directory or a part of it.

@@ -11,7 +11,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { Tree } from '../../wire/core/tree.ts'
 import {
   addTotals,
-  LARGE_ENTRIES_MIN,
+  LARGE_DIRECTORY_ENTRIES_MIN,
   MOVED_ENTRIES_MIN,
   type DiskDirectory,
   type Location,
@@ -152,7 +152,7 @@ export class TreeCache {
 
   markIncomplete(directory: DiskDirectory): void {
     const { digest, isComplete, parent, entryCount } = directory
-    if (isComplete && (parent === undefined || entryCount >= LARGE_ENTRIES_MIN))
+    if (isComplete && (parent === undefined || entryCount >= LARGE_DIRECTORY_ENTRIES_MIN))
       this.#restoreCosts.setNewest(digest, this.#restoreCosts.get(digest) ?? 0)
     directory.isComplete = false
   }
@@ -220,7 +220,8 @@ export class TreeCache {
   }
 
   #noteRemainder(tree: CachedTree): void {
-    if (tree.root.entryCount < LARGE_ENTRIES_MIN) this.#remainders.setNewest(tree.root, tree)
+    if (tree.root.entryCount < LARGE_DIRECTORY_ENTRIES_MIN)
+      this.#remainders.setNewest(tree.root, tree)
   }
 
   #list(tree: CachedTree): void {

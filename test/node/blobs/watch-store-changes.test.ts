@@ -25,7 +25,7 @@ test('watch-store-changes: a start announces large blobs by their last use, with
   const list = t.mock.method(store, 'list')
   using _ = watchStoreChanges({
     ...{ clock, store, announcer, tasks: new BackgroundTasks({ clock, random, log }) },
-    ...{ chunks: { add() {}, async keep() {} }, takeBack: () => assert.fail() },
+    ...{ chunks: { add() {}, async keep() {} }, invalidateResults: () => assert.fail() },
   })
   assert.deepEqual(await announced.promise, refs.slice(1))
   assert.equal(list.mock.callCount(), 0)

@@ -9,7 +9,7 @@ import { log, StepClock, turnOver } from '../../store/support.ts'
 
 interface Scene {
   readonly clock: StepClock
-  readonly takeBack: ResultInvalidator
+  readonly invalidator: ResultInvalidator
   /** Invalidations applied locally. */
   readonly here: Invalidation[]
   readonly told: unknown[]
@@ -21,10 +21,10 @@ function setUp(): Scene {
   const clock = new StepClock()
   const here: Invalidation[] = []
   const told: unknown[] = []
-  const takeBack = new ResultInvalidator({
+  const invalidator = new ResultInvalidator({
     tasks: tasksOn(clock),
     log,
-    actions: { withdraw: async (_name, doubt) => here.push(doubt) },
+    actions: { withdraw: async (_name, period) => here.push(period) },
     name: 'w1',
     async askOwner(path, body) {
       told.push([path, JSON.parse(body)])
@@ -32,7 +32,7 @@ function setUp(): Scene {
       return { forgotten: 1 }
     },
   })
-  const scene: Scene = { clock, takeBack, here, told, problem: undefined }
+  const scene: Scene = { clock, invalidator, here, told, problem: undefined }
   return scene
 }
 
@@ -43,10 +43,10 @@ const span = (sinceWallMs: number, untilWallMs: number): Invalidation => ({
 
 test('invalidation: an offline coordinator receives all invalidations when it returns', async () => {
   const scene = setUp()
-  using takeBack = scene.takeBack
+  using invalidator = scene.invalidator
   scene.problem = new MeshError('MESH0120', 'the root is not reached')
-  await takeBack.take(span(20, 30))
-  await takeBack.take(span(10, 15))
+  await invalidator.invalidate(span(20, 30))
+  await invalidator.invalidate(span(10, 15))
   assert.deepEqual(scene.here, [span(20, 30), span(10, 15)])
   scene.problem = undefined
   while (scene.told.length < 2) {
@@ -65,9 +65,9 @@ test('invalidation: an offline coordinator receives all invalidations when it re
 
 test('invalidation: the call is not retried if the coordinator is too old to support it', async () => {
   const scene = setUp()
-  using takeBack = scene.takeBack
+  using invalidator = scene.invalidator
   scene.problem = new MeshError('MESH0601', 'the API has no POST doubts')
-  await takeBack.take(span(1, 2))
+  await invalidator.invalidate(span(1, 2))
   for (let turn = 0; turn < 5; turn++) {
     scene.clock.step(60_000)
     await turnOver()

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { COMPILE_SCRIPT_NAME } from '../../../src/wire/jobs/compile-action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from '../../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
-import { IMAGE_SANDBOX_REVISION as CURRENT } from '../../../src/wire/jobs/sandbox-revision.ts'
+import { IMAGE_SANDBOX_REVISION } from '../../../src/wire/jobs/sandbox-revision.ts'
 import { inVirtualMachine, sandboxFeaturesOf } from '../../../src/wire/released/disguises.ts'
 import { derivation, environment, sha } from '../samples.ts'
 import { World } from '../world.ts'
@@ -23,17 +23,20 @@ test('sandboxes: an upgrade ends the hits of the jobs that it affects, and of no
   const compile = { ...JOB, builder: '/bin/sh', args: ['-c', '', COMPILE_SCRIPT_NAME] }
   const ofNix = { ...JOB, builder: NIX_STORE_BUILDER }
   for (const job of [JOB, compile, ofNix])
-    for (const before of [undefined, 1, CURRENT, CURRENT + 1]) {
+    for (const before of [undefined, 1, IMAGE_SANDBOX_REVISION, IMAGE_SANDBOX_REVISION + 1]) {
       const world = new World()
       const old = world.node('old', at(before))
       world.submit('first', [job])
       world.buildAll()
       assert.equal(world.submit('same', [job]).state, 'done')
       old.down()
-      world.node('new', at(CURRENT))
+      world.node('new', at(IMAGE_SANDBOX_REVISION))
       world.submit('second', [job])
       world.buildAll()
-      assert.equal(world.step('second', 'a').cached, job !== JOB || before === CURRENT)
+      assert.equal(
+        world.step('second', 'a').cached,
+        job !== JOB || before === IMAGE_SANDBOX_REVISION,
+      )
     }
 })
 
@@ -41,7 +44,7 @@ test('sandboxes: a job that needs writable images does not join an attempt witho
   const world = new World()
   world.node('old', at(1))
   world.submit('first', [JOB])
-  const node = world.node('new', at(CURRENT))
+  const node = world.node('new', at(IMAGE_SANDBOX_REVISION))
   world.submit('second', [{ ...JOB, needs: { ...JOB.needs, features: ['writable-images'] } }])
   node.take()
   assert.deepEqual(node.names, ['a'])
@@ -57,8 +60,8 @@ test('sandboxes: a lease that is sent again has the same action', () => {
 
 test('sandboxes: the builds of a verification have one revision, of which there are enough workers', () => {
   for (const revisions of [
-    [1, CURRENT, CURRENT],
-    [1, CURRENT, 1],
+    [1, IMAGE_SANDBOX_REVISION, IMAGE_SANDBOX_REVISION],
+    [1, IMAGE_SANDBOX_REVISION, 1],
   ]) {
     const world = new World()
     const nodes = revisions.map((one, index) =>
@@ -75,8 +78,8 @@ test('sandboxes: the builds of a verification have one revision, of which there 
 
 test('sandboxes: a relay forwards a lease only to the revision in its action', () => {
   for (const revisions of [
-    [1, CURRENT],
-    [CURRENT, 1],
+    [1, IMAGE_SANDBOX_REVISION],
+    [IMAGE_SANDBOX_REVISION, 1],
   ])
     for (const cpus of [
       [1, 4],
@@ -108,8 +111,11 @@ test('sandboxes: a relay forwards a lease only to the revision in its action', (
 })
 
 test('sandboxes: the results of emulators and virtual machines are hits, also while their worker is offline', () => {
-  const emulated = { ...imageAt(CURRENT), machine: 'riscv64-linux' }
-  const guest = { ...imageAt(CURRENT), vm: { isAccelerated: true, kernel: sha('kernel') } }
+  const emulated = { ...imageAt(IMAGE_SANDBOX_REVISION), machine: 'riscv64-linux' }
+  const guest = {
+    ...imageAt(IMAGE_SANDBOX_REVISION),
+    vm: { isAccelerated: true, kernel: sha('kernel') },
+  }
   const variant = { host: JOB.system, args: ['more'], env: {}, inputs: {} }
   for (const [where, job] of [
     [emulated, { ...JOB, variants: [{ ...variant, machine: emulated.machine }] }],

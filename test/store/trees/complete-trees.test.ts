@@ -179,7 +179,7 @@ test('complete trees: damage is found within a day, and its period includes the 
   const bytes = (await lab.store.peek(first.digest, first.size)) ?? assert.fail()
   damage(first)
   await lab.store.recheck(first.digest)
-  assert.ok((gone[0]?.doubt?.untilWallMs ?? 0) >= lab.clock.wallMs())
+  assert.ok((gone[0]?.suspectPeriod?.untilWallMs ?? 0) >= lab.clock.wallMs())
   await assert.rejects(fetch(lab, root), { code: 'MESH0501' })
 
   await lab.store.put(bytes)

@@ -5,7 +5,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
-import { findFileWith, findValueIn, secretValuesOf } from '../../inputs/secret-values.ts'
+import { findFileWithSecret, findValueIn, secretValuesOf } from '../../inputs/secret-values.ts'
 import {
   generatedFile,
   layerOf,
@@ -383,7 +383,7 @@ export function findSecret(
   return (
     findValueIn(secrets, words) ??
     findSecretOutput(settings, files)?.path ??
-    findFileWith(secrets, files)?.path
+    findFileWithSecret(secrets, files)?.path
   )
 }
 

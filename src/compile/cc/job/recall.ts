@@ -1,13 +1,14 @@
 /**
  * Reduces a verified result to the paths that its compile read or found absent, and later checks only those (ADR 60).
  *
- * Each line of the list is a real path, a NUL and a state: that of `stateOf`, `*` for a file whose contents do not
- * matter, or for a directory a slash followed by the names that it must lack, each with a slash after it.
+ * Each line of the list is a real path, a NUL and a state: that of `layerEntryFingerprint`, `*` for a file whose
+ * contents do not matter, or for a directory a slash followed by the names that it must lack, each with a slash after
+ * it.
  */
 import { basename, dirname } from 'node:path'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { FileIndex, FileNode, Witnesses } from '../../inputs/file-index.ts'
-import { stateOf } from '../../job/derivation.ts'
+import { layerEntryFingerprint } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import type { RecordedResult } from '../../job/object-record.ts'
 import type { Result } from '../../job/result.ts'
@@ -63,7 +64,7 @@ export function recordOf(plan: Plan, result: Result, proof: Proof): RecordedResu
     if (kind === 'dir') files += `${path}\0/${[...lackedBy(node), ''].join('/')}\n`
     else if (kind === 'link') files += `${path}\0>${index.targetOf(node)}\n`
     else if (node !== source && !tools.placed.has(node) && (entry || !outputs.includes(path)))
-      files += `${path}\0${entry === undefined ? '*' : stateOf(entry)}\n`
+      files += `${path}\0${entry === undefined ? '*' : layerEntryFingerprint(entry)}\n`
   }
   const hasEqualFiles = new Set(used.values().map(({ digest }) => digest)).size < used.size
   return {

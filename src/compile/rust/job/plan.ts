@@ -5,7 +5,7 @@ import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { KeyedCompile, LanguageDeps } from '../../driver/language.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import {
-  findFileWith,
+  findFileWithSecret,
   findValueIn,
   isSecretVariable,
   secretValuesOf,
@@ -189,7 +189,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     .find((one) => one.kind === 'file' && !isPublicFile(one.path, roots))
   const secrets = secretValuesOf(context)
   const inheritedSecret =
-    findInheritedSecret(crates, env) ?? findFileWith(secrets, inputs.nodes)?.path
+    findInheritedSecret(crates, env) ?? findFileWithSecret(secrets, inputs.nodes)?.path
   const secret =
     unforeseen?.path ??
     Object.entries(variables).find(([name, value]) =>

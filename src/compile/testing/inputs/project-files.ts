@@ -7,7 +7,7 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { isInside } from '../../cc/job/relocation.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
-import { findFileWith, type SecretValueSet } from '../../inputs/secret-values.ts'
+import { findFileWithSecret, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
 import { IgnoredFiles } from './ignored-files.ts'
@@ -81,7 +81,7 @@ export class ProjectFiles {
     if (node.kind === 'other' || !isOpenToOthers(node, root)) return true
     if (node.kind !== 'file') return false
     this.#deps.index.digestOf(node, this.#deps.facts)
-    return findFileWith(this.#deps.secrets, [node]) !== undefined
+    return findFileWithSecret(this.#deps.secrets, [node]) !== undefined
   }
 
   #rootOf({ path }: FileNode): string {

@@ -2,7 +2,7 @@
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
-import { findFileWith } from '../../inputs/secret-values.ts'
+import { findFileWithSecret } from '../../inputs/secret-values.ts'
 import { generatedFile, type LayerEntry } from '../../job/derivation.ts'
 import {
   childrenOf,
@@ -99,7 +99,9 @@ export class SystemFiles {
       if (!((statusOf(at.path)?.mode ?? 0) & 0o001)) return false
     if (kind !== 'file' || OF_PACKAGES.test(path)) return true
     this.#deps.index.digestOf(node, this.#deps.facts)
-    return !PRIVATE_NAME.test(node.name) && findFileWith(this.#deps.secrets, [node]) === undefined
+    return (
+      !PRIVATE_NAME.test(node.name) && findFileWithSecret(this.#deps.secrets, [node]) === undefined
+    )
   }
 
   /** Adds an entry with the directories above it, without asking whether it is public. Throws LocalOnly. */

@@ -2,29 +2,20 @@
  * The interface of the coordinator, the node that schedules and journals requests: this node if it has no parent,
  * otherwise a node up the tree. The rest of the daemon does not know which.
  */
-import {
-  BlobAnnouncementAck as AnnouncedSchema,
-  type BlobAnnouncementAck,
-  type BlobAnnouncement,
-} from '../../../wire/core/announcement.ts'
+import { BlobAnnouncementAck, type BlobAnnouncement } from '../../../wire/core/announcement.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { SignedResult } from '../../../wire/jobs/result.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type {
+import {
   ApiResponse,
+  CertifyResponse,
+  CallStatus,
   BlobLocations,
   SubmitResponse,
-  LocateBlobsRequest,
-} from '../../../wire/work/work-messages.ts'
-import {
-  ApiResponse as ApiAnswerSchema,
-  CertifyResponse as CertifiedSchema,
-  CallStatus as DoneSchema,
-  BlobLocations as BlobLocationsSchema,
-  SubmitResponse as OwnerSchema,
-  CachedResultsResponse as ResultsSchema,
-  AccessTokenResponse as TokenSchema,
+  CachedResultsResponse,
+  AccessTokenResponse,
+  type LocateBlobsRequest,
 } from '../../../wire/work/work-messages.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { TokenHolder } from '../../../wire/trust/access-token.ts'
@@ -122,34 +113,34 @@ export function childCallHandler(coordinator: Coordinator): ChildCallHandler {
           call.method === 'submit' ? call.request : parseSignedSubmission(call.submission)
         return coordinator
           .handOver(request, { via: peerId, hops: nextHop(call.hops ?? 0), signal })
-          .then((owner) => encodeObject(OwnerSchema, owner))
+          .then((owner) => encodeObject(SubmitResponse, owner))
       }
       case 'api': {
         const { verb, path, body, proof } = call
         return coordinator
           .answer({ verb, path, body, by: { proof, via: peerId }, hops: nextHop(call.hops) })
-          .then((answer) => encodeObject(ApiAnswerSchema, answer))
+          .then((answer) => encodeObject(ApiResponse, answer))
       }
       case 'locate':
         return coordinator
           .locate(call, call.asker ?? peerId, signal)
-          .then((located) => encodeObject(BlobLocationsSchema, located))
+          .then((located) => encodeObject(BlobLocations, located))
       case 'announce':
         return coordinator
           .announce(call, call.of ?? peerId, signal)
-          .then((announced) => encodeObject(AnnouncedSchema, announced))
+          .then((announced) => encodeObject(BlobAnnouncementAck, announced))
       case 'results':
         return coordinator
           .results(call.keys, signal)
-          .then((results) => encodeObject(ResultsSchema, { results: [...results] }))
+          .then((results) => encodeObject(CachedResultsResponse, { results: [...results] }))
       case 'token':
         return coordinator
           .token(call, { via: peerId, signal })
-          .then((token) => encodeObject(TokenSchema, { token }))
+          .then((token) => encodeObject(AccessTokenResponse, { token }))
       case 'offer':
         return coordinator
           .offer(call.results, peerId)
-          .then(() => encodeObject(DoneSchema, { ok: true, bytes: 0, message: '' }))
+          .then(() => encodeObject(CallStatus, { ok: true, bytes: 0, message: '' }))
       case 'events':
         return encodeEvents((onPlaces) =>
           coordinator.events(
@@ -161,7 +152,7 @@ export function childCallHandler(coordinator: Coordinator): ChildCallHandler {
       case 'certify':
         return coordinator
           .certify(call, signal)
-          .then((certificate) => encodeObject(CertifiedSchema, { certificate }))
+          .then((certificate) => encodeObject(CertifyResponse, { certificate }))
     }
   }
 }
@@ -174,7 +165,7 @@ async function* encodeEvents(
     told = { places }
   })
   for await (const body of lines) {
-    const answer = encodeObject(ApiAnswerSchema, { status: 200, body, ...told })
+    const answer = encodeObject(ApiResponse, { status: 200, body, ...told })
     told = {}
     yield answer
   }

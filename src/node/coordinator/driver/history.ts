@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import {
   HISTORY_MINUTES_MAX,
-  type UtilizationHistory as HistoryView,
+  type UtilizationHistory,
   type UtilizationSample,
 } from '../../../wire/work/timeline.ts'
 
@@ -36,7 +36,7 @@ export class LoadHistory {
   }
 
   /** Returns the samples of the last `minutes`. Throws MESH0002 for an invalid value. */
-  view(minutes: string | null): HistoryView {
+  view(minutes: string | null): UtilizationHistory {
     const span = minutes === null || minutes === '' ? MINUTES_DEFAULT : Number(minutes)
     if (!Number.isInteger(span) || span < 1 || span > HISTORY_MINUTES_MAX)
       throw new MeshError(

@@ -8,7 +8,7 @@ import {
   type Job,
   type Step,
 } from '../../../scheduler/state/model.ts'
-import type { TimelineBar, Timeline as TimelineView } from '../../../wire/work/timeline.ts'
+import type { TimelineBar, Timeline } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
 const BARS_MAX = 20_000
@@ -40,7 +40,7 @@ export class TimelineRecorder {
   }
 
   /** Returns the attempts that changed since the cursor `after`, or all attempts if the cursor is empty or stale. */
-  view(after: string, moment: { readonly nowMs: number; readonly wallMs: number }): TimelineView {
+  view(after: string, moment: { readonly nowMs: number; readonly wallMs: number }): Timeline {
     if (this.#askedAtMs === undefined) this.#begin(moment.wallMs)
     this.#askedAtMs = moment.nowMs
     const [epoch, seq] = cursorOf(after)

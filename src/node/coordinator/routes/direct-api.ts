@@ -26,7 +26,7 @@ const FIRST_PART_MS = 250
 /** Maximum time that closing a request waits for the cache lookups of jobs already reported by workers. */
 const CLOSE_MS = 2_000
 
-/** Credits a child's rate limit with jobs that ran at or below it. */
+/** Raises a child's allowance by the jobs that its subtree has finished. */
 export type JobsFinishedCallback = (peerId: string, jobCount: number) => void
 
 const isLookedUp = (step: Step | undefined): boolean =>

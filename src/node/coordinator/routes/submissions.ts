@@ -16,7 +16,7 @@ import { verifyCertificateSignature, type Certificate } from '../../../wire/trus
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
-import type { SubmitResponse as OwnerAnswer } from '../../../wire/work/work-messages.ts'
+import type { SubmitResponse } from '../../../wire/work/work-messages.ts'
 import { permissionDeniedError, type Submitter } from '../../trust/denied.ts'
 import { maySupply } from '../../trust/supply-right.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
@@ -84,7 +84,7 @@ export class SubmissionsApi {
   async handOver(
     wire: RequestWire,
     { via }: Pick<ForwardedCallContext, 'via'>,
-  ): Promise<OwnerAnswer> {
+  ): Promise<SubmitResponse> {
     const request = await this.#accept(via === undefined ? wire : await this.#judged(wire, via))
     const { name, peerId } = this.#deps.self()
     if (request === undefined) return { name, peerId }

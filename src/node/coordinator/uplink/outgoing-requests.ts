@@ -9,10 +9,7 @@ import { BoundedMap } from '../../../base/bounded-map.ts'
 import { raceWithAbort } from '../../../base/or-aborted.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
-import type {
-  ApiResponse,
-  SubmitResponse as OwnerAnswer,
-} from '../../../wire/work/work-messages.ts'
+import type { ApiResponse, SubmitResponse } from '../../../wire/work/work-messages.ts'
 import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { Outbox } from './outbox.ts'
 import { cancelledRequestView } from './waiting-requests.ts'
@@ -41,7 +38,7 @@ interface OutgoingDeps {
   /** Returns whether this node should coordinate the request itself. */
   readonly answersFor: (request: RequestWire) => boolean
   readonly isReached: () => boolean
-  readonly handOver: (request: RequestWire, from: ForwardedCallContext) => Promise<OwnerAnswer>
+  readonly handOver: (request: RequestWire, from: ForwardedCallContext) => Promise<SubmitResponse>
   /** Sends a POST to the coordinator with this node's identity. */
   readonly ask: (path: string) => Promise<ApiResponse>
 }

@@ -16,7 +16,7 @@ function messagesFor(events: string): string {
   })
 }
 
-test('child heartbeat: an answer replaces the next beat, and leaves no longer silence', () => {
+test('child heartbeat: a reply counts as a heartbeat, and the gap between messages does not grow', () => {
   assert.equal(messagesFor('ababab'), 'x-x-x-')
   assert.equal(messagesFor('ububub'), '-x-x-x')
   assert.equal(messagesFor('abubub'), 'x-x-x-')

@@ -3,10 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../../../bench/scheduler/farm/pulling-nodes.ts'
 import { LoadHistory } from '../../../../src/node/coordinator/driver/history.ts'
-import {
-  Timeline,
-  type UtilizationHistory as HistoryView,
-} from '../../../../src/wire/work/timeline.ts'
+import { Timeline, type UtilizationHistory } from '../../../../src/wire/work/timeline.ts'
 import { derivation } from '../../../scheduler/samples.ts'
 import { turnOver } from '../../../store/support.ts'
 import { Bench } from '../../owner-bench.ts'
@@ -88,7 +85,7 @@ test('history: samples are averages over their interval, and finished jobs are c
       { at: 10_000, busy: 1.5, running: 1.5, built: 5, ...rest },
       { at: 20_000, busy: 4, running: 4, built: 1, ...rest },
     ],
-  } satisfies HistoryView)
+  } satisfies UtilizationHistory)
   assert.equal(history.view('1').samples.length, 2)
   assert.equal(history.view('1440').stepMs, 240_000)
   for (const minutes of ['0', '1.5', '1441', 'x'])
