@@ -148,6 +148,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'children',
     'queries',
     'fleet',
+    'login',
     'caches',
     'pulls',
     'routes',

@@ -163,7 +163,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
   'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],
-  'src/{gateway/cache,node/caches,node/coordinator/caches,store/caches}/*': [
+  'src/node/coordinator/login/*': ['e2e/caches/oidc', 'web/login'],
+  'src/{gateway/cache,node/caches,node/coordinator/{caches,login},store/caches}/*': [
     'node/caches/*',
     'e2e/cache-commands',
     'e2e/caches/*',

@@ -11,7 +11,7 @@ import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, openMesh, tcp, until } from '../meshes.ts'
 import { CacheClient, order, send, untilCache, untilReplicas } from './cache-client.ts'
-import { OidcIssuer } from '../../../src/node/coordinator/caches/oidc-issuer.ts'
+import { OidcIssuer } from '../../../src/node/coordinator/login/oidc-issuer.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 
 const AUDIENCE = 'https://mesh.example'

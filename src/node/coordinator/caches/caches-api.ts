@@ -52,8 +52,8 @@ import {
 import { CacheTokens } from './cache-tokens.ts'
 import { CacheViews } from './cache-views.ts'
 import { CacheCatalogPublisher, type CacheCatalogPublisherDeps } from './cache-catalog-publisher.ts'
-import { LoginsApi } from './logins-api.ts'
-import type { OidcGrants } from './oidc-grants.ts'
+import { LoginsApi } from '../login/logins-api.ts'
+import type { OidcGrants } from '../login/oidc-grants.ts'
 import { TrafficHistory } from './traffic-history.ts'
 
 const PLACE_MS = 500
@@ -131,7 +131,7 @@ class CachesApi implements AsyncDisposable {
     this.logins = new LoginsApi({ ...deps, tokens: this.tokens }, settings)
     this.#grants = lazyResource(
       async () =>
-        new (await import('./oidc-grants.ts')).OidcGrants(
+        new (await import('../login/oidc-grants.ts')).OidcGrants(
           { ...deps, rules: () => this.#settings.oidc },
           deps.documents('oidc-tokens'),
         ),

@@ -1,13 +1,13 @@
 /** The names and claims by which visitors of the dashboard are recognized. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { oidcRulesOf, OidcSettings } from '../../../src/node/config/oidc-settings.ts'
+import { oidcRulesOf, OidcSettings } from '../../../../src/node/config/oidc-settings.ts'
 import {
   dashboardAccessOf,
   mergeClaims,
   personOf,
-} from '../../../src/node/coordinator/caches/oidc-rules.ts'
-import { isVisitorOf } from '../../../src/wire/released/disguises.ts'
+} from '../../../../src/node/coordinator/login/oidc-rules.ts'
+import { isVisitorOf } from '../../../../src/wire/released/disguises.ts'
 
 test('visitors: only a root can name a visitor, and a CI subject cannot pose as one', () => {
   assert(isVisitorOf({ name: 'r', roles: ['root'] }, 'r/login:team/ann'))

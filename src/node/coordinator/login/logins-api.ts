@@ -25,7 +25,6 @@ import type { CallerAuthenticator } from '../../trust/caller-authenticator.ts'
 import { visitorNameOf, vmOnlyUserName } from '../../../wire/released/disguises.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
-import type { CacheTokens } from './cache-tokens.ts'
 import type { OidcCodeFlow } from './oidc-code-flow.ts'
 import { dashboardAccessOf, personOf } from './oidc-rules.ts'
 
@@ -34,11 +33,19 @@ const AUDITED = { perSecond: 0.1, burst: 200 }
 
 type Settings = Pick<TrustConfig, 'oidc' | 'login'>
 
+/** A usable token that lets a visitor read builds. */
+interface BuildsToken {
+  readonly id: string
+  readonly name: string
+  readonly digest: Digest
+  readonly notAfterWallMs: number
+}
+
 interface LoginsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly authenticator: CallerAuthenticator
-  readonly tokens: Pick<CacheTokens, 'forBuilds'>
+  readonly tokens: { forBuilds(): readonly BuildsToken[] }
 }
 
 interface Provider {
