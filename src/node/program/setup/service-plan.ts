@@ -113,7 +113,7 @@ const realPathOf = (path: string): Promise<string> =>
  * Returns a setting as the service gets it, which is without the caller's variables. `argv` replaces the installed
  * arguments. Undefined if the configuration is wrong, or is not written yet.
  */
-export function serviceSettingOf(
+function serviceSettingOf(
   io: ConfigIo,
   { words, env }: InstalledService,
   key: string,
