@@ -2,8 +2,8 @@
  * A job class holds all waiting jobs that the same nodes can run, so nodes are checked once per class.
  *
  * Within a class, the user with the least recent usage goes first. Each user has one rank-ordered queue per request and
- * priority, and these queues take turns (fair-queue-clocks.ts). A job that deliberately waits is deferred ("set aside") so that the
- * next job can be considered.
+ * priority, and these queues take turns (fair-queue-clocks.ts). A job that deliberately waits is deferred ("set aside")
+ * so that the next job can be considered.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
 import type { Estimate } from '../state/run-summary.ts'
