@@ -21,7 +21,7 @@ import type { Replicator } from '../../blobs/replicator.ts'
 import type { RemoteBlobCopier } from './blob-copier.ts'
 
 /** Number of store nodes that keep each image. */
-const KEEPERS_MAX = 2
+const COPIES_MAX = 2
 const ROUND_MS = 60_000
 /** Interval at which store nodes reconfirm their pins and copies, since either may have been removed. */
 const CONFIRM_MS = 600_000
@@ -89,7 +89,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
   } {
     const stores = this.#deps.stores()
     const unable = this.#unable.get(digest)
-    const wantedCount = Math.min(KEEPERS_MAX, stores.length)
+    const wantedCount = Math.min(COPIES_MAX, stores.length)
     const ableCount = stores.filter(({ peerId }) => unable?.has(peerId) !== true).length
     const failure = ableCount < wantedCount ? this.#problems.get(digest) : undefined
     return { wantedCount, ableCount, failure }
@@ -113,7 +113,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
   }
 
   shortfall(): MissingCopies {
-    const wantedCount = Math.min(KEEPERS_MAX, this.#deps.stores().length)
+    const wantedCount = Math.min(COPIES_MAX, this.#deps.stores().length)
     let waiting = 0
     let problem: string | undefined
     for (const { name, digest } of this.#deps.images.list()) {
@@ -158,7 +158,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
       ...ranked.filter((one) => !unable.has(one)),
       ...ranked.filter((one) => unable.has(one)),
     ]
-    const chosen = new Set(inOrder.slice(0, KEEPERS_MAX))
+    const chosen = new Set(inOrder.slice(0, COPIES_MAX))
     const kept = this.#kept.get(digest) ?? new Set()
     if (!chosen.isSubsetOf(kept)) return chosen.union(kept)
     this.#kept.set(digest, chosen)

@@ -27,7 +27,7 @@ const LET_GO_MS = 2 * 3_600_000
 /** Maximum number of blobs and trees retained across all nodes; beyond it, the least urgent may be evicted. */
 const ENTRIES_MAX = 65_536
 /** Maximum number of nodes that are asked to retain one blob or tree. */
-const KEEPERS_MAX = 2
+const COPIES_MAX = 2
 const NODES_AT_ONCE = 16
 const KEEP_ANSWER_MS = 15_000
 /** Number of provider lookups before yielding to the event loop. */
@@ -133,7 +133,7 @@ export class RetainerSets {
         const blob = blobOf(entry)
         if (blob === undefined || seen.has(entry.kind + blob.digest)) continue
         seen.add(entry.kind + blob.digest)
-        for (const peerId of providersOf(blob.digest).slice(0, KEEPERS_MAX)) {
+        for (const peerId of providersOf(blob.digest).slice(0, COPIES_MAX)) {
           const kept = wanted.get(peerId) ?? new Map<Digest, Kept>()
           wanted.set(peerId, kept)
           const before = kept.get(blob.digest)
