@@ -2,6 +2,7 @@
  * Finds the local daemon's socket: from the command line, else the environment, else the default paths. An explicit
  * choice never falls back to another daemon, and only private-node.ts starts one.
  */
+import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { connect, Socket } from 'node:net'
 import { userInfo } from 'node:os'
@@ -12,6 +13,7 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { expandHome } from '../../base/home-path.ts'
 import { isAlive } from '../../io/process/is-alive.ts'
 import { LOCK_FILE, NODE_FILE, DaemonInfoFile } from '../../wire/machines/node-file.ts'
+import { PACKAGE_UNIT, unitPathOf } from '../../wire/machines/unit-path.ts'
 import type { Arguments } from '../invocation/command.ts'
 import type { Context } from '../invocation/context.ts'
 import { userName } from '../invocation/user-name.ts'
@@ -25,6 +27,7 @@ const SHARED_SOCKET = '/run/mesh/node.sock'
 /** How long to wait for a daemon that is starting. */
 const START_MS = 15_000
 const LOOK_MS = 100
+const START_BY_HAND = 'start it: mesh-node'
 
 type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
 
@@ -55,12 +58,15 @@ export async function connectToDaemon(
   shared = SHARED_SOCKET,
 ): Promise<DaemonConnection> {
   const { clock } = context
+  const places = candidates(context, args, shared)
+  const isNamed = places.length === 1
   const endMs = clock.nowMs() + START_MS
   for (;;) {
     const isLast = clock.nowMs() >= endMs
-    const found = await lookForSocket(candidates(context, args, shared), { isLast })
+    const found = await lookForSocket(places, { isLast })
     if ('path' in found) return found
-    if (isLast || !found.some(({ isStarting }) => isStarting)) throw notFound(found)
+    if (isLast || !found.some(({ isStarting }) => isStarting))
+      throw notFound(found, isNamed ? [START_BY_HAND] : startHints(context))
     await sleep(clock, LOOK_MS)
   }
 }
@@ -198,7 +204,23 @@ function describe(error: unknown): { problem: string; denied: boolean } {
   }
 }
 
-function notFound(attempts: readonly Attempt[]): MeshError {
+/** Where a service is installed, a daemon that is started by hand would lack its settings. */
+function startHints({ env }: Place): string[] {
+  const home = env['HOME'] || userInfo().homedir
+  if (existsSync(unitPathOf({ isRoot: false, home })))
+    return [
+      'start its service: systemctl --user start mesh-node',
+      'if that fails, see why: journalctl --user -u mesh-node -n 50',
+    ]
+  if (existsSync(unitPathOf({ isRoot: true, home })) || existsSync(PACKAGE_UNIT))
+    return [
+      'start its service: sudo systemctl start mesh-node',
+      'if that fails, see why: sudo journalctl -u mesh-node -n 50',
+    ]
+  return [START_BY_HAND]
+}
+
+function notFound(attempts: readonly Attempt[], start: readonly string[]): MeshError {
   const tried = attempts.map(({ place, problem }) => `tried ${place}: ${problem}`).join('\n')
   if (attempts.some(({ denied }) => denied))
     return new MeshError(
@@ -222,7 +244,7 @@ function notFound(attempts: readonly Attempt[]): MeshError {
     )
   return new MeshError('MESH0101', `the mesh daemon is not running on this machine\n${tried}`, {
     hints: [
-      'start it: mesh-node',
+      ...start,
       'or add --standalone, which runs a private node for this command',
       'or name another one: --data DIR, --socket PATH or MESH_SOCKET',
       'or one elsewhere: mesh login TOKEN',

@@ -534,6 +534,19 @@ test('graph: a syntax error in a generator is shown with its line', async () => 
   )
 })
 
+test('any command: where a service is installed, the advice is to start that', async () => {
+  using place = new Workplace()
+  place.write('.config/systemd/user/mesh-node.service', '')
+  const advice = (env: Record<string, string>) =>
+    findSocket(
+      { clock: new StepClock(), env: { HOME: place.directory, ...env }, cwd: '/' },
+      { text: () => undefined },
+      join(place.directory, 'shared.sock'),
+    ).catch((error: MeshError) => error.hints[0])
+  assert.equal(await advice({}), 'start its service: systemctl --user start mesh-node')
+  assert.equal(await advice({ MESH_DATA: join(place.directory, 'other') }), 'start it: mesh-node')
+})
+
 test('any command: waits for a daemon that is starting', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()

@@ -1,10 +1,13 @@
 /** `mesh-node run`: the daemon's process lifecycle, from start through signals and drain to the exit code. */
+import { existsSync } from 'node:fs'
 import { get } from 'node:http'
 import { constants } from 'node:os'
 import { EXIT, hasCode, MeshError, messageOf } from '../../../base/errors.ts'
+import { unitPathOf } from '../../../wire/machines/unit-path.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet } from '../../config/resolve-config.ts'
 import type { Daemon, DaemonDeps, ProcessServices, Signal } from '../node-system.ts'
+import { hasIdentity } from '../../process/identity.ts'
 import { ConfigReloader } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
@@ -27,7 +30,7 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
-  if (written.isJoined && !(await hasJoined(written.data)))
+  if ((await mustHaveJoined(resolution, written, system)) && !(await hasJoined(written.data)))
     throw new MissingMembershipError(written.data)
   const joined = readEtcdEnrollment(written.data)
   const config = await memberConfig(resolution, {
@@ -101,6 +104,18 @@ export async function runDaemon(
   service.stop()
   log.info('stopped')
   return hurry === undefined ? EXIT.ok : exitOf(hurry)
+}
+
+/** A node that is started by hand must not found a mesh in the empty data directory for which a member's service waits. */
+async function mustHaveJoined(
+  resolution: LoadedConfig['resolution'],
+  { isJoined, data }: Config,
+  { io }: ProcessServices,
+): Promise<boolean> {
+  if (isJoined || isExplicitlySet(resolution, 'node.joined') || hasIdentity(data)) return isJoined
+  if (!existsSync(unitPathOf(io))) return false
+  const { isDataOfMemberService } = await import('../setup/service-plan.ts')
+  return isDataOfMemberService(io, data)
 }
 
 async function startDaemon(

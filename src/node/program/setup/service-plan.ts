@@ -163,3 +163,9 @@ export async function isMemberService(
   if (wasJoined && hasTokenFile !== true) throw new MissingMembershipError(data)
   return wasJoined
 }
+
+/** Returns whether the caller's service is that of a member, and has this data directory. */
+export async function isDataOfMemberService(io: ConfigIo, data: string): Promise<boolean> {
+  const installed = await readInstalledService(io)
+  return installed.unit.isJoined && dataOf(io, installed) === data
+}

@@ -1,8 +1,9 @@
 /** Generates the systemd unit that starts a node at boot: a system unit for root, otherwise a user unit. */
-import { dirname, join } from 'node:path'
+import { dirname } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
 import { systemdWord, type UnitWord } from './unit-words.ts'
 import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
+import { unitPathOf } from '../../../wire/machines/unit-path.ts'
 
 export interface ServiceUnit {
   readonly text: string
@@ -30,15 +31,11 @@ export interface ServiceOptions {
   readonly home: string
 }
 
-const NAME = 'mesh-node.service'
 const UNIT_NAME_CHARS_MAX = 255
 const GROUP = 'mesh'
 /** These are variables, because a release that lacks the setting would refuse a flag. */
 export const JOINED_LINE = 'Environment=MESH_JOINED=true'
 export const GROUP_LINE = `Environment=MESH_SERVICE_GROUP=${GROUP}`
-
-export const unitPathOf = ({ isRoot, home }: Pick<ServiceOptions, 'isRoot' | 'home'>): string =>
-  isRoot ? `/etc/systemd/system/${NAME}` : join(home, '.config/systemd/user', NAME)
 
 export function serviceUnit({
   program,

@@ -6,6 +6,7 @@ import { dirname, join } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
+import { PACKAGE_UNIT, unitPathOf } from '../../../wire/machines/unit-path.ts'
 import type { CommandLine } from '../../config/command-line.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { hasIdentity } from '../../process/identity.ts'
@@ -14,11 +15,8 @@ import { runLine } from './install-service.ts'
 import { readInstalledService } from './installed-service.ts'
 import { binOf, placedFiles, unpackedVersions } from './installed-files.ts'
 import { dataOf, planService } from './service-plan.ts'
-import { unitPathOf } from './service-unit.ts'
 import type { SetupArgs } from './setup-flags.ts'
 import type { SetupProcessServices } from './setup-system.ts'
-
-const PACKAGE_UNIT = '/usr/lib/systemd/system/mesh-node.service'
 
 export async function uninstall(
   { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
@@ -36,7 +34,11 @@ export async function uninstall(
     })
   const control = `systemctl ${io.isRoot ? '' : '--user '}`
   const removed: string[] = []
-  if (hasUnit || hasPackage) await runLine(`${control}disable --now mesh-node`, env)
+  if (hasUnit || hasPackage) {
+    await runLine(`${control}disable --now mesh-node`, env)
+    // systemd lists a failed unit even after its file is gone. The command fails for a unit that is not loaded.
+    await runLine(`${control}reset-failed mesh-node`, env).catch(() => undefined)
+  }
   // The unit names the data directory, so it stays until that is gone, for a second try.
   if (deletesData && data !== undefined) removed.push(...(await deleteData(data)))
   if (hasUnit) {

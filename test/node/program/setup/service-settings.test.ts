@@ -100,6 +100,8 @@ test('service: a member waits for its data, and founds a mesh only when told to'
     /^error\[MESH0104\]: this node has joined a mesh, but .* has no membership/,
   )
   assert.deepEqual([service.code, (await run([...start, '--joined'])).code], [75, 2])
+  const byHand = await run(start)
+  assert.deepEqual([byHand.code, byHand.said], [2, service.said])
   assert.equal((await run(['install-service'])).code, 2)
   assert.deepEqual([existsSync(data), unit()], [false, before])
 
