@@ -46,7 +46,9 @@ export class FarmMeter {
     this.#usedMs += Math.max(0, cpuMs - (attempt.load?.cpuMs ?? 0))
   }
 
+  /** Call before the attempt's CPUs are released, which are counted here: short jobs can all end between two sweeps. */
   ended({ load, isolation }: Attempt, { cpuMs, wallMs }: Usage): void {
+    this.read()
     // The CPU time of a short build without a sandbox is not measured.
     const usedMs = cpuMs === 0 && isolation === 'host' && load === undefined ? wallMs : cpuMs
     this.#usedMs += Math.max(0, usedMs - (load?.cpuMs ?? 0))
