@@ -164,19 +164,24 @@ test('whole worker: jobs that wait on a fully allotted farm are limited by its C
   assert.equal(world.request('r').utilization?.limit, 'cpus')
 })
 
-test('whole worker: short jobs that fill a farm between two sweeps are limited by its CPUs', () => {
-  const world = new World()
-  const node = world.node('n', { cpus: 1 })
-  const jobs = Array.from({ length: 12 }, (_, index) => derivation(`short-${index}`))
-  world.submit('r', jobs, { takesCopy: true })
-  for (const _ of jobs) {
-    node.take()
-    world.pass(500)
-    node.build(undefined, undefined, told(500, 0.5, {}))
-  }
-  while (world.copies.length > 0) world.copied()
-  assert.equal(world.request('r').utilization?.limit, 'cpus')
-})
+for (const [count, wallMs] of [
+  [12, 500],
+  [3, 2_000],
+  [2, 4_000],
+] as const)
+  test(`whole worker: ${count} jobs of ${wallMs} ms on one CPU are limited by that CPU`, () => {
+    const world = new World()
+    const node = world.node('n', { cpus: 1 })
+    const jobs = Array.from({ length: count }, (_, index) => derivation(`short-${index}`))
+    world.submit('r', jobs, { takesCopy: true })
+    for (const _ of jobs) {
+      node.take()
+      world.pass(wallMs)
+      node.build(undefined, undefined, told(wallMs, 0.5, {}))
+    }
+    while (world.copies.length > 0) world.copied()
+    assert.equal(world.request('r').utilization?.limit, 'cpus')
+  })
 
 test('whole worker: a success never lowers the count, and one that needs less raises it', () => {
   const countsAt = (peakGib: number): number[] => {

@@ -24,9 +24,7 @@ export class FarmMeter {
   read(): FarmTime {
     const { eventTime, marks, nodes } = this.#context
     const { nowMs } = eventTime
-    this.#offeredMs += this.#counted.cpus * (nowMs - this.#readAtMs)
-    this.#allottedMs += this.#counted.allotted * (nowMs - this.#readAtMs)
-    this.#readAtMs = nowMs
+    const before = this.#counted
     const { fleetVersion } = marks
     if (fleetVersion !== this.#counted.fleetVersion || nowMs - this.#counted.atMs >= COUNT_MS) {
       let [cpus, allotted] = [0, 0]
@@ -37,6 +35,11 @@ export class FarmMeter {
       }
       this.#counted = { cpus, allotted, atMs: nowMs, fleetVersion }
     }
+    // The count at a submission is taken before its jobs are placed, so the higher one stands for the time in between.
+    const allottedSince = Math.min(before.cpus, Math.max(before.allotted, this.#counted.allotted))
+    this.#offeredMs += before.cpus * (nowMs - this.#readAtMs)
+    this.#allottedMs += allottedSince * (nowMs - this.#readAtMs)
+    this.#readAtMs = nowMs
     const [offeredMs, allottedMs, usedMs] = [this.#offeredMs, this.#allottedMs, this.#usedMs]
     return { atMs: nowMs, offeredMs, allottedMs, usedMs }
   }
