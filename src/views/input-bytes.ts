@@ -2,7 +2,7 @@
 import { formatSize } from '../base/units.ts'
 import type { BytesByOrigin } from '../wire/api/api.ts'
 
-/** Returns undefined if the jobs had no inputs, and the root has sent nothing. */
+/** Returns undefined if the jobs had no inputs, and the root has transferred nothing. */
 export function inputBytesText({ peer, mirror, local, root }: BytesByOrigin): string | undefined {
   const origins = [
     [peer, 'from peers'],
@@ -11,7 +11,7 @@ export function inputBytesText({ peer, mirror, local, root }: BytesByOrigin): st
   ] as const
   const inputs = origins.flatMap(([size, how]) => (size > 0 ? [`${formatSize(size)} ${how}`] : []))
   const parts = inputs.length > 0 ? [inputs.join(', ')] : []
-  // The root does not count by request.
-  if (root > 0) parts.push(`the root sent ${formatSize(root)} for all requests in that time`)
+  // The root counts both directions, and not by request.
+  if (root > 0) parts.push(`the root transferred ${formatSize(root)} for all requests in that time`)
   return parts.length > 0 ? parts.join('; ') : undefined
 }
