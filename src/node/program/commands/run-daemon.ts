@@ -7,7 +7,6 @@ import { unitPathOf } from '../../../wire/machines/unit-path.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet } from '../../config/resolve-config.ts'
 import type { Daemon, DaemonDeps, ProcessServices, Signal } from '../node-system.ts'
-import { hasIdentity } from '../../process/identity.ts'
 import { ConfigReloader } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
@@ -106,13 +105,13 @@ export async function runDaemon(
   return hurry === undefined ? EXIT.ok : exitOf(hurry)
 }
 
-/** A node that is started by hand must not found a mesh in the empty data directory for which a member's service waits. */
+/** A node that is started by hand must not found a mesh in the data directory for which a member's service waits. */
 async function mustHaveJoined(
   resolution: LoadedConfig['resolution'],
   { isJoined, data }: Config,
   { io }: ProcessServices,
 ): Promise<boolean> {
-  if (isJoined || isExplicitlySet(resolution, 'node.joined') || hasIdentity(data)) return isJoined
+  if (isJoined || isExplicitlySet(resolution, 'node.joined')) return isJoined
   if (!existsSync(unitPathOf(io))) return false
   const { isDataOfMemberService } = await import('../setup/service-plan.ts')
   return isDataOfMemberService(io, data)

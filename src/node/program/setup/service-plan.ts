@@ -167,5 +167,6 @@ export async function isMemberService(
 /** Returns whether the caller's service is that of a member, and has this data directory. */
 export async function isDataOfMemberService(io: ConfigIo, data: string): Promise<boolean> {
   const installed = await readInstalledService(io)
-  return installed.unit.isJoined && dataOf(io, installed) === data
+  const ofService = installed.unit.isJoined ? dataOf(io, installed) : undefined
+  return ofService !== undefined && (await realPathOf(ofService)) === (await realPathOf(data))
 }

@@ -6,6 +6,7 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
+  rmSync,
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
@@ -104,6 +105,12 @@ test('service: a member waits for its data, and founds a mesh only when told to'
   assert.deepEqual([byHand.code, byHand.said], [2, service.said])
   assert.equal((await run(['install-service'])).code, 2)
   assert.deepEqual([existsSync(data), unit()], [false, before])
+
+  // Neither a key, as a failed join leaves it, nor another name of the directory makes it that of a root.
+  await succeed('id', '--data', data)
+  symlinkSync(data, `${data}.link`)
+  assert.match((await run(['run', '--data', `${data}.link`])).said, /has no membership/)
+  rmSync(data, { recursive: true })
 
   // A unit of 0.6 has no such variable.
   renameSync(`${data}.away`, data)
