@@ -23,7 +23,7 @@ const CHART_ROWS = [
     '8 × 16 CPUs, new versions: beside the model of Nix',
   ],
   [
-    'simulated: mixed workers, first run',
+    'simulated: mixed workers, first rebuild',
     MODEL,
     SIMULATED,
     '8 × 4, 2 × 16 and 64 CPUs, no history: beside the model of Nix',
