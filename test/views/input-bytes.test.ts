@@ -1,3 +1,4 @@
+/** Tests the line of a summary that says where the inputs came from. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { inputBytesText } from '../../src/views/input-bytes.ts'

@@ -1,7 +1,7 @@
 /** Reads what systemd starts: the unit, with its drop-ins and its files of variables. */
 import { readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { unitPathOf } from '../../../wire/machines/unit-path.ts'
+import { unitPathOf } from '../../../io/process/unit-path.ts'
 import type { ConfigIo } from '../../config/config-io.ts'
 import { argumentsOf, parseUnit, unitValuesOf, type InstalledUnit } from './service-settings.ts'
 import { expandWords, unitWordsOf, type UnitWord } from './unit-words.ts'

@@ -3,7 +3,7 @@ import { dirname } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
 import { systemdWord, type UnitWord } from './unit-words.ts'
 import { SOCKET_FILE } from '../../../wire/machines/node-file.ts'
-import { unitPathOf } from '../../../wire/machines/unit-path.ts'
+import { unitPathOf } from '../../../io/process/unit-path.ts'
 
 export interface ServiceUnit {
   readonly text: string
