@@ -242,7 +242,7 @@ function storePathOf({ cwd }: Context, text: string): string {
     `${JSON.stringify(text)} is no store path, and no single CID of a file or directory (bafkrei…, bafyrei… or 64 hex digits)`,
     {
       hints: [
-        'for a directory that mesh submit has written, name the store path or the CID that it printed',
+        'for a directory that mesh submit has written, name its store path, or the CID that mesh submit --json prints',
       ],
     },
   )

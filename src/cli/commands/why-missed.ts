@@ -45,7 +45,7 @@ export async function whyMissed(client: Client, args: Arguments): Promise<number
   ]
   const nothing =
     job === undefined
-      ? `${request} has no action or compile that missed the cache`
+      ? `${request} has no Bazel action or compile that missed the cache; other jobs are not explained`
       : `${job.id} is no Bazel action that missed the cache; for its build: mesh why --missed ${request}`
   await printLines(
     stdout,

@@ -31,6 +31,12 @@ export async function why(context: Context, args: Arguments): Promise<number> {
     else await printLines(context.stdout, originLines(origin))
     return 0
   }
+  if (/^\.{0,2}\//.test(args.operand(0)))
+    throw new MeshError(
+      'MESH0601',
+      `${JSON.stringify(args.operand(0))} leads to no store path of Nix or Guix`,
+      { hints: ['for other outputs, name the job or the request: mesh jobs'] },
+    )
   const jobs = await resolveJobs(client, args.operand(0))
   const waiting = jobs
     .filter(({ state }) => state === 'waiting')

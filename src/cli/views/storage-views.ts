@@ -8,7 +8,7 @@ import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 const MEANINGS: Readonly<Record<StorageClass, string>> = {
   pinned: 'kept until it is unpinned',
   leased: 'needed by requests, or their latest logs and results',
-  recent: 'used within the last hour (mirrors: 2 minutes); evicted after idle blobs',
+  recent: 'used within an hour (mirrored files: 2 minutes); evicted if none is idle',
   idle: 'evicted first when space is needed',
   partial: 'partial downloads; resumed later',
   executables: 'executable copies for builds',

@@ -99,8 +99,9 @@ export class OutputReplication {
     if (!step.isWanted || step.phase !== 'done') return undefined
     const { request } = step
     const names = [...step.stores.values()]
-    if (request.takesCopy) names.push('the client')
-    const kept = `kept by ${names.length === 0 ? 'no store node' : names.join(', ')}`
+    const stores = names.length === 0 ? [] : [names.join(', ')]
+    const holders = [...stores, ...(request.takesCopy ? ['the client'] : [])]
+    const kept = `kept by ${holders.join(' and ') || 'no store node'}`
     const isCopied = request.inParts === undefined || request.replicasAtEnd !== undefined
     if (!isCopied || this.#deps.stores.copiesOf(step) >= COPIES_WANTED) return kept
     const care = this.#storing.get(request) ?? this.#repairs.get(request)
