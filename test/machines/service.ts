@@ -100,10 +100,11 @@ for (const kind of ['container', 'amd64'] as const)
 
     await step("the removal deletes mesh's files, and no others", async () => {
       await box.write('/usr/local/bin/meshtastic', 'another program')
+      const others = await box.output('ls /usr/local/bin | grep -vxE "mesh(-node|-serve)?"')
       await leave(head, box)
       await box.output('mesh-node uninstall --delete-data')
       await head.output('mesh nodes forget box')
-      assert.equal(await box.output('ls /usr/local/bin'), 'meshtastic')
+      assert.equal(await box.output('ls /usr/local/bin'), others)
       // systemd makes the state directory even if the data is elsewhere.
       assert.equal(
         await box.output(
