@@ -477,7 +477,10 @@ export function describeNodeMismatch(
           (!node.connected && have === NOT_PROBED) ||
           (node.isStuck && name === 'state')),
     )
-    if (best === undefined || failing.length < best.failing.length) best = { node, failing }
+    // A node that is only full is the closest, since it matches once it has room.
+    const isOnlyFull = node.isStuck && failing.length === 1 && failing[0]?.requirement === 'state'
+    if (best === undefined || failing.length < best.failing.length + Number(isOnlyFull))
+      best = { node, failing }
   }
   if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [], hints: [] }
   const values = best.failing.map(({ requirement: name, want, have }) => {

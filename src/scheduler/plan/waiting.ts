@@ -249,13 +249,18 @@ export class WaitingJobs {
     this.#abandoned.set(job, this.#context.eventTime.nowMs + ABANDON_MS)
   }
 
-  /** Marks jobs that no node can run any more for re-evaluation. */
+  /** Marks jobs for re-evaluation that no node can run any more, or that one can run again. */
   refresh(): void {
     const { queues, placementIndex } = this.#deps
-    for (const jobClass of [...queues.all])
-      if (!placementIndex.isLikely(jobClass.requirement))
-        for (const { job } of [...jobClass.all()])
-          if (job.phase === 'waiting' && (jobClass.fickle.has(job) || !this.#hopeless.has(job)))
-            this.#context.marks.jobs.add(job)
+    for (const jobClass of [...queues.all]) {
+      const isLikely = placementIndex.isLikely(jobClass.requirement)
+      if (isLikely && this.#hopeless.size === 0) continue
+      for (const { job } of [...jobClass.all()]) {
+        const isOutdated = isLikely
+          ? this.#hopeless.has(job)
+          : jobClass.fickle.has(job) || !this.#hopeless.has(job)
+        if (job.phase === 'waiting' && isOutdated) this.#context.marks.jobs.add(job)
+      }
+    }
   }
 }

@@ -48,6 +48,29 @@ test('unsatisfiable jobs: a job waits for a node with a full store only while th
   )
 })
 
+test('unsatisfiable jobs: the timeout starts again when a full node had room in between, and the error names that node', () => {
+  const world = new World()
+  world.node('other', { environments: [environment({ tools: { cobc: null } })] })
+  const node = world.node('n1', { environments: [environment({ tools: { cobc: '1' } })] })
+  node.state = 'full'
+  const pass = (isStuck: boolean, ms: number): void => {
+    node.isStuck = isStuck
+    node.tell()
+    world.pass(ms)
+  }
+  pass(true, 1_000)
+  world.submit('r', [derivation('a', { tools: ['cobc'] })])
+  pass(true, 0.5 * UNSATISFIABLE_TIMEOUT_MS)
+  pass(false, 0.2 * UNSATISFIABLE_TIMEOUT_MS)
+  pass(true, 0.9 * UNSATISFIABLE_TIMEOUT_MS)
+  assert.equal(world.request('r').state, 'active')
+  pass(true, 0.2 * UNSATISFIABLE_TIMEOUT_MS)
+  assert.match(
+    world.step('r', 'a').failure?.message ?? '',
+    /closest is n1: state ready asked, full/,
+  )
+})
+
 test('a job keeps waiting, instead of failing as unsatisfiable, while the mesh has no workers', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
