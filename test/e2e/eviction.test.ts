@@ -81,7 +81,7 @@ test(
 
     for (let at = 0; at < 6; at++) desk.write(`large/${at}`, randomBytes(2 * MB))
     const { code, message } = problem(await desk.mesh('put', 'large', '--json'))
-    assert.match(`${code} ${message}`, /^MESH0503 the store has no room for these 11.4 MiB/)
+    assert.match(`${code} ${message}`, /^MESH0503 .* can hold 9.5 MiB, not the 11.4 MiB/)
   },
 )
 
