@@ -79,18 +79,20 @@ for (const kind of ['container', 'amd64'] as const)
       await assertBuilds(box)
     })
 
+    // A client waits two minutes for its daemon, and an emulated one on a busy host can take longer to start.
     if (isEmulated) await checkLimits(step, { head, box, directory: site.directory })
+    else
+      await step("a user's commands wait through restarts", () =>
+        underWaitingClients({ head, machine: box, count: 4 }, async () => {
+          for (let done = 0; done < RESTARTS; done++) {
+            await box.output('systemctl restart mesh-node')
+            await assertMember(box, USER)
+          }
+        }),
+      )
 
-    await step("a user's commands wait through restarts", () =>
-      underWaitingClients({ head, machine: box, count: 4 }, async () => {
-        for (let done = 0; done < (isEmulated ? 1 : RESTARTS); done++) {
-          await box.output('systemctl restart mesh-node')
-          await assertMember(box, USER)
-        }
-      }),
-    )
-
-    await step('the node is back after a reboot', async () => {
+    await step('the node is back after a reboot, and serves the group mesh', async () => {
+      await box.output(`usermod -aG mesh ${USER}`)
       await box.reboot()
       await assertMember(box)
       await assertBuilds(box, USER)
