@@ -42,10 +42,7 @@ test('storage: pinned blobs are listed and kept until they are unpinned', async 
   )
   assert.equal((await far.mesh('unpin', cid)).code, 0)
   assert.equal((await storage(far)).classes.pinned.count, 0)
-  assert.match(
-    (await far.mesh('gc')).stdout,
-    /^freed 0 B.*\nstays: .* recent, used within the last hour/,
-  )
+  assert.match((await far.mesh('gc')).stdout, /^freed 0 B.*\nstays: .* recent, used within an hour/)
   const again = await far.mesh('unpin', cid)
   assert.equal(again.code, 5)
   assert.match(again.stderr, new RegExp(`^error\\[MESH0601\\]: .* has no pin of ${cid}\n`))
