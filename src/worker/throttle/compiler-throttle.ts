@@ -154,6 +154,8 @@ export class CompilerThrottle {
   }
 
   #setPaused(process: BuildProcess, isPaused: boolean): void {
+    if (process.hasMissedPause) this.#spawner()?.resume(process.stat.pid)
+    process.hasMissedPause = false
     if (process.isPaused === isPaused) return
     const spawner = this.#spawner()
     if (spawner === undefined) return

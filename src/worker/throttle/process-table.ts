@@ -41,6 +41,8 @@ export interface BuildProcess {
   memoryBytes: number
   peakBytes: number
   isPaused: boolean
+  /** It ran on after its pause. The spawner may only be late, and must be told that the pause is over. */
+  hasMissedPause: boolean
   readonly foundAtMs: number
   readAtMs: number
   dueAtMs: number
@@ -117,7 +119,7 @@ export class ProcessTable {
     if (tree === undefined) return
     const member: BuildProcess = {
       ...{ tree, stat, kind: kindOf(stat), parent: undefined, childCount: 0 },
-      ...{ cpus: 0, memoryBytes: 0, peakBytes: 0, isPaused: false },
+      ...{ cpus: 0, memoryBytes: 0, peakBytes: 0, isPaused: false, hasMissedPause: false },
       ...{ foundAtMs: nowMs, readAtMs: nowMs, dueAtMs: nowMs },
     }
     this.#members.set(stat.pid, member)
@@ -143,8 +145,12 @@ export class ProcessTable {
     const usedCpus = ((stat.ownTicks - before.ownTicks) * TICK_MS) / Math.max(1, nowMs - readAtMs)
     member.stat = stat
     member.readAtMs = nowMs
-    // A process that still runs a second after its pause was resumed by the kernel, because the spawner has died.
-    if (nowMs - readAtMs >= SLEEPING_MS_MAX && usedCpus > 0.1) member.isPaused = false
+    // The kernel resumes a process if the spawner dies.
+    const hasRun = nowMs - readAtMs >= SLEEPING_MS_MAX && usedCpus > 0.1
+    if (member.isPaused && hasRun && stat.state !== 't') {
+      member.isPaused = false
+      member.hasMissedPause = true
+    }
     if (!member.isPaused) member.cpus = cpusOf(member, usedCpus)
     if (stat.residentPages !== before.residentPages || member.memoryBytes === 0) {
       member.memoryBytes = this.#anonymousBytesOf(stat.pid)
