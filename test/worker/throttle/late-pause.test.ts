@@ -1,39 +1,83 @@
-/** Tests a pause that arrives after the compiler has become another program, as when clang starts its linker. */
+/** Tests pauses that take effect late, with a spawner that only records its orders. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { test } from 'node:test'
-import { systemClock } from '../../../src/base/clock.ts'
+import { test, type TestContext } from 'node:test'
+import { systemClock, type Clock } from '../../../src/base/clock.ts'
+import { statOf, TICK_MS } from '../../../src/proc/process-stat.ts'
 import { CompilerThrottle } from '../../../src/worker/throttle/compiler-throttle.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { until } from '../builds.ts'
 
-test('throttle: a paused process that is no compiler any more is resumed', async () => {
+/** Runs the script, in which `./ld` is a shell, as a build with one CPU. */
+function throttled(t: TestContext, script: string, clock: Clock) {
   const directory = directoryWith({})
-  const script = `cp /bin/sh ld; ./ld -c 'while :; do :; done' & sleep 0.03
-    ./ld -c 'while [ ! -e turn ]; do :; done; exec sleep 100' & wait`
-  const { pid = NaN } = spawn('/bin/sh', ['-c', script], { cwd: directory, detached: true })
-  using stack = new DisposableStack()
-  stack.defer(() => void process.kill(-pid, 'SIGKILL'))
+  const { pid = NaN } = spawn('/bin/sh', ['-c', `cp /bin/sh ld; ${script}`], {
+    cwd: directory,
+    detached: true,
+  })
   const paused = new Set<number>()
   const spawner = {
     pause: (one: number) => void paused.add(one),
     resume: (one: number) => void paused.delete(one),
   }
   const throttle = new CompilerThrottle(
-    { clock: systemClock(), spawner: () => spawner, onError: assert.ifError },
+    { clock, spawner: () => spawner, onError: assert.ifError },
     Infinity,
   )
   throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 30 })
   const share = { allotted: 1, isHard: false, hasQuota: false, isFrozen: false }
-  stack.defer(
-    throttle.add({
-      ...{ pid, memoryLimitBytes: undefined, sampledBytes: () => 0, share: () => share },
-      ...{ onLoad: () => undefined, onPaused: () => undefined },
-    }),
-  )
+  const remove = throttle.add({
+    ...{ pid, memoryLimitBytes: undefined, sampledBytes: () => 0, share: () => share },
+    ...{ onLoad: () => undefined, onPaused: () => undefined },
+  })
+  t.after(() => {
+    remove()
+    process.kill(-pid, 'SIGKILL')
+  })
+  return { paused, directory, turn: () => writeFileSync(join(directory, 'turn'), '') }
+}
+
+const UNTIL_TURN = 'while [ ! -e turn ]; do :; done'
+const FOREVER = 'while :; do :; done'
+
+test('throttle: a paused process that is no compiler any more is resumed, as when clang starts its linker', async (t) => {
+  const script = `./ld -c '${FOREVER}' & sleep 0.03; ./ld -c '${UNTIL_TURN}; exec sleep 100' & wait`
+  const { paused, turn } = throttled(t, script, systemClock())
   await until('the second compiler is paused', () => paused.size === 1)
-  writeFileSync(join(directory, 'turn'), '')
+  turn()
   await until('it is resumed', () => paused.size === 0)
+})
+
+test('throttle: a compiler that ran on until a late pause is resumed when its turn comes', async (t) => {
+  let nowMs = 0
+  let scan = (): void => undefined
+  const clock: Clock = {
+    ...systemClock(),
+    nowMs: () => nowMs,
+    setTimer: (_delayMs, callback) => {
+      scan = callback
+      return { cancel: () => undefined }
+    },
+  }
+  const pass = (ms: number): void => {
+    nowMs += ms
+    scan()
+  }
+  const script = `./ld -c '${UNTIL_TURN}' & first=$!; sleep 0.03; ./ld -c '${FOREVER}' &
+    wait $first; : >ended; wait`
+  const { paused, directory, turn } = throttled(t, script, clock)
+  await until('the second compiler is paused', () => {
+    pass(10)
+    return paused.size === 1
+  })
+  const [second = NaN] = paused
+  const cpuMs = (): number => (statOf(second)?.ownTicks ?? 0) * TICK_MS
+  const before = cpuMs()
+  turn()
+  await until('the first has ended', () => existsSync(join(directory, 'ended')))
+  await until('the second has run on', () => cpuMs() > before + 200)
+  pass(1_000)
+  assert.deepEqual([...paused], [])
 })
