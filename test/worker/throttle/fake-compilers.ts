@@ -46,5 +46,5 @@ export async function untilCompilers(mark: string, expected: string): Promise<vo
 
 /** Returns a script that starts `$CC1` for each name, one clock tick apart so that their ages differ, and waits for all. */
 export const startAll = (mark: string, names: string, { prefix = '', args = '' } = {}): string =>
-  `for name in ${names}; do ${prefix} $CC1 ${mark}$name ${args} & pids="$pids $!"; sleep 0.03; done
+  `for name in ${names}; do [ -z "$pids" ] || sleep 0.03; ${prefix} $CC1 ${mark}$name ${args} & pids="$pids $!"; done
   for pid in $pids; do wait $pid || exit; done`
