@@ -41,7 +41,7 @@ export interface BuildProcess {
   memoryBytes: number
   peakBytes: number
   isPaused: boolean
-  /** It ran on after its pause. The spawner may only be late, and must be told that the pause is over. */
+  /** Whether the process ran on after its pause. A spawner that is only late must be told that the pause is over. */
   hasMissedPause: boolean
   readonly foundAtMs: number
   readAtMs: number
