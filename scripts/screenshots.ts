@@ -44,7 +44,7 @@ const project = join(cluster.directory, 'leveldb')
 await cp(join(sources, 'leveldb/leveldb-1.20'), project, { recursive: true })
 await writeFile(join(project, 'Makefile'), MAKEFILE)
 async function make(): Promise<void> {
-  const { code, stderr } = await cluster.mesh(root, ['make', '--always-make'], {
+  const { code, stderr } = await cluster.mesh(root, ['make', '-j', '--always-make'], {
     cwd: project,
     env: { MESH_CC_CACHE: join(cluster.directory, 'cc') },
   })

@@ -1,5 +1,5 @@
 /**
- * `mesh make` on Linux and LLVM, beside distcc and beside ccache with nginx as its remote storage. The hosts are
+ * `mesh make -j` on Linux and LLVM, beside distcc and beside ccache with nginx as its remote storage. The hosts are
  * network namespaces that join by the printed lines, and each project has new daemons. Needs root, and the
  * sources of large-projects.sh. ripgrep is in the bench `rust`.
  *
@@ -8,7 +8,6 @@
  */
 import { mkdtempDisposableSync } from 'node:fs'
 import { join } from 'node:path'
-import { asOneGoal } from './one-goal.ts'
 import { openCluster, run, type Daemon } from '../../scripts/cluster.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { joinHost } from '../../scripts/printed-lines.ts'
@@ -52,13 +51,13 @@ interface Project {
 const PROJECTS: Readonly<Record<string, Project>> = {
   linux: {
     sources: 'linux',
-    goals: asOneGoal('kernel/ fs/ mm/'),
+    goals: 'kernel/ fs/ mm/',
     outputs: 'kernel fs mm',
     peer: 'distcc',
   },
   llvm: {
     sources: 'llvm',
-    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." ${asOneGoal("$(ls *.cpp | head -n 24 | sed 's/cpp$/o/' | xargs)")}`,
+    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." $(ls *.cpp | head -n 24 | sed 's/cpp$/o/' | xargs)`,
     outputs: '.',
     peer: 'the preprocessor',
   },
@@ -189,7 +188,7 @@ async function measure(
     MESH_CC_FALLBACK: '0',
   })
   const mesh = (title: string): Promise<Cost> =>
-    build(`mesh, ${title}`, 'laptop', `${MESH} make`, envOf(dev, resident))
+    build(`mesh, ${title}`, 'laptop', `${MESH} make -j`, envOf(dev, resident))
   const sharedHits = {
     async ccache(): Promise<Cost> {
       await shell('rm -rf ccache-colleague')
@@ -206,7 +205,7 @@ async function measure(
       stack.defer(() => node.stop())
       accounts.move(node.pid, 'colleague')
       const env = envOf(node, stack.use(new WarmClient(node)))
-      return await build('mesh, shared hits', 'colleague', `${MESH} make`, env)
+      return await build('mesh, shared hits', 'colleague', `${MESH} make -j`, env)
     },
   }
   const workerSeconds = (): number => workers.reduce((sum, { pid }) => sum + ownCpuSeconds(pid), 0)

@@ -81,7 +81,7 @@ async function build(site: Site, project: RealProject, user: User): Promise<Buil
   let stdout = ''
   const ms = await timed(async () => {
     const command = user.hasMesh
-      ? `${MESH} with --json -- ${project.build}`
+      ? `${project.meshVariables ?? ''} ${MESH} with --json -- ${project.build} ${jobs && !project.meshVariables ? '-j' : ''}`
       : `${project.build} ${jobs}`
     stdout = await shell(command)
   })

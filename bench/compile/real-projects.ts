@@ -1,5 +1,4 @@
 /** One real project for each way of building, with its default flags. real-projects.sh gets the sources. */
-import { asOneGoal } from './one-goal.ts'
 
 export interface RealProject {
   readonly sources: string
@@ -8,6 +7,8 @@ export interface RealProject {
   readonly build: string
   /** What the build needs without mesh to use the local CPUs, if it takes a job count. */
   readonly jobs?: string
+  /** What it needs under mesh to use the farm, if that is not a bare `-j`. */
+  readonly meshVariables?: string
   /** A pattern for `find -name`. Default: the objects. */
   readonly products?: string
 }
@@ -38,6 +39,7 @@ export const REAL_PROJECTS: Readonly<Record<string, RealProject>> = {
     configure: `${NODE_GYP} configure --nodedir /usr`,
     build: `${NODE_GYP} build`,
     jobs: '-j $(nproc)',
+    meshVariables: 'MAKEFLAGS=-j',
   },
   cgo: {
     sources: 'golang-github-bmatsuo-lmdb-go',
@@ -47,7 +49,7 @@ export const REAL_PROJECTS: Readonly<Record<string, RealProject>> = {
   },
   Fortran: {
     sources: 'lbfgsb',
-    build: `make ${asOneGoal('lbfgsb.o timer.o driver1.o driver2.o driver3.o')}`,
+    build: 'make lbfgsb.o timer.o driver1.o driver2.o driver3.o',
     jobs: '-j$(nproc)',
   },
   Boost: {

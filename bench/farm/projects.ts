@@ -1,6 +1,5 @@
 /** The builds of the farm, from the sources of large-projects.sh. */
 import { resolve } from 'node:path'
-import { asOneGoal } from '../compile/one-goal.ts'
 
 export interface Project {
   readonly sources: string
@@ -24,7 +23,7 @@ export const PROJECTS = {
   Linux: {
     sources: 'linux',
     configure: 'make -s prepare',
-    build: `make -s ${asOneGoal('fs/ mm/')}`,
+    build: 'make -s fs/ mm/',
     outputs: 'fs mm',
     header: 'include/linux/fs.h',
   },

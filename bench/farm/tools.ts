@@ -71,9 +71,9 @@ export const startMesh =
         MESH_CC_CACHE: join(directory, 'cache'),
         MESH_CC_LOCAL_CPUS: localCpus,
       },
-      build: withMesh,
+      build: (command) => withMesh(command.startsWith('make ') ? `${command} -j` : command),
       configure: withMesh,
-      test: (command) => `${MESH} with --tests -- ${command}`,
+      test: (command) => `${MESH} with --tests -- ${command} -j`,
       daemons: new Map(daemons.map(({ name, pid }) => [name, pid])),
       resident,
     }

@@ -102,7 +102,7 @@ test(
 
     await t.test('the root sends less than 5 MB', async () => {
       const crates = await atLaptop(ripgrep('cargo', 2))
-      assert.equal(await atLaptop(redis('mesh make', 'CALM')), objects)
+      assert.equal(await atLaptop(redis('mesh make -j', 'CALM')), objects)
       assert(((await atRoot.request())?.counts.built ?? 0) > 50)
       // All hosts share this machine's CPUs, so local compiles would end before the workers have the compiler.
       assert.equal(await atLaptop(ripgrep('MESH_CC_LOCAL_CPUS=0 mesh with -- cargo', 2)), crates)
@@ -155,7 +155,7 @@ test(
       await t.test(`the laptop ${name} during make`, async () => {
         await succeeds(home, 'rm -r work')
         const [built] = await Promise.all([
-          atLaptop(redis('mesh make', name.toUpperCase())),
+          atLaptop(redis('mesh make -j', name.toUpperCase())),
           untilFiles('work/src/*.o', 10).then(fault),
         ])
         assert.equal(built, objects)

@@ -116,9 +116,9 @@ test(
       'by-name/build.ninja': 'rule c\n command = cc -c $in\n',
       'by-path/build.ninja': 'rule c\n command = /opt/bin/gcc -c $in\n',
       'bin/ninja': '#!/bin/sh\necho "$@"\n',
-      'bin/make': '#!/bin/sh\necho "${MAKEFLAGS##* }" "$@"\n',
+      'bin/make': '#!/bin/sh\necho "$@"\n',
     })
-    const script = 'ninja -C by-name; ninja -C by-path; make CC=/opt/bin/gcc; make CC=clang'
+    const script = 'ninja -C by-name; ninja -C by-path; make -j CC=/opt/bin/gcc; make -j CC=clang'
     const { stdout, stderr } = await succeeds(
       opened.place,
       `chmod +x bin/*; PATH=$PWD/bin:$PATH mesh with -j 50 -- sh -c '${script}'`,
@@ -147,16 +147,10 @@ test(
   },
 )
 
-test('with: waf and dpkg-buildpackage get the job count in their own way', () => {
-  assert.equal(withJobCount(['python3', 'waf'], {}, 9).env['JOBS'], '9')
-  assert.equal(withJobCount(['./waf'], { JOBS: '2' }, 9).env['JOBS'], '2')
-  for (const [given, options] of [
-    ['nocheck', 'nocheck parallel=9'],
-    ['parallel=2', 'parallel=2'],
-  ]) {
-    const { env } = withJobCount(['dpkg-buildpackage'], { DEB_BUILD_OPTIONS: given }, 9)
-    assert.deepEqual([env['DEB_BUILD_OPTIONS'], env['MESH_MAKE_JOBS']], [options, undefined])
-  }
+test('with: waf gets the job count in its own way', () => {
+  const jobsOf = (words: string[], env = {}) =>
+    withJobCount({ words, env }, 9, { cwd: '/' }).env['JOBS']
+  assert.deepEqual([jobsOf(['python3', 'waf']), jobsOf(['./waf'], { JOBS: '2' })], ['9', '2'])
   for (const [compiler, isBypassed] of [
     ['/usr/bin/gcc', true],
     ['/state/launchers/path-a/gcc', false],

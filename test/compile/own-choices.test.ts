@@ -39,7 +39,7 @@ test('with: the manual lists each variable that a build gets', needs(), async ()
   using opened = openPlace({ SConstruct: '', waf: ENV, 'debian/rules': ENV })
   const linesOf = async (line: string) =>
     new Set((await succeeds(opened.place, line)).stdout.split('\n'))
-  const added = (await linesOf('mesh with ./waf; mesh with debian/rules')).difference(
+  const added = (await linesOf('mesh with ./waf; mesh with -j2 debian/rules')).difference(
     await linesOf('./waf; :'),
   )
   const manual = readFileSync(new URL('../../docs/compile-reference.md', import.meta.url), 'utf8')
@@ -104,7 +104,10 @@ test("with: ninja's own job count and pools win", needs('ninja'), async () => {
       ['$WITH ninja -f pool.ninja >&2', ''],
     ],
   )
-  assert.deepEqual(withJobCount(['samu'], { SAMUFLAGS: '-j1' }, 9).words, ['samu'])
+  assert.deepEqual(
+    withJobCount({ words: ['samu'], env: { SAMUFLAGS: '-j1' } }, 9, { cwd: '/' }).words,
+    ['samu'],
+  )
 })
 
 const RULE = '<CMAKE_ASM_COMPILER> -DV=2 -o <OBJECT> -c <SOURCE>'
@@ -228,11 +231,6 @@ test("with: an SConstruct's own job count and SPAWN win", needs('scons'), async 
       ['$WITH scons -sf spawns', 'gcc\n'],
     ],
   )
-  using opened = openPlace({ SConstruct: PRINTS })
-  assert.equal((await succeeds(opened.place, "mesh with -j7 -- sh -c 'scons -s'")).stdout, '7\n')
-  const { stdout, stderr } = await succeeds(opened.place, 'mesh with -- scons -s a.c b.c')
-  assert.match(stdout, /^1\n/)
-  assert.match(stderr, /to keep its targets in order; if any order works, add -j\d+\n/)
 })
 
 test("with: cargo's own job count and wrapper win", needs('a newer Rust'), () => {

@@ -138,13 +138,20 @@ test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', 
 
 test("mesh with: the user's -j takes precedence", () => {
   assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 84, 128])
-  const flagsOf = (words: string[], MAKEFLAGS: string, isBareMake = false) => {
-    const { env } = withJobCount(words, { MAKEFLAGS }, 9, { isBareMake })
-    return [env['MAKEFLAGS'], env['MESH_MAKE_JOBS']]
+  const countOf = (line: string, MAKEFLAGS = '', option?: string) => {
+    const jobserver = option === undefined ? undefined : { option, jobs: 2 }
+    const { words, env } = withJobCount({ words: line.split(' '), env: { MAKEFLAGS } }, 9, {
+      cwd: '/',
+      jobserver,
+    })
+    return [words.join(' '), env['MAKEFLAGS']]
   }
-  assert.deepEqual(flagsOf(['make'], '-k'), ['-k', '-j9'])
-  assert.deepEqual(flagsOf(['make'], '-kj3'), ['-kj3', undefined])
-  assert.deepEqual(flagsOf(['make', 'all'], '-k', true), ['-k -j9', undefined])
-  assert.deepEqual(flagsOf(['make', 'clean', 'all'], '-k', true), ['-k', undefined])
-  assert.deepEqual(withJobCount(['ninja', '-j3'], {}, 9).words, ['ninja', '-j9', '-j3'])
+  assert.deepEqual(countOf('make', '-k'), ['make', '-k'])
+  assert.deepEqual(countOf('make', '-kj3'), ['make', '-kj3'])
+  assert.deepEqual(countOf('make', '-j --jobserver-auth=3,4'), ['make', '-j --jobserver-auth=3,4'])
+  assert.deepEqual(countOf('make -sj all --jobs', 'k', '--jobserver-auth=3,4'), [
+    'make -s all',
+    'k -j2 --jobserver-auth=3,4',
+  ])
+  assert.deepEqual(countOf('ninja -j3'), ['ninja -j9 -j3', ''])
 })

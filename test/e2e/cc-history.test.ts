@@ -89,7 +89,7 @@ test(
         if (count % 2 === 0) truncateSync(path, statSync(path).size >> 1)
         else writeFileSync(path, readFileSync(path, 'latin1').replaceAll('1', '2'), 'latin1')
       const log = `${project.path}/spare/log${at}`
-      const building = resultOf('mesh make', {
+      const building = resultOf('mesh make -j', {
         MESH_CC_LOCAL_CPUS: one.localCpus,
         MESH_CC_LOG: log,
       })

@@ -58,7 +58,7 @@ test(
     const { desk } = farm
     writeProject(desk, 'p')
     const here = await succeeds(desk, `cd p; make -s; ${MADE}; make -s clean`)
-    const built = await succeeds(desk, `cd p; mesh make -s; ${MADE}`)
+    const built = await succeeds(desk, `cd p; mesh make -sj; ${MADE}`)
     assert.equal(built.stdout, here.stdout)
     assert.match(here.stderr, /a\.c:4:22: warning: unused variable ‘unused’/)
     assert(built.stderr.startsWith(here.stderr), built.stderr)
@@ -339,7 +339,7 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
   const requests = async () => (await desk.ask(z.array(RequestView), '/api/requests')) ?? []
   writeProject(desk, 'p')
   // The launcher in PATH and the prefix are one compile, not two.
-  await succeeds(desk, `cd p; mesh make -s CC='mesh cc gcc'`)
+  await succeeds(desk, `cd p; mesh make -sj CC='mesh cc gcc'`)
   const build = await lastBuild(desk)
   assert.deepEqual(outcomesOf(build), { remote: 2 })
   assert.deepEqual(
@@ -357,7 +357,7 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
     detached: true,
     stdio: 'ignore',
   } as const
-  const child = spawn(MESH, ['make'], options)
+  const child = spawn(MESH, ['make', '-j'], options)
   const ended = once(child, 'exit')
   await until('the compiles to be submitted', async () => {
     const [newest] = await requests()

@@ -5,7 +5,7 @@ import { lacks } from '../support/needs.ts'
 import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, openTestFarm, verdictsIn } from './harnesses.ts'
 
-const CTEST = 'mesh with --tests -- ctest --test-dir out'
+const CTEST = 'mesh with --tests -- ctest -j --test-dir out'
 const SECRET = 'correct-horse-battery-staple'
 /** A static program, whose calls no preloaded library would see. It passes whether they succeed or not. */
 const CALLS = `#include <sys/socket.h>

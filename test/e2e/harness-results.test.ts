@@ -5,7 +5,7 @@ import { lacks, NEWER_COMPILERS } from '../support/needs.ts'
 import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, openTestFarm, verdictsIn } from './harnesses.ts'
 
-const CTEST = 'mesh with --tests -- ctest --test-dir out'
+const CTEST = 'mesh with --tests -- ctest -j --test-dir out'
 /** Skips, as many tests do, if its data is absent. */
 const STATIC_READER = `#include <stdio.h>
 int main(void) { FILE *f = fopen("../data/large.bin", "r"); return f && fseek(f, 299999, SEEK_SET) == 0 && fgetc(f) == 0 ? 0 : 77; }`

@@ -14,6 +14,7 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
+import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
@@ -193,9 +194,9 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
     const { jobs, ...seen } = await run(
       ofMesh,
       directory,
-      `MESH_CC_LOG=${log} mesh with --tests --`,
+      `MESH_CC_LOG=${log} CTEST_PARALLEL_LEVEL= mesh with --tests --`,
     )
-    const count = jobs === undefined ? '' : `CTEST_PARALLEL_LEVEL=${jobs} MESON_TESTTHREADS=${jobs}`
+    const count = `CTEST_PARALLEL_LEVEL=${jobs ?? availableParallelism()} ${jobs ? `MESON_TESTTHREADS=${jobs}` : ''}`
     const { code, verdicts } = await run(own, directory, count)
     assert.notDeepEqual(verdicts, {})
     assert.deepEqual(seen, { code, verdicts })

@@ -5,7 +5,7 @@ import { lacks, NEWER_HARNESSES } from '../support/needs.ts'
 import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, mesonVerdictsIn, openTestFarm, verdictsIn } from './harnesses.ts'
 
-const CTEST = 'mesh with --tests -- ctest --test-dir out'
+const CTEST = 'mesh with --tests -- ctest -j --test-dir out'
 const ABORTED = 'Subprocess aborted***Exception:'
 const MESON = 'mesh with --tests -- meson test -C out'
 /** `encode` is slow, so `decode` overtakes it if both start together. */
@@ -182,6 +182,19 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
       )
       const broken = await meson.run(`echo '#!/no/such/shell' >orphan; ${MESON} --no-rebuild`)
       assert.notEqual(broken.code, 0, broken.stdout)
+    })
+
+    await t.test('without -j, ctest runs one test at a time, and keeps its verdict', async () => {
+      const files = { source: 'bad\n', 'out/coded': 'good\n' }
+      const { run } = await farm.newCmakeProject(CODEC, '', files)
+      const { stdout, stderr, code, places } = await run(
+        'mesh with --tests -- ctest --test-dir out',
+      )
+      assert.deepEqual([verdictsIn(stdout), code], [{ encode: 'Passed', decode: 'Failed' }, 8])
+      assert.deepEqual(places, allOf(['encode', 'decode'], 'remote'))
+      assert.match(stderr, /^mesh: without -j, ctest runs one job at a time; to use the farm, /)
+      const asked = await run('CTEST_PARALLEL_LEVEL= mesh with --tests -- ctest --test-dir out')
+      assert.match(asked.stderr, /^mesh: ctest runs with -j\d+\n/)
     })
 
     await t.test('a swap gives a warning, and later runs keep the order', async () => {

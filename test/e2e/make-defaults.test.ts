@@ -30,7 +30,7 @@ int main(void) { printf("%d\\n", ${NAMES.map((name) => `${name}()`).join(' + ')}
     const plain = await succeeds(desk, `make -sB; ${MADE}; rm *.o program`)
     assert(plain.stdout.endsWith(`\n${value * NAMES.length}\n`), plain.stdout)
     for (const run of ['first', 'again']) {
-      const built = await succeeds(desk, `mesh make -s; ${MADE}; rm *.o program`)
+      const built = await succeeds(desk, `mesh make -sj; ${MADE}; rm *.o program`)
       assert.equal(built.stdout, plain.stdout, run)
       assert.match(built.stderr, /: make: 7 compiles/)
       assert.doesNotMatch(built.stderr, /^mesh: /m)

@@ -65,7 +65,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/harness-seeds',
     'e2e/harness-kernel',
   ],
-  'src/compile/tools/*': ['compile/make-goals', 'compile/own-choices'],
+  'src/compile/tools/*': ['compile/job-count', 'compile/own-choices'],
   'src/compile/**/{path-map,prefix-map}.ts': ['compile/path-mapping', 'e2e/cc-sharing'],
   'src/compile/rust/**': ['e2e/rust-inputs', 'e2e/rust'],
   'src/compile/{plugins/*,trace/*-plugins.c,*/secret-*}': ['e2e/cc-inputs', 'e2e/rust-inputs'],

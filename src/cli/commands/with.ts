@@ -131,7 +131,7 @@ function testChoicesOf(args: Arguments): { readonly localPattern: RegExp | undef
     : '--local-tests needs --tests'
   throw new MeshError('MESH0002', `mesh with: ${problem}`, {
     hints: [
-      'mesh with --tests -- ctest --test-dir build',
+      'mesh with --tests -- ctest --test-dir build -j',
       'mesh with --tests -- meson test -C build',
     ],
   })

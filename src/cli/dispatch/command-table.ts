@@ -316,8 +316,8 @@ export const COMMANDS: readonly CommandSpec[] = [
     sentence:
       'Run make with its C, C++ and Rust compiles on the mesh: short for mesh with -- make.',
     examples: [
-      ['mesh make', 'with as many jobs as fit the mesh'],
-      ['mesh make -C build -k check', 'all arguments go to make; options of mesh come before make'],
+      ['mesh make -j', 'with as many jobs as fit the mesh; without -j, one at a time'],
+      ['mesh make -j -C build check', 'all arguments go to make; options of mesh come before make'],
     ],
     exit: 'That of make.',
     load: async () => (await import('../commands/with.ts')).make,
@@ -329,8 +329,9 @@ export const COMMANDS: readonly CommandSpec[] = [
     examples: [
       ['mesh with -- cmake -B build -G Ninja', 'once for each build directory of cmake'],
       ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
+      ['mesh with -- cmake --build build -j', 'the same; makefiles are serial without -j'],
       ['mesh with -- cargo build --release', 'also check, test and clippy'],
-      ['mesh with --tests -- ctest --test-dir build', 'or: meson test -C build'],
+      ['mesh with --tests -- ctest --test-dir build -j', 'or: meson test -C build'],
     ],
     exit: "CMD's own.",
     load: async () => (await import('../commands/with.ts')).withMesh,
@@ -343,7 +344,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     isCommand: true,
     sentence: 'Run gcc, clang or clang-tidy on the mesh, or take the result from a cache.',
     examples: [
-      ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'or simply: mesh make'],
+      ['make -j16 CC="mesh cc gcc" CXX="mesh cc g++"', 'or simply: mesh make -j'],
       ['cmake -DCMAKE_C_COMPILER_LAUNCHER="mesh;cc" .', 'the same for C++: CMAKE_CXX_…'],
       ['MESH_CC_LOCAL=1 make', 'use only this machine and its cache'],
       ['MESH_CC_LOCAL_CPUS=0 make', 'send every miss, which fills the shared cache'],
@@ -370,7 +371,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMax: 1,
     sentence: "Run the ThinLTO back ends in lld's job file on the mesh, with a cache.",
     examples: [
-      ['mesh with --thinlto -- make', 'lld then runs this command'],
+      ['mesh with --thinlto -- make -j', 'lld then runs this command'],
       [
         'LDFLAGS="-fthinlto-distributor=/usr/bin/mesh -Xthinlto-distributor=thinlto"',
         'without mesh with',

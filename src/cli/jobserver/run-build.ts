@@ -1,6 +1,6 @@
 /** Runs the command of `mesh with`, with the launchers and a job count. */
 import { readFileSync } from 'node:fs'
-import { join, resolve } from 'node:path'
+import { basename, join, resolve } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
 import type { BuildLog } from '../../compile/build/build-log.ts'
@@ -8,8 +8,7 @@ import { cpuShareOf } from '../../compile/build/idle-cpus.ts'
 import type { BuildCapacity } from '../../compile/build/timeline.ts'
 import {
   effectiveJobCount,
-  hasOwnCmakeJobs,
-  isMakeWithoutJobs,
+  findSerialTool,
   jobCountFor,
   JOBS_ENV,
   testJobsOf,
@@ -28,8 +27,10 @@ import {
   type TestSession,
 } from '../../compile/testing/session.ts'
 import { bypassAdviceOf, TidyBypassWatch } from '../../compile/tidy/bypass.ts'
-import { findOrderNotice } from '../../compile/tools/make-offer.ts'
+import { MAKE } from '../../compile/tools/bare-jobs.ts'
+import { canTakeJobserver } from '../../compile/tools/make-command.ts'
 import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
+import { ScriptTools, serialAdviceOf } from '../../compile/tools/serial-tools.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { runCommand, type SpawningContext } from './command-process.ts'
@@ -58,9 +59,9 @@ export async function runBuild(
   { settings, mesh, log, given, tests, env, spelling }: BuildOptions,
 ): Promise<{ readonly code: number; readonly jobs: number; readonly gotInterrupt: boolean }> {
   const { stdout, stderr, cwd } = context
-  const isPlainMake = isMakeWithoutJobs(command, context.env)
+  const isMake = MAKE.test(basename(command[0] ?? ''))
   const measure = startMeasuring(context)
-  const directory = inspectBuildDirectory(command, cwd)
+  const directory = inspectBuildDirectory(command, cwd, context.env)
   const cargo = cargoChoicesOf(context, command)
   const launchers = installLaunchers(context, settings, { ...directory, words: command, cargo })
   const launched = { ...context.env, ...launchers.env, ...env }
@@ -73,15 +74,11 @@ export async function runBuild(
   const finalJobs = (): number | undefined =>
     mesh?.contact.status && log.hasBegun ? (jobs = jobCountFor(mesh.contact.cpus)) : undefined
   using jobserver =
-    fitsMesh && isPlainMake
+    fitsMesh && isMake && canTakeJobserver(command.slice(1), context.env)
       ? await openGrowingJobserver(context, command[0] ?? '', { jobs, finalJobs })
       : undefined
   if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.contact.cpusAfter(mesh.asked))
   const nestedJobs = mesh && jobserver ? jobCountFor(mesh.contact.cpus) : jobs
-  const notice = isPlainMake
-    ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs, env: context.env })
-    : undefined
-  if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
   const testJobs = given ?? (jobs > jobCountFor(0) ? testJobsOf(jobs) : undefined)
   using session =
     tests &&
@@ -92,14 +89,23 @@ export async function runBuild(
   const hooked = session
     ? { words: command, env: {} }
     : withCmakeHooks(command, launched, directory)
-  const make = isPlainMake ? makeLauncherOf(context, launchers.env, command[0] ?? '') : undefined
-  const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
-    skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
-    skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
-    isGiven: given !== undefined,
-    jobserver: jobserver?.option ?? '',
-    isBareMake: isPlainMake && make === undefined,
-  })
+  // `$(MAKE) -j` must reach a launcher, also below a make that has a path.
+  const make = isMake ? makeLauncherOf(context, launchers.env, command[0] ?? '') : undefined
+  const place = { ...directory, cwd }
+  const counted = withJobCount(
+    { words: hooked.words, env: { ...launched, ...hooked.env } },
+    nestedJobs,
+    {
+      ...place,
+      skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
+      isGiven: given !== undefined,
+      jobserver: jobserver && { option: jobserver.option, jobs },
+    },
+  )
+  const serial = findSerialTool(counted, place)
+  if (serial !== undefined && obstacle === undefined)
+    await stderr.write(`mesh: ${serialAdviceOf(serial)}\n`)
+  using scriptTools = new ScriptTools(settings.directory, context.pid)
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
   using tidy = new TidyBypassWatch(context, command)
   let gotInterrupt = false
@@ -111,6 +117,7 @@ export async function runBuild(
         env: {
           ...counted.env,
           ...changes,
+          ...scriptTools.env,
           [JOBS_ENV]: String(nestedJobs),
           [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(command[0] ?? '') ? '1' : undefined,
         },
@@ -125,9 +132,7 @@ export async function runBuild(
   }
   const launchedWords = make === undefined ? counted.words : counted.words.with(0, make)
   const code = await (session?.run(execute) ?? execute({ words: launchedWords, env: {} }))
-  const offeredJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
-  // A make that keeps its goals in order passes the count only to its sub-makes.
-  const usedJobs = notice === undefined ? offeredJobs : undefined
+  const usedJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
 
   const { commandMs, commandCpuMs, localLoad, others } = measure()
   // mesh itself starts clang-tidy by its path, if a check stays local.
@@ -150,6 +155,9 @@ export async function runBuild(
         ...(context.gone && { localLoad, commandCpuMs }),
       },
     })
+    const ofScript = isBuildTool(basename(command[0] ?? '')) ? undefined : scriptTools.findSerial()
+    if (ofScript !== undefined && serial === undefined)
+      await stderr.write(`mesh: ${serialAdviceOf(ofScript)}\n`)
     if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
   } else if (log.exists) log.remove()
   // Configuring with cmake compiles only probes, which need no launcher.

@@ -21,7 +21,7 @@ export const WITH_SYNTAX: CommandSyntax = {
       name: 'jobs',
       short: 'j',
       value: 'N',
-      text: 'jobs at once (default: four for each CPU of the mesh, plus the local ones)',
+      text: 'run CMD with N jobs (default for ninja, cargo and a bare -j: as many as fit the mesh)',
     },
     {
       name: 'thinlto',

@@ -2,17 +2,19 @@
 import { readSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import { quoteIfNeeded } from '../../base/quote.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
+import { MAKE } from '../tools/bare-jobs.ts'
 import { CMAKE_HOOK_VERSION, LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY } from '../tools/cmake-hook.ts'
 import { ANY_WORD, getopt, optionValuesOf, type ValueOption } from '../tools/getopt.ts'
 import { parseMakeArguments } from '../tools/make-command.ts'
+import { findPreset } from '../tools/presets.ts'
 
 export const CMAKE = /^(?:c?cmake3?|cmake-gui)$/
 export const NINJA = /^(?:ninja(?:-build)?|samu)$/
-export const MAKE = /^g?make$/
 const NINJA_OPTIONS = Array.from('Cdfjkltw', (letter): ValueOption => ({
   names: [letter],
   takesNext: ANY_WORD,
@@ -34,7 +36,7 @@ export interface BuildDirectory {
   readonly cmakeDirectory?: string | undefined
   /** The launchers that cmake has recorded as compilers, as it did under version 0.2. */
   readonly launchers?: string | undefined
-  /** The make that `cmake --build` starts. */
+  /** The make or ninja that `cmake --build` starts. */
   readonly makeProgram?: string | undefined
   /** Why no compile of the command can reach mesh, and what to do about it. */
   readonly obstacle?: string | undefined
@@ -57,14 +59,18 @@ export const isWaf = (words: readonly string[]): boolean =>
 export const configuresWithCmake = ([program = '', ...words]: readonly string[]): boolean =>
   CMAKE.test(basename(program)) && !words.some((word) => OTHER_MODE.test(word))
 
-export function inspectBuildDirectory(command: readonly string[], cwd: string): BuildDirectory {
+export function inspectBuildDirectory(
+  command: readonly string[],
+  cwd: string,
+  env: Context['env'] = {},
+): BuildDirectory {
   const [program = '', ...words] = command
   const tool = basename(program)
   if (isWaf(command)) return { usesCmake: false, obstacle: obstacleOfWaf(words, cwd) }
   const isCmake = CMAKE.test(tool)
   if (!isCmake && !MAKE.test(tool) && !NINJA.test(tool)) return { usesCmake: false }
   const named = resolve(cwd, ...directoriesToEnter(tool, words))
-  for (const name of isCmake ? directoriesOfCmake(words, cwd) : [named]) {
+  for (const name of isCmake ? directoriesOfCmake(words, cwd, env) : [named]) {
     const found = inspectCmakeDirectory(command, resolve(cwd, name))
     if (found !== undefined) return found
   }
@@ -163,21 +169,13 @@ const directoriesToEnter = (tool: string, words: readonly string[]): readonly st
     ? parseMakeArguments(words).directories
     : optionValuesOf(getopt(words, NINJA_OPTIONS), 'C').slice(-1)
 
-function directoriesOfCmake(words: readonly string[], cwd: string): string[] {
+function directoriesOfCmake(words: readonly string[], cwd: string, env: Context['env']): string[] {
   const named = valueOf(words, '-B') ?? valueOf(words, '--build')
   if (named !== undefined) return [named]
-  const preset = valueOf(words, '--preset')
-  if (preset === undefined) return [words.at(-1) ?? '.', '.']
-  const source = resolve(cwd, valueOf(words, '-S') ?? '.')
-  const text =
-    readOrEmptySync(source, 'CMakeUserPresets.json') + readOrEmptySync(source, 'CMakePresets.json')
-  const all = Array.from(text.matchAll(/"binaryDir"\s*:\s*"([^"]*)"/g), ([, path = '']) =>
-    path.replaceAll('${sourceDir}', '.').replaceAll('${presetName}', preset),
-  )
-  // Inheritance is not resolved: of several directories, the preset's is taken to have its name.
-  return all
-    .filter((path) => all.length === 1 || path.includes(preset))
-    .map((path) => resolve(source, path))
+  if (valueOf(words, '--preset') === undefined) return [words.at(-1) ?? '.', '.']
+  const source = { cwd: resolve(cwd, valueOf(words, '-S') ?? '.'), env }
+  const preset = findPreset(source, words.includes('--build') ? 'build' : 'configure', words)
+  return preset?.buildDirectory === undefined ? [] : [preset.buildDirectory]
 }
 
 function valueOf(words: readonly string[], option: string): string | undefined {

@@ -1,21 +1,39 @@
-/** Computes the parallelism of a build under `mesh with`, and passes it to the build tool. */
+/**
+ * Computes the job count of a build under `mesh with`. A tool gets it if it is parallel by itself, or if the user has
+ * asked for parallel jobs without a number. Any other tool runs as it does alone.
+ */
 import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
-import { hasSeveralGoals, MAKE_OFFER_ENV, makeOfferOf } from '../tools/make-offer.ts'
-import { hasPresetJobs } from '../tools/own-settings.ts'
+import {
+  buildsWithCmake,
+  cmakeJobOptionsOf,
+  CTEST,
+  filledVariablesOf,
+  isPackageBuild,
+  MAKE,
+  SCONS,
+  sconsJobOptionsOf,
+  splitAtDashes,
+  withFilledOptions,
+} from '../tools/bare-jobs.ts'
+import { makeJobsOf, withMakeFlags, withoutJobOptions } from '../tools/make-command.ts'
+import { findPreset } from '../tools/presets.ts'
+import type { SerialTool } from '../tools/serial-tools.ts'
 import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
-import { isWaf, MAKE, NINJA, type BuildDirectory } from './build-directory.ts'
+import { isWaf, NINJA } from './build-directory.ts'
+
+type Env = Context['env']
 
 /** The variable with the job count, for the build tools that a script starts. */
 export const JOBS_ENV = 'MESH_JOBS'
+/** The count for a sub-make, which is lower below a make that bypasses mesh: see cli/warm/client/make-jobs.c. */
+export const MAKE_JOBS_ENV = 'MESH_MAKE_JOBS'
 /** For each worker CPU, one job runs, one is in transit, and two wait, so that the longest can start first. */
 const JOBS_PER_MESH_CPU = 4
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
 const JOB_COUNT = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs|--parallel)(?:[= ]?(\d{1,9}))?(?=\s|$)/g
-const DEBIAN_BUILD = /(?:^|\/)(?:dpkg-buildpackage|debian\/rules)$/
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
   Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
@@ -24,25 +42,17 @@ export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()
 export const testJobsOf = (jobs: number, localCpus = availableParallelism()): number =>
   Math.ceil((jobs + localCpus) / 2)
 
-export const isMakeWithoutJobs = (
-  [program = '', ...rest]: readonly string[],
-  env: Context['env'],
-): boolean => MAKE.test(basename(program)) && makeJobsOf(rest, env) === undefined
-
 /** An option would override the count in samurai's variable. */
-export const takesNinjaJobs = (name: string, { SAMUFLAGS = '' }: Context['env']): boolean =>
+const takesNinjaJobs = (name: string, { SAMUFLAGS = '' }: Env): boolean =>
   NINJA.test(name) && !(name === 'samu' && SAMUFLAGS.includes('j'))
 
 /** Returns the job count that a command runs with. It is unknown for a script or an SConstruct, which may set its own. */
 export function effectiveJobCount(
   [program = '', ...rest]: readonly string[],
-  env: Context['env'],
+  env: Env,
 ): number | undefined {
   const name = basename(program)
-  if (MAKE.test(name)) {
-    const offered = makeJobsOf([], { MAKEFLAGS: env[MAKE_OFFER_ENV] })
-    return [makeJobsOf(rest, env) ?? offered].find(Number.isFinite)
-  }
+  if (MAKE.test(name)) return [makeJobsOf(rest, env)].find(Number.isFinite)
   const inherited = new Map([
     ['cargo', `-j${env['CARGO_BUILD_JOBS'] ?? ''}`],
     ['cmake', `-j${env['CMAKE_BUILD_PARALLEL_LEVEL'] ?? ''}`],
@@ -54,62 +64,135 @@ export function effectiveJobCount(
   return Number(options.at(-1)?.[1]) || undefined
 }
 
-interface JobCountOptions {
-  /** The tools that have a count in a place which a variable would override. */
-  readonly skipsCargo?: boolean
-  readonly skipsCmake?: boolean
-  /** Whether the count is the user's own, and so overrides that of an SConstruct. */
-  readonly isGiven?: boolean
-  /** The option that names make's jobserver. */
-  readonly jobserver?: string
-  /** Whether the command is a make that has no launcher. */
-  readonly isBareMake?: boolean
+export interface ToolCommand {
+  readonly words: readonly string[]
+  readonly env: Env
 }
 
-/** Adds the job count to a command and its environment, unless the user has set one. */
-export function withJobCount(
-  words: readonly string[],
-  env: Context['env'],
+export interface ToolPlace {
+  readonly cwd: string
+  /** The program that `cmake --build` starts. */
+  readonly makeProgram?: string | undefined
+}
+
+const isDebianRules = (words: readonly string[]): boolean =>
+  words.slice(0, 2).some((word) => /(?:^|\/)debian\/rules$/.test(word))
+
+const hasDebianJobs = ({ DEB_BUILD_OPTIONS = '' }: Env): boolean =>
+  /(?<!\S)parallel\b/.test(DEB_BUILD_OPTIONS)
+
+const isCmakeWithoutJobs = ({ words, env }: ToolCommand, cwd: string): boolean =>
+  buildsWithCmake(words) &&
+  cmakeJobOptionsOf(words).length === 0 &&
+  env['CMAKE_BUILD_PARALLEL_LEVEL'] === undefined &&
+  findPreset({ cwd, env }, 'build', words)?.hasJobs !== true
+
+/** Returns the build tool of a command if it runs one job at a time, unless the project's own files say otherwise. */
+export function findSerialTool(
+  command: ToolCommand,
+  { cwd, makeProgram = '' }: ToolPlace,
+): SerialTool | undefined {
+  const { words, env } = command
+  const [name, rest] = [basename(words[0] ?? ''), words.slice(1)]
+  if (MAKE.test(name)) return makeJobsOf(rest, env) === undefined ? 'make' : undefined
+  if (isDebianRules(words)) return hasDebianJobs(env) ? undefined : 'debian/rules'
+  if (SCONS.test(name)) {
+    const all = [...(env['SCONSFLAGS'] ?? '').split(/\s+/), ...rest]
+    return sconsJobOptionsOf(all).length === 0 ? 'scons' : undefined
+  }
+  const isSerial =
+    MAKE.test(basename(makeProgram)) &&
+    isCmakeWithoutJobs(command, cwd) &&
+    makeJobsOf(splitAtDashes(words)[1].slice(1), env) === undefined
+  return isSerial ? 'cmake --build' : undefined
+}
+
+/** Whether a command of ctest has a count, leaves it to mesh, or runs one test at a time. */
+export function ctestJobsOf({ words, env }: ToolCommand, cwd: string): 'own' | 'open' | 'none' {
+  const option = cmakeJobOptionsOf(words).at(-1)
+  if (option !== undefined) return option.value === undefined ? 'open' : 'own'
+  if (findPreset({ cwd, env }, 'test', words)?.hasJobs === true) return 'own'
+  const variable = env['CTEST_PARALLEL_LEVEL']?.trim()
+  return variable === undefined ? 'none' : variable === '' ? 'open' : 'own'
+}
+
+/** Gives the count to each `-j` and variable without a number. */
+export const withFilledJobs = (
+  { words, env }: ToolCommand,
   jobs: number,
-  { skipsCargo, skipsCmake, isGiven, jobserver = '', isBareMake }: JobCountOptions = {},
-): { readonly words: readonly string[]; readonly env: Context['env'] } {
-  const [program = '', ...rest] = words
-  const name = basename(program)
-  const { DEB_BUILD_OPTIONS = '', MAKEFLAGS = '' } = env
-  // debian/rules passes the count on to the steps that can take it. MAKEFLAGS would run its own targets in parallel.
-  const isDebian = words.slice(0, 2).some((word) => DEBIAN_BUILD.test(word))
-  // Any other command may start a make, which then has only the count of the environment.
-  const takesMakeJobs = !isDebian && isMakeWithoutJobs(MAKE.test(name) ? words : ['make'], env)
-  const forMake = `-j${jobs} ${jobserver}`.trim()
-  const told = {
-    ...(isWaf(words) && { JOBS: String(jobs) }),
-    ...(!skipsCmake && { CMAKE_BUILD_PARALLEL_LEVEL: String(jobs) }),
-    ...(!skipsCargo && { CARGO_BUILD_JOBS: String(jobs) }),
-    ...env,
-    ...(isDebian &&
-      !DEB_BUILD_OPTIONS.includes('parallel=') && {
+  { makeProgram }: ToolPlace,
+): ToolCommand => ({
+  words: withFilledOptions(words, jobs, makeProgram),
+  env: { ...env, ...filledVariablesOf(env, jobs), [MAKE_JOBS_ENV]: String(jobs) },
+})
+
+/** The user's own option comes later and wins. A variable would also reach the makefiles of a sub-build. */
+function withJobOption({ words, env }: ToolCommand, jobs: number): ToolCommand {
+  const isMeson = basename(words[0] ?? '') === 'meson'
+  const at = buildsWithCmake(words) ? splitAtDashes(words)[0].length : isMeson ? 2 : 1
+  return { words: words.toSpliced(at, 0, `-j${jobs}`), env }
+}
+
+/** Like `withFilledJobs`, and adds the option to a tool that is parallel by itself. */
+export function withToolJobs(given: ToolCommand, jobs: number, place: ToolPlace): ToolCommand {
+  const command = withFilledJobs(given, jobs, place)
+  const { words, env } = command
+  const name = basename(words[0] ?? '')
+  const isParallel =
+    takesNinjaJobs(name, env) ||
+    takesTidyJobs(words) ||
+    (name === 'meson' && words[1] === 'compile') ||
+    (takesNinjaJobs(basename(place.makeProgram ?? ''), env) &&
+      isCmakeWithoutJobs(command, place.cwd))
+  return isParallel ? withJobOption(command, jobs) : command
+}
+
+interface JobCountOptions extends ToolPlace {
+  /** Whether cargo has a count in a place which a variable would override. */
+  readonly skipsCargo?: boolean
+  /** Whether the user has given the count to mesh, and so has asked that the command be parallel. */
+  readonly isGiven?: boolean
+  /** The option that names a jobserver for the command, which is a make that can take one. */
+  readonly jobserver?: { readonly option: string; readonly jobs: number } | undefined
+}
+
+/** Adds the job count to the command of `mesh with` and its environment, unless the user has set one. */
+export function withJobCount(
+  given: ToolCommand,
+  jobs: number,
+  options: JobCountOptions,
+): ToolCommand {
+  const { cwd, skipsCargo, isGiven = false, jobserver } = options
+  const [program = '', ...rest] = given.words
+  const { DEB_BUILD_OPTIONS = '' } = given.env
+  const asks = isGiven && findSerialTool(given, options)
+  // dpkg-buildpackage sets this option by itself, and debian/rules passes it on to the steps that can take it.
+  const takesDebianJobs = isPackageBuild(given.words) || asks === 'debian/rules'
+  const env = {
+    ...(isWaf(given.words) && { JOBS: String(jobs) }),
+    ...(!skipsCargo && { CARGO_BUILD_JOBS: String(jobserver?.jobs ?? jobs) }),
+    ...given.env,
+    ...(takesDebianJobs &&
+      !hasDebianJobs(given.env) && {
         DEB_BUILD_OPTIONS: `${DEB_BUILD_OPTIONS} parallel=${jobs}`.trim(),
       }),
-    ...(takesMakeJobs && !isBareMake && makeOfferOf(forMake, env)),
-    ...(takesMakeJobs &&
-      isBareMake &&
-      !hasSeveralGoals(rest) && { MAKEFLAGS: withMakeFlags(MAKEFLAGS, forMake) }),
   }
-  // These build tools take the job count only as an option. The user's own option comes later and wins.
-  if (takesNinjaJobs(name, env) || takesTidyJobs(words) || (name === 'scons' && isGiven))
-    return { words: [program, `-j${jobs}`, ...rest], env: told }
-  if (name === 'meson' && rest[0] === 'compile')
-    return { words: [program, 'compile', `-j${jobs}`, ...rest.slice(1)], env: told }
-  return { words, env: told }
-}
-
-/** Whether `cmake --build` has a job count from a preset or from make's variables, other than mesh's `ours`. */
-export function hasOwnCmakeJobs(
-  { cwd, env }: Pick<Context, 'cwd' | 'env'>,
-  words: readonly string[],
-  { makeProgram = '' }: BuildDirectory,
-  ours?: number,
-): boolean {
-  const ofMake = MAKE.test(basename(makeProgram)) ? makeJobsOf([], env) : undefined
-  return (ofMake !== undefined && ofMake !== ours) || hasPresetJobs(cwd, words)
+  if (jobserver !== undefined) {
+    const forMake = `-j${jobserver.jobs} ${jobserver.option}`
+    const words = [program, ...withoutJobOptions(rest)]
+    const MAKEFLAGS = withMakeFlags(given.env['MAKEFLAGS'] ?? '', forMake)
+    return withFilledJobs({ words, env: { ...env, MAKEFLAGS } }, jobs, options)
+  }
+  if (CTEST.test(basename(program))) {
+    // Only `--tests` takes the tests off this machine, and then gives ctest another count.
+    const count = isGiven ? jobs : jobCountFor(0)
+    const request = ctestJobsOf(given, cwd)
+    const command = { words: withFilledOptions(given.words, count), env }
+    const lacksOption = cmakeJobOptionsOf(given.words).length === 0
+    return lacksOption && (request === 'open' || (request === 'none' && isGiven))
+      ? withJobOption(command, count)
+      : command
+  }
+  const command = withToolJobs({ words: given.words, env }, jobs, options)
+  return asks && !takesDebianJobs ? withJobOption(command, jobs) : command
 }

@@ -3,10 +3,10 @@ import { existsSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { configuresWithCmake, MAKE, type BuildDirectory } from '../build/build-directory.ts'
-import { JOBS_ENV } from '../build/job-count.ts'
+import { configuresWithCmake, type BuildDirectory } from '../build/build-directory.ts'
 import { BUILD_PID_ENV } from '../build/wrapper.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
+import { MAKE, SCONS } from '../tools/bare-jobs.ts'
 import { CMAKE_HOOK, CMAKE_HOOK_SUFFIX, initialCacheOf } from '../tools/cmake-hook.ts'
 import { COMPILER } from './command/compile-command.ts'
 import type { LauncherWriter } from './launcher-writer.ts'
@@ -17,9 +17,9 @@ type Env = Context['env']
 const CMAKE_CACHE_ENV = 'MESH_CMAKE_CACHE'
 const SCONSTRUCT = ['SConstruct', 'Sconstruct', 'sconstruct', 'SConstruct.py']
 
-/** Changes how scons starts a command, and its default job count. Signatures stay, so a build without mesh rebuilds nothing. */
+/** Changes how scons starts a command. Signatures stay, so a build without mesh rebuilds nothing. */
 const siteInitOf = (prefix: string): string => `def _use_mesh():
-    import os, re, sys
+    import os, re
     import SCons.Node.FS, SCons.Platform.posix, SCons.Script.Main
     spawn = SCons.Platform.posix.subprocess_spawn
     def spawn_with_mesh(sh, escape, cmd, args, env):
@@ -28,20 +28,13 @@ const siteInitOf = (prefix: string): string => `def _use_mesh():
             env = dict(env, ${BUILD_PID_ENV}=os.environ.get('${BUILD_PID_ENV}', ''))
         return spawn(sh, escape, cmd, args, env)
     SCons.Platform.posix.subprocess_spawn = spawn_with_mesh
-    parser, jobs = SCons.Script.Main.OptionsParser, int(os.environ.get('${JOBS_ENV}', 1))
-    if len({word for word in parser.largs if not re.search('^-|=', word)}) < 2:
-        # Unlike -j, a default yields to SetOption.
-        parser.values.__defaults__.num_jobs = jobs
-    elif 'num_jobs' not in vars(parser.values):
-        sys.stderr.write('mesh: scons gets no job count, to keep its targets in order; if any order works, add -j%d\\n' % jobs)
     # --site-dir has replaced the usual site directories.
     top = SCons.Node.FS.get_default_fs().SConstruct_dir
     SCons.Script.Main._load_all_site_scons_dirs(top.get_internal_path())
 _use_mesh()
 `
 
-export const isScons = ([program = '']: readonly string[]): boolean =>
-  /^scons(?:\.py|-\d+)?$/.test(basename(program))
+export const isScons = ([program = '']: readonly string[]): boolean => SCONS.test(basename(program))
 
 /** Writes the files, and returns the variables that lead to them. */
 export function writeToolHooks(

@@ -18,7 +18,7 @@ const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exi
 exec ${OBSERVER_IN_IMAGE} run "$out" "$@"`
 /** `mesh with` has set these for its launchers, which a job does not have. Projects use the prefix too. */
 const OF_MESH =
-  /^(?:MESH_(?:BUILD|JOBS|TESTS|CTEST_HOOK|LAUNCHERS|ADJUSTED|CMAKE_CACHE|MAKE_JOBS|ORDERED_GOALS|MAKE_LEVEL)|CCACHE_DISABLE)$/
+  /^(?:MESH_(?:BUILD|JOBS|TESTS|CTEST_HOOK|LAUNCHERS|ADJUSTED|CMAKE_CACHE|MAKE_JOBS|SCRIPT_TOOLS)|CCACHE_DISABLE)$/
 /** The launcher ignores this signal while it waits. */
 const SIGPIPE_BIT = 1n << 12n
 

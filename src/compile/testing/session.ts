@@ -16,6 +16,8 @@ import { writeTestLauncher } from '../cc/launchers.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { because } from '../local/local-reason.ts'
+import { CTEST } from '../tools/bare-jobs.ts'
+import { serialAdviceOf } from '../tools/serial-tools.ts'
 import { versionAt } from './file-uses.ts'
 import { openCtest } from './harness/ctest.ts'
 import {
@@ -38,8 +40,7 @@ const STALE_MS = 24 * 3600_000
 const PROMPT_MS = 250
 
 export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
-  /^ctest3?$/.test(basename(program)) ||
-  (/^meson(?:\.py)?$/.test(basename(program)) && mode === 'test')
+  CTEST.test(basename(program)) || (/^meson(?:\.py)?$/.test(basename(program)) && mode === 'test')
 
 export interface TestOptions {
   /** Matches the names of the tests that the user keeps here. */
@@ -124,7 +125,8 @@ class Session {
       (ms < SHORT_MS && (limitMs === 0 || limitMs > 2 * this.#crowding * SHORT_MS))
     const staysLocal = tests.every(({ localReason }) => localReason !== undefined)
     this.#wrapped = new Set(tests.flatMap((test, id) => (staysLocal || isBare(test) ? [] : [id])))
-    if (jobs === undefined || staysLocal || harness.hasJobs) return
+    const takesJobs = isGiven ? harness.jobs !== 'own' : harness.jobs === 'open' && !staysLocal
+    if (jobs === undefined || !takesJobs) return
     const wrapped = tests.filter((_, id) => this.#wrapped.has(id))
     this.#jobs = isGiven ? jobs : fittedJobsOf(wrapped, jobs, localCpus)
   }
@@ -177,9 +179,11 @@ class Session {
   async run(launch: HarnessCommand, execute: Execute): Promise<number> {
     const { context, harness, name, stem } = this.#deps
     await this.#say(
-      this.#jobs === undefined
-        ? `${name} keeps its own job count`
-        : `${name} runs with -j${this.#jobs}`,
+      this.#jobs !== undefined
+        ? `${name} runs with -j${this.#jobs}`
+        : harness.jobs === 'none'
+          ? serialAdviceOf('ctest')
+          : `${name} keeps its own job count`,
     )
     const startWallMs = context.clock.wallMs()
     const code = await execute(launch)

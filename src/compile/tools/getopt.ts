@@ -8,9 +8,12 @@ export interface ValueOption {
 }
 
 export interface ParsedWords {
-  /** The declared options, each under its first name. */
-  readonly options: readonly { readonly name: string; readonly value: string | undefined }[]
-  readonly operands: readonly { readonly at: number; readonly word: string }[]
+  /** The declared options, each under its first name and with the position of its word. */
+  readonly options: readonly {
+    readonly at: number
+    readonly name: string
+    readonly value: string | undefined
+  }[]
 }
 
 export const ANY_WORD = /^/
@@ -19,20 +22,17 @@ export const NO_WORD = /(?!)/
 /** The result has no meaning for a command line that the program itself refuses. */
 export function getopt(words: readonly string[], declared: readonly ValueOption[]): ParsedWords {
   const options = []
-  const operands = []
-  let hasEnded = false
   for (let at = 0; at < words.length; at += 1) {
     const [word = '', next] = [words[at], words[at + 1]]
-    if (hasEnded || !/^-./s.test(word)) operands.push({ at, word })
-    else if (word === '--') hasEnded = true
-    else {
-      const [option, attached] = (word.startsWith('--') ? findLong : findShort)(word, declared)
-      if (option === undefined) continue
-      const takesNext = attached === undefined && next !== undefined && option.takesNext.test(next)
-      options.push({ name: option.names[0], value: takesNext ? words[(at += 1)] : attached })
-    }
+    if (word === '--') break
+    if (!/^-./s.test(word)) continue
+    const [option, attached] = (word.startsWith('--') ? findLong : findShort)(word, declared)
+    if (option === undefined) continue
+    const takesNext = attached === undefined && next !== undefined && option.takesNext.test(next)
+    options.push({ at, name: option.names[0], value: takesNext ? next : attached })
+    if (takesNext) at += 1
   }
-  return { options, operands }
+  return { options }
 }
 
 export const optionValuesOf = ({ options }: ParsedWords, wanted: string): string[] =>

@@ -23,17 +23,15 @@ const WITH_VALUE: readonly ValueOption[] = [
   { names: ['jobserver-auth', 'jobserver-fds'], takesNext: ANY_WORD },
   { names: ['jobserver-style'], takesNext: ANY_WORD },
 ]
-/** A name has no blank, colon or `#`, except within a reference to a variable. */
-const ASSIGNMENT = /^\s*(?:\$\([^)]*\)|\$\{[^}]*\}|\$[^({]|[^\s#:=$])*?\s*(?::{1,3}|[+?!])?=/
 /** In MAKEFLAGS, a backslash protects a blank. */
 const FLAG_WORD = /(?:\\.|[^ \t])+/gs
 
 export interface MakeCommand {
-  readonly goals: ParsedWords['operands']
   /** make enters each of these in turn. */
   readonly directories: readonly string[]
   /** The last `-j`, which is Infinity if it has no number. */
   readonly jobs: number | undefined
+  readonly jobOptions: ParsedWords['options']
   readonly hasJobserver: boolean
 }
 
@@ -42,21 +40,40 @@ export function parseMakeArguments(words: readonly string[]): MakeCommand {
   const parsed = getopt(words, WITH_VALUE)
   const jobs = optionValuesOf(parsed, 'j').at(-1)
   return {
-    goals: parsed.operands.filter(({ word }) => word !== '-' && !ASSIGNMENT.test(word)),
     directories: optionValuesOf(parsed, 'C'),
     jobs: jobs === undefined ? undefined : Number(jobs) || Infinity,
+    jobOptions: parsed.options.filter(({ name }) => name === 'j'),
     hasJobserver: optionValuesOf(parsed, 'jobserver-auth').length > 0,
   }
 }
 
-/** Returns the job count of a make with these arguments and variables, if it has one. A bare jobserver gives Infinity. */
-export function makeJobsOf(
+/** Returns what a make reads, in the order in which its options win. */
+const allOf = (
   words: readonly string[],
   { MAKEFLAGS = '', GNUMAKEFLAGS = '' }: Context['env'],
-): number | undefined {
-  const all = [words, flagWordsOf(MAKEFLAGS), flagWordsOf(GNUMAKEFLAGS)].map(parseMakeArguments)
+): MakeCommand[] =>
+  [words, flagWordsOf(MAKEFLAGS), flagWordsOf(GNUMAKEFLAGS)].map(parseMakeArguments)
+
+/** Returns the job count of a make with these arguments and variables, if it has one. A bare jobserver gives Infinity. */
+export function makeJobsOf(words: readonly string[], env: Context['env']): number | undefined {
+  const all = allOf(words, env)
   const given = all.find(({ jobs }) => jobs !== undefined)?.jobs
   return given ?? (all.some(({ hasJobserver }) => hasJobserver) ? Infinity : undefined)
+}
+
+/** Whether a make has only a bare `-j`, which a jobserver can replace. */
+export const canTakeJobserver = (words: readonly string[], env: Context['env']): boolean =>
+  makeJobsOf(words, env) === Infinity &&
+  allOf(words, env).every(({ hasJobserver }) => !hasJobserver) &&
+  parseMakeArguments(words).jobOptions.every(({ value }) => value === undefined)
+
+/** Takes the arguments of such a make. It would leave a jobserver for a `-j` among them. */
+export function withoutJobOptions(words: readonly string[]): string[] {
+  const { jobOptions } = parseMakeArguments(words)
+  return words.flatMap((word, at) => {
+    if (jobOptions.every((option) => option.at !== at)) return word
+    return /^-[j-]/.test(word) ? [] : word.slice(0, -1)
+  })
 }
 
 /** Adds options to a value of MAKEFLAGS, in which only variables may follow `--`. */
@@ -68,7 +85,7 @@ export function withMakeFlags(flags: string, options: string): string {
 }
 
 /** The first word may be a group of letters without its dash. */
-const flagWordsOf = (flags: string): string[] =>
+export const flagWordsOf = (flags: string): string[] =>
   (flags.match(FLAG_WORD) ?? []).map((word, at) =>
     at > 0 || /^-|=/.test(word) ? word : `-${word}`,
   )

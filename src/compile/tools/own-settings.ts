@@ -1,4 +1,4 @@
-/** Finds the settings in the files of cargo, cmake and ccache that a variable of `mesh with` would override. */
+/** Finds the settings in the files of cargo and ccache that a variable of `mesh with` would override. */
 import { readlinkSync } from 'node:fs'
 import { basename, dirname, join, resolve } from 'node:path'
 import * as z from 'zod'
@@ -102,46 +102,6 @@ function parseCargoConfig(text: string): z.infer<typeof CargoConfig> | undefined
     return text === '' ? undefined : CargoConfig.parse(parseTomlValue(text.replace(/^\uFEFF/, '')))
   } catch {
     return undefined // cargo reports the error.
-  }
-}
-
-/** Whether a command uses a preset of cmake, and any build preset of the project has a job count. */
-export const hasPresetJobs = (cwd: string, words: readonly string[]): boolean =>
-  presetFilesOf(cwd, words).some(({ buildPresets }) =>
-    buildPresets?.some(({ jobs }) => jobs !== undefined),
-  )
-
-/** Returns the project's files of presets, if a command of cmake or ctest uses one. */
-export function presetFilesOf(cwd: string, words: readonly string[]): z.infer<typeof Presets>[] {
-  if (!words.some((word) => /^--(?:preset|workflow)\b/.test(word))) return []
-  // The list grows in the loop.
-  const paths = [join(cwd, 'CMakePresets.json'), join(cwd, 'CMakeUserPresets.json')]
-  const files = []
-  for (const path of paths) {
-    const file = parsePresets(readOrEmptySync(path)) ?? {}
-    files.push(file)
-    const included = file.include?.map((one) =>
-      resolve(dirname(path), one.replace('${sourceDir}', cwd).replace('${fileDir}', '.')),
-    )
-    if (paths.length < FILES_MAX) paths.push(...(included ?? []))
-  }
-  return files
-}
-
-const Presets = z
-  .object({
-    include: z.array(z.string()),
-    configurePresets: z.array(z.unknown()),
-    buildPresets: z.array(z.object({ jobs: z.number().optional() })),
-    testPresets: z.array(z.unknown()),
-  })
-  .partial()
-
-function parsePresets(text: string): z.infer<typeof Presets> | undefined {
-  try {
-    return Presets.parse(JSON.parse(text.replace(/^\uFEFF/, '')))
-  } catch {
-    return undefined // The file is missing, or cmake reports the error.
   }
 }
 

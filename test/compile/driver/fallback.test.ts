@@ -42,7 +42,7 @@ test(
     t.after(() => server.close())
     await once(server.listen(join(place.directory, 'node.sock')), 'listening')
     writeSources(place, 5)
-    const { stderr } = await succeeds(place, 'mesh make -s')
+    const { stderr } = await succeeds(place, 'mesh make -sj')
     assert.deepEqual(noticesIn(stderr), [
       'mesh cc: compiled here: the node has not answered for 10 s',
     ])
@@ -59,7 +59,7 @@ for (const [problem, setUp] of [
     using _ = withWarmProcess(place)
     writeSources(place, 3)
     await succeeds(place, setUp)
-    for (const command of ['mesh make -s', 'make -sB CC="mesh cc gcc"']) {
+    for (const command of ['mesh make -sj', 'make -sB CC="mesh cc gcc"']) {
       const { stderr } = await succeeds(place, `${command} && test -s s2.o`)
       assert.deepEqual(
         noticesIn(stderr).map((line) => line.includes(`/mesh/cc ${problem}`)),
@@ -99,7 +99,7 @@ test("mesh starts programs with its caller's environment, byte for byte", needs(
       .split('\n')
       .filter(
         (line) =>
-          !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|MAKE_JOBS|MAKE_LEVEL|WARM|PROGRAMS)|PATH|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+          !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|MAKE_JOBS|SCRIPT_TOOLS|WARM|PROGRAMS)|PATH|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
             line,
           ),
       )
@@ -202,7 +202,7 @@ test('with: links, and builds that bypass mesh, stay within the local CPUs', nee
   using _ = withWarmProcess(place)
   place.write('tools/x-gcc', COUNTING, 0o755)
   place.write('Makefile', `all: $(addprefix t,$(shell seq ${CPUS + 3}))\nt%:\n\t$(CC) a.o\n`)
-  for (const options of ['-j CC=x-gcc', 'CC=tools/x-gcc']) {
+  for (const options of ['-j CC=x-gcc', '-j CC=tools/x-gcc']) {
     const { stdout } = await succeeds(
       place,
       `PATH=$PWD/tools:$PATH mesh make -s ${options} && sort -n counts | tail -1`,

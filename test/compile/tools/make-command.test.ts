@@ -5,7 +5,7 @@ import { mkdirSync, realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { withJobCount } from '../../../src/compile/build/job-count.ts'
+import { withFilledJobs } from '../../../src/compile/build/job-count.ts'
 import { makeJobsOf, parseMakeArguments } from '../../../src/compile/tools/make-command.ts'
 import { succeeds } from '../../e2e/compiles.ts'
 import { directoryWith } from '../../support/directory-with.ts'
@@ -15,8 +15,7 @@ import { openPlace } from '../local-place.ts'
 const SEED = Number(process.env['SEED'] ?? 1)
 const ROUNDS = Number(process.env['ROUNDS'] ?? 300)
 /** Any goal or missing makefile is made by a recipe that prints the job count. */
-const PROBE = `$(info goals=$(MAKECMDGOALS))
-$(info directory=$(CURDIR))
+const PROBE = `$(info directory=$(CURDIR))
 %:: ; +@:$(info jobs=$(filter -j%,$(subst \\ ,_,$(MFLAGS))))
 .DEFAULT_GOAL := all
 `
@@ -65,68 +64,66 @@ for (const [make, title, skip] of [
   ['make', 'the make of this machine', lacks('make')],
   [join(NEWER_TOOLS, 'bin/make'), 'make 4.4 @tools', lacks('a newer make and ninja')],
 ] as const)
-  test(
-    `make: goals, directory, job count and order (seed ${SEED}) are those of ${title}`,
-    { skip },
-    async () => {
-      const cwd = realpathSync(directoryWith({ 'probe.mk': PROBE }))
-      using opened = openPlace()
-      const line = `PATH=${resolve('/', dirname(make))}:$PATH mesh with -- sh -c 'command -v make'`
-      const found = await succeeds(opened.place, line)
-      const launcher = found.stdout.trim()
-      assert.match(launcher, /launchers/)
-      const flags = fc.constantFrom(
-        '',
-        '',
-        '',
-        'kj5',
-        '-Iobj',
-        's -- V=-j7',
-        '--jobs 6',
-        'V=a\\ -j7',
-      )
-      const cases = fc.sample(fc.tuple(argumentsFor(make), flags), {
-        seed: SEED,
-        numRuns: ROUNDS,
-        unbiased: true,
-      })
-      let acceptedCount = 0
-      for (const [words, MAKEFLAGS] of cases) {
-        const { goals, directories } = parseMakeArguments(words)
-        // make 4.4 drops a repeated -C.
-        if (new Set(directories).size < directories.length) continue
-        mkdirSync(resolve(cwd, ...directories), { recursive: true })
-        const own = makeJobsOf(words, { MAKEFLAGS })
-        const env = {
-          PATH: process.env['PATH'],
-          MESH_ORDERED_GOALS: '',
-          ...withJobCount(['make', ...words], { MAKEFLAGS, MAKEFILES: `${cwd}/probe.mk` }, 9).env,
-        }
-        const { stdout, stderr } = spawnSync(launcher, ['-B', ...words], {
-          cwd,
-          env,
-          encoding: 'utf8',
-        })
-        if (
-          /^Usage:|unknown (?:output-sync|debug|jobserver)|missing separator|Is a directory|invalid shuffle/m.test(
-            stderr,
-          )
-        )
-          continue
-        acceptedCount += 1
-        const printed = (name: string) => new RegExp(`^${name}=(.*)`, 'm').exec(stdout)?.[1]
-        const names = goals.map(({ word }) => word)
-        const isOrdered = new Set(names).size > 1 && own === undefined
-        assert.deepEqual(
-          ['goals', 'directory', 'jobs'].map(printed),
-          [
-            names.join(' '),
-            resolve(cwd, ...directories),
-            isOrdered ? '' : `-j${own === Infinity ? '' : (own ?? 9)}`,
-          ],
-          `${JSON.stringify([MAKEFLAGS, words])}\n${stderr}`,
-        )
+  test(`make: directory and job count (seed ${SEED}) are those of ${title}`, { skip }, async () => {
+    const cwd = realpathSync(directoryWith({ 'probe.mk': PROBE }))
+    using opened = openPlace()
+    const line = `PATH=${resolve('/', dirname(make))}:$PATH mesh with -- sh -c 'command -v make'`
+    const found = await succeeds(opened.place, line)
+    const launcher = found.stdout.trim()
+    assert.match(launcher, /launchers/)
+    const flags = fc.constantFrom(
+      '',
+      '',
+      '',
+      'kj5',
+      'kj',
+      '-Iobj',
+      's -- V=-j7',
+      '--jobs 6',
+      'V=a\\ -j7',
+    )
+    const cases = fc.sample(fc.tuple(argumentsFor(make), flags), {
+      seed: SEED,
+      numRuns: ROUNDS,
+      unbiased: true,
+    })
+    let acceptedCount = 0
+    for (const [at, [words, MAKEFLAGS]] of cases.entries()) {
+      const { directories } = parseMakeArguments(words)
+      // make 4.4 drops a repeated -C.
+      if (new Set(directories).size < directories.length) continue
+      mkdirSync(resolve(cwd, ...directories), { recursive: true })
+      const own = makeJobsOf(words, { MAKEFLAGS })
+      const given = {
+        words: [make, '-B', ...words],
+        env: { PATH: process.env['PATH'], MAKEFLAGS, MAKEFILES: `${cwd}/probe.mk` },
       }
-      assert(acceptedCount > ROUNDS / 2, `make took only ${acceptedCount} command lines`)
-    },
-  )
+      // The launcher and Node take turns at giving the count.
+      const {
+        env,
+        words: [program = '', ...rest],
+      } =
+        at % 2 === 0
+          ? withFilledJobs(given, 9, { cwd })
+          : { words: given.words.with(0, launcher), env: { ...given.env, MESH_MAKE_JOBS: '9' } }
+      const { stdout, stderr } = spawnSync(program, rest, {
+        cwd,
+        env,
+        encoding: 'utf8',
+      })
+      if (
+        /^Usage:|unknown (?:output-sync|debug|jobserver)|missing separator|Is a directory|invalid shuffle/m.test(
+          stderr,
+        )
+      )
+        continue
+      acceptedCount += 1
+      const printed = (name: string) => new RegExp(`^${name}=(.*)`, 'm').exec(stdout)?.[1]
+      assert.deepEqual(
+        ['directory', 'jobs'].map(printed),
+        [resolve(cwd, ...directories), own === undefined ? '' : `-j${own === Infinity ? 9 : own}`],
+        `${JSON.stringify([MAKEFLAGS, words])}\n${stderr}`,
+      )
+    }
+    assert(acceptedCount > ROUNDS / 2, `make took only ${acceptedCount} command lines`)
+  })

@@ -27,7 +27,7 @@ export async function make(
     )
   writeFileSync(join(directory, 'Makefile'), `all: ${names.map((name) => `${name}.o`).join(' ')}\n`)
   const place = { directory, env: { ...desk.env, MESH_CC_CACHE_SIZE: '0' } }
-  const { stderr } = await succeeds(place, 'rm -f *.o; mesh make -s')
+  const { stderr } = await succeeds(place, 'rm -f *.o; mesh make -sj')
   for (const name of names)
     assert(readFileSync(join(directory, `${name}.o`)).includes(`${name} of ${seed}.`))
   return { ...(await lastBuild(place)).counts, stderr }

@@ -5,12 +5,14 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
+import { ctestJobsOf, jobCountFor, withJobCount } from '../../build/job-count.ts'
 import { runCompiler } from '../../local/run-compiler.ts'
-import { presetFilesOf } from '../../tools/own-settings.ts'
+import { splitAtDashes, withFilledOptions } from '../../tools/bare-jobs.ts'
+import { findPreset } from '../../tools/presets.ts'
 import { because } from '../../local/local-reason.ts'
 import { installHook } from './ctest-hook.ts'
 import { COSTS, LOGS, timeoutsAt, verdictsIn } from './ctest-logs.ts'
-import { splitAtDashes, UnsupportedHarness, type Harness, type HarnessTest } from './harness.ts'
+import { UnsupportedHarness, type Harness, type HarnessTest } from './harness.ts'
 
 /** The first version with `cmake_language(EVAL)`. */
 const MINOR_VERSION_MIN = 18
@@ -44,17 +46,16 @@ export async function openCtest(
   stem: string,
 ): Promise<Harness> {
   const { cwd, env } = context
-  const [[program = '', ...options], rest] = splitAtDashes(command)
+  const [[program = '', ...options], rest] = splitAtDashes(
+    withFilledOptions(command, jobCountFor(0)),
+  )
   const other = options.find(
     (word, at) =>
       OTHER_MODE.test(word) || (ACTION.test(word) && !/^test$/i.test(options[at + 1] ?? '')),
   )
   if (other !== undefined) throw new UnsupportedHarness(`ctest has the option ${other}`)
-  const presets = JSON.stringify(
-    presetFilesOf(cwd, options).map((file) => [file.configurePresets, file.testPresets]),
-  )
-  if (presets.includes('"outputLogFile":'))
-    throw new UnsupportedHarness('a preset may name a log; give it by --output-log instead')
+  if (findPreset(context, 'test', options)?.hasOutputLog === true)
+    throw new UnsupportedHarness('the preset names a log; give it by --output-log instead')
   const plain = options.filter(
     (word, at) => ![word.split('=')[0], options[at - 1]].some((one) => REPORT.test(one ?? '')),
   )
@@ -74,19 +75,16 @@ export async function openCtest(
   let outputLog: string | undefined
   return {
     ...{ ...project, tests },
-    hasJobs:
-      options.some((word) => /^(?:-j|--parallel)/.test(word)) ||
-      env['CTEST_PARALLEL_LEVEL'] !== undefined ||
-      /"(?:jobs|CTEST_PARALLEL_LEVEL)":/.test(presets),
+    jobs: ctestJobsOf({ words: command, env }, cwd),
     launch(how) {
-      if (how.wrapped.size === 0) return { words: command, env: {} }
+      const { words } = withJobCount({ words: command, env }, how.jobs ?? jobCountFor(0), {
+        cwd,
+        isGiven: how.jobs !== undefined,
+      })
+      if (how.wrapped.size === 0) return { words, env: {} }
       outputLog = resolve(cwd, ownLog ?? `${stem}.log`)
-      const added = [
-        ...(how.jobs === undefined ? [] : ['-j', String(how.jobs)]),
-        ...(ownLog === undefined ? ['-O', outputLog] : []),
-      ]
       return {
-        words: [program, ...added, ...options, ...rest],
+        words: ownLog === undefined ? words.toSpliced(1, 0, '-O', outputLog) : words,
         env: installHook(context, { directory, stem }, tests, how),
       }
     },

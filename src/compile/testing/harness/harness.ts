@@ -53,17 +53,11 @@ export interface Harness {
   readonly sourceDirectory: string
   /** Each has the time that the harness has recorded, if any. */
   readonly tests: readonly HarnessTest[]
-  /** Whether the user has chosen a job count. */
-  readonly hasJobs: boolean
+  /** Whether the user has chosen a job count, leaves it to mesh, or has not asked for parallel tests. */
+  readonly jobs: 'own' | 'open' | 'none'
   launch(how: Launch): HarnessCommand
   /** Returns the command that runs these tests without mesh. */
   commandFor(verdicts: readonly Verdict[]): string[]
   /** Returns the verdicts that the harness has logged since that time. */
   verdictsSince(wallMs: number): Verdict[]
-}
-
-/** Splits a command before its `--`, after which no word is an option. */
-export function splitAtDashes(command: readonly string[]): [options: string[], rest: string[]] {
-  const end = command.includes('--') ? command.indexOf('--') : command.length
-  return [command.slice(0, end), command.slice(end)]
 }

@@ -7,16 +7,11 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { readOrEmptySync } from '../../../io/fs/read-or-empty.ts'
 import { quietly } from '../../build/build-log.ts'
+import { splitAtDashes } from '../../tools/bare-jobs.ts'
 import { ANY_WORD, getopt, NO_WORD, optionValuesOf } from '../../tools/getopt.ts'
 import { TestsByCommand } from '../list.ts'
 import { because } from '../../local/local-reason.ts'
-import {
-  splitAtDashes,
-  UnsupportedHarness,
-  type Harness,
-  type HarnessTest,
-  type Verdict,
-} from './harness.ts'
+import { UnsupportedHarness, type Harness, type HarnessTest, type Verdict } from './harness.ts'
 
 /** meson accepts abbreviations. With one of these options, the command runs unchanged. */
 const OTHER_MODES = [
@@ -95,7 +90,8 @@ export function openMeson({ cwd, env }: Context, command: readonly string[]): Ha
     buildDirectory,
     sourceDirectory: read(Info, 'meson-info.json').directories.source,
     tests: listed.map((test, id) => ({ ...test, ms: times.get(id) })),
-    hasJobs: Boolean(valueOf('j') ?? (env['MESON_TESTTHREADS'] || env['MESON_NUM_PROCESSES'])),
+    jobs:
+      (valueOf('j') ?? (env['MESON_TESTTHREADS'] || env['MESON_NUM_PROCESSES'])) ? 'own' : 'open',
     launch({ wrapper, wrapped, jobs }) {
       if (wrapped.size === 0) return { words: command, env: {} }
       used = [wrapper, 'any']

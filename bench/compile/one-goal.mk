@@ -1,2 +1,0 @@
-all:
-	@$(MAKE) $(BENCH_GOALS)
