@@ -76,6 +76,8 @@ export const NamedImage = z.object({
   reference: ImageReference.optional(),
   ...about(DigestBytes),
   pulled: Pulled.optional(),
+  /** Whether an operator has uploaded the image. Only then does it take the place of a registry's. */
+  isOfOperator: z.boolean().optional(),
   /** Makes the tree a pinned closure of Nix or Guix. A root of 0.6 takes it for an image, and so keeps it too. */
   pin: PinnedPaths.optional(),
   /** Incremented each time the name points to a new tree. */

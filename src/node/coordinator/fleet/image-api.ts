@@ -45,6 +45,27 @@ function mayChange({ by, pulled }: NamedImage, { principal }: UserCall): void {
   throw permissionDeniedError(principal, 'replaceImages', pulled === undefined ? by : 'a registry')
 }
 
+/** A digest names a registry's image, and so does a reference with a host unless an operator has uploaded another. */
+const answersTo = (
+  { isOfOperator = false }: Pick<NamedImage, 'isOfOperator'>,
+  name: string,
+): boolean => parseReference(name).digest === undefined && (isOfOperator || !hasRegistryHost(name))
+
+/** Throws MESH0603 or MESH0604 if no build would get the upload by this name. */
+function checkUploadName(name: string, isOfOperator: boolean, { principal }: UserCall): void {
+  if (answersTo({ isOfOperator }, name)) return
+  const hints = ['give the image a plain name, such as tools: mesh image put tools PATH']
+  throw parseReference(name).digest === undefined
+    ? new MeshError(
+        'MESH0603',
+        `${principal.user} may not upload ${name}: only an operator may use the name of a registry's image`,
+        { hints },
+      )
+    : new MeshError('MESH0604', `${name} has a digest, and so only its registry can provide it`, {
+        hints,
+      })
+}
+
 const isPulledAs = ({ pulled, reference }: NamedImage, text: string): boolean =>
   pulled !== undefined && reference === text
 
@@ -66,20 +87,26 @@ export class ImageApi {
     return this.#seenBy(viewer).map((image) => this.viewOf({ ...image, env: undefined }))
   }
 
-  /** Returns the named image, or throws MESH0601 with suggestions. */
+  /** Returns the image that a build gets for the name, or throws MESH0601 with suggestions. */
   find(name: string, viewer: Viewer = {}): ImageView {
-    return this.viewOf(this.#found(name, viewer))
+    const named = this.#deps.images.find(imageNameOf(name))
+    return this.viewOf(
+      this.#found(name, named && answersTo(named, name) ? named : undefined, viewer),
+    )
   }
 
-  /** Returns the image uploaded under this name, which takes precedence over a pulled image. */
-  findPut(name: string): NamedImage | undefined {
+  /** Returns the image uploaded under this name, and whether builds get it instead of a registry's. */
+  findPut(name: string): { readonly image: NamedImage; readonly isUsed: boolean } | undefined {
     const image = this.#deps.images.find(imageNameOf(name))
-    return (image?.pulled ?? image?.pin) === undefined ? image : undefined
+    if (image === undefined || (image.pulled ?? image.pin) !== undefined) return undefined
+    return { image, isUsed: answersTo(image, name) }
   }
 
   async put(name: string, body: PutImageRequest, call: UserCall): Promise<ImageView> {
     const { images, wallMs, record, onChange } = this.#deps
     const { text: known } = parseReference(parseWith(ImageReference, name, 'name of an image'))
+    const isOfOperator = hasPermission(call.principal.roles, 'replaceImages')
+    checkUploadName(name, isOfOperator, call)
     const stored = imageNameOf(known)
     const { isNew = false, ...order } = body
     const before = images.find(stored)
@@ -107,6 +134,7 @@ export class ImageApi {
     const isSame =
       before?.digest === order.digest &&
       before.system === order.system &&
+      answersTo(before, name) &&
       isDeepStrictEqual(before.env ?? {}, order.env ?? {})
     // When a node registers an existing image from its configuration, keep that image's environment variables.
     const isKept = isNew && before?.env !== undefined
@@ -117,6 +145,7 @@ export class ImageApi {
         name: stored,
         ...(known === stored ? {} : { reference: known }),
         ...order,
+        ...(isOfOperator && { isOfOperator }),
         version: (before?.version ?? 0) + 1,
         by: callerNameOf(call),
         atWall: wallMs(),
@@ -128,7 +157,7 @@ export class ImageApi {
 
   async remove(name: string, call: UserCall): Promise<ImageView> {
     const { images, wallMs, record, onChange } = this.#deps
-    const image = this.#found(name, call)
+    const image = this.#found(name, images.find(imageNameOf(name)), call)
     const view = this.viewOf(image)
     const { reference = image.name } = image
     // Removing a reference removes its images for all systems and logins.
@@ -157,8 +186,8 @@ export class ImageApi {
     return this.#deps.images.list().filter((image) => this.#maySee(image, viewer))
   }
 
-  #found(name: string, viewer: Viewer): NamedImage {
-    const named = this.#deps.images.find(imageNameOf(name))
+  /** Returns `named` if the viewer may see it, and else the image that was pulled as `name`. */
+  #found(name: string, named: NamedImage | undefined, viewer: Viewer): NamedImage {
     if (named !== undefined && this.#maySee(named, viewer)) return named
     const seen = this.#seenBy(viewer)
     const { text } = parseReference(name)

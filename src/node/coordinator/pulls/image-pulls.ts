@@ -79,11 +79,11 @@ export class ImagePulls implements AsyncDisposable {
     const { clock, api, pulled, secrets, config } = this.#deps
     const { system, build, maxAgeMs } = body
     const put = api.findPut(text)
-    if (put !== undefined) {
-      if (maxAgeMs === undefined) return { image: api.viewOf(put), warnings: [] }
+    if (put?.isUsed === true) {
+      if (maxAgeMs === undefined) return { image: api.viewOf(put.image), warnings: [] }
       throw new MeshError(
         'MESH0604',
-        `${text} is the name of an image that ${put.by} has put, and builds use that one`,
+        `${text} is the name of an image that ${put.image.by} has put, and builds use that one`,
         {
           hints: [`remove the name first: mesh image rm ${text}`],
         },
@@ -113,7 +113,10 @@ export class ImagePulls implements AsyncDisposable {
     if (key !== undefined && settled === undefined)
       this.#ofBuilds.setNewest(key, { image, untilMs: clock.nowMs() + BUILD_IMAGE_MS })
     pulled.used(image)
-    return { image: api.viewOf(image), warnings: [...warnings] }
+    const unused =
+      put &&
+      `${text} comes from its registry, and not from the upload of ${put.image.by}: only an operator's upload under a tag takes its place`
+    return { image: api.viewOf(image), warnings: unused ? [...warnings, unused] : [...warnings] }
   }
 
   #ofBuild(key: string | undefined): Extract<Found, { image: unknown }> | undefined {

@@ -67,7 +67,8 @@ test("image-api: a new tree increments a name's version, and repeating a put cha
 
 test('image-api: equivalent forms of a registry reference find the same image', async () => {
   const { api } = new Names()
-  await api.put('docker.io/library/debian:12', order('one'), CALL)
+  const principal = { ...CALL.principal, roles: ['operator' as const] }
+  await api.put('docker.io/library/debian:12', order('one'), { ...CALL, principal })
   assert.partialDeepStrictEqual(api.find('debian:12'), {
     name: 'debian+12',
     reference: 'debian:12',

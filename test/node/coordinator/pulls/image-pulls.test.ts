@@ -20,6 +20,8 @@ import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { type PullState, ImagePullRequest } from '../../../../src/wire/images/image-pull.ts'
 import { obtainImage, type ImageApiClient } from '../../../../src/wire/images/obtain-image.ts'
 import { registryReferenceOf } from '../../../../src/wire/images/image-reference.ts'
+import { imageNameOf } from '../../../../src/wire/images/image-reference.ts'
+import type { Role } from '../../../../src/wire/trust/roles.ts'
 import type { PutImageRequest } from '../../../../src/wire/images/images.ts'
 import { peerOf } from '../../../scheduler/samples.ts'
 import { log, StepClock } from '../../../store/support.ts'
@@ -38,13 +40,15 @@ const filesOf = (label: string): Omit<PutImageRequest, 'isNew'> => ({
   from: { peerId: peerOf('root'), name: 'root' },
 })
 
-const callOf = (user = 'dev/local'): UserCall => ({
+const callOf = (user = 'dev/local', role: Role = 'client'): UserCall => ({
   verb: 'POST',
   path: '',
   body: '',
-  principal: { user, roles: ['client'], tags: [] },
+  principal: { user, roles: [role], tags: [] },
   hops: 0,
 })
+
+const OPERATOR = callOf('root/local', 'operator')
 
 /** A root whose pulls end with the label or the error that `registry` gives. */
 class Root {
@@ -156,14 +160,45 @@ test('image-pulls: the least recently used pulled image is evicted', async () =>
   assert.equal(root.pullCount, PULLED_IMAGES_MAX + 1)
 })
 
-test('image-pulls: an uploaded image is not pulled, and a client cannot replace or remove a pulled one', async () => {
+test("image-pulls: an operator's upload is not pulled, and a client cannot replace or remove a pulled one", async () => {
   const root = new Root()
-  await root.api.put('registry.test/put:1', filesOf('mine'), callOf())
+  await root.api.put('registry.test/put:1', filesOf('mine'), OPERATOR)
   assert.equal(await root.labelOf('docker://registry.test/put:1'), 'mine')
   assert.equal(root.pullCount, 0)
   await root.ask(TOOLS)
   await assert.rejects(root.api.put(TOOLS, filesOf('mine'), callOf()), { code: 'MESH0603' })
   await assert.rejects(root.api.remove(TOOLS, callOf()), { code: 'MESH0603' })
+})
+
+test("image-pulls: a client's upload never takes the place of a registry's image", async () => {
+  const root = new Root()
+  for (const name of [TOOLS, `docker://${TOOLS}`, 'docker.io/debian:12'])
+    await assert.rejects(root.api.put(name, filesOf('mine'), callOf()), { code: 'MESH0603' })
+  // Both names are stored like a reference with a host.
+  for (const [name, reference] of [
+    [imageNameOf(TOOLS), TOOLS],
+    ['debian:12', 'docker.io/library/debian:12'],
+  ] as const) {
+    await root.api.put(name, filesOf('mine'), callOf())
+    const { image, warnings } = await root.ask(reference)
+    assert.equal(image?.label, 'one')
+    assert.match(warnings.join(), /not from the upload of dev\/local/)
+    assert.equal(root.api.find(reference).label, 'one')
+    assert.equal(root.api.find(name).label, 'mine')
+    await root.api.put(reference, filesOf('mine'), OPERATOR)
+    assert.equal(await root.labelOf(reference), 'mine')
+  }
+})
+
+test('image-pulls: a digest is never resolved to an upload', async () => {
+  const root = new Root()
+  for (const repository of ['registry.test/base', 'debian']) {
+    const name = `${repository}@sha256:${sha256('base')}`
+    await assert.rejects(root.api.put(name, filesOf('mine'), OPERATOR), { code: 'MESH0604' })
+    await root.api.put(imageNameOf(name), filesOf('mine'), OPERATOR)
+    assert.throws(() => root.api.find(name), { code: 'MESH0601' })
+    assert.equal(await root.labelOf(name), 'one')
+  }
 })
 
 test('image-pulls: an image name without a registry host is never pulled', async () => {
