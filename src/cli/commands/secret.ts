@@ -1,7 +1,7 @@
 /** `mesh secret`: manages secrets, which builds receive outside of derivations and the store. */
+import { isUtf8 } from 'node:buffer'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { tryDecodeText } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CREDENTIAL_BYTES_MAX } from '../../wire/jobs/derivation.ts'
 import { SecretView, type PutSecretRequest } from '../../wire/trust/secrets.ts'
@@ -34,15 +34,19 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
   const tag = args.text('tag')
   if (tag === undefined)
     throw new MeshError('MESH0002', 'mesh secret set: --tag TAG is missing', {
-      hints: ['nodes are given tags when they join: mesh token create --tag TAG'],
+      hints: [
+        'nodes are given tags when they join: mesh token create --tag TAG',
+        'the root is given one by mesh-node --root-tag TAG',
+      ],
     })
   const { stdin } = context
   const prompt = `type or paste ${name}, which is not shown, and end it with ^D`
   const given = stdin.isTTY ? readSecretInput(context, prompt, CREDENTIAL_BYTES_MAX) : stdin
-  const { value, note } = normalizeSecretValue(
-    await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'),
-  )
-  if (note !== '') await printLines(context.stderr, [`note: ${note}`])
+  const value = normalizeSecretValue(await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'))
+  if (!isUtf8(value))
+    await printLines(context.stderr, [
+      `note: ${name} is not UTF-8, and is stored byte for byte; if it is text, such as UTF-16, save it as UTF-8`,
+    ])
   if (value.byteLength === 0) throw new MeshError('MESH0002', `${name} is empty: nothing on stdin`)
   const order: PutSecretRequest = {
     tag,
@@ -77,21 +81,12 @@ async function list(context: Context, args: Arguments): Promise<number> {
 }
 
 /**
- * Normalizes a secret written by an editor or shell: removes a byte-order mark and converts CRLF. A single line loses
- * its trailing newline, while a multi-line key keeps it. Binary values (with control characters) are unchanged.
+ * Returns the bytes to store. UTF-8 text loses what an editor or shell adds: a byte-order mark, the CR of each CRLF, and
+ * the line end of a single line. All other values, such as those with control characters, are unchanged.
  */
-export function normalizeSecretValue(given: Uint8Array): {
-  readonly value: Uint8Array
-  readonly note: string
-} {
-  const read = tryDecodeText(given)
-  const isUtf8 = 'text' in read
-  const text = isUtf8 ? read.text : Buffer.from(given).toString('latin1').replaceAll('\r\n', '\n')
+export function normalizeSecretValue(given: Uint8Array): Uint8Array {
+  const text = new TextDecoder().decode(given)
   // oxlint-disable-next-line no-control-regex
-  if (/[\0-\x08\x0e-\x1f]/.test(text)) return { value: given, note: '' }
-  const line = text.indexOf('\n') === text.length - 1 ? text.slice(0, -1) : text
-  return {
-    value: Buffer.from(line, isUtf8 ? 'utf8' : 'latin1'),
-    note: isUtf8 ? '' : `${read.problem}; it is kept as it came`,
-  }
+  if (!isUtf8(given) || /[\0-\x08\x0e-\x1f]/.test(text)) return given
+  return Buffer.from(text.replaceAll('\r\n', '\n').replace(/^([^\n]*)\n$/, '$1'))
 }

@@ -36,6 +36,16 @@ export const TrustSettings = z.strictObject({
     defaultText: 'none: all',
     isLive: true,
   }),
+  'root-tags': setting({
+    flag: '--root-tag TAG',
+    env: 'MESH_ROOT_TAGS',
+    schema: z.array(Tag).max(TAGS_MAX).default([]),
+    help: "give the root's own worker this tag, and so its secrets",
+    meaning:
+      'on a root: the tags of its own worker, whose builds then get the [secrets](derivations.md#credentials) for those tags',
+    isLive: true,
+    toConfig: (rootTags) => ({ rootTags }),
+  }),
   'vm-members': setting({
     flag: '--vm-member NAME',
     env: 'MESH_VM_MEMBERS',

@@ -122,6 +122,7 @@ export async function openCoordinator(
   )
   settings?.onChange(async (next) => {
     local.pulls.reload(next.registries)
+    deps.localWorker.changed()
     await cachesApi?.reload(next.trust)
   })
   stack.use(followRevocations(trust, local.driver))

@@ -112,6 +112,11 @@ export class Registrar {
   get members(): readonly StoredMember[] {
     return [...this.#deps.register.members.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
+  /** Returns whether a member that is not revoked has the name. */
+  isMember(name: string): boolean {
+    const { trustState } = this.#deps
+    return this.members.some((one) => one.name === name && !trustState.revocationOf(one.holder))
+  }
   tagsOf(names: readonly string[]): string[] {
     const named = this.#deps.register.members.values().filter(({ name }) => names.includes(name))
     return named.flatMap(({ tags }) => tags).toArray()

@@ -38,11 +38,6 @@ export class SecretVault {
     return [...this.#secrets.values()].map(viewOf).toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
 
-  /** The certificate tags that secrets require of nodes. */
-  get tags(): readonly string[] {
-    return [...new Set([...this.#secrets.values()].map(({ tag }) => tag))]
-  }
-
   async put(name: string, { value, ...rights }: PutSecretRequest, by: string): Promise<SecretView> {
     if (!this.#secrets.has(name) && this.#secrets.size >= SECRETS_MAX)
       throw new MeshError('MESH0211', `${SECRETS_MAX} secrets are kept, and that is the limit`)
@@ -103,7 +98,7 @@ export class SecretVault {
       if (to.tags === 'all' || to.tags.includes(tag)) return { name, value }
       throw new MeshError(
         'MESH0603',
-        `${to.name} is not given the secret ${name}: its certificate lacks the tag ${tag}`,
+        `${to.name} is not given the secret ${name}: it lacks the tag ${tag}`,
       )
     })
   }

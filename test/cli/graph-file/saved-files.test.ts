@@ -97,22 +97,19 @@ test('saved files: a generator in TypeScript runs from an installed package', as
   assert.deepEqual(parsedFile.value, GRAPH)
 })
 
-test('secret: text is normalized, and binary data is kept unchanged', () => {
+test('secret: UTF-8 text is normalized, and all other bytes are kept unchanged', () => {
   const latin = (text: string): Buffer => Buffer.from(text, 'latin1')
   const kept: readonly (readonly [Buffer, Buffer])[] = [
     [Buffer.from('abc'), Buffer.from('abc')],
     [Buffer.from('abc\n'), Buffer.from('abc')],
     [Buffer.from('abc\r\n'), Buffer.from('abc')],
     [Buffer.from('\ufeffabc\r\n'), Buffer.from('abc')],
-    [Buffer.from('\ufeffabc\r\n', 'utf16le'), Buffer.from('abc')],
+    [Buffer.from('\ufeffabc\r\n', 'utf16le'), Buffer.from('\ufeffabc\r\n', 'utf16le')],
+    [latin('\xff\xfeAB\r\n'), latin('\xff\xfeAB\r\n')],
     [Buffer.from('-- BEGIN\r\nx\r\n'), Buffer.from('-- BEGIN\nx\n')],
-    [latin('b\xf6se\r\n'), latin('b\xf6se')],
+    [latin('b\xf6se\r\n'), latin('b\xf6se\r\n')],
     [latin('\x00\x01\r\n'), latin('\x00\x01\r\n')],
   ]
   for (const [given, value] of kept)
-    assert.equal(
-      Buffer.from(normalizeSecretValue(given).value).toString('hex'),
-      value.toString('hex'),
-    )
-  assert.match(normalizeSecretValue(latin('b\xf6se')).note, /^line 1 is not UTF-8: byte 0xf6/)
+    assert.equal(Buffer.from(normalizeSecretValue(given)).toString('hex'), value.toString('hex'))
 })

@@ -119,6 +119,7 @@ test('config: without any setting one machine is root, worker and store on loopb
       },
       certificateMs: 30 * 24 * 3600 * 1000,
       renewalGraceMs: 400 * 24 * 3600_000,
+      rootTags: [],
       cacheTags: [],
       oidc: [],
       login: [],

@@ -103,7 +103,7 @@ test('secrets: at most 256 secrets can be stored', async () => {
   for (let n = 1; n < SECRETS_MAX; n++) await store.put(`s${n}`, order(), 'ann')
   await assert.rejects(store.put('one-more', order(), 'ann'), { code: 'MESH0211' })
   await store.put('npm', order({ tag: 'other' }), 'ann')
-  assert.deepEqual([...store.tags].toSorted(), ['other', 'release'])
+  assert.equal(store.list().find(({ name }) => name === 'npm')?.tag, 'other')
 })
 
 /** Opens a root that has the secret and a running attempt that needs it. */
@@ -116,7 +116,14 @@ async function openApi(directory: string) {
   const attempt = attempts[0]?.id ?? ''
   const secrets = await openStore(directory)
   const { state } = bench.owner.scheduler
-  const api = new SecretsApi({ secrets, state, selfName: () => 'root', onTags: () => undefined })
+  const rootTags: string[] = []
+  const api = new SecretsApi({
+    secrets,
+    state,
+    selfName: () => 'root',
+    ownTags: () => rootTags,
+    isMember: (name) => name === 'ben',
+  })
   const said: string[] = []
   /** Requests the secrets like a worker, and records the traffic that relays would see. */
   const ask = async (principal: Principal) => {
@@ -131,6 +138,7 @@ async function openApi(directory: string) {
   return {
     bench,
     api,
+    rootTags,
     secrets,
     attempt,
     ask,
@@ -160,13 +168,15 @@ test("secrets: a node whose certificate has the secret's tag receives the value,
   }
 })
 
-test("secrets: a node other than the root is denied a secret unless its certificate has the secret's tag", async () => {
+test("secrets: a worker, also the root's, is denied a secret unless it has the secret's tag", async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   await assert.rejects(root.ask(worker('w1', 'arm-lab')), {
     code: 'MESH0603',
-    message: 'w1 is not given the secret npm: its certificate lacks the tag release',
+    message: 'w1 is not given the secret npm: it lacks the tag release',
   })
+  await assert.rejects(root.ask(worker('root')), { code: 'MESH0603' })
+  root.rootTags.push('release')
   assert.equal((await root.ask(worker('root'))).length, 1)
 })
 

@@ -115,8 +115,10 @@ export interface CoordinatorApiDeps extends Pick<
   readonly tokens?: (() => IssuedTokens) | undefined
   /** The secret vault; undefined except at the root. */
   readonly secrets: SecretVault | undefined
-  /** Called when a secret was set or removed. */
-  readonly onTags: () => void
+  /** Returns the tags of this node's own worker. */
+  readonly ownTags: () => readonly string[]
+  /** Returns whether a member that is not revoked has this name. */
+  readonly isMember: (name: string) => boolean
   readonly machines: MachineRegistry | undefined
   /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi

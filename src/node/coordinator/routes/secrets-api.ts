@@ -18,8 +18,9 @@ export interface SecretsApiDeps {
   readonly secrets: SecretVault | undefined
   readonly state: Pick<State, 'attempts'>
   readonly selfName: () => string
-  /** Called when secrets change, to update the root's own tags: it has every tag that any secret requires. */
-  readonly onTags: () => void
+  /** The tags of the root's own worker. */
+  readonly ownTags: () => readonly string[]
+  readonly isMember: (name: string) => boolean
 }
 
 export class SecretsApi {
@@ -36,26 +37,37 @@ export class SecretsApi {
   async set(name: string, order: PutSecretRequest, call: UserCall): Promise<SecretView> {
     if (call.hops > 0) throw forwardedSecretError(this.#deps.selfName())
     const id = parseWith(CredentialName, name, 'name of a secret')
-    const view = await this.#store.put(id, order, callerNameOf(call))
-    this.#deps.onTags()
-    return view
+    const store = this.#store
+    for (const user of order.users) {
+      const [member = ''] = user.split('/')
+      // A secret for a free name would go to whoever joins under that name.
+      if (user !== '*' && !this.#deps.isMember(member))
+        throw new MeshError(
+          'MESH0601',
+          `--user ${user}: no member is called ${JSON.stringify(member)}`,
+          {
+            hints: [
+              'list them: mesh members',
+              'let the member join first, and then set the secret',
+            ],
+          },
+        )
+    }
+    return store.put(id, order, callerNameOf(call))
   }
 
-  async remove(name: string): Promise<SecretView> {
-    const view = await this.#store.remove(name)
-    this.#deps.onTags()
-    return view
+  remove(name: string): Promise<SecretView> {
+    return this.#store.remove(name)
   }
 
   /** Returns a running attempt's secrets, encrypted for the calling worker. */
   release({ attempt, key }: FetchSecretsRequest, call: UserCall): FetchSecretsResponse {
-    const { state, selfName } = this.#deps
+    const { state, selfName, ownTags } = this.#deps
     const found = state.attempts.get(attempt)
     if (found === undefined || !isAttemptLive(found))
       throw new MeshError('MESH0601', `no attempt ${attempt} runs that is given secrets`)
     const { user, tags } = call.principal
-    // The root has access to all secrets.
-    const allowed = user === selfName() ? ('all' as const) : tags
+    const allowed = user === selfName() ? ownTags() : tags
     const users = [...found.job.waiters].map(({ request }) => request.wire.user)
     const to = { name: user, tags: allowed, users }
     const released = this.#store.release(found.job.credentials, to)

@@ -39,12 +39,11 @@ export class WorkerTrustChecker {
     }
   }
 
-  /** This node's tags. The root holds all secrets, so it also has every tag that they require. */
+  /** The tags of this node's worker. The root joins by no token, and so has its tags from a setting. */
   get ownTags(): readonly string[] {
-    const { trust, secrets } = this.#deps.members
-    const tags = effectiveTagsOf(this.policy, trust.certificate?.tags ?? [])
-    return secrets === undefined
-      ? tags
-      : [...tags, ...rootBuilderTags(this.policy), ...secrets.tags]
+    const { trust, settings } = this.#deps.members
+    return settings === undefined
+      ? effectiveTagsOf(this.policy, trust.certificate?.tags ?? [])
+      : [...settings.config.trust.rootTags, ...rootBuilderTags(this.policy)]
   }
 }
