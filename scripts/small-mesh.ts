@@ -65,29 +65,41 @@ export async function startSmallMesh(
       ? cluster.start({ ...options, parents: [root] })
       : joinHost(cluster, root, { ...options, within: host.within })
   const names = Array.from({ length: workerCount }, (_, index) => `w${index + 1}`)
-  const [dev, ...workers] = await Promise.all([
+  const startWorkers = (args: readonly string[]): Promise<Daemon[]> =>
+    Promise.all(
+      names.map((name, at) =>
+        add(hosts?.workers[at], {
+          name,
+          role: 'worker,store',
+          listen: 'none',
+          within: wrapper,
+          cpus,
+          args,
+        }),
+      ),
+    )
+  const [dev, workers] = await Promise.all([
     add(hosts?.developer, { name: 'dev', role: 'client' }),
-    ...names.map((name, at) =>
-      add(hosts?.workers[at], {
-        name,
-        role: 'worker,store',
-        listen: 'none',
-        within: wrapper,
-        cpus,
-      }),
-    ),
+    startWorkers([]),
   ])
-  const views = await until(`${names.join(', ')} to be ready`, async () => {
-    const answer = await cluster.mesh(dev, ['nodes', '--json'])
-    if (answer.code !== EXIT.ok) return undefined
-    const nodes = z.array(NodeView).parse(lastJson(answer))
-    const ready = nodes.filter((node) => node.state === 'ready' && names.includes(node.name))
-    return ready.length === workerCount ? ready : undefined
-  })
+  const untilReady = (): Promise<NodeView[]> =>
+    until(`${names.join(', ')} to be ready`, async () => {
+      const answer = await cluster.mesh(dev, ['nodes', '--json'])
+      if (answer.code !== EXIT.ok) return undefined
+      const nodes = z.array(NodeView).parse(lastJson(answer))
+      const ready = nodes.filter((node) => node.state === 'ready' && names.includes(node.name))
+      return ready.length === workerCount ? ready : undefined
+    })
+  const views = await untilReady()
   const canSeal = views.some((view) =>
     view.environments.some((environment) => environment.isolation === 'namespace'),
   )
-  return { root, dev, workers, canSeal }
+  if (canSeal) return { root, dev, workers, canSeal }
+  // All nodes belong to one user here, but a worker without a sandbox has to be told to take the jobs of `dev`.
+  await Promise.all(workers.map((worker) => worker.stop()))
+  const open = await startWorkers(['--isolation', 'host'])
+  await untilReady()
+  return { root, dev, workers: open, canSeal }
 }
 
 /** Where `submit` puts outputs, below the directory of the cluster. */

@@ -112,10 +112,19 @@ export interface WorkerDeps extends LogArchiverDeps {
   /** Returns the digest of the host's files, if it is known and they have not changed since `wallMs`. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
   readonly offersKvm?: () => boolean
+  /** Returns whether a job of these users may run without a sandbox. */
+  readonly mayRunUnsandboxed?: (users: Lease['users']) => boolean
   readonly hasUserland: (userland: Userland) => boolean
   readonly reportJobs: SlotReportSender
   /** Called whenever `running` or `finished` have changed. */
   readonly onChange: () => void
+}
+
+const NOT_WITHOUT_SANDBOX: AttemptOutcome = {
+  kind: 'refused',
+  scope: 'job',
+  reason: "it runs other users' jobs without a sandbox only after mesh-node --isolation host",
+  forMs: 10 * 60_000,
 }
 
 export interface WorkerOptions {
@@ -417,6 +426,9 @@ export class Worker {
     const { directory, lease, signal } = attempt
     if (this.#finished.size >= FINISHED_MAX)
       throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
+    const isUnsandboxed = lease.isolation === 'host' && action.fetch === undefined
+    if (isUnsandboxed && this.#deps.mayRunUnsandboxed?.(lease.users) === false)
+      return attemptEndWithoutOutputs(NOT_WITHOUT_SANDBOX)
     this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
     if (refused !== undefined) return attemptEndWithoutOutputs(refused)

@@ -31,6 +31,7 @@ import {
 import { RequestUtilization } from '../../src/wire/api/utilization.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
 export { freePort, until, type Daemon }
@@ -307,7 +308,9 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
     ...cluster,
     async start({ hasEmulators = false, isProcess = false, args = [], ...options }) {
       const systems = hasEmulators ? [] : ['--system', systemOfKernel()]
-      const all = { ...options, args: [...systems, ...args] }
+      // Without a sandbox, a worker would take only the jobs that were submitted at its own socket.
+      const open = lacksSandbox() && !args.includes('--isolation') ? ['--isolation', 'host'] : []
+      const all = { ...options, args: [...systems, ...open, ...args] }
       // Programs of another version cannot run in the process of the test.
       const isOwn = (options.programs ?? PROGRAMS) === PROGRAMS
       if (isProcess || !isOwn || options.within !== undefined) {

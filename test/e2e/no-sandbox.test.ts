@@ -52,7 +52,12 @@ test(
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const within = [compileNoNamespaces(mesh.directory), 'ubuntu']
-    await mesh.start({ name: 'noble', role: 'worker', parents: [root], within })
+    const noble = await mesh.start({
+      name: 'noble',
+      role: 'worker,client',
+      parents: [root],
+      within,
+    })
     const desk = mesh.desk(root)
     await desk.untilReady('noble')
     const trace = writeGraph(desk)
@@ -67,11 +72,12 @@ test(
       const { stdout, stderr } = await desk.mesh('submit', ...flags.split(' '), 'g.toml')
       assertToldOnce(stdout + stderr)
     }
-    desk.write(
+    const own = mesh.desk(noble)
+    own.write(
       'open.toml',
       'mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", ": > $out"]\nsealed = false\n',
     )
-    const open = await desk.mesh('submit', 'open.toml')
+    const open = await own.mesh('submit', 'open.toml')
     assert.match(open.stderr, /1 job ran without a sandbox, because there is none on noble\n/)
 
     const plain = desk.follow('submit', '--json', 'g.toml')

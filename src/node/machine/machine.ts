@@ -3,6 +3,7 @@
  * and on SIGHUP, since emulators or memory may be added. Package changes are checked every ten seconds, so that a build
  * with a new compiler is not attributed to the old one.
  */
+import { localUserOf } from '../trust/caller-authenticator.ts'
 import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
@@ -83,7 +84,9 @@ export interface MachineOptions {
 /** The settings that limit what the machine offers. They may change while the node runs. */
 export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'initialProbe'> {
   const { cpus, memoryBytes, features, systems, facts } = config
-  const declared = { cpus, memoryBytes, features, systems, isVmOnly: config.isolation === 'vm' }
+  const isVmOnly = config.isolation === 'vm'
+  const ownUser = config.isolation === 'host' ? undefined : localUserOf(config.name)
+  const declared = { cpus, memoryBytes, features, systems, isVmOnly, ownUser }
   return { declared, factPaths: facts, wantsVms: config.vm.isWanted }
 }
 

@@ -27,7 +27,12 @@ import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { toolDigestOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
+import {
+  isOpenTo,
+  toolDigestOf,
+  type Environment,
+  type Userland,
+} from '../../wire/jobs/environment.ts'
 import { SlotJobs, SlotReportResponse, type SlotJob } from '../../wire/work/slot-leases.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { Signer } from '../../wire/core/signature.ts'
@@ -233,6 +238,8 @@ export class NodeWorker implements AsyncDisposable {
           machine.environments.some(
             ({ isolation, features }) => isolation !== 'host' && features.includes('kvm'),
           ),
+        mayRunUnsandboxed: (users) =>
+          machine.environments.some((own) => own.isolation === 'host' && isOpenTo(own, users)),
         hasUserland: (userland) => this.environments.some((own) => includes(own, userland)),
         reportJobs: (jobs) => reportJobs(deps, jobs),
         onChange: () => this.#divide(),
@@ -433,7 +440,7 @@ export class NodeWorker implements AsyncDisposable {
     if (this.#vms.isWanted) kinds.push('virtual machines after a trial boot')
     const walls =
       sandbox.method === 'none'
-        ? 'no sandbox: only non-hermetic builds'
+        ? `no sandbox: only non-hermetic builds${environments.some(({ onlyFor }) => onlyFor) ? ' of its own user (--isolation host admits all members)' : ''}`
         : `hermetic builds with ${sandbox.method}`
     const missing = CGROUP_CONTROLS.filter((control) => cgroupSupport.of[control] === undefined)
     const uncontrolled =

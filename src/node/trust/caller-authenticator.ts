@@ -30,6 +30,9 @@ export const SUBMISSION_SIGNATURE_TTL_MS = 30 * 24 * 3600_000
 const SEEN_MAX = 100_000
 const SHARED_ROLES: readonly Role[] = ['client']
 
+/** Returns the name that the user of a node's private socket has in the mesh. */
+export const localUserOf = (node: string): string => `${node}/local`
+
 /** An authenticated member, or a user on a member's node. */
 export interface Principal {
   /** User name: `ann`, or `ci-a/local` for a user of ci-a's socket. Names below `ann/` belong to ann. */
@@ -84,7 +87,7 @@ export class CallerAuthenticator {
 
   /** The principal for users of this node's private socket. */
   get local(): Principal {
-    return { ...this.node, user: `${this.#deps.name}/local` }
+    return { ...this.node, user: localUserOf(this.#deps.name) }
   }
   /** The principal for users of the group-shared socket, limited to the client role. */
   get shared(): Principal {

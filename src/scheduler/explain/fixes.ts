@@ -1,4 +1,5 @@
 /** Suggests fixes for a waiting job, each with a graph file location or a command. */
+import { HOW_TO_OPEN_HOST, OWN_USER_ONLY_LABEL } from '../match/sandbox-hints.ts'
 import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import type { RequirementVerdict, WaitReasonKind, NodeGroupVerdicts } from '../../wire/api/api.ts'
 import { extensionInRequirement, IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
@@ -146,6 +147,11 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
     case 'kernel':
       return { text: 'name an image with a kernel in needs.kernel', how: 'mesh image ls' }
     case 'isolation':
+      if (verdict.have === OWN_USER_ONLY_LABEL)
+        return {
+          text: "let a worker without a sandbox run all members' jobs, with the rights of its user:",
+          how: HOW_TO_OPEN_HOST,
+        }
       if (verdict.have === VM_ONLY_LABEL)
         return { text: 'set needs.isolation = "vm"', how: placeOf(step, 'sealed') }
       if (verdict.want === 'vm' && verdict.have !== IMAGES_ONLY_LABEL)

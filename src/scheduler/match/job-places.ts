@@ -3,7 +3,11 @@
  * machine, so a job's needs depend on the environment being checked.
  */
 import { hostSystemsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
-import type { Environment, VmKernelRequirement } from '../../wire/jobs/environment.ts'
+import {
+  isOpenTo,
+  type Environment,
+  type VmKernelRequirement,
+} from '../../wire/jobs/environment.ts'
 import { nativeSystemOf } from './isolation.ts'
 import type { JobTargetSystem } from '../state/requirement.ts'
 
@@ -12,6 +16,7 @@ export interface PlacementConstraints {
   /** Systems that the job can run on; `any` matches all. */
   readonly hosts: readonly string[]
   readonly sealed: boolean
+  readonly users?: readonly string[] | undefined
   readonly places: readonly JobTargetSystem[]
   readonly machine?: string | undefined
   readonly isFetch?: boolean
@@ -78,7 +83,8 @@ export function matchesIsolation(placed: PlacementConstraints, environment: Envi
     return false
   if (needsImage(placed, environment)) return environment.isolation === 'image'
   if (environment.isolation === 'image') return false
-  return !placed.sealed || environment.isolation !== 'host'
+  if (environment.isolation !== 'host') return true
+  return !placed.sealed && (placed.isFetch === true || isOpenTo(environment, placed.users))
 }
 
 export function matchesEnvironment(

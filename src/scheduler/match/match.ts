@@ -20,7 +20,7 @@ import {
   matchesSystem,
   requiredIsolationText,
 } from './job-places.ts'
-import { sandboxHints } from './sandbox-hints.ts'
+import { OWN_USER_ONLY_LABEL, sandboxHints } from './sandbox-hints.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -277,6 +277,9 @@ function wallsOf(
   facts: readonly MachineFact[],
 ): string {
   const isVm = requirement.vm !== undefined
+  const unsandboxed = environments.find(({ onlyFor }) => onlyFor !== undefined)
+  if (unsandboxed && matchesIsolation(requirement, { ...unsandboxed, onlyFor: undefined }))
+    return OWN_USER_ONLY_LABEL
   const alike = environments.filter(({ vm }) => (vm !== undefined) === isVm)
   if (alike.length > 0)
     return alike.every(({ isolation }) => isolation === 'image')
@@ -488,6 +491,8 @@ export function describeNodeMismatch(
     if (extension !== undefined)
       return `its version or its sandbox lacks the job's extension "${extension}"`
     if (want === 'yes') return `${name} ${have === 'no' ? 'missing' : have}`
+    if (have === OWN_USER_ONLY_LABEL)
+      return 'it has no sandbox, and so runs only the jobs of its own user'
     if (name === 'isolation' && have === 'host') return 'it has no sandbox'
     return `${name} ${want} asked, ${have}`
   })
@@ -495,8 +500,21 @@ export function describeNodeMismatch(
   return {
     text: `no node matches; closest is ${best.node.record.name}: ${values.join('; ')}`,
     lacks: best.failing.map((verdict) => verdict.requirement),
-    hints: isolation === undefined ? [] : sandboxHints(best.node, isolation),
+    hints: [
+      ...(isolation === undefined ? [] : sandboxHints(best.node, isolation)),
+      ...best.failing.flatMap(({ requirement: name }) => tagHints(name)),
+    ],
   }
+}
+
+/** The tag of trusted builders ends with a plus, and no machine is given it by name. */
+function tagHints(requirement: string): string[] {
+  const tag = /^feature tag:(.*[^+])$/.exec(requirement)?.[1]
+  if (tag === undefined) return []
+  return [
+    `a worker gets the tag when it joins: mesh token create --tag ${tag}`,
+    `the root's own worker gets it by mesh-node --root-tag ${tag}`,
+  ]
 }
 
 function nobodyBuilds(nodes: readonly NodeEntry[]): string {

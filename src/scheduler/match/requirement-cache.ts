@@ -37,6 +37,7 @@ export class RequirementCache {
     for (const recent of this.#all)
       if (
         asksTheSame(derivation, recent) &&
+        (recent.requirement.users?.includes(step.request.wire.user) ?? true) &&
         hasBindings(recent.requirement, requiredUserlandsOf(step))
       )
         return recent.requirement

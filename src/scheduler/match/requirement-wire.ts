@@ -29,6 +29,7 @@ export function requirementToWire({
     hosts: [...fields.hosts],
     isFetch: fields.isFetch,
     sealed: fields.sealed,
+    ...(fields.users === undefined ? {} : { users: [...fields.users] }),
     features: [...fields.features],
     tools: [...fields.tools],
     cpusMin: fields.cpusMin,
@@ -66,6 +67,7 @@ export function requirementOfLease(lease: Lease): Requirement {
     hosts: [host],
     isFetch: userland === null && !isImage,
     sealed: isolation !== 'host',
+    ...(lease.users === undefined ? {} : { users: lease.users }),
     features: terms?.features ?? [],
     tools: Object.keys(userland?.tools ?? {}).toSorted(),
     // The lease's userland already guarantees the required programs.

@@ -2,6 +2,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.ts'
 import { hostSystemsOf, BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
+import { JOB_USERS_MAX } from '../../wire/work/work-messages.ts'
 import { imageUseBySystem } from './job-places.ts'
 import { verificationSystemOf, verificationMachineOf } from '../state/verification-history.ts'
 import { mergeUserlands } from './userlands.ts'
@@ -52,6 +53,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     hosts: isFetch ? ['any'] : hostsFor(first),
     isFetch,
     sealed: derivation.sealed && !isFetch,
+    ...(derivation.sealed || isFetch ? {} : { users: usersOf(steps) }),
     features: [...features].toSorted(),
     tools: isFetch ? [] : toolsOf(derivation),
     programs: isFetch ? [] : declaredToolsOf(derivation),
@@ -65,6 +67,11 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   }
   return makeRequirement(fields, bindings)
 }
+
+export const usersOf = (steps: Iterable<Step>): string[] =>
+  [...new Set(Array.from(steps, ({ request }) => request.wire.user))]
+    .slice(0, JOB_USERS_MAX)
+    .toSorted()
 
 /** Maximum number of cached memory variants per requirement; the oldest is evicted. */
 const AMOUNTS_MAX = 32

@@ -11,6 +11,7 @@ const FIELDS: Record<keyof Environment, (a: Environment, b: Environment) => bool
   system: (a, b) => a.system === b.system,
   machine: (a, b) => a.machine === b.machine,
   isolation: (a, b) => a.isolation === b.isolation,
+  onlyFor: (a, b) => a.onlyFor === b.onlyFor,
   label: (a, b) => a.label === b.label,
   base: (a, b) => a.base === b.base,
   tools: isEqualUserland,

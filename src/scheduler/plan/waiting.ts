@@ -217,7 +217,7 @@ export class WaitingJobs {
         if (job.waiters.size > 1) this.#detach(step)
         continue
       }
-      if (asked.sealed) step.request.unmatched = asked
+      step.request.unmatched = asked
       if (
         step.request.wire.noWait &&
         !this.#context.isRecovering &&

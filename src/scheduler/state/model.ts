@@ -218,7 +218,7 @@ export interface Request {
   /** Replica count at completion; undefined until then, and in older journals. */
   replicasAtEnd: number | undefined
   readonly notices: string[]
-  /** Volatile: the requirement of the latest hermetic job that no node could run. */
+  /** Volatile: the requirement of the latest job that no node could run. */
   unmatched: Requirement | undefined
 }
 

@@ -14,6 +14,8 @@ export interface Requirement {
   readonly hosts: readonly string[]
   readonly isFetch: boolean
   readonly sealed: boolean
+  /** The users who wait for the job, sorted. Set only if it may run without a sandbox. */
+  readonly users?: readonly string[] | undefined
   readonly features: readonly string[]
   /** Programs whose contents are part of the job's fingerprint. */
   readonly tools: readonly string[]

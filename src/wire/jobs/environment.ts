@@ -37,6 +37,8 @@ const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
     base: digest,
     tools: z.record(ToolName, digest.nullable()),
     features: z.array(Feature).max(64),
+    /** The only user whose jobs may run here. It is set for `host`, unless the machine's owner has opened that to all. */
+    onlyFor: text(256).optional(),
     /** The machine's native system, if it emulates `system`. */
     machine: System.optional(),
     /**
@@ -53,6 +55,9 @@ const environmentSchema = <D extends z.ZodType<Digest>>(digest: D) =>
 export const EnvironmentWire = environmentSchema(DigestBytes)
 export const EnvironmentJson = environmentSchema(DigestHex)
 export type Environment = z.infer<typeof EnvironmentWire>
+
+export const isOpenTo = ({ onlyFor }: Environment, users: readonly string[] = []): boolean =>
+  onlyFor === undefined || users.includes(onlyFor)
 
 /** The kernel that a VM job needs: supplied by the job, any node's own, or a node's own with this digest. */
 export const VmKernelRequirement = z.union([z.enum(['brought', 'own']), DigestHex])

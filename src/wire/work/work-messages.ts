@@ -132,10 +132,15 @@ const PLACES_MAX = 160
 export const REQUIRED_PROGRAMS_MAX = 512
 
 /** The requirements by which a job is matched to nodes. */
+export const JOB_USERS_MAX = 16
+/** The users who wait for a job that needs no sandbox. They are compared with an environment's `onlyFor`. */
+const JobUsers = z.array(text(256)).max(JOB_USERS_MAX)
+
 export const RequirementWire = z.object({
   hosts: z.array(System).max(64),
   isFetch: z.boolean(),
   sealed: z.boolean(),
+  users: JobUsers.optional(),
   features: z.array(Feature).max(64),
   tools: z.array(ToolName).max(257),
   /** Programs that the node must have; left out if there are none, and ignored by older versions. */
@@ -188,6 +193,8 @@ export const Lease = z.object({
   jobKey: DigestBytes,
   userland: UserlandWire.nullable(),
   isolation: Isolation,
+  /** Set if `isolation` is `host`. */
+  users: JobUsers.optional(),
   /** The action's VM kernel requirement, copied here for relays. */
   vm: VmKernelRequirement.optional(),
   /** System of the environment; the action's system by default. */

@@ -26,6 +26,8 @@ export interface DeclaredResources {
   readonly systems?: readonly string[] | undefined
   /** Whether the node runs jobs only in virtual machines. */
   readonly isVmOnly?: boolean | undefined
+  /** The only user whose jobs may run without a sandbox, and only if the machine has none. Undefined allows all. */
+  readonly ownUser?: string | undefined
 }
 
 export interface OfferedResources {
@@ -61,7 +63,7 @@ export function offeredResourcesOf(options: {
 }): OfferedResources {
   const { facts, declared, custom, noWalls, vms = [] } = options
   const environments = [
-    ...(declared.isVmOnly === true ? [] : options.environments),
+    ...(declared.isVmOnly === true ? [] : withoutOpenHost(options.environments, declared.ownUser)),
     ...vmEnvironments(vms, options.environments),
   ]
   const notices = [...(noWalls === undefined ? [] : [noWalls]), ...custom.problems]
@@ -123,6 +125,18 @@ export function offeredResourcesOf(options: {
     limitation: noWalls,
     notices,
   }
+}
+
+/** A job without a sandbox can read all that the node can, such as its keys. */
+function withoutOpenHost(
+  environments: readonly Environment[],
+  ownUser: string | undefined,
+): readonly Environment[] {
+  if (ownUser === undefined) return environments
+  const sandboxed = environments.filter(({ isolation }) => isolation !== 'host')
+  return sandboxed.length > 0
+    ? sandboxed
+    : environments.map((one) => ({ ...one, onlyFor: ownUser }))
 }
 
 /** Returns the configured value, capped at the probed one. */

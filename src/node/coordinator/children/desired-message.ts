@@ -9,6 +9,7 @@ import {
   type Lease,
 } from '../../../wire/work/work-messages.ts'
 import type { DesiredNodeState, Grant } from '../../../scheduler/state/events.ts'
+import { usersOf } from '../../../scheduler/match/requirements.ts'
 import { memoryLimitOf } from '../../../scheduler/state/run-statistics.ts'
 
 /** Maximum size of the grants in one message, based on the generous estimates below. */
@@ -70,6 +71,7 @@ function leaseOf(
     jobKey: attempt.job.key,
     userland: attempt.userland,
     isolation: attempt.isolation,
+    ...(attempt.isolation === 'host' && { users: usersOf(attempt.job.waiters) }),
     host: attempt.system,
     epoch,
     cpus: attempt.allotted,

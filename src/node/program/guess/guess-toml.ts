@@ -30,9 +30,9 @@ export function machineProbeToml({
       `${offered.memoryBytes.source}: ${offered.memoryBytes.how}`,
     ),
     line(
-      `isolation = "${sandbox.method === 'none' ? 'host' : isVmOnly ? 'vm' : 'auto'}"`,
+      `isolation = "${isVmOnly ? 'vm' : 'auto'}"`,
       sandbox.method === 'none'
-        ? 'no sandbox works here'
+        ? 'no sandbox works here; "host" would let all members run jobs as the node\'s user'
         : `hermetic builds with ${sandbox.method}`,
     ),
     ...(guests.length === 0
