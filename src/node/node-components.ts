@@ -23,7 +23,7 @@ import { NODE_LOCATION_CHARS_MAX } from '../wire/trust/handshake.ts'
 import { hasPermission } from '../wire/trust/roles.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobServices, type BlobServices } from './blobs/open-blobs.ts'
-import { isLocalConnection } from './blobs/gate.ts'
+import { isLocalConnection } from './trust/local-peer.ts'
 import type { OpenBucket } from './bucket/open-bucket.ts'
 import { openCacheIndex, type CacheIndex } from './caches/cache-index.ts'
 import { CacheCatalogPoller } from './caches/cache-catalog-poller.ts'
@@ -238,7 +238,6 @@ async function openSelf(
       {
         audit: join(config.data, 'audit'),
         program: version,
-        uid: process.getuid?.() ?? 0,
         start: {
           id: boot,
           place: `${hostname()}:${config.data}`.slice(0, NODE_LOCATION_CHARS_MAX),

@@ -358,7 +358,7 @@ test(
   { timeout: 120_000, skip: lacks('nginx') },
   async (t) => {
     await using mesh = await openMesh(t)
-    const origin = await mesh.start({ name: 'origin', role: 'root,store' })
+    const origin = await mesh.start({ name: 'origin', role: 'root,store', args: ['--http-open'] })
     const desk = mesh.desk(origin)
     const big = desk.write('big', BIG)
     await put(desk, big)

@@ -188,6 +188,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/node/{api,routes,coordinator/{calls,fleet,queries,routes}}/**': [
     'docs/openapi',
     'e2e/rights',
+    'e2e/job-rights',
     'node/api/**/*',
   ],
   'src/node/coordinator/**': [

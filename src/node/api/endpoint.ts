@@ -17,11 +17,11 @@ import { OIDC_TOKEN_CHARS_MAX } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { NIX_CACHE_NAME, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches/caches.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { isLocalConnection, isSecureConnection } from '../blobs/gate.ts'
+import { isSecureConnection } from '../blobs/gate.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { EndpointConfig } from '../config/endpoint-settings.ts'
 import { problemDocumentOf } from '../process/problem.ts'
-import { isPeerSameUserOrRoot } from './local-peer.ts'
+import { isLocalConnection, isOwnUser } from '../trust/local-peer.ts'
 import { bearerTokenIn, type WebAuthenticator } from './web/web-authenticator.ts'
 import { pathOf } from './web/listener.ts'
 import { ExecutionResultCache } from '../../gateway/cache/executed-results.ts'
@@ -91,7 +91,7 @@ export class Endpoint {
     const shown = this.credentialIn(headers)
     if (shown !== undefined) return shown
     if (typeof arrival === 'string') return { kind: 'socket', isShared: arrival === 'shared' }
-    if (arrival.mayBeLocal && this.#config === undefined && (await isPeerSameUserOrRoot(socket)))
+    if (arrival.mayBeLocal && this.#config === undefined && (await isOwnUser(socket)))
       return { kind: 'socket', isShared: false }
     throw new MeshError('MESH0607', 'a cache needs a token, as bearer token or as password', {
       hints: ['make one: mesh token pass --cache NAME'],

@@ -8,8 +8,8 @@ import { hostname } from 'node:os'
 import { TLSSocket } from 'node:tls'
 import { memoizeLast } from '../../base/memoize-last.ts'
 import type { Delegation } from '../../wire/trust/delegation.ts'
-import { isLocalConnection, isSecureConnection } from '../blobs/gate.ts'
-import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
+import { isSecureConnection } from '../blobs/gate.ts'
+import { isForwarded, isLocalConnection, isOwnUser } from '../trust/local-peer.ts'
 import type { PublicCall } from './public-call.ts'
 
 export interface Refusal {
@@ -19,6 +19,8 @@ export interface Refusal {
 }
 
 export type AccessRule<Caller> = (call: PublicCall) => Refusal | Caller | Promise<Refusal | Caller>
+
+const HOW_TO_OPEN = 'To let everybody read blobs: mesh-node --http-open'
 
 export const isRefusal = (verdict: unknown): verdict is Refusal =>
   typeof verdict === 'object' && verdict !== null && 'status' in verdict
@@ -79,26 +81,27 @@ export function webClients(call: PublicCall): Refusal | undefined {
 export const webClientsButNoStrangers: AccessRule<undefined> = (call) =>
   noStrangers(call) ?? webClients(call)
 
-/** Admits no web page. Unless blobs are open to all, it admits only nodes, their clients and local programs. */
-export const blobReaders: AccessRule<undefined> = (call) => {
+/** Admits no web page. Unless blobs are open to all, it admits only nodes, their clients and this node's own user. */
+export const blobReaders: AccessRule<undefined> = async (call) => {
+  const { deps, request } = call
+  const refusal = await binaryCacheReaders(call)
+  if (refusal !== undefined || deps.gate.isOpen || isTls(request)) return refusal
+  if (!isPassedOn(call) && (await isOwnUser(request.socket))) return undefined
+  return {
+    status: 403,
+    text: `without a token, only the node's own user reads blobs and results, and not through a proxy or from a sandbox. Send the token of "mesh token pass". ${HOW_TO_OPEN}`,
+  }
+}
+
+/** Like `blobReaders`, but admits all local programs, as a Nix store does. */
+export const binaryCacheReaders: AccessRule<undefined> = (call) => {
   const { deps, request } = call
   if (request.headers.origin !== undefined) return unknownHostOrOrigin(call)
   if (deps.gate.isOpen || isTls(request)) return deps.gate.refusal(request)
   if (!hasOwnHostName(request) && !comesByProxy(call)) return unknownHostOrOrigin(call)
-  const isEndpoint = deps.binaryCache !== undefined
-  if ((deps.proxied !== undefined || isEndpoint) && isPassedOn(call))
-    return {
-      status: 403,
-      text: `${deps.proxied ?? 'a proxy'} does not serve the store. To let everybody read blobs: mesh-node --http-open`,
-    }
-  return isEndpoint ? ownUserOnly(call) : deps.gate.refusal(request)
-}
-
-/** An endpoint refuses other local users, since they may be a proxy. The node's user and root can read the store anyway. */
-async function ownUserOnly({ deps, request }: PublicCall): Promise<Refusal | undefined> {
-  const refusal = await deps.gate.refusal(request)
-  if (refusal !== undefined || (await isPeerSameUserOrRoot(request.socket))) return refusal
-  return { status: 403, text: 'an endpoint serves blobs only with a token: mesh token pass' }
+  if (deps.proxied !== undefined && isPassedOn(call))
+    return { status: 403, text: `${deps.proxied} does not serve the store. ${HOW_TO_OPEN}` }
+  return deps.gate.refusal(request)
 }
 
 export const isStranger = ({ deps, request }: PublicCall): boolean =>

@@ -1,6 +1,6 @@
 /**
  * The routes of the public port, each with its access rule. A request is looked up by its first path segment, so the
- * order of the rows means nothing. A request that no row takes is for the web listener or for the blobs.
+ * order of the rows means nothing. A request that no row takes is for the web listener, a binary cache or the blobs.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { READ_ONLY_MESSAGE } from '../../store/http-routes.ts'
@@ -9,6 +9,7 @@ import type { Delegation } from '../../wire/trust/delegation.ts'
 import { JOB_STREAM_PATH } from '../../wire/work/job-messages.ts'
 import {
   anyone,
+  binaryCacheReaders,
   blobReaders,
   delegatedClients,
   handlerChecksToken,
@@ -73,7 +74,12 @@ const ROUTES: ReadonlyMap<string, Route> = new Map([
 ])
 /** Pages, logins, the API, logs, uploads of Nix, and whatever else a user sends with credentials. */
 const WEB = route(({ deps, request }) => deps.web.isFor(request), webClients, serveWeb)
-/** Blobs, results, and reads of a binary cache that need no token of their own. */
+/** Reads of a binary cache that need no token. An endpoint's have a row above, unless they are open to all. */
+const BINARY_CACHE = route(
+  ({ path }) => /^\/(?:nix|guix)\//.test(path),
+  binaryCacheReaders,
+  serveBlobs,
+)
 const BLOBS = route(always, blobReaders, serveBlobs)
 
 export async function answerPublicRequest(
@@ -85,7 +91,7 @@ export async function answerPublicRequest(
   const call = { deps, request, response, path }
   const slashAt = path.indexOf('/', 1)
   const listed = ROUTES.get(slashAt === -1 ? path : path.slice(0, slashAt + 1))
-  const chosen = listed?.takes(call) === true ? listed : WEB.takes(call) ? WEB : BLOBS
+  const chosen = [listed, WEB, BINARY_CACHE].find((one) => one?.takes(call)) ?? BLOBS
   const verdict = await chosen.access(call)
   if (isRefusal(verdict)) plain(response, verdict.status, `${verdict.text}\n`, verdict.headers)
   else await chosen.serve(call, verdict)

@@ -16,7 +16,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import type { Endpoint } from './endpoint.ts'
 import { gatewayRequestApi, type ApiBackend, type IncomingApiRequest } from './http-server.ts'
-import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
+import { isForwarded, isOwnUser } from '../trust/local-peer.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { findMissingBlobs } from '../../gateway/reapi/stored-blobs.ts'
@@ -88,13 +88,13 @@ export function openReapi(
       return ofMember && { request: { headers: ofMember }, by: 'tcp' }
     }
     if (!endpoint.isEnabled && !isForwarded({ headers })) {
-      const isOwn = own.get(session) ?? isPeerSameUserOrRoot(session.socket)
+      const isOwn = own.get(session) ?? isOwnUser(session.socket)
       own.set(session, isOwn)
       if (await isOwn) return { request: { headers }, by: 'own' }
     }
     const reason = endpoint.isEnabled
       ? 'this node is an endpoint'
-      : 'this program is of another user'
+      : 'this program is of another user, or runs in a sandbox'
     throw new GrpcError(
       STATUS.unauthenticated,
       `${reason}: show a token, as in ${flag}=authorization="Bearer ..."; mesh token pass prints one`,

@@ -1,5 +1,5 @@
 /**
- * Access control for reading blobs over TCP. Local clients need no credentials, other nodes need TLS and a token, their
+ * Access control for reading blobs over TCP. Local clients pass, and api/public-access.ts checks their user. Other nodes need TLS and a token, their
  * clients also a delegation, and `--http-open` allows anyone.
  */
 import type { IncomingMessage } from 'node:http'
@@ -13,7 +13,7 @@ import { verifyAccessToken, type AccessToken } from '../../wire/trust/access-tok
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
-import { isLoopback } from '../config/config-values.ts'
+import { isLocalConnection } from '../trust/local-peer.ts'
 import type { AccessTokenSource } from './tokens.ts'
 import {
   DELEGATION_HEADER,
@@ -222,11 +222,6 @@ export class BlobAccessGate {
 /** Returns whether the connection is safe from eavesdropping: TLS or local. */
 export const isSecureConnection = (socket: Socket): boolean =>
   socket instanceof TLSSocket || isLocalConnection(socket)
-
-export function isLocalConnection({ remoteAddress, localAddress }: Socket): boolean {
-  if (remoteAddress === undefined) return false
-  return remoteAddress === localAddress || isLoopback(remoteAddress)
-}
 
 function unauthorized(challenge: string, text: string): Refusal {
   return { status: 401, text, headers: { 'www-authenticate': challenge } }

@@ -2,6 +2,7 @@
  * Noise encryption followed by mesh's membership handshake. libp2p gets the connection only after each end has
  * authorized the other, so a non-member can never open a stream.
  */
+import { Socket } from 'node:net'
 import type {
   ConnectionEncrypter,
   MessageStream,
@@ -19,10 +20,14 @@ import {
 } from '../../wire/trust/handshake.ts'
 import { withCoalescedWrites } from './fewer-packets.ts'
 
+export type SocketEnds = Pick<Socket, 'remoteAddress' | 'remotePort' | 'localAddress' | 'localPort'>
+
 /** The remote end of a connection, authenticated by Noise. */
 export interface RemoteEnd {
   readonly peerId: string
   readonly address: string
+  /** The TCP socket, if this node can tell from it who the peer is. */
+  readonly socket?: SocketEnds | undefined
 }
 
 /** Creates and checks handshake messages, and so decides which connections are accepted. */
@@ -116,5 +121,8 @@ export class HandshakeEncrypter implements ConnectionEncrypter {
 
 function endOf(connection: MessageStream, { remotePeer }: SecuredConnection): RemoteEnd {
   const address = 'remoteAddr' in connection ? String(connection.remoteAddr) : ''
-  return { peerId: remotePeer.toString(), address }
+  // @libp2p/tcp does not tell the local end of a connection.
+  const socket =
+    'socket' in connection && connection.socket instanceof Socket ? connection.socket : undefined
+  return { peerId: remotePeer.toString(), address, socket }
 }

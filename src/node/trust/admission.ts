@@ -2,7 +2,7 @@
 import type { Config } from '../config/config.ts'
 import type { RemoteEnd } from '../links/handshake-encrypter.ts'
 import { splitAddress } from '../links/links.ts'
-import { isSameUser } from './same-user.ts'
+import { isOwnUser } from './local-peer.ts'
 
 /**
  * Admits peers listed in `--allow`, and the configured parents of a node that has not joined. Without `--allow`, admits
@@ -10,11 +10,11 @@ import { isSameUser } from './same-user.ts'
  */
 export async function admitsWithoutCertificate(
   { allow, parents }: Pick<Config, 'allow' | 'parents'>,
-  { peerId, address }: RemoteEnd,
-  self: { readonly hasJoined: boolean; readonly uid: number },
+  { peerId, socket }: RemoteEnd,
+  self: { readonly hasJoined: boolean },
 ): Promise<boolean> {
   if (allow === 'any') return true
   if (!self.hasJoined && parents.some((parent) => splitAddress(parent).peerId === peerId))
     return true
-  return allow === 'loopback' ? isSameUser(address, self) : allow.includes(peerId)
+  return allow === 'loopback' ? socket !== undefined && isOwnUser(socket) : allow.includes(peerId)
 }

@@ -80,7 +80,6 @@ export async function openMembershipServices(
   options: {
     readonly audit: string
     readonly program: string
-    readonly uid: number
     /** Identifies this process run in handshakes. */
     readonly start: PeerAuthorizerOptions['start']
   },
@@ -137,13 +136,16 @@ export async function openMembershipServices(
         adopt: (issued) => trust.adopt(issued),
         certify: deps.certify,
       },
-      admits: (peer) => admitsWithoutCertificate(config, peer, { hasJoined, uid: options.uid }),
+      admits: (peer) => admitsWithoutCertificate(config, peer, { hasJoined }),
       roots: roots && (() => roots.list()),
       join:
         registrar &&
         (async (request, holder) => {
+          const isKnown = registrar.members.some((member) => member.holder === holder)
           const { joined, isNew, token } = await registrar.join(request, holder)
           const says = verifyCertificateSignature(joined.certificate)
+          // The name may have been another member's. A machine that boots from the network has a new key each time.
+          if (!isKnown && token.machine === undefined) await secrets?.disown(says.name)
           if (isNew) await audit.add({ by: says.name, did: 'join', to: token.id, note: holder })
           if (token.isStandby !== true) return joined
           if (roots !== undefined) return { ...joined, standby: roots.standby }

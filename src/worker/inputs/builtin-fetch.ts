@@ -114,7 +114,13 @@ async function fetchOne(
     const asking = request(url, {
       dispatcher,
       signal,
-      headers: { accept: '*/*', 'accept-encoding': 'identity', 'user-agent': 'mesh' },
+      // `via` keeps a node of this machine from taking the job's request for one of its own user.
+      headers: {
+        accept: '*/*',
+        'accept-encoding': 'identity',
+        'user-agent': 'mesh',
+        via: '1.1 mesh',
+      },
     })
     const { statusCode, headers, body } = await awaitWithTimeout(clock, asking, silenceMs, silence)
     if (statusCode !== 200) {

@@ -216,7 +216,7 @@ test(
           '-s',
           url,
         ])
-        assert.match(stdout, /only with a token/)
+        assert.match(stdout, /without a token, only the node's own user/)
         assert.equal(String((await send(url, {})).body), 'a value')
       },
     )

@@ -34,7 +34,7 @@ import { INSTALL_PATH, scriptOfError, type MeshExecutables } from './mesh-execut
 import { LOGIN_SCRIPT } from './login-script.ts'
 import type { RootLogins } from './root-logins.ts'
 import type { BrowserSessions } from './sessions.ts'
-import { isForwarded, isPeerSameUserOrRoot } from '../local-peer.ts'
+import { isForwarded, isOwnUser } from '../../trust/local-peer.ts'
 
 /** Request rate limit per address, which a whole office may share. */
 const QUESTIONS: TokenBucketOptions = { perSecond: 200, burst: 2_000 }
@@ -121,7 +121,7 @@ export class WebListener {
   async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
     if (this.#deps.isEndpoint === true) return false
     const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
-    return isBuildLogPath(path) && isAnonymous && (await isPeerSameUserOrRoot(request.socket))
+    return isBuildLogPath(path) && isAnonymous && (await isOwnUser(request.socket))
   }
 
   #limit(buckets: TokenBuckets, { socket }: IncomingMessage, response: ServerResponse): void {
