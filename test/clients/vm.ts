@@ -166,7 +166,7 @@ test(
     await using mesh = await openMesh(t)
     const kernel = join(mesh.directory, 'kernel')
     cpSync(GUEST_KERNEL, kernel, { recursive: true })
-    const options = { ...ALONE, args: ['--vm', '--vm-kernel', kernel] }
+    const options = { ...ALONE, args: ['--vm', '--vm-kernel', kernel, '--root-tag', 'ci'] }
     let node = await mesh.start(options)
     const desk = mesh.desk(node)
     makeBox(desk)

@@ -61,7 +61,8 @@ test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) =
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
   await using servers = await startServers()
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  const args = ['--root-tag', 'downloads']
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store', args })
   const desk = mesh.desk(node)
   await setSecrets(desk)
   const drvs = await nix.instantiate('private.nix', '--argstr', 'server', servers.url)
@@ -202,7 +203,8 @@ test(
   async (t) => {
     await using mesh = await openMesh(t)
     await using servers = await startServers()
-    const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+    const args = ['--root-tag', 'downloads']
+    const node = await mesh.start({ name: 'one', role: 'root,worker,store', args })
     await setSecrets(mesh.desk(node))
     await using guix = await startGuix({
       root: join(mesh.directory, 'guix'),
