@@ -18,7 +18,7 @@ import {
   type Entry,
   type TreeEntry,
 } from '../wire/core/tree.ts'
-import { matchesAny } from './path-globs.ts'
+import { isExcluded } from './path-globs.ts'
 import {
   describeFileType,
   fileChangedError,
@@ -106,7 +106,7 @@ function* walkDirectory(
   if (depth >= TREE_DEPTH_MAX)
     throw treeTooLargeError(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
   const isTaken = (name: string): boolean =>
-    !matchesAny(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory())
+    !isExcluded(exclude, `${relative}${name}`, () => lstat(join(path, name)).isDirectory())
   const isTooMany = sizeBytes > LARGE_DIRECTORY_BYTES && hasTooMany(path, isTaken)
   const names = isTooMany ? [] : list(path).filter(isTaken)
   if (isTooMany || names.length > TREE_ENTRIES_MAX)

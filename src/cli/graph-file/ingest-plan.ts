@@ -3,7 +3,7 @@ import { readdirSync, realpathSync, statSync } from 'node:fs'
 import { join, relative, resolve } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
-import { matchesAny } from '../../files/path-globs.ts'
+import { isExcluded, isIncluded } from '../../files/path-globs.ts'
 import { FileChangedError } from '../../files/file-errors.ts'
 import { hostSystemsOf, type Graph, type InputRef } from '../../wire/jobs/derivation.ts'
 import { guardExtensions, inVirtualMachine } from '../../wire/released/disguises.ts'
@@ -284,9 +284,10 @@ function filesBelow(
       const place = join(directory, entry.name)
       const path = relative(root, place)
       const matches = (globs: readonly string[]): boolean =>
-        matchesAny(globs, path, () => entry.isDirectory())
+        isIncluded(globs, path, () => entry.isDirectory())
       const isWanted = entry.isDirectory() || isTakenWhole || matches(include)
-      if (!isWanted || matches(exclude) || leaveOut({ path: place, stat: entry })) continue
+      if (!isWanted || isExcluded(exclude, path, () => entry.isDirectory())) continue
+      if (leaveOut({ path: place, stat: entry })) continue
       if (entry.isDirectory()) visit(place, isTakenWhole || matches(ofDirectories))
       else found.push(path)
       if (found.length > TREE_ENTRIES_MAX)

@@ -34,3 +34,23 @@ test('path-globs: include is refused for a file', async () => {
     code: 'MESH0203',
   })
 })
+
+test('path-globs: exclude leaves hidden files out, and include takes none by a wildcard', async () => {
+  using place = new Workplace()
+  for (const path of ['.env', '.prod.env', '.certs/server.pem', 'private/.netrc', 'a.c', '.b.c'])
+    place.write(join('all', path), '')
+  for (const path of ['a.c', '.b.c', '.certs/none', 'private/none'])
+    place.write(join('taken', path), '')
+  const ingest = (path: string, filter: Parameters<typeof ingestPath>[3]) =>
+    ingestPath(new Upload(), place.directory, path, filter)
+  const exclude = ['*.env', '**/*.pem', 'private/**']
+  assert.deepEqual(await ingest('all', { exclude }), await ingest('taken', { exclude: ['none'] }))
+  assert.deepEqual(
+    await ingest('all', { include: ['*', '.*'], exclude }),
+    await ingest('taken', { include: ['a.c', '.b.c'] }),
+  )
+  assert.deepEqual(
+    await ingest('all', { include: ['*'] }),
+    await ingest('all', { include: ['a.c', 'server.pem'] }),
+  )
+})
