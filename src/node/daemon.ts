@@ -184,6 +184,7 @@ function openHandOver(
   return new HandOver({
     ...{ ...components, ...data, clock, log: log.child({ component: 'hand-over' }) },
     self: components.record,
+    storeDirectory: join(config.data, 'store'),
     ask: (path, body) => components.coordinatorProxy.ask(path, body),
     recentOutputs: () => components.worker?.builds.recentOutputs ?? [],
     isEphemeral: () => ephemeralMsOf(components.members.own().tags) !== undefined,

@@ -359,6 +359,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
   await client.call('POST /api/detours', { body: { node, peer: node, isBlocked: true } })
   await client.call('POST /api/bucket-bring', { body: { node, entries: [] }, error: 403 })
   await client.call('POST /api/nodes/check', { body: { name: 'root' } })
+  await client.call('POST /api/nodes/pins', { body: { name: 'root' } })
   await client.call('POST /api/hand-over-plan', { body: { node, isLeaving: false }, error: 403 })
   await client.call('POST /api/hand-over-offer', {
     body: { node, to: node, offer: '' },

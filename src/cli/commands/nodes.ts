@@ -13,6 +13,7 @@ import {
   type RemovalCheckRequest,
   type NodeRemovalCheck,
 } from '../../wire/caches/hand-over.ts'
+import { MemberView } from '../../wire/api/members.ts'
 import { describeDataAtRisk } from '../../views/node-check.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -24,6 +25,7 @@ import {
 } from '../../client/invocation/context.ts'
 import { findNodes, nodeLines, nodeDetailLines } from '../views/node-views.ts'
 import { viewOptions } from '../views/query-views.ts'
+import { mayHavePins, strandedPinLines } from './lone-pins.ts'
 import { revoke } from './revoke.ts'
 
 export async function nodes(context: Context, args: Arguments): Promise<number> {
@@ -122,5 +124,14 @@ async function forget(context: Context, args: Arguments, name: string): Promise<
           : `${node} is forgotten`,
       ),
     )
+  // The revocation of the others has told about their pins.
+  if (forgotten.members.length === 0) return 0
+  const unasked = (await client.call('GET /api/members', z.array(MemberView))).filter(
+    (node) => forgotten.members.includes(node.name) && node.roles.some(mayHavePins),
+  )
+  await printLines(
+    context.stderr,
+    unasked.flatMap((node) => strandedPinLines(node.name, undefined)),
+  )
   return 0
 }

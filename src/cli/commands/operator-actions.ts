@@ -26,6 +26,7 @@ import {
 import { parseTimeOption } from '../../client/options/moment.ts'
 import { normalizeNodeSelector } from '../../client/options/node-selector.ts'
 import { viewOptions } from '../views/query-views.ts'
+import { handOverPins } from './lone-pins.ts'
 
 const PRIORITY_BOOSTED = 100
 
@@ -56,6 +57,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
   const view = await client.call('POST /api/nodes/drain', DrainView, { body: order, isShown: true })
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, drainLines(view, viewOptions(context)))
+  await printLines(context.stderr, await handOverPins(context, client, view))
   return 0
 }
 

@@ -5,6 +5,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { revokedLines } from '../views/member-views.ts'
 import { parseTimeOption } from '../../client/options/moment.ts'
+import { askLonePins, mayHavePins, strandedPinLines } from './lone-pins.ts'
 
 export async function revoke(context: Context, args: Arguments, name: string): Promise<number> {
   const nowWallMs = context.clock.wallMs()
@@ -18,6 +19,8 @@ export async function revoke(context: Context, args: Arguments, name: string): P
     ...(args.flag('dependents') && { dependents: true }),
   }
   using client = await openClient(context, args)
+  // A machine that may have been tampered with gets no notice.
+  const pins = sinceWallMs === undefined ? await askLonePins(context, client, name) : undefined
   const revoked = await client.call('POST /api/members/{id}/revoke', RevokeResponse, {
     id: name,
     body: order,
@@ -29,5 +32,7 @@ export async function revoke(context: Context, args: Arguments, name: string): P
       context.stdout,
       revokedLines(revoked, { sinceWallMs, isRebuilt: order.rebuild }),
     )
+  if (pins !== undefined || revoked.member.roles.some(mayHavePins))
+    await printLines(context.stderr, strandedPinLines(revoked.member.name, pins))
   return 0
 }

@@ -19,6 +19,7 @@ import type { Replicator } from '../blobs/replicator.ts'
 import { findUnconfirmed, storeHolder, type CopyHolder } from '../blobs/verified-copies.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
+import type { HandedPins } from './handed-pins.ts'
 
 /** Maximum time that an offer waits for downloads and hashing, which then continue in the background. */
 const ANSWER_MS = 8_000
@@ -29,6 +30,7 @@ const NO_ENTRIES = { entries: [], position: 0, log: 0 }
 export interface HandOverReceiverDeps {
   readonly clock: Clock
   readonly store: FsBlobStore
+  readonly handedPins: HandedPins
   readonly blobs: Pick<BlobTransfers, 'obtain'>
   /** This node's bucket. */
   readonly saver: CopyHolder | undefined
@@ -109,8 +111,15 @@ export class HandOverReceiver {
     using _ = takes ? store.retainers.use([pin]) : undefined
     if ((await findIncompleteEntries(unmarked, [retainedToBlobEntry(pin)])).length > 0) return false
     const known = store.pins.find(pin.digest)
-    if (known && !isImagePin(known) && (known.kind === 'dir' || pin.kind === 'file')) return true
-    if (takes) store.pins.add(pin)
+    if (known && !isImagePin(known) && (known.kind === 'dir' || pin.kind === 'file')) {
+      // The sender now relies on this node, which can therefore no longer rely on the sender.
+      this.#deps.handedPins.remove(known)
+      return true
+    }
+    if (takes) {
+      this.#deps.handedPins.remove(pin)
+      store.pins.add(pin)
+    }
     return takes
   }
 

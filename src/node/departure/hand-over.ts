@@ -3,6 +3,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import {
   describeDataAtRisk,
   HANDED_OVER_MESSAGE,
@@ -14,6 +15,8 @@ import {
   HandOverPlan,
   EncodedHandOverResponse,
   markUnsafeToRemove,
+  REPORT_ITEMS_MAX,
+  type LonePins,
   safeToRemove,
   type HandOverResponse,
   type HandOverCall,
@@ -24,7 +27,9 @@ import {
 import type { CopyProof } from '../../wire/blobs/copies.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
+import { isImagePin } from '../bucket/hold-controller.ts'
 import { followNewBlobs } from './new-blobs.ts'
+import { cidOfPin, HandedPins } from './handed-pins.ts'
 import { HandOverReceiver, type HandOverReceiverDeps } from './hand-over-receiver.ts'
 import { HandOverPass, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
@@ -39,13 +44,19 @@ const FAILED_PASSES_MAX = 4
 const SAFE_PASSES_MAX = 3
 /** Maximum time that a call waits for `mesh nodes check`, which then continues in the background. */
 const ANSWER_MS = 8_000
+/** Maximum time that `mesh drain` waits for the pins, which then move in the background. */
+const PINS_MS = 3_000
 /** A node that will return hands its whole store over at a stop only up to these sizes, which take a few seconds. */
 const WHOLE_STORE_BLOBS = 20_000
 const WHOLE_STORE_BYTES = 2 * 1024 ** 3
 /** Without the root's plan a node cannot tell which blobs are needed, so all count as needed. */
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: true }
 
-export interface HandOverDeps extends Omit<HandOverPassDeps, 'newBlobs'>, HandOverReceiverDeps {
+export interface HandOverDeps
+  extends
+    Omit<HandOverPassDeps, 'newBlobs' | 'handedPins'>,
+    Omit<HandOverReceiverDeps, 'handedPins'> {
+  readonly storeDirectory: string
   readonly log: Logger
   readonly saver: BucketSaver | undefined
   readonly blobs: Pick<BlobTransfers, 'obtain' | 'push'> & {
@@ -71,13 +82,18 @@ export class HandOver {
   /** Running scans for data that only this node has, keyed by whether they also copy that data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   readonly #progress = new Map<boolean, RemovalCheckProgress>()
+  #movingPins: Promise<NodeRemovalCheck> | undefined
   #isLeaving = false
   #last: Passed | undefined
   #copiedBlobs = 0
 
   constructor(deps: HandOverDeps) {
-    this.#deps = { ...deps, newBlobs: followNewBlobs(deps.clock, deps.store) }
-    this.#handOverReceiver = new HandOverReceiver(deps)
+    this.#deps = {
+      ...deps,
+      newBlobs: followNewBlobs(deps.clock, deps.store),
+      handedPins: new HandedPins(deps.storeDirectory),
+    }
+    this.#handOverReceiver = new HandOverReceiver(this.#deps)
   }
 
   async answer(call: HandOverCall): Promise<HandOverResponse> {
@@ -89,6 +105,44 @@ export class HandOver {
         return { lacking: await this.#handOverReceiver.answer(call.from, call.offer) }
       case 'check':
         return this.#check({ copies: call.handsOver })
+      case 'pins':
+        return { lonePins: await this.#lonePins(call) }
+    }
+  }
+
+  /** Without `handsOver`, this asks no other node, so that a revocation need not wait. */
+  async #lonePins({ handsOver }: { readonly handsOver: boolean }): Promise<LonePins> {
+    const { clock, store, saver, handedPins, signal } = this.#deps
+    const lacking = (): string[] => {
+      const saved = new Set(saver?.pins.map(({ digest }) => digest))
+      return handedPins
+        .lackingAmong(store.pins)
+        .filter(({ digest }) => !saved.has(digest))
+        .map(cidOfPin)
+    }
+    const move = async (): Promise<NodeRemovalCheck> => {
+      const options = { copies: true, proof: () => ({}), signal }
+      return await new HandOverPass(
+        this.#deps,
+        await this.#askPlan('', signal),
+        options,
+      ).runForPins()
+    }
+    const count = lacking().length
+    let problems: string[] = []
+    if (handsOver && !store.pins.list().every(isImagePin)) {
+      this.#movingPins ??= move().finally(() => (this.#movingPins = undefined))
+      const late = { limitMs: PINS_MS, late: { problems: ['the hand-over continues'] } }
+      ;({ problems } = await withTimeoutFallback<{ problems: string[] }>(
+        clock,
+        this.#movingPins,
+        late,
+      ))
+    }
+    const left = lacking()
+    return {
+      ...{ cids: left.slice(0, REPORT_ITEMS_MAX), count: left.length },
+      ...{ movedCount: Math.max(0, count - left.length), problems },
     }
   }
 
@@ -181,15 +235,16 @@ export class HandOver {
     )
   }
 
-  async #pass(options: HandOverPassOptions): Promise<Passed> {
+  async #pass(given: HandOverPassOptions): Promise<Passed> {
     let plan: HandOverPlan | undefined
     let problem = 'no other store node is connected and stays'
     try {
-      plan = await this.#wholePlan(options.signal)
+      plan = await this.#wholePlan(given.signal)
     } catch (error) {
       problem = `the root was not reached: ${messageOf(error)}`
     }
     if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
+    const options = { ...given, lacksRoot: plan === undefined }
     const skipsOldBlobs = options.isStop === true && this.#keepsOldBlobs(plan ?? NO_PLAN)
     const first = skipsOldBlobs ? undefined : await this.#copyAbsent(plan ?? NO_PLAN, options)
     const pass = new HandOverPass(this.#deps, plan ?? NO_PLAN, {

@@ -7,7 +7,7 @@ import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
 import type { ContentRef } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
-import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   markUnsafeToRemove,
   REPORT_ITEMS_MAX,
@@ -21,6 +21,7 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { findUnconfirmed } from '../blobs/verified-copies.ts'
 import type { BucketSaver, BucketContents } from '../bucket/bucket-saver.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
+import { cidOfPin } from './handed-pins.ts'
 import type { HandOverReceiverDeps } from './hand-over-receiver.ts'
 import {
   Successors,
@@ -33,7 +34,8 @@ const ENTRIES_PER_OFFER = 256
 /** Maximum number of digests tracked for deduplication; beyond it, shared blobs may be counted twice. */
 const SEEN_MAX = 250_000
 
-export interface HandOverPassDeps extends SuccessorsDeps, Pick<HandOverReceiverDeps, 'caches'> {
+export interface HandOverPassDeps
+  extends SuccessorsDeps, Pick<HandOverReceiverDeps, 'caches' | 'handedPins'> {
   readonly saver: Pick<BucketSaver, 'settle'> | undefined
   readonly recentOutputs: () => readonly Entry[]
   readonly newBlobs: () => readonly BlobRef[]
@@ -81,7 +83,7 @@ export class HandOverPass {
     const recent = recentOutputs().flatMap((entry) => (entry.kind === 'symlink' ? [] : entry))
     const outputs = [...recent, ...this.#plan.outputs].filter(isHere)
     await this.#settleBucket(outputs)
-    for (const pin of store.pins.list().filter(isHere)) if (!isImagePin(pin)) await this.#pin(pin)
+    await this.#pins()
     for (const image of images.filter(isHere)) {
       const left = await this.#place(await this.#blobsOf(image), successors)
       if (left.length > 0) this.#lone.images.push(image.name)
@@ -115,6 +117,28 @@ export class HandOverPass {
     return this.#report()
   }
 
+  /** Like `run`, for the pins alone. */
+  async runForPins(): Promise<NodeRemovalCheck> {
+    await this.#settleBucket([])
+    await this.#pins()
+    return this.#report()
+  }
+
+  async #pins(): Promise<void> {
+    const { store, handedPins } = this.#deps
+    for (const pin of store.pins.list()) {
+      if (isImagePin(pin)) continue
+      // A pin whose blob is not here loses nothing with this node.
+      if (pin.size > 0 && store.isListed(pin.digest) && !(await this.#pin(pin))) {
+        this.#lone.pins.push(cidOfPin(pin))
+        // A stop after a revocation reaches nobody, and so says nothing against an earlier hand-over.
+        if (this.#options.lacksRoot !== true && !this.#options.signal.aborted)
+          handedPins.remove(pin)
+      } else if (this.#options.isStop === true || this.#options.proof().isIndexOnly !== true)
+        handedPins.add(pin)
+    }
+  }
+
   async #settleBucket(outputs: readonly ContentRef[]): Promise<void> {
     const { copies, proof, signal } = this.#options
     const unsaved = copies ? { outputs, isLastKeeper: this.#keepers.length === 0 } : undefined
@@ -135,9 +159,9 @@ export class HandOverPass {
     Object.assign(this.#lone, { blobs: bytes > 0 ? count : 0, bytes })
   }
 
-  /** Hands over a pin. A single successor must have both the pin and all of its blobs. */
-  async #pin({ digest, size, kind, label, atWall }: Pin): Promise<void> {
-    if (this.#bucket?.hasPin(digest) === true) return
+  /** Hands over a pin, and returns whether it is safe. A single successor must have both the pin and all of its blobs. */
+  async #pin({ digest, size, kind, label, atWall }: Pin): Promise<boolean> {
+    if (this.#bucket?.hasPin(digest) === true) return true
     const pin = { digest, size, kind, label, atWall }
     const { successors } = this.#plan
     const refs = await this.#blobsOf(pin)
@@ -148,14 +172,14 @@ export class HandOverPass {
       { takes }: { readonly takes: boolean },
     ): Promise<boolean> => (await this.#successors.offer(to, { takes, pin }))?.lacksPin === false
     for (const to of successors)
-      if ((await hasPin(to, { takes: false })) && (await hasBlobs(to))) return
+      if ((await hasPin(to, { takes: false })) && (await hasBlobs(to))) return true
     const { roles } = this.#deps.self()
     if (!roles.includes('store') && !roles.includes('root'))
       this.#problems.push('only the pins of store nodes are handed over; run mesh pin on one')
     else if (this.#options.copies)
       for (const to of successors)
-        if ((await hasBlobs(to)) && (await hasPin(to, { takes: true }))) return
-    this.#lone.pins.push(cidOf(digest, kind === 'dir' ? 'object' : 'raw'))
+        if ((await hasBlobs(to)) && (await hasPin(to, { takes: true }))) return true
+    return false
   }
 
   /** Offers the part of the change log that the most advanced keeper has not read. */

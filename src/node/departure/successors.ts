@@ -42,6 +42,8 @@ export type OfferedBlob = BlobRef & { readonly usedAtWallMs?: number }
 export interface HandOverPassOptions {
   /** Whether the pass belongs to a stop, which has a deadline, and not to a check. */
   readonly isStop?: boolean
+  /** Whether the root was not reached, so that no successor is known. */
+  readonly lacksRoot?: boolean
   /** Whether to leave out the old blobs that nothing needs. Such a pass cannot show that the node is safe to remove. */
   readonly skipsOldBlobs?: boolean
   /** Whether to copy data; false for a read-only check. */

@@ -38,12 +38,10 @@ export class Pins {
     this.#directory = options.directory
     this.#onAdded = deps.onAdded
     mkdirSync(this.#directory, { recursive: true })
-    for (const name of readdirSync(this.#directory)) {
-      const digest = name.slice(0, -SUFFIX.length)
-      if (name.endsWith(SUFFIX) && isDigest(digest))
-        this.#pins.set(digest, readPin(join(this.#directory, name), digest, deps.log))
-      else if (name.endsWith('.new')) rmSync(join(this.#directory, name)) // Remove a temporary file left by a crash while pinning.
-    }
+    for (const pin of readPins(this.#directory, deps.log)) this.#pins.set(pin.digest, pin)
+    // A crash while pinning leaves a temporary file.
+    for (const name of readdirSync(this.#directory))
+      if (name.endsWith('.new')) rmSync(join(this.#directory, name))
   }
 
   get count(): number {
@@ -89,14 +87,23 @@ export class Pins {
   }
 }
 
+/** Reads the pins of a store, and changes nothing. */
+export const readPins = (directory: string, log?: Logger): StoredPin[] =>
+  readdirSync(directory).flatMap((name) => {
+    const digest = name.slice(0, -SUFFIX.length)
+    return name.endsWith(SUFFIX) && isDigest(digest)
+      ? readPin(join(directory, name), digest, log)
+      : []
+  })
+
 /** Reads a pin. A corrupt file still pins the digest in its name, as a directory. */
-function readPin(path: string, digest: Digest, log: Logger): StoredPin {
+function readPin(path: string, digest: Digest, log: Logger | undefined): StoredPin {
   try {
     const pin = StoredPin.parse(JSON.parse(readFileSync(path, 'utf8')))
     if (pin.digest === digest) return pin
-    log.warn({ path, digest: pin.digest }, 'pin is of another digest than its name says')
+    log?.warn({ path, digest: pin.digest }, 'pin is of another digest than its name says')
   } catch (error) {
-    log.warn({ path, reason: messageOf(error) }, 'pin cannot be read')
+    log?.warn({ path, reason: messageOf(error) }, 'pin cannot be read')
   }
   return { digest, size: 0, kind: 'dir', label: '', atWall: '' }
 }

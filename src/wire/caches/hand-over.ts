@@ -66,6 +66,16 @@ export const RemovalCheckProgress = z.object({
 })
 export type RemovalCheckProgress = z.infer<typeof RemovalCheckProgress>
 
+/** The answer of `POST /api/nodes/pins`: the pins that a node has not handed over. */
+export const LonePins = z.object({
+  cids: NodeRemovalCheck.shape.pins,
+  count,
+  /** The number of pins that this call has handed over. */
+  movedCount: count,
+  problems: NodeRemovalCheck.shape.problems,
+})
+export type LonePins = z.infer<typeof LonePins>
+
 /** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */
 export const HandOverPlanRequest = z.object({
   node: PeerId,
@@ -130,6 +140,8 @@ export type EncodedHandOverResponse = z.infer<typeof EncodedHandOverResponse>
 /** The calls that the root makes to a node during a data hand-over. */
 export const HandOverCall = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('check'), handsOver: z.boolean() }),
+  /** Nodes up to 0.7 refuse this call. */
+  z.object({ kind: z.literal('pins'), handsOver: z.boolean() }),
   z.object({ kind: z.literal('offer'), from: PeerRecord, offer: HandOverOffer }),
   z.object({ kind: z.literal('bucket') }),
 ])
@@ -140,5 +152,6 @@ export const HandOverResponse = RemovalCheckProgress.extend({
   isVerified: z.boolean().optional(),
   lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),
+  lonePins: LonePins.optional(),
 })
 export type HandOverResponse = z.infer<typeof HandOverResponse>

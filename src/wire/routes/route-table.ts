@@ -123,6 +123,7 @@ import {
   EncodedHandOverResponse,
   HandOverOfferRequest,
   HandOverPlanRequest,
+  LonePins,
   RemovalCheckProgress,
   RemovalCheckRequest,
 } from '../caches/hand-over.ts'
@@ -374,6 +375,7 @@ export const ROUTES_BY_TAG = {
     'POST /api/nodes/undrain': post('drain', 'End a drain', UndrainRequest, UndrainResponse, { audit: 'undrain' }),
     'POST /api/nodes/forget': post('drain', 'Forget offline nodes', ForgetNodeRequest, ForgetNodeResponse, { audit: 'forget' }),
     'POST /api/nodes/check': post('drain', 'Find the data that only one node has', RemovalCheckRequest, RemovalCheckProgress),
+    'POST /api/nodes/pins': post('drain', 'List or hand over the pins that only one node has', RemovalCheckRequest, LonePins),
     'GET /api/slots': get('look', 'List CPU overrides', CpuOverridesView),
     'POST /api/nodes/slots': post('slots', 'Set the CPUs that nodes offer', NodeCpuOverrideRequest, CpuOverridesView, { audit: 'slots' }),
     'POST /api/local-builds': post('machine', 'Reserve CPUs for a build outside the mesh', LocalBuild, { lines: LocalBuildCpuGrant }, {

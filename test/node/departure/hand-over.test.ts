@@ -203,3 +203,22 @@ test('hand-over: a check marks no blob of a tree as used, on either node', async
   assert((await check(COPYING)).isSafe)
   assert.deepEqual(await uses(), before)
 })
+
+test('hand-over: a pin is lone again once its successor relies on this node, or has lost it', async (t) => {
+  const { a, b, check } = await openTwoStores(t)
+  const lone = async (handsOver = false) =>
+    (await a.handOver.answer({ kind: 'pins', handsOver })).lonePins?.count
+  const blob = await a.store.put(Buffer.from('release'))
+  const pin = { ...blob, kind: 'file', label: '', atWall: '2027-01-01T00:00:00.000Z' } as const
+  a.store.pins.add(pin)
+  assert.deepEqual([await lone(), await lone(true), b.store.pins.count], [1, 0, 1])
+
+  await a.handOver.answer({ kind: 'offer', from: b.record, offer: { takes: false, pin } })
+  assert.equal(await lone(), 1)
+  await check()
+  assert.equal(await lone(), 0)
+
+  b.store.pins.remove(pin.digest)
+  await check()
+  assert.equal(await lone(), 1)
+})

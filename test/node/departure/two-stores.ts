@@ -72,6 +72,7 @@ export async function openTwoStores(
       ...{ clock, store, ask, signal: never, saver: undefined, isOnlyRoot: false },
       log: pino({}, { write: (line) => void lines.push(line) }),
       self: () => record,
+      storeDirectory: join(directory, 'store'),
       isEphemeral: () => isEphemeral,
       recentOutputs: () => [],
       replicator: stack.use(replicatorOn(clock)),

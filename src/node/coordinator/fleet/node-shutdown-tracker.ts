@@ -19,6 +19,7 @@ import {
   safeToRemove,
   SUCCESSORS_MAX,
   HAND_OVER_ENTRIES_MAX,
+  type LonePins,
   type RemovalCheckProgress,
   type EncodedHandOverResponse,
 } from '../../../wire/caches/hand-over.ts'
@@ -171,7 +172,7 @@ export class NodeShutdownTracker {
 
   /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
   async check(body: RemovalCheckRequest): Promise<RemovalCheckProgress> {
-    const { driver, descendantRpc, roots, self } = this.#deps
+    const { descendantRpc, roots } = this.#deps
     this.#checkRoot()
     const { name, handsOver = false } = body
     const root = roots.view().roots.find((one) => one.name === name)
@@ -183,6 +184,37 @@ export class NodeShutdownTracker {
           : markUnsafeToRemove(check, standbyDataProblem(name)),
       }
     }
+    const peerId = this.#connectedPeerOf(name)
+    using limit = this.#limit(CALL_MS)
+    const {
+      check,
+      progress,
+      isVerified = false,
+    } = await descendantRpc.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
+    if (check === undefined) return progress ? { progress } : {}
+    const named = { ...check, node: root?.name ?? check.node }
+    const problem = `${name} is too old to ask for verified copies; upgrade it, and check again`
+    return { check: isVerified ? named : markUnsafeToRemove(named, problem) }
+  }
+
+  /** Throws as `check` does, and MESH0604 for a node that cannot tell. */
+  async lonePins({ name, handsOver = false }: RemovalCheckRequest): Promise<LonePins> {
+    this.#checkRoot()
+    const peerId = this.#connectedPeerOf(name)
+    using limit = this.#limit(CALL_MS)
+    const { lonePins } = await this.#deps.descendantRpc.handOver(
+      peerId,
+      { kind: 'pins', handsOver },
+      limit.signal,
+    )
+    if (lonePins === undefined)
+      throw new MeshError('MESH0604', `${name} is too old to list its pins`)
+    return lonePins
+  }
+
+  #connectedPeerOf(name: string): string {
+    const { driver, descendantRpc, roots, self } = this.#deps
+    const root = roots.view().roots.find((one) => one.name === name)
     const { nodes, members } = driver.scheduler
     const known = [...nodes.values(), ...members.all].flatMap(({ record }) =>
       record.name === name || record.peerId === name ? record.peerId : [],
@@ -202,16 +234,7 @@ export class NodeShutdownTracker {
             `${name} is offline, so its data cannot be checked; start it, or read the end of its log`,
           )
         : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
-    using limit = this.#limit(CALL_MS)
-    const {
-      check,
-      progress,
-      isVerified = false,
-    } = await descendantRpc.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
-    if (check === undefined) return progress ? { progress } : {}
-    const named = { ...check, node: root?.name ?? check.node }
-    const problem = `${name} is too old to ask for verified copies; upgrade it, and check again`
-    return { check: isVerified ? named : markUnsafeToRemove(named, problem) }
+    return peerId
   }
 
   /** Queries a node's bucket state. Returns undefined if its version lacks the query; throws on timeout. */

@@ -100,7 +100,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly images: ImageApi
   readonly copies: () => ReplicationStatus
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
-  readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
+  readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check' | 'lonePins'>
   readonly pulls: Pick<ImagePulls, 'answer'>
   readonly nixPathIndex: Pick<NixPathIndex, 'find'>
   readonly pathWithdrawals: Pick<PathWithdrawals, 'drop' | 'ofMember' | 'originOf' | 'unproven'>
@@ -255,6 +255,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'POST /api/nodes/forget': ({ driver, members }, { body, call }) =>
     forgetNodes(driver, members, body(), call),
   'POST /api/nodes/check': ({ shutdownTracker }, { body }) => shutdownTracker.check(body()),
+  'POST /api/nodes/pins': ({ shutdownTracker }, { body }) => shutdownTracker.lonePins(body()),
   'GET /api/slots': ({ cpuOverrideApi }) => cpuOverrideApi.view(),
   'POST /api/nodes/slots': ({ cpuOverrideApi }, { body, call }) =>
     cpuOverrideApi.ofNodes(body(), call),

@@ -16,7 +16,7 @@ const OWN_FLAGS: Readonly<Record<SetupCommand, readonly SubcommandFlag[]>> = {
   calibrate: [JOBS, { name: 'json' }],
   init: [JOBS, { name: 'json' }, { name: 'yes' }, { name: 'force' }, { name: 'unit' }],
   'install-service': [{ name: 'print' }, UNSET],
-  uninstall: [{ name: 'delete-data' }, { name: 'json' }],
+  uninstall: [{ name: 'delete-data' }, { name: 'force' }, { name: 'json' }],
 }
 /** The daemon flags that each command accepts. */
 const DAEMON_FLAGS: Readonly<Record<SetupCommand, readonly string[] | 'all'>> = {

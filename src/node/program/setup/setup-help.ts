@@ -69,18 +69,19 @@ const TEXTS: Readonly<Record<SetupCommand, () => readonly string[]>> = {
     'Exit status: 0 installed or printed, 2 bad usage, or systemd does not run.',
   ],
   uninstall: () => [
-    'Usage: mesh-node uninstall [--delete-data] [--json]',
+    'Usage: mesh-node uninstall [--delete-data [--force]] [--json]',
     '',
     'Stop the service of the machine as root, else that of the user, and remove its unit and the single',
     'file. The configuration stays, and so does a package of Debian or npm.',
     '',
     'Options:',
     '  --delete-data           also delete the keys and the store of the node',
+    '  --force                 delete them even if a pin was not handed over to another node',
     "  --data DIR              the data directory, if it is not the service's",
     '  --json                  one JSON object on stdout',
     HELP,
     '',
-    'Exit status: 0 removed, 2 bad usage.',
+    'Exit status: 0 removed, 2 bad usage or a pin was not handed over.',
   ],
 }
 

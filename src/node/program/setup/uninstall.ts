@@ -5,13 +5,19 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
+import { plural } from '../../../base/units.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
 import { PACKAGE_UNIT, unitPathOf } from '../../../io/process/unit-path.ts'
+import { FsLayout } from '../../../store/fs/layout.ts'
+import { readPins, type StoredPin } from '../../../store/retention/pins.ts'
+import type { Pin } from '../../../wire/blobs/storage.ts'
+import { REPORT_ITEMS_MAX } from '../../../wire/caches/hand-over.ts'
 import type { CommandLine } from '../../config/command-line.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
+import { cidOfPin, HandedPins } from '../../departure/handed-pins.ts'
 import { hasIdentity } from '../../process/identity.ts'
 import { DATA_ENTRIES, openNodeDirectory } from '../../process/node-directory.ts'
-import { runLine } from './install-service.ts'
+import { runLine, withServiceStopped } from './install-service.ts'
 import { readInstalledService } from './installed-service.ts'
 import { binOf, placedFiles, unpackedVersions } from './installed-files.ts'
 import { dataOf, planService } from './service-plan.ts'
@@ -32,6 +38,12 @@ export async function uninstall(
     throw new MeshError('MESH0104', 'it is not certain which data directory is meant', {
       hints: ['name it: mesh-node uninstall --delete-data --data DIR'],
     })
+  const isForced = switches.has('force')
+  if (deletesData && data !== undefined && !isForced && lonePinsIn(data).length > 0) {
+    // A member hands its pins over when it stops.
+    const check = async (): Promise<void> => checkPins(data)
+    await (hasUnit || hasPackage ? withServiceStopped(system, check) : check())
+  }
   const control = `systemctl ${io.isRoot ? '' : '--user '}`
   const removed: string[] = []
   if (hasUnit || hasPackage) {
@@ -40,7 +52,7 @@ export async function uninstall(
     await runLine(`${control}reset-failed mesh-node`, env).catch(() => undefined)
   }
   // The unit names the data directory, so it stays until that is gone, for a second try.
-  if (deletesData && data !== undefined) removed.push(...(await deleteData(data)))
+  if (deletesData && data !== undefined) removed.push(...(await deleteData(data, { isForced })))
   if (hasUnit) {
     await rm(unit)
     removed.push(unit)
@@ -90,11 +102,42 @@ async function certainData(
   return isNamed && resolveConfig(line, env, io).config?.data !== data ? undefined : data
 }
 
+function lonePinsIn(data: string): Pin[] {
+  const store = join(data, 'store')
+  const { pins } = new FsLayout(store)
+  const list = (): StoredPin[] => (existsSync(pins) ? readPins(pins) : [])
+  return new HandedPins(store).lackingAmong({ list })
+}
+
+/** Throws MESH0604 if deleting the data directory would lose a pin. */
+function checkPins(data: string): void {
+  const pins = lonePinsIn(data)
+  if (pins.length === 0) return
+  const named = pins
+    .slice(0, REPORT_ITEMS_MAX)
+    .map((pin) => `\n  ${cidOfPin(pin)} ${pin.label && JSON.stringify(pin.label)}`.trimEnd())
+  throw new MeshError(
+    'MESH0604',
+    `nothing was deleted, since ${data} has ${plural(pins.length, 'pin')} that no other node is known to have:${named.join('')}`,
+    {
+      hints: [
+        'while the node runs and is a member, hand them over: mesh nodes check NODE --hand-over',
+        'after a revocation, keep each by running this on a store node: mesh pin CID',
+        'to delete the data all the same: mesh-node uninstall --delete-data --force',
+      ],
+    },
+  )
+}
+
 /** Leaves what a node does not write, since the directory may have had other uses. Throws MESH0105 while a node runs. */
-async function deleteData(data: string): Promise<string[]> {
+async function deleteData(
+  data: string,
+  { isForced }: { readonly isForced: boolean },
+): Promise<string[]> {
   if (!hasIdentity(data)) return []
   {
     await using _ = await openNodeDirectory({ path: data, temporary: tmpdir() })
+    if (!isForced) checkPins(data)
     for (const name of await readdir(data))
       if (DATA_ENTRIES.has(name.replace(/\.new$/, ''))) await removeTree(join(data, name))
   }
