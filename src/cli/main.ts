@@ -35,6 +35,7 @@ function makeContext(argv: readonly string[]): Context {
     env,
     cwd: workingDirectory(),
     pid: process.pid,
+    noResident: process.env['MESH_NO_RESIDENT'],
     stdout: makeOutput(process.stdout, argv),
     stderr: makeOutput(process.stderr, argv),
     // Lazy, because initializing stdin is slow and few commands need it.
@@ -113,8 +114,15 @@ function linger(): void {
 // Node resets the SIGHUP disposition set by `nohup`, so bin/mesh passes it in a variable.
 if (process.env['MESH_NOHUP'] === '1') process.on('SIGHUP', () => undefined)
 process.on('uncaughtException', (error) => void endWith(error))
+async function run(): Promise<number> {
+  const socket = process.env['MESH_BUILD_SOCKET']
+  await using _ = socket
+    ? await (await import('./warm/build-server.ts')).serveBuild(socket, context)
+    : null
+  return await runCommandLine(context, argv)
+}
 // The bundle is a script, so top-level await is not available.
-void runCommandLine(context, argv).then((code) => {
+void run().then((code) => {
   if (fatalSignal !== undefined && code === 128 + fatalSignal) dieBy(fatalSignal)
   process.exitCode = code
   running[Symbol.dispose]()

@@ -9,7 +9,7 @@ import { lastBuild, outcomesOf, projectDirectory, shell } from './compiles.ts'
 import { Checkout, macro, manifest, WORKSPACE } from './crates.ts'
 import { openMesh } from './meshes.ts'
 
-const skip = lacks('bash', 'cc', 'a newer Rust')
+const skip = lacks('bash', 'cc', 'git', 'a newer Rust')
 const MACROS = manifest('macros', '[lib]\nproc-macro = true')
 const reasonsOf = ({ local }: BuildReport) =>
   local.map(({ reason }) => reason.replace(/-[\da-f]{16}/, '')).toSorted()
@@ -46,6 +46,25 @@ test('rust: inputs', { skip, timeout: 900_000 }, async (t) => {
         `find ${mesh.directory}/solo -type f -size -2000k -exec grep -lF ${text} {} +`,
       )
     ).stdout !== ''
+
+  await t.test('a private module is uploaded only if rustc reads it', async () => {
+    const checkout = open('private').write({
+      'Cargo.toml': manifest('private'),
+      '.gitignore': 'target\nignored.rs\nlocal.rs\n',
+      'src/main.rs':
+        '#[cfg(any())] mod ignored; #[cfg(any())] mod closed; mod local; fn main() { local::f() }',
+      'src/ignored.rs': '// UNREAD-MODULE-1',
+      'src/closed.rs': '// UNREAD-MODULE-2',
+      'src/local.rs': 'pub fn f() {} // READ-MODULE-3',
+    })
+    await checkout.run('git init -q; git add .; chmod 600 src/closed.rs')
+    await checkout.run('mesh with -- cargo build --release')
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 1 })
+    assert.deepEqual(
+      [await isOnNode('READ-MODULE-3'), await isOnNode('UNREAD-MODULE')],
+      [true, false],
+    )
+  })
 
   await t.test('calls of C that the key cannot cover prevent caching', async () => {
     const checkout = open('calls').write(

@@ -57,6 +57,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
 
   'src/{compile/lto/*,cli/commands/thinlto.ts}': ['e2e/thinlto'],
+  'src/**/{build-server.ts,cpu-slots.*}': ['e2e/cc-no-resident'],
+  'src/compile/**/{private-files,repository,guesses}.ts': ['e2e/cc-private'],
+  'src/**/{handed-pins,lone-pins,uninstall}.ts': ['e2e/remove-machine'],
   'src/compile/tidy/*': ['e2e/clang-tidy'],
   'src/compile/testing/**': [
     'e2e/harness-results',

@@ -8,7 +8,8 @@ import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 /** Matches the variables that bin/mesh and mesh-client.c add for this process. */
-const OWN = /^MESH_(?:ENVIRON(?:_\d+)?|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE)$/
+const OWN =
+  /^MESH_(?:ENVIRON(?:_\d+)?|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE|NO_RESIDENT|BUILD_SOCKET)$/
 
 function savedCopy(): Buffer | undefined {
   const [pid, length = 0] = (process.env['MESH_ENVIRON'] ?? '').split(' ').map(Number)

@@ -9,7 +9,8 @@
  * queue the compile for a local CPU. If that fails too, it execs the compiler.
  *
  * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the
- * server is lost, the build goes on, and NODE MAIN does the rest.
+ * server is lost, the build goes on, and NODE MAIN does the rest. If there is none at the start, NODE MAIN runs the
+ * build, and is the server of its compiles: see build-server.ts.
  *
  * `mesh-client --wait COMMAND...` only waits for a command that Node starts.
  *
@@ -45,6 +46,7 @@
 /* A silent server is hung after this time, or after the longer one while it uses the CPU. */
 #define SILENT_S 10
 #define BUSY_S 60
+#define DECLINED "it is full, or cannot watch its program for changes"
 
 extern char **environ;
 static char **node; /* NODE MAIN ARGUMENT... */
@@ -62,9 +64,18 @@ static int is_test;
 static int is_build;
 /* Why the compile has lost a server, or NULL. */
 static const char *lost;
+/* Why there is no resident process, for the summary of a build; or NULL. */
+static const char *missing;
+/* The name of the socket of a server that has this process's state. */
+static char server_name[17];
+/* The socket of an enclosing `mesh with` that serves its own compiles, or NULL. */
+static const char *build_socket;
+/* Whether `server` is that socket. */
+static int is_served_by_build;
 
 #include "client/environment.c"
 #include "client/metadata-notice.c"
+#include "client/cpu-slots.c"
 #include "client/fallback.c"
 #include "client/arguments.c"
 #include "client/make-jobs.c"
@@ -77,17 +88,36 @@ static const char *lost;
 
 __attribute__((noreturn)) static void run_build(void)
 {
-	char **fields = are_utf8(node) && are_utf8(original) && find_server() ? run_in_server() : NULL;
-	if (fields != NULL && fields != node) {
-		child_status = run_child(fields);
-		run_in_server();
-		/* The server is lost, so it has not removed its FIFO. */
-		if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
-		char ended[48];
-		snprintf(ended, sizeof ended, "%d %d", (int)getpid(), child_status);
-		setenv("MESH_BUILD_EXIT", ended, 1);
-	}
+	if (!are_utf8(node) || !are_utf8(original) || !find_server()) run_here();
+	char **fields = run_in_server();
+	if (fields == NULL) run_without("it did not answer");
+	if (fields == node) run_without(DECLINED);
+	child_status = run_child(fields);
+	run_in_server();
+	/* The server is lost, so it has not removed its FIFO. */
+	if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
+	char ended[48];
+	snprintf(ended, sizeof ended, "%d %d", (int)getpid(), child_status);
+	setenv("MESH_BUILD_EXIT", ended, 1);
 	run_here();
+}
+
+/* Runs the command in the connected server. Returns 0 if that declines it, and 1 if the server is lost. */
+static int try_server(void)
+{
+	char **program = run_in_server();
+	if (program == node) {
+		close(server);
+		return 0;
+	}
+	if (program != NULL) run_program(program, original);
+	if (has_begun && !is_compile) {
+		fprintf(stderr, "mesh: the process that ran this command ended early; run it again with MESH_WARM=0\n");
+		exit(EXIT_UNAVAILABLE);
+	}
+	fence_server();
+	if (has_begun || is_hung) lost = "the process that ran this command hung or ended early";
+	return 1;
 }
 
 int main(int argc, char **argv)
@@ -104,27 +134,22 @@ int main(int argc, char **argv)
 	char **words = skip_options(node + 2, 0);
 	const char *command = *words == NULL ? "" : *words, *choice = getenv("MESH_WARM");
 	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1, 1));
-	if (compiler != NULL) use_places_of_build();
-	set_code_cache();
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");
+	if (is_compile) use_places_of_build();
+	set_code_cache();
 	is_build = !strcmp(command, "with") || !strcmp(command, "make");
-	if ((choice != NULL && !strcmp(choice, "0")) || !strcmp(command, "resident")) run_here();
+	if (!strcmp(command, "resident")) run_here();
+	name_server();
+	if (reach_build()) try_server();
+	is_served_by_build = 0;
+	if (choice != NULL && !strcmp(choice, "0")) run_without("MESH_WARM=0 is set");
 	/* A private node must inherit this process's limits and cgroup, and such a command leaves nothing running. */
 	for (char **word = node + 2; *word != NULL && strcmp(*word, "--"); word++)
 		if (!strcmp(*word, "--standalone")) run_here();
 	find_place();
 	if (is_build) run_build();
 	/* A dying server may still take the second connection. */
-	for (int tries = is_compile ? 3 : 1; tries > 0 && find_server(); tries--) {
-		char **program = run_in_server();
-		if (program == node) break;
-		if (program != NULL) run_program(program, original);
-		if (has_begun && !is_compile) {
-			fprintf(stderr, "mesh: the process that ran this command ended early; run it again with MESH_WARM=0\n");
-			return EXIT_UNAVAILABLE;
-		}
-		fence_server();
-		if (has_begun || is_hung) lost = "the process that ran this command hung or ended early";
-	}
+	for (int tries = is_compile ? 3 : 1; tries > 0 && find_server(); tries--)
+		if (!try_server()) run_without(DECLINED);
 	run_here();
 }

@@ -44,6 +44,7 @@ export class ResidentCommandRunner {
   #call: Call | undefined
   readonly #socket: Socket
   readonly #isFull: boolean
+  readonly #noResident: string | undefined
   readonly #gone = new AbortController()
   readonly #interrupts = new Set<() => void>()
   readonly #resizes: (() => void)[] = []
@@ -52,7 +53,11 @@ export class ResidentCommandRunner {
   #onChildExit: ((body: Buffer) => void) | undefined
   #pieces: Buffer = Buffer.alloc(0)
 
-  constructor(socket: Socket, { isFull }: { readonly isFull: boolean }) {
+  constructor(
+    socket: Socket,
+    { isFull, noResident }: { readonly isFull: boolean } & Pick<SpawningContext, 'noResident'>,
+  ) {
+    this.#noResident = noResident
     this.#socket = socket
     this.#isFull = isFull
     socket.on('error', () => {
@@ -154,6 +159,7 @@ export class ResidentCommandRunner {
       env,
       cwd,
       pid,
+      noResident: this.#noResident,
       stdout: this.#outputOf('1', { argv, env, isTty: out }),
       stderr: this.#outputOf('2', { argv, env, isTty: err }),
       // Unused: commands that read stdin run in their own process.

@@ -41,6 +41,8 @@ export interface Context {
   readonly isDue?: (line: string) => boolean
   /** Aborts when the caller disconnects, for commands that run in a shared process. */
   readonly gone?: AbortSignal
+  /** Why mesh-client.c has not given this build or compile to the resident process. */
+  readonly noResident?: string | undefined
   readonly privateNode?: PrivateNode
   /**
    * Runs a program in place of this command, with the same terminal, signals and streams. Returns the exit code, unless

@@ -91,6 +91,7 @@ const Line = z.union([
   z.object({ isCancelled: z.literal(true) }),
   z.object({ ownCancel: z.string() }),
   z.object({ isMeshDown: z.boolean() }),
+  z.object({ noResident: z.string() }),
   /** End markers: `mesh with` logs its command's exit, then the resident process logs that it closed the request. */
   z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
@@ -109,6 +110,8 @@ export interface BuildStats extends BuildReport {
   readonly assessment?: BuildAssessment
   /** The directories that mesh made the compilers record under other names. */
   readonly mappings?: readonly PathMapping[]
+  /** Why the build, or a part of it, had no resident process. */
+  readonly noResident?: string
 }
 
 const logsIn = (directory: string): string[] =>
@@ -159,6 +162,7 @@ export class BuildLog {
   #capacity: BuildCapacity = {}
   #slowest: BuildReport['slowest'] = []
   #name = ''
+  #noResident: string | undefined
   #piece: Buffer | undefined
   #hasCommandEnded = false
   #residentRequest: 'open' | 'closed' | undefined
@@ -254,6 +258,7 @@ export class BuildLog {
       failed: [...this.#failed],
       ...(this.#failedOnWorkers.length > 0 && { failedOnWorkers: [...this.#failedOnWorkers] }),
       ...(this.#mappings.size > 0 && { mappings: [...this.#mappings.values()] }),
+      ...(this.#noResident !== undefined && { noResident: this.#noResident }),
     }
     return timing ? { ...stats, timing, assessment: assessBuild(timing, stats) } : stats
   }
@@ -295,6 +300,7 @@ export class BuildLog {
     else if ('isCancelled' in line) this.wasCancelled = true
     else if ('ownCancel' in line) this.#ownCancels.setNewest(line.ownCancel, true)
     else if ('isMeshDown' in line) this.isMeshDown = line.isMeshDown
+    else if ('noResident' in line) this.#noResident ??= line.noResident
     else if ('request' in line) {
       this.#requests.add(line.request)
       if (line.isResident === true) this.#residentRequest = 'open'

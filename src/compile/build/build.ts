@@ -11,6 +11,7 @@ import type { ScheduledTest } from '../../jobs/compile-scheduler.ts'
 import { CHECK_MS } from '../../jobs/compiler-checks.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import { RequestView, Status } from '../../wire/api/api.ts'
+import { hasClient } from '../../install/c-client.ts'
 import { machineId } from '../../io/fs/machine-id.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -26,6 +27,7 @@ import {
   derivationOf,
   type DerivationWithBlobs,
   type CompileJob,
+  type LayerEntry,
 } from '../job/derivation.ts'
 import { findResult, cacheResult } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
@@ -77,6 +79,10 @@ const CLOSE_MS = { resident: 60_000, own: 5_000, silent: 500 }
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
 /** How long a checked file is assumed unchanged. A longer time would waste more jobs on files edited mid-build. */
 const PRESUMED_MS_MAX = 2_000
+/** Further private files are checked by each compile. */
+const UPLOADED_MAX = 10_000
+const NO_CLIENT =
+  'the program mesh-client is missing or outdated; install mesh again, or run npm ci in its checkout'
 
 export const isMeshWideError = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
@@ -119,6 +125,7 @@ interface Deps {
   readonly localLimiter: LocalCompileLimiter
   /** Undefined if the build must not contact the mesh. */
   readonly contact: MeshContact | undefined
+  /** Whether this process serves all compiles: it is the resident process, or a `mesh with` that has none. */
   readonly isResident: boolean
   readonly onEnd: () => void
 }
@@ -141,6 +148,8 @@ interface CompilerCheck {
 export class Build {
   /** The last mesh-wide error, until a worker has run a job again. */
   refusal: unknown
+  /** See `LanguageDeps`. A new set replaces this one, so that all plans of a compile see the same. */
+  uploaded: ReadonlySet<Digest> = new Set()
   readonly log: BuildLog
   /** Removes the credentials of the build's environment from what goes into its report. */
   readonly redactor: Redactor
@@ -182,6 +191,9 @@ export class Build {
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
     this.log.add({ capacity: { localCpus: availableParallelism() } })
+    const noResident =
+      context.noResident ?? (deps.isResident || hasClient() ? undefined : NO_CLIENT)
+    if (noResident !== undefined) this.log.add({ noResident })
     this.redactor = Redactor.ofVariables(context.env)
     this.#cache = new LocalCache(context, settings)
     this.#times = new CompileTimeEstimator(this.#cache)
@@ -355,6 +367,15 @@ export class Build {
       crowdedMs: this.#crowdedMs - crowdedMs,
       isWorkerHere: outcome?.machine === machineId(),
     })
+  }
+
+  /** Takes the private files of a job that has run on the mesh. They then cost later compiles no run of the preprocessor. */
+  addUploaded(entries: readonly LayerEntry[]): void {
+    const digests = entries.flatMap((entry) =>
+      entry.kind === 'file' && !this.uploaded.has(entry.digest) ? [entry.digest] : [],
+    )
+    if (digests.length > 0 && this.uploaded.size < UPLOADED_MAX)
+      this.uploaded = this.uploaded.union(new Set(digests))
   }
 
   /** Lists a verified result of the mesh in the shared manifest. */

@@ -66,6 +66,10 @@ export class MeshContact {
     return contact
   }
 
+  static closeAll(): void {
+    for (const contact of contacts.values()) contact.close()
+  }
+
   private constructor(context: Context, args: Arguments, cache: LocalCache, isResident: boolean) {
     this.#context = context
     this.#args = args
@@ -156,6 +160,7 @@ export class MeshContact {
 
   close(): void {
     this.#usedAtMs = -Infinity
+    this.#renewal?.cancel()
     this.#lifetime.abort()
   }
 }

@@ -59,6 +59,7 @@ export function statsLines(
         ),
     timingLines(stats, options, { showsLimits: true }),
     sharingLines(stats, options),
+    residentLines(stats),
     failedLines(stats),
   ])
 }
@@ -90,7 +91,7 @@ export function summaryLines(
   const total = totalsText(groups, 'total')
   const line = `${stats.name}: ${total}${time}: ${outcomeTexts.join('; ')}${reason === undefined ? '' : ` (${reason})`}`
   const end = verdict.state === 'done' ? [] : [...failedLines(stats), verdict.text]
-  return [printableLine([line, ...end, ...link.slice(1)].join('; '))]
+  return [printableLine([line, ...residentLines(stats), ...end, ...link.slice(1)].join('; '))]
 }
 
 /** After a failure, these must not push the compiler's error off the screen. */
@@ -105,7 +106,8 @@ function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerd
     stats.local,
     stats.local.every(({ id }) => isUsual(id)),
   )
-  if (verdict.state !== 'done') return joined([chart, local, [...failedLines(stats), verdict.text]])
+  if (verdict.state !== 'done')
+    return joined([chart, local, residentLines(stats), [...failedLines(stats), verdict.text]])
   // The build has succeeded, so it has expected any compile that failed.
   return joined([
     chart,
@@ -117,8 +119,12 @@ function tableLines(stats: BuildStats, options: TableOptions, verdict: BuildVerd
     local,
     timingLines(stats, options, { showsLimits: false }),
     sharingLines(stats, options),
+    residentLines(stats),
   ])
 }
+
+const residentLines = ({ noResident }: BuildStats): string[] =>
+  noResident === undefined ? [] : [`no resident process: ${printableLine(noResident)}`]
 
 const joined = (sections: readonly string[][]): string[] =>
   sections.filter((lines) => lines.length > 0).flatMap((lines, at) => (at ? ['', ...lines] : lines))

@@ -2,17 +2,21 @@
  * Finds the project files that a compiler may read, for `mesh run` and graph generators. Their jobs use a worker's
  * compiler, which cannot be probed, so a computed include pulls in all headers on the search path.
  */
+import { spawnSync } from 'node:child_process'
 import { realpathSync } from 'node:fs'
 import { join, relative, resolve } from 'node:path'
 import { systemClock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
-import { readHeaderOptions } from './command/compile-command.ts'
+import { isCompiler, readHeaderOptions } from './command/compile-command.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { isInside } from './job/relocation.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
+import { PrivateFiles } from '../inputs/private-files.ts'
 import { findInputs, type Inputs } from './inputs/find-inputs.ts'
+import { isTestedIn } from './inputs/guesses.ts'
 import { cachedParsedSource } from './inputs/parsed-sources.ts'
 
 const C_SOURCE = /\.(?:[chmCHSM]|cc|hh|mm|cu|inl?|[ch]pp|[ch]xx|[ch]\+\+)$/
@@ -20,6 +24,10 @@ const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
 /** Maximum number of directory entries to search for headers. */
 const LISTED_MAX = 100_000
 const SYSTEM_HEADERS = '/usr/include'
+/** Options that would make the preprocessor write a file, and those of them that take the next word. */
+const WRITES = /^-(?:[cS]$|o|M|Wp,-M|-?save-temps)/
+const WRITES_NEXT = /^-(?:o|M[FJQT])$/
+const DEPENDENCIES_BYTES_MAX = 64 * 1024 * 1024
 
 /** Thrown if the scan cannot list the inputs of a command. */
 class IncompleteScan extends Error {}
@@ -27,13 +35,16 @@ class IncompleteScan extends Error {}
 /** Finds the project files that compiles read. Each file is read only once, so use one instance per submission. */
 export class ProjectInputFinder {
   readonly #top: string
+  readonly #env: Context['env'] | undefined
   /** The index follows symlinks, because a job receives copies of their targets. */
   readonly #index = new FileIndex(systemClock(), { followsLinks: true })
 
   /** Warnings that a job may compile differently than on this machine. */
   readonly warnings = new Set<string>()
 
-  constructor(top: string) {
+  /** Without `env`, git and the preprocessor get the variables of this process. */
+  constructor(top: string, env?: Context['env']) {
+    this.#env = env
     this.#top = resolve(top)
   }
 
@@ -96,10 +107,26 @@ export class ProjectInputFinder {
     const absolute = inputs.escapes.flatMap(([, path]) =>
       isRelative(path) || isInside(cwd, path) ? [] : [path],
     )
-    const files = [...inputs.nodes].filter(
+    const reached = [...inputs.nodes].filter(
       ({ kind, path }) =>
         kind === 'file' && (this.#has(path) || !absolute.some((one) => isInside(path, one))),
     )
+    const named = new Set([...sources, ...options.forced].map(nodeAt))
+    const compile = { env: this.#env, source: nodeAt(sources[0] ?? ''), cwd: inputs.cwd }
+    const unused = new PrivateFiles(index, compile).among(
+      reached.filter((file) => this.#has(file.path) && !named.has(file)),
+    )
+    const [first] = unused
+    if (first !== undefined) {
+      const read = filesReadBy(words, sources, { cwd, env: this.#env })
+      for (const path of read ?? []) unused.delete(nodeAt(path) ?? index.root)
+      const unsure = read ? [...unused].find(({ name }) => isTestedIn(reached, name)) : first
+      if (unsure !== undefined)
+        throw new IncompleteScan(
+          `${relative(this.#top, unsure.path)} is ignored by git or unreadable to others, and no local compiler shows whether the command needs it`,
+        )
+    }
+    const files = reached.filter((file) => !unused.has(file))
     this.#warn(
       files,
       includeDirectories.filter((path) => !isRelative(path) && this.#has(path)),
@@ -156,6 +183,29 @@ export class ProjectInputFinder {
         throw new IncompleteScan(`${path} leads out of a symbolic link from ${from.path}`)
     }
   }
+}
+
+/** Asks this machine's preprocessor. A command that is no compiler gives it only its options for headers. */
+function filesReadBy(
+  words: readonly string[],
+  sources: readonly string[],
+  { cwd, env }: { readonly cwd: string; readonly env: Context['env'] | undefined },
+): string[] | undefined {
+  const start = words.findIndex(isCompiler)
+  const [program = '', ...rest] =
+    start < 0
+      ? ['cc', ...words.filter((word) => /^-[DIU]./.test(word)), ...sources]
+      : words.slice(start)
+  const kept = rest.filter(
+    (word, at) => !WRITES.test(word) && !WRITES_NEXT.test(rest[at - 1] ?? ''),
+  )
+  const { status, stdout } = spawnSync(program, [...kept, '-M', '-MG', '-w'], {
+    ...{ cwd, env, encoding: 'utf8', maxBuffer: DEPENDENCIES_BYTES_MAX },
+  })
+  if (status !== 0) return undefined
+  return stdout
+    .match(/(?:\\.|[^\s\\])+/g)
+    ?.map((path) => path.replaceAll(/\\([ #])|\$(\$)/g, '$1$2'))
 }
 
 /** Whether a link has led back to a directory above. */

@@ -1,9 +1,11 @@
 /** Runs a compile as part of its build. Builds live as long as the process, usually the resident client. */
+import { derivedId } from '../../base/random.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { Build } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
+import { CpuSlots } from '../build/cpu-slots.ts'
 import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-compile-limiter.ts'
 import { MeshContact } from '../build/mesh-contact.ts'
@@ -39,8 +41,24 @@ export function compile<P extends KeyedCompile>(
 }
 
 /** Runs a command unchanged when a local CPU is free. A link that rustc or a script starts uses the CPU of its caller. */
-export const runOriginal = (context: Context, words: readonly string[]): Promise<number> =>
-  originals.cpuAbove(context.pid) ? context.become(words) : originals.run(context, words)
+export function runOriginal(context: Context, words: readonly string[]): Promise<number> {
+  if (context.gone === undefined) shareCpus(context, findEnclosingBuild(context))
+  return originals.cpuAbove(context.pid) ? context.become(words) : originals.run(context, words)
+}
+
+/** Makes a command that has its own process take turns with the other commands of its build. */
+function shareCpus({ env }: Context, { leader, isBuildTool }: BuildIdentity): void {
+  // Without a build tool, the leader is that of the process group, which may have unrelated commands.
+  const user = `${leader.pid} ${env['HOME']} ${env['MESH_CC_CACHE']}`
+  const slots = new CpuSlots(isBuildTool ? String(leader.pid) : derivedId('group', user))
+  if (!slots.isHeldAbove()) localLimiter.shareWith(slots)
+}
+
+/** Ends all builds, so that a process which has served compiles can exit. */
+export function endBuilds(): void {
+  for (const build of builds.values()) void build.end({ isLast: true })
+  MeshContact.closeAll()
+}
 
 /** Runs compiler commands concurrently. Starts no more after a failure, and resolves to the exit status of the first. */
 export function compileAll<P extends KeyedCompile>(
@@ -106,6 +124,7 @@ export async function withBuild(
   const { settings, warning } = await withUsableCache(lasting, settingsOf(lasting.env))
   const identity = findEnclosingBuild(context)
   const isResident = context.gone !== undefined
+  if (!isResident) shareCpus(context, identity)
   const build = buildOf(lasting, args, { settings, identity, isResident })
   using _ = build.enter()
   const interrupted = new AbortController()

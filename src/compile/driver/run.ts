@@ -71,6 +71,7 @@ export class Run<P extends KeyedCompile> {
     this.#cache = new LocalCache(context, settings)
     this.#language = deps.open({
       ...{ context, settings, localLimiter, sharedHeaders: build.sharedHeaders },
+      uploaded: build.uploaded,
       cache: this.#cache,
       images: this.#images,
       record: () => this.#recordOf(),
@@ -97,6 +98,7 @@ export class Run<P extends KeyedCompile> {
       const lost = this.#deps.context.env['MESH_CC_LOST']
       if (lost !== undefined) {
         this.#fallback = 'other'
+        build.log.add({ noResident: 'it hung or ended during the build' })
         throw new MeshError('MESH0101', lost)
       }
       if (!settings.isLocal)
@@ -263,6 +265,9 @@ export class Run<P extends KeyedCompile> {
         throw (await this.#language.plan()).key === plan.key
           ? new LocalOnly<LocalReason>(mismatch)
           : new OutdatedPlanError()
+      this.#deps.build.addUploaded(
+        plan.privateInputs?.flatMap((file) => plan.placed.get(file) ?? []) ?? [],
+      )
       this.#deps.build.share(this.#splitOf(plan), { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
       const { times } = this.#recordOf(plan)

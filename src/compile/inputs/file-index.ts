@@ -55,6 +55,7 @@ export class FileNode {
   kind: 'dir' | 'file' | 'link' | 'other' = 'dir'
   size = 0
   isExecutable = false
+  mode = 0
   device = 0
   inode = 0
   changedAtMs = 0
@@ -384,6 +385,7 @@ export class FileIndex {
     node.device = stat.dev
     node.size = stat.size
     node.isExecutable = (stat.mode & 0o111) !== 0
+    node.mode = stat.mode
     node.changedAtMs = stat.ctimeMs
     node.modifiedAtMs = stat.mtimeMs
     const type = this.#types.of(stat.dev, (node.kind === 'link' ? node.parent : node).path || '/')

@@ -91,6 +91,15 @@ const directoriesAbove = (source: string): string[] => [
   ...new Set([source, resolve(source)].flatMap((path) => withParents(dirname(path)))),
 ]
 
+/** Returns the configuration file that clang-tidy reads first for each source. */
+export const nearestConfigurationsOf = (index: FileIndex, sources: readonly string[]): FileNode[] =>
+  sources.flatMap(
+    (source) =>
+      index
+        .nodesAt(directoriesAbove(source).map((directory) => `${directory}/${CONFIGURATION}`))
+        .find((node) => node?.kind === 'file') ?? [],
+  )
+
 /** Returns the paths at which checks look for a configuration: beside each source and header, and above them. */
 export function configurationPathsOf(
   nodes: Iterable<FileNode>,

@@ -1,5 +1,5 @@
 /** Turns a command of clang-tidy into a job. Its files have their own paths, because checks and filters look at those. */
-import { basename } from 'node:path'
+import { basename, dirname } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { findInputs, type Inputs } from '../cc/inputs/find-inputs.ts'
 import { withoutGuesses, type CheckedInputs } from '../cc/inputs/guesses.ts'
@@ -14,6 +14,7 @@ import { findSecret, MEMORY_BYTES_MAX, splitInputs } from '../cc/job/planner.ts'
 import type { PredictedInputs } from '../cc/job/verify.ts'
 import { OutdatedPlanError, type KeyedCompile, type LanguageDeps } from '../driver/language.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
+import { PrivateFiles } from '../inputs/private-files.ts'
 import {
   cacheKeyOf,
   CHECKER_SCRIPT,
@@ -26,7 +27,12 @@ import {
 import { LocalOnly } from '../local/local-only.ts'
 import { because } from '../local/local-reason.ts'
 import type { TidyCommand } from './command.ts'
-import { configurationPathsOf, Configurations, type Configuration } from './configuration.ts'
+import {
+  configurationPathsOf,
+  Configurations,
+  nearestConfigurationsOf,
+  type Configuration,
+} from './configuration.ts'
 import { absoluteIn, CompilationDatabases, type FoundUnits } from './database.ts'
 import { JOB_DIRECTORY, probeOf, proberOf } from './probe.ts'
 import { parseUnit, type ParsedUnit } from './unit.ts'
@@ -137,7 +143,19 @@ export class TidyPlanner {
     for (const path of [cwd, ...prepared.paths, command.configFile ?? cwd]) take(path)
     const tools = this.#placer.placeToolchain(toolchain, { cwd: probeCwd, isTied: true, cache })
     const named = [...sources, ...units.map((unit) => absoluteIn(unit.directory, unit.file))]
-    for (const path of configurationPathsOf(nodes, named)) take(path)
+    const paths = configurationPathsOf(nodes, named)
+    const found = index.nodesAt(paths)
+    const [source, directory] = index.nodesAt([...sources.slice(0, 1), units[0]?.directory ?? cwd])
+    const withheld = new PrivateFiles(index, {
+      env: request.context.env,
+      source,
+      cwd: directory,
+    }).among(found.filter((node): node is FileNode => node?.kind === 'file'))
+    // A check may read none of the others. If it does, it runs here, and the next scan has that file.
+    if (command.configFile === undefined)
+      for (const node of nearestConfigurationsOf(index, sources)) withheld.delete(node)
+    for (const [at, node] of found.entries())
+      if (node !== undefined && (!withheld.has(node) || nodes.has(node))) take(paths[at] ?? '')
 
     const placed = new Map(tools.placed)
     const place = (node: FileNode): LayerEntry => {
@@ -218,8 +236,12 @@ export class TidyPlanner {
     }
   }
 
-  /** Only a local run can show that a computed include, or a file that is not plainly source, is really read. */
-  #scan({ cache, record }: TidyRequest, unit: ParsedUnit, toolchain: Toolchain): CheckedInputs {
+  /** Only a local run can show that a computed include, or a file that is private or not plainly source, is really read. */
+  #scan(
+    { context, cache, record }: TidyRequest,
+    unit: ParsedUnit,
+    toolchain: Toolchain,
+  ): CheckedInputs {
     const { command, directory: cwd } = unit
     const index = this.#index
     const directories = [cwd, ...command.includeDirectories.map((one) => absoluteIn(cwd, one))]
@@ -240,7 +262,14 @@ export class TidyPlanner {
     })
     if (inputs.dependsOnTimes) throw new LocalOnly(because('dependencyPragma'))
     const files = headers.map((name) => pathOfHeader(name).text)
-    return withoutGuesses(index, inputs, { files, assemblerInputs: [] })
+    return withoutGuesses(index, inputs, {
+      uses: { files, headers, assemblerInputs: [] },
+      privateFiles: new PrivateFiles(index, {
+        ...{ env: context.env, source: index.walk(inputs.cwd, command.source)?.node },
+        ...{ cwd: inputs.cwd, builtInDirectories: toolchain.searchDirectories },
+        outputDirectory: index.walk(inputs.cwd, dirname(command.object))?.node,
+      }),
+    })
   }
 }
 

@@ -14,10 +14,11 @@ const SERVER = join(import.meta.dirname, 'scripted-server.ts')
 /** The client starts its server with three flags and a program before the socket. */
 const NODE = `#!/bin/sh
 case $1 in -*) [ -e "$HOME/broken" ] || exec ${[process.execPath, SERVER].map(shellQuote).join(' ')} "$5" ;; esac
+[ "$2" != --version ] || exit 1
 printf node
 `
 
-/** Node prints `node`, and a compiler prints its command line. With a file `broken`, the server does not start. */
+/** Node prints `node`, and a compiler prints its command line. With a file `broken`, neither the server nor the client's trial of Node starts. */
 export class BareClient implements Disposable {
   readonly place = new Workplace()
   readonly #server = withWarmProcess(this.place)

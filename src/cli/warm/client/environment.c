@@ -46,8 +46,8 @@ static int restore_environment(void)
 /* Returns a copy of the environment without the variables that bin/mesh and this program add for Node. */
 static char **variables_of_caller(void)
 {
-	static const char *const own[] = {
-		"MESH_ENVIRON=", "MESH_DESCRIPTORS=", "MESH_NOHUP=", "MESH_OPEN_FILES=", "MESH_OWN_CACHE="};
+	static const char *const own[] = {"MESH_ENVIRON=", "MESH_DESCRIPTORS=", "MESH_NOHUP=", "MESH_OPEN_FILES=",
+		"MESH_OWN_CACHE=", "MESH_NO_RESIDENT=", "MESH_BUILD_SOCKET="};
 	char **variables = calloc(count_of(environ) + 1, sizeof *variables), **kept = variables;
 	if (variables == NULL) abort();
 	for (char **variable = environ; *variable != NULL; variable++) {
@@ -133,6 +133,7 @@ static void use_places_of_build(void)
 	environ = variables_where(is_of_build, 0);
 	while (getdelim(&word, &room, 0, variables) > 0)
 		if (is_of_build(word)) putenv(strdup(word));
+		else if (!strncmp(word, "MESH_BUILD_SOCKET=", 18)) build_socket = strdup(word + 18);
 	free(word);
 	fclose(variables);
 }

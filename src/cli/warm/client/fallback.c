@@ -86,7 +86,24 @@ __attribute__((noreturn)) static void run_compiler(const char *reason, int is_qu
 		_exit(EXIT_UNAVAILABLE);
 	}
 	if (!is_quiet) fprintf(stderr, "mesh cc: compiled here: %s\n", reason);
-	run_program(compiler, original);
+	environ = original;
+	if (!is_test && getenv("MESH_ADJUSTED") == NULL) take_cpu_of_build();
+	run_program(compiler, environ);
+}
+
+/* Chooses the socket on which `mesh with` serves its compiles. Node creates its directory. */
+static void choose_build_socket(void)
+{
+	const char *const places[] = {getenv("TMPDIR"), "/tmp", "/dev/shm"};
+	uint64_t random;
+	char path[sizeof(struct sockaddr_un){0}.sun_path];
+	if (syscall(SYS_getrandom, &random, sizeof random, 0) != sizeof random) return;
+	for (size_t i = 0; i < sizeof places / sizeof *places; i++) {
+		if (places[i] == NULL || *places[i] != '/' || access(places[i], W_OK | X_OK) < 0) continue;
+		int size =
+			snprintf(path, sizeof path, "%s/mesh-%016llx/%s", places[i], (unsigned long long)random, server_name);
+		if (size < (int)sizeof path && setenv("MESH_BUILD_SOCKET", path, 1) == 0) return;
+	}
 }
 
 /* Runs the command without a server. The variables tell command-process.ts what Node is about to change. */
@@ -95,10 +112,12 @@ __attribute__((noreturn)) static void run_here(void)
 	/* A Node for each test would take far longer than most tests. */
 	if (is_test) run_program(compiler, original);
 	if (compiler != NULL && lost != NULL) run_compiler(lost, !may_warn());
-	if (compiler != NULL) {
+	if (is_compile) {
 		environ = words_of(NULL, 0, original);
 		set_code_cache();
 	}
+	if (missing != NULL && (is_compile || is_build)) setenv("MESH_NO_RESIDENT", missing, 1);
+	if (missing != NULL && is_build) choose_build_socket();
 	list_descriptors();
 	struct sigaction hangup;
 	if (sigaction(SIGHUP, NULL, &hangup) == 0 && hangup.sa_handler == SIG_IGN) setenv("MESH_NOHUP", "1", 1);
@@ -108,4 +127,10 @@ __attribute__((noreturn)) static void run_here(void)
 	snprintf(number, sizeof number, "%llu", (unsigned long long)files.rlim_cur);
 	setenv("MESH_OPEN_FILES", number, 1);
 	run_program(node, environ);
+}
+
+__attribute__((noreturn)) static void run_without(const char *reason)
+{
+	missing = reason;
+	run_here();
 }

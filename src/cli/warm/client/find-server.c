@@ -8,7 +8,6 @@
 #define START_S 20
 /* How long a compile and `mesh with` wait for a starting server, and their poll interval. */
 #define ARRIVAL_MS 10000
-#define BUILD_ARRIVAL_MS 2000
 #define LOOK_MS 10
 #define STARTS_MAX 3
 #define SERVERS_MAX 8
@@ -66,17 +65,27 @@ static int is_in_our_sandbox(pid_t pid)
 	return readlink(path, target, sizeof target) >= 0 || errno != EACCES;
 }
 
-static int reach_server(void)
+static int reach_server(const char *path)
 {
 	struct sockaddr_un address = {.sun_family = AF_UNIX};
-	strcpy(address.sun_path, place);
+	snprintf(address.sun_path, sizeof address.sun_path, "%s", path);
 	struct ucred peer = {.uid = (uid_t)-1};
 	socklen_t length = sizeof peer;
 	int is_there = connect(server, (struct sockaddr *)&address, sizeof address) == 0 &&
 		getsockopt(server, SOL_SOCKET, SO_PEERCRED, &peer, &length) == 0 && peer.uid == geteuid();
 	server_pid = peer.pid;
-	if (is_there && !is_in_our_sandbox(server_pid)) run_here();
+	if (is_there && !is_in_our_sandbox(server_pid)) run_without("it runs outside the sandbox of this command");
 	return is_there;
+}
+
+/* Connects to the enclosing `mesh with`, if that serves its compiles and has this process's state. */
+static int reach_build(void)
+{
+	const char *name = build_socket == NULL ? NULL : strrchr(build_socket, '/');
+	if (name == NULL || strcmp(name + 1, server_name)) return 0;
+	server = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	if (!(is_served_by_build = reach_server(build_socket))) close(server);
+	return is_served_by_build;
 }
 
 /* Takes the lock that a starting server holds, or returns -1. The server removes the file when it listens. */
@@ -84,7 +93,7 @@ static int lock_start(void)
 {
 	struct stat file;
 	int fd = open(at_place(".start"), O_RDONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
-	if (fd < 0) run_here();
+	if (fd < 0) run_without("its directory cannot be written");
 	if (flock(fd, LOCK_EX | LOCK_NB) == 0) {
 		futimens(fd, NULL);
 		return fd;
@@ -123,6 +132,21 @@ static void pause_briefly(void)
 	nanosleep(&(struct timespec){.tv_nsec = LOOK_MS * 1000000L}, NULL);
 }
 
+/* Returns whether a command can run in a Node of its own. */
+static int does_node_start(void)
+{
+	pid_t pid = fork();
+	if (pid == 0) {
+		int null = open("/dev/null", O_RDWR);
+		for (int fd = 0; fd < 3; fd++) dup2(null, fd);
+		alarm(SILENT_S);
+		execl(node[0], node[0], node[1], "--version", (char *)NULL);
+		_exit(126);
+	}
+	int status;
+	return pid > 0 && waitpid(pid, &status, 0) == pid && status == 0;
+}
+
 /* Connects to the server, and starts one if that is worthwhile. Returns whether it is connected. */
 static int find_server(void)
 {
@@ -130,8 +154,8 @@ static int find_server(void)
 	if (server < 0) return 0;
 	/* This also bounds connect(). */
 	setsockopt(server, SOL_SOCKET, SO_SNDTIMEO, &(struct timeval){.tv_sec = SILENT_S}, sizeof(struct timeval));
-	if (reach_server()) return 1;
-	if (errno == EAGAIN) return 0;
+	if (reach_server(place)) return 1;
+	if (errno == EAGAIN) run_without("it did not answer");
 	char program[4096];
 	/* The extension is .ts in a checkout. */
 	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
@@ -139,15 +163,15 @@ static int find_server(void)
 		snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >=
 			(int)sizeof program ||
 		access(program, R_OK) < 0)
-		return 0;
+		run_without("its program is missing; install mesh again");
 	int is_soon = was_touched(at_place(".used")), is_free = has_room();
 	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
-	if (lost == NULL && (!(is_soon || is_in_build || is_build) || !is_free)) return 0;
+	if (lost == NULL && !(is_soon || is_in_build || is_build)) return 0;
+	if (lost == NULL && !is_free) run_without("you have too many of them; end them with mesh resident stop");
 	int has_failed = is_recent(at_place(".failed"));
 	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
-	for (int waits = has_failed ? 1 : (is_build ? BUILD_ARRIVAL_MS : ARRIVAL_MS) / LOOK_MS, starts = 0;
-		 waits > 0 && starts <= STARTS_MAX; waits--) {
-		int lock = lock_start(), is_there = reach_server();
+	for (int waits = has_failed ? 1 : ARRIVAL_MS / LOOK_MS, starts = 0; waits > 0 && starts <= STARTS_MAX; waits--) {
+		int lock = lock_start(), is_there = reach_server(place);
 		if (lock >= 0) {
 			if (is_there) unlink(at_place(".start"));
 			else if (starts++ < STARTS_MAX) start_server(program, lock);
@@ -156,9 +180,9 @@ static int find_server(void)
 		if (is_there || (compiler == NULL && !is_build)) return is_there;
 		pause_briefly();
 	}
-	if (is_build || !has_fallback()) return 0;
-	if (!has_failed) was_touched(at_place(".failed"));
+	if (!has_failed && !is_build) was_touched(at_place(".failed"));
+	if (is_build || !has_fallback() || (lost == NULL && !is_test && does_node_start()))
+		run_without("it does not start");
 	int is_quiet = !may_warn() || is_recent(at_place(".told")) || was_touched(at_place(".told"));
-	/* Node is broken or overloaded, so one more would not help. */
 	run_compiler("the resident process does not start; see mesh version", is_quiet);
 }

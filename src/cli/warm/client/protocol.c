@@ -151,7 +151,8 @@ static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 {
 	for (int silence = 0; size > 0;) {
 		struct timespec limit = {.tv_sec = unanswered == 0 ? 1 : ANSWER_S};
-		int is_limited = unanswered != 0 || is_compile || is_build || !has_begun;
+		/* A silent `mesh with` is suspended or waits for its terminal, and its build would not survive its end. */
+		int is_limited = unanswered != 0 || (!is_served_by_build && (is_compile || is_build || !has_begun));
 		int ready = ppoll(&(struct pollfd){.fd = server, .events = POLLIN}, 1, is_limited ? &limit : NULL, waiting);
 		if (ready == 0) {
 			if (unanswered != 0) die_by(unanswered);

@@ -63,21 +63,8 @@ static void mix_privileges(void)
 	mix_text("/proc/self/attr/current");
 }
 
-static void find_place(void)
+static void name_server(void)
 {
-	char directory[64];
-	const char *runtime = getenv("XDG_RUNTIME_DIR");
-	struct stat own;
-	/* After `su`, XDG_RUNTIME_DIR may belong to another user. */
-	int is_own = runtime != NULL && runtime[0] == '/' && strlen(runtime) < sizeof directory - 8 &&
-		stat(runtime, &own) == 0 && own.st_uid == geteuid();
-	if (is_own) snprintf(directory, sizeof directory, "%s/mesh", runtime);
-	else snprintf(directory, sizeof directory, "/tmp/mesh-%u", geteuid());
-	if (mkdir(directory, 0700) < 0 && errno != EEXIST) run_here();
-	/* The directory must be owned by this user and inaccessible to others. */
-	if (lstat(directory, &own) < 0 || !S_ISDIR(own.st_mode) || own.st_uid != geteuid() || (own.st_mode & 077) != 0)
-		run_here();
-
 	mix_file(node[1]);
 	struct stat root = {0}, zone = {0};
 	/* Node reads the time zone once. */
@@ -119,8 +106,37 @@ static void find_place(void)
 		mix(*variable, strlen(*variable) + 1);
 		sum += hash;
 	}
-	if (snprintf(place, sizeof place, "%s/%016llx", directory, (unsigned long long)sum) >= (int)sizeof place)
-		run_here();
+	snprintf(server_name, sizeof server_name, "%016llx", (unsigned long long)sum);
+}
+
+__attribute__((noreturn)) static void refuse_directory(const char *directory, const char *problem)
+{
+	static char reason[256];
+	snprintf(reason, sizeof reason, "its directory %s %s", directory, problem);
+	run_without(reason);
+}
+
+static void find_place(void)
+{
+	char directory[64], problem[128];
+	const char *runtime = getenv("XDG_RUNTIME_DIR");
+	struct stat own;
+	/* After `su`, XDG_RUNTIME_DIR may belong to another user. */
+	int is_own = runtime != NULL && runtime[0] == '/' && strlen(runtime) < sizeof directory - 8 &&
+		stat(runtime, &own) == 0 && own.st_uid == geteuid();
+	if (is_own) snprintf(directory, sizeof directory, "%s/mesh", runtime);
+	else snprintf(directory, sizeof directory, "/tmp/mesh-%u", geteuid());
+	if ((mkdir(directory, 0700) < 0 && errno != EEXIST) || lstat(directory, &own) < 0) {
+		snprintf(problem, sizeof problem, "cannot be created: %s", strerror(errno));
+		refuse_directory(directory, problem);
+	}
+	if (!S_ISDIR(own.st_mode)) refuse_directory(directory, "is a file or a link; remove it");
+	if (own.st_uid != geteuid()) refuse_directory(directory, "belongs to another user; set XDG_RUNTIME_DIR");
+	if ((own.st_mode & 077) != 0) {
+		snprintf(problem, sizeof problem, "has the mode %o, and needs 700", own.st_mode & 0777);
+		refuse_directory(directory, problem);
+	}
+	snprintf(place, sizeof place, "%s/%s", directory, server_name);
 }
 
 static const char *at_place(const char *ending)

@@ -1,5 +1,7 @@
-/** The scan ignores conditions and comments. This module drops what it found unless that is plainly source, or is really used. */
+/** The scan ignores conditions and comments. This module drops what it found unless that is public source, or is really used. */
+import { basename } from 'node:path'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import type { PrivateFiles } from '../../inputs/private-files.ts'
 import type { Inputs } from './find-inputs.ts'
 import { cachedParsedSource, pathOfHeader } from './parsed-sources.ts'
 
@@ -11,29 +13,61 @@ export const PRIVATE_NAME = /(?:^|[._-])(?:secrets?|credentials|passwords?)\./i
 /** The files that a compile uses, according to the local preprocessor. */
 interface Uses {
   readonly files: readonly string[]
+  /** The names that it includes, with their quotes. */
+  readonly headers: readonly string[]
   readonly assemblerInputs: readonly string[]
 }
 
 export interface CheckedInputs extends Inputs {
-  /** The files that the scan found and that are not plainly source, whether they were dropped or not. */
+  /** The files that the scan found and that are private or not plainly source, whether they were dropped or not. */
   readonly doubtful: readonly FileNode[]
+  /** Those of them that are plainly source, but private. */
+  readonly privateSources: readonly FileNode[]
+  /** A private file that a job needs, although the compile may only test for it, or its assembler may skip it. */
+  readonly unconfirmed?: FileNode | undefined
 }
 
 export function withoutGuesses(
   index: FileIndex,
   inputs: Inputs,
-  uses: Uses | undefined,
+  { uses, privateFiles }: { readonly uses: Uses | undefined; readonly privateFiles: PrivateFiles },
 ): CheckedInputs {
-  const doubtful = inputs.guessed.filter((file) => !isPlainSource(file, inputs))
-  if (doubtful.length === 0) return { ...inputs, doubtful }
+  const links = inputs.nodes
+    .values()
+    .filter(({ kind }) => kind === 'link')
+    .toArray()
+  const { plain = [], other = [] } = Object.groupBy(inputs.guessed, (file) =>
+    isPlainSource(file, inputs) ? 'plain' : 'other',
+  )
+  const privateSources = [...privateFiles.among(plain, links)]
+  const doubtful = [...other, ...privateSources]
+  if (doubtful.length === 0) return { ...inputs, doubtful, privateSources }
   const dropped = new Set(doubtful).difference(uses ? usedFiles(index, inputs, uses) : new Set())
+  const baseNameOf = (name: string): string => basename(pathOfHeader(name).text)
+  const included = new Set(uses?.headers.map(baseNameOf))
+  const preprocessed = new Set(uses?.files.map((path) => basename(path)))
+  const isUnconfirmed = ({ name, parent }: FileNode): boolean =>
+    preprocessed.has(name)
+      ? !included.has(name) && isTestedIn(inputs.nodes, name)
+      : !name.endsWith('.gch') && !parent.name.endsWith('.gch')
+  const kept = doubtful.filter((file) => !dropped.has(file))
+  const [unconfirmed] = privateFiles.among(kept.filter(isUnconfirmed), links)
   return {
     ...inputs,
     doubtful,
+    privateSources,
+    unconfirmed,
     nodes: inputs.nodes.difference(dropped),
     optional: inputs.optional.filter((node) => !dropped.has(node)),
   }
 }
+
+/** Whether one of the files may ask with `__has_include` for a file of this name. */
+export const isTestedIn = (files: Iterable<FileNode>, name: string): boolean =>
+  Iterator.from(files).some((file) => {
+    const directives = cachedParsedSource(file)?.directives
+    return directives?.testsFiles === true && directives.lines.includes(name)
+  })
 
 function isPlainSource(file: FileNode, { systemDirectories }: Inputs): boolean {
   const { name, path, parent } = file
@@ -48,10 +82,14 @@ function isPlainSource(file: FileNode, { systemDirectories }: Inputs): boolean {
 
 function usedFiles(
   index: FileIndex,
-  { cwd, searchDirectories }: Inputs,
+  { cwd, searchDirectories, guessed }: Inputs,
   uses: Uses,
 ): Set<FileNode> {
   const used = new Set(uses.files.flatMap((path) => index.walk(cwd, path)?.node ?? []))
+  // The preprocessor reads a header where the compiler takes its precompiled form.
+  const precompiled = new Set(uses.files.map((path) => `${basename(path)}.gch`))
+  for (const file of guessed)
+    if (precompiled.has(file.name) || precompiled.has(file.parent.name)) used.add(file)
   // The set grows during the loop, since the assembler's files may include further ones.
   const names = new Set(uses.assemblerInputs)
   for (const name of names)

@@ -1,10 +1,11 @@
 /** Turns a command into a job: finds its toolchain and its inputs, and computes the key of its result. */
-import { resolve } from 'node:path'
+import { dirname, resolve } from 'node:path'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Clock } from '../../../base/clock.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
+import { PrivateFiles } from '../../inputs/private-files.ts'
 import { findFileWithSecret, findValueIn, secretValuesOf } from '../../inputs/secret-values.ts'
 import {
   generatedFile,
@@ -242,13 +243,26 @@ export class Planner {
       reported: answer,
       facts: cache.facts,
     })
-    const inputs = withoutGuesses(
-      this.#index,
-      scanned,
-      command.form === 'preprocessed'
-        ? { files: [], assemblerInputs: [Buffer.from(command.source).toString('latin1')] }
-        : answer,
-    )
+    const nodeAt = (path: string): FileNode | undefined => this.#index.walk(scanned.cwd, path)?.node
+    const inputs = withoutGuesses(this.#index, scanned, {
+      uses:
+        command.form === 'preprocessed'
+          ? {
+              files: [],
+              headers: [],
+              assemblerInputs: [Buffer.from(command.source).toString('latin1')],
+            }
+          : answer,
+      privateFiles: new PrivateFiles(this.#index, {
+        ...{ env: context.env, source: nodeAt(command.source), cwd: scanned.cwd },
+        outputDirectory: nodeAt(dirname(object)),
+        builtInDirectories: toolchain.searchDirectories,
+        // The preprocessor's answer gives each machine the same key, whatever its build has uploaded.
+        isUploaded: answer?.files.length
+          ? undefined
+          : (file) => asked.uploaded?.has(this.#index.digestOf(file, cache.facts)) === true,
+      }),
+    })
     if (inputs.dependsOnTimes) throw new LocalOnly(because('dependencyPragma'))
     const timed = isClang ? timedFilesOf(this.#index, command, { inputs, headers }) : []
     const times = timed
@@ -314,6 +328,7 @@ export class Planner {
     })
     const secret =
       findSecret(asked, job.words, project) ??
+      inputs.unconfirmed?.path ??
       inputs.doubtful.find((file) => HIDDEN_DATA.test(file.path) && inputs.nodes.has(file))?.path
     const conditions = [clock.date, toolchain.check.expected]
     return {
@@ -323,6 +338,7 @@ export class Planner {
       inputs,
       fixed: fixedKeyOf(frame, tools.identity, asked),
       isTentative: false,
+      privateInputs: inputs.privateSources,
       secret,
       placed,
       times: new Map(timed.map((one) => [one, one.modifiedAtMs])),

@@ -58,13 +58,13 @@ export function addSources(
     isWanted,
   }: {
     readonly env: Readonly<Record<string, string | undefined>>
-    readonly isWanted: (file: FileNode) => boolean
+    readonly isWanted: (path: string) => boolean
   },
 ): SourceVariables {
   const files = new Map<FileNode, string>()
   const add = (path: string): void => {
     const node = inputs.find(path)
-    if (node?.kind !== 'file' || (path !== root && !isWanted(node))) return
+    if (node?.kind !== 'file' || (path !== root && !isWanted(path))) return
     inputs.add(path)
     if (!files.has(node) && (path === root || path.endsWith('.rs'))) files.set(node, path)
   }

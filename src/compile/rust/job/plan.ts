@@ -4,6 +4,7 @@ import { basename, dirname, resolve } from 'node:path'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { KeyedCompile, LanguageDeps } from '../../driver/language.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import { PrivateFiles } from '../../inputs/private-files.ts'
 import {
   findFileWithSecret,
   findValueIn,
@@ -89,7 +90,17 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     (path) => inputs.find(path)?.path ?? [],
   )
   const published = isPublished(packageDirectory) ? inputs.find(packageDirectory)?.path : undefined
-  const isWanted = (file: FileNode): boolean => isPlainSource(file.path, published)
+  const privateFiles = new PrivateFiles(index, {
+    ...{ env, source: inputs.find(command.source), cwd: inputs.find('.') },
+    outputDirectory: inputs.find(command.outDirectory),
+  })
+  const isWanted = (path: string): boolean => {
+    const way: FileNode[] = []
+    const file = inputs.find(path, way)
+    if (file === undefined || !isPlainSource(file.path, published)) return false
+    const links = way.filter(({ kind }) => kind === 'link')
+    return published !== undefined || privateFiles.among([file], links).size === 0
+  }
   const sources = addSources(inputs, command.source, { env, isWanted })
   const portable = relocationOf(command, {
     cwd,
@@ -112,7 +123,8 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   for (const path of extra.paths) {
     const node = inputs.find(portable.toHere(path))
     if (node === undefined) continue
-    if (isWanted(node) || wasAsked.has(stateOfFile(path))) inputs.add(portable.toHere(path))
+    if (isWanted(portable.toHere(path)) || wasAsked.has(stateOfFile(path)))
+      inputs.add(portable.toHere(path))
     else withheld.push(entryOf(node, asked))
   }
   const named = extra.listed
