@@ -139,6 +139,7 @@ export class Bench implements AsyncDisposable {
         plan: () => assert.fail('no node of this mesh stops'),
         offer: () => assert.fail('no node of this mesh stops'),
         check: () => assert.fail('no node of this mesh stops'),
+        lonePins: () => assert.fail('no node of this mesh stops'),
       },
       submissions: {
         asAccepted: (wire) => wire,
