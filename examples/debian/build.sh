@@ -32,7 +32,7 @@ if [ -n "$suffix" ]; then
     "$(field Distribution)" 'Rebuild <build@localhost>' "$(field Date)" | cat - debian/changelog >../changelog
   cat ../changelog >debian/changelog
 fi
-# The sandbox drops setuid bits unless fakeroot records them, so every package is packed under fakeroot.
+# The build has one user, so every package is packed under fakeroot, which records other owners.
 env -i PATH="$PATH" HOME="$HOME" USER=build LOGNAME=build LC_ALL=C.UTF-8 DEB_BUILD_OPTIONS="$DEB_BUILD_OPTIONS" \
   ${DEB_BUILD_PROFILES:+"DEB_BUILD_PROFILES=$DEB_BUILD_PROFILES"} \
   dpkg-buildpackage --build=binary --no-sign --rules-requires-root --jobs-try="$MESH_JOBS"

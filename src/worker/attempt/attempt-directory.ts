@@ -35,6 +35,8 @@ export function makeAttemptDirectory(
   spec: BuildSpec,
   owner: { uid: number; gid: number } | undefined,
 ): void {
+  // The builder can make setuid files, and open its own directories to everybody. It cannot reach this one.
+  chmodSync(spec.directory, 0o700)
   if ((spec.image?.layers ?? []).length > 0 && spec.isInMemory !== true)
     mkdirSync(join(spec.directory, IMAGE_CHANGES_DIRECTORY), { mode: 0o700 })
   if (spec.overlay !== undefined) mkdirSync(join(spec.directory, OVERLAY_SCRATCH), { mode: 0o700 })
@@ -61,8 +63,6 @@ function writeFiles(
   { files }: NixStoreSpec,
   owner: { uid: number; gid: number } | undefined,
 ): void {
-  // The builder can make setuid files, and open its own directories to everybody. It cannot reach this one.
-  chmodSync(directory, 0o700)
   chmodSync(join(directory, 'tmp'), 0o1777)
   chmodSync(join(directory, 'out'), 0o1775)
   for (const [name, content] of Object.entries(files)) {

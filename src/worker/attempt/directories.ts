@@ -74,7 +74,7 @@ export class AttemptDirectories implements AsyncDisposable {
     // An operator may have deleted the spare directory to free disk space.
     const isMoved = spare !== undefined && existsSync(spare.path)
     if (isMoved) renameSync(spare.path, path)
-    else mkdirSync(path, { mode: 0o711 })
+    else mkdirSync(path, { mode: 0o700 })
     if (isSealed) this.#inUse.set(path, isMoved ? spare.prepared : [])
     // Run the pending cleanup now to save a timer wake-up, but only after this build has started.
     if (this.#later !== undefined && nowMs - this.#clearedAtMs >= LATER_MS)

@@ -2,7 +2,6 @@
 #include <sys/signalfd.h>
 
 #include "mesh-filter.c"
-#include "set-id-calls.c"
 #include "log-terminal.c"
 
 #define OPEN_FILES_SOFT 1024u
@@ -100,41 +99,38 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 
 struct start {
 	const struct spec *spec;
-	int is_filtered, listener;
+	int is_filtered;
 	struct log_terminal log;
 };
 
-/* Runs with the init's memory and descriptors, so that the init gets the filter's listener but not the filter. */
+/* Runs in the init's memory, which saves a copy of its page tables. */
 static int start_build(void *argument)
 {
 	struct start *start = argument;
-	if (start->is_filtered) start->listener = apply_filter(start->spec);
-	check(unshare(CLONE_FILES), "unshare the descriptors");
+	if (start->is_filtered) apply_filter(start->spec);
 	write_to_terminal(start->log);
 	run_build(start->spec);
 }
 
-/* Reaps processes, answers the filter and copies the log until the builder has ended. Returns its status. */
-static int await_build(pid_t build, int listener, struct log_terminal log)
+/* Reaps processes and copies the log until the builder has ended. Returns its status. */
+static int await_build(pid_t build, struct log_terminal log)
 {
 	sigset_t child;
 	sigemptyset(&child);
 	sigaddset(&child, SIGCHLD);
 	sigprocmask(SIG_BLOCK, &child, NULL);
-	struct pollfd events[] = {{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN},
-		{.fd = listener, .events = POLLIN}, {.fd = log.reader, .events = POLLIN}};
+	struct pollfd events[] = {
+		{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = log.reader, .events = POLLIN}};
 	check(events[0].fd, "signalfd");
 	for (;;) {
 		int status;
 		pid_t pid = waitpid(-1, &status, WNOHANG);
 		check(pid, "wait for the build");
 		if (pid == build) return status;
-		if (pid > 0 || poll(events, 3, -1) < 0) continue;
+		if (pid > 0 || poll(events, 2, -1) < 0) continue;
 		struct signalfd_siginfo received;
 		if (events[0].revents != 0) check(read(events[0].fd, &received, sizeof received), "read a signal");
-		if (events[1].revents & POLLIN) answer_set_id_call(listener);
-		if (events[1].revents & POLLHUP) events[1].fd = -1;
-		if (events[2].revents != 0) copy_from_terminal(log);
+		if (events[1].revents != 0) copy_from_terminal(log);
 	}
 }
 
@@ -142,10 +138,10 @@ static int await_build(pid_t build, int listener, struct log_terminal log)
 static int run_and_reap(const struct spec *spec, int is_filtered)
 {
 	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
-	struct start start = {spec, is_filtered, -1, open_log_terminal(spec)};
-	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | CLONE_FILES | SIGCHLD, &start);
+	struct start start = {spec, is_filtered, open_log_terminal(spec)};
+	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | SIGCHLD, &start);
 	check(build, "fork");
-	int status = await_build(build, start.listener, start.log);
+	int status = await_build(build, start.log);
 	kill(-1, SIGKILL);
 	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
 	while (start.log.reader >= 0 && copy_from_terminal(start.log)) continue;

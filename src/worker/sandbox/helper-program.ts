@@ -9,7 +9,6 @@ export const SHARED_C_SOURCES = [
   'root-files.c',
   'build-start.c',
   'mesh-filter.c',
-  'set-id-calls.c',
   'log-terminal.c',
 ].map((name) => `sandbox/${name}`)
 

@@ -2,21 +2,20 @@
  * The seccomp filter of hermetic builds; part of mesh-sandbox.c.
  *
  * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules,
- * mounts, unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended
- * attributes). Calls for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's
- * own processes is allowed, because tests use debuggers. Most calls with a setuid or setgid bit go to set-id-calls.c
- * instead of failing.
+ * mounts, unusual sockets), and extended attributes, which a tree cannot store. Calls for which programs have a
+ * fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's own processes is allowed, because tests use
+ * debuggers.
  *
- * Builds of Nix and Guix get their daemon's rules for that metadata instead: Nix refuses set-id bits in chmod, and
- * reading and writing attributes; Guix refuses nothing. Such a bit has no effect: every writable mount is nosuid, and
- * on the host only the node's user can enter the attempt's directory.
+ * A build may set setuid and setgid bits. They have no effect: every writable mount is nosuid, and on the host only the
+ * node's user can enter the attempt's directory. Builds of Nix and Guix get their daemon's rules: Nix refuses those
+ * bits in chmod, and reading and writing attributes; Guix refuses nothing.
  *
  * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
  * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
  * their sockets.
  *
  * Each section is a binary search. The kernel runs the filter for every call number at installation, and again for each
- * call whose arguments matter, such as `openat`.
+ * call whose arguments matter, such as `ioctl`.
  */
 #include <linux/audit.h>
 #include <linux/filter.h>
@@ -27,10 +26,8 @@
 #define JUMP_MAX 255
 #define CALLS_MAX 512 /* greater than every call number that has a rule */
 #define SET_ID_BITS 06000u
-#define OPEN_MAKES (0100u | 020000000u) /* O_CREAT and O_TMPFILE, the same in all ABIs below */
 #define TERMINAL_INPUT 0x5412u /* TIOCSTI injects input into the caller's terminal */
 #define SPECULATION_ALLOWED 4u /* skip mitigations that slow the build: isolation is between processes */
-#define WAIT_KILLABLE 32u /* no signal interrupts a call that the listener has received */
 
 /* Index of an instruction in the filter. */
 typedef unsigned short place;
@@ -39,7 +36,6 @@ typedef unsigned short place;
 struct filter {
 	struct sock_filter code[RULES_MAX];
 	place first;
-	int has_listener;
 	/* Mounts and owners are left to the kernel, which allows them in the build's own namespaces. */
 	int allows_namespaces;
 	enum daemon daemon;
@@ -88,16 +84,9 @@ static place check_argument(
 	return load_argument(filter, argument);
 }
 
-static place check_mode(struct filter *filter, int argument, place set_id)
+static place check_mode(struct filter *filter, int argument)
 {
-	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, set_id, filter->allowed);
-}
-
-/* Checks the mode of an open call, but only if it creates a file. */
-static place check_open(struct filter *filter, int flags, place set_id)
-{
-	place mode = check_mode(filter, flags + 1, set_id);
-	return check_argument(filter, flags, BPF_JSET, OPEN_MAKES, mode, filter->allowed);
+	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, filter->refused, filter->allowed);
 }
 
 /* Continues at `next` if the argument is the build's own ID or -1 (no change); otherwise refuses. */
@@ -139,8 +128,7 @@ static place hide_groups(struct filter *filter)
 struct abi {
 	uint32_t name;
 	const short *forbidden, *mounts, *absent, *group_lists, *clock_adjustments, *attribute_values, *attribute_names;
-	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket,
-		socketpair, ioctl;
+	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, socket, socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
 };
 
@@ -165,25 +153,20 @@ static place search(struct filter *filter, const place *calls, const unsigned sh
 }
 
 /* Sets the rules for setuid and setgid bits and for extended attributes. */
-static void check_metadata(struct filter *filter, const struct abi *abi, place *calls, place absent)
+static void check_metadata(struct filter *filter, const struct abi *abi, place *calls)
 {
 	if (filter->daemon == GUIX) return;
 	place unsupported = answer_error(filter, ENOTSUP);
-	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
-	place mode = check_mode(filter, 1, set_id), mode_at = check_mode(filter, 2, set_id);
 	set_calls(calls, abi->attribute_values, unsupported);
+	if (filter->daemon == NO_DAEMON) {
+		set_calls(calls, abi->attribute_names, unsupported);
+		return;
+	}
+	place mode = check_mode(filter, 1), mode_at = check_mode(filter, 2);
 	set_call(calls, abi->chmod, mode);
 	set_call(calls, abi->fchmod, mode);
 	set_call(calls, abi->fchmodat, mode_at);
 	set_call(calls, 452 /* fchmodat2 */, mode_at);
-	if (filter->daemon == NIX) return;
-	set_calls(calls, abi->attribute_names, unsupported);
-	set_call(calls, abi->creat, mode);
-	set_call(calls, abi->mknod, check_mode(filter, 1, filter->refused));
-	set_call(calls, abi->mknodat, check_mode(filter, 2, filter->refused));
-	set_call(calls, abi->open, check_open(filter, 1, set_id));
-	set_call(calls, abi->openat, check_open(filter, 2, set_id));
-	set_call(calls, 437 /* openat2 has its mode in memory, where no filter sees it */, absent);
 }
 
 /* Emits the filter section for one ABI. */
@@ -196,7 +179,7 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	set_calls(calls, abi->forbidden, filter->refused);
 	if (!filter->allows_namespaces) set_calls(calls, abi->mounts, filter->refused);
 	set_calls(calls, abi->absent, absent);
-	check_metadata(filter, abi, calls, absent);
+	check_metadata(filter, abi, calls);
 	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->group_lists, hide_groups(filter));
 	/* These also read the clock, and the kernel lets no build change it. */
 	if (filter->daemon != NO_DAEMON) set_calls(calls, abi->clock_adjustments, filter->allowed);
@@ -249,8 +232,7 @@ static const struct abi ABIS[] = {
 		.attribute_values = (const short[]){188, 189, 190, 191, 192, 193, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){194, 195, 196, 197, 198, 199, NAMES_EVERYWHERE},
 		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268,
-		.open = 2, .openat = 257, .creat = 85, .mknod = 133, .mknodat = 259, .socket = 41, .socketpair = 53,
-		.ioctl = 16},
+		.socket = 41, .socketpair = 53, .ioctl = 16},
 	{.name = AUDIT_ARCH_I386,
 		.forbidden = (const short[]){336, 357, 283, 128, 350, 129, 127, 87, 115, 88, 51, 131, 79, 25, 264, 343, 404,
 			405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
@@ -260,8 +242,7 @@ static const struct abi ABIS[] = {
 		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306,
-		.open = 5, .openat = 295, .creat = 8, .mknod = 14, .mknodat = 297, .socket = 359, .socketpair = 360,
-		.ioctl = 54},
+		.socket = 359, .socketpair = 360, .ioctl = 54},
 };
 #elif defined(__aarch64__)
 static const struct abi ABIS[] = {
@@ -274,8 +255,7 @@ static const struct abi ABIS[] = {
 		.attribute_values = (const short[]){5, 6, 7, 8, 9, 10, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){11, 12, 13, 14, 15, 16, NAMES_EVERYWHERE},
 		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53,
-		.open = -1, .openat = 56, .creat = -1, .mknod = -1, .mknodat = 33, .socket = 198, .socketpair = 199,
-		.ioctl = 29},
+		.socket = 198, .socketpair = 199, .ioctl = 29},
 	{.name = AUDIT_ARCH_ARM,
 		.forbidden = (const short[]){364, 386, 347, 401, 128, 379, 129, 87, 115, 88, 51, 131, 79, 262, 372, 404,
 			405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
@@ -285,8 +265,7 @@ static const struct abi ABIS[] = {
 		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
 		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333,
-		.open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288,
-		.ioctl = 54},
+		.socket = 281, .socketpair = 288, .ioctl = 54},
 };
 #else
 static const struct abi ABIS[1]; /* other machines have no filter */
@@ -295,10 +274,7 @@ static const struct abi ABIS[1]; /* other machines have no filter */
 
 static int install_filter(const struct spec *spec, unsigned flags)
 {
-	struct filter filter = {.first = RULES_MAX,
-		.has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0,
-		.allows_namespaces = spec->allows_namespaces,
-		.daemon = spec->daemon};
+	struct filter filter = {.first = RULES_MAX, .allows_namespaces = spec->allows_namespaces, .daemon = spec->daemon};
 	place other = answer_error(&filter, ENOSYS);
 	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;)
 		other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
@@ -307,21 +283,10 @@ static int install_filter(const struct spec *spec, unsigned flags)
 	return (int)syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &program);
 }
 
-/*
- * Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. Returns
- * the listener for set-id-calls.c, or -1 for Nix and Guix. In a container that has a listener itself, the filter
- * refuses those calls, because the kernel allows only one.
- */
-static int apply_filter(const struct spec *spec)
+/* Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. */
+static void apply_filter(const struct spec *spec)
 {
-	if (ABIS[0].name == 0) return -1;
-	if (spec->daemon == NO_DAEMON) {
-		unsigned flags = SPECULATION_ALLOWED | SECCOMP_FILTER_FLAG_NEW_LISTENER;
-		int listener = install_filter(spec, flags | WAIT_KILLABLE);
-		if (listener < 0) listener = install_filter(spec, flags); /* before Linux 5.19 */
-		if (listener >= 0) return listener;
-	}
-	if (install_filter(spec, SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(spec, 0) == 0)) return -1;
+	if (ABIS[0].name == 0) return;
+	if (install_filter(spec, SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(spec, 0) == 0)) return;
 	if (errno != EINVAL && errno != ENOSYS) fail_errno("apply the filter of system calls");
-	return -1;
 }

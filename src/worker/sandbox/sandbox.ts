@@ -4,6 +4,7 @@
  * Nothing is inferred from versions or settings: kernels, containers and security modules forbid namespaces in too many
  * ways. A method that fails the trial is reported with its exact error.
  */
+import { readFileSync } from 'node:fs'
 import { chmod, chown, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
@@ -28,12 +29,19 @@ import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000
 const UNFILTERED_EXIT = 6
-/** Script that checks the build's user and isolation. Exits with UNFILTERED_EXIT if only seccomp is missing. */
+/** Script that checks the build's user and isolation. Exits with UNFILTERED_EXIT unless it has more seccomp filters than `$1`. */
 const TRIAL = `[ "$(id -u)" = 1000 ] || exit 2
 if (: > /usr/.mesh) 2>/dev/null || (: > /.mesh) 2>/dev/null; then exit 3; fi
 [ ! -e /root/. ] && [ ! -e /home ] || exit 4
 echo yes > /build/out/out || exit 5
-if chmod 4755 /build/out/out 2>/dev/null && [ -u /build/out/out ]; then exit ${UNFILTERED_EXIT}; fi`
+while read -r name count; do
+  [ "$name" != Seccomp_filters: ] || [ "$count" -le "$1" ] || exit 0
+done < /proc/self/status
+exit ${UNFILTERED_EXIT}`
+
+/** A container or systemd may have given this process filters, which builds inherit. */
+const ownFilterCount = (): string =>
+  /^Seccomp_filters:\s*(\d+)/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1] ?? '0'
 
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 
@@ -150,7 +158,7 @@ async function tryOut(deps: TrialDeps, directory: string): Promise<boolean> {
   try {
     const { end } = await runTrial(deps, attempt, {
       isolation: 'namespace',
-      argv: ['/bin/sh', '-c', TRIAL],
+      argv: ['/bin/sh', '-c', TRIAL, 'trial', ownFilterCount()],
     })
     if (end.kind !== 'exited')
       throw new Error('message' in end ? end.message : `the trial ended as ${JSON.stringify(end)}`)

@@ -28,7 +28,7 @@ env | grep -v '^MESH_JOB=\\|^BUILDTOKEN=\\|^BUILDSOCKET=' | sort > variables
 stat -c '%n %F %a %u %g %h' /build/work /build/out /build/home /tmp /usr/bin /etc/hosts > modes
 stat -c '%n %F %a %u %g %s %Y' /usr/bin/busybox /build/work/a.txt $tree/tool $tree/sub/text > files
 cp -a $tree copy; ln -s /etc/passwd absolute; ln copy/tool linked; seq 9999 > long; ln long copy/long; mkdir empty; truncate -s 3M holes; echo end >> holes
-chmod u+s linked; stat -c %a linked > dropped
+chmod u+s linked; stat -c %a linked > setuid
 echo mine > /usr/bin/new`
 
 test(
@@ -69,7 +69,7 @@ test(
           scripted('guest', SURVEY, ...inputs, IN_VM),
         ]
         const { outputs, jobs } = await built(desk, ...graph)
-        for (const name of ['variables', 'place', 'modes', 'files', 'dropped'])
+        for (const name of ['variables', 'place', 'modes', 'files', 'setuid'])
           assert.equal(desk.read(`result/guest/${name}`), desk.read(`result/image/${name}`))
         assert.deepEqual(outputs['guest'], outputs['image'])
         assert.equal(jobs.built, 2)

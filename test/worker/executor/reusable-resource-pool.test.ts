@@ -306,7 +306,7 @@ test('sandbox reuse: a build directory is reused only if the previous build did 
   await run('')
   const plain = join(builds.directory, 'plain')
   directories.make(plain, { isSealed: false })
-  assert.deepEqual([readdirSync(plain), statSync(plain).mode & 0o777], [[], 0o711])
+  assert.deepEqual([readdirSync(plain), statSync(plain).mode & 0o777], [[], 0o700])
   await directories[Symbol.asyncDispose]()
   assert.deepEqual(
     readdirSync(builds.directory).filter((name) => /^(?:spare|attempt)-/.test(name)),

@@ -1,5 +1,6 @@
 /** The system calls that the seccomp filter denies, on each ABI that the machine supports. */
 import assert from 'node:assert/strict'
+import { readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lacks } from '../../support/needs.ts'
@@ -26,8 +27,8 @@ const EXPECTED = {
   'fchownat 1000:-1': 'done',
   'openat 4755': 'done',
   'openat without O_CREAT': 'done',
-  openat2: 'ENOSYS',
-  'mknodat 4755': 'EPERM',
+  openat2: 'EINVAL',
+  'mknodat 4755': 'done',
   fsetxattr: 'ENOTSUP',
   flistxattr: 'ENOTSUP',
   'socket unix': 'done',
@@ -62,13 +63,10 @@ for (const network of [false, true])
       await using builds = await Builds.open()
       if (builds.sandbox.isFiltered !== true) return context.skip(whyNot('helper', builds))
       const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
-      const text = await builds.output(
-        'cc -O1 -o calls /build/in/calls.c && ./calls && find . -perm /6000',
-        {
-          network,
-          inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
-        },
-      )
+      const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
+        network,
+        inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
+      })
       const answers = Object.fromEntries(
         text
           .trim()
@@ -99,25 +97,23 @@ perl -e 'use IO::Socket::UNIX; my $s = IO::Socket::UNIX->new(Local => "s", Liste
   )
 })
 
-test(
-  'filter: files with setuid and setgid bits get their other bits, and the log says so once @tools',
-  { skip: lacks('cc') },
-  async () => {
-    await using builds = await Builds.open()
-    const ran = await builds.run(String.raw`set -e; mkdir -p from/directory to; echo x > from/file
-      tar -c --mode=6751 -C from file directory | tar -xp -C to; cd to
-      install -m 4711 file installed
-      touch absolute; chmod 2640 $PWD/absolute
-      perl -e 'use Fcntl; umask 027; sysopen F, "created", O_CREAT | O_WRONLY, 04777 or die; print F "text\n"'
-      stat -c '%a %n' *; cat created
-      perl -e 'chmod 04755, $_ or print "$!\n" for qw(absent /usr/bin/env /proc/self/exe /proc/1/fd/2)'
-      perl -e 'use Fcntl; sysopen F, "/proc/self/mem", O_CREAT | O_RDWR, 04777 or print "$!\n"'`)
-    assert.deepEqual(ran.stdout.trim().split('\n'), [
-      ...['640 absolute', '750 created', '751 directory', '751 file', '711 installed', 'text'],
-      ...['No such file or directory', 'Read-only file system'],
-      ...['Too many levels of symbolic links', 'Too many levels of symbolic links'],
-      'Operation not permitted',
-    ])
-    assert.match(ran.stderr, /^mesh: the sandbox drops setuid and setgid bits.*\n$/)
-  },
-)
+test('filter: setuid and setgid bits are kept, take no effect, and leave no sandbox @tools', async () => {
+  await using builds = await Builds.open()
+  const { build, directory } = await builds.start(String.raw`set -e; mkdir -p from/directory to
+    echo x > from/file; tar -c --mode=6751 -C from file directory | tar -xp -C to; cd to
+    install -m 4711 file installed; install -m 6755 file /build/out/out
+    touch changed; chmod 2640 changed; mkdir directory/below
+    perl -e 'use Fcntl; umask 027; sysopen F, "created", O_CREAT | O_WRONLY, 04777 or die'
+    tar -c --sort=name * | tar -tv | awk '{ print $1, $NF }' > ../seen
+    grep ' rw[, ]' /proc/mounts | grep -v nosuid > ../unguarded || :`)
+  await build.outcome
+  const read = (name: string): string => readFileSync(join(directory, 'work', name), 'utf8')
+  assert.deepEqual(read('seen').trim().split('\n'), [
+    ...['-rw-r-S--- changed', '-rwsr-x--- created', 'drwsr-s--x directory/'],
+    ...['drwxr-sr-x directory/below/', '-rwsr-s--x file', '-rws--x--x installed'],
+  ])
+  assert.equal(read('unguarded'), '')
+  const { mode, uid } = statSync(directory)
+  assert.deepEqual([mode & 0o7777, uid], [0o700, process.geteuid?.()])
+  assert.equal(statSync(join(directory, 'out/out')).mode & 0o7777, 0o755)
+})

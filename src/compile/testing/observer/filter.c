@@ -64,7 +64,7 @@ static const uint32_t ALLOWED_IOCTLS[] = {TCGETS, 0x802c542a /* TCGETS2 */, TIOC
 static const uint32_t LOCK_COMMANDS[] = {
 	F_GETLK, F_SETLK, F_SETLKW, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW, F_SETLEASE};
 
-/* The calls with a mode, and its position. The sandbox drops the setuid and setgid bits. */
+/* The calls with a mode, and its position. In the sandbox, the setuid and setgid bits have no effect. */
 static const short MODES[][2] = {
 #ifdef SYS_open
 	{SYS_chmod, 1}, {SYS_creat, 1}, {SYS_mknod, 1},
