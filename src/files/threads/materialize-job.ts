@@ -98,8 +98,6 @@ export function* materializeJob(input: MaterializeInput): Generator<undefined, M
 
 class Linker {
   readonly pooled = { count: 0, bytes: 0 }
-  /** Replacement link sources for store files that reached the hard link limit, by their path in the store. */
-  readonly #copies = new Map<string, string>()
   readonly #attributes: TreeAttributes
   readonly #pool: string | undefined
   #canShare = true
@@ -128,14 +126,12 @@ class Linker {
   }
 
   *#linkToStore(file: FileToPlace): Generator<undefined, void> {
-    const { from, to } = file
     try {
-      linkSync(this.#copies.get(from) ?? from, to)
+      linkSync(file.from, file.to)
     } catch (error) {
       // The file has reached the hard link limit (65,000 on ext4).
       if (!hasCode(error, 'EMLINK')) throw error
       yield* this.#copy(file)
-      this.#copies.set(from, to)
     }
   }
 

@@ -15,7 +15,7 @@ import type { Lease } from '../../wire/work/work-messages.ts'
 import type { BuildInput } from '../executor/executor.ts'
 import type { GuestSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import { imageRoot } from '../inputs/image-root.ts'
-import type { MaterializedTrees } from '../inputs/materialized.ts'
+import { JobInodes, type MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
@@ -164,14 +164,16 @@ export async function materializeInputs(
 ): Promise<MaterializedInputs> {
   using held = new DisposableStack()
   const linked = action.argv[0] === NIX_STORE_BUILDER ? 'object' : 'link'
+  // The client of a compile checks the identity of the files that it has read. Nix objects are always separate.
+  const job = linked === 'object' || isCompile(action) ? undefined : new JobInodes()
   const hold = async (acquiring: ReturnType<typeof trees.acquire>): Promise<string> =>
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
-    hold(trees.acquire(entry, linked))
+    hold(trees.acquire(entry, linked, job))
   // Ordinary file modes need a copy of each file. A compiler only reads its files.
-  const layered = linked === 'object' || isCompile(action) ? linked : 'layer'
+  const layered = job === undefined ? linked : 'layer'
   const layerOf: PathOf = (entry) =>
-    hold(action.vm ? trees.acquire(entry, layered) : trees.acquireLayer(entry, layered))
+    hold(action.vm ? trees.acquire(entry, layered, job) : trees.acquireLayer(entry, layered, job))
   const inputs: BuildInput[] = []
   const isOverlaid = mayOverlay && trees.hasWritable && isRemoteAction(action)
   let overlay: string | undefined

@@ -12,6 +12,8 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, isDiskFull } from '../../base/errors.ts'
+import { LinkedFiles, markOf } from '../../files/duplicate-file-detector.ts'
+import { KeySet } from '../../files/key-set.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -66,13 +68,33 @@ interface Materialised {
   release(): void
 }
 
+/** The inputs and layers that one job has acquired so far. The next one shares no inode with them. */
+export class JobInodes {
+  readonly #links = new Map<How, LinkedFiles>()
+  readonly #counts = new Map<string, number>()
+
+  /** Each kind of tree links to other files: to the store's, or to copies with its own mode, time and owner. */
+  linksOf(how: How): LinkedFiles {
+    const links = this.#links.get(how) ?? new LinkedFiles()
+    this.#links.set(how, links)
+    return links
+  }
+
+  /** Returns how often the job has asked for this tree before. */
+  countUse(key: string): number {
+    const count = this.#counts.get(key) ?? 0
+    this.#counts.set(key, count + 1)
+    return count
+  }
+}
+
 export interface MaterializedTrees extends AsyncDisposable {
   /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
-  acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
+  acquire(entry: MountableEntry, how?: Linked, job?: JobInodes): Promise<Materialised>
   /** Like `acquire`, for the object of Nix or Guix with this base name. Equal files of objects are separate files. */
   acquireObject(entry: MountableEntry, name: string): Promise<Materialised>
   /** Like `acquire`, for a layer of the image that a sandbox mounts as its root. */
-  acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised>
+  acquireLayer(entry: DirEntry, how: Linked, job?: JobInodes): Promise<Materialised>
   /** Whether writable trees are supported, which requires a sandbox that can mount overlays. */
   readonly hasWritable: boolean
   /** Materializes a tree with writable files owned by the build user. Use it only as the lower layer of an overlay. */
@@ -104,10 +126,16 @@ interface TreesDeps {
   readonly makeRoom?: (sizeBytes: number) => Promise<void>
 }
 
+interface AssembledTree {
+  readonly tree: CachedTree
+  /** The keys of the files that it links to. */
+  readonly links: KeySet
+}
+
 /** A complete tree, or one that is being assembled, which all builds with that input share. */
 interface SharedTree {
   readonly key: string
-  readonly assembled: Promise<CachedTree>
+  readonly assembled: Promise<AssembledTree>
   tree?: CachedTree
   useCount: number
 }
@@ -138,7 +166,7 @@ class Trees implements MaterializedTrees {
   readonly #needsOwnedLayers: boolean
   readonly #pool: WritableCopyPool
   readonly #cache: TreeCache
-  /** By digest, kind of materialization, and the name of a Nix object. */
+  /** By digest, kind of materialization, the name of a Nix object, and the number of equal inputs before it in its job. */
   readonly #shared = new Map<string, SharedTree>()
   readonly #sharedOf = new WeakMap<CachedTree, SharedTree>()
   #pathCount = 0
@@ -185,58 +213,80 @@ class Trees implements MaterializedTrees {
     if (left.length > 0) this.#remove(stale)
   }
 
-  async acquire(entry: MountableEntry, how: Linked = 'link'): Promise<Materialised> {
-    if (entry.kind === 'file') {
-      const path = await this.#store.pathOf(entry.digest, entry.executable)
-      if (path === undefined) throw notInStoreError(entry)
-      return { path, release: () => undefined }
-    }
-    return await this.#acquire(entry, how)
+  async acquire(
+    entry: MountableEntry,
+    how: Linked = 'link',
+    job?: JobInodes,
+  ): Promise<Materialised> {
+    if (entry.kind === 'dir') return await this.#acquire(entry, how, { job })
+    if (job?.linksOf('link').tryAdd(KeySet.of(markOf(entry))) === false)
+      return await this.#acquireInTree(entry, 'file', 'link', job)
+    const path = await this.#store.pathOf(entry.digest, entry.executable)
+    if (path === undefined) throw notInStoreError(entry)
+    return { path, release: () => undefined }
   }
 
-  async acquireObject(entry: MountableEntry, name: string): Promise<Materialised> {
-    if (entry.kind === 'dir') return await this.#acquire(entry, 'object', name)
-    // The store's own file may also be in another object, so a single file gets a tree around it.
+  acquireObject(entry: MountableEntry, name: string): Promise<Materialised> {
+    return entry.kind === 'dir'
+      ? this.#acquire(entry, 'object', { name })
+      : this.#acquireInTree(entry, name, 'object')
+  }
+
+  /** A single file gets a tree around it where the store's own file may be in another input too. */
+  async #acquireInTree(
+    entry: Entry,
+    name: string,
+    how: Linked,
+    job?: JobInodes,
+  ): Promise<Materialised> {
     const listing = encodeTree([{ name, entry }])
     const ref = refOfBytes(listing)
     if (!(await this.#store.has(ref.digest))) await this.#store.put(listing, ref)
-    const tree = await this.#acquire({ kind: 'dir', ...ref }, 'object')
+    const tree = await this.#acquire({ kind: 'dir', ...ref }, how, { job })
     return { ...tree, path: join(tree.path, name) }
   }
 
-  acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised> {
-    return this.#acquire(entry, this.#needsOwnedLayers ? 'owned' : how)
+  acquireLayer(entry: DirEntry, how: Linked, job?: JobInodes): Promise<Materialised> {
+    return this.#acquire(entry, this.#needsOwnedLayers ? 'owned' : how, { job })
   }
 
   acquireWritable(entry: DirEntry): Promise<Materialised> {
     return this.#acquire(entry, 'writable')
   }
 
-  async #acquire(entry: DirEntry, how: How, name = ''): Promise<Materialised> {
-    const key = `${entry.digest}.${how}.${name}`
+  async #acquire(
+    entry: DirEntry,
+    how: How,
+    { name = '', job }: { readonly name?: string; readonly job?: JobInodes | undefined } = {},
+  ): Promise<Materialised> {
+    const kind = `${entry.digest}.${how}.${name}`
+    const key = `${kind}.${job?.countUse(kind) ?? 0}`
+    const beside = job?.linksOf(how)
     for (;;) {
-      const shared = this.#shared.get(key) ?? this.#share(key, entry, how)
+      const shared = this.#shared.get(key) ?? this.#share(key, entry, how, beside)
       if (shared.useCount++ === 0 && shared.tree !== undefined) this.#cache.use(shared.tree)
-      const tree = await shared.assembled
+      const { tree, links } = await shared.assembled
       let isReleased = false
       const release = (): void => {
         if (!isReleased && --shared.useCount === 0) this.#cache.release(tree)
         isReleased = true
       }
-      if (this.#cache.isValid(tree)) return { path: tree.root.path, release }
-      // The tree is too old, or may link to a damaged blob. Builds that have it keep it.
+      if (this.#cache.isValid(tree) && beside?.tryAdd(links) !== false)
+        return { path: tree.root.path, release }
+      // The tree is too old, may link to a damaged blob, or shares a file with another input. Builds that have it keep
+      // it. Otherwise the next assembly takes a valid one, and replaces only the shared files.
       this.#unshare(shared)
       release()
     }
   }
 
-  #share(key: string, entry: DirEntry, how: How): SharedTree {
-    const assembled = this.#assemble(entry, this.#attributes[how], { mayReuse: true }).then(
-      (tree) => {
+  #share(key: string, entry: DirEntry, how: How, beside: LinkedFiles | undefined): SharedTree {
+    const assembled = this.#assemble(entry, this.#attributes[how], { mayReuse: true, beside }).then(
+      ({ tree, links }) => {
         shared.tree = tree
         this.#sharedOf.set(tree, shared)
         this.#cache.use(tree)
-        return tree
+        return { tree, links }
       },
       (error: unknown) => {
         this.#unshare(shared)
@@ -257,8 +307,8 @@ class Trees implements MaterializedTrees {
   async #assemble(
     entry: DirEntry,
     attributes: TreeAttributes,
-    { mayReuse }: { readonly mayReuse: boolean },
-  ): Promise<CachedTree> {
+    { mayReuse, beside }: { readonly mayReuse: boolean; readonly beside: LinkedFiles | undefined },
+  ): Promise<AssembledTree> {
     const newPath = ({ digest }: BlobRef): string =>
       join(this.#directory, 'tree', `${digest}.${++this.#pathCount}`)
     const placer = new FilePlacer(
@@ -267,25 +317,30 @@ class Trees implements MaterializedTrees {
     )
     const assembly = new TreeAssembly(
       { cache: this.#cache, listings: this.#listings, placer, newPath },
-      { attributes, nowMs: this.#clock.nowMs(), mayReuse },
+      { attributes, nowMs: this.#clock.nowMs(), mayReuse, beside },
     )
     const path = newPath(entry)
     try {
-      return await assembly.run(entry, path)
+      return { tree: await assembly.run(entry, path), links: assembly.links }
     } catch (error) {
       await runJob(this.#workers, 'remove-tree', path)
-      if (mayReuse && isDiskFull(error)) await this.#giveWayTo(entry, attributes)
+      if (mayReuse && isDiskFull(error))
+        await this.#giveWayTo(entry, attributes, assembly.duplicateBytes)
       else if (!assembly.hasReused) throw error
       this.#log.debug({ err: error, path }, 'tree is assembled again')
-      return this.#assemble(entry, attributes, { mayReuse: false })
+      return this.#assemble(entry, attributes, { mayReuse: false, beside })
     }
   }
 
-  async #giveWayTo(entry: DirEntry, { owner, isSeparate = false }: TreeAttributes): Promise<void> {
+  async #giveWayTo(
+    entry: DirEntry,
+    { owner, isSeparate = false }: TreeAttributes,
+    duplicateBytes: number,
+  ): Promise<void> {
     await this.trim()
     const hasCopies = owner !== undefined || isSeparate
     const copied = hasCopies ? await listReachableBlobs(this.#store, [entry]) : []
-    await this.#makeRoom?.(copied.reduce((sum, { size }) => sum + size, 0))
+    await this.#makeRoom?.(copied.reduce((sum, { size }) => sum + size, duplicateBytes))
   }
 
   #newTemporary(): string {

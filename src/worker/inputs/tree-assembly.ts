@@ -4,7 +4,12 @@
  */
 import { mkdirSync, unlinkSync } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
-import { DuplicateFileDetector, markOf, NO_MARK } from '../../files/duplicate-file-detector.ts'
+import {
+  DuplicateFileDetector,
+  NO_MARK,
+  type LinkedFiles,
+} from '../../files/duplicate-file-detector.ts'
+import type { KeySet } from '../../files/key-set.ts'
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
@@ -50,27 +55,40 @@ interface TreeAssemblyOptions {
   readonly attributes: TreeAttributes
   readonly nowMs: number
   readonly mayReuse: boolean
+  /** The files that the job's other inputs link to, and that this tree must therefore copy. */
+  readonly beside: LinkedFiles | undefined
 }
 
 export class TreeAssembly {
   /** Whether a directory of another tree was taken, or an attempt at that failed. */
   hasReused = false
+  /** The size of the duplicates that were found so far. */
+  duplicateBytes = 0
   readonly #deps: TreeAssemblyDeps
   readonly #attributes: TreeAttributes
   readonly #mayReuse: boolean
   readonly #generation: number
-  readonly #duplicates = new DuplicateFileDetector()
+  readonly #duplicates: DuplicateFileDetector
   #root: DiskDirectory | undefined
   #sinceMs: number
   #createdCount = 0
   #stepCount = 0
 
-  constructor(deps: TreeAssemblyDeps, { attributes, nowMs, mayReuse }: TreeAssemblyOptions) {
+  constructor(
+    deps: TreeAssemblyDeps,
+    { attributes, nowMs, mayReuse, beside }: TreeAssemblyOptions,
+  ) {
+    this.#duplicates = new DuplicateFileDetector(beside)
     this.#deps = deps
     this.#attributes = attributes
     this.#mayReuse = mayReuse
     this.#sinceMs = nowMs
     this.#generation = deps.cache.generation
+  }
+
+  /** The keys of the files that the tree links to. */
+  get links(): KeySet {
+    return this.#duplicates.links
   }
 
   /** On failure the caller removes `path`. */
@@ -204,7 +222,7 @@ export class TreeAssembly {
     await removeTree(path)
   }
 
-  /** Registers the files of a taken directory, and replaces those that share an inode with another file of the tree. */
+  /** Registers the files of a taken directory, and replaces those that share an inode with another file of the job. */
   async #separateDuplicates(taken: DiskDirectory): Promise<void> {
     const { placer } = this.#deps
     for (const [directory, indexes] of this.#duplicates.addPlaced(taken.all())) {
@@ -216,7 +234,8 @@ export class TreeAssembly {
         const { name, entry } = listing[at] ?? {}
         if (entry?.kind !== 'file') throw new Error(`entry ${at} of ${path} is not a file`)
         unlinkSync(`${path}/${name}`)
-        directory.marks[at] = markOf(entry, { isCopied: true })
+        directory.marks[at] = NO_MARK
+        this.duplicateBytes += entry.size
         await placer.add({ to: `${path}/${name}`, entry, isCopied: true })
         await this.#step()
       }
@@ -234,8 +253,10 @@ export class TreeAssembly {
       this.#createdCount++
       if (entry.kind === 'dir') await this.#place(entry, { parent: directory, name }, depth + 1)
       else {
-        const isCopied = entry.kind === 'file' && this.#duplicates.needsCopy(entry)
-        if (entry.kind === 'file') directory.marks[at] = markOf(entry, { isCopied })
+        const mark = entry.kind === 'file' ? this.#duplicates.add(entry) : NO_MARK
+        const isCopied = entry.kind === 'file' && mark === NO_MARK
+        directory.marks[at] = mark
+        if (isCopied) this.duplicateBytes += entry.size
         await placer.add({ to: `${path}/${name}`, entry, isCopied })
       }
     }
