@@ -11,6 +11,7 @@ import { lacks } from '../support/needs.ts'
 import { RELEASE_0_3, RELEASE_0_4, releasedPrograms } from './released.ts'
 
 const MODE = 'stat -c %a /opt/word'
+const SETUID = ': > file; chmod 4755 file; stat -c %a file'
 /** Prints what the sandbox provides. If that changes, increment a number in src/wire/jobs/sandbox-revision.ts. */
 const SURVEY = `umask; id; uname -n; env | grep -v -e ^MESH_ -e ^BUILDTOKEN | sort; cat /etc/passwd /etc/group /etc/hosts
 stat -c '%n %A %u' /* /build/* /dev/* /etc/* /opt/* /sys/*/*/* 2>&1; :`
@@ -87,6 +88,7 @@ test(
 
     await t.test('a result is a hit only for the sandbox that made it', async () => {
       assert.equal(await modeOn(['w4', 'writable-images']), '644 built')
+      assert.equal(await modeOn(['now']), '644 built')
       assert.equal(await modeOn(['now']), '644 cached')
       assert.equal(await modeOn(['w3']), '444 built')
       assert.equal(await modeOn(['w3']), '444 cached')
@@ -94,7 +96,7 @@ test(
       assert.equal(await build('echo host', {}), 'host cached')
     })
 
-    await t.test('a job sees the same as in the release with the same revisions', async () => {
+    await t.test('a job sees the same files, devices and variables as in 0.4', async () => {
       for (const needs of [{ image: ['extra', 'base'] }, {}]) {
         const seenOn = (name: string) =>
           build(`${SURVEY} # ${name}`, { ...needs, features: [name] })
@@ -107,6 +109,14 @@ test(
       await w3.stop()
       await untilOffline('w3')
       assert.equal(await modeOn([], 'last'), '644 built')
+    })
+
+    await t.test('a result with a dropped setuid bit is no hit for this version', async () => {
+      for (const needs of [{ image: ['extra', 'base'] }, {}]) {
+        const seenOn = (name: string) => build(SETUID, { ...needs, features: [name] })
+        assert.equal(await seenOn('w4'), '755 built')
+        assert.equal(await seenOn('now'), '4755 built')
+      }
     })
 
     await t.test("Bazel's actions are cached, whichever version runs them", async () => {

@@ -5,16 +5,22 @@
 import { isCompile } from './compile-action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from './derivation.ts'
 
-/** For jobs with the host's tools. It is part of the digest of the userland. */
-export const HOST_SANDBOX_REVISION = 1
+/**
+ * For jobs with the host's tools. It is part of the digests of the userland and of the host's files.
+ *
+ * 1. Setuid and setgid bits are dropped, and equal inputs may share an inode.
+ * 2. Since 0.8: those bits are kept, and each input file has its own inode.
+ */
+export const HOST_SANDBOX_REVISION = 2
 
 /**
  * For jobs in an image. It is part of the action's fingerprint.
  *
  * 1. The image's files are read-only, and /etc has the worker's `services` and `protocols`.
  * 2. Since 0.4: the files have ordinary modes, and there are /dev/tty and the CPUs in /sys.
+ * 3. Since 0.8: setuid and setgid bits are kept, and each file of the inputs and layers has its own inode.
  */
-export const IMAGE_SANDBOX_REVISION = 2
+export const IMAGE_SANDBOX_REVISION = 3
 
 /** A revision for images. Undefined if it is unknown, as in the actions of a root of 0.4 or earlier. */
 export type SandboxRevision = number | undefined

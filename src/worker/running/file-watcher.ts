@@ -3,6 +3,7 @@ import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
@@ -61,7 +62,7 @@ export async function startFileWatcher(
     if (kind === 'changed') listener.changed(line.slice('changed '.length))
     else
       listener.scanned({
-        digest: sha256(JSON.stringify([mounts, sum])),
+        digest: sha256(JSON.stringify([HOST_SANDBOX_REVISION, mounts, sum])),
         newestWallMs: Number(newest),
         unwatchedCount: Number(unwatched),
       })
