@@ -43,7 +43,9 @@ export function explainCacheMisses({ jobs, graph, earlier }: GraphComparison): M
 }
 
 /** Returns why a derivation never uses the action cache, if that is the case. */
-function ownReason({ run }: Derivation): string | undefined {
+function ownReason({ run, network }: Derivation): string | undefined {
+  if (run.cache === false && network)
+    return 'it has network access, and uses the action cache only with run.cache = true or --cache'
   if (run.cache === false) return 'it does not use the action cache (cache = false)'
   return (run.credentials ?? []).length > 0 && run.cache !== true
     ? 'it uses secrets, and does not use the action cache'

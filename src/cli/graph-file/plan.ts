@@ -196,6 +196,9 @@ class DerivationPlan {
       },
       placed,
     )
+    const network = this.#network(own, path) ?? this.#network(defaults, ['defaults']) ?? false
+    // What a build reads from the network is not part of its key.
+    const cache = run.cache ?? (network ? false : undefined)
     // Spreads come last, because properties after a spread are added one by one, which is ten times slower.
     return {
       name: this.#name,
@@ -208,7 +211,7 @@ class DerivationPlan {
       system,
       hosts: needs.host ?? [],
       variants,
-      network: this.#network(own, path) ?? this.#network(defaults, ['defaults']) ?? false,
+      network,
       sealed,
       needs: {
         cpus: cpusOf(needs.cpus),
@@ -225,7 +228,7 @@ class DerivationPlan {
         ...(run.fatal === undefined ? {} : { fatal: run.fatal }),
         ...(run.verify === undefined ? {} : { verify: run.verify }),
         ...(run.credentials === undefined ? {} : { credentials: run.credentials }),
-        ...(run.cache === undefined ? {} : { cache: run.cache }),
+        ...(cache === undefined ? {} : { cache }),
       },
       where: formatPosition(this.#parsedFile, this.#parsedFile.positions.find('key', path)),
       lines: this.#lines(own),
