@@ -21,7 +21,7 @@ import { openMesh, until, type Daemon, type Desk, type Mesh } from './meshes.ts'
 import { SeveralRoots } from './roots/several-roots.ts'
 
 const KEYS = Array.from({ length: 10 }, (_, at) => `key${at}`)
-const RANDOM = ['run', '--', 'cat', '/proc/sys/kernel/random/uuid']
+const RANDOM = ['run', '--cache', '--', 'cat', '/proc/sys/kernel/random/uuid']
 
 const cacheCall = ({ file }: Daemon, method: string, key: string, body?: string) =>
   send(`http://mesh/cache/main/${key}`, { socketPath: file.socket, method }, body)

@@ -166,16 +166,16 @@ test('run: the command goes to a worker that has its program', options, async (t
     (await desk.mesh('run', ...args)).stdout
 
   for (const n of ['1', '2', '3']) {
-    assert.equal(await output('--', 'rare', n), 'v1 w2\n')
+    assert.equal(await output('--cache', '--', 'rare', n), 'v1 w2\n')
     assert.equal(await output('--', '/usr/local/bin/rare', n), 'v1 w2\n')
   }
   await change(desk, () => equipped.install('bin/rare', version('v2')))
-  assert.equal(await output('--', 'rare', '1'), 'v2 w2\n')
+  assert.equal(await output('--cache', '--', 'rare', '1'), 'v2 w2\n')
   const missing = await desk.mesh('run', '--', 'on-no-worker')
   assert.equal(missing.code, 127)
   assert.match(missing.stderr, /on-no-worker: not found/)
 
-  const random = ['--', 'cat', '/proc/sys/kernel/random/uuid']
+  const random = ['--cache', '--', 'cat', '/proc/sys/kernel/random/uuid']
   const first = await output(...random)
   assert.deepEqual(await desk.mesh('run', ...random).then((it) => [it.stdout, it.stderr]), [
     first,
@@ -184,7 +184,7 @@ test('run: the command goes to a worker that has its program', options, async (t
   const onTerminal = await run('script', ['-qec', `${MESH} run ${random.join(' ')}`, '/dev/null'], {
     env: desk.env,
   })
-  assert.match(onTerminal.stdout, /mesh: this result is from the cache; --no-cache runs/)
+  assert.match(onTerminal.stdout, /mesh: this result is from the cache; add --no-cache to run/)
   const second = await output('--no-cache', ...random)
   assert.notEqual(second, first)
   assert.equal(await output(...random), second)

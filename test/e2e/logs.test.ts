@@ -105,11 +105,11 @@ for (const [command, code, out, err] of COMMANDS)
     `logs: mesh run ${command.join(' ')} behaves as if run locally`,
     { timeout: 60_000 },
     async () => {
-      const ran = await desk.mesh('run', '--unsealed', '--', ...command)
+      const ran = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
       assert.deepEqual([ran.code, ran.stdoutBytes.toString('latin1')], [code, out], ran.stderr)
       if (typeof err === 'string') assert.equal(ran.stderr, err)
       else assert.match(ran.stderr, err)
-      const again = await desk.mesh('run', '--unsealed', '--', ...command)
+      const again = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
       assert.deepEqual(again, ran)
       assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
     },

@@ -37,8 +37,18 @@ test(
       assert.deepEqual([ran.code, ran.stdout], [0, 'inside\n'], ran.stderr)
     }
 
-    const printing = ['run', '--unsealed', '--', 'sh', '-c', 'echo printed']
-    const writing = ['run', '--unsealed', '-o', 'file', '--', 'sh', '-c', 'echo written > file']
+    const printing = ['run', '--cache', '--unsealed', '--', 'sh', '-c', 'echo printed']
+    const writing = [
+      'run',
+      '--cache',
+      '--unsealed',
+      '-o',
+      'file',
+      '--',
+      'sh',
+      '-c',
+      'echo written > file',
+    ]
     for (const command of [printing, writing])
       assert.equal((await mesh.desk(w1).mesh(...command)).code, 0)
     const failed = await ann.mesh('run', '--unsealed', '--', 'sh', '-c', 'echo the reason; exit 3')

@@ -30,7 +30,7 @@ async function refusal(desk: Desk, ...args: readonly string[]): Promise<string> 
 }
 
 async function output(desk: Desk, image: string, script = 'greet'): Promise<string> {
-  const ended = await desk.mesh('run', '--image', image, '--', 'sh', '-c', script)
+  const ended = await desk.mesh('run', '--cache', '--image', image, '--', 'sh', '-c', script)
   assert.equal(ended.code, 0, ended.stderr)
   return ended.stdout
 }

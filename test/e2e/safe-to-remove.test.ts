@@ -54,7 +54,7 @@ test('safe to remove: a worker that cannot reach the root does not report a fini
   const options = { name: 'w', role: 'worker', parents: [root] }
   const worker = await mesh.start(options)
   await mesh.desk(root).untilReady('w')
-  await succeed(mesh.desk(worker), 'run', '--', 'echo', TEXT)
+  await succeed(mesh.desk(worker), 'run', '--cache', '--', 'echo', TEXT)
   await worker.stop()
   await root.stop()
   // After a restart, only the root can tell the worker which of its blobs are outputs.

@@ -1,12 +1,11 @@
 /**
- * `mesh run`: runs one command on the mesh as if it ran locally, passing through stdout, stderr and the exit code.
+ * `mesh run`: runs one command on the mesh as if it ran locally, passing through its standard streams and the exit code.
  *
  * The command becomes a derivation with one input tree and one output directory, both using relative paths. A shell
  * script copies the inputs into the working directory, runs the command and collects the outputs. The command is passed
  * as the script's arguments, so no quoting is needed.
  */
-import { existsSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname, join, relative, resolve } from 'node:path'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { OutputHold } from '../../client/submit/output-hold.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
@@ -32,7 +31,21 @@ import { errorJson } from '../../base/error-report.ts'
 import { errorLines, toClientErrorReport } from '../../client/invocation/report-error.ts'
 import { checkWritable } from '../../client/outputs/output-directory.ts'
 import { ProjectInputFinder } from '../../compile/cc/project-input-finder.ts'
-import { inferInputFiles, isPathUnder, missingInputHint } from '../run/run-inputs.ts'
+import { randomId } from '../../base/random.ts'
+import { verifyBlobStream } from '../../files/verify-blob-stream.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { refOfBytes } from '../../wire/core/digest.ts'
+import { chooseInputs } from '../run/named-paths.ts'
+import {
+  chmodScript,
+  parseRunReport,
+  readInputModes,
+  readUmask,
+  type Modes,
+  type RunReport,
+} from '../run/run-modes.ts'
+import { StandardInput } from '../run/standard-input.ts'
+import { isPathUnder, missingInputHint } from '../run/run-inputs.ts'
 import { downloadRunOutputs } from '../run/run-outputs.ts'
 import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
 import { submitGraph, thisSystem } from '../../client/submit/submission.ts'
@@ -59,9 +72,18 @@ import { offerSources } from '../../client/upload/source-offers.ts'
 const EXIT_MESH_FAILED = 125
 const EXIT_NOT_FOUND = 127
 
-interface Caching {
-  /** Runs the command even if it has a cached result, and replaces that result. */
-  readonly isUncached: boolean
+/** Maximum size of the list of the outputs' modes. */
+const REPORT_BYTES_MAX = 256 * 1024 * 1024
+/** After a command that took this long, a terminal is told about `--cache`. */
+const SLOW_COMMAND_MS = 10_000
+
+/** `replace` runs the command even if it has a cached result, and caches the new one. */
+type Caching = 'none' | 'use' | 'replace'
+
+/** The working directory as the job gets it. */
+interface SentFiles {
+  readonly sent: Entry | undefined
+  readonly sentModes: Modes
 }
 
 export async function run(context: Context, args: Arguments): Promise<number> {
@@ -88,17 +110,17 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const project = new ProjectInputFinder(context.cwd)
-  const inputs = [
-    // A path that is both input and output may be missing on the first run.
-    ...args
-      .all('input')
-      .map((path) => relativePath('-i', path))
-      .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
-    // An output of an earlier run never becomes an input implicitly.
-    ...inferInputFiles(context.cwd, args.operands, args.all('input'), project).filter(
-      (path) => !outputs.includes(path),
-    ),
-  ]
+  const inputs = chooseInputs(
+    context.cwd,
+    args.operands,
+    {
+      inputs: args.all('input').map((path) => relativePath('-i', path)),
+      outputs,
+      omitted: args.all('omit').map((path) => relative(context.cwd, resolve(context.cwd, path))),
+    },
+    project,
+  )
+  const plain = describe(args, outputs)
   const names = args.all('image')
   const system = systemOf(args)
   const images = await Promise.all(
@@ -117,15 +139,29 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   }
   const program = args.operand(0)
   const found = findOnPath(program, context.env['PATH'] ?? '')
-  let sent: Entry | undefined
+  using stdin = new StandardInput(context, say)
+  await stdin.read()
+  let files: SentFiles = { sent: undefined, sentModes: new Map() }
   await using holds = new AsyncDisposableStack()
   let hold: OutputHold | undefined
-  const submit = (requiresProgram: boolean, { isUncached }: Caching): Promise<SubmittedRun> =>
+  const submit = (requiresProgram: boolean, caching: Caching): Promise<SubmittedRun> =>
     retryIfInputsChange(async () => {
       const upload = new Upload()
-      sent = await packInputs(context, upload, inputs)
-      const plain = describe(args, outputs, sent, { isUncached })
-      const described = vm === undefined ? plain : inVirtualMachine(plain, vm)
+      files = await packInputs(context, upload, inputs)
+      const pendingInput = stdin.pending
+      const filled = withInputs(plain, {
+        inputs: files.sent,
+        mesh_chmod: addText(upload, chmodScript(files.sentModes)),
+        mesh_stdin: await stdin.addTo(upload),
+      })
+      if (outputs.length > 0 || 'mesh_stdin' in filled.inputs)
+        filled.outputs = ['mesh_report', 'out']
+      if (pendingInput !== undefined) filled.env = { ...filled.env, mesh_blocks: '1' }
+      if (caching !== 'use') filled.run = { ...filled.run, cache: false }
+      // With a key of its own, no node of any version can take the job or its result for another's.
+      if (caching === 'none')
+        filled.env = { ...filled.env, mesh_run: randomId(context.random, 'run') }
+      const described = vm === undefined ? filled : inVirtualMachine(filled, vm)
       const placed = withImageLayers(described, images, args.text('system') === undefined)
       const whole = withRequiredProgram(placed, program, found)
       const derivation = requiresProgram ? whole : { ...whole, tools: [] }
@@ -139,41 +175,53 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
           keepGoing: false,
           noWait: false,
           takesCopy: true,
-          replacesCached: isUncached && !args.flag('network'),
+          replacesCached: caching === 'replace',
         },
         notice,
       )
       holds.use(offerSources(client, upload))
       await hold?.[Symbol.asyncDispose]()
-      if (outputs.length > 0) hold = holds.use(new OutputHold(client, id))
-      return { id, derivation }
+      if (derivation.outputs.length > 1) hold = holds.use(new OutputHold(client, id))
+      return { id, derivation, pendingInput }
     }, notice)
   const output = new CommandOutputStreamer(client, context)
   const deps = { client, context, output, say, notice }
-  const execute = async (caching: Caching): Promise<readonly [FinishedRun, number]> => {
+  const follow = async (requiresProgram: boolean, caching: Caching): Promise<FinishedRun> => {
+    const result = await followRun(deps, await submit(requiresProgram, caching))
     // If no worker has the program, run anyway, so that the worker's shell produces the usual message and exit code.
-    const result =
-      (await followRun(deps, await submit(true, caching))) ??
-      (await followRun(deps, await submit(false, caching)))
+    if (result === 'no program') return follow(false, caching)
     if (result === undefined)
       throw new MeshError('MESH0001', 'the request was not followed to its end')
+    if (result !== 'has input') return result
+    await output.restart()
+    await stdin.complete()
+    notice('standard input has ended, so the command starts again with it')
+    return follow(requiresProgram, caching)
+  }
+  const execute = async (caching: Caching): Promise<readonly [FinishedRun, number]> => {
+    const result = await follow(true, caching)
     try {
-      return [result, await finish(deps, result, { outputs, sent })]
+      const { code, unreadBytes } = await finish(deps, result, { outputs, ...files })
+      stdin.leave(unreadBytes)
+      return [result, code]
     } catch (error) {
-      if (caching.isUncached || result.job?.cached !== true || !hasCode(error, 'MESH0501'))
+      if (caching !== 'use' || result.job?.cached !== true || !hasCode(error, 'MESH0501'))
         throw error
       notice('no node has the cached output, so the command runs again')
-      return execute({ isUncached: true })
+      return execute('replace')
     }
   }
-  const [followed, code] = await execute({ isUncached: args.flag('no-cache') })
+  const caching = args.flag('cache') ? (args.flag('no-cache') ? 'replace' : 'use') : 'none'
+  const [followed, code] = await execute(caching)
   const { request: ended, job } = followed
   if (job?.cached === true)
-    notice('this result is from the cache; --no-cache runs the command again')
+    notice('this result is from the cache; add --no-cache to run the command again')
+  else if (caching === 'none' && code === 0 && ended.serialMs >= SLOW_COMMAND_MS)
+    notice('this result is not cached; with --cache, an equal command reuses it')
   const hint =
     code === 0
       ? undefined
-      : missingInputHint(context.cwd, args.operands, { inputs, stderr: output.stderrTail })
+      : missingInputHint(context.cwd, args.operands, { inputs, outputs, stderr: output.stderrTail })
   if (hint !== undefined) say(hint)
   const exitCode = followed.isInterrupted && ended.state === 'cancelled' ? EXIT_INTERRUPTED : code
   // The JSON result is always the last line, and on a line of its own.
@@ -200,27 +248,43 @@ async function packInputs(
   context: Context,
   upload: Upload,
   paths: readonly string[],
-): Promise<Entry | undefined> {
+): Promise<SentFiles> {
   // A path below another input is sent as part of that input.
   const wanted = [...new Set(paths)].filter(
     (path, _, all) => !all.some((other) => other !== path && isPathUnder(path, other)),
   )
-  if (wanted.includes('')) return ingestPath(upload, context.cwd, '.')
   const entries = new Map<string, Entry>()
-  for (const path of wanted) entries.set(path, await ingestPath(upload, context.cwd, path))
-  return entries.size === 0 ? undefined : composeTree(upload, entries)
+  for (const path of wanted) entries.set(path, await ingestPath(upload, context.cwd, path || '.'))
+  return {
+    sent: entries.size === 0 ? undefined : (entries.get('') ?? composeTree(upload, entries)),
+    sentModes: readInputModes(context.cwd, wanted),
+  }
+}
+
+function addText(upload: Upload, text: string): Entry | undefined {
+  if (text === '') return undefined
+  const bytes = Buffer.from(text)
+  const ref = refOfBytes(bytes)
+  upload.addBytes(ref.digest, bytes)
+  return { kind: 'file', executable: false, ...ref }
+}
+
+function withInputs(
+  derivation: Derivation,
+  entries: Readonly<Record<string, Entry | undefined>>,
+): Derivation {
+  const inputs: Derivation['inputs'] = {}
+  for (const [name, entry] of Object.entries(entries))
+    if (entry !== undefined) inputs[name] = { kind: 'entry', entry }
+  return { ...derivation, inputs }
 }
 
 const systemOf = (args: Arguments): string =>
   args.parsed('system', normalizeSystemName, SYSTEM_FORMAT_HINT) ?? thisSystem()
 
-function describe(
-  args: Arguments,
-  outputs: readonly string[],
-  inputs: Entry | undefined,
-  { isUncached }: Caching,
-): Derivation {
-  const env: Record<string, string> = {}
+/** Returns the derivation without its inputs. */
+function describe(args: Arguments, outputs: readonly string[]): Derivation {
+  const env: Record<string, string> = { mesh_umask: readUmask() }
   for (const pair of args.all('env')) {
     const [name = '', ...rest] = pair.split('=')
     if (rest.length === 0 || !VariableName.safeParse(name).success)
@@ -250,7 +314,7 @@ function describe(
     builder: '/bin/sh',
     args: [...words, ...args.operands],
     env,
-    inputs: inputs === undefined ? {} : { inputs: { kind: 'entry', entry: inputs } },
+    inputs: {},
     outputs: ['out'],
     system: systemOf(args),
     hosts: [],
@@ -271,19 +335,28 @@ function describe(
       timeoutMs:
         args.parsed('timeout', parseDuration, 'a duration such as "30m"') ??
         DEFAULT_LIMITS.timeoutMs,
-      // Network input is not part of the cache key, so such commands are not cached.
-      ...(args.flag('network') || isUncached ? { cache: false } : {}),
       ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
     },
   }
+}
+
+async function readReport(
+  client: Client,
+  entry: Entry | undefined,
+): Promise<RunReport | undefined> {
+  if (entry?.kind !== 'file') return undefined
+  const ref = { digest: entry.digest, size: entry.size }
+  const pieces = verifyBlobStream(client.blob(ref), ref)
+  const bytes = await collectBytes(pieces, REPORT_BYTES_MAX, 'the list of the modes of the outputs')
+  return parseRunReport(Buffer.from(bytes).toString())
 }
 
 /** Delivers the command's output and files. Returns its exit code, or mesh's own if mesh failed. */
 async function finish(
   { client, context, output, say }: RunDeps,
   { request, job }: FinishedRun,
-  { outputs, sent }: { readonly outputs: readonly string[]; readonly sent: Entry | undefined },
-): Promise<number> {
+  { outputs, ...files }: SentFiles & { readonly outputs: readonly string[] },
+): Promise<{ readonly code: number; readonly unreadBytes?: number | undefined }> {
   using _ = job && warnIfRootUnreachable({ client, clock: context.clock }, job.id, say)
   if (request.state === 'done') {
     const loss = job && (await output.complete(job))
@@ -291,17 +364,18 @@ async function finish(
       throw new MeshError('MESH0501', `the output of the command is incomplete: ${loss}`, {
         hints: ['run the command again'],
       })
-    const [entry] = Object.values(request.outputs).flatMap((made) => Object.values(made))
+    const [{ out: entry, mesh_report: reported } = {}] = Object.values(request.outputs)
+    const report = await readReport(client, reported)
     if (entry !== undefined && outputs.length > 0)
       await downloadRunOutputs(
         { read: client.blob, random: context.random, say },
-        { made: entry, sent },
+        { ...files, made: entry, madeModes: report?.modes },
         {
           cwd: context.cwd,
           outputs,
         },
       )
-    return EXIT.ok
+    return { code: EXIT.ok, unreadBytes: report?.unreadBytes }
   }
   const [failure] = request.failures
   const attempt = decisiveAttempt(job?.attempts ?? [])
@@ -312,7 +386,7 @@ async function finish(
       await context.stderr.write(
         `mesh: what it left is kept: ${meshCommand(context.stderr.style, `get ${failure.kept} -o DIR`)}\n`,
       )
-    return attempt.exitCode ?? EXIT.buildFailed
+    return { code: attempt.exitCode ?? EXIT.buildFailed }
   }
   if (job !== undefined && attempt !== undefined) await output.complete(job)
   await printLines(
@@ -334,6 +408,5 @@ async function finish(
       context.stderr.style,
     ),
   )
-  if (failure?.code === 'MESH0406') return EXIT_NOT_FOUND
-  return EXIT_MESH_FAILED
+  return { code: failure?.code === 'MESH0406' ? EXIT_NOT_FOUND : EXIT_MESH_FAILED }
 }

@@ -249,11 +249,13 @@ export const COMMANDS: readonly CommandSpec[] = [
     operands: '-- CMD [ARG]...',
     operandsMin: 1,
     operandsMax: Infinity,
+    process: 'always',
     sentence:
-      'Run one command on the mesh. Files below this directory that CMD names are uploaded as inputs.',
+      'Run one command on the mesh. It gets the local files that it names, and a piped or redirected stdin.',
     examples: [
       ['mesh run -- gcc --version', 'no input, no output'],
       ['mesh run -o a.o -- gcc -c a.c -o a.o', 'uploads a.c and its headers, downloads a.o'],
+      ['mesh run -i src -- grep -rc x src', 'a directory is sent only with -i'],
     ],
     options: [
       {
@@ -268,7 +270,13 @@ export const COMMANDS: readonly CommandSpec[] = [
         short: 'o',
         value: 'PATH',
         repeatable: true,
-        text: 'an output to download; to modify a file, also name it with -i',
+        text: 'an output to download, with its modes; if it exists, it is sent too',
+      },
+      {
+        name: 'omit',
+        value: 'PATH',
+        repeatable: true,
+        text: 'run without this path, although CMD or -o names it',
       },
       { name: 'cpus', value: 'N', text: 'CPUs (default: 1)', sharedText: RUN_RESOURCES },
       { name: 'memory', value: 'SIZE', text: 'memory, such as "8 GiB"', sharedText: RUN_RESOURCES },
@@ -302,8 +310,15 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: "boot the kernel of this image (default: the worker's)",
         sharedText: RUN_VM,
       },
-      { name: 'network', text: 'with network access; such a result is not cached' },
-      { name: 'no-cache', text: 'run it even on a cache hit, and replace the cached result' },
+      { name: 'network', text: 'with network access' },
+      {
+        name: 'cache',
+        text: 'reuse and share the result; only if CMD depends on its inputs alone',
+      },
+      {
+        name: 'no-cache',
+        text: 'with --cache: run it even on a hit, and replace the cached result',
+      },
       { name: 'unsealed', text: 'not hermetic: may also run on nodes without a sandbox' },
       { name: 'keep-failed', text: 'if it fails, keep its directory: mesh get CID' },
     ],

@@ -40,6 +40,13 @@ export class CommandOutputStreamer {
     this.#context = context
   }
 
+  /** Continues with another job of the same command, as after a retry. */
+  async restart(): Promise<void> {
+    this.#stop.abort()
+    await this.#reading
+    this.#place = beginOf(undefined)
+  }
+
   /** Starts streaming an attempt's log once the attempt is building. */
   show(job: JobView): void {
     const attempt = job.attempts.findLast(({ state }) => state === 'building')

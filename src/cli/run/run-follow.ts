@@ -32,6 +32,8 @@ export interface RunDeps {
 export interface SubmittedRun {
   readonly id: string
   readonly derivation: Derivation
+  /** Set if the job lacks its standard input, and must be withdrawn when that has ended. */
+  readonly pendingInput: Promise<void> | undefined
 }
 
 export interface FinishedRun {
@@ -40,18 +42,22 @@ export interface FinishedRun {
   readonly isInterrupted: boolean
 }
 
-/** Follows the request. Returns undefined if it was withdrawn or refused because no worker has the program. */
+/** Follows the request, unless it is withdrawn or refused because no worker has the program, or its input has come. */
 export async function followRun(
   { client, context, output, say, notice }: RunDeps,
-  { id, derivation }: SubmittedRun,
-): Promise<FinishedRun | undefined> {
+  { id, derivation, pendingInput }: SubmittedRun,
+): Promise<FinishedRun | 'no program' | 'has input' | undefined> {
   using interrupts = cancelOnInterrupt({ client, context }, id, {
     onNotice: notice,
     exit: EXIT_INTERRUPTED,
   })
   let job: JobView | undefined
   let isFetching = false
-  let isWithdrawn = false
+  let withdrawal: 'no program' | 'has input' | undefined
+  const withdraw = async (why: typeof withdrawal): Promise<void> => {
+    withdrawal = why
+    await client.call('POST /api/requests/{id}/cancel', RequestView, { id })
+  }
   let lastReason: JobView['why']
   const toldHints = new Set<string>()
   let longWait: Timer | undefined
@@ -64,14 +70,12 @@ export async function followRun(
       longWait ??= context.clock.setTimer(LONG_WAIT_MS, () => {
         if (!context.stderr.isTty) say(`waiting: ${lastReason?.text}`)
       })
-    } else if (derivation.tools.length > 0 && (await isProgramMissing(client, derivation))) {
-      isWithdrawn = true
-      await client.call('POST /api/requests/{id}/cancel', RequestView, { id })
-    }
+    } else if (derivation.tools.length > 0 && (await isProgramMissing(client, derivation)))
+      await withdraw('no program')
     // Print the reason even without a terminal, since the job fails only after its wait timeout.
     else say(`waiting: ${why.text}`)
   }
-  const request = await followRequest(client, id, {
+  const following = followRequest(client, id, {
     async onEvent(event) {
       if (event.type === 'notice') (event.root === undefined ? notice : say)(event.text)
       if (event.type === 'request')
@@ -98,9 +102,14 @@ export async function followRun(
     onNotice: notice,
     signal: new AbortController().signal,
   })
+  if (pendingInput !== undefined) {
+    const hasInput = Promise.allSettled([pendingInput]).then(() => true)
+    if (await Promise.race([hasInput, following.then(() => false)])) await withdraw('has input')
+  }
+  const request = await following
   const isInterrupted = interrupts.count > 0
-  if (isWithdrawn && request?.state === 'cancelled' && !isInterrupted) return undefined
+  if (withdrawal && request?.state === 'cancelled' && !isInterrupted) return withdrawal
   const isRefused = request?.failures[0]?.code === 'MESH0301' && derivation.tools.length > 0
-  if (isRefused && (await isProgramMissing(client, derivation))) return undefined
+  if (isRefused && (await isProgramMissing(client, derivation))) return 'no program'
   return request && { request, job, isInterrupted }
 }

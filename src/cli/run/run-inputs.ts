@@ -40,12 +40,22 @@ function reachedFiles(
   }
 }
 
-/** Returns the arguments that name files under `cwd`. The program counts only if it contains a slash. */
+/**
+ * Returns the parts of a command that may be paths: its arguments, and the values in `--name=VALUE`, `@VALUE`, `-IVALUE`,
+ * `-LVALUE` and `-CVALUE`. The program counts only if it contains a slash.
+ */
+export const pathsIn = (words: readonly string[]): string[] =>
+  words.flatMap((word, at) => {
+    if (at === 0) return word.includes('/') ? [word] : []
+    const [, value] = /^(?:-[ILC]|@|[\w-]+=)(.+)$/.exec(word) ?? []
+    return value === undefined ? [word] : [word, value]
+  })
+
+/** Returns the files under `cwd` that the command names. */
 function namedFiles(cwd: string, words: readonly string[]): string[] {
-  return words.flatMap((word, at) => {
+  return pathsIn(words).flatMap((word) => {
     const path = segmentsOf(word)?.join('/')
-    if (path === undefined || path === '' || (at === 0 && !word.includes('/'))) return []
-    return isFile(cwd, path) ? [path] : []
+    return path !== undefined && isFile(cwd, path) ? [path] : []
   })
 }
 
@@ -61,7 +71,7 @@ function fileAbove(
 }
 
 /** Stats a path, ignoring all errors: most arguments are not paths and fail in many ways, such as `s/a/b/`. */
-function statOf(cwd: string, path: string): Stats | undefined {
+export function statOf(cwd: string, path: string): Stats | undefined {
   try {
     return statSync(join(cwd, path), { throwIfNoEntry: false })
   } catch {
@@ -75,26 +85,20 @@ const isFile = (cwd: string, path: string): boolean => statOf(cwd, path)?.isFile
 export function missingInputHint(
   cwd: string,
   [program = '', ...words]: readonly string[],
-  { inputs, stderr }: { readonly inputs: readonly string[]; readonly stderr: string },
+  {
+    inputs,
+    outputs = [],
+    stderr,
+  }: {
+    readonly inputs: readonly string[]
+    readonly outputs?: readonly string[]
+    readonly stderr: string
+  },
 ): string | undefined {
   const isSent = (path: string): boolean => inputs.some((input) => isPathUnder(path, input))
-  const directory = words.find((word) => {
-    const path = segmentsOf(word)?.join('/')
-    return path !== undefined && !isSent(path) && statOf(cwd, path)?.isDirectory()
-  })
-  if (directory !== undefined)
-    return `the directory ${directory} was not sent: mesh run -i ${shellQuote(directory)} -- ${program} …`
-  if (inputs.length === 0 && BUILD_TOOL.test(program))
+  if (inputs.every((path) => outputs.includes(path)) && BUILD_TOOL.test(program))
     return `no file of this directory was sent: mesh run -i . -- ${program} …`
   if (!MISSING.test(stderr)) return undefined
-  const missed = stderr
-    .split('\n')
-    .flatMap((line) => (MISSING.test(line) ? line.split(/[\s:'"‘’]+/) : []))
-  const output = namedFiles(cwd, [program, ...words]).find(
-    (file) => !isSent(file) && missed.includes(file),
-  )
-  if (output !== undefined)
-    return `${output} is an output, and so was not sent: mesh run -i ${shellQuote(output)} -o ${shellQuote(output)} -- ${program} …`
   const above = fileAbove(cwd, [program, ...words], inputs)
   if (above !== undefined)
     return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`

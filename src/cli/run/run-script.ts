@@ -12,7 +12,11 @@ export const ORIGINAL_PATH_ENV = 'mesh_own_PATH'
  *
  * Inputs are read-only and dated 1970, so the script makes writable copies. All get one mtime, which zip can represent
  * and which keeps `make` from seeing generated files as stale. A rerun in a kept directory leaves its files unchanged.
- * An input symlink that points outside the inputs is replaced if an output directory needs its path.
+ * Outputs that exist are older, so that `make` builds them again. An input symlink that points outside the inputs is replaced if an output directory needs its path.
+ *
+ * Optional inputs are `mesh_chmod`, a script that sets the modes of the copies, and `mesh_stdin`. With `mesh_blocks`, the
+ * command reads from a pipe whose other end it holds itself. The optional output `mesh_report` gets the number of bytes
+ * left in `mesh_stdin`, and the modes of the outputs (run-modes.ts).
  *
  * The shell provides exit codes 126, 127 and 128+N. `exec` bypasses builtins, and the shell's message about a killed
  * command is kept out of stderr. Until the command exits, all script variables start with `mesh_`, to avoid overwriting
@@ -28,8 +32,10 @@ if [ -n "\${inputs-}" ] && [ -z "\${MESH_RERUN-}" ]; then
   chmod -R u+w . || exit 125
   : > "$mesh_since"
   find . "$mesh_since" ! -type l -exec touch -t 198001020000 {} + 2>/dev/null || mesh_is_new=1
+  [ -z "\${mesh_chmod-}" ] || . "$mesh_chmod"
 fi
 mkdir -p "$out" || exit 125
+umask "$mesh_umask"
 mesh_count=$1; shift
 while [ "$mesh_count" -gt 0 ]; do
   mesh_quoted=$(printf '%s.' "$1" | sed "s/'/'\\\\\\\\''/g"); mesh_made="$mesh_made '\${mesh_quoted%.}'"
@@ -37,20 +43,33 @@ while [ "$mesh_count" -gt 0 ]; do
     [ ! -L "./\${1%%/*}" ] || [ -e "./\${1%%/*}" ] || rm "./\${1%%/*}"
     mkdir -p "./\${1%/*}" || exit 125 ;;
   esac
+  [ ! -e "./$1" ] || [ -n "\${MESH_RERUN-}" ] || find "./$1" ! -type l -exec touch -t 198001011200 {} + 2>/dev/null
   shift; mesh_count=$((mesh_count - 1))
 done
-( (
+[ -z "\${mesh_stdin-}" ] || exec < "$mesh_stdin"
+mesh_command() ( (
   [ -z "\${mesh_own_out+is}" ] || export out="$mesh_own_out"
   [ -z "\${mesh_own_inputs+is}" ] || export inputs="$mesh_own_inputs"
-  unset mesh_own_out mesh_own_inputs ${ORIGINAL_PATH_ENV}
+  unset mesh_own_out mesh_own_inputs ${ORIGINAL_PATH_ENV} mesh_chmod mesh_stdin mesh_blocks mesh_report mesh_umask mesh_run
   PATH=$mesh_path
   exec "$@" 2>&3 3>&-
-); exit $? ) 3>&2 2>/dev/null || exit
+); exit $? )
+if [ -n "\${mesh_blocks-}" ] && [ -z "\${MESH_RERUN-}" ]; then : | mesh_command "$@" <> /proc/self/fd/0
+else mesh_command "$@"
+fi 3>&2 2>/dev/null || exit
+[ -z "\${mesh_report-}" ] || { [ -n "\${mesh_stdin-}" ] && wc -c 2>/dev/null || echo; } > "$mesh_report" || exit 125
 eval "set -- $mesh_made"
 for path do
   if [ -e "$out/$path" ] || [ -L "$out/$path" ]; then continue; fi
   if [ ! -e "$path" ] && [ ! -L "$path" ]; then printf 'mesh: the command did not make %s\\n' "$path" >&2; exit 125; fi
-  case $path in */*) mkdir -p "$out/\${path%/*}" || exit 125 ;; esac
+  case $path in */*)
+    mkdir -p "$out/\${path%/*}" || exit 125
+    [ -w "./\${path%/*}" ] || chmod u+w "./\${path%/*}" ;;
+  esac
+  if [ -L "./$path" ]; then :
+  elif [ -d "./$path" ]; then find "./$path" ! -type l -exec stat -c '%a %n//' {} +; chmod -R u+rwX "./$path"
+  else stat -c '%a %n//' "./$path"; [ -r "./$path" ] || chmod u+r "./$path"
+  fi >> "$mesh_report" 2>/dev/null
   mv "./$path" "$out/$path" || exit 125
 done
 [ "$#$mesh_is_new" = 0 ] || exit 0

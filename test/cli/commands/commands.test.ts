@@ -322,13 +322,13 @@ test(
   },
 )
 
-test('run: a failed command gets a hint naming a directory that was not uploaded', async () => {
+test('run: a command that names a directory is refused with the option to add', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('sub/a.txt', 'a')
   const { code, stderr } = await place.mesh('run', ...here(daemon), '--', 'ls', 'sub')
-  assert.notEqual(code, 0)
-  assert.match(stderr, /the directory sub was not sent: mesh run -i 'sub' -- ls …/)
+  assert.equal(code, 125)
+  assert.match(stderr, /names the directory sub, which would not be sent[^]*add -i sub/)
 })
 
 test('submit: an input with a file-like name is rejected with a hint unless it is marked "placed"', async () => {
@@ -827,7 +827,7 @@ test('run: a log known to be empty is not downloaded', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const again = async (...command: string[]): Promise<[string, number]> => {
-    const words = ['run', ...here(daemon), '--', ...command]
+    const words = ['run', '--cache', ...here(daemon), '--', ...command]
     await place.mesh(...words)
     daemon.logReads = 0
     return [(await place.mesh(...words)).stdout, daemon.logReads]

@@ -10,17 +10,14 @@ import { Workplace } from '../mesh-process.ts'
 const read = (place: Workplace, path: string): string =>
   readFileSync(join(place.directory, path), 'utf8')
 
-test('run: a path can be both input and output, and a missing -i gets a hint', async () => {
+test('run: a path can be both input and output, also without -i', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   for (const line of ['old', 'new'])
     await place.mesh('run', '-i', 'log', '-o', 'log', '--', 'sh', '-c', `echo ${line} >> log`)
   assert.equal(read(place, 'log'), 'old\nnew\n')
-  const { stderr } = await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
-  assert.match(stderr, /log is an output, and so was not sent: mesh run -i 'log' -o 'log' -- sed/)
-  assert.equal(read(place, 'log'), 'old\nnew\n')
-  const other = await place.mesh('run', '-o', 'log', '--', 'cp', 'log_book', 'log')
-  assert.doesNotMatch(other.stderr, /is an output/)
+  await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
+  assert.equal(read(place, 'log'), 'new\n')
 })
 
 test('run: files the command did not change keep local edits, and changed files keep their mode', async () => {
@@ -90,7 +87,17 @@ test('run: a symlink inside an output directory is not written through', async (
   place.write('other/file', 'mine')
   symlinkSync('../other', join(place.directory, 'dist/link'))
   const script = 'mkdir -p dist/link; echo theirs > dist/link/file'
-  const { stderr } = await place.mesh('run', '-o', 'dist', '--', 'sh', '-c', script)
+  const { stderr } = await place.mesh(
+    'run',
+    '-o',
+    'dist',
+    '--omit',
+    'dist',
+    '--',
+    'sh',
+    '-c',
+    script,
+  )
   assert.match(stderr, /MESH0209/)
   assert.equal(read(place, 'other/file'), 'mine')
 })

@@ -16,7 +16,16 @@ import { freePort, openMesh, tcp, until, type Desk } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
 
 const draw = (desk: Desk, name: string, ...flags: string[]) =>
-  printed(desk, 'run', ...flags, '--', 'sh', '-c', `echo ${name}; od -N16 -x /dev/urandom`)
+  printed(
+    desk,
+    'run',
+    '--cache',
+    ...flags,
+    '--',
+    'sh',
+    '-c',
+    `echo ${name}; od -N16 -x /dev/urandom`,
+  )
 
 test(
   'results: a new leader has all cached results, and a replaced result stays replaced when the old leader returns',

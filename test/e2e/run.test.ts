@@ -1,0 +1,119 @@
+/** `mesh run` does what the command does alone: with its standard input, its modes, and each time. */
+import assert from 'node:assert/strict'
+import { execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { text } from 'node:stream/consumers'
+import { test } from 'node:test'
+import { promisify } from 'node:util'
+import { Workplace } from '../cli/mesh-process.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
+import { MESH } from '../support/programs.ts'
+import { openMesh, submitted } from './meshes.ts'
+
+/** In each script, `run OPTION... -- COMMAND` is either `mesh run` or the command alone. */
+const SCRIPTS = {
+  'a file': 'printf "b\\na\\n" >data; run -- sort <data',
+  'the rest of a file': 'seq 5 >data; { read a; run -- sh -c "read b; echo \\$b"; cat; } <data',
+  'a large file': 'seq 500000 >data; run -- cksum <data',
+  'a pipe with any bytes': '{ printf "\\0\\377"; seq 100000; } | run -- cksum',
+  'an empty pipe': ': | run -- wc -c; run -- wc -c </dev/null',
+  'loops over a pipe and a file':
+    'seq 2 | tee list | while read n; do run -- echo $n; done; while read n; do run -- false || echo $n; done <list',
+  'an output that exists':
+    'echo monday >log; echo "echo more >>log" >add; run -o log -- sh -c "echo tuesday >>log"; run -o log -- sh add; cat log',
+  'modes of new outputs': `run -o key -o d -- sh -c 'umask 77; echo >key; mkdir -p d/e; echo >"d/e/a
+b"; echo >d/x; chmod 4750 d/x; chmod 550 d/e d'; umask 27; run -o f -- touch f; stat -c "%a %n" key f d d/* d/e/*; chmod -R u+w d`,
+  'modes of inputs': `mkdir d; echo >d/a; echo >d/b; echo >key; chmod 600 key
+    run -o copy -o d -o key -- sh -c 'cp key copy; sed -i s/^/x/ key; chmod 640 d/a; chmod 711 d'; stat -c "%a %n" key copy d d/*`,
+  'removed outputs':
+    'mkdir -p d/e; touch d/e/old d/kept; run -o d -- sh -c "rm -r d/e; touch d/new"; ls -R d',
+  'a stale output':
+    'echo >made; touch -t 200001010000 made; echo >source; run -o made -- find source -newer made',
+}
+const RANDOM = ['--unsealed', '--', 'od', '-N16', '-x', '/dev/urandom']
+
+test('mesh run', { timeout: 240_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,worker,store' }))
+  await desk.untilReady('root')
+  const shell = async (run: string, script: string): Promise<object> => {
+    using place = new Workplace()
+    const options = { cwd: place.directory, env: desk.env }
+    const running = promisify(execFile)('sh', ['-ec', `run() { ${run}; }\n${script}`], options)
+    running.child.stdin?.end()
+    return await running
+  }
+
+  for (const [name, script] of Object.entries(SCRIPTS))
+    await t.test(`${name}: as without mesh`, async () => {
+      assert.deepEqual(
+        await shell(`${MESH} run --unsealed "$@"`, script),
+        await shell('while [ "$1" != -- ]; do shift; done; shift; "$@"', script),
+      )
+    })
+
+  const start = (script: string) =>
+    spawn(MESH, ['run', '--unsealed', '--', 'sh', '-c', script], {
+      cwd: desk.directory,
+      env: desk.env,
+    })
+
+  await t.test('a pipe that stays open does not hold up a command that reads nothing', async () => {
+    const child = start('echo ran; exit 3')
+    const [printed, [code]] = await Promise.all([text(child.stdout), once(child, 'exit')])
+    assert.deepEqual([printed, code], ['ran\n', 3])
+  })
+
+  await t.test('input that comes after the start is not lost', async () => {
+    const child = start('echo begun; sort')
+    let printed = ''
+    child.stdout.on('data', (bytes: Buffer) => (printed += bytes.toString()))
+    await once(child.stdout, 'data')
+    child.stdin.end('b\na\n')
+    const [code] = await once(child, 'close')
+    assert.deepEqual([printed, code], ['begun\na\nb\n', 0])
+  })
+
+  await t.test('only --cache shares a result', async () => {
+    const draw = async (...flags: string[]): Promise<string> =>
+      (await desk.mesh('run', ...flags, ...RANDOM)).stdout
+    const drawn = [...(await Promise.all([draw(), draw()])), await draw('--no-cache')]
+    const cached = await draw('--cache')
+    assert.equal(new Set([...drawn, cached, await draw()]).size, 5)
+    assert.equal(await draw('--cache'), cached)
+  })
+
+  await t.test('a derivation with network access is cached only on request', async () => {
+    const cachedCounts = async (more: object): Promise<number[]> => {
+      const job = { builder: '/bin/sh', args: ['-c', ':>$out'], sealed: false, network: true }
+      desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { job: { ...job, ...more } } }))
+      const submit = async () =>
+        submitted(await desk.mesh('submit', 'g.json', '--json')).jobs.cached
+      return [await submit(), await submit()]
+    }
+    assert.deepEqual(await cachedCounts({}), [0, 0])
+    assert.deepEqual(await cachedCounts({ run: { cache: true } }), [0, 1])
+  })
+
+  await t.test(
+    "a builder's copies of equal inputs are separate",
+    { skip: lacksSandbox() },
+    async () => {
+      for (const name of ['debug', 'release']) {
+        desk.write(`${name}/flags.mk`, 'flags\n')
+        desk.write(`${name}/${name}`, 'large'.repeat(300_000))
+      }
+      const [debug, release, file] = ['debug', 'release', 'debug/flags.mk'].map((path) => ({
+        path,
+      }))
+      const script = `mkdir w; cp -a $debug $release $again $one $two w; chmod -R u+w w
+      echo more >>w/debug/flags.mk; chmod 4755 w/one; cd w
+      { grep -rl more .; find . -type f -links +1; stat -c %a one two; } >$out`
+      const inputs = { debug, release, again: debug, one: file, two: file }
+      const job = { builder: '/bin/sh', args: ['-ec', script], inputs }
+      desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { job } }))
+      assert.equal(submitted(await desk.mesh('submit', 'g.json', '--json')).state, 'done')
+      assert.equal(desk.read('result/job'), './debug/flags.mk\n4755\n644\n')
+    },
+  )
+})
