@@ -164,14 +164,14 @@ export async function materializeInputs(
 ): Promise<MaterializedInputs> {
   using held = new DisposableStack()
   const linked = action.argv[0] === NIX_STORE_BUILDER ? 'object' : 'link'
-  // The client of a compile checks the identity of the files that it has read. Nix objects are always separate.
-  const job = linked === 'object' || isCompile(action) ? undefined : new JobInodes()
+  // The objects of Nix and Guix are separate among all jobs.
+  const job = linked === 'object' ? undefined : new JobInodes()
   const hold = async (acquiring: ReturnType<typeof trees.acquire>): Promise<string> =>
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
     hold(trees.acquire(entry, linked, job))
   // Ordinary file modes need a copy of each file. A compiler only reads its files.
-  const layered = job === undefined ? linked : 'layer'
+  const layered = linked === 'object' || isCompile(action) ? linked : 'layer'
   const layerOf: PathOf = (entry) =>
     hold(action.vm ? trees.acquire(entry, layered, job) : trees.acquireLayer(entry, layered, job))
   const inputs: BuildInput[] = []
@@ -213,9 +213,10 @@ function runnableOf(systems: readonly RunnableSystem[], host: string): RunnableS
 
 async function layersOf(image: readonly Entry[], pathOf: PathOf): Promise<string[]> {
   const layers: string[] = []
-  for (const layer of image) {
+  // The lowest layer is the one that most jobs share, so the upper ones get the copies of equal files.
+  for (const layer of image.toReversed()) {
     if (layer.kind !== 'dir') throw new MeshError('MESH0505', `a layer is a ${layer.kind}`)
-    layers.push(await pathOf(layer))
+    layers.unshift(await pathOf(layer))
   }
   return layers
 }
