@@ -52,8 +52,10 @@ export const subject: Subject = {
       log(ended.stderr)
       return ended.stdout
     }
-    await shell(`${MESH} with -- cmake -B out; ${MESH} with -- cmake --build out -j`)
-    await shell(`${MESH} with --tests -- ctest --test-dir out -Q -j 18`)
+    await shell(
+      `${MESH} with -- cmake -B out; git init -q; git add data; ${MESH} with -- cmake --build out -j`,
+    )
+    await shell(`${MESH} with --tests --drop-env all -- ctest --test-dir out -Q -j 18`)
     const { tests } = Stats.parse(JSON.parse(await shell(`${MESH} cc --stats --json`))).build
     const [pid = 0] = resident.pids
     return {

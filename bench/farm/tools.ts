@@ -73,7 +73,7 @@ export const startMesh =
       },
       build: (command) => withMesh(command.startsWith('make ') ? `${command} -j` : command),
       configure: withMesh,
-      test: (command) => `${MESH} with --tests -- ${command} -j`,
+      test: (command) => `${MESH} with --tests --drop-env all -- ${command} -j`,
       daemons: new Map(daemons.map(({ name, pid }) => [name, pid])),
       resident,
     }

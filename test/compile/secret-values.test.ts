@@ -1,7 +1,7 @@
 /** A value that only looks like a location is still a secret. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { isPrivateVariable, secretValuesOf } from '../../src/compile/inputs/secret-values.ts'
+import { secretValuesOf } from '../../src/compile/inputs/secret-values.ts'
 
 test('secrets: only an existing path says where a secret is', () => {
   const env = {
@@ -13,8 +13,4 @@ test('secrets: only an existing path says where a secret is', () => {
   }
   const secrets = secretValuesOf({ cwd: import.meta.dirname, env })
   assert.deepEqual([...secrets.values()], ['AWS_SECRET_ACCESS_KEY', 'CHAT_WEBHOOK'])
-  const sent = Object.entries(env).filter(
-    ([name, value]) => !isPrivateVariable(name, value, secrets),
-  )
-  assert.deepEqual(sent, [['TOKEN_FILE', env.TOKEN_FILE]])
 })

@@ -6,6 +6,7 @@ import { lastBuild, shell, succeeds } from './compiles.ts'
 import { allOf, openTestFarm, verdictsIn } from './harnesses.ts'
 
 const CTEST = 'mesh with --tests -- ctest -j --test-dir out'
+const choosing = (options: string) => CTEST.replace('--tests', `--tests ${options}`)
 const SECRET = 'correct-horse-battery-staple'
 /** A static program, whose calls no preloaded library would see. It passes whether they succeed or not. */
 const CALLS = `#include <sys/socket.h>
@@ -79,16 +80,13 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
       },
     )
 
-    await t.test('private files and variables reach no worker', async () => {
+    await t.test('private files reach no worker', async () => {
       const { place, run } = await farm.newCmakeProject(
         {
           hidden: 'grep -q . ../.env || exit 77',
           copied: 'grep -q . ../settings.txt || exit 77',
           beside: 'grep -q . ../../notes || exit 77',
           linked: 'grep -q . ../link || exit 77',
-          variable: 'test -n "$DEPLOY_TOKEN" || exit 77',
-          listing: 'name=DEPLOY; env | grep -q "${name}_" || exit 77',
-          proc: 'name=DEPLOY; grep -qa "${name}_" /proc/self/environ || exit 77',
           others: 'env A=b test "$PLAIN" = yes',
         },
         '',
@@ -100,7 +98,7 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
         { DEPLOY_TOKEN: SECRET, PLAIN: 'yes' },
       )
       await succeeds(place, 'ln -s ../notes link')
-      const { places, stdout, decisions } = await run(CTEST)
+      const { places, stdout, decisions } = await run(choosing('--send-env PLAIN --drop-env all'))
       const notPublic = (path: string) => `it uses ${path}, which is not public`
       assert.deepEqual(
         places,
@@ -108,7 +106,6 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
           hidden: notPublic(`${place.directory}/.env`),
           copied: notPublic(`${place.directory}/settings.txt`),
           ...allOf(['beside', 'linked'], notPublic(`${farm.top.path}/notes`)),
-          ...allOf(['variable', 'listing', 'proc'], 'it reads DEPLOY_TOKEN, which may be a secret'),
           others: 'remote',
         },
         decisions,
@@ -117,6 +114,70 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
       const found = await shell(place, `grep -rlE '${SECRET}|private-by-its' ${farm.nodes}`)
       assert.equal(found.stdout, '')
       await succeeds(place, `grep -rq 'test "$PLAIN" = yes' ${farm.nodes}`)
+    })
+
+    await t.test(
+      'tests stay local until the user has chosen for each unusual variable',
+      async () => {
+        const env = { PROD_SIGNING_KEY: 'rejected', KUBE_CONFIG_DATA: 'stays-at-home' }
+        const { place, run } = await farm.newCmakeProject(
+          {
+            // No file has the name of the variable.
+            signs:
+              'sleep 0.2; stage=PROD; eval "key=\\$${stage}_SIGNING_KEY"; test "$key" != rejected',
+            own: 'sleep 0.2; test "$API_TOKEN" = of-the-project',
+          },
+          'set_tests_properties(own PROPERTIES ENVIRONMENT API_TOKEN=of-the-project)',
+          {},
+          env,
+        )
+        const undecided = (names: string) =>
+          `mesh: the tests run on this machine: you have not chosen whether workers get ${names}; add --send-env all or --drop-env all once, or give names in place of all`
+        const remote = allOf(['signs', 'own'], 'remote')
+        for (const [options, signs, names] of [
+          ['', 'Failed', 'KUBE_CONFIG_DATA, PROD_SIGNING_KEY'],
+          ["--send-env 'PROD_*'", 'Failed', 'KUBE_CONFIG_DATA'],
+          ['--drop-env all', 'Failed'],
+          ['', 'Failed'],
+          ['--drop-env PROD_SIGNING_KEY', 'Passed'],
+        ] as const) {
+          const { stdout, stderr, places } = await run(choosing(options))
+          assert.deepEqual(
+            [verdictsIn(stdout), places, /^.*not chosen.*$/m.exec(stderr)?.[0]],
+            [{ signs, own: 'Passed' }, names ? {} : remote, names && undecided(names)],
+            options,
+          )
+        }
+        assert.equal((await shell(place, `grep -rl stays-at-home ${farm.nodes}`)).stdout, '')
+        await succeeds(place, `grep -rq PROD_SIGNING_KEY=rejected ${farm.nodes}`)
+        const other = await farm.newCmakeProject({ a: 'sleep 0.2' }, '', {}, env)
+        assert.match((await other.run(CTEST)).stderr, /you have not chosen/)
+        for (const options of [
+          '--send-env A=secret',
+          '--send-env A --drop-env B,A',
+          '--drop-env ,',
+        ]) {
+          const { code, stderr } = await run(choosing(options))
+          assert.deepEqual([code, /MESH0002/.test(stderr), /secret/.test(stderr)], [2, true, false])
+        }
+      },
+    )
+
+    await t.test("a dropped variable does not leave inside the project's own", async () => {
+      const { run } = await farm.newCmakeProject(
+        { extends: 'true', copies: 'true', replaces: 'test "$PLUGINS" = own' },
+        `set_tests_properties(extends PROPERTIES ENVIRONMENT_MODIFICATION PLUGINS=path_list_append:own)
+set_tests_properties(copies PROPERTIES ENVIRONMENT "COPY=$ENV{DEPLOY_TOKEN}")
+set_tests_properties(replaces PROPERTIES ENVIRONMENT PLUGINS=own)`,
+        {},
+        { DEPLOY_TOKEN: SECRET, PLUGINS: '/of/the/user' },
+      )
+      const { places, code } = await run(choosing('--drop-env all'))
+      const keptFor = (name: string) => `it reads ${name}, which may be a secret`
+      assert.deepEqual(
+        [places, code],
+        [{ extends: keptFor('PLUGINS'), copies: keptFor('DEPLOY_TOKEN'), replaces: 'remote' }, 0],
+      )
     })
 
     await t.test('a test finds the temporary files that an earlier one has left', async () => {

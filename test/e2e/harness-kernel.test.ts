@@ -41,7 +41,7 @@ async function compare({ place, run }: Project, prefix = '') {
   const own = await shell(place, `${prefix} ${CTEST}`)
   const { stdout: files } = await succeeds(place, FILES)
   await succeeds(place, 'cd ..; rm -r "$OLDPWD"; mv "$OLDPWD.copy" "$OLDPWD"')
-  const ofMesh = await run(`${prefix} mesh with --tests -- ${CTEST}`)
+  const ofMesh = await run(`${prefix} mesh with --tests --send-env all -- ${CTEST}`)
   const verdicts = verdictsIn(own.stdout)
   assert.deepEqual(verdictsIn(ofMesh.stdout), verdicts, ofMesh.decisions + ofMesh.stderr)
   assert.equal((await succeeds(place, FILES)).stdout, files)
@@ -145,10 +145,7 @@ set_tests_properties(own PROPERTIES ENVIRONMENT HOTKEY=F1)`,
     )
     const { places, failed } = await compare(project, 'ulimit -v 900000000 -f 1000000 -t 5000;')
     assert.deepEqual(failed, [])
-    assert.deepEqual(places, {
-      ...allOf(['limits', 'prefix', 'inherited'], 'remote'),
-      own: 'it reads HOTKEY, which may be a secret',
-    })
+    assert.deepEqual(places, allOf(['limits', 'prefix', 'inherited', 'own'], 'remote'))
   })
 
   await t.test(
@@ -175,7 +172,7 @@ set_tests_properties(own PROPERTIES ENVIRONMENT HOTKEY=F1)`,
     )
     await succeeds(place, 'ln -s "$PWD" "$PWD.link"; cd "$PWD.link"; rm -r out; cmake -B out')
     const { places, code, decisions } = await run(
-      `cd "$PWD.link"; TOP=$PWD mesh with --tests -- ${CTEST}`,
+      `cd "$PWD.link"; TOP=$PWD mesh with --tests --send-env TOP -- ${CTEST}`,
     )
     assert.deepEqual([places, code], [allOf(['reads', 'writes'], 'remote'), 0], decisions)
     assert.equal(read('new'), 'b\n')

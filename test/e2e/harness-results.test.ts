@@ -94,7 +94,7 @@ set_tests_properties(tool listing static asan PROPERTIES SKIP_RETURN_CODE 77 ENV
         head -c 300000 /dev/zero >data/large.bin; chmod 604 data/old; touch -d @1000000000 data/old`,
       )
       const names = ['tool', 'listing', 'attributes', 'static', 'asan', 'python']
-      const first = await run(CTEST)
+      const first = await run(CTEST.replace('--tests', '--tests --send-env ME --drop-env all'))
       assert.deepEqual(first.places, allOf(names, 'remote'), first.decisions)
       assert.deepEqual(verdictsIn(first.stdout), allOf(names, 'Passed'))
       assert.match(first.decisions, /lacked: .*large\.bin/)

@@ -178,7 +178,7 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
         ? verdictsIn(stdout)
         : mesonVerdictsIn(readFileSync(join(top, 'out/meson-logs/testlog.json'), 'utf8'))
     appendFileSync(log, `${command}\n${stdout}${stderr}`)
-    return { code, verdicts, jobs: /^mesh: \S+ runs with -j(\d+)\n/.exec(stderr)?.[1] }
+    return { code, verdicts, jobs: /^mesh: \S+ runs with -j(\d+)$/m.exec(stderr)?.[1] }
   }
   for (const top of [own, ofMesh]) {
     writeSuite(suite, top, topOf(farm, 0, version, 't'))
@@ -194,7 +194,7 @@ async function compare(suite: Suite, version: Version, farm: Place): Promise<num
     const { jobs, ...seen } = await run(
       ofMesh,
       directory,
-      `MESH_CC_LOG=${log} CTEST_PARALLEL_LEVEL= mesh with --tests --`,
+      `MESH_CC_LOG=${log} CTEST_PARALLEL_LEVEL= mesh with --tests --drop-env all --`,
     )
     const count = `CTEST_PARALLEL_LEVEL=${jobs ?? availableParallelism()} ${jobs ? `MESON_TESTTHREADS=${jobs}` : ''}`
     const { code, verdicts } = await run(own, directory, count)

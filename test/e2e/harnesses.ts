@@ -17,6 +17,9 @@ export async function openTestFarm(t: TestContext, rootArgs: readonly string[] =
   const { desk } = await startPair(mesh, root, { isSealed: true })
   const top = stack.use(projectDirectory())
   stack.use(withWarmProcess(desk))
+  // With any but the usual variables, all tests would stay local until a command has chosen.
+  for (const name of ['NIX_CONFIG', 'GUIX_BUILD_OPTIONS', 'NODE_COMPILE_CACHE'])
+    delete desk.env[name]
   let count = 0
 
   function newProject(files: Texts, env: Texts = {}) {

@@ -19,7 +19,8 @@ import { MeshContact } from '../../compile/build/mesh-contact.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import { jobCountFor } from '../../compile/build/job-count.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
-import { isHarness } from '../../compile/testing/session.ts'
+import { ALL, type VariableChoices } from '../../compile/testing/inputs/user-variables.ts'
+import { isHarness, type TestOptions } from '../../compile/testing/session.ts'
 import { summaryLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -122,19 +123,41 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
 }
 
 /** Throws MESH0002. */
-function testChoicesOf(args: Arguments): { readonly localPattern: RegExp | undefined } | undefined {
+function testChoicesOf(
+  args: Arguments,
+): Pick<TestOptions, 'localPattern' | 'variables'> | undefined {
   const localPattern = args.parsed('local-tests', parsePattern, 'a regular expression')
-  if (!args.flag('tests') && localPattern === undefined) return undefined
-  if (args.flag('tests') && isHarness(args.operands)) return { localPattern }
+  const option = ['local-tests', 'send-env', 'drop-env'].find((name) => args.all(name).length > 0)
+  if (!args.flag('tests') && option === undefined) return undefined
+  if (args.flag('tests') && isHarness(args.operands))
+    return { localPattern, variables: variableChoicesOf(args) }
   const problem = args.flag('tests')
     ? `--tests needs ctest or meson test as its command, not ${args.operands[0]}`
-    : '--local-tests needs --tests'
+    : `--${option} needs --tests`
   throw new MeshError('MESH0002', `mesh with: ${problem}`, {
     hints: [
       'mesh with --tests -- ctest --test-dir build -j',
       'mesh with --tests -- meson test -C build',
     ],
   })
+}
+
+/** Throws MESH0002. */
+function variableChoicesOf(args: Arguments): VariableChoices {
+  const choices = new Map<string, 'send' | 'drop'>()
+  for (const choice of ['send', 'drop'] as const)
+    for (const name of args.all(`${choice}-env`).flatMap((names) => names.split(/, */))) {
+      // The message leaves out what follows `=`, which may be a secret.
+      const refuse = (problem: string): never => {
+        throw new MeshError('MESH0002', `--${choice}-env ${name.replace(/=.*/s, '=…')}: ${problem}`)
+      }
+      if (!/^[^=\s]{1,1000}$/.test(name))
+        refuse(`expected ${ALL}, or names and patterns such as CI_*, separated by commas`)
+      const key = name === '*' ? ALL : name
+      if ((choices.get(key) ?? choice) !== choice) refuse('--send-env names it too')
+      choices.set(key, choice)
+    }
+  return Object.fromEntries(choices)
 }
 
 function parsePattern(text: string): RegExp | undefined {

@@ -347,6 +347,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh with -- cmake --build build -j', 'the same; makefiles are serial without -j'],
       ['mesh with -- cargo build --release', 'also check, test and clippy'],
       ['mesh with --tests -- ctest --test-dir build -j', 'or: meson test -C build'],
+      ['mesh with --tests --drop-env all -- ctest -j', 'workers get only the usual variables'],
     ],
     exit: "CMD's own.",
     load: async () => (await import('../commands/with.ts')).withMesh,

@@ -47,7 +47,7 @@ interface BuildOptions {
   /** The value of `--jobs`. */
   readonly given: number | undefined
   /** Set by `--tests`. */
-  readonly tests: Pick<TestOptions, 'localPattern'> | undefined
+  readonly tests: Pick<TestOptions, 'localPattern' | 'variables'> | undefined
   readonly env: Context['env']
   /** `mesh` with the options that choose its node, for a line that the user may type. */
   readonly spelling: string

@@ -33,5 +33,17 @@ export const WITH_SYNTAX: CommandSyntax = {
       value: 'REGEX',
       text: 'with --tests, keep the tests with these names on this machine',
     },
+    {
+      name: 'send-env',
+      value: 'NAMES',
+      repeatable: true,
+      text: 'with --tests, give these variables to workers: A,B or CI_* or all; remembered',
+    },
+    {
+      name: 'drop-env',
+      value: 'NAMES',
+      repeatable: true,
+      text: 'with --tests, run tests on workers without these variables; remembered',
+    },
   ],
 }

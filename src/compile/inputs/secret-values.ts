@@ -41,11 +41,6 @@ export const isSecretVariable = (
 /** A value such as that of `SSH_AUTH_SOCK` says where a secret is. A random key may begin with a slash too. */
 const isPath = (value: string): boolean => value.startsWith('/') && existsSync(value)
 
-/** Like `isSecretVariable`, but a value that only says where a secret is does not count. */
-export const isPrivateVariable = (name: string, value: string, secrets: SecretValueSet): boolean =>
-  isSecretVariable(name, value, secrets) &&
-  (!isPath(value) || findValueIn(secrets, [value]) !== undefined)
-
 /** Returns the secrets in the environment and in the working directory's `.env`. */
 export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): SecretValueSet {
   const dotenv = ifAccessible(() => {

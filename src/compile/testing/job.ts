@@ -4,29 +4,20 @@ import type { Context } from '../../client/invocation/context.ts'
 import { randomId } from '../../base/random.ts'
 import { liveStatOf, readUnlessExited, statOf } from '../../proc/process-stat.ts'
 import { launcherHomeOf } from '../cc/tool-hooks.ts'
-import { isPrivateVariable, type SecretValueSet } from '../inputs/secret-values.ts'
 import { generatedFile, layerOf, type CompileJob, type LayerEntry } from '../job/derivation.ts'
 import { TMP_IN_IMAGE } from '../job/layer-tree.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
 import { because } from '../local/local-reason.ts'
 import { JOB_DIRECTORY, type View } from './inputs/layer.ts'
+import { isOfMesh } from './inputs/user-variables.ts'
 import { LIST_ENV } from './list.ts'
 import { LocalTest } from './local-test.ts'
 
 export const OBSERVER_IN_IMAGE = `${JOB_DIRECTORY}/mesh-test`
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 exec ${OBSERVER_IN_IMAGE} run "$out" "$@"`
-/** `mesh with` has set these for its launchers, which a job does not have. Projects use the prefix too. */
-const OF_MESH =
-  /^(?:MESH_(?:BUILD|JOBS|TESTS|CTEST_HOOK|LAUNCHERS|ADJUSTED|CMAKE_CACHE|MAKE_JOBS|SCRIPT_TOOLS)|CCACHE_DISABLE)$/
 /** The launcher ignores this signal while it waits. */
 const SIGPIPE_BIT = 1n << 12n
-
-export interface TestEnvironment {
-  readonly env: Readonly<Record<string, string>>
-  /** The names of the variables that stay on this machine. */
-  readonly withheld: readonly string[]
-}
 
 /**
  * Returns a test's context with the variables of its harness, from which mesh takes its settings. Those that the project
@@ -45,36 +36,36 @@ export function harnessContextOf(context: Context): Context {
   })
 }
 
-/** Throws LocalOnly. */
+/** Returns a test's variables for a worker. `dropped` names those that the user keeps here. Throws LocalOnly. */
 export function environmentOf(
   { env }: Context,
   harness: Context,
-  secrets: SecretValueSet,
-): TestEnvironment {
-  const isInherited = (name: string): boolean => env[name] === harness.env[name]
+  dropped: readonly string[],
+): Record<string, string> {
   const home = launcherHomeOf(harness.env)
-  const isOfMesh = (name: string, value: string): boolean =>
-    isInherited(name) && (OF_MESH.test(name) || (home !== undefined && value.includes(home)))
-  const all = Object.entries({
+  const isLeftOut = (name: string, value: string): boolean =>
+    env[name] === harness.env[name] &&
+    (dropped.includes(name) ||
+      isOfMesh(name, value) ||
+      (home !== undefined && value.includes(home)))
+  const sent = Object.entries({
     ...env,
     PATH: env['PATH'] && withoutLaunchers(env['PATH']),
   }).flatMap(([name, value]): [string, string][] =>
-    value === undefined || isOfMesh(name, value) ? [] : [[name, value]],
+    value === undefined || isLeftOut(name, value) ? [] : [[name, value]],
   )
-  const [garbled] = all.find(([name, value]) => (name + value).includes('\uFFFD')) ?? []
-  if (garbled !== undefined) throw new LocalTest(because('garbledVariable', garbled))
-  const { sent = [], withheld = [] } = Object.groupBy(all, ([name, value]) =>
-    isPrivateVariable(name, value, secrets) ? 'withheld' : 'sent',
-  )
-  // The project has set it for this test, which therefore reads it.
-  const [own] = withheld.find(([name]) => !isInherited(name)) ?? []
-  if (own !== undefined) throw new LocalTest(because('secret', own))
-  return { env: Object.fromEntries(sent), withheld: withheld.map(([name]) => name).toSorted() }
+  for (const [name, value] of sent) {
+    if ((name + value).includes('\uFFFD')) throw new LocalTest(because('garbledVariable', name))
+    // The project has extended the user's value, as meson does with LD_LIBRARY_PATH.
+    const own = dropped.includes(name) ? harness.env[name] : undefined
+    if (own && value.includes(own)) throw new LocalTest(because('secret', name))
+  }
+  return Object.fromEntries(sent)
 }
 
 export interface TestJob {
   readonly words: readonly string[]
-  readonly env: TestEnvironment['env']
+  readonly env: Readonly<Record<string, string>>
   readonly limitMs: number
   /** The directories below which the test may write. */
   readonly roots: readonly string[]

@@ -47,6 +47,8 @@ export const TestList = z.object({
   buildDirectory: z.string(),
   sourceDirectory: z.string(),
   tests: z.array(ListedTest),
+  /** The user's variables that tests do not get on a worker. */
+  dropped: z.array(z.string()),
 })
 export type TestList = z.infer<typeof TestList>
 

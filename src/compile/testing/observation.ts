@@ -2,7 +2,6 @@
  * Decides whether a test has seen on a worker what it would see here. The observer lists each path that the test has
  * used or looked for, and each must be now as the job had it.
  */
-import { readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { isInside } from '../cc/job/relocation.ts'
 import { because, type LocalReason, type UncachedReason } from '../local/local-reason.ts'
@@ -12,7 +11,6 @@ import {
   identityAt,
   listingAt,
   statusOf,
-  type Item,
   type View,
 } from './inputs/layer.ts'
 
@@ -43,7 +41,6 @@ export interface Observation {
   readonly unsent: ReadonlySet<string>
   /** The directories between which it has moved or linked a file. */
   readonly moved: ReadonlySet<string>
-  readonly hasListedVariables: boolean
   readonly outputs: ReadonlyMap<string, Output>
   /** Why the observer has ended the test, or has no verdict. */
   readonly doubt: { readonly what: string; readonly detail: string } | undefined
@@ -103,8 +100,7 @@ export function parseObservation(trace: Buffer): Observation {
     ...{ found: pathsOf('+'), missed: pathsOf('-'), written: pathsOf('w'), listed: pathsOf('d') },
     ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
     ...{ overwritten: pathsOf('o'), readable: pathsOf('r'), writable: pathsOf('p') },
-    ...{ plain: pathsOf('a'), unsent: pathsOf('u'), hasListedVariables: lines.has('E') },
-    moved: pathsOf('m'),
+    ...{ plain: pathsOf('a'), unsent: pathsOf('u'), moved: pathsOf('m') },
     ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
     doubt: doubt === undefined ? undefined : { what: doubt, detail },
     end:
@@ -176,34 +172,6 @@ export function differencesOf(view: View, observation: Observation): Differences
     (path) => !lacked.some((one) => isInside(one, path)),
   )
   return { lacked, unlisted, needless, changed, foreign }
-}
-
-const mentions = new WeakMap<Item, { readonly names: string; readonly found: string | undefined }>()
-
-/**
- * No system call shows that a variable is read. So a withheld one counts as read if a file of the test has its name, or
- * if the test has listed all variables.
- */
-export function findWithheldVariableUse(
-  view: View,
-  { found, hasListedVariables }: Observation,
-  names: readonly string[],
-): string | undefined {
-  if (hasListedVariables) return names[0]
-  for (const path of names.length === 0 ? [] : found) {
-    const item = findItem(view, path)
-    if (item?.entry.kind !== 'file' || item.presence !== 'present') continue
-    let known = mentions.get(item)
-    if (known?.names !== names.join()) {
-      const bytes = readFileSync(path)
-      mentions.set(
-        item,
-        (known = { names: names.join(), found: names.find((one) => bytes.includes(one)) }),
-      )
-    }
-    if (known.found !== undefined) return known.found
-  }
-  return undefined
 }
 
 /**

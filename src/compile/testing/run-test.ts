@@ -17,12 +17,11 @@ import { decodeResult, type Result } from '../job/result.ts'
 import { because } from '../local/local-reason.ts'
 import { recordFileUses, type FileUses } from './file-uses.ts'
 import { identityAt, statusOf, type View } from './inputs/layer.ts'
-import { environmentOf, harnessContextOf, jobOf, type TestEnvironment } from './job.ts'
+import { environmentOf, harnessContextOf, jobOf } from './job.ts'
 import { addTestRun, LIST_ENV, OBSERVER, type ListedTest } from './list.ts'
 import { LastinglyLocal, LocalTest } from './local-test.ts'
 import {
   differencesOf,
-  findWithheldVariableUse,
   parseObservation,
   refusalOf,
   withoutNamesakes,
@@ -143,9 +142,8 @@ class TestRun {
     if (this.#cpu !== undefined) throw new LocalTest(because('shortTest'))
     if (!inputs.project.has(context.cwd) && !this.#scratch.includes(context.cwd))
       throw new LocalTest(because('outsideProject'))
-    const { env, withheld } = environmentOf(context, this.#deps.harness, secrets)
-    const secret =
-      findValueIn(secrets, words) ?? withheld.find((name) => words.join().includes(name))
+    const env = environmentOf(context, this.#deps.harness, suite.list.dropped)
+    const secret = findValueIn(secrets, [...words, ...Object.values(env)])
     if (secret !== undefined) throw new LocalTest(because('secret', secret))
     const counts = { lacked: 0, changed: 0 }
     for (;;) {
@@ -179,7 +177,7 @@ class TestRun {
           this.#isTemporary(path) &&
           (statusOf(path)?.birthtimeMs ?? 0) >= suite.startWallMs,
       )
-      const fault = await this.#accept(view, { result, observation }, { env, withheld })
+      const fault = await this.#accept(view, { result, observation }, env)
       if (fault === undefined) {
         const node = ended.node ?? undefined
         addTestRun(suite.path, {
@@ -247,7 +245,7 @@ class TestRun {
   async #accept(
     view: View,
     { result, observation }: Omit<Accepted, 'entry'>,
-    { env, withheld }: TestEnvironment,
+    env: Context['env'],
   ): Promise<
     { readonly kind: keyof typeof ATTEMPTS_MAX; readonly paths: readonly string[] } | undefined
   > {
@@ -282,8 +280,6 @@ class TestRun {
       throw new LocalTest(because('unobservable'))
     }
     if (foreign.length > 0) throw new LastinglyLocal(because('sandboxOnlyFile', foreign[0]))
-    const secret = findWithheldVariableUse(view, observation, withheld)
-    if (secret !== undefined) throw new LastinglyLocal(because('secret', secret))
     const isInProject = (path: string): boolean => inputs.project.has(path)
     const path = findForbiddenWrite(observation, { view, isInProject, scratch: this.#scratch })
     if (path !== undefined) throw new LastinglyLocal(because('unreturnableOutput', path))

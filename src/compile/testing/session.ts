@@ -2,6 +2,7 @@
 import { mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename, join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import { messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { quoteIfNeeded } from '../../base/quote.ts'
@@ -30,6 +31,8 @@ import {
 } from './harness/harness.ts'
 import { openMeson } from './harness/meson.ts'
 import { TestHistory } from './history.ts'
+import { SavedChoices } from './inputs/saved-choices.ts'
+import { ALL, sortVariables, type VariableChoices } from './inputs/user-variables.ts'
 import { LIST_ENV, OBSERVER, readTestRuns, type TestList, type TestRunLine } from './list.ts'
 import { findRaces, type Race } from './order.ts'
 import { fittedJobsOf, hasTimeForMesh } from './time-budget.ts'
@@ -45,6 +48,8 @@ export const isHarness = ([program = '', mode]: readonly string[]): boolean =>
 export interface TestOptions {
   /** Matches the names of the tests that the user keeps here. */
   readonly localPattern: RegExp | undefined
+  /** The values of `--send-env` and `--drop-env`. */
+  readonly variables: VariableChoices
   readonly settings: CompileSettings
   readonly log: BuildLog
   /** The variables of `installLaunchers`. */
@@ -162,7 +167,14 @@ class Session {
       jobs: this.#jobs,
       follows: this.#tests.map(({ follows }) => follows),
     }
+    const { dropped, undecided } = sortVariables(context.env, await this.#choices())
     if (this.#wrapped.size === 0) return harness.launch({ ...how, wrapper: '' })
+    if (undecided.length > 0)
+      throw new UnsupportedHarness(
+        printableLine(
+          `you have not chosen whether workers get ${undecided.join(', ')}; add --send-env ${ALL} or --drop-env ${ALL} once, or give names in place of ${ALL}`,
+        ),
+      )
     const observer = await findProgram(OBSERVER, settings.directory)
     const wrapper = writeTestLauncher(context, launched, observer)
     if (wrapper === undefined) throw new UnsupportedHarness('mesh has no launchers')
@@ -170,10 +182,26 @@ class Session {
       buildDirectory: realpathSync(harness.buildDirectory),
       sourceDirectory: realpathSync(harness.sourceDirectory),
       tests: [...this.#tests],
+      dropped,
     }
     writeFileSync(stem, JSON.stringify(list))
     const { words, env } = harness.launch({ ...how, wrapper })
     return { words, env: { ...env, [LIST_ENV]: stem } }
+  }
+
+  /** Adds the choices of this command to the earlier ones. */
+  async #choices(): Promise<VariableChoices> {
+    const { context, harness, variables } = this.#deps
+    const saved = new SavedChoices(context, realpathSync(harness.sourceDirectory))
+    const earlier = saved.read()
+    const all = { ...earlier, ...variables }
+    if (isDeepStrictEqual(all, earlier)) return all
+    await this.#say(
+      saved.write(all)
+        ? `your choice of variables holds for this project until you change it, or remove ${saved.path}`
+        : `your choice of variables holds only for this run, since ${saved.path} cannot be written`,
+    )
+    return all
   }
 
   async run(launch: HarnessCommand, execute: Execute): Promise<number> {

@@ -27,6 +27,17 @@ const CALLERS_MAX = 4_096
 
 const suites = new BoundedMap<string, Suite>(SUITES_MAX)
 
+/** Returns the secrets that stay here even if a file or a command has a copy: all but those that the user sends. */
+function keptSecretsOf(
+  { sourceDirectory, dropped }: TestList,
+  env: Context['env'],
+): SecretValueSet {
+  const kept = new Set(dropped.map((name) => env[name]))
+  const sent = new Set(Object.values(env)).difference(kept)
+  const all = secretValuesOf({ cwd: sourceDirectory, env })
+  return new Map(all.entries().filter(([value]) => !sent.has(value)))
+}
+
 export class Suite {
   readonly path: string
   readonly list: TestList
@@ -58,7 +69,7 @@ export class Suite {
     this.#clock = context.clock
     this.startWallMs = statSync(path).mtimeMs
     this.list = TestList.parse(JSON.parse(readFileSync(path, 'utf8')))
-    this.secrets = secretValuesOf({ cwd: this.list.sourceDirectory, env: context.env })
+    this.secrets = keptSecretsOf(this.list, context.env)
     this.inputs = new TestInputs(context.clock, this.list, new LocalCache(context, settings), {
       secrets: this.secrets,
       env: context.env,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { chmodSync, realpathSync, rmSync, symlinkSync } from 'node:fs'
-import { relative } from 'node:path'
+import { join, relative } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -14,7 +14,8 @@ import { findForbiddenWrite } from '../../../src/compile/testing/outputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks } from '../../support/needs.ts'
 
-function openProject(more: Readonly<Record<string, string>> = {}, build = '') {
+/** `script` runs in the project before mesh looks at it. */
+function openProject(more: Readonly<Record<string, string>> = {}, build = '', script = '') {
   const top = realpathSync(
     directoryWith({
       'home/.ssh/id': 'key',
@@ -31,6 +32,7 @@ function openProject(more: Readonly<Record<string, string>> = {}, build = '') {
   chmodSync(cwd, 0o755)
   chmodSync(`${cwd}/mine`, 0o600)
   symlinkSync('../home', `${cwd}/link`)
+  if (script !== '') execFileSync('sh', ['-ec', script], { cwd, stdio: 'pipe' })
   const clock = systemClock()
   const cache = new LocalCache({ clock, random: systemRandom() }, { directory: top, bytesMax: 0 })
   const list = { buildDirectory: cwd + build, sourceDirectory: cwd, tests: [] }
@@ -92,6 +94,8 @@ test('tests: a file that others cannot reach stays, whatever the mode of the che
     chmodSync(cwd, mode)
     chmodSync(`${cwd}/of-group`, 0o640)
     chmodSync(`${cwd}/closed`, 0o700)
+    await viewOf()
+    for (const name of ['open', 'of-group']) await claim(`${cwd}/${name}`)
     assert.deepEqual(await sent(), expected)
     for (const name of ['mine', 'closed/deep/a'])
       assert.equal(await claim(`${cwd}/${name}`), `${cwd}/${name}`)
@@ -100,45 +104,53 @@ test('tests: a file that others cannot reach stays, whatever the mode of the che
   }
 })
 
-test(
-  'tests: a file that git ignores is sent only on demand @tools',
-  { skip: lacks('git') },
-  async () => {
-    const names = [
-      'tracked.cfg',
-      'new',
-      'deploy.cfg',
-      'id_rsa',
-      'server.key',
-      'data/a',
-      'data/b',
-      'sub/a',
-      'sub/local',
-      'out/made',
-      'out/CMakeCache.txt',
-    ]
-    const { cwd, claim, sent } = openProject(
-      {
-        ...Object.fromEntries(names.map((name) => [`p/${name}`, 'a'])),
-        'p/.gitignore': '*.cfg\n/data\n/out\n',
-        'p/sub/.gitignore': 'local\n',
-      },
-      '/out',
-    )
-    execFileSync('sh', ['-c', 'rm -r .git; git init -q sub; git init -q; git add -f tracked.cfg'], {
-      cwd,
-    })
-    const unasked = ['new', 'out/made', 'sub/a', 'tracked.cfg']
-    assert.deepEqual(await sent(), unasked)
-    for (const name of ['data/a', 'new']) assert.equal(await claim(`${cwd}/${name}`), undefined)
-    assert.deepEqual(await sent(), ['data/a', ...unasked])
-  },
-)
+const UNKNOWN = ['service-account.json', 'data/customers.csv', 'out/dump.sql', 'out/input']
 
-test('tests: if git cannot answer, no source file is sent unasked', async () => {
-  assert.deepEqual(await openProject({ 'p/data': 'a', 'p/out/made': 'a' }, '/out').sent(), [
-    'out/made',
-  ])
+for (const [generator, build] of [
+  ['Ninja', '/out'],
+  ['Unix Makefiles', '/out'],
+  ['Unix Makefiles', ''],
+] as const)
+  test(
+    `tests: only tracked files and the outputs of ${generator} in .${build} are sent unasked @tools`,
+    { skip: lacks('git', 'cmake', 'make', 'ninja') },
+    async () => {
+      const tracked = ['data/input', 'data/test.key', 'module/a']
+      const { cwd, claim, sent } = openProject(
+        {
+          ...Object.fromEntries(
+            [...tracked, ...UNKNOWN, 'clone/a'].map((name) => [`p/${name}`, name]),
+          ),
+          'p/CMakeLists.txt': `cmake_minimum_required(VERSION 3.18)
+project(p NONE)
+file(COPY data/input DESTINATION copied)
+add_custom_command(OUTPUT made COMMAND echo a >made)
+add_custom_target(t ALL DEPENDS made)`,
+        },
+        build,
+        `rm -r .git; git init -q
+        for one in module clone; do
+          git init -q $one; git -C $one add a; git -C $one -c user.name=a -c user.email=a@b commit -qm a
+        done
+        git submodule -q add ./module; git add data/input data/test.key
+        cmake -B .${build} -G '${generator}'; cmake --build .${build}`,
+      )
+      const made = ['copied/input', 'made'].map((name) => join(`.${build}`, name))
+      const unasked = [...tracked, ...made].toSorted()
+      assert.deepEqual(await sent(), unasked)
+      // A file that a test reads brings no untracked neighbour.
+      for (const name of ['data/input', 'out/input'])
+        assert.equal(await claim(`${cwd}/${name}`), undefined)
+      assert.deepEqual(await sent(), [...unasked, 'out/input'].toSorted())
+    },
+  )
+
+test('tests: outside a repository, and if git cannot answer, no source file is sent unasked', async () => {
+  for (const script of ['', 'rm -r .git']) {
+    const files = Object.fromEntries(UNKNOWN.map((name) => [`p/${name}`, 'a']))
+    const log = { 'p/out/made': 'a', 'p/out/.ninja_log': '# ninja log v5\n0\t1\t2\tmade\tab\n' }
+    assert.deepEqual(await openProject({ ...files, ...log }, '/out', script).sent(), ['out/made'])
+  }
 })
 
 test("tests: a result changes only the project's public files", async () => {

@@ -1,16 +1,17 @@
 /**
  * The project as tests see it on a worker: its source and build directories with all names, but only with the contents
- * that a test is likely to read, or has asked for.
+ * that a test has asked for, and those of small tracked files and build outputs.
  */
 import { basename, dirname } from 'node:path'
 import type { Context } from '../../../client/invocation/context.ts'
+import type { Digest } from '../../../wire/core/digest.ts'
 import { isInside } from '../../cc/job/relocation.ts'
 import { PRIVATE_NAME } from '../../cc/inputs/guesses.ts'
 import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { findFileWithSecret, type SecretValueSet } from '../../inputs/secret-values.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { because } from '../../local/local-reason.ts'
-import { IgnoredFiles } from './ignored-files.ts'
+import { buildOutputsIn } from './build-outputs.ts'
 import {
   childrenOf,
   identityOfNode,
@@ -21,6 +22,7 @@ import {
   type Item,
   type Presence,
 } from './layer.ts'
+import { TrackedFiles } from './tracked-files.ts'
 
 const ENTRIES_MAX = 200_000
 /** Files up to this size are sent unasked, until their total reaches the second limit. */
@@ -30,9 +32,6 @@ const SIBLINGS_BYTES_MAX = 16 * 1024 * 1024
 /** Tests rarely read these, and the last ones have the options that the user gave to cmake. */
 const OF_BUILD =
   /\.(?:[oad]|lo|obj|dwo|[gp]ch|gcno|ninja|rlib|rmeta)$|^(?:CMakeCache\.txt|CTestTestfile\.cmake|compile_commands\.json)$/
-/** Tests have keys of their own, so these are not private. But a user's may lie in the checkout too. */
-const LIKE_KEY =
-  /\.(?:pem|key|p12|pfx|jks|keystore|env|tfvars)$|^id_(?:rsa|dsa|ecdsa|ed25519)|^credentials$/
 const SOURCE = /\.(?:[ch](?:pp|xx|c|h)?|rs)$/
 const CLOSED_DIRECTORY = /^(?:CMakeFiles|Testing|meson-(?:private|logs|info)|node_modules|.*\.p)$/
 const READ = { group: 0o040, others: 0o004 }
@@ -51,7 +50,10 @@ export class ProjectFiles {
   changes: Layer
   /** The source directory, and the build directory if it is another. */
   readonly roots: readonly string[]
-  readonly #ignored: IgnoredFiles
+  readonly #tracked: TrackedFiles
+  readonly #outputs: ReadonlySet<string>
+  /** The contents of the tracked files with each name. */
+  readonly #trackedDigests = new Map<string, ReadonlySet<Digest>>()
   readonly #deps: FileDeps
   readonly #wanted = new Set<string>()
   #items = new Map<string, Item>()
@@ -63,7 +65,8 @@ export class ProjectFiles {
   ) {
     this.#deps = deps
     this.roots = roots
-    this.#ignored = new IgnoredFiles(roots[0] ?? '', deps.env)
+    this.#tracked = new TrackedFiles(roots[0] ?? '', deps.env)
+    this.#outputs = buildOutputsIn(roots.at(-1) ?? '')
     this.changes = new Layer(positions.changes)
     this.base = new Layer(positions.base)
   }
@@ -91,8 +94,27 @@ export class ProjectFiles {
 
   /** Whether a file may be sent before a test has asked for it, unless it is private. */
   #isOffered(node: FileNode): boolean {
-    if (OF_BUILD.test(node.name) || LIKE_KEY.test(node.name)) return false
-    return this.#rootOf(node) !== this.roots[0] || !this.#ignored.has(node)
+    if (OF_BUILD.test(node.name)) return false
+    return this.#tracked.has(node) || this.#outputs.has(node.path) || this.#isCopy(node)
+  }
+
+  /** Whether a file equals a tracked one of its name. Projects copy their test data while they are configured. */
+  #isCopy(node: FileNode): boolean {
+    const { index, facts } = this.#deps
+    const paths = this.#tracked.pathsNamed(node.name)
+    const digestsOf = (one: FileNode | undefined): Digest[] =>
+      one?.kind === 'file' && one.size <= SIBLINGS_BYTES_MAX ? [index.digestOf(one, facts)] : []
+    if (paths.length === 0) return false
+    try {
+      const known =
+        this.#trackedDigests.get(node.name) ??
+        new Set(paths.flatMap((path) => digestsOf(index.entryAt(path))))
+      this.#trackedDigests.set(node.name, known)
+      return digestsOf(node).some((digest) => known.has(digest))
+    } catch (error) {
+      if (error instanceof LocalOnly) return false
+      throw error
+    }
   }
 
   /** Makes the next scan include the contents of a file, or the entries of a directory. */

@@ -65,7 +65,7 @@ export class TestInputs {
 
   constructor(
     clock: Clock,
-    list: TestList,
+    list: Pick<TestList, 'sourceDirectory' | 'buildDirectory'>,
     cache: LocalCache,
     user: Pick<FileDeps, 'secrets' | 'env'>,
   ) {

@@ -180,7 +180,6 @@ static void enter_open(pid_t pid, struct place *place, int flags)
 	}
 	if ((flags & O_NOATIME) && spec.uid != 0 && owner_of(place).uid != spec.uid) doubt("call", "O_NOATIME");
 	note_readable(place);
-	check_for_environ(pid, place->path);
 	if (!is_fresh) require(place, 1);
 	if (exists ? !writes || !S_ISREG(place->status.st_mode) : !(flags & O_CREAT)) return;
 	/* Other tests may update such a file at the same time, as they do with counts for coverage. */
@@ -308,7 +307,6 @@ static int enter_call(pid_t pid)
 	case START:
 		if (place.kind == NO_FILE || (*text == 0 && !exists)) doubt("call", "a program without a name");
 		enter_start(pid, &place);
-		check_for_listing(pid, text, words[call->path + 1]);
 		break;
 	case LIST: enter_list(&place); break;
 	case LOCK:

@@ -10,9 +10,6 @@
 #define HEAD_BYTES 256
 #define INTERPRETERS_MAX 6
 
-/* Whether the test may have seen that variables are missing, without naming one. */
-static int has_listed_variables;
-
 /* Returns 0 unless the file is a script or a program of this machine. `name` stays empty for a static program. */
 static int read_interpreter(int fd, char name[static PATH_MAX + 1])
 {
@@ -57,31 +54,4 @@ static void enter_start(pid_t pid, const struct place *place)
 		note_lookup(&interpreter);
 		place = &interpreter;
 	}
-}
-
-/* `address` is that of the arguments. `env` lists the variables unless it gets a command. */
-static void check_for_listing(pid_t pid, const char *program, uint64_t address)
-{
-	const char *slash = strrchr(program, '/'), *name = slash == NULL ? program : slash + 1;
-	char word[PATH_MAX + 1];
-	has_listed_variables |= !strcmp(name, "printenv");
-	if (strcmp(name, "env")) return;
-	for (uint64_t pointer;;) {
-		pointer = 0;
-		copy_memory(pid, address += sizeof pointer, &pointer, sizeof pointer, 0);
-		if (pointer == 0) break;
-		read_text(pid, pointer, word);
-		if (*word != '-' && strchr(word, '=') == NULL) return;
-	}
-	has_listed_variables = 1;
-}
-
-/* A program of the project that reads this file has a sanitizer, whose `getenv` works that way. */
-static void check_for_environ(pid_t pid, const char *path)
-{
-	char link[32], program[PATH_MAX] = "";
-	if (!is_below(path, "/proc") || strcmp(strrchr(path, '/'), "/environ")) return;
-	snprintf(link, sizeof link, "/proc/%d/exe", pid);
-	has_listed_variables |=
-		readlink(link, program, sizeof program - 1) < 0 || !is_below_any(program, (const char *const *)spec.roots);
 }

@@ -5,7 +5,6 @@
  *   f MODE TIME PATH  the test has left a file        = exit CODE, = signal NUMBER  its end
  *   D MODE TIME PATH  a directory                     ! WHAT DETAIL                 why it has no verdict
  *   l MODE TIME PATH  a link; the file is its target  T MS CPU_MS START END         its times
- *                                                     E                             it has listed its variables
  *
  * TIME, START and END are nanoseconds since 1970. A written path without one of these lines is gone.
  */
@@ -100,7 +99,6 @@ __attribute__((noreturn)) static void write_result(void)
 	clock_gettime(CLOCK_REALTIME, &end_time);
 	fprintf(result.trace, "T%ld %ld %ld %ld\n", now_ms() - result.start_ms, cpu.tv_sec * 1000 + cpu.tv_usec / 1000,
 		ns_of(result.start_time), ns_of(end_time));
-	if (has_listed_variables) fputs("E\n", result.trace);
 	for (const struct record *record = records; record != NULL; record = record->next)
 		for (int bit = 0; USE_LETTERS[bit] != 0; bit++)
 			if (record->uses >> bit & 1) fprintf(result.trace, "%c%s\n", USE_LETTERS[bit], or_root(record->path));

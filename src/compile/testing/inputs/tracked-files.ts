@@ -1,0 +1,34 @@
+/** Asks git which files of a source directory it tracks. Any other file may hold credentials or private data. */
+import { spawnSync } from 'node:child_process'
+import { basename } from 'node:path'
+import type { Context } from '../../../client/invocation/context.ts'
+import type { FileNode } from '../../inputs/file-index.ts'
+
+const GIT_MS_MAX = 10_000
+const LIST_BYTES_MAX = 64 * 1024 * 1024
+const LIST = '-c core.fsmonitor=false ls-files -z --cached --recurse-submodules'.split(' ')
+/** A hook of git sets these for its own repository. */
+const OF_HOOK = { GIT_DIR: undefined, GIT_WORK_TREE: undefined, GIT_INDEX_FILE: undefined }
+
+export class TrackedFiles {
+  readonly #paths: ReadonlySet<string>
+  readonly #byName: ReadonlyMap<string, readonly string[]>
+
+  /** No file counts as tracked outside a repository, or if git fails. */
+  constructor(root: string, env: Context['env']) {
+    const limits = { timeout: GIT_MS_MAX, maxBuffer: LIST_BYTES_MAX }
+    const options = { cwd: root, env: { ...env, ...OF_HOOK }, ...limits }
+    const { status, stdout } = spawnSync('git', LIST, options)
+    const names = status === 0 ? stdout.toString().split('\0').slice(0, -1) : []
+    this.#paths = new Set(names.map((name) => `${root}/${name}`))
+    this.#byName = Map.groupBy(this.#paths, (path) => basename(path))
+  }
+
+  has({ path }: FileNode): boolean {
+    return this.#paths.has(path)
+  }
+
+  pathsNamed(name: string): readonly string[] {
+    return this.#byName.get(name) ?? []
+  }
+}
