@@ -55,7 +55,7 @@ out/%.o: %.c
 }
 /** Each prints its exit code and files. The temporary files that a killed writer leaves are not compared. */
 const BUILDS = [
-  'rm -rf out; mkdir out; $WITH make -sk; echo exit $?; sha256sum out/*',
+  'rm -rf out; mkdir out; $WITH make -sk ${WITH:+-j}; echo exit $?; sha256sum out/*',
   `rm -rf target; $WITH cargo build; echo exit $?; target/debug/app
   cd target/debug; sha256sum app deps/*.{d,rlib,rmeta,so} build/*/build-script-build`,
 ]

@@ -21,7 +21,7 @@ export const WITH_SYNTAX: CommandSyntax = {
       name: 'jobs',
       short: 'j',
       value: 'N',
-      text: 'run CMD with N jobs (default for ninja, cargo and a bare -j: as many as fit the mesh)',
+      text: 'run CMD with N jobs (a parallel build otherwise gets as many as fit the mesh)',
     },
     {
       name: 'thinlto',
@@ -37,7 +37,7 @@ export const WITH_SYNTAX: CommandSyntax = {
       name: 'send-env',
       value: 'NAMES',
       repeatable: true,
-      text: 'with --tests, give these variables to workers: A,B or CI_* or all; remembered',
+      text: 'with --tests, give workers these variables: A,B or CI_* or all; remembered',
     },
     {
       name: 'drop-env',

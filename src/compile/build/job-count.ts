@@ -19,7 +19,7 @@ import {
 } from '../tools/bare-jobs.ts'
 import { makeJobsOf, withMakeFlags, withoutJobOptions } from '../tools/make-command.ts'
 import { findPreset } from '../tools/presets.ts'
-import type { SerialTool } from '../tools/serial-tools.ts'
+import type { SerialTool } from './serial-tools.ts'
 import { isTidyRunner, takesTidyJobs } from '../tools/tidy-programs.ts'
 import { isWaf, NINJA } from './build-directory.ts'
 
@@ -28,7 +28,7 @@ type Env = Context['env']
 /** The variable with the job count, for the build tools that a script starts. */
 export const JOBS_ENV = 'MESH_JOBS'
 /** The count for a sub-make, which is lower below a make that bypasses mesh: see cli/warm/client/make-jobs.c. */
-export const MAKE_JOBS_ENV = 'MESH_MAKE_JOBS'
+const MAKE_JOBS_ENV = 'MESH_MAKE_JOBS'
 /** For each worker CPU, one job runs, one is in transit, and two wait, so that the longest can start first. */
 const JOBS_PER_MESH_CPU = 4
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */

@@ -16,7 +16,7 @@ import {
 } from '../build/job-count.ts'
 import { buildsWithCmake, MAKE, SCONS } from '../tools/bare-jobs.ts'
 import { cargoChoicesOf, isRustLauncher } from '../tools/own-settings.ts'
-import { ScriptTools } from '../tools/serial-tools.ts'
+import { ScriptTools } from '../build/serial-tools.ts'
 import { isTidyRunner } from '../tools/tidy-programs.ts'
 import { withCmakeHooks } from './tool-hooks.ts'
 

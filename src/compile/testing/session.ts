@@ -18,7 +18,7 @@ import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { because } from '../local/local-reason.ts'
 import { CTEST } from '../tools/bare-jobs.ts'
-import { serialAdviceOf } from '../tools/serial-tools.ts'
+import { serialAdviceOf } from '../build/serial-tools.ts'
 import { versionAt } from './file-uses.ts'
 import { openCtest } from './harness/ctest.ts'
 import {

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { sortVariables } from '../../../src/compile/testing/inputs/user-variables.ts'
 
 const ENV = {
-  ...{ HOME: '/home/a', LC_TIME: 'C', MESH_BUILD: '7', MESH_CC_LOCAL_CPUS: '0', UNSET: undefined },
+  ...{ HOME: '/users/a', LC_TIME: 'C', MESH_BUILD: '7', MESH_CC_LOCAL_CPUS: '0', UNSET: undefined },
   ...{ CI_JOB: '1', CI_JOB_PASS: 'a', LC_TUNNEL: 'a', MESH_TOKEN: 'a', constructor: '' },
   PAGER: 'show https://a:b@pager.example',
 }

@@ -3,7 +3,7 @@ import { appendFileSync, mkdirSync, rmSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
-import { quietly } from '../build/build-log.ts'
+import { quietly } from './build-log.ts'
 
 const SERIAL_TOOLS = ['make', 'scons', 'cmake --build', 'ctest', 'debian/rules'] as const
 export type SerialTool = (typeof SERIAL_TOOLS)[number]
