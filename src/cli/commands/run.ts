@@ -109,7 +109,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     })
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
-  const project = new ProjectInputFinder(context.cwd)
+  const project = new ProjectInputFinder(context.cwd, context.env)
   const inputs = chooseInputs(
     context.cwd,
     args.operands,
