@@ -53,7 +53,7 @@ export const subject: Subject = {
       return ended.stdout
     }
     await shell(
-      `${MESH} with -- cmake -B out; git init -q; git add data; ${MESH} with -- cmake --build out -j`,
+      `${MESH} with -- cmake -B out; git init -q; git add . ':!out'; ${MESH} with -- cmake --build out -j`,
     )
     await shell(`${MESH} with --tests --drop-env all -- ctest --test-dir out -Q -j 18`)
     const { tests } = Stats.parse(JSON.parse(await shell(`${MESH} cc --stats --json`))).build

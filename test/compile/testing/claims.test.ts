@@ -138,10 +138,12 @@ add_custom_target(t ALL DEPENDS made)`,
       const made = ['copied/input', 'made'].map((name) => join(`.${build}`, name))
       const unasked = [...tracked, ...made].toSorted()
       assert.deepEqual(await sent(), unasked)
-      // A file that a test reads brings no untracked neighbour.
-      for (const name of ['data/input', 'out/input'])
-        assert.equal(await claim(`${cwd}/${name}`), undefined)
-      assert.deepEqual(await sent(), [...unasked, 'out/input'].toSorted())
+      // A file that a test reads brings no untracked neighbour, and an untracked source stays at home even then.
+      assert.equal(await claim(`${cwd}/data/input`), undefined)
+      assert.equal(await claim(`${cwd}/data/customers.csv`), `${cwd}/data/customers.csv`)
+      const isApart = build !== ''
+      assert.equal(await claim(`${cwd}/out/input`), isApart ? undefined : `${cwd}/out/input`)
+      assert.deepEqual(await sent(), [...unasked, ...(isApart ? ['out/input'] : [])].toSorted())
     },
   )
 

@@ -83,8 +83,19 @@ export class ProjectFiles {
       return true
     if (node.kind === 'other' || !isOpenToOthers(node, root)) return true
     if (node.kind !== 'file') return false
+    if (node.size > 0 && this.#isUntracked(node, root)) return true
     this.#deps.index.digestOf(node, this.#deps.facts)
     return findFileWithSecret(this.#deps.secrets, [node]) !== undefined
+  }
+
+  /** Whether a file is among the sources of a checkout, although neither git nor the build knows it. */
+  #isUntracked(node: FileNode, root: string): boolean {
+    const isInBuildDirectory = root !== this.roots[0]
+    return this.#tracked.isCheckout && !isInBuildDirectory && !this.#isKnown(node)
+  }
+
+  #isKnown(node: FileNode): boolean {
+    return this.#tracked.has(node) || this.#outputs.has(node.path) || this.#isCopy(node)
   }
 
   #rootOf({ path }: FileNode): string {
@@ -94,8 +105,7 @@ export class ProjectFiles {
 
   /** Whether a file may be sent before a test has asked for it, unless it is private. */
   #isOffered(node: FileNode): boolean {
-    if (OF_BUILD.test(node.name)) return false
-    return this.#tracked.has(node) || this.#outputs.has(node.path) || this.#isCopy(node)
+    return !OF_BUILD.test(node.name) && this.#isKnown(node)
   }
 
   /** Whether a file equals a tracked one of its name. Projects copy their test data while they are configured. */

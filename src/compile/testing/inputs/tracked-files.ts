@@ -1,5 +1,6 @@
 /** Asks git which files of a source directory it tracks. Any other file may hold credentials or private data. */
 import { spawnSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
 import { basename } from 'node:path'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
@@ -11,6 +12,8 @@ const LIST = '-c core.fsmonitor=false ls-files -z --cached --recurse-submodules'
 const OF_HOOK = { GIT_DIR: undefined, GIT_WORK_TREE: undefined, GIT_INDEX_FILE: undefined }
 
 export class TrackedFiles {
+  /** Whether the directory is a checkout. One that git cannot read counts too. */
+  readonly isCheckout: boolean
   readonly #paths: ReadonlySet<string>
   readonly #byName: ReadonlyMap<string, readonly string[]>
 
@@ -20,6 +23,7 @@ export class TrackedFiles {
     const options = { cwd: root, env: { ...env, ...OF_HOOK }, ...limits }
     const { status, stdout } = spawnSync('git', LIST, options)
     const names = status === 0 ? stdout.toString().split('\0').slice(0, -1) : []
+    this.isCheckout = names.length > 0 || (status !== 0 && existsSync(`${root}/.git/HEAD`))
     this.#paths = new Set(names.map((name) => `${root}/${name}`))
     this.#byName = Map.groupBy(this.#paths, (path) => basename(path))
   }
