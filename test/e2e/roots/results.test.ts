@@ -123,16 +123,18 @@ test(
     const released = { programs: await releasedPrograms(RELEASE_0_1) }
     const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }
     let root = await mesh.start({ ...ofRoot, ...released })
-    const ofWorker = { name: 'w1', role: 'worker,store', parents: [root] }
-    const worker = await mesh.start({ ...ofWorker, ...released })
+    // The result is a hit only while its worker has the old sandbox.
+    await mesh.start({ name: 'w1', role: 'worker', parents: [root], ...released })
+    const ofKeeper = { name: 'keeper', role: 'store', parents: [root] }
+    const keeper = await mesh.start({ ...ofKeeper, ...released })
     const desk = mesh.desk(root)
     const drawWhenReady = () => desk.untilReady('w1').then(() => draw(desk, 'old'))
     const drawn = await drawWhenReady()
     await root.stop()
     root = await mesh.start(ofRoot)
     assert.equal(await drawWhenReady(), drawn)
-    await worker.stop()
-    const upgraded = await mesh.start(ofWorker)
+    await keeper.stop()
+    const upgraded = await mesh.start(ofKeeper)
     const [{ action } = assert.fail()] = await desk.jobs()
     await until(
       'the copy',
