@@ -164,14 +164,14 @@ export async function materializeInputs(
 ): Promise<MaterializedInputs> {
   using held = new DisposableStack()
   const linked = action.argv[0] === NIX_STORE_BUILDER ? 'object' : 'link'
-  // The objects of Nix and Guix are separate among all jobs.
-  const job = linked === 'object' ? undefined : new JobInodes()
+  // Nix objects are separate among all jobs. The client of a compile puts equal files into one layer where that matters.
+  const job = linked === 'object' || isCompile(action) ? undefined : new JobInodes()
   const hold = async (acquiring: ReturnType<typeof trees.acquire>): Promise<string> =>
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
     hold(trees.acquire(entry, linked, job))
   // Ordinary file modes need a copy of each file. A compiler only reads its files.
-  const layered = linked === 'object' || isCompile(action) ? linked : 'layer'
+  const layered = job === undefined ? linked : 'layer'
   const layerOf: PathOf = (entry) =>
     hold(action.vm ? trees.acquire(entry, layered, job) : trees.acquireLayer(entry, layered, job))
   const inputs: BuildInput[] = []
