@@ -112,11 +112,9 @@ test(
     })
 
     await t.test('a result with a dropped setuid bit is no hit for this version', async () => {
-      for (const needs of [{ image: ['extra', 'base'] }, {}]) {
-        const seenOn = (name: string) => build(SETUID, { ...needs, features: [name] })
-        assert.equal(await seenOn('w4'), '755 built')
-        assert.equal(await seenOn('now'), '4755 built')
-      }
+      const seenOn = (name: string) => build(SETUID, { image: ['extra', 'base'], features: [name] })
+      assert.equal(await seenOn('w4'), '755 built')
+      assert.equal(await seenOn('now'), '4755 built')
     })
 
     await t.test("Bazel's actions are cached, whichever version runs them", async () => {

@@ -151,10 +151,6 @@ export class CacheFreshnessChecker {
     if (hostFiles !== undefined && workers.digests.has(hostFiles)) return 'fresh'
     const node = this.#context.nodes.get(builder.peerId)
     const own = node?.connected === true ? node.hostFiles : undefined
-    // Without a digest, only the userland tells that the machine had another revision of the sandbox.
-    const bases = node?.connected === true ? node.environments.map(({ base }) => base) : []
-    if (hostFiles === undefined && bases.length > 0 && !bases.includes(userland.base))
-      return 'stale'
     if (own?.sinceWallMs !== undefined) {
       // A result has no digest of the host's files if built by an older version, or before the worker first scanned them.
       const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs

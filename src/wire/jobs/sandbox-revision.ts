@@ -6,7 +6,8 @@ import { isCompile } from './compile-action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from './derivation.ts'
 
 /**
- * For jobs with the host's tools. It is part of the digests of the userland and of the host's files.
+ * For jobs with the host's tools. It is part of the digest of the host's files. It is not in the userland, so that
+ * workers of two revisions still build one request together.
  *
  * 1. Setuid and setgid bits are dropped, and equal inputs may share an inode.
  * 2. Since 0.8: those bits are kept, and each input file has its own inode.

@@ -14,7 +14,6 @@ import { HostFileHashCache } from '../probe/file-hashes.ts'
 import { systemOfKernel } from '../probe/systems.ts'
 import { readUserland } from '../probe/userland.ts'
 import { hostPathForBuilds, findTool } from '../../io/fs/tool-path.ts'
-import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 
 const LIBC_NAME = 'libc.so.6'
 
@@ -123,7 +122,7 @@ async function fingerprint(
   const [libc, ...tools] = digests.map((digest) => (digest === null ? null : digestBytes(digest)))
   return sha256(
     encodeCbor({
-      v: HOST_SANDBOX_REVISION,
+      v: 1,
       id,
       version,
       arch: ARCHES[system] ?? system,

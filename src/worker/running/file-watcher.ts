@@ -7,7 +7,7 @@ import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
-import { createSandboxDirectory } from '../sandbox/sandbox.ts'
+import { createSandboxDirectory, revisionMarker } from '../sandbox/sandbox.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 
 export interface HostFilesScan {
@@ -37,6 +37,8 @@ export async function startFileWatcher(
   listener: HostFileChangeListener,
 ): Promise<FileWatcher> {
   const program = await findSandboxHelper(await createSandboxDirectory(data))
+  // A result from before the first scan has no digest, and counts only if nothing has changed since it was built.
+  const revisedWallMs = Math.floor(ifAccessible(() => statSync(revisionMarker(data)).mtimeMs) ?? 0)
   const mounts = hostMounts()
   // Do not watch the Nix and Guix stores: their objects are immutable, so the mounted paths identify the contents.
   const roots = mounts
@@ -63,7 +65,7 @@ export async function startFileWatcher(
     else
       listener.scanned({
         digest: sha256(JSON.stringify([HOST_SANDBOX_REVISION, mounts, sum])),
-        newestWallMs: Number(newest),
+        newestWallMs: Math.max(Number(newest), revisedWallMs),
         unwatchedCount: Number(unwatched),
       })
   })

@@ -4,7 +4,7 @@
  * Nothing is inferred from versions or settings: kernels, containers and security modules forbid namespaces in too many
  * ways. A method that fails the trial is reported with its exact error.
  */
-import { readFileSync } from 'node:fs'
+import { mkdirSync, readFileSync } from 'node:fs'
 import { chmod, chown, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
@@ -25,6 +25,8 @@ import {
 } from '../probe/trial-program.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000
@@ -45,10 +47,20 @@ const ownFilterCount = (): string =>
 
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 
+/** An empty directory, whose time tells when this node first ran with this revision of the sandbox. */
+export const revisionMarker = (dataDirectory: string): string =>
+  join(sandboxDirectory(dataDirectory), `revision-${HOST_SANDBOX_REVISION}`)
+
 /** Creates the sandbox directory, accessible only to this user. */
 export async function createSandboxDirectory(dataDirectory: string): Promise<string> {
   const directory = sandboxDirectory(dataDirectory)
   await mkdir(directory, { recursive: true, mode: 0o700 })
+  // A node must start on a full disk too.
+  ifAccessible(
+    () => mkdirSync(revisionMarker(dataDirectory), { recursive: true }),
+    'ENOSPC',
+    'EDQUOT',
+  )
   return directory
 }
 

@@ -10,11 +10,7 @@ import { derivation, environment, sha } from '../samples.ts'
 import { World } from '../world.ts'
 
 const [OLD, NEW] = [sha('old'), sha('new')]
-type Worker = {
-  hostFiles?: HostFilesWire
-  connected?: boolean
-  environments?: NodeEntry['environments']
-}
+type Worker = { hostFiles?: HostFilesWire; connected?: boolean }
 
 /** Returns the freshness of a result that `w1` built between 1,000 and 1,500 ms. */
 function verdict(
@@ -29,7 +25,7 @@ function verdict(
     context.nodes.set(peerId, Object.assign(Object.create(null), node))
   }
   const result: ActionResult = Object.assign(Object.create(null), {
-    userland: { base: environment({}).base, tools: {} },
+    userland: { base: OLD, tools: {} },
     hostFiles,
     builder: { peerId: 'w1' },
     endedAtWallMs: 1500,
@@ -65,10 +61,6 @@ test("freshness: a cached result that does not record its host tools is a hit un
   assert.equal(verdict(undefined, { w1: has(NEW, 1200), released: {} }), 'stale')
   assert.equal(verdict(undefined, { w1: {} }), 'fresh')
   assert.equal(verdict(undefined, { w2: has(OLD) }), 'stale')
-  // An upgrade of the sandbox changes no file of the host.
-  const environments = [{ ...environment({}), base: NEW }]
-  for (const before of [has(OLD, 999), {}])
-    assert.equal(verdict(undefined, { w1: { ...before, environments } }), 'stale')
 })
 
 test('freshness: a cache lookup waits, up to a timeout, for a worker to finish scanning its host tools', () => {
