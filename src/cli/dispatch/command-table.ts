@@ -5,6 +5,8 @@ import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
 import { EVALUATION_OPTIONS } from '../nix-graph/evaluation-options.ts'
 
 const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
+const RUN_OPEN = 'not hermetic: with network access; also on nodes without a sandbox'
+const RUN_CACHE = 'share the result, if CMD depends on its inputs alone; with both, replace it'
 const RUN_VM = "in a virtual machine, as root there, with an image's kernel"
 
 const OUT: OptionSpec = {
@@ -253,7 +255,6 @@ export const COMMANDS: readonly CommandSpec[] = [
     sentence:
       'Run one command on the mesh. It gets the local files that it names, and a piped or redirected stdin.',
     examples: [
-      ['mesh run -- gcc --version', 'no input, no output'],
       ['mesh run -o a.o -- gcc -c a.c -o a.o', 'uploads a.c and its headers, downloads a.o'],
       ['mesh run -i src -- grep -rc x src', 'a directory is sent only with -i'],
     ],
@@ -310,16 +311,22 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: "boot the kernel of this image (default: the worker's)",
         sharedText: RUN_VM,
       },
-      { name: 'network', text: 'with network access' },
+      { name: 'network', text: 'with network access', sharedText: RUN_OPEN },
+      {
+        name: 'unsealed',
+        text: 'not hermetic: may also run on nodes without a sandbox',
+        sharedText: RUN_OPEN,
+      },
       {
         name: 'cache',
         text: 'reuse and share the result; only if CMD depends on its inputs alone',
+        sharedText: RUN_CACHE,
       },
       {
         name: 'no-cache',
         text: 'with --cache: run it even on a hit, and replace the cached result',
+        sharedText: RUN_CACHE,
       },
-      { name: 'unsealed', text: 'not hermetic: may also run on nodes without a sandbox' },
       { name: 'keep-failed', text: 'if it fails, keep its directory: mesh get CID' },
     ],
     exit: "CMD's own; 2 usage, 69 no daemon, 77 denied, 125 mesh failed, 126-127 not started, 128+N signal.",
