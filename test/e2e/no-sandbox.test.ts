@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { DryRun } from '../../src/wire/api/api.ts'
 import { Workplace } from '../cli/mesh-process.ts'
 import { compileNoNamespaces, lacksSandbox } from '../support/namespaces.ts'
 import { shell } from './compiles.ts'
@@ -77,6 +78,8 @@ test(
       'open.toml',
       'mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", ": > $out"]\nsealed = false\n',
     )
+    const dry = await own.mesh('submit', '--dry-run', '--json', 'open.toml')
+    assert.deepEqual(DryRun.parse(JSON.parse(dry.stdout)).derivations[0]?.nodes, ['noble'])
     const open = await own.mesh('submit', 'open.toml')
     assert.match(open.stderr, /1 job ran without a sandbox, because there is none on noble\n/)
 

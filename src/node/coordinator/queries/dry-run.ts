@@ -101,7 +101,7 @@ export function dryRunRemaining(
   const made = new Map<string, Made>()
   for (const { derivation, phase, outputs } of readSteps(request))
     if (phase === 'done' && outputs !== undefined) made.set(derivation.name, outputs)
-  return dryRun(scheduler, graphOf(request), actions, made)
+  return dryRun(scheduler, { graph: graphOf(request), user: request.wire.user }, actions, made)
 }
 
 /**
@@ -110,11 +110,11 @@ export function dryRunRemaining(
  */
 export async function dryRun(
   scheduler: Scheduler,
-  graph: Graph,
+  { graph, user }: Pick<RequestWire, 'graph' | 'user'>,
   actions: ActionCache,
   made: ReadonlyMap<string, Made> = new Map(),
 ): Promise<DryRun> {
-  const request = makeRequest({ ...NOBODY, graph }, 0)
+  const request = makeRequest({ ...NOBODY, graph, user }, 0)
   const known = new Map(made)
   const derivations: DryRun['derivations'] = []
   const unsatisfiable: string[] = []

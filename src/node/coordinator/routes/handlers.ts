@@ -271,11 +271,11 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     return (await updateBuild(driver, told.update, tokenOwnerOf(told))).inParts?.build ?? {}
   },
   'GET /api/requests/{id}/build': ({ names }, { id }) => names.request(id).inParts?.build ?? {},
-  async 'POST /api/dry-run'({ driver, actions }, { body }) {
+  async 'POST /api/dry-run'({ driver, actions }, { body, call }) {
     const { graph } = body()
     checkGraph(graph)
     await driver.learnPrograms(requiredProgramsOf(graph))
-    return dryRun(driver.scheduler, graph, actions)
+    return dryRun(driver.scheduler, { graph, user: call.principal.user }, actions)
   },
   async 'POST /api/input-size'(deps, { body, call }) {
     const size = await deps.mirroredInputs.sizeOf(body(), entryNodeOf(deps, call), deps.signal)
