@@ -29,6 +29,11 @@ b"; echo >d/x; chmod 4750 d/x; chmod 550 d/e d'; umask 27; run -o f -- touch f; 
     'mkdir -p d/e; touch d/e/old d/kept; run -o d -- sh -c "rm -r d/e; touch d/new"; ls -R d',
   'a stale output':
     'echo >made; touch -t 200001010000 made; echo >source; run -o made -- find source -newer made',
+  'outputs that a command removes by their age':
+    'mkdir logs; echo >logs/today; run -o logs -- find logs -type f -mtime +30 -delete; ls logs',
+  'a tool that records the time of its last run': `echo 1 >source; mkdir d
+    step='[ ! -e d/when ] || [ $(stat -c %Y source) -ge $(cat d/when) ] || exit 0; cp source d/copy; stat -c %Y d/copy >d/when'
+    run -o d -- sh -c "$step" sh source; echo 2 >source; run -o d -- sh -c "$step" sh source; cat d/copy`,
 }
 const RANDOM = ['--unsealed', '--', 'od', '-N16', '-x', '/dev/urandom']
 

@@ -5,6 +5,7 @@ import {
   mkdirSync,
   readdirSync,
   readlinkSync,
+  realpathSync,
   rmdirSync,
   statSync,
   unlinkSync,
@@ -13,6 +14,7 @@ import { cp, rename } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import { hashFile } from '../../files/ingest.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { Modes } from './run-modes.ts'
@@ -136,8 +138,15 @@ class OutputMerger {
       await this.merge(join(path, name), entry, before.get(name))
       before.delete(name)
     }
-    if (this.#isOutput(path))
-      for (const [name, entry] of before) await this.#removeUnchanged(join(to, name), entry)
+    if (this.#isOutput(path) && before.size > 0) {
+      // The job has had a directory in place of the link, so `rm -r LINK` looks like the removal of its files.
+      if (realpathSync(to) === join(realpathSync(cwd), path))
+        for (const [name, entry] of before) await this.#removeUnchanged(join(to, name), entry)
+      else
+        this.#deps.say(
+          `a link leads to ${path}, so these stay although the job has removed them: ${formatTruncatedList([...before.keys()])}`,
+        )
+    }
     if (!isModeKept && sent?.kind === 'dir') chmodSync(to, mode)
   }
 

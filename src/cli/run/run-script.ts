@@ -12,7 +12,10 @@ export const ORIGINAL_PATH_ENV = 'mesh_own_PATH'
  *
  * Inputs are read-only and dated 1970, so the script makes writable copies. All get one mtime, which zip can represent
  * and which keeps `make` from seeing generated files as stale. A rerun in a kept directory leaves its files unchanged.
- * Outputs that exist are older, so that `make` builds them again. An input symlink that points outside the inputs is replaced if an output directory needs its path.
+ * An input symlink that points outside the inputs is replaced if an output directory needs its path.
+ *
+ * If an output exists, the inputs get the current time, and the outputs an earlier one, so that `make` builds them again.
+ * With inputs of 1980, ninja would believe the times in its log, and a command that prunes by age would remove all outputs.
  *
  * Optional inputs are `mesh_chmod`, a script that sets the modes of the copies, and `mesh_stdin`. With `mesh_blocks`, the
  * command reads from a pipe whose other end it holds itself. The optional output `mesh_report` gets the number of bytes
@@ -25,7 +28,7 @@ export const ORIGINAL_PATH_ENV = 'mesh_own_PATH'
  * If no outputs are declared, the script prints a line naming the files newer than `$mesh_since`, which are not
  * downloaded. It skips the search in an empty directory, saving three processes.
  */
-export const RUN_SCRIPT = `mesh_path=\${${ORIGINAL_PATH_ENV}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made=
+export const RUN_SCRIPT = `mesh_path=\${${ORIGINAL_PATH_ENV}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made= mesh_before=
 PATH=$mesh_path:/usr/bin:/bin
 if [ -n "\${inputs-}" ] && [ -z "\${MESH_RERUN-}" ]; then
   cp -RPp "$inputs/." . 2>/dev/null || { mesh_is_new=1; chmod -R u+w . && cp -RP "$inputs/." .; } || exit 125
@@ -43,7 +46,13 @@ while [ "$mesh_count" -gt 0 ]; do
     [ ! -L "./\${1%%/*}" ] || [ -e "./\${1%%/*}" ] || rm "./\${1%%/*}"
     mkdir -p "./\${1%/*}" || exit 125 ;;
   esac
-  [ ! -e "./$1" ] || [ -n "\${MESH_RERUN-}" ] || find "./$1" ! -type l -exec touch -t 198001011200 {} + 2>/dev/null
+  if [ -e "./$1" ] && [ -z "\${MESH_RERUN-}" ]; then
+    if [ -z "$mesh_before" ]; then
+      mesh_before=$(($(date +%s) - 2))
+      touch "$mesh_since" && find . ! -type l -exec touch -r "$mesh_since" {} +
+    fi
+    find "./$1" ! -type l -exec touch -d "@$mesh_before" {} + || find "./$1" ! -type l -exec touch -t 198001011200 {} +
+  fi 2>/dev/null
   shift; mesh_count=$((mesh_count - 1))
 done
 [ -z "\${mesh_stdin-}" ] || exec < "$mesh_stdin"

@@ -58,6 +58,20 @@ test("run: symlinks in an output's parent path are followed, but an output that 
   assert.equal(read(place, 'real/file'), 'precious')
 })
 
+test('run: removing a link to an output directory does not remove the files behind it', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('real/sub/file', 'precious')
+  symlinkSync('real', join(place.directory, 'link'))
+  for (const output of ['link', 'link/sub']) {
+    const words = ['--omit', '.', '-o', output, '--', 'sh', '-c', 'rm -r link; mkdir -p link/sub']
+    const { code, stderr } = await place.mesh('run', ...words)
+    assert.equal(code, 0, stderr)
+    assert.match(stderr, /^mesh: a link leads to link\/sub, so these stay .*: file$/m)
+    assert.equal(read(place, 'real/sub/file'), 'precious')
+  }
+})
+
 test('run: outputs may be nested, repeated, start with a dash or pass through a symlink', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
