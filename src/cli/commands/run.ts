@@ -110,13 +110,14 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const project = new ProjectInputFinder(context.cwd, context.env)
+  const omitted = args.all('omit').map((path) => relative(context.cwd, resolve(context.cwd, path)))
   const inputs = chooseInputs(
     context.cwd,
     args.operands,
     {
       inputs: args.all('input').map((path) => relativePath('-i', path)),
       outputs,
-      omitted: args.all('omit').map((path) => relative(context.cwd, resolve(context.cwd, path))),
+      omitted,
     },
     project,
   )
@@ -147,7 +148,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const submit = (requiresProgram: boolean, caching: Caching): Promise<SubmittedRun> =>
     retryIfInputsChange(async () => {
       const upload = new Upload()
-      files = await packInputs(context, upload, inputs)
+      files = await packInputs(context, upload, inputs, omitted)
       const pendingInput = stdin.pending
       const filled = withInputs(plain, {
         inputs: files.sent,
@@ -248,16 +249,20 @@ async function packInputs(
   context: Context,
   upload: Upload,
   paths: readonly string[],
+  omitted: readonly string[],
 ): Promise<SentFiles> {
   // A path below another input is sent as part of that input.
   const wanted = [...new Set(paths)].filter(
     (path, _, all) => !all.some((other) => other !== path && isPathUnder(path, other)),
   )
   const entries = new Map<string, Entry>()
-  for (const path of wanted) entries.set(path, await ingestPath(upload, context.cwd, path || '.'))
+  for (const path of wanted) {
+    const isOmitted = (below: string): boolean => omitted.includes(join(path, below))
+    entries.set(path, await ingestPath(upload, context.cwd, path || '.', { isOmitted }))
+  }
   return {
     sent: entries.size === 0 ? undefined : (entries.get('') ?? composeTree(upload, entries)),
-    sentModes: readInputModes(context.cwd, wanted),
+    sentModes: readInputModes(context.cwd, wanted, omitted),
   }
 }
 

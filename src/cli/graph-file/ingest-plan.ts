@@ -228,6 +228,8 @@ async function ingestInput(context: IngestContext, input: Input): Promise<Entry>
 export interface PathFilter {
   readonly include?: readonly string[] | undefined
   readonly exclude?: readonly string[] | undefined
+  /** Leaves out an entry by its relative path. It cannot be combined with `include`. */
+  readonly isOmitted?: (relative: string) => boolean
 }
 
 /** Ingests a user-given path. Follows the path itself if it is a symlink, but not symlinks below it. Throws MESH0205. */
@@ -235,7 +237,7 @@ export async function ingestPath(
   upload: Upload,
   directory: string,
   path: string,
-  { include, exclude = [] }: PathFilter = {},
+  { include, exclude = [], isOmitted }: PathFilter = {},
 ): Promise<Entry> {
   let real: string
   try {
@@ -247,7 +249,11 @@ export async function ingestPath(
     })
   }
   const { sink, leaveOut } = upload
-  if (include === undefined) return ingest(sink, real, { exclude, leaveOut })
+  if (include === undefined)
+    return ingest(sink, real, {
+      exclude,
+      leaveOut: (found) => isOmitted?.(found.relative) === true || leaveOut(found),
+    })
   if (!statSync(real).isDirectory())
     throw new MeshError(
       'MESH0203',

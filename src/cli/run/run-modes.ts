@@ -14,7 +14,11 @@ export const readUmask = (): string =>
   /^Umask:\s*(\d+)$/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1] ?? '022'
 
 /** Returns the modes of the inputs and of their parents. The job's user owns the copies, and may always read them. */
-export function readInputModes(cwd: string, inputs: readonly string[]): Modes {
+export function readInputModes(
+  cwd: string,
+  inputs: readonly string[],
+  omitted: readonly string[],
+): Modes {
   const modes = new Map<string, number>()
   const add = (path: string, stat: Stats): void => {
     if (path !== '') modes.set(path, (stat.mode & 0o7777) | (stat.isDirectory() ? 0o500 : 0o400))
@@ -23,7 +27,8 @@ export function readInputModes(cwd: string, inputs: readonly string[]): Modes {
     if (stat === undefined || !(stat.isFile() || stat.isDirectory())) return
     add(path, stat)
     for (const name of stat.isDirectory() ? readdirSync(join(cwd, path)) : [])
-      visit(join(path, name), lstatSync(join(cwd, path, name), { throwIfNoEntry: false }))
+      if (!omitted.includes(join(path, name)))
+        visit(join(path, name), lstatSync(join(cwd, path, name), { throwIfNoEntry: false }))
   }
   for (const path of inputs) {
     visit(path, statSync(join(cwd, path)))

@@ -72,6 +72,18 @@ test('run: removing a link to an output directory does not remove the files behi
   }
 })
 
+test('run: --omit keeps a part of a sent directory on this machine', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  for (const path of ['.env', 'source', 'out/old', 'out/keys/a']) place.write(path, 'local', 0o600)
+  const omit = ['--omit', '.env', '--omit', 'out/keys/']
+  const list = async (...words: readonly string[]): Promise<string> =>
+    (await place.mesh('run', ...words, ...omit, '--', 'sh', '-c', 'find -type f | sort')).stdout
+  assert.equal(await list('-i', '.'), './out/old\n./source\n')
+  assert.equal(await list('-o', 'out'), './out/old\n')
+  assert.equal(read(place, 'out/keys/a'), 'local')
+})
+
 test('run: outputs may be nested, repeated, start with a dash or pass through a symlink', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
