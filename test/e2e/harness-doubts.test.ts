@@ -80,6 +80,21 @@ set_tests_properties(client PROPERTIES FIXTURES_REQUIRED db)`,
       },
     )
 
+    await t.test('a test stays local until git tracks its file', async () => {
+      const { place, run } = await farm.newCmakeProject({ a: 'sleep 0.2; grep -q . ../data' })
+      await succeeds(place, 'git init -q; git add .; echo 1 >data')
+      const untracked = { a: `it uses ${place.directory}/data, which git does not track` }
+      assert.deepEqual((await run(CTEST)).places, untracked)
+      const second = await run(CTEST)
+      assert.deepEqual(
+        (await lastBuild(place)).local.map(({ reason }) => reason),
+        [untracked.a],
+      )
+      assert.doesNotMatch(second.decisions, /sending/)
+      await succeeds(place, 'git add data')
+      assert.deepEqual((await run(CTEST)).places, { a: 'remote' })
+    })
+
     await t.test('private files reach no worker', async () => {
       const { place, run } = await farm.newCmakeProject(
         {
@@ -218,7 +233,10 @@ set_tests_properties(replaces PROPERTIES ENVIRONMENT PLUGINS=own)`,
       assert.match(offline.places['a'] ?? '', /the mesh daemon is not running/)
       const alone = await run(`MESH_WARM=0 ${CTEST}`)
       assert.deepEqual(verdictsIn(alone.stdout), { a: 'Passed' })
-      assert.match(alone.stderr, /the tests run on this machine: mesh has no resident process/)
+      assert.match(
+        alone.stderr,
+        /the tests run on this machine: mesh has no resident process \(MESH_WARM=0 is set\)/,
+      )
       const wrong = await run('mesh with --tests -- make test')
       assert.match(wrong.stderr, /--tests needs ctest or meson test as its command, not make/)
       assert.equal(wrong.code, 2)

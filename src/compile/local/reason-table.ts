@@ -326,6 +326,10 @@ const TESTS = {
     'See [private files](tests.md#private-files-and-variables).',
   ),
   sandboxOnlyFile: uncached('it uses <file>, which only a sandbox has'),
+  untrackedTestFile: uncached(
+    'it uses <file>, which git does not track',
+    'After `git add`, the test runs on workers.',
+  ),
   lacksPermission: uncached(
     'it uses <file>, for which you lack a permission',
     'See [what the kernel does](tests.md#what-the-kernel-does-beyond-a-path).',

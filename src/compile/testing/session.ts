@@ -1,5 +1,5 @@
 /** Runs the harness once for `mesh with --tests`, and decides which tests mesh starts (ADR 63). */
-import { mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, realpathSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename, join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
@@ -32,6 +32,7 @@ import {
 import { openMeson } from './harness/meson.ts'
 import { TestHistory } from './history.ts'
 import { SavedChoices } from './inputs/saved-choices.ts'
+import { TrackedFiles } from './inputs/tracked-files.ts'
 import { ALL, sortVariables, type VariableChoices } from './inputs/user-variables.ts'
 import { LIST_ENV, OBSERVER, readTestRuns, type TestList, type TestRunLine } from './list.ts'
 import { findRaces, type Race } from './order.ts'
@@ -72,7 +73,8 @@ export async function openTestSession(
   options: TestOptions,
 ): Promise<TestSession | string> {
   // Only the resident process can hand its caller over to a test, which then ends by its own signal.
-  if (context.gone === undefined) return 'mesh has no resident process'
+  if (context.gone === undefined)
+    return `mesh has no resident process${context.noResident === undefined ? '' : ` (${printableLine(context.noResident)})`}`
   const directory = join(options.settings.directory, 'tests')
   const stem = join(directory, randomId(context.random, 'list'))
   const dispose = (): void => removeFiles(directory, (path) => path.startsWith(stem))
@@ -137,16 +139,22 @@ class Session {
   }
 
   #placedTests(): HarnessTest[] {
-    const { harness, localPattern, settings } = this.#deps
+    const { context, harness, localPattern, settings } = this.#deps
+    let tracked: TrackedFiles | undefined
+    const isStillUntracked = (path: string): boolean => {
+      tracked ??= new TrackedFiles(realpathSync(harness.sourceDirectory), context.env)
+      return existsSync(path) && !tracked.has({ path })
+    }
     const follows = this.#history.followsOf(harness.tests)
     const timed = harness.tests.map((listed, id): HarnessTest => {
-      const { ms = listed.ms, reason, isUrgent } = this.#history.of(listed)
+      const { ms = listed.ms, reason, untracked, isUrgent } = this.#history.of(listed)
+      const isOver = untracked !== undefined && !isStillUntracked(untracked)
       const isOrdered = listed.isOrdered === true || follows.has(id)
       const test = { ...listed, ms, isUrgent, isOrdered, follows: follows.get(id) }
       const reasons = [
         localPattern?.test(test.name) === true ? because('localPattern') : undefined,
         test.localReason,
-        reason === undefined ? undefined : because('remembered', reason),
+        reason === undefined || isOver ? undefined : because('remembered', reason),
         ms !== undefined && ms < SHORT_MS ? because('shortTest') : undefined,
         hasTimeForMesh(test) ? undefined : because('shortTimeout'),
         settings.isLocal ? because('localSetting') : undefined,
@@ -292,10 +300,12 @@ class Session {
       const ms =
         own.findLast((one) => one.ms !== undefined)?.ms ??
         Math.min(verdict.ms, (isStillShort && test.ms) || Infinity)
+      const lasting = own.findLast((one) => one.lastingReason)
       this.#history.add(test, {
         // A test that fails early says nothing about its length.
         ms: hasFailed ? Math.max(ms, test.ms ?? SHORT_MS) : ms,
-        reason: own.findLast((one) => one.lastingReason)?.lastingReason,
+        reason: lasting?.lastingReason,
+        untracked: lasting?.untracked,
         isUrgent: isDelayed || undefined,
       })
     }

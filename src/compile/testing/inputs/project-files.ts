@@ -77,15 +77,20 @@ export class ProjectFiles {
 
   /** Whether an entry of the project must not leave this machine. Throws LocalOnly. */
   isPrivate(node: FileNode): boolean {
+    return this.whyPrivate(node) !== undefined
+  }
+
+  /** Throws LocalOnly. */
+  whyPrivate(node: FileNode): 'closed' | 'untracked' | 'secret' | undefined {
     const root = this.#rootOf(node)
     const below = node.path.slice(root.length)
     if (below.includes('/.') || below.split('/').some((name) => PRIVATE_NAME.test(name)))
-      return true
-    if (node.kind === 'other' || !isOpenToOthers(node, root)) return true
-    if (node.kind !== 'file') return false
-    if (node.size > 0 && this.#isUntracked(node, root)) return true
+      return 'closed'
+    if (node.kind === 'other' || !isOpenToOthers(node, root)) return 'closed'
+    if (node.kind !== 'file') return undefined
+    if (node.size > 0 && this.#isUntracked(node, root)) return 'untracked'
     this.#deps.index.digestOf(node, this.#deps.facts)
-    return findFileWithSecret(this.#deps.secrets, [node]) !== undefined
+    return findFileWithSecret(this.#deps.secrets, [node]) === undefined ? undefined : 'secret'
   }
 
   /** Whether a file is among the sources of a checkout, although neither git nor the build knows it. */

@@ -208,6 +208,13 @@ export class TestInputs {
     return isAllowed
   }
 
+  /** Returns the file that a path leads to, if `git add` may let it leave this machine. Throws LocalOnly. */
+  untrackedAt(path: string): string | undefined {
+    const node = this.#wayTo(path).at(-1)
+    if (node === undefined || !this.project.has(node.path)) return undefined
+    return this.project.whyPrivate(node) === 'untracked' ? node.path : undefined
+  }
+
   /** Takes entries for which a job was ended, although it lacked nothing in them. */
   dismiss(paths: readonly string[]): void {
     if (paths.length === 0 || this.#needless.size >= LEARNT_MAX) return

@@ -28,7 +28,7 @@ export class TrackedFiles {
     this.#byName = Map.groupBy(this.#paths, (path) => basename(path))
   }
 
-  has({ path }: FileNode): boolean {
+  has({ path }: Pick<FileNode, 'path'>): boolean {
     return this.#paths.has(path)
   }
 
