@@ -10,11 +10,11 @@ import { checked } from './departures.ts'
 import { joinRoot } from './join-root.ts'
 import { openMesh, until, type Daemon } from './meshes.ts'
 
-async function openFarm(t: TestContext) {
+async function openFarm(t: TestContext, role = 'store,client') {
   await using stack = new AsyncDisposableStack()
   const mesh = stack.use(await openMesh(t))
   const root = await mesh.start({ name: 'root', role: 'root,store' })
-  await joinRoot(mesh, root, { name: 'box', role: 'store,client' })
+  await joinRoot(mesh, root, { name: 'box', role })
   const box = await mesh.start({ name: 'box', isProcess: true })
   const [desk, atBox] = [mesh.desk(root), mesh.desk(box)]
   await desk.untilReady('box')
@@ -63,11 +63,24 @@ test('remove a machine: a pin that was not handed over is named, and keeps the d
   await box.stop()
   await assert.rejects(deleteData(box), {
     code: 'MESH0604',
+    hints: [
+      'while the node runs and is a member, hand them over: mesh nodes check NODE --hand-over',
+      'after a revocation, keep each by running this on a store node: mesh pin CID',
+      'this node does not learn of that, so then (or to give the pins up) run: mesh-node uninstall --delete-data --force',
+    ],
     message: new RegExp(`has 1 pin that no other node.*${cid} "new"$`, 's'),
   })
   assert(existsSync(join(box.directory, 'identity')))
   await deleteData(box, '--force')
   assert(!existsSync(box.directory))
+})
+
+test("remove a machine: a drain does not suggest a hand-over for a client's pin", async (t) => {
+  await using farm = await openFarm(t, 'client')
+  await farm.pin('release')
+  const { stderr } = await farm.desk.mesh('drain', 'box')
+  assert.match(stderr, /run on a store node for each: mesh pin CID/)
+  assert.doesNotMatch(stderr, /--hand-over/)
 })
 
 test('remove a machine: a node that does not answer is revoked all the same', async (t) => {

@@ -8,7 +8,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { DrainView } from '../../wire/api/api.ts'
-import { LonePins } from '../../wire/caches/hand-over.ts'
+import { LonePins, ONLY_STORES_HAND_OVER } from '../../wire/caches/hand-over.ts'
 
 /** A stolen machine must not be able to delay its revocation by not answering. */
 const BEFORE_REVOCATION_MS = 500
@@ -78,7 +78,9 @@ export async function handOverPins(
       lines.push(
         `${name} has ${listOf(pins)}`,
         ...pins.problems.map((problem) => `  ${printableLine(problem)}`),
-        `  before you remove it: mesh nodes check ${name} --hand-over`,
+        pins.problems.includes(ONLY_STORES_HAND_OVER)
+          ? '  before you remove it, run on a store node for each: mesh pin CID'
+          : `  before you remove it: mesh nodes check ${name} --hand-over`,
       )
   })
   if (silent.length > 0)

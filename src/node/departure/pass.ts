@@ -12,6 +12,7 @@ import {
   markUnsafeToRemove,
   REPORT_ITEMS_MAX,
   OFFERED_BLOBS_MAX,
+  ONLY_STORES_HAND_OVER,
   type HandOverPlan,
   type NodeRemovalCheck,
   type Successor,
@@ -175,7 +176,7 @@ export class HandOverPass {
       if ((await hasPin(to, { takes: false })) && (await hasBlobs(to))) return true
     const { roles } = this.#deps.self()
     if (!roles.includes('store') && !roles.includes('root'))
-      this.#problems.push('only the pins of store nodes are handed over; run mesh pin on one')
+      this.#problems.push(ONLY_STORES_HAND_OVER)
     else if (this.#options.copies)
       for (const to of successors)
         if ((await hasBlobs(to)) && (await hasPin(to, { takes: true }))) return true

@@ -76,6 +76,10 @@ export const LonePins = z.object({
 })
 export type LonePins = z.infer<typeof LonePins>
 
+/** The problem of a node that has pins, but no role that may pass them on. */
+export const ONLY_STORES_HAND_OVER =
+  'only the pins of store nodes are handed over; run mesh pin on one'
+
 /** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */
 export const HandOverPlanRequest = z.object({
   node: PeerId,

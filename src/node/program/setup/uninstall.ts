@@ -123,7 +123,7 @@ function checkPins(data: string): void {
       hints: [
         'while the node runs and is a member, hand them over: mesh nodes check NODE --hand-over',
         'after a revocation, keep each by running this on a store node: mesh pin CID',
-        'to delete the data all the same: mesh-node uninstall --delete-data --force',
+        'this node does not learn of that, so then (or to give the pins up) run: mesh-node uninstall --delete-data --force',
       ],
     },
   )
