@@ -115,6 +115,18 @@ test(
     assert.match(refused.stderr, /runs only the jobs of its own user/)
     assert.match(refused.stderr, /mesh-node --isolation host/)
 
+    const own = await mesh.start({ name: 'own', role: 'worker', parents: [root] })
+    await stranger.untilReady('own')
+    await stranger.mesh('drain', 'own')
+    const waiting = await stranger.mesh('submit', '--detach', graph(stranger, reading('waits')))
+    const why = await until('the job to wait for the drained worker', async () => {
+      const { stdout } = await stranger.mesh('why', waiting.stdout.trim())
+      return stdout.includes('mesh undrain') ? stdout : undefined
+    })
+    assert.match(why, /mesh-node --isolation host/)
+    await stranger.mesh('cancel', waiting.stdout.trim())
+    await own.stop()
+
     await worker.stop()
     await mesh.start({ ...options, args: ['--isolation', 'host'] })
     assert.equal((await stranger.mesh('submit', graph(stranger, reading('other')))).code, 0)

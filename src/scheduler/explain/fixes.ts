@@ -21,6 +21,11 @@ export interface FixContext {
   readonly hasOthersAhead: boolean
 }
 
+export const OPEN_HOST: Fix = {
+  text: "let a worker without a sandbox run all members' jobs, with the rights of its user:",
+  how: HOW_TO_OPEN_HOST,
+}
+
 export function suggestFixes(context: FixContext): Fix[] {
   const { step, away } = context
   const names = (...states: readonly string[]): string[] =>
@@ -147,11 +152,7 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
     case 'kernel':
       return { text: 'name an image with a kernel in needs.kernel', how: 'mesh image ls' }
     case 'isolation':
-      if (verdict.have === OWN_USER_ONLY_LABEL)
-        return {
-          text: "let a worker without a sandbox run all members' jobs, with the rights of its user:",
-          how: HOW_TO_OPEN_HOST,
-        }
+      if (verdict.have === OWN_USER_ONLY_LABEL) return OPEN_HOST
       if (verdict.have === VM_ONLY_LABEL)
         return { text: 'set needs.isolation = "vm"', how: placeOf(step, 'sealed') }
       if (verdict.want === 'vm' && verdict.have !== IMAGES_ONLY_LABEL)

@@ -8,8 +8,9 @@ import {
   type NodeMatchVerdicts,
   type SubtreeWaitExplanation,
 } from '../../wire/api/api.ts'
+import { OWN_USER_ONLY_LABEL } from '../match/sandbox-hints.ts'
 import { describeClosestNode, shownRequirements } from './closest.ts'
-import { suggestFixes, fixText, type FixContext } from './fixes.ts'
+import { suggestFixes, fixText, OPEN_HOST, type FixContext } from './fixes.ts'
 import { groupNodesByMismatch, mismatchScoreOf, mergeGroups } from './groups.ts'
 
 /** The context that `completeWaitExplanation` needs in addition to the node rows. */
@@ -127,6 +128,11 @@ export function completeWaitExplanation(
   const advice = suggestFixes({ ...context, class: why.class })
   if (why.class === 'inputs' && isHopeless(why, groups))
     advice.push(...suggestFixes({ ...context, class: 'unsatisfiable' }))
+  const hasClosedHost = [...groups, ...why.nodes].some(({ verdicts }) =>
+    verdicts.some(({ have }) => have === OWN_USER_ONLY_LABEL),
+  )
+  if (why.state === 'waiting' && hasClosedHost && !advice.includes(OPEN_HOST))
+    advice.push(OPEN_HOST)
   const closest = isHopeless(why, groups) ? describeClosestNode(why.nodes, groups) : undefined
   const systems = new Set(
     canCross && closest !== undefined
