@@ -27,6 +27,22 @@ b"; echo >d/x; chmod 4750 d/x; chmod 550 d/e d'; umask 27; run -o f -- touch f; 
     run -o copy -o d -o key -- sh -c 'cp key copy; sed -i s/^/x/ key; chmod 640 d/a; chmod 711 d'; stat -c "%a %n" key copy d d/*`,
   'removed outputs':
     'mkdir -p d/e; touch d/e/old d/kept; run -o d -- sh -c "rm -r d/e; touch d/new"; ls -R d',
+  'an output that is a link': `echo t >t; ln -s t lnk; run -o lnk -- sh -c 'echo u >>lnk'; readlink lnk; cat t
+    mkdir v1; ln -s v1 cur; run -o cur -- touch cur/x; run -o cur -- ln -sfn v2 cur; readlink cur; ls v1`,
+  'outputs with hard links': `echo 1 | tee a b; ln a a2; ln b b2
+    run -o a -o b -- sh -c 'echo 2 >>a; sed -i s/1/3/ b'; cat a a2 b b2; stat -c %h a b`,
+  'a read-only directory in an output': `mkdir -p p/ro; echo 1 | tee p/a p/z p/ro/f; chmod 555 p/ro
+    [ $(id -u) != 0 ] || limited='setpriv --bounding-set=-dac_override env MESH_WARM=0'
+    run -o p -- sh -c 'for f in p/a p/ro/f p/z; do echo 2 >$f; done'; cat p/a p/ro/f p/z; stat -c %a p/ro
+    run -o p -- sh -c 'chmod u+w p/ro; rm -r p/ro'; ls p`,
+  'times of inputs and of unchanged outputs': `touch -d @1000000000.5 a b c; touch -d @1000000000.25 d
+    run -o b -o c -- sh -c 'stat -c %y a b d; touch c'; stat -c %y b; find b c -newer a
+    touch -d @1000000000.5 c; run --cache -o b -o c -- touch c; find b c -newer a`,
+  'make with sources and objects in one output': `mkdir sub; echo 1 >sub/source
+    printf 'program: object\\n\\tcp object program\\nobject: source\\n\\tcp source object\\n' >sub/Makefile
+    build() { run -i . -o sub -- make --no-print-directory -C sub; }; build; build; echo 2 >sub/source
+    touch -d '1 minute ago' sub/object sub/program; build; cat sub/program`,
+  'a change of nothing but a mode': 'echo >f; run -o f -- chmod 600 f; stat -c %a f',
   'a stale output':
     'echo >made; touch -t 200001010000 made; echo >source; run -o made -- find source -newer made',
   'outputs that a command removes by their age':
@@ -37,7 +53,7 @@ b"; echo >d/x; chmod 4750 d/x; chmod 550 d/e d'; umask 27; run -o f -- touch f; 
 }
 const RANDOM = ['--unsealed', '--', 'od', '-N16', '-x', '/dev/urandom']
 
-test('mesh run', { timeout: 240_000 }, async (t) => {
+test('mesh run', { timeout: 480_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,worker,store' }))
   await desk.untilReady('root')
@@ -52,7 +68,7 @@ test('mesh run', { timeout: 240_000 }, async (t) => {
   for (const [name, script] of Object.entries(SCRIPTS))
     await t.test(`${name}: as without mesh`, async () => {
       assert.deepEqual(
-        await shell(`${MESH} run --unsealed "$@"`, script),
+        await shell(`$limited ${MESH} run --unsealed "$@"`, script),
         await shell('while [ "$1" != -- ]; do shift; done; shift; "$@"', script),
       )
     })

@@ -5,6 +5,7 @@
  * script copies the inputs into the working directory, runs the command and collects the outputs. The command is passed
  * as the script's arguments, so no quoting is needed.
  */
+import { readlinkSync } from 'node:fs'
 import { dirname, join, relative, resolve } from 'node:path'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { OutputHold } from '../../client/submit/output-hold.ts'
@@ -38,15 +39,18 @@ import { refOfBytes } from '../../wire/core/digest.ts'
 import { chooseInputs } from '../run/named-paths.ts'
 import {
   chmodScript,
+  modesOf,
   parseRunReport,
-  readInputModes,
+  readInputStats,
   readUmask,
-  type Modes,
+  type InputStats,
   type RunReport,
 } from '../run/run-modes.ts'
 import { StandardInput } from '../run/standard-input.ts'
-import { isPathUnder, missingInputHint } from '../run/run-inputs.ts'
-import { downloadRunOutputs } from '../run/run-outputs.ts'
+import { isPathUnder, missingInputHint, statOf } from '../run/run-inputs.ts'
+import { checkOutputsBehindLinks, hardLinkScript, withLinkTargets } from '../run/output-links.ts'
+import { downloadRunOutputs, identifyOutputs, type RunFiles } from '../run/run-outputs.ts'
+import { touchScript, whyTimesMatter } from '../run/run-times.ts'
 import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
 import { submitGraph, thisSystem } from '../../client/submit/submission.ts'
 import { meshCommand, paint, printableLine } from '../../client/text/style.ts'
@@ -83,7 +87,7 @@ type Caching = 'none' | 'use' | 'replace'
 /** The working directory as the job gets it. */
 interface SentFiles {
   readonly sent: Entry | undefined
-  readonly sentModes: Modes
+  readonly stats: InputStats
 }
 
 export async function run(context: Context, args: Arguments): Promise<number> {
@@ -99,18 +103,21 @@ export async function run(context: Context, args: Arguments): Promise<number> {
 }
 
 async function runOn(client: Client, context: Context, args: Arguments): Promise<number> {
-  const outputs = args
-    .all('out')
-    .map((path) => relativePath('-o', path))
-    .toSorted()
-  if (outputs.includes(''))
+  const given = args.all('out').map((path) => relativePath('-o', path))
+  if (given.includes(''))
     throw new MeshError('MESH0002', '-o .: the working directory cannot be an output', {
       hints: ['name the files and directories that the command writes'],
     })
+  const omitted = args.all('omit').map((path) => relative(context.cwd, resolve(context.cwd, path)))
+  const { outputs, links } = withLinkTargets(
+    context.cwd,
+    { outputs: given, omitted },
+    given.filter((_, at) => args.all('out')[at]?.endsWith('/')),
+  )
+  const identities = identifyOutputs(context.cwd, outputs)
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
   const project = new ProjectInputFinder(context.cwd, context.env)
-  const omitted = args.all('omit').map((path) => relative(context.cwd, resolve(context.cwd, path)))
   const inputs = chooseInputs(
     context.cwd,
     args.operands,
@@ -121,6 +128,8 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     },
     project,
   )
+  inputs.push(...links)
+  checkOutputsBehindLinks(context.cwd, { inputs, outputs, omitted })
   const plain = describe(args, outputs)
   const names = args.all('image')
   const system = systemOf(args)
@@ -142,17 +151,19 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const found = findOnPath(program, context.env['PATH'] ?? '')
   using stdin = new StandardInput(context, say)
   await stdin.read()
-  let files: SentFiles = { sent: undefined, sentModes: new Map() }
+  let files: SentFiles = { sent: undefined, stats: new Map() }
   await using holds = new AsyncDisposableStack()
   let hold: OutputHold | undefined
   const submit = (requiresProgram: boolean, caching: Caching): Promise<SubmittedRun> =>
     retryIfInputsChange(async () => {
       const upload = new Upload()
-      files = await packInputs(context, upload, inputs, omitted)
+      files = await packInputs(context, upload, inputs, { omitted, links })
       const pendingInput = stdin.pending
       const filled = withInputs(plain, {
         inputs: files.sent,
-        mesh_chmod: addText(upload, chmodScript(files.sentModes)),
+        mesh_chmod: addText(upload, chmodScript(modesOf(files.stats))),
+        mesh_times: caching === 'none' ? addText(upload, touchScript(files.stats)) : undefined,
+        mesh_links: addText(upload, hardLinkScript(files.stats, outputs)),
         mesh_stdin: await stdin.addTo(upload),
       })
       if (outputs.length > 0 || 'mesh_stdin' in filled.inputs)
@@ -202,7 +213,12 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
   const execute = async (caching: Caching): Promise<readonly [FinishedRun, number]> => {
     const result = await follow(true, caching)
     try {
-      const { code, unreadBytes } = await finish(deps, result, { outputs, ...files })
+      const { code, unreadBytes } = await finish(deps, result, {
+        outputs,
+        identities,
+        sent: files.sent,
+        sentModes: modesOf(files.stats),
+      })
       stdin.leave(unreadBytes)
       return [result, code]
     } catch (error) {
@@ -212,12 +228,24 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       return execute('replace')
     }
   }
-  const caching = args.flag('cache') ? (args.flag('no-cache') ? 'replace' : 'use') : 'none'
+  const readStats = (): InputStats =>
+    readInputStats(
+      context.cwd,
+      outermostOf(inputs).filter((path) => statOf(context.cwd, path) !== undefined),
+      { omitted, links },
+    )
+  const obstacle = args.flag('cache')
+    ? whyTimesMatter(context, args.operands, readStats, outputs)
+    : undefined
+  if (obstacle !== undefined)
+    say(`this run is not cached: ${obstacle}; to cache it, git add or --omit such files`)
+  const isCached = args.flag('cache') && obstacle === undefined
+  const caching = isCached ? (args.flag('no-cache') ? 'replace' : 'use') : 'none'
   const [followed, code] = await execute(caching)
   const { request: ended, job } = followed
   if (job?.cached === true)
     notice('this result is from the cache; add --no-cache to run the command again')
-  else if (caching === 'none' && code === 0 && ended.serialMs >= SLOW_COMMAND_MS)
+  else if (!args.flag('cache') && code === 0 && ended.serialMs >= SLOW_COMMAND_MS)
     notice('this result is not cached; with --cache, an equal command reuses it')
   const hint =
     code === 0
@@ -245,24 +273,32 @@ function relativePath(flag: string, path: string): string {
   return segments.join('/')
 }
 
+/** A path below another input is sent as part of that input. */
+const outermostOf = (paths: readonly string[]): string[] =>
+  [...new Set(paths)].filter(
+    (path, _, all) => !all.some((other) => other !== path && isPathUnder(path, other)),
+  )
+
 async function packInputs(
   context: Context,
   upload: Upload,
   paths: readonly string[],
-  omitted: readonly string[],
+  { omitted, links }: Record<'omitted' | 'links', readonly string[]>,
 ): Promise<SentFiles> {
-  // A path below another input is sent as part of that input.
-  const wanted = [...new Set(paths)].filter(
-    (path, _, all) => !all.some((other) => other !== path && isPathUnder(path, other)),
-  )
+  const wanted = outermostOf(paths)
   const entries = new Map<string, Entry>()
   for (const path of wanted) {
     const isOmitted = (below: string): boolean => omitted.includes(join(path, below))
-    entries.set(path, await ingestPath(upload, context.cwd, path || '.', { isOmitted }))
+    entries.set(
+      path,
+      links.includes(path)
+        ? { kind: 'symlink', target: readlinkSync(join(context.cwd, path)) }
+        : await ingestPath(upload, context.cwd, path || '.', { isOmitted }),
+    )
   }
   return {
     sent: entries.size === 0 ? undefined : (entries.get('') ?? composeTree(upload, entries)),
-    sentModes: readInputModes(context.cwd, wanted, omitted),
+    stats: readInputStats(context.cwd, wanted, { omitted, links }),
   }
 }
 
@@ -360,7 +396,7 @@ async function readReport(
 async function finish(
   { client, context, output, say }: RunDeps,
   { request, job }: FinishedRun,
-  { outputs, ...files }: SentFiles & { readonly outputs: readonly string[] },
+  { outputs, ...files }: Omit<RunFiles, 'made'> & { readonly outputs: readonly string[] },
 ): Promise<{ readonly code: number; readonly unreadBytes?: number | undefined }> {
   using _ = job && warnIfRootUnreachable({ client, clock: context.clock }, job.id, say)
   if (request.state === 'done') {
@@ -373,8 +409,8 @@ async function finish(
     const report = await readReport(client, reported)
     if (entry !== undefined && outputs.length > 0)
       await downloadRunOutputs(
-        { read: client.blob, random: context.random, say },
-        { ...files, made: entry, madeModes: report?.modes },
+        { read: client.blob, clock: context.clock, random: context.random, say },
+        { ...files, made: entry, report },
         {
           cwd: context.cwd,
           outputs,

@@ -3,16 +3,17 @@
  * include. After a failure, guesses which input was missing.
  */
 import { readdirSync, statSync, type Stats } from 'node:fs'
-import { dirname, join, normalize } from 'node:path'
+import { dirname, isAbsolute, join, normalize, relative } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
-import { shellQuote } from '../../base/quote.ts'
+import { quoteIfNeeded, shellQuote } from '../../base/quote.ts'
 import { segmentsOf } from '../../client/upload/compose-tree.ts'
 import { ProjectInputFinder } from '../../compile/cc/project-input-finder.ts'
+import { commandsOf } from './script-commands.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
 /** Matches the "file not found" messages of compilers, interpreters and shells. */
 const MISSING =
-  /No such file or directory|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
+  /No such file|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
 
 /** Returns the files under `cwd` that the command uses. Throws MESH0002 if the header scan fails and `given` is empty. */
 export function inferInputFiles(
@@ -102,6 +103,20 @@ export function missingInputHint(
   const above = fileAbove(cwd, [program, ...words], inputs)
   if (above !== undefined)
     return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`
+  const named = commandsOf([program, ...words]).flatMap((one) => [
+    ...pathsIn(one.words),
+    ...one.operands,
+  ])
+  const absolute = named.find(
+    (word) => isAbsolute(word) && stderr.includes(word) && isFile('/', word),
+  )
+  if (absolute !== undefined) {
+    const path = relative(cwd, absolute)
+    const advice = isPathUnder(path, '..')
+      ? 'Run the command from a directory above it, with a relative path'
+      : `Name it ${quoteIfNeeded(path)}`
+    return `${absolute} was not sent: an absolute path is the worker's own. ${advice}`
+  }
   const beside = namedFiles(cwd, [program, ...words])
     .map((file) => dirname(file))
     .find((place) =>

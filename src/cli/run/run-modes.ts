@@ -6,22 +6,24 @@ import { shellQuote } from '../../base/quote.ts'
 /** Permission bits by path, relative to the working directory. */
 export type Modes = ReadonlyMap<string, number>
 
-/** Keeps one call of chmod below the kernel's limit for arguments. */
-const CHMOD_CHARS_MAX = 30_000
+/** The sent files and directories by path, with their parents. */
+export type InputStats = ReadonlyMap<string, Stats>
+
+/** Keeps one call below the kernel's limit for arguments. */
+const CALL_CHARS_MAX = 30_000
 
 /** Returns this process's umask in octal. `process.umask()` would change it for a moment. */
 export const readUmask = (): string =>
   /^Umask:\s*(\d+)$/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1] ?? '022'
 
-/** Returns the modes of the inputs and of their parents. The job's user owns the copies, and may always read them. */
-export function readInputModes(
+export function readInputStats(
   cwd: string,
   inputs: readonly string[],
-  omitted: readonly string[],
-): Modes {
-  const modes = new Map<string, number>()
+  { omitted, links }: Record<'omitted' | 'links', readonly string[]>,
+): InputStats {
+  const stats = new Map<string, Stats>()
   const add = (path: string, stat: Stats): void => {
-    if (path !== '') modes.set(path, (stat.mode & 0o7777) | (stat.isDirectory() ? 0o500 : 0o400))
+    if (path !== '') stats.set(path, stat)
   }
   const visit = (path: string, stat: Stats | undefined): void => {
     if (stat === undefined || !(stat.isFile() || stat.isDirectory())) return
@@ -31,11 +33,32 @@ export function readInputModes(
         visit(join(path, name), lstatSync(join(cwd, path, name), { throwIfNoEntry: false }))
   }
   for (const path of inputs) {
-    visit(path, statSync(join(cwd, path)))
+    if (!links.includes(path)) visit(path, statSync(join(cwd, path)))
     for (let above = dirname(path); above !== '.'; above = dirname(above))
       add(above, statSync(join(cwd, above)))
   }
-  return modes
+  return stats
+}
+
+/** The job's user owns the copies, and may always read them. */
+export const modesOf = (stats: InputStats): Modes =>
+  new Map(
+    stats
+      .entries()
+      .map(([path, stat]) => [path, (stat.mode & 0o7777) | (stat.isDirectory() ? 0o500 : 0o400)]),
+  )
+
+/** Returns the lines that run a shell command on all paths. */
+export function callsOn(command: string, paths: readonly string[]): string {
+  const lines: string[] = []
+  let line = ''
+  for (const [at, path] of paths.entries()) {
+    line += ` ${shellQuote(`./${path}`)}`
+    if (line.length < CALL_CHARS_MAX && at < paths.length - 1) continue
+    lines.push(`${command}${line}\n`)
+    line = ''
+  }
+  return lines.join('')
 }
 
 /** Returns the shell commands that give the job's copies these modes; nothing if all have the usual ones. */
@@ -43,18 +66,10 @@ export function chmodScript(modes: Modes): string {
   const unusual = [...modes.keys()]
     .filter((path) => modes.get(path) !== 0o644 && modes.get(path) !== 0o755)
     .toSorted()
-  const lines: string[] = []
-  for (const [mode = 0, paths] of Map.groupBy(unusual, (path) => modes.get(path))) {
-    let line = ''
-    for (const [at, path] of paths.entries()) {
-      line += ` ${shellQuote(`./${path}`)}`
-      if (line.length < CHMOD_CHARS_MAX && at < paths.length - 1) continue
-      // A file that has vanished or appeared since it was hashed is no reason to fail.
-      lines.push(`chmod -f ${mode.toString(8)}${line}\n`)
-      line = ''
-    }
-  }
-  return lines.join('')
+  // A file that has vanished or appeared since it was hashed is no reason to fail.
+  return [...Map.groupBy(unusual, (path) => modes.get(path))]
+    .map(([mode = 0, paths]) => callsOn(`chmod -f ${mode.toString(8)}`, paths))
+    .join('')
 }
 
 /** What the script of run-script.ts has seen after the command. */
@@ -63,14 +78,25 @@ export interface RunReport {
   readonly unreadBytes: number | undefined
   /** The modes of the outputs. It lacks those that the job's tools could not list. */
   readonly modes: Modes
+  /** The output files that the command has written or touched, if an output existed before. */
+  readonly touched: ReadonlySet<string>
+  /** The outputs with several hard links that it has not replaced by other files. */
+  readonly inPlace: ReadonlySet<string>
 }
 
 export function parseRunReport(text: string): RunReport {
   const [, unread] = /^ *(\d+)\n/.exec(text) ?? []
   // A path may contain line feeds, but never two slashes in a row.
-  const records = text.slice(text.indexOf('\n') + 1).matchAll(/([0-7]{1,4}) \.\/([^]*?)\/\/\n/gy)
-  return {
-    unreadBytes: unread === undefined ? undefined : Number(unread),
-    modes: new Map(records.map(([, mode = '', path = '']) => [path, Number.parseInt(mode, 8)])),
-  }
+  const records = text
+    .slice(text.indexOf('\n') + 1)
+    .matchAll(/([0-7]{1,4}) (new |same |)\.\/([^]*?)\/\/\n/gy)
+  const [modes, touched, inPlace] = [
+    new Map<string, number>(),
+    new Set<string>(),
+    new Set<string>(),
+  ]
+  for (const [, mode = '', mark, path = ''] of records)
+    if (mark === '') modes.set(path, Number.parseInt(mode, 8))
+    else (mark === 'new ' ? touched : inPlace).add(path)
+  return { unreadBytes: unread === undefined ? undefined : Number(unread), modes, touched, inPlace }
 }

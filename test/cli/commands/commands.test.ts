@@ -803,13 +803,14 @@ test('run: the help lists the exit status of each failure before the command sta
   }
 })
 
-test('run: all inputs have a fixed timestamp that zip can represent', async () => {
+test('run: with --cache, all inputs have a fixed timestamp that zip can represent', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('src/a', 'a\n')
   place.write('src/d/b', 'b\n')
   const words = [
     'run',
+    '--cache',
     '-i',
     'src',
     ...here(daemon),

@@ -50,6 +50,18 @@ test('run-inputs: a file above the working directory gets a hint to run from a p
   assert.doesNotMatch(hint('', 'cc', 'src/main.c') ?? '', /Run the command from/)
 })
 
+test('run-inputs: an absolute path gets a hint with the relative one', () => {
+  const path = join(cwd, 'msg.h')
+  const failure = { inputs: [], stderr: `cat: ${path}: No such file or directory` }
+  const why = `${path} was not sent: an absolute path is the worker's own.`
+  for (const command of [
+    ['cat', path],
+    ['sh', '-c', `cat <${path}`],
+  ])
+    assert.equal(missingInputHint(cwd, command, failure), `${why} Name it msg.h`)
+  assert.match(missingInputHint(join(cwd, 'src'), ['cat', path], failure) ?? '', /directory above/)
+})
+
 test('run-inputs: a header named only in __has_include is sent', () => {
   const top = directoryWith({
     'a.c': '#if __has_include("fast.h")\nint fast;\n#endif\n',

@@ -22,7 +22,7 @@ const put = (bytes, kind) => {
 const file = put(Buffer.from('made'), 'file')
 const dir = (entries) => put(encodeTree(Object.entries(entries).map(([name, entry]) => ({ name, entry }))), 'dir')
 const read = async function* ({ digest }) { yield blobs.get(digest) }
-await downloadRunOutputs({ read, random: systemRandom() }, { made: dir({ out: dir({ a: dir({ b: file }), c: file }) }) }, { cwd: '.', outputs: ['out'] })
+await downloadRunOutputs({ read, random: systemRandom(), say: console.log }, { made: dir({ out: dir({ a: dir({ b: file }), c: file }) }) }, { cwd: '.', outputs: ['out'] })
 console.log(fs.readdirSync('.').join(), fs.readdirSync('out').join(), fs.readFileSync('out/a/b', 'utf8'))
 `
 

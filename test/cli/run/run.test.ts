@@ -1,7 +1,8 @@
 /** `mesh run` leaves the working directory as the command would have left it, and gives it the variables of its user. */
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, lstatSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { existsSync, lstatSync, readdirSync, readFileSync, symlinkSync, utimesSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { test } from 'node:test'
 import { FakeDaemon } from '../fake-daemon.ts'
@@ -37,7 +38,54 @@ test('run: files the command did not change keep local edits, and changed files 
   assert.equal(lstatSync(join(place.directory, 'src/key')).mode & 0o777, 0o600)
 })
 
-test("run: symlinks in an output's parent path are followed, but an output that is a symlink is not", async () => {
+test('run: an output that changes here during the command is never lost', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  const during = async (output: string, script: string, edited: string) => {
+    const go = `go-${output}`
+    const wait = `echo begun; until [ -e "$0" ]; do sleep 0.05; done; ${script}`
+    const command = ['sh', '-c', wait, join(place.directory, go)]
+    const { child, ended } = place.start('run', '-o', output, '--', ...command)
+    assert(child.stdout !== null)
+    await once(child.stdout, 'data')
+    place.write(edited, 'mine')
+    place.write(go, '')
+    const result = await ended
+    assert.equal(read(place, edited), 'mine')
+    return result
+  }
+  for (const path of ['read', 'both', 'd/removed']) place.write(path, 'old')
+  assert.equal((await during('read', 'cat read', 'read')).code, 0)
+  for (const [path, made] of Object.entries({ both: 'oldmine', fresh: 'mine' })) {
+    const { code, stderr } = await during(path, `printf mine >> ${path}`, path)
+    const [, beside = ''] = /has changed here .* version is (\S+)/.exec(stderr) ?? []
+    assert.deepEqual([code, read(place, beside)], [125, made], stderr)
+  }
+  const { code, stderr } = await during('d', 'rm d/removed', 'd/removed')
+  assert.match(`${code} ${stderr}`, /^125 [^]*d\/removed has changed here .* it stays/)
+})
+
+test('run: --cache ignores times, and is not used where make may need them', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write(
+    'Makefile',
+    'all: object\n\t@cat object; od -N8 -x /dev/urandom\nobject: source\n\t@cp source object\n',
+  )
+  place.write('source', 'new\n')
+  execFileSync('sh', ['-c', 'git init -q && git add .'], { cwd: place.directory })
+  const make = () => place.mesh('run', '--cache', '-i', '.', '--omit', '.git', '--', 'make')
+  const first = await make()
+  utimesSync(join(place.directory, 'source'), 2e8, 2e8)
+  assert.equal((await make()).stdout, first.stdout)
+  place.write('object', 'stale\n')
+  utimesSync(join(place.directory, 'object'), 1e8, 1e8)
+  const { stdout, stderr } = await make()
+  assert.match(stdout, /^new\n/)
+  assert.match(stderr, /not cached: make may need the age of object, which git does not track/)
+})
+
+test("run: symlinks in an output's parent path are followed, and a link that the job cannot have is refused", async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   using outside = new Workplace()
@@ -53,8 +101,13 @@ test("run: symlinks in an output's parent path are followed, but an output that 
   const replaced = await run('near', 'rm near; mkdir near; echo other > near/file')
   assert.match(replaced.stderr, /MESH0209/)
   const same = await run('near', 'ln -sfn real near')
-  assert.equal(same.code, 0)
-  assert.match(same.stderr, /^mesh: near is a link, as before: what it leads to comes back only/)
+  assert.deepEqual([same.code, same.stderr], [0, ''])
+  const unsent = await run('far/x', 'echo more >> far/x')
+  assert.match(unsent.stderr, /far\/x exists, but would not be sent[^]*--omit far\/x/)
+  const append = ['--', 'sh', '-c', 'echo more >> far/x']
+  assert.match((await place.mesh('run', '-o', 'far', ...append)).stderr, /-o far\/\n.*--omit far/)
+  await place.mesh('run', '-o', 'far/', ...append)
+  assert.equal(read(outside, 'x'), 'far\nmore\n')
   assert.equal(read(place, 'real/file'), 'precious')
 })
 
@@ -63,11 +116,13 @@ test('run: removing a link to an output directory does not remove the files behi
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   place.write('real/sub/file', 'precious')
   symlinkSync('real', join(place.directory, 'link'))
-  for (const output of ['link', 'link/sub']) {
+  const expected = {
+    link: /link is no directory, unlike the output; it is left alone/,
+    'link/sub': /^mesh: a link leads to link\/sub, so these stay .*: file$/m,
+  }
+  for (const [output, message] of Object.entries(expected)) {
     const words = ['--omit', '.', '-o', output, '--', 'sh', '-c', 'rm -r link; mkdir -p link/sub']
-    const { code, stderr } = await place.mesh('run', ...words)
-    assert.equal(code, 0, stderr)
-    assert.match(stderr, /^mesh: a link leads to link\/sub, so these stay .*: file$/m)
+    assert.match((await place.mesh('run', ...words)).stderr, message)
     assert.equal(read(place, 'real/sub/file'), 'precious')
   }
 })
