@@ -61,8 +61,8 @@ test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) =
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
   await using servers = await startServers()
-  const args = ['--root-tag', 'downloads']
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store', args })
+  const tagged = ['--root-tag', 'downloads']
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store', args: tagged })
   const desk = mesh.desk(node)
   await setSecrets(desk)
   const drvs = await nix.instantiate('private.nix', '--argstr', 'server', servers.url)
