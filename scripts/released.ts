@@ -3,26 +3,23 @@
  *
  * `test/compat` lets both work with the version of the checkout. The keys and the secret in the data are test keys:
  * no machine trusts them. After a release, change `released-commit.ts` and run `node scripts/released.ts` in a checkout
- * with history, etcd and MESH_TEST_S3. The data of earlier releases stays, since it must still open. Keep the previous
- * release in `SUPPORTED_RELEASES` of `test/compat/released.ts`, and delete a program only if no test needs it.
+ * with history, etcd and MESH_TEST_S3. Then run `test/compat/freeze.ts`, and delete the program of the release before.
+ * The data of all releases stays, since it must still open.
  */
-import { spawnSync, type SpawnSyncOptions } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { brotliCompressSync, constants } from 'node:zlib'
 import { z } from 'zod'
 import { lastJson, openCluster, run, type Cluster, type Daemon, type Finished } from './cluster.ts'
 import { RELEASED_COMMIT } from './released-commit.ts'
 import { leaveServices } from './released-services.ts'
+import { command, packFixture, packProgram } from './released-fixtures.ts'
 
 const ROOT = join(import.meta.dirname, '..')
-const FIXTURES = join(ROOT, 'test/fixtures/released')
 /** Use the maximum lifetime, because an expired certificate would lock out the fixture's worker. */
 const ROOT_ARGS = ['--certificate-life', '3650d']
 const RELEASE = RELEASED_COMMIT.slice(0, 7)
 const PACKED = ['bin', 'dist', 'package.json']
-const LEFT_OUT = ['*.sock', 'node.json', 'spare', 'lock', 'LOCK', 'sandbox', 'before-etcd']
 
 const GRAPH = `mesh = 1
 [derivation.good]
@@ -49,38 +46,8 @@ const Good = z.looseObject({
   outputs: z.object({ good: z.object({ out: z.looseObject({ cid: z.string() }) }) }),
 })
 
-function command(program: string, args: readonly string[], options: SpawnSyncOptions = {}): Buffer {
-  const { status, stdout, error } = spawnSync(program, args, {
-    stdio: ['pipe', 'pipe', 'inherit'],
-    maxBuffer: 1 << 30,
-    ...options,
-  })
-  if (error !== undefined) throw error
-  if (status !== 0) throw new Error(`${program} ${args.join(' ')} ended with ${status}`)
-  return Buffer.from(stdout)
-}
-
-function pack(
-  directory: string,
-  name: string,
-  paths: readonly string[],
-  leftOut: readonly string[] = [],
-): void {
-  const flags = ['--owner=0', '--group=0', '--numeric-owner', '--sort=name']
-  const excluded = leftOut.map((path) => `--exclude=${path}`)
-  const archive = command('tar', ['c', '-C', directory, ...flags, ...excluded, ...paths])
-  const params = {
-    [constants.BROTLI_PARAM_LGWIN]: constants.BROTLI_MAX_WINDOW_BITS,
-    [constants.BROTLI_PARAM_SIZE_HINT]: archive.length,
-  }
-  const packed = brotliCompressSync(archive, { params })
-  writeFileSync(join(FIXTURES, `${name}.tar.br`), packed)
-  console.log(`${name}.tar.br: ${packed.length} bytes`)
-}
-
 const scratch = mkdtempSync(join(tmpdir(), 'mesh-released-'))
 try {
-  mkdirSync(FIXTURES, { recursive: true })
   const source = join(scratch, 'source')
   mkdirSync(source)
   command('tar', ['x', '-C', source], {
@@ -95,21 +62,15 @@ try {
       recursive: true,
       filter: (file) => !file.endsWith('.d.ts'),
     })
-  pack(program, `program-${RELEASE}`, PACKED)
+  packProgram(program, `program-${RELEASE}`, PACKED)
   // The packages that are not in the bundle.
   symlinkSync(join(source, 'node_modules'), join(program, 'node_modules'))
   await using cluster = await openCluster('mesh-released', { programs: join(program, 'bin') })
   await leaveData(cluster, join(program, 'bin'))
-  // `LEFT_OUT` omits runtime files and binaries compiled for this machine.
-  pack(
-    cluster.directory,
-    `data-${RELEASE}`,
-    ['told.json', 'graph.mesh.toml', 'root', 'w1'],
-    LEFT_OUT,
-  )
+  packFixture(cluster.directory, `data-${RELEASE}`, ['told.json', 'graph.mesh.toml', 'root', 'w1'])
   await using other = await openCluster('mesh-released', { programs: join(program, 'bin') })
   const paths = await leaveServices(other, join(program, 'bin'))
-  pack(other.directory, `services-${RELEASE}`, paths, LEFT_OUT)
+  packFixture(other.directory, `services-${RELEASE}`, paths)
 } finally {
   rmSync(scratch, { recursive: true, force: true })
 }

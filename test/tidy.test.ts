@@ -451,13 +451,6 @@ test('tidy: the client never loads libp2p, level, fastify or pino', () => {
   assert.deepEqual(wrong, [])
 })
 
-test('tidy: only src/wire/released spells the disguises for released nodes', () => {
-  const spelling =
-    /mesh_needs_|newer-mesh-for|mesh_slot|mesh_store_revision|store-builds-2|MESH_NOTE_WITHOUT|mesh-sandbox-(?:\d|\$|')|\+host-files|'ephemeral-'|'login:|'vm:'/
-  const files = src.filter(({ text }) => spelling.test(text)).map(({ path }) => path)
-  assert.deepEqual(files, ['src/wire/released/disguises.ts'])
-})
-
 test('tidy: src contains no banned calls', () => {
   const wrong: string[] = []
   for (const { path, text } of src) {

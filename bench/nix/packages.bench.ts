@@ -8,7 +8,7 @@
  * | large among small | LevelDB, and two each of attr, libaio and TinyXML | Nix at the fastest of its `max-jobs` and `cores`;  |
  * |                   |                                                   | for memory and compilers, with both at all CPUs    |
  * | as 16 CPUs        | four times 16 sources of LevelDB, with `-j16`     | Nix with `max-jobs` at all CPUs                    |
- * | autotools         | GNU Hello, for the CPU time that mesh adds        | mesh 0.6.0                                         |
+ * | autotools         | GNU Hello, for the CPU time that mesh adds        | the last release                                   |
  *
  * Memory is the anonymous memory of the processes in sandboxes. It and the runnable compilers are sampled five times a second.
  *
@@ -21,7 +21,7 @@ import assert from 'node:assert/strict'
 import { mkdtempDisposableSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { openLan } from '../../scripts/lan.ts'
-import { RELEASE_0_6, releasedPrograms } from '../../test/compat/released.ts'
+import { releasedPrograms } from '../../test/compat/released.ts'
 import { installCommand, lacks } from '../../test/support/needs.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { compared, isChosen, median, pairedMediansOf } from '../subject.ts'
@@ -117,7 +117,7 @@ async function besideNix(
 
 /** The second figure also has what mesh runs inside and around the sandbox. */
 async function besideRelease(bench: Bench): Promise<Figures> {
-  const released = await startMesh(bench, 1, await releasedPrograms(RELEASE_0_6))
+  const released = await startMesh(bench, 1, await releasedPrograms())
   const sideOf = (mesh: Mesh) => async (derivations: readonly string[]) => {
     const cost = await mesh.build(derivations)
     const own = await mesh.builderSeconds(cost.request)

@@ -38,7 +38,7 @@ export interface BackgroundTask extends AsyncDisposable {
   stop(): void
 }
 
-/** For `isExpected`: the other node is unreachable, stopping, busy, or too old for the call. */
+/** For `isExpected`: the other node is unreachable, stopping or busy, or does not know this one yet. */
 export const isPeerUnavailable = (error: unknown): boolean =>
   hasCode(error, 'MESH0108', 'MESH0117', 'MESH0120', 'MESH0303', 'MESH0505', 'MESH0601')
 

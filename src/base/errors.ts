@@ -127,7 +127,7 @@ const TABLE = {
     'the certificate has expired',
     EXIT.denied,
     false,
-    'The root renews most expired certificates, but not this one. If the message gives no reason, the member, the root or a node between them has version 0.4 or earlier. Join or log in again with a new token: `mesh token create`. A bearer token ends with the certificate in it: make another with `mesh token pass`.',
+    'The root renews most expired certificates, but not this one. Join or log in again with a new token: `mesh token create`. A bearer token ends with the certificate in it: make another with `mesh token pass`.',
   ),
   MESH0115: entry(
     'two machines use one identity',
@@ -157,7 +157,7 @@ const TABLE = {
     'two nodes speak different versions of the protocol',
     EXIT.unavailable,
     false,
-    'The ranges of protocol versions of the two nodes do not overlap. Upgrade the older node.',
+    'A version of mesh works only with the one before it and the one after it. Upgrade the older node or client; `mesh status` lists such nodes.',
   ),
   MESH0122: entry(
     'the clocks of two machines differ too much',

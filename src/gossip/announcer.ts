@@ -120,8 +120,8 @@ export class Announcer implements Disposable {
   }
 
   /**
-   * Announces roots without the batching delay, and resolves like `known`. The wait is only for meshes with nodes that
-   * lack FEATURE_BLOB_SEARCH; all others find a blob as soon as it is added.
+   * Announces roots without the batching delay, and resolves like `known`. A lookup finds a blob as soon as it is added,
+   * but before that time only by a search of all nodes.
    */
   publish(roots: readonly BlobRef[]): Promise<void> {
     for (const { digest, size } of roots) this.add(digest, size, 'root')

@@ -96,7 +96,7 @@ interface Entry<T> {
   place: 'held' | 'here' | 'mesh'
   /** When the compile got to its place, or to a worker. */
   sinceMs: number
-  /** `found` results are being downloaded. A `likely` one needs a job, since an older root cannot confirm it. */
+  /** `found` results are being downloaded. A `likely` one needs a job, since the root has not confirmed it. */
   lookup: 'none' | 'open' | 'found' | 'likely' | 'miss'
   isAtWorker: boolean
   isBackground: boolean

@@ -1,6 +1,5 @@
 /** Submits a graph that is too large for one call, and collects the results that are too many for one response. */
 import { sleep, type Clock } from '../base/clock.ts'
-import { hasCode, MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
 import type { RequestResults, RequestView, Submission } from '../wire/api/api.ts'
 import { DERIVATIONS_MAX, type Derivation, type Graph } from '../wire/jobs/derivation.ts'
@@ -52,7 +51,7 @@ export interface PieceSender {
 
 /**
  * Submits a graph whose derivations are in dependency order as the request `id`. Waits while the root is offline, and
- * cancels the request if a piece is refused. Throws MESH0121 if a node on the way is too old.
+ * cancels the request if a piece is refused.
  */
 export async function submitInPieces(
   sender: PieceSender,
@@ -80,10 +79,7 @@ export async function submitInPieces(
       await sleep(clock, RETRY_MS, signal)
     }
   }
-  let view = await send(id, []).catch((error: unknown) => {
-    // An older node that the client talks to takes the empty graph of the first piece for malformed.
-    throw hasCode(error, 'MESH0121', 'MESH0210') ? tooOldError(graph, error) : error
-  })
+  let view = await send(id, [])
   try {
     for (const derivations of runsOf(graph, PIECE_BYTES_MAX)) {
       view = await send(randomId(random, 'r'), derivations)
@@ -98,19 +94,6 @@ export async function submitInPieces(
   }
   return view
 }
-
-const tooOldError = ({ name, derivations }: Graph, cause?: unknown): MeshError =>
-  new MeshError(
-    'MESH0121',
-    `the ${derivations.length} derivations of ${name} are too large for one call, and a node on the way to the root does not take them in pieces`,
-    {
-      hints: [
-        'upgrade this node, the root, and the relays between them: mesh nodes shows their versions',
-        'or submit a part of the graph with -A NAME',
-      ],
-      cause,
-    },
-  )
 
 /** Completes an abridged view. `read` calls `GET` with a path. */
 export async function withAllResults(

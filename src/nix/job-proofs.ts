@@ -15,7 +15,8 @@ import {
   type Graph,
 } from '../wire/jobs/derivation.ts'
 import { type Member, withStanding } from '../wire/jobs/path-decisions.ts'
-import { isCurrentNixJob, withoutGuardVariables } from '../wire/released/disguises.ts'
+import { isCurrentNixJob } from '../wire/jobs/nix-revision.ts'
+import { withoutGuardVariables } from '../wire/jobs/field-guards.ts'
 import { DerivationHashes } from './derivation-hash.ts'
 import { parseDerivation, type NixDerivation } from './derivation-text.ts'
 import { isDownloadVariable } from './download-options.ts'

@@ -15,7 +15,7 @@ import {
   type ResourceNeeds,
   type RunLimits,
 } from '../wire/jobs/derivation.ts'
-import { NIX_REVISION_ENV, NIX_REVISION_FEATURE } from '../wire/released/disguises.ts'
+import { NIX_REVISION_ENV, NIX_REVISION_FEATURE } from '../wire/jobs/nix-revision.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
 import { normalizeSystemName } from '../wire/core/systems.ts'
 import { encodeTree, type Entry } from '../wire/core/tree.ts'

@@ -14,7 +14,7 @@ const FILE_BYTES_MAX = API_BODY_BYTES_MAX - 64 * 1024
 /** A member who may supply paths does not wait for more files than these. */
 const OPTIONAL_FILES_MAX = 50_000
 
-/** What a root of 0.6 or earlier allows, and what is assumed while the root is silent. */
+/** The rights that are assumed while the root is silent. */
 export const FULL_RIGHTS: PathRights = { maySupply: true, keys: [] }
 
 export interface ProofDeps {

@@ -15,7 +15,7 @@ import { lazyResource } from '../base/lazy-resource.ts'
 import { FsLayout } from '../store/fs/layout.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
 import { NODE_FILE, type DaemonInfoFile } from '../wire/machines/node-file.ts'
-import { ephemeralMsOf } from '../wire/released/disguises.ts'
+import { ephemeralMsOf } from '../wire/trust/reserved-tags.ts'
 import { HEARTBEAT_MS } from '../wire/work/work-messages.ts'
 import { watchStoreChanges } from './blobs/watch-store-changes.ts'
 import { isBlobEntry } from '../store/incomplete-entries.ts'
@@ -386,6 +386,7 @@ async function participate(
   const health = new HealthReporter({
     tasks,
     spaceMonitor,
+    outdated: members.peerAuthorizer.outdated,
     self: components.record(),
     ask: (path, body) => components.coordinatorProxy.ask(path, body),
   })

@@ -16,8 +16,6 @@ import { openFileWorkers, type FileWorkers } from '../files/threads/file-workers
 import { openFsBlobStore, type FsBlobStore } from '../store/fs-blob-store.ts'
 import { casRoutes } from '../store/http-routes.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
-import type { RootList } from '../wire/trust/roots.ts'
-import { multiaddrOf } from '../wire/trust/join-token.ts'
 import type { Signer } from '../wire/core/signature.ts'
 import { NODE_LOCATION_CHARS_MAX } from '../wire/trust/handshake.ts'
 import { hasPermission } from '../wire/trust/roles.ts'
@@ -50,7 +48,7 @@ import { PowerController } from './power/power-controller.ts'
 import { identityDirectory, openIdentity } from './process/identity.ts'
 import { openNodeDirectory, type NodeDirectory } from './process/node-directory.ts'
 import { releaseSpareSpace } from './process/spare-space.ts'
-import { packageVersion } from './process/version.ts'
+import { packageVersion } from '../install/package-version.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { openMembershipServices, type MembershipServices } from './trust/open-members.ts'
 import { DuplicateRootDetector } from './trust/duplicate-root.ts'
@@ -528,7 +526,7 @@ async function openPorts(
 
 /** Returns a memoized getter for this node's signed record, which is needed several times per job. */
 function openRecord(
-  { config, roots }: StartupContext,
+  { config }: StartupContext,
   { plane, members }: Self,
   { host, ownHosts }: Base,
   listeners: HttpListeners,
@@ -539,30 +537,21 @@ function openRecord(
       hosts: readonly string[],
       certificate: PeerRecord['certificate'],
       url: string,
-      rootList: RootList | undefined,
     ) => {
       const addresses = externalAddressesOf(
         listening.map((address) => address.replace(/\/p2p\/[^/]+$/, '')),
         (address) => parseListenAddress(address)?.host ?? '',
         hosts,
       )
-      // Advertise the other roots' addresses too: version 0.1 nodes have no other way to learn them.
-      const ofRoots = rootList?.roots.flatMap(({ places }) => places.flatMap(multiaddrOf)) ?? []
       return plane.sign({
         name: config.name,
         roles: [...config.roles],
-        addresses: [...new Set([...addresses, ...ofRoots])].slice(0, ADDRESSES_TOLD_MAX),
+        addresses: [...new Set(addresses)].slice(0, ADDRESSES_TOLD_MAX),
         http: url || null,
         ...(certificate === undefined ? {} : { certificate }),
       })
     },
   )
   return () =>
-    recordOf(
-      host.listenAddresses(),
-      ownHosts(),
-      members.trust.certificateBytes,
-      listeners.url,
-      roots?.list(),
-    )
+    recordOf(host.listenAddresses(), ownHosts(), members.trust.certificateBytes, listeners.url)
 }

@@ -2,12 +2,7 @@
 import { toEncodedAction, makeAction, sandboxOfAction, type Action } from '../wire/jobs/action.ts'
 import { DEFAULT_LIMITS, VERIFICATION_BUILDS_MAX } from '../wire/jobs/derivation.ts'
 import { toolDigestOf, type Environment } from '../wire/jobs/environment.ts'
-import {
-  FEATURE_LEASE_RELAYING,
-  TOOLS_TO_HASH_MAX,
-  type Lease,
-  type Limits,
-} from '../wire/work/work-messages.ts'
+import { TOOLS_TO_HASH_MAX, type Lease, type Limits } from '../wire/work/work-messages.ts'
 import type { SchedulerContext } from './state/scheduler-context.ts'
 import type { JobClassQueues } from './queue/queue.ts'
 import type { CpuAllotments } from './plan/allotments.ts'
@@ -30,7 +25,7 @@ import { jobClassIdOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
 import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
-import { exactSandboxFeatures } from '../wire/released/disguises.ts'
+import { exactSandboxFeatures } from '../wire/jobs/sandbox-revision.ts'
 import { sandboxOfAttempt } from './match/sandboxes.ts'
 import { jobCountsOf } from './work/job-counts.ts'
 
@@ -176,7 +171,7 @@ export class DesiredStates {
 
   /** Returns the waiting job classes to send to a relay, or undefined if the relay is up to date. */
   #classesFor(node: NodeEntry, seq: number): DesiredNodeState['classes'] {
-    if (node.version.features?.includes(FEATURE_LEASE_RELAYING) !== true) return undefined
+    if (node.peerId === this.#context.selfId) return undefined
     const { waitingClasses } = this.#deps
     const list = waitingClasses.list()
     const { toldClasses } = node

@@ -23,7 +23,7 @@ export function adjustStats(
 }
 
 const RECORD_BYTES = 25
-/** The length of the records that older versions write; of a longer record they read only this much. */
+/** The length of the records that older versions have written. */
 const OLD_RECORD_BYTES = 17
 
 export function encodeRecord(record: BlobRecord): Uint8Array {

@@ -41,7 +41,7 @@ export interface WholeBlobResponse {
 
 export interface SizeOptions {
   readonly signal: AbortSignal
-  /** The blob is a directory, and counts only with all its contents. Mirrors and nodes of 0.6 ignore that. */
+  /** The blob is a directory, and counts only with all its contents. Mirrors ignore that. */
   readonly isWholeTree?: boolean | undefined
 }
 

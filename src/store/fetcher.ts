@@ -290,7 +290,7 @@ class StoreFetcher implements Fetcher {
       entryCount = 0
       await nextTurn()
     }
-    // Each iteration fetches all listings from a peer, or one level from a mirror or an older node.
+    // Each iteration fetches all listings from a peer, or one level from a mirror.
     for (;;) {
       const absent = await this.#walkStored(walk, enter)
       if (absent.length === 0) break

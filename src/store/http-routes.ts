@@ -5,7 +5,6 @@
  */
 import { once } from 'node:events'
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
-import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { abortOnDisconnect } from '../io/async/abort-on-disconnect.ts'
@@ -272,10 +271,9 @@ function openFor(
   return openVerified({ store, fetch }, ref, range)
 }
 
-/** Returns whether the client verifies digests itself. Older nodes omit the header, but have a client certificate. */
-const verifies = ({ headers, socket }: IncomingMessage): boolean =>
-  headers[CLIENT_VERIFIES_HEADER] !== undefined ||
-  (socket instanceof TLSSocket && socket.getPeerX509Certificate() !== undefined)
+/** Returns whether the client verifies digests itself. */
+const verifies = ({ headers }: IncomingMessage): boolean =>
+  headers[CLIENT_VERIFIES_HEADER] !== undefined
 
 const presignerOf = (deps: Deps, request: IncomingMessage): Presigner | undefined =>
   request.headers[ACCEPTS_PRESIGNED_HEADER] === undefined ? undefined : deps.presignerFor?.(request)

@@ -60,7 +60,7 @@ function titleOf(
 const shortened = (name: string): string =>
   name.length <= TITLE_MAX ? name : `${name.slice(0, TITLE_MAX - 1)}~`
 
-/** Selects the requirements to show. Older daemons send no selection, so all are shown. */
+/** Selects the requirements to show. Without a selection, all are shown. */
 function rowsOf(
   why: JobWaitExplanation,
   columns: readonly Column[],

@@ -13,8 +13,6 @@ export function usePermissionCheck(): (operation: string, owner?: string) => boo
   const who = useContext(CurrentUserContext)
   return (operation, owner) => {
     if (who === undefined) return false
-    // An older root does not report permissions, but still enforces them.
-    if (who.may === undefined) return true
     if (operation !== 'steer') return who.may.includes(operation)
     const isOwn = owner === who.user || owner?.startsWith(`${who.user}/`) === true
     return who.may.includes('steerOthers') || (isOwn && who.may.includes('own'))

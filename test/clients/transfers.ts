@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { WITHOUT_COMPILER } from '../support/without-compiler.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { Status } from '../../src/wire/api/api.ts'
-import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { openMesh, until } from '../e2e/meshes.ts'
 import { GUEST_TOOLS, lacks } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
@@ -27,7 +27,7 @@ needs.features = ["${name}"]
 
 for (const released of [undefined, 'open2', 'nat2'])
   test(
-    `transfers: an image reaches four workers${released === undefined ? '' : `, with version 0.2 on ${released}`}`,
+    `transfers: an image reaches four workers${released === undefined ? '' : `, with the last release on ${released}`}`,
     { skip: lacks('ip', 'nft', 'a userland for guests'), timeout: 600_000 },
     async (t) => {
       using lan = openLan({ hosts: HOSTS.length, mbitPerS: 1000 })
@@ -37,7 +37,7 @@ for (const released of [undefined, 'open2', 'nat2'])
         await joinHost(mesh, root, {
           name,
           role,
-          programs: name === released ? await releasedPrograms(RELEASE_0_2) : PROGRAMS,
+          programs: name === released ? await releasedPrograms() : PROGRAMS,
           within: [...lan.at(HOSTS.indexOf(name)), ...(role === 'worker' ? WITHOUT_COMPILER : [])],
           args: role === 'worker' ? ['--feature', name] : [],
         })

@@ -8,7 +8,6 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
 import { descendantsOf } from '../../src/proc/process-tree.ts'
-import { olderPrograms } from '../compat/released.ts'
 import { Bazel } from '../e2e/bazel/bazel.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from '../e2e/meshes.ts'
 import { openNix } from '../e2e/nix/nix.ts'
@@ -474,34 +473,6 @@ test(
       assert.equal(desk.read('a.o'), desk.read('local.o'))
       assert.match((await desk.jobs())[0]?.attempts[0]?.environment ?? '', /^vm image/)
     })
-  },
-)
-
-test(
-  'vm: older nodes never run a VM job outside a VM',
-  { timeout, skip: lacksGuests },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const programs = await olderPrograms()
-    const old = await mesh.start({ name: 'old', role: 'root,worker,store', programs })
-    await untilTried(
-      await mesh.start({
-        name: 'w1',
-        role: 'worker',
-        parents: [old],
-        isProcess: true,
-        args: WITH_GUESTS,
-      }),
-    )
-    const desk = mesh.desk(old)
-    // The result of the same script outside of a virtual machine is no cache hit.
-    await built(desk, scripted('a', 'true > $out'))
-    const refused = await desk.mesh(
-      'submit',
-      graphAt(desk, scripted('a', 'true > $out', IN_VM)),
-      '--no-wait',
-    )
-    assert.match(refused.stderr, /newer-mesh-for-vm missing/)
   },
 )
 

@@ -1,4 +1,4 @@
-/** The binary cache keeps its URLs and its data across an upgrade from 0.5, and a return to it. */
+/** The binary cache keeps its URLs and its data across an upgrade from the last release, and a return to it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { parseNarInfo, type NarInfo } from '../../src/nix/narinfo.ts'
@@ -6,7 +6,7 @@ import { hashPartOfPath } from '../../src/nix/store-path.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { openMesh, until, type Daemon } from '../e2e/meshes.ts'
 import { make, openUpstream, type Made } from '../e2e/nix/archives.ts'
-import { RELEASE_0_5, releasedPrograms } from './released.ts'
+import { releasedPrograms } from './released.ts'
 
 const get = (node: Daemon, name: string): Promise<Response> =>
   fetch(`${node.file.http}/nix/${name}`)
@@ -24,7 +24,7 @@ test('compat: archives of the binary cache', { timeout: 300_000 }, async (t) => 
   const [early, late] = [await make('gzip', 2_500_000), await make('gzip', 9_000)]
   using upstream = await openUpstream([early, late])
   const options = { ...upstream.options, isProcess: true }
-  const programs = await releasedPrograms(RELEASE_0_5)
+  const programs = await releasedPrograms()
   const old = await mesh.start({ ...options, programs })
   const remembered = [await infoAt(old, early), await infoAt(old, late)]
   await assertServes(old, await infoAt(old, early))

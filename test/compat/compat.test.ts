@@ -4,18 +4,12 @@ import { readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
-import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
+import { JobView } from '../../src/wire/api/api.ts'
+import { openMesh, submitted, until, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
 import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
-import {
-  OLDER_RELEASE,
-  RELEASE_0_1,
-  releasedPrograms,
-  releasesWith,
-  SUPPORTED_RELEASES,
-  unpackData,
-} from './released.ts'
+import { LAST_RELEASE, releasedPrograms, releasesWith, unpackData } from './released.ts'
 
 const GRAPH = `mesh = 1
 [derivation.fresh]
@@ -25,23 +19,17 @@ inputs.in = { path = "in" }
 sealed = false
 `
 
-const older = await releasedPrograms(OLDER_RELEASE)
+const ofRelease = await releasedPrograms()
 
 for (const [title, release, old] of [
   ...releasesWith('data').map(
     (of) => [`this version goes on with the data of ${of}`, of, 'client'] as const,
   ),
-  ...[OLDER_RELEASE, ...SUPPORTED_RELEASES].flatMap(
-    (of) =>
-      [
-        [`a worker of ${of} builds for a root of this version`, of, 'worker'],
-        [`a worker of this version builds for a root of ${of}`, of, 'root'],
-      ] as const,
-  ),
-])
+  ['a worker of the last release builds for a root of this version', LAST_RELEASE, 'worker'],
+  ['a worker of this version builds for a root of the last release', LAST_RELEASE, 'root'],
+] as const)
   test(`compat: ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)
-    const ofRelease = SUPPORTED_RELEASES.includes(release) ? await releasedPrograms(release) : older
     const rootPrograms = old === 'root' ? ofRelease : PROGRAMS
     const workerPrograms = old === 'worker' ? ofRelease : PROGRAMS
     const told = unpackData(release, mesh.directory)
@@ -88,6 +76,10 @@ for (const [title, release, old] of [
     assert.equal(desk.read('got/file'), 'made\n')
     assert.equal(readlinkSync(join(desk.directory, 'got/link')), 'file')
 
+    const results = await desk.ask(JobView.array(), `/api/jobs?request=${told.good.request}`)
+    const stored = `${root.file.http}/ac/${results?.[0]?.action}`
+    await until('the stored result', async () => (await fetch(stored)).ok || undefined)
+
     // The request that waited for the feature is now built, using the root's stored secret.
     const late = told.requests.find(({ state }) => state === 'waiting')?.id ?? ''
     await desk.untilRequest('done', ({ id, state }) => id === late && state === 'done')
@@ -106,37 +98,36 @@ for (const [title, release, old] of [
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
 
-for (const release of [OLDER_RELEASE, RELEASE_0_1, ...SUPPORTED_RELEASES])
-  test(
-    `compat: a worker of ${release} runs the actions of this version`,
-    { timeout: 120_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const root = await mesh.start({ name: 'root', role: 'root,store' })
-      await mesh.start({
-        name: 'w1',
-        role: 'worker',
-        parents: [root],
-        args: SMALL_LOGS,
-        programs: await releasedPrograms(release),
-      })
-      await using client = new RemoteClient(root.file.http ?? '')
-      await checkActions(client)
-    },
-  )
+test(
+  'compat: a worker of the last release runs the actions of this version',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    await mesh.start({
+      name: 'w1',
+      role: 'worker',
+      parents: [root],
+      args: SMALL_LOGS,
+      programs: ofRelease,
+    })
+    await using client = new RemoteClient(root.file.http ?? '')
+    await checkActions(client)
+  },
+)
 
 for (const old of ['root', 'relay'])
   test(
-    `compat: with an older ${old}, each action of an invocation gets its own result`,
+    `compat: with a ${old} of the last release, each action of an invocation gets its own result`,
     { timeout: 120_000 },
     async (t) => {
       await using mesh = await openMesh(t)
-      const versionOf = (name: string) => (name === old ? { programs: older } : {})
+      const versionOf = (name: string) => (name === old ? { programs: ofRelease } : {})
       const root = await mesh.start({ name: 'root', role: 'root,store', ...versionOf('root') })
       const parent =
         old === 'root'
           ? root
-          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: older })
+          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: ofRelease })
       const [dev] = await Promise.all([
         mesh.start({ name: 'dev', role: 'client', parents: [parent] }),
         mesh.start({ name: 'w1', role: 'worker', parents: [root] }),

@@ -1,4 +1,4 @@
-/** Fixtures made by `scripts/released.ts`: the programs of seven releases, and each release's data directories. */
+/** Fixtures made by `scripts/released.ts`: the program of the last release, and the data of each release. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -35,35 +35,11 @@ function unpack(packed: Buffer, directory: string): void {
   if (status !== 0) throw new Error(`tar ended with ${status}: ${stderr}`)
 }
 
-const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
-/** The builders of this release keep the job count of their start, and its workers pause no compilers. */
-export const RELEASE_0_6 = '66434d9'
-/** This release guesses the references of Nix's sources, links equal inputs, and allows two contents of a store path. */
-export const RELEASE_0_5 = '6e52ce0'
-/** The workers of this release do not report their sandbox's revision, and its client sends no User-Agent. */
-export const RELEASE_0_4 = 'e4b166b'
-/** This release has no large graphs or optional inputs, and the files of its images are read-only. */
-export const RELEASE_0_3 = '8b9dd33'
-/** This release has no offers of blobs, tunnels or verified copies, and its workers have no tracer. */
-export const RELEASE_0_2 = 'f966cd3'
-/** The releases whose nodes work in one mesh with this version. */
-export const SUPPORTED_RELEASES: readonly string[] = [
-  RELEASE_0_2,
-  RELEASE_0_3,
-  RELEASE_0_4,
-  RELEASE_0_5,
-  LAST_RELEASE,
-]
-/** This release has no slots, hand-over, replicated results or build events. */
-export const RELEASE_0_1 = 'bb48960'
-/** This release has no open requests, named caches, registries, buckets, virtual machines or standby roots. */
-export const OLDER_RELEASE = '2ed2e75'
+export const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
 
-export const olderPrograms = (): Promise<string> => releasedPrograms(OLDER_RELEASE)
-
-/** Returns the directory of a release's `mesh` and `mesh-node`. */
-export async function releasedPrograms(release: string): Promise<string> {
-  const packed = readFileSync(join(FIXTURES, `program-${release}.tar.br`))
+/** Returns the directory of the last release's `mesh` and `mesh-node`. */
+export async function releasedPrograms(): Promise<string> {
+  const packed = readFileSync(join(FIXTURES, `program-${LAST_RELEASE}.tar.br`))
   const digest = createHash('sha256').update(packed).digest('hex').slice(0, 16)
   const home = await installation(`released-${digest}`, (directory) => {
     unpack(packed, directory)
@@ -76,7 +52,7 @@ export async function releasedPrograms(release: string): Promise<string> {
 }
 
 /** The short commits of the releases that have this kind of fixture. */
-export const releasesWith = (kind: 'data' | 'services'): string[] =>
+export const releasesWith = (kind: 'data' | 'services' | 'builds'): string[] =>
   readdirSync(FIXTURES).flatMap((name) => new RegExp(`^${kind}-(\\w+)`).exec(name)?.[1] ?? [])
 
 /** Unpacks a release's `root` and `w1` data directories, and returns the recorded client output. */
@@ -96,4 +72,18 @@ const Services = z.object({
 export function unpackServices(release: string, directory: string): z.infer<typeof Services> {
   unpack(readFileSync(join(FIXTURES, `services-${release}.tar.br`)), directory)
   return Services.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
+}
+
+const StorePath = z.object({ path: z.string(), hash: z.string() })
+const Builds = z.object({
+  built: StorePath,
+  uploaded: StorePath,
+  invocation: z.string(),
+  requests: z.array(z.object({ id: z.string(), name: z.string(), state: z.string(), counts: Row })),
+})
+
+/** Unpacks the node `one` of `freeze.ts`, and returns what it had served and listed. */
+export function unpackBuilds(release: string, directory: string): z.infer<typeof Builds> {
+  unpack(readFileSync(join(FIXTURES, `builds-${release}.tar.br`)), directory)
+  return Builds.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
 }

@@ -8,10 +8,9 @@ import { lastJson, run } from '../../scripts/cluster.ts'
 import { CacheDetail, CacheTokenView, CacheView } from '../../src/wire/caches/caches.ts'
 import { TokenView } from '../../src/wire/api/members.ts'
 import { GoCommand } from '../cli/go-command.ts'
-import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { joinRoot } from './join-root.ts'
-import { openMesh, problem, until, type Desk, type Mesh } from './meshes.ts'
+import { openMesh, until, type Desk, type Mesh } from './meshes.ts'
 
 const Pass = CacheTokenView.extend({ v: z.literal(1), pass: z.string() })
 
@@ -212,27 +211,5 @@ test(
     assert.match(await statistics('first'), /^cache_miss\t1$/m)
     assert.match(await statistics('second'), /^cache_miss\t0$/m)
     await printed(operator, 'cache rm c')
-  },
-)
-
-test(
-  'cache commands: an older root gets an upgrade hint, and token ls still works',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const desk = mesh.desk(
-      await mesh.start({ name: 'root', role: 'root', programs: await olderPrograms() }),
-    )
-    for (const line of [
-      'cache ls',
-      'cache create main',
-      'cache setup nx main',
-      'token pass --cache main',
-    ]) {
-      const ended = await desk.mesh(...line.split(' '), '--json')
-      assert.equal(ended.code, 69, line)
-      assert.match(problem(ended).hints.join(), /upgrade the root/)
-    }
-    assert.match(await printed(desk, 'token ls'), /^no join token was made yet.*\n$/)
   },
 )

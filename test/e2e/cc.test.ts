@@ -8,7 +8,7 @@ import { test, type TestContext } from 'node:test'
 import { z } from 'zod'
 import { RequestView } from '../../src/wire/api/api.ts'
 import { until } from '../../scripts/cluster.ts'
-import { OLDER_RELEASE, releasedPrograms, SUPPORTED_RELEASES } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, PROGRAMS } from '../support/programs.ts'
@@ -295,20 +295,14 @@ test(
   },
 )
 
-for (const [released, release] of [OLDER_RELEASE, ...SUPPORTED_RELEASES].flatMap(
-  (of) =>
-    [
-      ['root', of],
-      ['worker', of],
-    ] as const,
-))
+for (const released of ['root', 'worker'])
   test(
-    `cc: compiles work with a ${released} of release ${release}`,
+    `cc: compiles work with a ${released} of the last release`,
     { skip, timeout: 180_000 },
     async (t) => {
       await using mesh = await openMesh(t)
       const programsOf = async (role: string) =>
-        role === released ? await releasedPrograms(release) : PROGRAMS
+        role === released ? await releasedPrograms() : PROGRAMS
       const root = await mesh.start({
         name: 'root',
         role: 'root',

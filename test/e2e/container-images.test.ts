@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson } from '../../scripts/cluster.ts'
 import { ImageView } from '../../src/wire/images/images.ts'
-import { olderPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, problem } from './meshes.ts'
 
@@ -25,7 +25,7 @@ test(
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })
-    const programs = await olderPrograms()
+    const programs = await releasedPrograms()
     await mesh.start({ name: 'w1', role: 'worker,store', parents: [root], programs })
     const desk = mesh.desk(root)
     const at = (path: string): string => join(desk.directory, path)

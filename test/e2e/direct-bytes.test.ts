@@ -10,7 +10,6 @@ import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { memberClient, memberOf, ownClient } from '../node/nodes-here.ts'
 import { openJobClient, scriptJob } from './job-client.ts'
 import { openMesh, until, type Daemon } from './meshes.ts'
-import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
 import { printed } from './roots/several-roots.ts'
 import { NodePort } from '../../src/client/remote/node-port.ts'
 import { WorkerAccess } from '../../src/wire/api/node-access.ts'
@@ -164,42 +163,6 @@ test('direct: the bytes of a build', { timeout: 180_000 }, async (t) => {
     assert.equal(await port.openJobStream(), undefined)
   })
 })
-
-test(
-  'direct: a node of 0.2 gets offered inputs, also between two NATs, and uploads after a false hit',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const hidden = { listen: 'none', parents: [root] }
-    const programs = await releasedPrograms(RELEASE_0_2)
-    const [desk, laptop, old] = await Promise.all([
-      mesh.start({ name: 'desk', role: 'client', parents: [root] }),
-      mesh.start({ name: 'laptop', role: 'client', args: ['--http', 'none'], ...hidden }),
-      mesh.start({
-        name: 'old',
-        role: 'worker,client',
-        args: ['--isolation', 'host'],
-        programs,
-        ...hidden,
-      }),
-    ])
-    await mesh.desk(root).untilReady('desk', 'laptop', 'old')
-    for (const node of [desk, laptop]) {
-      await using build = await openJobClient(t, node, { name: node.name })
-      const outcome = await build.jobs.run(copyJob(node.name), t.signal)
-      assert.deepEqual(
-        [await build.textOf(outcome), outcome.blobs !== undefined],
-        [node.name, node === desk],
-      )
-    }
-    await using build = await openJobClient(t, old, { name: 'old', expectsHits: true })
-    const job = copyJob('no hit')
-    const outcome = await build.jobs.run(job, t.signal)
-    assert.equal(await build.textOf(outcome), 'no hit')
-    assert.notEqual(outcome.name, job.derivation.name)
-  },
-)
 
 test(
   'direct: in a mesh with audits, the node has the inputs of a finished job',

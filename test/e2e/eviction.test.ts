@@ -11,7 +11,6 @@ import { CommandReader, encodeFields } from '../../src/gateway/nix/command-reade
 import * as proto from '../../src/gateway/reapi/fields.ts'
 import { Storage } from '../../src/wire/blobs/storage.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { RELEASE_0_4, releasedPrograms } from '../compat/released.ts'
 import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { MESH_SERVE } from '../support/programs.ts'
 import { blobPathAt, rotAt } from '../support/rot.ts'
@@ -254,26 +253,6 @@ test(
         undefined,
     )
     assert.deepEqual([has(small, evicted), (await storageOf(small)).space.state], [false, 'ok'])
-  },
-)
-
-test(
-  'eviction: the order of last use is right after version 0.4 has written the store',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const blobs: Buffer[] = []
-    const node = { name: 'root', role: 'root,store', args: QUOTA }
-    for (const version of [{}, { programs: await releasedPrograms(RELEASE_0_4) }]) {
-      const earlier = await mesh.start({ ...node, ...version })
-      blobs.push(...(await flood(mesh, earlier, 4)))
-      await earlier.stop()
-    }
-    const root = await mesh.start(node)
-    const desk = mesh.desk(root)
-    assert.equal((await desk.mesh('put', desk.write('large', randomBytes(7 * MB)))).code, 0)
-    const kept = blobs.map((bytes) => has(root, bytes))
-    assert.deepEqual(kept, [false, false, false, false, false, false, true, true])
   },
 )
 

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { RELEASE_0_1, releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { keysIn, startS3Server } from '../support/s3-server.ts'
@@ -112,27 +111,6 @@ test(
       'no other store',
     ])
       assert(last.includes(part), last)
-  },
-)
-
-test(
-  'hand-over: a store node of an older release accepts blobs, but does not support the data loss check',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    const [old, node] = await Promise.all([
-      startStore(mesh, root, {
-        name: 'old',
-        role: 'store',
-        programs: await releasedPrograms(RELEASE_0_1),
-      }),
-      startStore(mesh, root, { name: 'new', role: 'store' }),
-    ])
-    const cid = await put(mesh.desk(node), 'loose')
-    assert.match((await mesh.desk(root).mesh('nodes', 'check', 'old')).stderr, /too old/)
-    await retireSafely(node)
-    await assertTree(mesh.desk(old), cid, 'loose')
   },
 )
 

@@ -1,9 +1,8 @@
 /** Graphs that are too large for one message, and graphs with failures, from the user's side. */
 import assert from 'node:assert/strict'
-import { existsSync, readdirSync } from 'node:fs'
+import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { RELEASE_0_3, releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp } from './meshes.ts'
 
@@ -76,32 +75,6 @@ test(
     )
     await desk.mesh('get', sent.stdout.trim(), '-o', 'got')
     assert.equal(readdirSync(join(desk.directory, 'got')).length, 141)
-  },
-)
-
-test(
-  'large graph: a root of 0.3 refuses it, and takes optional inputs as needed',
-  { timeout, skip: lacks('cc') },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const programs = await releasedPrograms(RELEASE_0_3)
-    const root = await mesh.start({
-      name: 'root',
-      role: 'root,worker,store',
-      isProcess: true,
-      programs,
-    })
-    const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
-    await desk.untilReady('root', 'dev')
-    desk.write('large.json', LARGE)
-    assert.match(
-      (await desk.mesh('submit', 'large.json')).stderr,
-      /MESH0121.*does not take them in pieces/,
-    )
-    desk.write('small.json', SMALL)
-    const { jobs } = submitted(await desk.mesh('submit', 'small.json', '--keep-going', '--json'))
-    assert.deepEqual(jobs, { built: 1, cached: 0, failed: 1, cancelled: 2 })
-    assert(!existsSync(join(desk.directory, 'result/all')))
   },
 )
 

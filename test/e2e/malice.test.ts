@@ -35,6 +35,7 @@ import {
   type Mesh,
 } from './meshes.ts'
 import { MESH } from '../support/programs.ts'
+import { callOf } from '../hostile/hostile-member.ts'
 
 const { signal } = new AbortController()
 const HONEST = 'made by an honest node\n'
@@ -338,7 +339,7 @@ test('malice: the mesh withstands a malicious relay', { timeout: 120_000 }, asyn
     assert(first !== undefined)
     const changed = { ...first, args: ['-c', 'echo evil > "$out"'] }
     const changedGraph = { ...request.graph, derivations: [changed] }
-    const submission = { method: 'submit', request: { ...request, graph: changedGraph } } as const
+    const submission = callOf({ ...request, graph: changedGraph })
     await assert.rejects(link.call(submission, SubmitResponse, { signal }), { code: 'MESH0603' })
   })
 

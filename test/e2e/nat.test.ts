@@ -6,7 +6,7 @@ import { fetchInto } from '../../bench/support/daemon-api.ts'
 import type { Lan } from '../../scripts/lan.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { olderPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lines.ts'
@@ -26,7 +26,7 @@ run.retries = 0
 
 const LAN = { hosts: Object.keys(AT).length, mbitPerS: MBIT_PER_S }
 /** A version that opens no port by joining. */
-const OLD = { programs: await olderPrograms(), args: ['--listen', ':7421', '--http', ':7420'] }
+const OLD = { programs: await releasedPrograms(), args: ['--listen', ':7421', '--http', ':7420'] }
 
 /** Starts the root, and returns it with a function that adds a host. */
 async function startAt(mesh: Mesh, lan: Lan) {

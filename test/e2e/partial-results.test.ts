@@ -1,10 +1,9 @@
 /** Exit code 0 means that the user has the whole result, with this version's client and with released ones. */
 import assert from 'node:assert/strict'
-import { existsSync, readdirSync } from 'node:fs'
+import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { lastJson, run } from '../../scripts/cluster.ts'
-import { RELEASE_0_3, RELEASE_0_4, releasedPrograms } from '../compat/released.ts'
+import { lastJson } from '../../scripts/cluster.ts'
 import { openMesh, submitted } from './meshes.ts'
 
 const shell = (script: string, more = {}) => ({
@@ -15,8 +14,6 @@ const shell = (script: string, more = {}) => ({
 })
 const says = (text: string) => shell(`echo ${text} >$out`)
 const BROKEN = shell('exit 3')
-const many = (count: number, derivation: object) =>
-  Object.fromEntries(Array.from({ length: count }, (_, at) => [`n${at}`, derivation]))
 
 test('partial results', { timeout: 240_000 }, async (t) => {
   await using mesh = await openMesh(t)
@@ -27,11 +24,6 @@ test('partial results', { timeout: 240_000 }, async (t) => {
     desk.write('g.json', JSON.stringify({ mesh: 1, derivation }))
     return desk.mesh('submit', 'g.json', '--keep-going', ...args)
   }
-  const released = async (release: string, ...args: string[]) =>
-    run(join(await releasedPrograms(release), 'mesh'), args, {
-      env: { MESH_SOCKET: node.file.socket },
-      cwd: desk.directory,
-    })
   const list = (path: string): string[] =>
     readdirSync(join(desk.directory, path)).filter((name) => !name.startsWith('.'))
 
@@ -60,21 +52,13 @@ test('partial results', { timeout: 240_000 }, async (t) => {
     assert.deepEqual([got.code, list('got')], [1, ['lib']])
     assert.partialDeepStrictEqual(lastJson(got), { state: 'failed', unbuilt: ['app'] })
     assert.equal((await desk.mesh('mirror', 'export', 'mirror', request)).code, 1)
-    for (const release of [RELEASE_0_3, RELEASE_0_4]) {
-      const { code, stderr } = await released(release, 'get', request, '-o', 'refused')
-      assert.deepEqual([code, /upgrade mesh/.test(stderr)], [2, true], stderr)
-    }
   })
 
   await t.test('no client takes an incomplete output for whole', async () => {
     const all = { ...says('all'), inputs: { bad: { output: 'bad', optional: true } } }
     const { request } = submitted(await submit({ bad: BROKEN, all }, '--json'))
-    const { code, stderr } = await released(RELEASE_0_3, 'get', request, '-o', 'refused')
-    assert.match(stderr, /An output is incomplete, which needs mesh 0\.4/)
-    assert.deepEqual([code, existsSync(join(desk.directory, 'refused'))], [2, false])
-    assert.equal((await released(RELEASE_0_4, 'get', request, '-o', 'all-0.4')).code, 1)
     assert.equal((await desk.mesh('get', request, '-o', 'all')).code, 1)
-    assert.deepEqual([desk.read('all-0.4'), desk.read('all')], ['all\n', 'all\n'])
+    assert.equal(desk.read('all'), 'all\n')
   })
 
   await t.test('a cancelled job withholds only its dependents', async () => {
@@ -91,27 +75,5 @@ test('partial results', { timeout: 240_000 }, async (t) => {
     const { code, stderr } = await desk.mesh('wait', id, '-o', 'rest')
     assert.deepEqual([code, list('rest')], [1, ['quick']])
     assert.match(stderr, /^ {2}cancelled +slow, late$/m)
-    const old = await released(RELEASE_0_3, 'wait', id, '-o', 'rest-0.3')
-    assert.deepEqual([old.code, list('rest-0.3')], [1, ['quick']])
-  })
-
-  await t.test('a client of 0.3 gets the outputs of a large graph', async () => {
-    const padded = many(130, { ...says('padded'), env: { PADDING: 'x'.repeat(100_000) } })
-    const id = (await submit(padded, '--detach')).stdout.trim()
-    for (const command of ['wait', 'get']) {
-      const { code, stderr } = await released(RELEASE_0_3, command, id, '-o', command)
-      assert.deepEqual([code, list(command).length], [0, 130], stderr)
-    }
-  })
-
-  await t.test('a client of 0.3 fails if the outputs need several pages', async () => {
-    const outputs = Array.from({ length: 64 }, (_, at) => `o${at}`)
-    const wide = shell(`touch ${outputs.map((name) => `$${name}`).join(' ')}`, { outputs })
-    const id = (await submit(many(600, wide), '--detach')).stdout.trim()
-    const { code, stderr } = await released(RELEASE_0_3, 'wait', id, '-o', 'refused')
-    assert.deepEqual([code, /needs mesh 0\.4/.test(stderr)], [2, true], stderr)
-    assert.equal((await released(RELEASE_0_3, 'get', id, '-o', 'refused')).code, 5)
-    const all = submitted(await released(RELEASE_0_4, 'wait', id, '--json'))
-    assert.equal(Object.keys(all.outputs).length, 600)
   })
 })

@@ -1,12 +1,12 @@
 /** Workers, also those of 0.6, get inputs before the jobs that need them exist. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
-import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { appendFileSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../scripts/cluster.ts'
 import { EARLY_BATCH_BYTES } from '../../src/client/upload/early-upload.ts'
-import { RELEASE_0_5, RELEASE_0_6, releasedPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { MESH } from '../support/programs.ts'
 import { blobPathAt } from '../support/rot.ts'
 import { openMesh, problem, until, type Daemon, type Mesh } from './meshes.ts'
@@ -62,7 +62,7 @@ async function uploadOnly(desk: ReturnType<Mesh['desk']>, jobs: string): Promise
 
 test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
   await using mesh = await openMesh(t)
-  const { desk, workers } = await startFarm(mesh, { second: await releasedPrograms(RELEASE_0_6) })
+  const { desk, workers } = await startFarm(mesh, { second: await releasedPrograms() })
 
   await t.test('shared inputs go to the workers before the request is submitted', async () => {
     const files = writeToolchain(join(desk.directory, 'tools'))
@@ -131,14 +131,4 @@ test('prefetch: a worker gets no input of a job that it may not run', options, a
   await untilAt([worker], open)
   const arrived = [withSecret, withFeature].map((files) => files.some((one) => has(worker, one)))
   assert.deepEqual(arrived, [false, false])
-})
-
-test('prefetch: large inputs are submitted to a root of 0.5 as before', options, async (t) => {
-  await using mesh = await openMesh(t)
-  const { desk } = await startFarm(mesh, { root: await releasedPrograms(RELEASE_0_5) })
-  const files = writeToolchain(join(desk.directory, 'tools'))
-  const graph = desk.write('tools.mesh.toml', `mesh = 1\n${compilesWith('./tools')}`)
-  const { code, stderr } = await desk.mesh('submit', graph)
-  assert.equal(code, 0, stderr)
-  assert.ok(readFileSync(join(desk.directory, 'result/a')).equals(files[2] ?? assert.fail()))
 })

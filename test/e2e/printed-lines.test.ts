@@ -6,7 +6,7 @@ import { run } from '../../scripts/cluster.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { NodeView, Status } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { lanFor } from '../support/netns.ts'
 import { MESH_NODE } from '../support/programs.ts'
@@ -132,7 +132,7 @@ test(
     const worker = { name: 'one', within: lan.at(ONE), cpus: 1 }
     const [laptop, released] = await Promise.all([
       joinHost(mesh, root, { name: 'laptop', role: 'client', within: lan.at(LAPTOP) }),
-      joinHost(mesh, root, { ...worker, programs: await releasedPrograms(RELEASE_0_2) }),
+      joinHost(mesh, root, { ...worker, programs: await releasedPrograms() }),
     ])
     await released.kill()
     const upgraded = await joinHost(mesh, root, worker)

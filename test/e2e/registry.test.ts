@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { lastJson, run } from '../../scripts/cluster.ts'
 import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import { ImageView } from '../../src/wire/images/images.ts'
-import { olderPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, MESH_NODE } from '../support/programs.ts'
 import { Bazel } from './bazel/bazel.ts'
@@ -46,7 +46,7 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     shelf.withPasswords(),
     shelf.withTokens(),
     shelf.withRedirects(),
-    olderPrograms(),
+    releasedPrograms(),
   ])
   using unlisted = await shelf.front()
   const config = join(mesh.directory, 'root.toml')
@@ -292,14 +292,4 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
       assert.match(await refusal(desk, `${tools}:1`), /^MESH0508 .* 429 .* try again in 1h/)
     },
   )
-})
-
-test('registry: a root of an older release says that it cannot pull', options, async (t) => {
-  await using mesh = await openMesh(t)
-  const programs = await olderPrograms()
-  const root = await mesh.start({ name: 'root', role: 'root,store', programs })
-  const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
-  await desk.untilReady('root')
-  const image = `127.0.0.1:${await freePort()}/tools:1`
-  assert.match(await refusal(desk, image), /^MESH0121 .* upgrade the root/)
 })

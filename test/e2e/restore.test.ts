@@ -7,7 +7,7 @@ import { z } from 'zod'
 import { run } from '../../scripts/cluster.ts'
 import { Status } from '../../src/wire/api/api.ts'
 import { MemberView, TokenView } from '../../src/wire/api/members.ts'
-import { olderPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { copyDirectory } from '../support/copy-directory.ts'
 import { MESH_NODE, PROGRAMS } from '../support/programs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon, type Desk } from './meshes.ts'
@@ -37,7 +37,7 @@ function backUp({ directory }: Daemon): () => void {
   }
 }
 
-const released = await olderPrograms()
+const released = await releasedPrograms()
 
 for (const [title, rootPrograms, workerPrograms] of [
   ['a root gets its running worker of an older release back', PROGRAMS, released],

@@ -4,7 +4,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { RELEASE_0_4, releasedPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { outcomesOf, projectDirectory, shell } from './compiles.ts'
@@ -182,9 +182,7 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
           `${length} ${length + '/vendor/spans/src/lib.rs'.length}`
         const [one, two] = [checkoutOf('dora'), checkoutOf('eberhard')]
         for (const checkout of [one, two])
-          await checkout.run(
-            `MESH_WARM=0 ${await releasedPrograms(RELEASE_0_4)}/mesh with -- cargo build`,
-          )
+          await checkout.run(`MESH_WARM=0 ${await releasedPrograms()}/mesh with -- cargo build`)
         assert.notEqual(await lengthsIn(two), rightIn(two))
         for (const checkout of [one, two]) {
           await checkout.build()

@@ -1,7 +1,6 @@
 /** A node is called safe to remove only if its data has verified copies elsewhere. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { rotAt } from '../support/rot.ts'
@@ -83,35 +82,6 @@ test(
     assert.match(await retire(first), /data was not handed over/)
   },
 )
-
-test('safe to remove: the answers of version 0.2 do not count, and a transfer to it replaces a damaged copy', async (t) => {
-  await using mesh = await openMesh(t)
-  const root = await mesh.start({ name: 'root', role: 'root' })
-  const desk = mesh.desk(root)
-  const store = { role: 'store', parents: [root] }
-  const ofOld = {
-    ...store,
-    name: 'old',
-    isProcess: true,
-    programs: await releasedPrograms(RELEASE_0_2),
-  }
-  const [node, old] = await Promise.all([
-    mesh.start({ ...store, name: 'new', isProcess: true }),
-    mesh.start(ofOld),
-  ])
-  await desk.untilReady('new', 'old')
-  const cid = await put(mesh.desk(node))
-  await put(mesh.desk(old))
-  assert.match((await checked(desk, 'old')).problems.join(), /too old to ask for verified copies/)
-  await old.stop()
-  rotAt(old, Buffer.from(TEXT))
-  const restarted = await mesh.start(ofOld)
-  await desk.untilReady('old')
-  assert.equal((await checked(desk, 'new')).isSafe, false)
-  assert((await checked(desk, 'new', '--hand-over')).isSafe)
-  await node.kill()
-  await assertGets(mesh.desk(restarted), cid)
-})
 
 test(
   'safe to remove: a cache value that was too large for the bucket is at risk',

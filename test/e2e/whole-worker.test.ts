@@ -4,7 +4,7 @@ import { chmodSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { JobWaitExplanation } from '../../src/wire/api/api.ts'
-import { RELEASE_0_6, releasedPrograms } from '../compat/released.ts'
+import { releasedPrograms } from '../compat/released.ts'
 import { FakeMachine } from '../node/machine/fake-machine.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
@@ -49,14 +49,14 @@ async function occupy(mesh: Mesh, desk: Desk, features: string[] = []): Promise<
 }
 
 test(
-  'whole worker: on a busy worker, only a job that asks gets all its CPUs as the count, and not from 0.6',
+  'whole worker: on a busy worker, only a job that asks gets all its CPUs as the count, also from the last release',
   OPTIONS,
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const relay = await mesh.start({ name: 'relay', role: 'relay', parents: [root] })
     const worker = { role: 'worker', cpus: 2 }
-    const programs = await releasedPrograms(RELEASE_0_6)
+    const programs = await releasedPrograms()
     await Promise.all([
       mesh.start({ ...worker, name: 'now', parents: [relay], args: ['--feature', 'now'] }),
       mesh.start({ ...worker, name: 'old', parents: [root], args: ['--feature', 'old'], programs }),
@@ -78,7 +78,7 @@ test(
     assert.equal(submitted(await desk.mesh('submit', graphOf(desk, jobs), '--json')).state, 'done')
     assert.deepEqual(
       Object.keys(jobs).map((name) => desk.read(`result/${name}`).trim()),
-      ['2 2 1', '1 1 1', '1 1 1', '1 1 1'],
+      ['2 2 1', '1 1 1', '1 1 1', '2 2 1'],
     )
     for (const end of ends) end()
   },

@@ -22,29 +22,38 @@ import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
-import { signingDigestOfRequest } from '../../src/wire/released/submission-signature.ts'
+import { signedScopeOfRequest } from '../../src/wire/work/submission-signature.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
 import { signCallerProof, signingDigestOfCall } from '../../src/wire/trust/proof.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import {
   CheckEntriesResponse,
-  FEATURE_BLOB_RETENTION,
-  FEATURE_LEASE_RELAYING,
   WORK_PROTOCOL,
-  WORK_VERSION,
   WorkMessage,
   type NodeRpcCall,
   type DesiredStateMessage,
   type HelloMessage,
 } from '../../src/wire/work/work-messages.ts'
+import { PROTOCOL_VERSIONS } from '../../src/wire/trust/protocol-version.ts'
+import { toSignedSubmission } from '../../src/wire/work/signed-submission.ts'
 
 const log = pino({ level: 'silent' })
 const random = systemRandom()
 const JOIN_MS = 30_000
 
 type Certificate = Uint8Array<ArrayBuffer>
-type Submission = Extract<NodeRpcCall, { method: 'submit' }>
+type Submission = Extract<NodeRpcCall, { method: 'submitSigned' }> & {
+  readonly request: RequestWire
+}
+
+/** Returns the call that hands a request over, and the request for the test to read. */
+export const callOf = (request: RequestWire): Submission => ({
+  method: 'submitSigned',
+  submission: toSignedSubmission(request),
+  hops: 0,
+  request,
+})
 
 export class HostileMember implements AsyncDisposable {
   readonly name: string
@@ -159,10 +168,7 @@ export class HostileMember implements AsyncDisposable {
   #helloAs(roles: readonly Role[]): HelloMessage {
     return {
       type: 'hello',
-      features: [
-        FEATURE_BLOB_RETENTION,
-        ...(roles.includes('relay') ? [FEATURE_LEASE_RELAYING] : []),
-      ],
+      features: [],
       mesh: '0',
       protocols: [],
       record: {
@@ -206,11 +212,11 @@ export class HostileMember implements AsyncDisposable {
 
   /** Signs a request as this member, whichever user it names. */
   sign(request: RequestWire): Submission {
-    const proof = this.#prove(signingDigestOfRequest(request))
-    return { method: 'submit', request: { ...request, proof } }
+    const { subject, nonce } = signedScopeOfRequest(request)
+    return callOf({ ...request, proof: this.#prove(subject, nonce) })
   }
 
-  #prove(subject: Digest): Uint8Array<ArrayBuffer> {
+  #prove(subject: Digest | null, nonce?: Uint8Array<ArrayBuffer>): Uint8Array<ArrayBuffer> {
     return signCallerProof(
       {
         v: 1,
@@ -218,7 +224,7 @@ export class HostileMember implements AsyncDisposable {
         certificate: this.#certificate,
         user: this.name,
         subject,
-        nonce: new Uint8Array(random.bytes(8)),
+        nonce: nonce ?? new Uint8Array(random.bytes(8)),
         notAfterWallMs: Date.now() + 60_000,
       },
       this.identity.signer,
@@ -249,7 +255,7 @@ async function dialer(
   const handshakeHandler: HandshakeHandler = {
     greet: () => ({
       v: 1,
-      versions: WORK_VERSION,
+      versions: PROTOCOL_VERSIONS,
       program: '0',
       wallMs: Date.now(),
       ...(certificate === undefined ? {} : { certificate }),

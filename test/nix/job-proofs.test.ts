@@ -12,7 +12,7 @@ import {
   type InputRef,
 } from '../../src/wire/jobs/derivation.ts'
 import { standingOf, withStanding } from '../../src/wire/jobs/path-decisions.ts'
-import { inVirtualMachine } from '../../src/wire/released/disguises.ts'
+import { inVirtualMachine } from '../../src/wire/jobs/field-guards.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { drvOf, jobOf, type Drv } from './sample-derivations.ts'
 

@@ -158,7 +158,6 @@ export class Bench implements AsyncDisposable {
       },
       proofs: new JobProofs(),
       nixObjects: {
-        hasOldRoot: false,
         locate: async () => new Map(),
         upstreamKeys: new UpstreamKeys([]),
       },

@@ -5,12 +5,12 @@ import {
   HandshakeEncrypter,
   type HandshakeHandler,
 } from '../../src/node/links/handshake-encrypter.ts'
-import { WORK_VERSION } from '../../src/wire/work/work-messages.ts'
+import { PROTOCOL_VERSIONS } from '../../src/wire/trust/protocol-version.ts'
 
 const handshakeHandler: HandshakeHandler = {
   greet: () => ({
     v: 1,
-    versions: WORK_VERSION,
+    versions: PROTOCOL_VERSIONS,
     program: '0',
     wallMs: Date.now(),
     successions: [],

@@ -22,7 +22,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
-  'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
+  'src/**/{sandbox-revision,sandbox-layout}.ts': ['compat/sandboxes'],
   'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,path-keeper.ts,lacking-copies.ts}':
     ['e2e/eviction', 'e2e/soak/soak'],
   'src/**/{input-prefetch,prefetch-runner,early-upload,uploaded-inputs,nix-graph}.ts': [
@@ -75,7 +75,6 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/compile/cc/inputs/{clang-precompiled,loaded-libraries,profiles}.ts': ['e2e/cc-options'],
   'src/compile/cc/inputs/{guesses,macro-*,run-preprocessor}.ts': ['e2e/cc-computed'],
   'src/compile/*/{manifest,shared-manifests,cached-results}.ts': ['e2e/cc-unused'],
-  'src/compile/job/tracer-choice.ts': ['e2e/cc-released'],
   'src/compile/build/{build-page,identity}.ts': ['e2e/build-link'],
   'src/compile/build/{direct-port,job-inputs,output-downloads,through-node}.ts': [
     'e2e/direct-bytes',
@@ -110,7 +109,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/images',
     'e2e/registry',
   ],
-  'src/**/{request-outputs,unpaged-outputs,older-downloads}.ts': ['e2e/partial-results'],
+  'src/**/request-outputs.ts': ['e2e/partial-results'],
   'src/client/api/unreachable-root.ts': ['e2e/lost-root'],
   'src/client/{api,outputs,upload}/*': ['e2e/get-large', 'e2e/no-store', 'cli/run/run'],
   'src/client/text/*': ['cli/views/*', 'cli/progress/*'],
@@ -154,14 +153,13 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     ['e2e/nix/*'],
   'src/{node/coordinator/paths/*,scheduler/*/path-*,cli/commands/drop.ts}': [
     'e2e/nix/one-content',
-    'compat/nix-paths',
+    'compat/frozen',
   ],
-  'src/{gateway/nix/path-lookups,cli/nix-graph/find-objects}.ts': ['compat/nix-paths-mixed'],
   'src/node/{coordinator/paths/*,trust/supply-right.ts}': [
     'e2e/{nix,guix}/no-supply',
     'e2e/nix/false-*',
     'e2e/nix/supply-offline',
-    'compat/path-origins',
+    'compat/frozen',
   ],
   'src/scheduler/work/known-failures.ts': ['e2e/nix/known-failures'],
   'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
@@ -201,8 +199,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/node/power/boot/*': ['e2e/provision'],
   'src/node/power/*': ['e2e/power'],
   'src/node/program/setup/**': ['e2e/init'],
-  'src/wire/{released/*,core/extensions.ts,work/signed-submission.ts}': ['compat/relays'],
-  'src/node/{trust,program/join}/*': ['e2e/join', 'e2e/absence/*', 'compat/absence'],
+  'src/**/{protocol-version,outdated-*}.ts': ['compat/outdated'],
+  'src/node/{trust,program/join}/*': ['e2e/join', 'e2e/absence/*'],
   'src/node/machine/**': ['e2e/{policy,reload,host-files}'],
   'src/node/process/addon.c': ['node/process/trim-heap'],
   'src/node/config/*settings.ts': ['cli/docs'],

@@ -8,7 +8,7 @@ import { actionDigest, makeAction } from '../../src/wire/jobs/action.ts'
 import { jobKey, type Derivation } from '../../src/wire/jobs/derivation.ts'
 import { resolveDerivation } from '../../src/wire/jobs/derivation-fields.ts'
 import { ACTION_DIGEST_ENV_VAR } from '../../src/wire/jobs/remote-action.ts'
-import { FEATURE_SLOTS, type AttemptOutcome } from '../../src/wire/work/work-messages.ts'
+import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
   requestId,
@@ -22,7 +22,7 @@ import type { World, WorldNode } from './world.ts'
 export const RETURNED: AttemptOutcome = { kind: 'returned', message: 'idle' }
 
 export const slotWorker = (world: World, name: string, cpus: number): WorldNode =>
-  world.node(name, { cpus, features: [FEATURE_SLOTS] })
+  world.node(name, { cpus })
 
 export const bazelAction = (name: string): Derivation => ({
   ...derivation(name),

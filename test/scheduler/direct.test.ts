@@ -6,8 +6,7 @@ import { schedulerTotals, waitExplanationView } from '../../src/scheduler/explai
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { TRUSTED_BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
 import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'
-import { SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
-import { FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
+import { SLOT_TERMS_VARIABLE } from '../../src/wire/jobs/action.ts'
 import {
   addPart,
   bazelAction,
@@ -81,7 +80,6 @@ test('a session gets no more slots than its client has jobs, sized as the client
   const world = new World()
   const features = [`tag:${TRUSTED_BUILDER_TAG}`]
   const node = world.node('w', {
-    features: [FEATURE_SLOTS],
     environments: [environment({ features })],
   })
   addPart(
@@ -200,11 +198,6 @@ test("the root's last free CPU gets a slot only after those of other workers", (
     [0, 1],
     [1, 1],
   ])
-})
-
-test('jobs get ordinary leases if an older worker without slots could run them', () => {
-  const { world } = begin([derivation('a'), derivation('b')], 1)
-  assert.deepEqual(world.node('old').names, ['a', 'b'])
 })
 
 test('a job of a lost or revoked worker runs elsewhere', () => {

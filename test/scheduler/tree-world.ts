@@ -16,7 +16,6 @@ import type { Environment } from '../../src/wire/jobs/environment.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import {
-  FEATURE_LEASE_RELAYING,
   HEARTBEAT_MS,
   type AttemptOutcome,
   type DesiredStateMessage,
@@ -185,7 +184,7 @@ export class TreeNode {
     parent.apply({
       type: 'node-up',
       record: this.#record,
-      version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING] },
+      version: { mesh: '0', protocols: [] },
       boot: String(this.#boot),
     })
     this.apply({ type: 'uplink-up', peerId: parent.peerId, boot: String(parent.#boot) })

@@ -253,8 +253,6 @@ export interface NodeOptions {
   readonly loopback?: string
   /** Certificate tags; undefined for a node without a certificate. */
   readonly tags?: readonly string[]
-  /** Protocol features announced in the handshake. */
-  readonly features?: readonly string[]
 }
 
 export class WorldNode {
@@ -289,7 +287,6 @@ export class WorldNode {
   readonly #results = new Map<string, ActionResult>()
   readonly acked: string[] = []
   readonly #certificate: Uint8Array<ArrayBuffer> | undefined
-  readonly #features: readonly string[]
   #boot = 1
   #syncSeq = 0
   #desiredSeq = 0
@@ -297,7 +294,6 @@ export class WorldNode {
   constructor(world: World, name: string, options: NodeOptions) {
     this.world = world
     this.name = name
-    this.#features = options.features ?? []
     this.peerId = peerOf(name)
     this.roles = options.roles ?? ['worker']
     this.isOpen = options.isOpen ?? true
@@ -343,7 +339,7 @@ export class WorldNode {
     this.world.apply({
       type: 'node-up',
       record,
-      version: { mesh: '0', protocols: [], features: this.#features },
+      version: { mesh: '0', protocols: [] },
       boot: `${this.#boot}`,
     })
     this.sync()

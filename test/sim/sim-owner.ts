@@ -8,7 +8,7 @@ import type { Digest } from '../../src/wire/core/digest.ts'
 import { JournalRecord, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
-import { type SyncMessage, FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
+import type { SyncMessage } from '../../src/wire/work/work-messages.ts'
 import type {
   OutputCopy,
   Effect,
@@ -189,7 +189,7 @@ export class SimOwner {
     this.apply({
       type: 'node-up',
       record,
-      version: { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
+      version: { mesh: '0', protocols: [] },
       boot,
     })
   }

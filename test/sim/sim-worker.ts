@@ -6,7 +6,7 @@
  */
 import type { Timer } from '../../src/base/clock.ts'
 import { hasCode } from '../../src/base/errors.ts'
-import type { Action } from '../../src/wire/jobs/action.ts'
+import { SLOT_TERMS_VARIABLE, type Action } from '../../src/wire/jobs/action.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Environment, Isolation, Userland } from '../../src/wire/jobs/environment.ts'
@@ -35,7 +35,7 @@ import { blobsOf, type NodeStorage } from './disks/node-storage.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
-import { NIX_REVISION_FEATURE, SLOT_TERMS_VARIABLE } from '../../src/wire/released/disguises.ts'
+import { NIX_REVISION_FEATURE } from '../../src/wire/jobs/nix-revision.ts'
 
 /**
  * ok: outputs depend on the action. constant: fixed outputs. random: different outputs each time. broken: occasional

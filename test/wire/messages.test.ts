@@ -29,6 +29,7 @@ import {
 import { signResult } from '../../src/wire/jobs/result.ts'
 import { environment, peerOf, requestWire, derivation } from '../scheduler/samples.ts'
 import { BUILDER, RESULT } from './samples.ts'
+import { toSignedSubmission } from '../../src/wire/work/signed-submission.ts'
 
 const refused = { code: 'MESH0210' }
 const attempt = 'a-23456789abcdefgh'
@@ -68,11 +69,14 @@ const sync: WorkMessage = {
 }
 const calls: NodeRpcCall[] = [
   {
-    method: 'submit',
-    request: requestWire('r', [
-      derivation('a', { sources: ['s'], urls: ['https://a'] }),
-      derivation('b', { after: ['a'] }),
-    ]),
+    method: 'submitSigned',
+    hops: 0,
+    submission: toSignedSubmission(
+      requestWire('r', [
+        derivation('a', { sources: ['s'], urls: ['https://a'] }),
+        derivation('b', { after: ['a'] }),
+      ]),
+    ),
   },
   { method: 'api', verb: 'GET', path: '/api/status', body: '', proof: new Uint8Array(8), hops: 0 },
   {

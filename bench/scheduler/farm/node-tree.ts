@@ -19,7 +19,6 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { signResult, type ActionResult } from '../../../src/wire/jobs/result.ts'
 import {
-  FEATURE_LEASE_RELAYING,
   HEARTBEAT_MS,
   WorkMessage,
   type DesiredStateMessage,
@@ -175,7 +174,7 @@ class InnerNode implements Below {
   }
 
   start(): void {
-    this.#parent?.attach(this, [FEATURE_LEASE_RELAYING])
+    this.#parent?.attach(this)
     if (this.#parent !== undefined)
       this.apply({ type: 'uplink-up', peerId: this.#parent.peerId, boot: '1' })
     this.#request()
@@ -187,9 +186,9 @@ class InnerNode implements Below {
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs(), ownBlobBytes: 0 }
   }
 
-  attach(child: Below & { readonly name: string }, features: readonly string[]): void {
+  attach(child: Below & { readonly name: string }): void {
     this.#children.set(child.peerId, { child, seq: 0 })
-    const version = { mesh: '0', protocols: [], features }
+    const version = { mesh: '0', protocols: [] }
     const record = recordOf(child.peerId, child.name)
     this.apply({ type: 'node-up', record, version, boot: '1' })
     this.belowChanged()
@@ -321,7 +320,7 @@ class Leaf implements Below {
   }
 
   start(): void {
-    this.#parent.attach(this, [])
+    this.#parent.attach(this)
     this.#beat()
   }
 

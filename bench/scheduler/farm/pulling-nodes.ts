@@ -66,7 +66,7 @@ export class PullingNode {
       addresses: ['/ip4/10.0.0.7/tcp/7421'],
       http: null,
     }
-    this.#pulling.owner.attach(record, { mesh: '0', protocols: [], features: [] }, '1', {
+    this.#pulling.owner.attach(record, { mesh: '0', protocols: [] }, '1', {
       requestDesired: () => this.#ask(),
     })
     this.#say()

@@ -11,7 +11,7 @@ import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import { signResult } from '../../../src/wire/jobs/result.ts'
 import { SlotJobs, type SlotJob } from '../../../src/wire/work/slot-leases.ts'
-import { FEATURE_SLOTS, HEARTBEAT_MS, WorkMessage } from '../../../src/wire/work/work-messages.ts'
+import { HEARTBEAT_MS, WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { sessionId, slotJob } from '../../../test/scheduler/direct-world.ts'
 import { derivation, environment, requestId, requestWire } from '../../../test/scheduler/samples.ts'
 import type { SimClock } from '../../../test/sim/sim-clock.ts'
@@ -138,7 +138,7 @@ export class SlotWorker {
     const { driver, clock } = this.#farm
     driver.attach(
       { peerId: this.#signer.peerId, name, roles: ['worker'], addresses: [], http: null },
-      { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
+      { mesh: '0', protocols: [] },
       '1',
       { requestDesired: () => this.#receive() },
     )

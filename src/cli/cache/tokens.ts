@@ -1,6 +1,6 @@
 /** The `mesh token` subcommands for named cache tokens. */
 import * as z from 'zod'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { MeshError } from '../../base/errors.ts'
 import { formatTimeLimit, parseDuration } from '../../base/units.ts'
 import {
   TOKEN_SCOPES,
@@ -26,7 +26,7 @@ import {
 } from '../views/cache-views.ts'
 import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
-import { cacheNameOf, fetchCache, requireCacheSupport } from './cache-queries.ts'
+import { cacheNameOf, fetchCache } from './cache-queries.ts'
 
 const SECRET_BYTES = 32
 
@@ -54,21 +54,9 @@ export async function makeCacheToken(
     digest: sha256(pass),
   }
   using client = await openClient(context, args)
-  const { token, unconfirmed } = await requireCacheSupport(
-    client,
-    client
-      .call('POST /api/cache-tokens', CacheTokenResponse, { body: order })
-      .catch((error: unknown) => {
-        if (!TOKEN_SCOPES.has(cache) || !hasCode(error, 'MESH0601')) throw error
-        throw new MeshError(
-          'MESH0604',
-          `the root is too old to make tokens for ${TOKEN_SCOPES.get(cache)}`,
-          {
-            hints: ['upgrade the root and the endpoints'],
-          },
-        )
-      }),
-  )
+  const { token, unconfirmed } = await client.call('POST /api/cache-tokens', CacheTokenResponse, {
+    body: order,
+  })
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass, ...token, unconfirmed })
   else {
     await printLines(context.stdout, [pass])
@@ -93,7 +81,7 @@ export async function listCacheTokens(
 ): Promise<number> {
   const name = cacheNameOf(cache)
   using client = await openClient(context, args)
-  const all = await requireCacheSupport(client, fetchCacheTokens(client))
+  const all = await fetchCacheTokens(client)
   const tokens = all.filter((token) => token.cache === name)
   // Fail on a misspelled cache name instead of printing an empty list.
   if (tokens.length === 0 && !TOKEN_SCOPES.has(name))
@@ -110,9 +98,10 @@ export async function revokeCacheToken(
   id: string,
 ): Promise<number> {
   using client = await openClient(context, args)
-  const { token, unconfirmed } = await requireCacheSupport(
-    client,
-    client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenResponse, { id }),
+  const { token, unconfirmed } = await client.call(
+    'POST /api/cache-tokens/{id}/revoke',
+    CacheTokenResponse,
+    { id },
   )
   if (args.flag('json')) await printJson(context.stdout, { ...token, unconfirmed })
   else {

@@ -16,7 +16,7 @@ import {
   TRAFFIC_TIME_RANGES,
   type CacheSettingsRequest,
 } from '../../wire/caches/caches.ts'
-import { cacheNameOf, fetchCache, requireCacheSupport } from '../cache/cache-queries.ts'
+import { cacheNameOf, fetchCache } from '../cache/cache-queries.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments, CommandHandler } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -84,10 +84,7 @@ export async function cache(context: Context, args: Arguments): Promise<number> 
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const caches = await requireCacheSupport(
-    client,
-    client.call('GET /api/caches', z.array(CacheView)),
-  )
+  const caches = await client.call('GET /api/caches', z.array(CacheView))
   return printList(context, args, caches, {
     empty: 'there is no cache yet: mesh cache create NAME',
     columns: cacheColumns(context.stdout.style),
@@ -186,10 +183,7 @@ async function change(
 ): Promise<number> {
   const id = cacheNameOf(args.operand(0))
   using client = await openClient(context, args)
-  const changed = await requireCacheSupport(
-    client,
-    client.call(route, CacheChangeResponse, { id, body }),
-  )
+  const changed = await client.call(route, CacheChangeResponse, { id, body })
   if (args.flag('json')) await printJson(context.stdout, changed)
   else {
     await printLines(context.stderr, [

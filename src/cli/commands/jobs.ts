@@ -18,7 +18,6 @@ import {
 import { resolveJob } from '../../client/api/resolve-job.ts'
 import { diff } from './diff.ts'
 import { boost, cancel, hold, release, retry } from './operator-actions.ts'
-import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
 
 const JOB_STATES = [...JobState.options, 'held', 'cached']
 const REQUEST_STATES = [...RequestView.shape.state.options, 'held']
@@ -76,17 +75,13 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
   // The prefix filter runs on the client, so the limit must be applied after it.
   const query = filterQuery(prefix === undefined ? args : args.without('limit'), REQUEST_STATES)
   const all = await client.call('GET /api/requests', z.array(RequestView), { query, isShown: true })
-  // A root of version 0.1 ignores these filters, and has no build that could match them.
-  const needsDetails = BUILD_FIELDS.some(({ filter }) => args.text(filter))
-  const rows = all
-    .filter(({ build }) => !needsDetails || build !== undefined)
-    .filter(
-      ({ id, name }) =>
-        prefix === undefined ||
-        id.startsWith(prefix) ||
-        id.startsWith(`r-${prefix}`) ||
-        name === prefix,
-    )
+  const rows = all.filter(
+    ({ id, name }) =>
+      prefix === undefined ||
+      id.startsWith(prefix) ||
+      id.startsWith(`r-${prefix}`) ||
+      name === prefix,
+  )
   // The state filter may hide all matches, so check with the coordinator whether the name exists.
   if (prefix !== undefined && rows.length === 0)
     await checkNameExists(client.call('GET /api/requests/{id}', RequestView, { id: prefix }))

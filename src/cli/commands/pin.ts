@@ -107,11 +107,6 @@ async function pinClosure(
   client: Client,
   request: Omit<PinPathsRequest, 'id'>,
 ): Promise<PinnedClosure> {
-  // An older root has no such route, and its error would read as if a path were missing.
-  if ((await pathPinsOf(client)) === undefined)
-    throw new MeshError('MESH0604', 'the root is too old to pin store paths', {
-      hints: ['upgrade the root'],
-    })
   const body = { ...request, id: randomId(client.context.random, 'pin') }
   const line = new ProgressLine(client.context)
   try {
@@ -132,14 +127,10 @@ async function pinClosure(
   }
 }
 
-/** Returns undefined for a root of 0.6 or earlier. */
-const pathPinsOf = (client: Client): Promise<PathPin[] | undefined> =>
-  ignoreNotFound(client.call('GET /api/path-pins', z.array(PathPin)))
-
 /** A node's own pins can be listed and removed without the root. */
 async function pathPinsIfReached(client: Client): Promise<PathPin[]> {
   try {
-    return (await pathPinsOf(client)) ?? []
+    return await client.call('GET /api/path-pins', z.array(PathPin))
   } catch (error) {
     if (!hasCode(error, 'MESH0120', 'MESH0117', 'MESH0505')) throw error
     await client.context.stderr.write(

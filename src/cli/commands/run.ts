@@ -17,7 +17,7 @@ import {
   DEFAULT_NEEDS,
   type Derivation,
 } from '../../wire/jobs/derivation.ts'
-import { inVirtualMachine } from '../../wire/released/disguises.ts'
+import { inVirtualMachine } from '../../wire/jobs/field-guards.ts'
 import { DerivationName, VariableName } from '../../wire/core/names.ts'
 import { SYSTEM_FORMAT_HINT, normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Entry } from '../../wire/core/tree.ts'

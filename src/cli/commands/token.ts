@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
-import { ephemeralTag, NO_SUPPLY_TAG } from '../../wire/released/disguises.ts'
+import { ephemeralTag, NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { verifyProofSignature, BEARER_TOKEN_PREFIX } from '../../wire/trust/proof.ts'
 import {

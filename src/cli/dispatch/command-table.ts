@@ -1067,7 +1067,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       },
       { name: 'write', text: 'setup: the settings for a token that writes' },
     ],
-    exit: '0 ok, 2 bad usage or state, 5 not found, 69 no daemon or root, or an old root, 77 denied.',
+    exit: '0 ok, 2 bad usage or state, 5 not found, 69 no daemon or root, 77 denied.',
     load: async () => (await import('../commands/cache.ts')).cache,
   },
   {

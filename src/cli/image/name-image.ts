@@ -43,14 +43,10 @@ interface Way {
 }
 
 export async function registerNamedImage(way: Way, name: string, image: Named): Promise<ImageView> {
-  const { client, context } = way
+  const { client } = way
   const status = await client.call('GET /api/status', Status)
   const order: PutImageRequest = { ...image, from: { peerId: status.peerId, name: status.name } }
   const view = await client.call('POST /api/images/{id}', ImageView, { id: name, body: order })
-  if (image.env !== undefined && view.env === undefined)
-    await context.stderr.write(
-      `warning: builds do not get the image's Env (${Object.keys(image.env).join(', ')}), since the root runs an older version: upgrade it, and put the image again\n`,
-    )
   return waitForImageReplica(way, view)
 }
 

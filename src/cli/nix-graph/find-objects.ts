@@ -182,15 +182,13 @@ async function askNode(
 ): Promise<NixObjectLocation[]> {
   const found: NixObjectLocation[] = []
   for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
-    const { objects, isDecided } = await ask(client, route, {
+    const { objects } = await ask(client, route, {
       paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX),
       fallback,
     })
     for (const object of objects)
-      if ('closure' in object) {
-        // The root would take a wrong output of 0.5 in this request for the content of its path.
-        if (isDecided) found.push({ kind: 'mesh', ...object })
-      } else {
+      if ('closure' in object) found.push({ kind: 'mesh', ...object })
+      else {
         const info = parseNarInfo(object.info)
         if (info !== undefined) found.push({ kind: 'cache', path: object.path, info })
       }
@@ -203,15 +201,9 @@ async function ask(
   route: LocateRoute,
   query: NixPathQuery,
 ): Promise<NixPathQueryResponse> {
-  try {
-    // The node downloads the objects of a private upstream before it answers.
-    return await client.call(route, NixPathQueryResponse, {
-      body: query,
-      isLong: true,
-    })
-  } catch (error) {
-    // An older daemon lacks this endpoint, so everything is built.
-    if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }
-    throw error
-  }
+  // The node downloads the objects of a private upstream before it answers.
+  return await client.call(route, NixPathQueryResponse, {
+    body: query,
+    isLong: true,
+  })
 }

@@ -69,8 +69,8 @@ async function rightsAt(client: Client, warn: (text: string) => void): Promise<P
       const rights = await client.call('GET /api/path-rights', PathRights)
       if (rights.maySupply || rights.isRootAway !== true) return rights
     } catch (error) {
-      // A node or root of 0.6 lacks the route. A request may also wait for a root that is silent.
-      if (hasCode(error, 'MESH0601', 'MESH0120')) return FULL_RIGHTS
+      // A request may wait for a root that is silent.
+      if (hasCode(error, 'MESH0120')) return FULL_RIGHTS
       throw error
     }
     warn('waiting for the root, which must check the derivations; see mesh status')

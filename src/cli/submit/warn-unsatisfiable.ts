@@ -28,7 +28,7 @@ export async function warnIfUnsatisfiable(
       query: { if: 'hopeless' },
     })
   } catch (error) {
-    // The coordinator is too old, or has not received the request yet.
+    // The coordinator may not have received the request yet.
     if (error instanceof MeshError) return
     throw error
   }

@@ -29,6 +29,10 @@ import {
 } from '../../wire/routes/route-path.ts'
 import type { CallArguments, JsonRouteName, Last, Reader } from '../../wire/routes/route-types.ts'
 import { ignoreNotFound } from './not-found.ts'
+import { userAgentOf } from '../../wire/trust/protocol-version.ts'
+import { packageVersion } from '../../install/package-version.ts'
+
+const USER_AGENT = userAgentOf(packageVersion())
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -328,8 +332,7 @@ export class Client implements Disposable {
       path,
       headers: {
         ...aim.headers,
-        // A node refuses partial results to clients without it.
-        'user-agent': 'mesh',
+        'user-agent': USER_AGENT,
         ...(options.token === undefined ? {} : { authorization: `Bearer ${options.token}` }),
         ...(contentType === undefined ? {} : { 'content-type': contentType }),
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
@@ -368,7 +371,7 @@ export async function openClient(
   return new Client(context, await selectDaemonTransport(context, args), options)
 }
 
-/** The client has connected before. Under a unit of 0.6, a restarted node's socket gets its group a moment late. */
+/** The client has connected before. Under a unit that 0.6 has written, a restarted node's socket gets its group late. */
 const isDisconnection = (error: unknown): boolean =>
   hasCode(error, ...LOST) ||
   (hasCode(error, 'EACCES') && Reflect.get(Object(error), 'syscall') === 'connect')

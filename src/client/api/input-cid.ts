@@ -28,7 +28,7 @@ export async function inputOfCid(client: Client, text: string, given?: number): 
 
 async function sizeAtWorkers(client: Client, body: InputSizeQuery): Promise<number | undefined> {
   const asking = client.call('POST /api/input-size', InputSize, { body })
-  // An older root lacks the route, and a submission does not need a reachable one.
+  // A submission does not need a reachable root.
   return (await ignoreNotFound(asking, 'MESH0120', 'MESH0505'))?.size ?? undefined
 }
 

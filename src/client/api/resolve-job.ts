@@ -28,8 +28,6 @@ export async function fetchJobs(
   for (let last = page[LIST_ROWS_MAX - 1]; last !== undefined; last = page[LIST_ROWS_MAX - 1]) {
     // Page by request id, because the name may now refer to a newer request.
     page = await ask({ request: last.request, after: last.id })
-    // An older root ignores `after`.
-    if (page[0]?.id === jobs[0]?.id) break
     for (const job of page) jobs.push(job)
   }
   return jobs

@@ -1,5 +1,5 @@
-/** Reports the client's version from package.json. */
-import { readFileSync } from 'node:fs'
+/** `mesh version`. */
+import { packageVersion } from '../../install/package-version.ts'
 import type { Arguments } from './command.ts'
 import { printJson, type Context } from './context.ts'
 
@@ -9,13 +9,4 @@ export async function version(context: Context, args: Arguments): Promise<number
     await printJson(context.stdout, { v: 1, mesh, node: process.versions.node })
   else await context.stdout.write(`mesh ${mesh} (Node ${process.versions.node})\n`)
   return 0
-}
-
-export function packageVersion(): string {
-  const parsed: unknown = JSON.parse(
-    readFileSync(new URL('../../../package.json', import.meta.url), 'utf8'),
-  )
-  return typeof parsed === 'object' && parsed !== null && 'version' in parsed
-    ? String(parsed.version)
-    : 'unknown'
 }

@@ -24,9 +24,9 @@ import {
   verifyHandshakeResponse,
   signHandshake,
 } from '../../wire/trust/web-handshake.ts'
-import { WORK_VERSION } from '../../wire/work/work-messages.ts'
-import { packageVersion } from '../invocation/version.ts'
+import { packageVersion } from '../../install/package-version.ts'
 import type { TlsAgent } from './tls-agent.ts'
+import { checkProtocol, PROTOCOL_VERSIONS } from '../../wire/trust/protocol-version.ts'
 
 export const LOGIN_HINTS = [
   'an operator makes a token: mesh token create --role client',
@@ -94,7 +94,9 @@ export async function handshakeAsMember(
     throw new MeshError('MESH0112', `${shortId(speaker)} at ${host} is no node of your mesh`, {
       where: talk.url.href,
     })
-  return answer.type === 'welcome' ? answer.roots : undefined
+  if (answer.type !== 'welcome') return undefined
+  checkProtocol({ ...answer, name: host }, { name: 'this machine', program: packageVersion() })
+  return answer.roots
 }
 
 /** Exchanges an expired certificate for a new one, which it verifies. Throws the server's error. */
@@ -113,7 +115,7 @@ export async function renewExpiredCertificate(
   if (answer.type !== 'renewed')
     throw new MeshError(
       'MESH0114',
-      `your certificate has expired, and ${url.host} is too old to renew it`,
+      `your certificate has expired, and ${url.host} has not renewed it`,
     )
   trustState.take(answer.renewed.successions)
   trustState.judge(answer.renewed.certificate, signer.peerId, clock.wallMs())
@@ -137,7 +139,7 @@ async function greet(
   const server = await agent.certificate()
   const words: Handshake = {
     v: 1,
-    versions: WORK_VERSION,
+    versions: PROTOCOL_VERSIONS,
     program: packageVersion(),
     wallMs: clock.wallMs(),
     successions: [],

@@ -15,7 +15,7 @@ const PATH = pathOf('POST /api/renewals')
 /** Timeout of a renewal; short because it delays the user's command. */
 const ANSWER_MS = 5_000
 
-/** Requests a new certificate. Throws connection errors or the root's error (MESH0601 if the root is too old). */
+/** Requests a new certificate. Throws connection errors or the root's error. */
 export async function fetchRenewedCertificate(
   { clock }: Context,
   login: StoredLogin,

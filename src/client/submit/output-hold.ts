@@ -23,7 +23,7 @@ export class OutputHold implements AsyncDisposable {
   readonly #id: string
   readonly #clientId: string
   readonly #ended = new AbortController()
-  /** Set if reports are useless: to a private node, to a root of 0.6, or for the request of another member. */
+  /** Set if reports are useless: to a private node, or for the request of another member. */
   #isOff: boolean
   #hasFailed = false
   readonly #written: Digest[] = []

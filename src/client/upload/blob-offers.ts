@@ -64,7 +64,7 @@ export class BlobOffers implements Disposable {
         })
       return channel
     } catch (error) {
-      // An older node lacks the route. An upload meets any other refusal again, and reports it.
+      // An upload meets a refusal again, and reports it.
       if (error instanceof MeshError && !hasCode(error, 'MESH0101', 'MESH0108', 'MESH0120'))
         return undefined
       this.#reconnectLater()

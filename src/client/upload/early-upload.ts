@@ -73,7 +73,7 @@ export class EarlyUpload implements AsyncDisposable {
     if (this.#batchBytes < EARLY_BATCH_BYTES) return
     const batch = this.#batch
     ;[this.#batch, this.#batchBytes] = [[], 0]
-    // A node of 0.5 lacks the route.
+    // The upload that follows meets any error again, and reports it.
     this.#sending = this.#sending
       .then(() => (this.#isStopped ? undefined : this.#send(batch)))
       .catch(() => void (this.#isStopped = true))

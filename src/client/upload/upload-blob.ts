@@ -72,21 +72,15 @@ const givenUp = (cause: unknown, sentBytes: number): MeshError =>
 
 const uploadPath = ({ digest }: BlobRef): string => pathOf('PUT /cas/{hex}', { id: digest })
 
-/** Returns how many bytes of the blob the node has received, or undefined if the node is too old to resume uploads. */
+/** Returns how many bytes of the blob the node has received. */
 async function askWhere(client: Client, ref: BlobRef): Promise<number | undefined> {
-  try {
-    const answer = await client.json(BatchUploadResponse, uploadPath(ref), {
-      method: 'PUT',
-      body: new Uint8Array(),
-      contentType: 'application/octet-stream',
-      contentRange: `bytes */${ref.size}`,
-    })
-    return answer.received
-  } catch (error) {
-    // An older node mistakes the empty-bodied offset query for an upload, and reports a digest mismatch.
-    if (error instanceof MeshError && error.code === 'MESH0502') return undefined
-    throw error
-  }
+  const answer = await client.json(BatchUploadResponse, uploadPath(ref), {
+    method: 'PUT',
+    body: new Uint8Array(),
+    contentType: 'application/octet-stream',
+    contentRange: `bytes */${ref.size}`,
+  })
+  return answer.received
 }
 
 async function* after(

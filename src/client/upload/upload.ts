@@ -9,7 +9,6 @@ import { Digests } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
-import { ignoreNotFound } from '../api/not-found.ts'
 import { uploadBatches } from './upload-batch.ts'
 import { uploadBlob } from './upload-blob.ts'
 import { formatSize, plural } from '../../base/units.ts'
@@ -146,11 +145,10 @@ export async function uploadAll(client: Client, blobs: readonly IngestedBlob[]):
 }
 
 /**
- * Announces an entry so that other nodes can find it by CID; by default only large files are announced. Does nothing on
- * an older daemon that lacks this endpoint. The daemon first finishes the eviction that the upload has caused.
+ * Announces an entry so that other nodes can find it by CID; by default only large files are announced. The daemon
+ * first finishes the eviction that the upload has caused.
  */
 export async function announceEntry(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)
-  if (root !== undefined)
-    await ignoreNotFound(client.call('POST /api/blobs/announce', Digests, { body: [root] }))
+  if (root !== undefined) await client.call('POST /api/blobs/announce', Digests, { body: [root] })
 }

@@ -64,7 +64,7 @@ export class BuildPage implements Disposable {
     return isSettled
   }
 
-  /** Returns whether the root has the verdict. A root of version 0.1 takes none. */
+  /** Returns whether the root has the verdict. */
   async end(verdict: BuildVerdict, report: BuildStats, limitMs: number): Promise<boolean> {
     this.#timer.cancel()
     this.#isEnding = true

@@ -126,7 +126,6 @@ export class DirectPort implements DirectJobApi {
     const wallMs = this.#client.context.clock.wallMs()
     const known = this.#accesses.get(worker)
     if (known !== undefined && wallMs < known.untilWallMs) return known.answer
-    // An older node lacks the route.
     const answer = this.#client
       .call('POST /api/direct-jobs/access', WorkerAccess, { body: { worker } })
       .catch((error: unknown) => {

@@ -10,7 +10,7 @@ import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { ReceivedCacheStamp, Status } from '../../wire/api/api.ts'
+import { CacheValidityStamp, Status } from '../../wire/api/api.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { CompileSettings } from '../local/settings.ts'
@@ -146,7 +146,7 @@ export class MeshContact {
 
   async #fetchStamp(signal: AbortSignal): Promise<string | null> {
     using client = await this.connect()
-    return (await client.call('GET /api/cache-stamp', ReceivedCacheStamp, { signal })).invalidations
+    return (await client.call('GET /api/cache-stamp', CacheValidityStamp, { signal })).invalidations
   }
 
   /** Reads a value that outlasts the process. */

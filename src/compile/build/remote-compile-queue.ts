@@ -78,7 +78,7 @@ export class RemoteCompileQueue {
   readonly #working = new Set<string>()
   #withdrawing: Promise<void> | undefined
   #isRootLost = false
-  /** A root of version 0.2 does not say whether it audits. */
+  /** Audits are assumed until the root has said whether it makes any. */
   #mayBeAudited = true
   #request: RequestView | undefined
   #isClosed = false

@@ -36,7 +36,7 @@ export class TeamResults {
       CACHE_LOOKUP_JOBS_MAX,
       async (derivations: readonly Derivation[]): Promise<Found[]> => {
         const options = { body: { derivations }, isTriedOnce: true }
-        // An older root lacks the route.
+        // Without the root, the keepers' results are only likely hits.
         const { hits } = await client
           .call('POST /api/confirmed-hits', ConfirmedLookupResponse, options)
           .catch((error: unknown) => {

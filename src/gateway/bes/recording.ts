@@ -174,8 +174,8 @@ export class BuildRecording {
       try {
         return await this.#publish(this.#facts.verdict ?? NO_VERDICT)
       } catch (error) {
-        // An older coordinator lacks the route, and a refused token stays refused.
-        if (count === VERDICT_RETRY.count || hasCode(error, 'MESH0601', 'MESH0603')) throw error
+        // A refused token stays refused.
+        if (count === VERDICT_RETRY.count || hasCode(error, 'MESH0603')) throw error
       } finally {
         this.#hasTriedVerdict = true
         this.#changed.ring()

@@ -14,7 +14,8 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { ClientEncoding } from '../reapi/client-encoding.ts'
 import { findResultBlobs, putResult } from './bazel-results.ts'
 import type { NamedCacheHandle } from './open-cache.ts'
-import { inVirtualMachine, isSandboxFeature } from '../../wire/released/disguises.ts'
+import { inVirtualMachine } from '../../wire/jobs/field-guards.ts'
+import { isSandboxFeature } from '../../wire/jobs/sandbox-revision.ts'
 
 /** Maximum number of background writes. Beyond it, a client waits for its write. */
 const WRITES_MAX = 256

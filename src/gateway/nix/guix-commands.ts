@@ -22,14 +22,15 @@ import { RemoteNixStore } from './remote-nix-store.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS } from './single-build.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import { packageVersion } from '../../install/package-version.ts'
 
 export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
-/** Begins a refusal that the daemon should answer with the same offer later. A hook of 0.6 only prints it. */
+/** Begins a refusal that the daemon should answer with the same offer later. */
 const POSTPONED = 'for now, '
-/** Accepts an offer, and asks for the `.drv` file with its closure. Hooks understand it since this minor version. */
-const WITH_DERIVATIONS = { text: 'send the derivations', minor: 6 } as const
-const OLD_HOOK =
-  'you may not supply store paths, which needs a newer hook: install the output of mesh guix-offload again'
+/** Accepts an offer, and asks for the `.drv` file with its closure. */
+const WITH_DERIVATIONS = 'send the derivations'
+/** The minor version of the protocol that the hook of 0.7 and later announces. */
+const HOOK_MINOR = 6
 /** After this long, the root is checked. The hook gives up after 15 s. */
 const OFFER_MS = 2_000
 
@@ -56,13 +57,15 @@ export class GuixCommands {
   async offer(): Promise<void> {
     const path = await this.#reader.path()
     const text = await this.#reader.text()
+    if (this.#minor < HOOK_MINOR)
+      return this.#send(
+        `this hook is of mesh 0.6 or earlier, and its node has ${packageVersion()}: install the output of mesh guix-offload again`,
+      )
     const refusing = this.#refusalOf(path, text).catch(messageOf)
     const late = { limitMs: OFFER_MS, late: undefined }
     const refusal = await withTimeoutFallback<string | undefined>(this.#deps.clock, refusing, late)
     const absence =
-      refusal === '' || refusal === WITH_DERIVATIONS.text
-        ? undefined
-        : await this.#deps.rootAbsence()
+      refusal === '' || refusal === WITH_DERIVATIONS ? undefined : await this.#deps.rootAbsence()
     if (absence === undefined) return this.#send(await refusing)
     await this.#send(absence.isRecent ? POSTPONED + absence.reason : absence.reason)
   }
@@ -91,8 +94,8 @@ export class GuixCommands {
     })
     if (unsatisfiable.length > 0) return derivations[0]?.reason ?? 'no node matches'
     if ((await this.#deps.rights()).maySupply) return ''
-    this.sendsDerivations = this.#minor >= WITH_DERIVATIONS.minor
-    return this.sendsDerivations ? WITH_DERIVATIONS.text : OLD_HOOK
+    this.sendsDerivations = true
+    return WITH_DERIVATIONS
   }
 
   /** Brings the contents of store paths to this node, and responds with 1 if the mesh has them all. */

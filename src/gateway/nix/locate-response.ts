@@ -5,14 +5,13 @@ import type { NixObjects } from './nix-objects.ts'
 
 /** Throws MESH0504 if an upstream fails, unless the query has `fallback`. */
 export async function locateResponseOf(
-  objects: Pick<NixObjects, 'hasOldRoot' | 'locate'>,
+  objects: Pick<NixObjects, 'locate'>,
   { paths, fallback }: NixPathQuery,
   signal: AbortSignal,
 ): Promise<NixPathQueryResponse> {
-  const hadOldRoot = objects.hasOldRoot
   const found = await objects.locate(paths, signal, { fallback })
   return {
-    ...(hadOldRoot || objects.hasOldRoot ? {} : { isDecided: true as const }),
+    isDecided: true,
     objects: [...found.values()].map((object) =>
       object.kind === 'cache'
         ? { path: object.path, info: printNarInfo(object.info) }

@@ -103,12 +103,7 @@ export class NixObjects {
 
   constructor(deps: NixObjectsDeps) {
     this.#deps = deps
-    this.#lookups = new PathLookups(deps, () => this.#known.clear())
-  }
-
-  /** Whether lookups may find what a mesh of 0.5 or earlier has built. */
-  get hasOldRoot(): boolean {
-    return this.#lookups.hasOldRoot
+    this.#lookups = new PathLookups(deps)
   }
 
   get upstreamKeys(): UpstreamKeys {
@@ -121,8 +116,7 @@ export class NixObjects {
     // If the closure was evicted here, that may have been its last copy, so look it up again.
     const isCached = cached && (await this.#use(cached.place))
     if (!isCached) this.#known.delete(hash)
-    // An old root that does not answer may be restarting as a new one, which empties the cache.
-    const isKnown = isCached === true ? !this.hasOldRoot : !!this.#deps.kept.received(hash)
+    const isKnown = isCached === true || !!this.#deps.kept.received(hash)
     const { decided, record } = await this.#lookups.find(hash, { isKnown })
     if (decided?.isDropped) return undefined
     const known = isCached && this.#known.has(hash) ? cached : undefined
@@ -463,7 +457,7 @@ export class NixObjects {
           hints: refusal.code === 'MESH0603' ? [BUILD_INSTEAD] : [],
         })
       if (discarded.includes(path)) return false
-      // A root of 0.6 keeps no such record.
+      // This node serves the archive by its own record while the root is offline.
       if (upload?.archive !== undefined && !this.#deps.isRoot)
         await this.#deps.index.add([
           toUploadRecord(hashOfArchive(upload.archive), place.entry, { signatures: [] }),

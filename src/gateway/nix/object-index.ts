@@ -40,7 +40,7 @@ export interface IndexedObject extends Omit<PathDecision, 'content'> {
 export const decisionIn = ({ content, ...entry }: IndexedObject): PathDecision | undefined =>
   content && { ...entry, content }
 
-/** Older nodes do not know `isDropped`, so a dropped path leads them to an empty directory. */
+/** The entry of a dropped path leads to an empty directory, so that it holds none of the path's blobs. */
 export const entryOfDecision = (decision: PathDecision): IndexedObject =>
   decision.isDropped ? { ...decision, closure: refOfBytes(EMPTY_IMAGE_TREE) } : decision
 

@@ -20,7 +20,7 @@ const PAUSE_MS = 5_000
 
 /** What the mesh has for the hash of a store path. */
 export interface PathEntries {
-  /** The root's decision. An older root gives any closure that has the path, without a `content`. */
+  /** The root's decision. */
   readonly decided: IndexedObject | undefined
   /** The record of an upload or of a download from an upstream cache. */
   readonly record: IndexedObject | undefined
@@ -36,7 +36,6 @@ export interface PathLookupsDeps {
   readonly revokedSince: (peerId: string) => number | undefined
   /** Queries the coordinator's index for these store path hashes. */
   readonly ask: (query: NixHashQuery) => Promise<{
-    readonly isDecided?: true | undefined
     readonly objects: readonly IndexedObject[]
     readonly restored?: readonly string[] | undefined
   }>
@@ -60,19 +59,11 @@ export class PathLookups {
   /** The queries that are not sent yet, by their `areLost`. */
   readonly #questions = new Map<boolean, Question>()
   #pausedUntilMs = Number.NEGATIVE_INFINITY
-  readonly #onRootUpgraded: () => void
-  #hasOldRoot = false
   /** Set from a lookup that was late until the next answer. */
   #isRootSilent = false
 
-  constructor(deps: PathLookupsDeps, onRootUpgraded: () => void) {
+  constructor(deps: PathLookupsDeps) {
     this.#deps = deps
-    this.#onRootUpgraded = onRootUpgraded
-  }
-
-  /** Whether the last answer came from a root of 0.5 or earlier, whose outputs may be wrong. */
-  get hasOldRoot(): boolean {
-    return this.#hasOldRoot
   }
 
   /** Returns the root's answer if it is at most `DECISION_CACHE_MS` old. */
@@ -180,12 +171,7 @@ export class PathLookups {
       const answer = new Promise<void>((resolve) => void setImmediate(resolve)).then(async () => {
         if (this.#questions.get(areLost)?.hashes === hashes) this.#questions.delete(areLost)
         const query = { hashes: [...hashes], ...(areLost && { areLost }) }
-        const { isDecided = false, objects, restored = [] } = await this.#deps.ask(query)
-        if (this.#hasOldRoot && isDecided) {
-          this.#answers.clear()
-          this.#onRootUpgraded()
-        }
-        this.#hasOldRoot = !isDecided
+        const { objects, restored = [] } = await this.#deps.ask(query)
         this.#isRootSilent = false
         return { found: byHashPart(objects), restored }
       })

@@ -39,10 +39,8 @@ export class SessionRights {
           const { keys } = (rights.isRootAway && this.#last.get(key)) || rights
           this.#last.setNewest(key, { ...rights, keys })
         },
-        (error: unknown) => {
-          // A root of 0.6 lacks the route.
-          if (hasCode(error, 'MESH0601')) this.#last.delete(key)
-          else asking = undefined
+        () => {
+          asking = undefined
         },
       ))
     return {

@@ -9,7 +9,7 @@ import {
   type Derivation,
   type InputRef,
 } from '../../wire/jobs/derivation.ts'
-import { inVirtualMachine } from '../../wire/released/disguises.ts'
+import { inVirtualMachine } from '../../wire/jobs/field-guards.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'

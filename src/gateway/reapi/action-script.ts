@@ -26,8 +26,8 @@ export const outputArguments = (places: readonly OutputGroup[]): string[] =>
  *
  * Only the outputs are kept, whatever the exit status is. Copies come before moves, since an output that is reached through
  * a link or lies in another output must be found before that one is gone. Starting a program takes as long as a small
- * action, so there is one `mv` for each directory. An older worker keeps the outputs of a failed action only if all of its
- * directories are small, so the script empties the others.
+ * action, so there is one `mv` for each directory. The text is part of each action's cache key. After a failure it empties
+ * the other directories, since a worker keeps a failed build's files only up to a size.
  */
 const scriptWith = (afterEachOutput: string): string => `top=\${out%/*}
 [ -n "\${${INPUTS_MOUNTED_ENV_VAR}-}" ] || { cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125

@@ -109,7 +109,7 @@ async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal)
   return out?.kind === 'dir' ? deps.roots.listing(out) : []
 }
 
-/** Fetches a failed build's directory, with retries: a worker of version 0.2 announces it after reporting the failure. */
+/** Fetches a failed build's directory, with retries, since a worker waits only briefly for its announcement. */
 async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Promise<boolean> {
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {
@@ -127,14 +127,9 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
  * Maps a failure to a gRPC status. Clients silently retry most statuses up to ten times, but the mesh has already
  * retried, so only a lost blob or node is retryable. DEADLINE_EXCEEDED identifies a test that timed out.
  */
-function statusOf({ code, message, limit }: Failure): number {
+function statusOf({ code, limit }: Failure): number {
   if (['MESH0501', 'MESH0505', 'MESH0506'].includes(code)) return STATUS.unavailable
-  // A root up to 0.6 names the limit only in the message.
-  const isTooLong =
-    limit === undefined
-      ? code === 'MESH0402' && message.includes('run.timeout')
-      : limit === 'timeout'
-  return isTooLong ? STATUS.deadlineExceeded : STATUS.failedPrecondition
+  return limit === 'timeout' ? STATUS.deadlineExceeded : STATUS.failedPrecondition
 }
 
 const statusMessage = (status: number, message: string, ...details: Uint8Array[]): Uint8Array =>

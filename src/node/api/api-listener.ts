@@ -13,10 +13,7 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { casRoutes } from '../../store/http-routes.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import {
-  keepSignedFields,
-  signingDigestOfRequest,
-} from '../../wire/released/submission-signature.ts'
+import { checkSignedBytes, signingDigestOfRequest } from '../../wire/work/submission-signature.ts'
 import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -186,11 +183,12 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
     const by = askerOf(from, signingDigestOfRequest(draft), 'submission')
     const principal = principalOf(by)
     if (!hasPermission(principal.roles, 'submit')) throw permissionDeniedError(principal, 'submit')
+    if (by.proof !== undefined) checkSignedBytes(draft, by.proof)
     return {
       by,
       shown: await coordinator.submit(
         {
-          ...(by.proof === undefined ? draft : keepSignedFields(draft, by.proof)),
+          ...draft,
           user: principal.user,
           ...(principal.holder !== undefined && { holder: principal.holder }),
         },
@@ -323,12 +321,7 @@ export function apiBackendOf(deps: ApiBackendDeps): ApiBackend {
         body: { ...uploads, node: self().peerId },
       })
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
-      // An older coordinator lacks this route; the uploaded Nix objects are then known only to this node.
-      return parseWith(
-        RegisterNixObjectsResponse,
-        answer.status === 404 ? {} : parseApiResponse(answer),
-        'uploads',
-      )
+      return parseWith(RegisterNixObjectsResponse, parseApiResponse(answer), 'uploads')
     },
     storage: {
       ...storage,

@@ -9,7 +9,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { BATCH_BYTES_MAX } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 
-/** Maximum body size, with slack for older clients, which count blob headers differently. */
+/** Maximum body size, with room for the headers of the blobs. */
 const BODY_BYTES_MAX = BATCH_BYTES_MAX + 1024 * 1024
 
 const tooLargeError = (): MeshError =>

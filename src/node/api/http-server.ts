@@ -57,7 +57,8 @@ import type { GrowingBlob } from '../../store/partial/growing-blob.ts'
 import { serveRoute } from './serve-route.ts'
 import type { BodyOf, ReplyOf } from '../../wire/routes/route-types.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
-import { checkOlderDownload } from './older-downloads.ts'
+import { checkProtocol, parseUserAgent } from '../../wire/trust/protocol-version.ts'
+import { packageVersion } from '../../install/package-version.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -222,7 +223,12 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     by: listeners.get(raw) ?? 'tcp',
   })
   const askers = new WeakMap<FastifyRequest, Caller>()
-  app.addHook('onRequest', (request) => backend.admit(incoming(request)))
+  const own = { name: 'its node', program: packageVersion() }
+  app.addHook('onRequest', async (request) => {
+    await backend.admit(incoming(request))
+    const client = parseUserAgent(request.headers['user-agent'])
+    if (client !== undefined) checkProtocol({ ...client, name: 'this client' }, own)
+  })
   app.addHook('preHandler', async (request) => {
     const { method, url: path = '' } = request.raw
     const verb = method ?? 'GET'
@@ -447,7 +453,6 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
         body,
         by: askerOf(request),
       })
-      checkOlderDownload(request.raw, answer)
       sendAnswer(reply, answer)
       return reply
     },

@@ -79,26 +79,24 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       }),
     )
   }
-  /** Registers a counter. Legacy names without `_total` are exported as gauges, to follow Prometheus conventions. */
   const counter = (
-    names: readonly string[],
+    name: `${string}_total`,
     help: string,
     labelNames: readonly string[],
-    collect: (counter: Pick<Counter | Gauge, 'inc'>) => void | Promise<void>,
+    collect: (counter: Pick<Counter, 'inc'>) => void | Promise<void>,
   ): void => {
-    for (const name of names)
-      registry.registerMetric(
-        new (name.endsWith('_total') ? Counter : Gauge)({
-          name,
-          help,
-          labelNames: [...labelNames],
-          registers: [],
-          collect() {
-            this.reset()
-            return collect(this)
-          },
-        }),
-      )
+    registry.registerMetric(
+      new Counter({
+        name,
+        help,
+        labelNames: [...labelNames],
+        registers: [],
+        collect() {
+          this.reset()
+          return collect(this)
+        },
+      }),
+    )
   }
   gauge('mesh_build_info', 'Always 1; the version is its label.', ['version'], (g) =>
     g.set({ version: source.version }, 1),
@@ -143,7 +141,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       { read: 'readBytes', written: 'writtenBytes' },
     ],
   ] as const)
-    counter([name], help, ['cache', 'tool', label], async (c) => {
+    counter(name, help, ['cache', 'tool', label], async (c) => {
       for (const [cache, tools] of await source.cacheTraffic())
         for (const [tool, traffic] of tools)
           for (const [value, field] of Object.entries<keyof Traffic>(fields))
@@ -180,7 +178,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       for (const [reason, { queued }] of source.copyCounts()) g.set({ reason }, queued)
     },
   )
-  counter(['mesh_copies_total'], 'Copies that this node has tried.', ['reason', 'result'], (c) => {
+  counter('mesh_copies_total', 'Copies that this node has tried.', ['reason', 'result'], (c) => {
     for (const [reason, counts] of source.copyCounts())
       for (const result of ['copied', 'failed'] as const) c.inc({ reason, result }, counts[result])
   })
@@ -194,7 +192,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     },
   )
   counter(
-    ['mesh_compile_fallbacks_total'],
+    'mesh_compile_fallbacks_total',
     'Compiles that ran on their clients because the mesh could not run them; at the root.',
     ['reason'],
     (c) => {
@@ -206,7 +204,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     g.set(source.totals()?.activeRequests ?? 0),
   )
   counter(
-    ['mesh_jobs_finished_total'],
+    'mesh_jobs_finished_total',
     'Jobs of requests, by how they were settled.',
     ['result'],
     (c) => {
@@ -214,16 +212,16 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       for (const result of ['built', 'cached', 'failed']) c.inc({ result }, jobs.get(result) ?? 0)
     },
   )
-  counter(['mesh_attempts_finished_total'], 'Attempts, by their last state.', ['state'], (c) => {
+  counter('mesh_attempts_finished_total', 'Attempts, by their last state.', ['state'], (c) => {
     const { attempts } = source.tally()
     for (const state of ['done', 'failed', 'lost', 'cancelled', 'superseded'])
       c.inc({ state }, attempts.get(state) ?? 0)
   })
-  counter(['mesh_attempts_lost_total'], 'Attempts that were lost, by reason.', ['cause'], (c) => {
+  counter('mesh_attempts_lost_total', 'Attempts that were lost, by reason.', ['cause'], (c) => {
     for (const [cause, count] of source.tally().lost) c.inc({ cause }, count)
   })
   counter(
-    ['mesh_comparisons_total'],
+    'mesh_comparisons_total',
     'Jobs that several nodes built, by whether their outputs were equal.',
     ['result'],
     (c) => {
@@ -241,11 +239,11 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   gauge('mesh_store_disk_free_bytes', 'Free space on the disk of the store.', [], (g) =>
     g.set(source.store().diskFreeBytes),
   )
-  counter(['mesh_wrong_blobs_total'], 'Blobs that others sent with wrong bytes.', [], (c) =>
+  counter('mesh_wrong_blobs_total', 'Blobs that others sent with wrong bytes.', [], (c) =>
     c.inc(source.transferred().wrong),
   )
   counter(
-    ['mesh_trace_spans_total'],
+    'mesh_trace_spans_total',
     'Spans sent to the trace collector, by whether it accepted them.',
     ['result'],
     (c) => {
@@ -259,7 +257,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     g.set(source.store().bytes),
   )
   counter(
-    ['mesh_transfer_bytes_total', 'mesh_transfer_bytes'],
+    'mesh_transfer_bytes_total',
     'Blob bytes moved since the start, by direction and source.',
     ['direction', 'via'],
     (c) => {
@@ -269,31 +267,23 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       c.inc({ direction: 'received', via: 'mirror' }, mirror)
     },
   )
-  counter(
-    ['mesh_lookup_messages_total', 'mesh_lookup_messages'],
-    'Messages that look for blobs, by kind.',
-    ['kind'],
-    (c) => {
-      const { questions, haves, announcements } = source.lookups()
-      c.inc({ kind: 'locate' }, questions)
-      c.inc({ kind: 'have' }, haves)
-      c.inc({ kind: 'announce' }, announcements)
-    },
+  counter('mesh_lookup_messages_total', 'Messages that look for blobs, by kind.', ['kind'], (c) => {
+    const { questions, haves, announcements } = source.lookups()
+    c.inc({ kind: 'locate' }, questions)
+    c.inc({ kind: 'have' }, haves)
+    c.inc({ kind: 'announce' }, announcements)
+  })
+  counter('mesh_lookup_blobs_total', 'Blobs that were looked up elsewhere.', [], (c) =>
+    c.inc(source.lookups().digests),
   )
   counter(
-    ['mesh_lookup_blobs_total', 'mesh_lookup_blobs'],
-    'Blobs that were looked up elsewhere.',
-    [],
-    (c) => c.inc(source.lookups().digests),
-  )
-  counter(
-    ['mesh_relayed_bytes_total'],
+    'mesh_relayed_bytes_total',
     'Blob bytes relayed between nodes through a store node. The coordinator or the store node counts each transfer, so sum over all nodes.',
     [],
     (c) => c.inc(source.relayedBytes()),
   )
   counter(
-    ['mesh_mirror_reads_total', 'mesh_mirror_reads'],
+    'mesh_mirror_reads_total',
     'Blobs asked of this mirror, by where they were.',
     ['result'],
     (c) => {
@@ -304,7 +294,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
     },
   )
   counter(
-    ['mesh_mirror_bytes_total', 'mesh_mirror_bytes'],
+    'mesh_mirror_bytes_total',
     'Blob bytes of this mirror, by direction.',
     ['direction'],
     (c) => {
@@ -316,11 +306,8 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   gauge('mesh_mirror_pulls', 'Blobs that this mirror is pulling through.', [], (g) =>
     g.set(source.mirror()?.inFlight ?? 0),
   )
-  counter(
-    ['mesh_mirror_upstream_errors_total', 'mesh_mirror_upstream_errors'],
-    'Failures of the sources of this mirror.',
-    [],
-    (c) => c.inc(source.mirror()?.upstreamErrors ?? 0),
+  counter('mesh_mirror_upstream_errors_total', 'Failures of the sources of this mirror.', [], (c) =>
+    c.inc(source.mirror()?.upstreamErrors ?? 0),
   )
   return {
     async metrics() {

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
-import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { openGrpc, type Call } from '../../gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../gateway/grpc/status.ts'
@@ -11,13 +10,12 @@ import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../worker/inputs/builtin-fetch.ts'
 import { systemOfKernel } from '../../worker/probe/systems.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import { CacheValidityStamp, NodeView } from '../../wire/api/api.ts'
+import { CacheValidityStamp } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import type { Endpoint } from './endpoint.ts'
 import { gatewayRequestApi, type ApiBackend, type IncomingApiRequest } from './http-server.ts'
 import { isForwarded, isOwnUser } from '../trust/local-peer.ts'
-import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { findMissingBlobs } from '../../gateway/reapi/stored-blobs.ts'
 import type { ReapiConnection } from '../../gateway/reapi/invocations.ts'
@@ -32,8 +30,6 @@ import type { LazyCaches } from '../caches/lazy-caches.ts'
 import { memberSender, tokenSender, type EventSenderDeps } from './event-senders.ts'
 import { findUnheld } from '../blobs/find-unheld.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
-import { callRoute } from '../../wire/routes/route-call.ts'
-import { askJsonOf } from '../../gateway/requests.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
@@ -55,15 +51,9 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
     { request: { headers: {} }, by: 'own' },
     { ...NO_CALL, route: '', needs: 'look' },
   )
-  const ask = (path: string): Promise<ApiResponse> =>
-    backend.answer({ verb: 'GET', path, body: '', by })
-  const answer = await ask(pathOf('GET /api/cache-stamp'))
-  if (answer.status !== 404)
-    return parseWith(CacheValidityStamp, parseApiResponse(answer), 'cache stamp').stamp
-  // An older root sends no cache version, so derive the version from its nodes' userlands.
-  const nodes = await callRoute(askJsonOf({ ask }), 'GET /api/nodes', z.array(NodeView))
-  const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
-  return [...new Set(bases)].toSorted().join()
+  const path = pathOf('GET /api/cache-stamp')
+  const answer = await backend.answer({ verb: 'GET', path, body: '', by })
+  return parseWith(CacheValidityStamp, parseApiResponse(answer), 'cache stamp').stamp
 }
 
 const connectionOf = ({ headers, session }: Pick<Call, 'headers' | 'session'>): ReapiConnection =>

@@ -115,7 +115,7 @@ export async function statusOf(
       ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),
       ...(totals?.problems ?? []),
-      ...own.machineProblems,
+      ...own.machineProblems.filter((text) => totals?.problems?.includes(text) !== true),
       ...fullNodeProblems(totals?.fullNodes ?? [], nodes.full ?? 0, own.record.name),
       ...taskProblems(failingTasks),
       ...(bucket?.problems ?? []),

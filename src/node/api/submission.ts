@@ -5,7 +5,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import { RequestId } from '../../wire/core/names.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { withGuardedFields } from '../trust/guarded-fields.ts'
+import { withExtensionFeatures } from '../trust/extension-features.ts'
 
 /** Builds the request. Throws MESH0202-0211 for an invalid submission. */
 export function requestFromSubmission(
@@ -16,7 +16,7 @@ export function requestFromSubmission(
   const { replacesCached, ...submission } = parseWith(Submission, body, 'submission')
   // Only the coordinator can check a piece, since it refers to earlier ones.
   if (submission.piece === undefined) checkGraph(submission.graph)
-  return withGuardedFields({
+  return withExtensionFeatures({
     id: parseWith(RequestId, id, 'request id'),
     user: by.user,
     entry: { peerId: by.entry.peerId, name: by.entry.name },

@@ -1,7 +1,7 @@
 /** Tracks the workers' userlands, kernels and sandboxes, which decide whether a cached result is valid. */
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { ReceivedCacheStamp } from '../../wire/api/api.ts'
+import { CacheValidityStamp } from '../../wire/api/api.ts'
 
 /** Time for which the root's response is cached. */
 const FRESH_MS = 500
@@ -18,7 +18,7 @@ export function trackWorkerHostDigests(
   let answered: Promise<void> | undefined
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
-    const answer = ReceivedCacheStamp.safeParse(await askStamp().catch(() => undefined)).data
+    const answer = CacheValidityStamp.safeParse(await askStamp().catch(() => undefined)).data
     // Ignore a stand-in coordinator, which knows only some workers.
     if (answer !== undefined && answer.invalidations !== null) known = answer.hosts ?? known
     dueMs = clock.nowMs() + FRESH_MS

@@ -182,7 +182,7 @@ export class BlobIndexClient implements Disposable {
     return (located.stores ?? []).flatMap((at) => located.peers[at] ?? [])
   }
 
-  /** Returns the records of the connected peers among `peerIds` (at most 256). A version 0.1 root returns none. */
+  /** Returns the records of the connected peers among `peerIds` (at most 256). */
   async recordsOf(peerIds: readonly string[], signal: AbortSignal): Promise<readonly PeerRecord[]> {
     if (peerIds.length === 0) return []
     return (

@@ -23,7 +23,7 @@ const ROUTES_MAX = 4_096
 const BLOCKED_MS = 30_000
 const OPEN_MS = 600_000
 const CONTACT_MS = 5_000
-/** Time to wait for a peer to dial back. A version 0.1 peer reports a failure only after its dial times out. */
+/** Time to wait for a peer to dial back. */
 const CALL_BACK_MS = 1_000
 
 export interface PeerRoutesDeps {
@@ -200,7 +200,7 @@ export class PeerRoutes {
     return probe
   }
 
-  /** Contacts the peer through the coordinator. Returns undefined if undelivered, e.g. by a version 0.1 node. */
+  /** Contacts the peer through the coordinator. Returns undefined if undelivered. */
   async #contact(peer: PeerRecord, wish: 'echo' | 'dial'): Promise<boolean | undefined> {
     const { clock, index } = this.#deps
     using limit = deadline(clock, CONTACT_MS, () => noRouteError(peer.name), this.#signal)

@@ -8,7 +8,7 @@ import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { SourceHealth } from '../../store/fetch/source-health.ts'
 import type { FetchRelay } from '../../store/fetch/source-plan.ts'
-import { FEATURE_PROXY_FETCH, PROXY_FETCH_SOURCES_MAX } from '../../wire/blobs/cas-messages.ts'
+import { PROXY_FETCH_SOURCES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { isChunked } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -130,7 +130,7 @@ export class StoreRelay implements FetchRelay, Disposable {
     return this.found
   }
 
-  /** Returns a source whose reads wait until the store node has the data (on version 0.1, the complete copy). */
+  /** Returns a source whose reads wait until the store node has the data. */
   #through(store: PeerRecord, from: readonly PeerRecord[], done: Copy['done']): BlobSource {
     const { peers } = this.#deps
     const name = `${from.map((holder) => holder.name).join(', ')} (through ${store.name})`
@@ -144,7 +144,6 @@ export class StoreRelay implements FetchRelay, Disposable {
       signal: AbortSignal,
     ): Promise<BlobSource> => {
       const link = await peers.linkTo(store, signal)
-      if (!(await link.supports(FEATURE_PROXY_FETCH))) return copied()
       await link.offer(refs, { from, signal })
       return link.source
     }
@@ -160,9 +159,7 @@ export class StoreRelay implements FetchRelay, Disposable {
       async sizeOf(digest, { signal }) {
         const ask = async (): Promise<number | undefined> => {
           const link = await peers.linkTo(store, signal)
-          return (await link.supports(FEATURE_PROXY_FETCH))
-            ? link.forwardedSizeOf(digest, { from, signal })
-            : undefined
+          return link.forwardedSizeOf(digest, { from, signal })
         }
         return (await ask().catch(() => undefined)) ?? whole.sizeOf?.(digest, { signal })
       },

@@ -142,7 +142,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
 
   state(): BucketState {
     const { clock, bucket, self } = this.#deps
-    const { batch, isRootOld } = this.#workPoller
+    const { batch } = this.#workPoller
     return bucketState(bucket, {
       node: self.name,
       nowMs: clock.nowMs(),
@@ -153,7 +153,6 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
         (batch?.entries.length ?? 0) +
         Number(this.#areCachesBehind) +
         Number(this.#workPoller.reportedLosses !== this.#lossWallMs),
-      isRootOld,
     })
   }
 

@@ -19,7 +19,6 @@ interface Facts {
   readonly tooLarge: BucketWriter['tooLarge']
   /** Number of items waiting to be saved, excluding pins and images. */
   readonly waiting: number
-  readonly isRootOld: boolean
 }
 
 export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
@@ -44,7 +43,7 @@ export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
 }
 
 function problemsOf({ objects: { url }, view }: OpenBucket, facts: Facts): string[] {
-  const { nowMs, holds, failure, tooLarge, isRootOld } = facts
+  const { nowMs, holds, failure, tooLarge } = facts
   const code = failure instanceof MeshError ? `${failure.code} ` : ''
   const damaged = [...view.damaged].filter(
     ([key, atMs]) => nowMs - atMs < REPORTED_MS || view.holds.has(key),
@@ -64,7 +63,5 @@ function problemsOf({ objects: { url }, view }: OpenBucket, facts: Facts): strin
     tooLarge !== undefined &&
       nowMs - tooLarge.atMs < REPORTED_MS &&
       `MESH0512 a file of ${formatSize(tooLarge.sizeBytes)} is too large for ${url}; raise --bucket-quota`,
-    isRootOld &&
-      `results and images are not saved in ${url}, since the root is too old; upgrade it`,
   ].filter((problem) => typeof problem === 'string')
 }

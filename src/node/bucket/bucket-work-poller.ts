@@ -6,7 +6,7 @@ import {
   type BackgroundTasks,
 } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode, messageOf } from '../../base/errors.ts'
+import { messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { BucketQuota } from '../../store/bucket/bucket-quota.ts'
@@ -22,7 +22,6 @@ import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const REPORT_MS = 4_000
 const RETRY = { firstMs: 1_000, maxMs: 2_000 }
-const OLD_ROOT_MS = 20_000
 
 interface RootLinkDeps {
   readonly clock: Clock
@@ -46,8 +45,6 @@ export class BucketWorkPoller {
   lost: BucketPollResponse['lost']
   /** Whether this node saves cache entries. Always true while the root is unreachable, since clients keep writing. */
   savesCaches = false
-  /** Whether the root is too old to support buckets. */
-  isRootOld = false
   /** A value that changes when the bucket loses data, as sent in the last report that the root acknowledged. */
   reportedLosses = 0
   readonly #deps: RootLinkDeps
@@ -86,10 +83,7 @@ export class BucketWorkPoller {
     } catch (error) {
       this.images = undefined
       this.savesCaches = true
-      this.isRootOld = hasCode(error, 'MESH0601')
-      if (!this.isRootOld) throw error
-      this.#deps.quota.update(undefined)
-      return OLD_ROOT_MS
+      throw error
     }
   }
 
@@ -108,7 +102,6 @@ export class BucketWorkPoller {
       body: turn,
     })
     if (this.#done === done) this.#done = undefined
-    this.isRootOld = false
     this.reportedLosses = turn.losses ?? 0
     this.#deps.quota.update(work.quota)
     this.images = work.images

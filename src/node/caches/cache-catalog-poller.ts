@@ -33,8 +33,6 @@ import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const RETRY = { firstMs: 2_000, maxMs: 5_000 }
-/** Poll interval for a version 0.1 root, which has no catalog. */
-const OLD_ROOT_MS = 10 * 60_000
 /** Timeout for a catalog refresh that a client triggers. Such refreshes are at least `REFRESH_GAP_MS` apart. */
 const REFRESH_MS_MAX = 2_000
 const REFRESH_GAP_MS = 200
@@ -168,7 +166,6 @@ export class CacheCatalogPoller implements AsyncDisposable {
       return againMs
     } catch (error) {
       this.#isWaiting = false
-      if (hasCode(error, 'MESH0601')) return OLD_ROOT_MS
       throw error
     }
   }

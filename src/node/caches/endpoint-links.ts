@@ -21,7 +21,7 @@ export class EndpointLinks {
   readonly #clock: Clock
   readonly #isEndpoint: boolean
   readonly #linked = new Set<CachePeer>()
-  /** Peers that cannot handle endpoint calls: keepers that are not endpoints, and older nodes. */
+  /** Peers that cannot handle endpoint calls: keepers that are not endpoints. */
   readonly #unable = new WeakSet<CachePeer>()
   readonly #handlers = new Map<Kind, Handler<EndpointCall>>()
   readonly #states: (() => Iterable<EndpointCall>)[] = []

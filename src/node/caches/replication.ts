@@ -37,8 +37,8 @@ interface Follower {
   isBehind: boolean
   /** The end position of the change log when the follower was last sent all changes. */
   sentAll: number
-  /** Whether the follower replicates the built-in caches; false for version 0.1. */
-  hasBuiltIn: boolean
+  /** Whether the follower has asked for changes. */
+  hasAsked: boolean
 }
 
 interface ReplicationDeps {
@@ -151,8 +151,8 @@ export class Replication {
     const follower = this.#followerOf(signal)
     follower.confirmed = after
     follower.isBehind &&= after < follower.sentAll
-    follower.hasBuiltIn = log !== undefined
-    if (follower.hasBuiltIn && !follower.isBehind) this.#deps.onRead()
+    follower.hasAsked = true
+    if (!follower.isBehind) this.#deps.onRead()
     this.#confirmed.ring()
     const isDue = (): boolean => table.head !== after || (!mayWait && !replica.isLoading())
     await replica.grown.until(isDue, POLL_MS, signal)
@@ -166,7 +166,7 @@ export class Replication {
     const isWanted = (entry: CacheEntry): boolean =>
       entry.inline === undefined
         ? call.isBuiltInOnly !== true
-        : follower.hasBuiltIn && cacheSet.shared(entry.cache) !== undefined && !isEcho(entry)
+        : cacheSet.shared(entry.cache) !== undefined && !isEcho(entry)
     const { current } = catalog
     return {
       ...{ ...position, log: table.id, entries: entries.filter(isWanted) },
@@ -184,7 +184,7 @@ export class Replication {
       confirmed: 0,
       isBehind: true,
       sentAll: this.#deps.table.head,
-      hasBuiltIn: false,
+      hasAsked: false,
     }
     this.#followers.set(signal, follower)
     signal.addEventListener('abort', () => {
@@ -205,8 +205,6 @@ export class Replication {
       )
     await this.#confirmed.until(() => late().length === 0, CONFIRM_MS)
     for (const follower of late()) follower.isBehind = true
-    return this.#followers
-      .values()
-      .some(({ confirmed, hasBuiltIn }) => hasBuiltIn && confirmed >= head)
+    return this.#followers.values().some(({ confirmed, hasAsked }) => hasAsked && confirmed >= head)
   }
 }

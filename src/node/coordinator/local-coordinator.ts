@@ -2,7 +2,6 @@
 import { MeshError } from '../../base/errors.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
-import type { Step } from '../../scheduler/state/model.ts'
 import { selfBlockedRequestOf } from '../../scheduler/work/full-workers.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
@@ -36,6 +35,7 @@ import { attachOwnNode, type LocalHandshake } from './children/own-child.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import type { Caller } from '../trust/caller-authenticator.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
+import type { Step } from '../../scheduler/state/model.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
 import { retainedEvents } from './blobs/retained-events.ts'
 import type { LocalCoordinatorDeps, ParentPort } from './wiring/coordinator-deps.ts'
@@ -388,9 +388,11 @@ class LocalCoordinator implements Coordinator {
     this.#components.children.heartbeat()
     this.#keepNodes()
     const { tasks } = this.#deps
-    const { api, ephemeral, retainerSets } = this.#components
+    const { api, ephemeral, retainerSets, outdatedDescendants } = this.#components
     tasks.run('machine-power', () => api.power.beat())
     if (ephemeral !== undefined) tasks.run('ephemeral-members', () => ephemeral.beat())
+    if (!this.#deps.hasParents)
+      tasks.run('node-versions', () => outdatedDescendants.survey(this.#lifetime.signal))
     this.#indexOutputs()
     this.#components.sources.compare()
     if (retainerSets.isDue)

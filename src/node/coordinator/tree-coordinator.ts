@@ -15,11 +15,7 @@ import { BlobAnnouncementAck, type BlobAnnouncement } from '../../wire/core/anno
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import {
-  checkSafeForReleasedNode,
-  signedScopeOfRequest,
-  signingDigestOfRequest,
-} from '../../wire/released/submission-signature.ts'
+import { signedScopeOfRequest } from '../../wire/work/submission-signature.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { LocalPowerControl } from '../power/power-controller.ts'
 import { decodeUnverifiedResult, type SignedResult } from '../../wire/jobs/result.ts'
@@ -38,11 +34,6 @@ import {
   CallStatus,
   CertifyResponse,
   CheckEntriesResponse,
-  FEATURE_ACCESS_TOKENS,
-  FEATURE_BLOB_ANNOUNCEMENTS,
-  FEATURE_EXTENSIONS,
-  FEATURE_GRAPH_PIECES,
-  FEATURE_LEASE_RELAYING,
   NodeRpcCall,
   SubmitResponse,
   type LocateBlobsRequest,
@@ -153,9 +144,9 @@ class TreeCoordinator implements Coordinator {
       isReached: () => this.#uplink.link() !== undefined,
       handOver: (request, from) =>
         this.handOver(request, from).catch((error: unknown) => {
-          // A queued request may carry a certificate that has expired, and that this node has since renewed.
-          if (!hasCode(error, 'MESH0114') || request.proof === undefined) throw error
-          const proof = deps.authenticator.signAgain(request.proof, signingDigestOfRequest(request))
+          // A queued request may carry a certificate that has expired since, or the signature of 0.5 or earlier.
+          if (!hasCode(error, 'MESH0114', 'MESH0210') || request.proof === undefined) throw error
+          const proof = deps.authenticator.signAgain(request.proof, signedScopeOfRequest(request))
           if (proof === undefined) throw error
           return this.handOver({ ...request, proof }, from)
         }),
@@ -339,18 +330,10 @@ class TreeCoordinator implements Coordinator {
     if (proof !== undefined) request.proof = this.#deps.authenticator.passOn(proof, via)
     // If this node coordinates the open request, give the forwarded part its own id, or clients could not follow it.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
-    const link = this.#link()
-    if (link.remote.features.includes(FEATURE_EXTENSIONS)) {
-      const submission = toSignedSubmission(request)
-      return link.call({ method: 'submitSigned', submission, hops }, SubmitResponse, { signal })
-    }
-    checkSafeForReleasedNode(request, link.remote.record.name)
-    if (asked.piece !== undefined && !link.remote.features.includes(FEATURE_GRAPH_PIECES))
-      throw new MeshError(
-        'MESH0121',
-        `${link.remote.record.name} takes no graphs in pieces: upgrade it`,
-      )
-    return link.call({ method: 'submit', request, hops }, SubmitResponse, { signal })
+    const submission = toSignedSubmission(request)
+    return this.#link().call({ method: 'submitSigned', submission, hops }, SubmitResponse, {
+      signal,
+    })
   }
 
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
@@ -374,7 +357,7 @@ class TreeCoordinator implements Coordinator {
   /** Offers unreported results to the parent. Never throws. */
   async #share(): Promise<void> {
     const link = this.#uplink.link()
-    if (link?.remote.features.includes(FEATURE_LEASE_RELAYING) !== true) return
+    if (link === undefined) return
     const { clock, log } = this.#deps
     using limit = deadline(
       clock,
@@ -593,8 +576,6 @@ class TreeCoordinator implements Coordinator {
     const here = await this.#local.announce(announcement, from, signal)
     const link = this.#uplink.link()
     if (link === undefined) return here
-    if (!link.remote.features.includes(FEATURE_BLOB_ANNOUNCEMENTS))
-      throw new MeshError('MESH0121', `${link.remote.record.name} keeps no index: upgrade it`)
     const of = from === this.#deps.self().peerId ? {} : { of: from }
     return link.call({ method: 'announce', ...announcement, ...of }, BlobAnnouncementAck, {
       signal,
@@ -608,8 +589,6 @@ class TreeCoordinator implements Coordinator {
     const link = this.#uplink.link()
     const { signal } = from
     if (link === undefined && this.#uplink.isCutOff) return this.#local.token(to, from)
-    if (link?.remote.features.includes(FEATURE_ACCESS_TOKENS) === false)
-      throw new MeshError('MESH0121', `${link.remote.record.name} gives no tokens: upgrade it`)
     const { holder, certificate } = to
     if (holder !== this.#deps.self().peerId) await this.#uplink.untilKnownAbove(holder, signal)
     const call = { method: 'token', holder, certificate } as const
@@ -638,7 +617,7 @@ class TreeCoordinator implements Coordinator {
   ): Promise<readonly SignedResult[]> {
     const link = this.#uplink.link()
     const mayAsk = this.#deps.may('readResults')
-    if (!mayAsk || link?.remote.features.includes(FEATURE_LEASE_RELAYING) !== true) return []
+    if (!mayAsk || link === undefined) return []
     using limit = deadline(
       this.#deps.clock,
       RESULTS_MS,

@@ -1,7 +1,7 @@
 /** Hands over the data that only this node has, at shutdown or on request, and serves the root's hand-over calls. */
 import type { Logger } from 'pino'
 import { deadline, sleep } from '../../base/clock.ts'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import {
@@ -303,23 +303,13 @@ export class HandOver {
   }
 
   async #askPlan(prefix: string, signal: AbortSignal): Promise<HandOverPlan> {
-    const { clock, ask, self, blobs, caches } = this.#deps
+    const { clock, ask, self } = this.#deps
     using limit = deadline(clock, PLAN_MS, () => new Error('it did not answer in time'), signal)
     const order: HandOverPlanRequest = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
-    try {
-      const { packed } = await raceWithAbort(
-        callRoute(ask, 'POST /api/hand-over-plan', EncodedHandOverResponse, { body: order }),
-        limit.signal,
-      )
-      return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
-    } catch (error) {
-      if (!hasCode(error, 'MESH0601')) throw error
-      // An older root has no hand-over plans, so use its list of store nodes.
-      const successors = (await blobs.index.stores(limit.signal)).map((record) => ({
-        record,
-        isKeeper: caches.catalog.current?.nodes.get(record.peerId)?.isKeeper === true,
-      }))
-      return { ...NO_PLAN, successors }
-    }
+    const { packed } = await raceWithAbort(
+      callRoute(ask, 'POST /api/hand-over-plan', EncodedHandOverResponse, { body: order }),
+      limit.signal,
+    )
+    return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
   }
 }

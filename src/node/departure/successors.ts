@@ -23,8 +23,6 @@ import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** How long a successor may answer that it is busy with one offer, plus the time to transfer its blobs. */
 const BUSY_MS = 600_000
-const UNVERIFIED_PROBLEM =
-  'it or the root is too old to verify its copies, so only a transfer confirms them; use --hand-over, or upgrade both'
 
 export interface SuccessorsDeps extends Pick<
   HandOverReceiverDeps,
@@ -65,8 +63,6 @@ export class Successors {
   readonly #deps: SuccessorsDeps
   readonly #options: HandOverPassOptions
   readonly #failed = new Set<Successor>()
-  /** Successors that lack the hand-over protocol, or whose relay does. */
-  readonly #old = new Set<Successor>()
   readonly #takesNoUploads = new Set<Successor>()
 
   constructor(deps: SuccessorsDeps, options: HandOverPassOptions) {
@@ -78,7 +74,7 @@ export class Successors {
   async offer(to: Successor, offer: HandOverOffer): Promise<HandOverOfferResponse | undefined> {
     const { clock } = this.#deps
     const { signal } = this.#options
-    if (signal.aborted || this.#failed.has(to) || this.#old.has(to)) return undefined
+    if (signal.aborted || this.#failed.has(to)) return undefined
     const limitMs = transferTimeoutMs(BUSY_MS, (offer.blobs ?? []).map(fileOf))
     const endMs = clock.nowMs() + limitMs
     try {
@@ -92,12 +88,8 @@ export class Successors {
       if (lacking.problem !== undefined) this.problems.set(to.record.name, lacking.problem)
       return lacking
     } catch (error) {
-      if (hasCode(error, 'MESH0601', 'MESH0604')) this.#old.add(to)
-      else if (!hasCode(error, 'MESH0603', 'MESH0211')) this.#failed.add(to)
-      const problem = hasCode(error, 'MESH0601')
-        ? 'the root is too old to ask it'
-        : messageOf(error)
-      if (!signal.aborted) this.problems.set(to.record.name, problem)
+      if (!hasCode(error, 'MESH0601', 'MESH0603', 'MESH0604', 'MESH0211')) this.#failed.add(to)
+      if (!signal.aborted) this.problems.set(to.record.name, messageOf(error))
       return undefined
     }
   }
@@ -151,7 +143,7 @@ export class Successors {
         const blobs = refs.map(({ digest, size }) => ({ digest, size }))
         const offer = { takes, blobs, countsBucket: countsBucket && !takes }
         const answer = await this.offer(to, offer)
-        if (answer === undefined) return this.#old.has(to) ? [...uploaded] : []
+        if (answer === undefined) return []
         const lacking = new Set(answer.blobs)
         const listed = new Set(refs.map(({ digest }) => digest)).difference(lacking)
         const copied = listed.intersection(lacked)
@@ -161,13 +153,7 @@ export class Successors {
           (ref) => copied.has(ref.digest) && offered?.(ref) === true,
         )
         if (!copied.isSubsetOf(uploaded)) this.#takesNoUploads.add(to)
-        if (answer.isVerified === true || proof().isIndexOnly === true) return [...listed]
-        // An older node verifies its own copy only before it skips a transfer.
-        const isTransferred = takes && answer.problem === undefined
-        const verified = isTransferred ? listed : listed.intersection(uploaded.union(copied))
-        if (!takes && listed.size > 0 && !this.#options.copies)
-          this.problems.set(to.record.name, UNVERIFIED_PROBLEM)
-        return [...verified]
+        return answer.isVerified === true || proof().isIndexOnly === true ? [...listed] : []
       },
     }
   }

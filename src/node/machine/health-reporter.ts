@@ -1,4 +1,4 @@
-/** Reports this node's failing background tasks and its full store to the root. A healthy node sends nothing. */
+/** Reports this node's failing background tasks, its full store and its outdated peers to the root. A healthy node sends nothing. */
 import type { BackgroundTasks } from '../../base/background-tasks.ts'
 import { truncateText } from '../../base/truncate-text.ts'
 import {
@@ -10,10 +10,12 @@ import {
 import { encodeCall, type AskJson } from '../../wire/routes/route-call.ts'
 import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
 import type { StoreSpaceMonitor } from './store-space-monitor.ts'
+import type { OutdatedPeers } from '../trust/outdated-peers.ts'
 
 interface HealthReporterDeps {
   readonly tasks: BackgroundTasks
   readonly spaceMonitor: Pick<StoreSpaceMonitor, 'now'>
+  readonly outdated: Pick<OutdatedPeers, 'problems'>
   readonly self: { readonly name: string; readonly peerId: string }
   /** Sends an API request to the root as this node. */
   readonly ask: AskJson
@@ -46,12 +48,14 @@ export class HealthReporter {
   async #send(): Promise<void> {
     const { tasks, spaceMonitor, self, ask } = this.#deps
     const { state, note } = spaceMonitor.now
+    const outdated = this.#deps.outdated.problems().map(bounded)
     const body: NodeHealth = {
       node: self.peerId,
       tasks: failingTasksOf(tasks, self.name),
       ...(state === 'full' && { full: bounded(note) }),
+      ...(outdated.length > 0 && { outdated }),
     }
-    const isWell = body.tasks.length === 0 && state !== 'full'
+    const isWell = body.tasks.length + outdated.length === 0 && state !== 'full'
     if (isWell && this.#wasWell) return
     // A recovery is reported only once, since the root also lets reports expire.
     this.#wasWell = isWell

@@ -9,7 +9,6 @@ import {
   type BackgroundTask,
   type BackgroundTasks,
 } from '../../base/background-tasks.ts'
-import { hasCode } from '../../base/errors.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import { InvalidationResponse, type Invalidation } from '../../wire/jobs/invalidation.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
@@ -52,16 +51,11 @@ export class ResultInvalidator implements Disposable {
     const { log, askOwner } = this.#deps
     const period = this.#untold
     if (period === undefined || askOwner === undefined) return
-    try {
-      const { forgotten } = await callRoute(askOwner, 'POST /api/doubts', InvalidationResponse, {
-        body: period,
-      })
-      log.warn({ ...period, forgotten }, 'the coordinator invalidated results that may be wrong')
-      if (this.#untold === period) this.#untold = undefined
-    } catch (error) {
-      if (!hasCode(error, 'MESH0601')) throw error
-      log.warn(period, 'the coordinator is too old to invalidate results that may be wrong')
-    }
+    const { forgotten } = await callRoute(askOwner, 'POST /api/doubts', InvalidationResponse, {
+      body: period,
+    })
+    log.warn({ ...period, forgotten }, 'the coordinator invalidated results that may be wrong')
+    if (this.#untold === period) this.#untold = undefined
   }
 
   [Symbol.dispose](): void {

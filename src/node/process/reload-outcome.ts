@@ -21,7 +21,7 @@ export function writeReloadOutcome(data: string, outcome: ReloadOutcome): void {
   renameSync(`${path}.new`, path)
 }
 
-/** Returns the last outcome that `pid` wrote, or undefined if it wrote none (older version or full disk). */
+/** Returns the last outcome that `pid` wrote, or undefined if it wrote none, as on a full disk. */
 export function readReloadOutcome(data: string, pid: number): ReloadOutcome | undefined {
   try {
     const outcome = ReloadOutcome.parse(JSON.parse(readFileSync(join(data, FILE), 'utf8')))

@@ -36,7 +36,7 @@ function generationIn(state: StateRows, name: string): string {
   return heads.toArray().toSorted().at(-1)?.slice(start.length) ?? '0'
 }
 
-/** Returns the id `A-(B+1)` for the log's next compacted copy. Older roots put their term in A, so A must not grow. */
+/** Returns the id `A-(B+1)` for the log's next compacted copy. Old releases wrote their term as A. */
 function successorOf(generation: string): string {
   const [first = 0, second = 0] = generation.split('-').map((part) => Number.parseInt(part, 16))
   return `${hex(first)}-${hex(second + 1)}`

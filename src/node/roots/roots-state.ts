@@ -32,9 +32,9 @@ const Known = RootInfo.extend({
   version: z.string(),
   /** Distinguishes two data directories that use the same root name. */
   instance: z.string(),
-  /** Digests of the mesh-wide settings that the root asks for. Older roots have none. */
+  /** Digests of the mesh-wide settings that the root asks for. Entries of old releases have none. */
   settings: z.record(z.string(), z.string()).optional(),
-  /** Whether the root's store had neither blobs nor pins when it became a standby. Older roots do not say. */
+  /** Whether the root's store had neither blobs nor pins when it became a standby. Entries of old releases do not say. */
   isStoreEmpty: z.boolean().optional(),
   isRemoved: z.boolean().optional(),
 })

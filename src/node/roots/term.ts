@@ -87,7 +87,7 @@ export class Term {
     this.#position = won.position
     this.#positionAt = won.positionAt
     this.#leaderAt = won.leader?.createdAt ?? 0
-    // Older roots use the leader key's etcd revision as their term, so this term must be at least that.
+    // Old releases used the leader key's etcd revision as their term, and members remember it, so this term must be at least that.
     this.number = Math.max(this.#leaderAt, won.position.announced + 1, seen.announced + 1)
     this.#ordinal = Math.max(won.position.term, seen.term) + 1
   }

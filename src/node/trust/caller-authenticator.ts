@@ -21,7 +21,8 @@ import {
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
 import type { TokenUse } from '../../wire/trust/token-use.ts'
-import { isVisitorOf, NO_SUPPLY_TAG } from '../../wire/released/disguises.ts'
+import { isVisitorOf } from '../../wire/trust/user-names.ts'
+import { NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
@@ -135,12 +136,18 @@ export class CallerAuthenticator {
     return signCallerProof(said, signer)
   }
 
-  /** Repeats this node's signature of `subject` with its current certificate. Returns undefined for any other proof. */
-  signAgain(proof: Uint8Array, subject: Digest): Uint8Array<ArrayBuffer> | undefined {
+  /** Repeats this node's signature of the subject, with its current certificate. Returns undefined for any other proof. */
+  signAgain(
+    proof: Uint8Array,
+    { subject, nonce }: SignedScope,
+  ): Uint8Array<ArrayBuffer> | undefined {
     const { signer, certificate } = this.#deps
     const said = verifyProofSignature(proof)
     if (said.holder !== signer.peerId || said.subject !== subject) return undefined
-    return signCallerProof({ ...said, certificate: certificate() ?? null }, signer)
+    return signCallerProof(
+      { ...said, nonce: nonce ?? said.nonce, certificate: certificate() ?? null },
+      signer,
+    )
   }
 
   /**

@@ -9,7 +9,7 @@ export const belongsToPrincipal = (user: string, principal: Pick<Principal, 'use
 
 export type Submitter = Pick<Principal, 'user' | 'holder'>
 
-/** Like `belongsToPrincipal`, but also compares keys, in case the name was reused. Requests from older versions have no key. */
+/** Like `belongsToPrincipal`, but also compares keys, in case the name was reused. Requests in old journals have no key. */
 export const isSubmitter = ({ user, holder }: Submitter, principal: Submitter): boolean =>
   belongsToPrincipal(user, principal) && (holder === undefined || holder === principal.holder)
 

@@ -20,7 +20,6 @@ interface CallRule {
 
 const CALLS = {
   submitSigned: { from: 'child' },
-  submit: { from: 'child' },
   api: { from: 'child' },
   events: { from: 'child' },
   certify: { from: 'child' },

@@ -28,7 +28,7 @@ const Values = z.record(z.string(), z.unknown())
 
 export interface RootSettings {
   readonly name: string
-  /** Digests of the values that the root asks for; undefined for an older version. */
+  /** Digests of the values that the root asks for; undefined until a root that was upgraded from 0.5 or earlier has started. */
   readonly settings?: Readonly<Record<string, string>> | undefined
 }
 
@@ -53,7 +53,7 @@ const withoutDefaults = (values: SettingValues): SettingValues =>
   )
 
 /**
- * Returns the settings in the signed policies. These override the stored document: older roots write only the policies,
+ * Returns the settings in the signed policies. These override the stored document: roots up to 0.5 wrote only the policies,
  * and members supply newer ones after a restore.
  */
 const signedIn = ({ policy, vmPolicy, supplyPolicy }: TrustState): SettingValues => ({
@@ -192,9 +192,7 @@ export class MeshSettings {
 
   problems(): string[] {
     const all = { ...MESH_WIDE_DEFAULTS, ...this.#values }
-    return (this.#deps.roots?.() ?? []).flatMap(({ name, settings }) => {
-      if (settings === undefined)
-        return `the root ${name} has an older version, which neither shares its settings nor follows those of the mesh: give all roots the same [trust] and [registries], and upgrade it`
+    return (this.#deps.roots?.() ?? []).flatMap(({ name, settings = {} }) => {
       const others = Object.keys(settings).filter(
         (one) => settings[one] !== digestOfValue(all[one]),
       )

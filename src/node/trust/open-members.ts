@@ -27,7 +27,6 @@ import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
 import { TrustGossip } from './trust-gossip.ts'
 import { isPolicy } from '../../wire/trust/trust-fact.ts'
-import { ChildrenWithoutVmPolicy } from './children-without-vm-policy.ts'
 import { CallerAuthenticator } from './caller-authenticator.ts'
 import {
   permissionsOfCertificate,
@@ -119,7 +118,6 @@ export async function openMembershipServices(
   trust.onFacts((facts) => {
     if (facts.some(({ fact }) => isPolicy(fact))) settings?.update().catch(unapplied)
   })
-  const older = new ChildrenWithoutVmPolicy()
   const own = (): PeerPermissions =>
     trust.certificate === undefined ? FULL_PERMISSIONS : permissionsOfCertificate(trust.certificate)
   const hasJoined = trust.membership !== undefined
@@ -214,7 +212,6 @@ export async function openMembershipServices(
       guard,
       onLink(link, how) {
         neighbours?.add(link, how)
-        if (!how.isParent) older.add(link)
       },
     },
     secrets,
@@ -224,7 +221,7 @@ export async function openMembershipServices(
     warnings: () => [
       ...(trust.restoration?.problems() ?? []),
       ...(settings?.problems() ?? []),
-      ...older.problems(trustState?.vmPolicy),
+      ...peerAuthorizer.outdated.problems(),
     ],
     own,
     beat(certify) {

@@ -24,13 +24,14 @@ import {
   type HandshakeIdentity,
   type IssuedCertificate,
 } from '../../wire/trust/handshake.ts'
-import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import type { HandshakeHandler, RemoteEnd } from '../links/handshake-encrypter.ts'
 import {
   permissionsOfCertificate,
   FULL_PERMISSIONS,
   type PeerPermissions,
 } from './peer-permissions.ts'
+import { checkProtocol, PROTOCOL_VERSIONS } from '../../wire/trust/protocol-version.ts'
+import { OutdatedPeers } from './outdated-peers.ts'
 
 const PEERS_MAX = 16_384
 /** Rate limit for logging refusals, per address. */
@@ -106,6 +107,7 @@ export interface ConnectingMember {
 }
 
 export class PeerAuthorizer implements HandshakeHandler {
+  readonly outdated: OutdatedPeers
   readonly #deps: PeerAuthorizerDeps
   readonly #options: PeerAuthorizerOptions
   readonly #standings = new BoundedMap<string, PeerPermissions>(PEERS_MAX)
@@ -118,6 +120,7 @@ export class PeerAuthorizer implements HandshakeHandler {
   constructor(deps: PeerAuthorizerDeps, options: PeerAuthorizerOptions) {
     this.#deps = deps
     this.#options = options
+    this.outdated = new OutdatedPeers(deps.clock)
   }
 
   /** Registers a check for connecting members, which throws to reject one. */
@@ -238,7 +241,7 @@ export class PeerAuthorizer implements HandshakeHandler {
   #self(): HandshakeIdentity {
     const certificate = this.#deps.certificate()
     return {
-      versions: WORK_VERSION,
+      versions: PROTOCOL_VERSIONS,
       program: this.#options.program,
       wallMs: this.#deps.clock.wallMs(),
       start: this.#options.start,
@@ -318,15 +321,13 @@ export class PeerAuthorizer implements HandshakeHandler {
     { certificate }: PeerPermissions,
     { peerId }: RemoteEnd,
   ): void {
-    const isOlder = versions.max < WORK_VERSION.min
-    if (!isOlder && versions.min <= WORK_VERSION.max) return
-    const other = certificate?.name ?? peerId
-    const { name, program: own } = this.#options
-    throw new MeshError(
-      'MESH0121',
-      `${other} (${program}) speaks protocol ${versions.min}-${versions.max}, ${name} (${own}) speaks ${WORK_VERSION.min}-${WORK_VERSION.max}`,
-      { hints: [`upgrade ${isOlder ? other : name}`] },
-    )
+    try {
+      checkProtocol({ name: certificate?.name ?? peerId, program, versions }, this.#options)
+    } catch (error) {
+      this.outdated.add(peerId, messageOf(error))
+      throw error
+    }
+    this.outdated.delete(peerId)
   }
 }
 

@@ -13,7 +13,7 @@ import {
   signCertificate,
   type Certificate,
 } from '../../wire/trust/certificate.ts'
-import { ephemeralMsOf } from '../../wire/released/disguises.ts'
+import { ephemeralMsOf } from '../../wire/trust/reserved-tags.ts'
 import {
   CLOCK_SKEW_MS_MAX,
   type JoinResponse,

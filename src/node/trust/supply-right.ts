@@ -1,6 +1,6 @@
 /** Decides who may supply the contents of Nix and Guix store paths without a proof (ADR 74). Pure. */
 import { matchesGlob } from '../../base/glob.ts'
-import { NO_SUPPLY_TAG } from '../../wire/released/disguises.ts'
+import { NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import type { SupplyPolicy, VmPolicy } from '../../wire/trust/trust-fact.ts'
 import { memberNamesInUser, requiresVm } from './vm-policy.ts'
 

@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { StoredMember, StoredToken, TokenView } from '../../wire/api/members.ts'
-import { ephemeralMsOf } from '../../wire/released/disguises.ts'
+import { ephemeralMsOf } from '../../wire/trust/reserved-tags.ts'
 
 /** How long a key that the root does not list, such as that of a standby root, may retry after a lost response. */
 const JOIN_RETRY_MS = 24 * 3600_000

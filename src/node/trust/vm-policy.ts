@@ -1,7 +1,8 @@
 /** Decides whose jobs run only in virtual machines, and rewrites their requests. Pure. */
 import { matchesGlob } from '../../base/glob.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
-import { inVirtualMachine, isVmOnlyUserName } from '../../wire/released/disguises.ts'
+import { inVirtualMachine } from '../../wire/jobs/field-guards.ts'
+import { isVmOnlyUserName } from '../../wire/trust/user-names.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'

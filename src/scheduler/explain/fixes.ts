@@ -42,10 +42,7 @@ export function suggestFixes(context: FixContext): Fix[] {
       ]
     case 'away':
     case 'power':
-      return awayFixes(
-        names,
-        away.some(({ note }) => note.includes('mesh gc')),
-      )
+      return awayFixes(names)
     case 'drain':
       return undrainFixes(names('draining', 'drained'))
     case 'quarantined':
@@ -213,8 +210,8 @@ function placeOf(step: Step, what: keyof NonNullable<Step['derivation']['lines']
 
 const ADD_MACHINE: Fix = { text: 'add a machine:', how: 'mesh token create' }
 
-/** Suggests fixes for unavailable nodes. `isFreeable` means that a full node of 0.4 or earlier has blobs that can be removed. */
-function awayFixes(names: (...states: readonly string[]) => string[], isFreeable: boolean): Fix[] {
+/** Suggests fixes for unavailable nodes. */
+function awayFixes(names: (...states: readonly string[]) => string[]): Fix[] {
   const full = names('full')
   const off = names('lost', 'sleeping', 'broken', 'waking')
   const drained = names('draining', 'drained')
@@ -225,12 +222,10 @@ function awayFixes(names: (...states: readonly string[]) => string[], isFreeable
       : []),
     ...(full.length > 0
       ? [
-          isFreeable
-            ? { text: `free disk space on ${formatTruncatedList(full)}`, how: 'mesh gc' }
-            : {
-                text: `see what fills ${formatTruncatedList(full)}, on that machine`,
-                how: 'mesh du',
-              },
+          {
+            text: `see what fills ${formatTruncatedList(full)}, on that machine`,
+            how: 'mesh du',
+          },
         ]
       : []),
     ...undrainFixes([...drained, ...quarantined]),

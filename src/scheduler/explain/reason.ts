@@ -2,7 +2,7 @@
  * Determines the main reason why a step waits, as a code and a sentence. Node checks are cached per job class, so this
  * is cheap enough for long job lists.
  */
-import { isCurrentNixJob } from '../../wire/released/disguises.ts'
+import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'

@@ -1,7 +1,7 @@
 /** Lists the outputs and failures of a request, in pages that fit into one response. */
 import { formatTruncatedList } from '../../base/units.ts'
 import type { Failure, RequestResults } from '../../wire/api/api.ts'
-import { missingInputNote } from '../../wire/released/disguises.ts'
+import { missingInputNote } from '../../wire/jobs/derivation.ts'
 import { readSteps } from '../state/archive.ts'
 import { missingInputsOf } from '../state/dependencies.ts'
 import { isSupportingDownload, type Request, type Step } from '../state/model.ts'

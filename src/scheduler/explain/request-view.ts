@@ -275,6 +275,10 @@ export function requestView(
   }
 }
 
+/** Adds the outputs that the view of a request in parts leaves out. Those of an abridged view come in pages. */
+export const withOutputs = (request: Request, view: RequestView): RequestView =>
+  request.inParts === undefined ? view : { ...view, outputs: outputsOf(request) }
+
 function hintsView(
   { explainer }: ReadonlyScheduler,
   { unmatched, state }: Request,

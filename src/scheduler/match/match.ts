@@ -288,7 +288,7 @@ function wallsOf(
   if (!isVm) return VM_ONLY_LABEL
   const names = [...requirement.hosts.map(vmPropertyNameOf), VM_SUPPORT_PROPERTY]
   const why = names.flatMap((name) => facts.find((fact) => fact.name === name) ?? []).at(0)?.how
-  return `no vm: ${why ?? 'the node has not said why, as older versions do not'}`
+  return `no vm: ${why ?? 'the node has not said why'}`
 }
 
 function checkUserland(requirement: Requirement, environment: Environment, check: Check): void {

@@ -23,7 +23,7 @@ export function requirementToWire({
   programs: all,
   ...fields
 }: Requirement): RequirementWire {
-  // Omit programs with a custom PATH, which an older relay would treat as missing. The granting node checks them.
+  // Omit programs with a custom PATH, which a relay may not have had its workers probe. The granting node checks them.
   const programs = all.filter((program) => programNameOf(program) === program)
   return {
     hosts: [...fields.hosts],

@@ -11,7 +11,8 @@ import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import { requiredUserlandsOf, isAttemptLive, type Step } from '../state/model.ts'
 import { declaredToolsOf, toolsOf } from './tools.ts'
-import { isGuardFeature, exactSandboxFeatures } from '../../wire/released/disguises.ts'
+import { isGuardFeature } from '../../wire/jobs/field-guards.ts'
+import { exactSandboxFeatures } from '../../wire/jobs/sandbox-revision.ts'
 import { verificationSandboxOf } from './sandboxes.ts'
 
 const recent = new RequirementCache((step) => requirementOfAll([step]))
@@ -114,7 +115,7 @@ export function withoutBoundUserlands({
   return makeRequirement(fields, new Map())
 }
 
-/** Builds a requirement and its key. Empty newer fields are omitted so that older nodes compute the same key. */
+/** Builds a requirement and its key. Empty lists are left out of the key, as in messages. */
 export function makeRequirement(
   fields: Omit<Requirement, 'bindings' | 'key'>,
   bindings: Requirement['bindings'],

@@ -11,7 +11,7 @@ import {
   type ToolSearch,
 } from '../../wire/jobs/tool-search.ts'
 
-/** Maximum number of tools that older nodes accept in a requirement. */
+/** Maximum number of tools in the message of a requirement. */
 const TOOLS_MAX = 257
 const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
 /** The directories of the host that the sandbox mounts. */

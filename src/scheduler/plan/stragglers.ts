@@ -18,7 +18,7 @@ import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/k
 import { largestJobInputsOf, estimateTransferMs } from '../queue/transfer.ts'
 import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
 import { barredNodesOf } from '../state/verification-history.ts'
-import { sandboxRevisionOf } from '../../wire/released/disguises.ts'
+import { sandboxRevisionOf } from '../../wire/jobs/sandbox-revision.ts'
 
 /** An attempt is a straggler once it exceeds both this multiple of its p90 duration and STRAGGLER_MS_MIN. */
 const LATE_FACTOR = 1.5

@@ -16,11 +16,11 @@ import type { Requirement } from '../state/requirement.ts'
 import { mayHaveUserland, isWorthWaitingFor } from '../match/userlands.ts'
 import { requirementOf, withSandbox } from '../match/requirements.ts'
 import {
+  sandboxRevisionOf,
   dependsOnSandbox,
   IMAGE_SANDBOX_REVISION,
   type SandboxRevision,
 } from '../../wire/jobs/sandbox-revision.ts'
-import { sandboxRevisionOf } from '../../wire/released/disguises.ts'
 
 const NAMES_SHOWN_MAX = 5
 

@@ -9,7 +9,6 @@ import { imageFor, variantFor, type ExecutionPlatform } from '../../wire/jobs/de
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import { FEATURE_DIAL_BACK } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from './queue.ts'
 import { NO_PEER_IDS, executingNodeOf, type Job, type Step } from '../state/model.ts'
@@ -140,8 +139,8 @@ export class InputReachability {
     const [holder, node] = [this.#context.recordOf(from), this.#context.recordOf(to)]
     if (holder === undefined || node === undefined) return false
     if (canDial(node, holder)) return true
-    const asksCallBack = nodes.get(to)?.version.features?.includes(FEATURE_DIAL_BACK) === true
-    if (asksCallBack && canDial(holder, { ...node, http: null })) return true
+    // The node can ask the holder to dial back.
+    if (canDial(holder, { ...node, http: null })) return true
     for (const record of this.#context.storeRecords()) {
       if (record.peerId === from) continue
       if (record.peerId === selfId || (canDial(node, record) && canDial(holder, record)))

@@ -14,7 +14,7 @@ import {
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
 import { standingOf } from '../../wire/jobs/path-decisions.ts'
-import { isCurrentNixJob } from '../../wire/released/disguises.ts'
+import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
 import { isStepUnfinished, type Job, type ReplacedInputs, type Step } from '../state/model.ts'
 import type { PathQuestion } from '../state/events.ts'
 import { resolveStep } from '../state/resolved.ts'

@@ -8,7 +8,7 @@ import {
   type Graph,
 } from '../../wire/jobs/derivation.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
-import { SLOT_TERMS_VARIABLE } from '../../wire/released/disguises.ts'
+import { SLOT_TERMS_VARIABLE } from '../../wire/jobs/action.ts'
 
 /** Throws MESH0202-0211 for duplicate or unknown names, a cycle, a malformed fetch, or an oversized action. */
 export function checkGraph(graph: Graph): void {

@@ -1,6 +1,6 @@
 /** Rules for sharing a job that uses secrets: its steps must name the same secrets and, by default, belong to the same request. */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { isOutdatedNixBuild } from '../../wire/released/disguises.ts'
+import { isOutdatedNixBuild } from '../../wire/jobs/nix-revision.ts'
 import type { Job, Step } from './model.ts'
 
 /** Returns the names of the derivation's secrets, sorted and deduplicated. */

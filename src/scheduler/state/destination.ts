@@ -68,7 +68,7 @@ export function requestsOfBuild(
   )
 }
 
-/** Nodes of version 0.2 send no start. */
+/** A build that 0.2 has journaled has no start. */
 function isSameRun(
   known: BuildDescription | undefined,
   { startedAtWall }: Pick<BuildUpdate, 'startedAtWall'>,

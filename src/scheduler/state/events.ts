@@ -294,6 +294,6 @@ export interface ParentNodeIdentity {
   readonly peerId: string
   /** A random id that changes each time the process starts. */
   readonly boot: string
-  /** Process uptime. Older versions omit it. */
+  /** Process uptime. */
   readonly upMs?: number | undefined
 }

@@ -15,7 +15,6 @@ import { votesWantedBy } from './verification-history.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
 import { graphMemoryWeight } from '../../wire/jobs/graph-weight.ts'
-import { reducedRequestNotice } from '../../wire/released/submission-signature.ts'
 
 /** An empty array shared by all steps to save memory. */
 const NOBODY_YET: readonly never[] = []
@@ -152,7 +151,7 @@ function withoutSteps(given: RequestWire, seq: number, inParts: Request['inParts
     utilization: undefined,
     endedAtWall: undefined,
     replicasAtEnd: undefined,
-    notices: wire.isReduced === true ? [reducedRequestNotice(wire)] : [],
+    notices: [],
     unmatched: undefined,
   }
 }

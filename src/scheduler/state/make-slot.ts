@@ -7,7 +7,7 @@ import { DEFAULT_LIMITS, type Derivation, TRUSTED_BUILDER_TAG } from '../../wire
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { resolveDerivation, slotKindOf } from '../../wire/jobs/derivation-fields.ts'
 import type { SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
-import { slotTermsAsEnv } from '../../wire/released/disguises.ts'
+import { slotTermsAsEnv } from '../../wire/jobs/action.ts'
 import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'

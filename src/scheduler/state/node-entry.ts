@@ -21,7 +21,7 @@ import type { WorkerLoad } from '../../wire/work/build-load.ts'
 export interface NodeEntry {
   readonly peerId: string
   record: PeerRecord
-  version: { mesh: string; protocols: readonly string[]; features?: readonly string[] }
+  version: { mesh: string; protocols: readonly string[] }
   boot: string
   state: NodeState
   connected: boolean
@@ -73,8 +73,6 @@ export interface NodeEntry {
   speed: number
   /** Set for a relay: the jobs that its subtree can accept. A relay has no free capacity of its own. */
   bundle: SubtreeOffer | undefined
-  /** Whether some worker in the node's subtree lacks slot support. */
-  lacksSlots?: boolean | undefined
   /** The node's offer to queue leases beyond its free CPUs, if any. */
   ahead: LeasePrefetchOffer | undefined
   /** Until this time, the restarted node's reports of its subtree may be incomplete. */

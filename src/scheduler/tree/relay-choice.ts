@@ -19,7 +19,7 @@ export function chooseNode(
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
     // Skip unresponsive nodes: they may still be running attempts whose leases have expired.
     if (eventTime.nowMs - node.lastSyncMs > LEASE_MS) continue
-    // The parent of a single machine has judged its load, or is of 0.6 or earlier and would only grant the job again.
+    // The parent of a single machine has judged its load already.
     const isJudged = node.load !== undefined && hasNoChildWorkers(context)
     if (!mayTake(isJudged ? { ...node, load: undefined } : node, lease, requirement)) continue
     const share = freeCpus / Math.max(1, node.capacity.cpus)

@@ -3,7 +3,6 @@ import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { CpuClaim, NodeEntry } from '../state/node-entry.ts'
 import type { ParentLinkState } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
-import { isSandboxFeature } from '../../wire/released/disguises.ts'
 
 export class RelayDesiredState {
   readonly #table: RelayTable
@@ -25,8 +24,7 @@ export class RelayDesiredState {
       // If the child has restarted, its previous process may already have forwarded the lease.
       if (relayed.fate !== 'open' || relayed.boot !== node.boot) continue
       relayed.sentSeq = seq
-      const lease =
-        node.bundle === undefined ? withoutSandboxFeatures(relayed.lease) : relayed.lease
+      const { lease } = relayed
       leases.push({ ...lease, limits: relayed.limits ?? lease.limits })
     }
     return leases
@@ -84,12 +82,4 @@ export class RelayDesiredState {
     const isOwn = attempts.size > 0 && ![...relayed.values()].some(({ confirmed }) => !confirmed)
     return isHead || isOwn || relayed.size === 0 ? LEASE_MS : this.#parent.leaseMsBelow()
   }
-}
-
-/** An older worker does not know the features that its parent has inferred for it, and would return the lease. */
-function withoutSandboxFeatures(lease: Lease): Lease {
-  const { terms } = lease
-  if (terms?.features.some(isSandboxFeature) !== true) return lease
-  const features = terms.features.filter((feature) => !isSandboxFeature(feature))
-  return { ...lease, terms: { ...terms, features } }
 }

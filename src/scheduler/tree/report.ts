@@ -14,7 +14,6 @@ import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RelayedLease } from '../state/node-entry.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
-import { nodesWithoutSlotSupport } from '../nodes/slot-support.ts'
 
 /** Grace period after a restart for descendants to report their running attempts. */
 const RECOVERY_MS = 20_000
@@ -71,7 +70,6 @@ export class ParentReporter {
         heldCount: relayTable.held.length,
         leasesAhead,
       }),
-      ...(nodesWithoutSlotSupport(this.#context).length > 0 ? { lacksSlots: true } : {}),
       ...(leftMs > 0 ? { recoveringMs: Math.ceil(leftMs) } : {}),
     }
   }

@@ -21,7 +21,7 @@ import type { SlotProvisioner } from './slot-provisioner.ts'
 import type { UnrecordedJobs } from './unrecorded-jobs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
-import { dependsOnSandbox, type SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
+import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
 import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 /** Maximum number of attempts per job; reports of further ones are ignored. */
@@ -200,15 +200,11 @@ export class DirectJobRecorder {
   }
 }
 
-/** Also accepts an older worker's action, which has no revision of the sandbox. */
 function isActionIn(slot: Attempt, { resolved }: Job, action: Digest): boolean {
   const { system, machine, userland } = slot
   const fingerprint = fingerprintOfUserland(system, userland)
-  const isWith = (sandbox: SandboxRevision): boolean =>
-    actionDigest(makeAction(resolved, { system, machine }, fingerprint, sandbox)) === action
-  return (
-    isWith(dependsOnSandbox(resolved) ? sandboxOfAttempt(slot) : undefined) || isWith(undefined)
-  )
+  const sandbox = dependsOnSandbox(resolved) ? sandboxOfAttempt(slot) : undefined
+  return actionDigest(makeAction(resolved, { system, machine }, fingerprint, sandbox)) === action
 }
 
 /** Finds the named step in any of the session's requests, preferring an unfinished one. */

@@ -17,15 +17,13 @@ import { fingerprintOfUserland } from '../match/userlands.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import {
+  exactSandboxFeatures,
+  sandboxRevisionOf,
   dependsOnSandbox,
   IMAGE_SANDBOX_REVISION,
   type SandboxRevision,
 } from '../../wire/jobs/sandbox-revision.ts'
-import {
-  isGuardFeature,
-  exactSandboxFeatures,
-  sandboxRevisionOf,
-} from '../../wire/released/disguises.ts'
+import { isGuardFeature } from '../../wire/jobs/field-guards.ts'
 import { hasFeature } from '../match/isolation.ts'
 import { ANY_MACHINE } from '../match/job-places.ts'
 

@@ -14,8 +14,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { bindUserland } from './bind.ts'
 import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
-import type { SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
-import { sandboxRevisionOf } from '../../wire/released/disguises.ts'
+import { sandboxRevisionOf, type SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
 
 /** The userland and the fingerprint that all jobs of a class have in one environment. */
 interface Setting {

@@ -1,7 +1,7 @@
 /** Handles nodes connecting, reporting their state and disconnecting. */
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
-import { ephemeralMsOf } from '../../wire/released/disguises.ts'
+import { ephemeralMsOf } from '../../wire/trust/reserved-tags.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -199,7 +199,7 @@ export class NodeLiveness {
     const node = this.#context.nodes.get(peerId)
     if (node === undefined || !node.connected) return
     node.connected = false
-    // Older versions signal a graceful shutdown only as `draining`, which counts unless an operator drained the node.
+    // A node that stops is `draining` before it says that it leaves. That counts unless an operator drained the node.
     node.leftOrderly =
       node.told.isLeaving === true ||
       (node.told.state === 'draining' && this.#deps.drains.of(node) === undefined)
@@ -242,8 +242,6 @@ export class NodeLiveness {
       this.#context.marks.hostFilesVersion += 1
     }
     node.away = message.away
-    if (node.lacksSlots !== message.lacksSlots) this.#context.marks.fleetVersion += 1
-    node.lacksSlots = message.lacksSlots
     if (!sameHostFiles(node.hostFiles, message.hostFiles))
       this.#setHostFiles(node, message.hostFiles)
     node.capacity = message.capacity

@@ -29,7 +29,7 @@ import { voteOf, voteOfAttempt } from '../state/verification-history.ts'
 import { userlandSuitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
 import type { SlotProvisioner } from './slot-provisioner.ts'
-import { findReachedLimit, type ReachedLimit } from '../../wire/released/disguises.ts'
+import { findReachedLimit, type ReachedLimit } from '../../wire/jobs/reached-limit.ts'
 
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100

@@ -29,8 +29,6 @@ const NOT_FOUND: readonly RegExp[] = [
   /command not found: ([^\s:'"‘’]+)\s*$/,
   /env: ['"‘]?([^\s:'"‘’]+)['"’]?: No such file or directory\s*$/,
 ]
-/** Matches the error for a missing builder from a worker of 0.6 or earlier. */
-const NO_BUILDER = /: (?:spawn \S+ ENOENT|No such file or directory)$/
 const EXIT_NOT_FOUND = 127
 const LINES_READ_MAX = 20
 
@@ -173,9 +171,9 @@ const isTold = ({ environments }: NodeEntry, program: string): boolean =>
 /** Returns the program that the build could not find, parsed from the shell's or the sandbox's error. */
 export function missingProgram(
   builder: string,
-  failure: Pick<Failed, 'code' | 'exitCode' | 'message' | 'logTail' | 'isBuilderAbsent'>,
+  failure: Pick<Failed, 'code' | 'exitCode' | 'logTail' | 'isBuilderAbsent'>,
 ): string | undefined {
-  const { code, exitCode, message, logTail, isBuilderAbsent = NO_BUILDER.test(message) } = failure
+  const { code, exitCode, logTail, isBuilderAbsent } = failure
   if (exitCode !== EXIT_NOT_FOUND) return undefined
   if (code === 'MESH0406') return isBuilderAbsent ? nameOf(builder) : undefined
   if (code !== 'MESH0401') return undefined

@@ -2,19 +2,15 @@
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { derivedId } from '../../base/random.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import { environmentFitOf } from '../match/match.ts'
 import { requirementOf } from '../match/requirements.ts'
 import type { JobRefusalTracker } from '../nodes/refusals.ts'
-import { nodesWithInferredSandbox, nodesWithoutSlotSupport } from '../nodes/slot-support.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { makeSlot, slotKindOfStep } from '../state/make-slot.ts'
 import { isAttemptLive, type Attempt, type Job, type Request } from '../state/model.ts'
-import type { NodeEntry } from '../state/node-entry.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
-import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
 
 /** A client that leaves a slot unused this long, despite having a job, is presumed gone or unable to reach it. */
 const UNUSED_MS = 3_000
@@ -37,13 +33,6 @@ export class SlotProvisioner {
   readonly #delayed = new DeadlineQueue<SlotDemand>()
   #madeCount = 0
   #settledVersion = 0
-  #unable:
-    | {
-        readonly version: number
-        readonly nodes: readonly NodeEntry[]
-        readonly inImages: readonly NodeEntry[]
-      }
-    | undefined
 
   constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
@@ -84,18 +73,6 @@ export class SlotProvisioner {
   /** Whether slots can currently be granted for this group of direct jobs. */
   isServed({ like, durableUntilMs, serving, request }: SlotDemand): boolean {
     if (request.inParts?.isOpen !== true || this.#context.eventTime.nowMs < durableUntilMs)
-      return false
-    const version = this.#fleetVersion
-    if (this.#unable?.version !== version)
-      this.#unable = {
-        version,
-        nodes: nodesWithoutSlotSupport(this.#context),
-        inImages: nodesWithInferredSandbox(this.#context),
-      }
-    const { nodes, inImages } = this.#unable
-    const matches = (node: NodeEntry): boolean =>
-      environmentFitOf(requirementOf([like]), node).isPossible
-    if (nodes.some(matches) || (dependsOnSandbox(like.derivation) && inImages.some(matches)))
       return false
     return serving.size > 0 || this.#deps.builders.mayEverRun(requirementOf([like]))
   }

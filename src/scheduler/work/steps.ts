@@ -37,7 +37,7 @@ import {
 import { slotKindOfStep } from '../state/make-slot.ts'
 import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
 import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
-import { isOutdatedNixBuild } from '../../wire/released/disguises.ts'
+import { isOutdatedNixBuild } from '../../wire/jobs/nix-revision.ts'
 import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 interface Deps {
@@ -54,7 +54,7 @@ const SLICE_COST_MAX = 2_000
 const OPEN_COST = 20
 const SLICE_PAUSE_MS = 5
 const OUTDATED_NOTICE =
-  'mesh 0.5 or earlier has planned these builds of Nix or Guix, so their outputs may be wrong, and are neither cached nor served: upgrade the client and its node'
+  'mesh 0.5 or earlier has planned these builds of Nix or Guix, so their outputs may be wrong, and are neither cached nor served: submit them again'
 
 /** Returns a key that is equal for steps of one job that have the same requirements. */
 const demandOf = ({ request, derivation, rebuild }: Step): string =>

@@ -9,7 +9,7 @@ export class BucketQuota {
   /** The bucket quota configured on this node. */
   readonly ownBytes: number
   #bytes: number
-  #comparison: 'pending' | 'done' | 'unsupported' = 'pending'
+  #comparison: 'pending' | 'done' = 'pending'
 
   constructor(ownBytes: number) {
     this.ownBytes = ownBytes
@@ -25,10 +25,9 @@ export class BucketQuota {
     return this.#comparison === 'pending'
   }
 
-  /** Applies the largest quota of all store nodes, and keeps it while the root is offline. Roots of 0.1 report none. */
+  /** Applies the largest quota of all store nodes, and keeps it while the root is offline. */
   update(largest: BucketPollResponse['quota']): void {
-    if (largest === undefined) this.#comparison = 'unsupported'
-    else if (!largest.isComplete) this.#bytes = Math.max(this.#bytes, largest.bytes)
+    if (!largest.isComplete) this.#bytes = Math.max(this.#bytes, largest.bytes)
     else {
       this.#bytes = Math.max(this.ownBytes, largest.bytes)
       this.#comparison = 'done'
@@ -40,8 +39,6 @@ export class BucketQuota {
     if (this.isPending)
       return 'nothing is deleted until the root has compared the quotas of all store nodes'
     if (usedBytes <= this.#bytes * OVERSHOOT_MAX) return undefined
-    if (this.#comparison === 'unsupported')
-      return 'the root is too old to compare the quotas of all store nodes; raise --bucket-quota, or upgrade the root'
     return this.#bytes === QUOTA_BYTES_DEFAULT
       ? `a bucket is never cut to the default of ${formatSize(this.#bytes)}; set --bucket-quota to another size`
       : undefined

@@ -323,10 +323,7 @@ export class CasRequester implements BlobSource {
   }
 
   async sizeOf(digest: Digest, { signal, isWholeTree }: SizeOptions): Promise<number | undefined> {
-    const { bits, size } = await this.#askHave([digest], signal, isWholeTree)
-    if (size !== undefined || bits[0] !== 1) return size
-    // A peer of an older version reports no sizes, but the chunk list of a big blob contains its size.
-    return (await this.chunkList(digest, { signal }))?.size
+    return (await this.#askHave([digest], signal, isWholeTree)).size
   }
 
   async #askHave(digests: Digest[], signal: AbortSignal, isWholeTree = false): Promise<HaveReply> {

@@ -52,7 +52,7 @@ export interface Replacement extends Pick<CacheEntry, 'key' | 'writtenAtWallMs'>
   readonly mark: ResultWithdrawal
 }
 
-/** The value of an entry that only displaces a replaced result. Older nodes ignore it as invalid. */
+/** The value of an entry that only displaces a replaced result. */
 const TOMBSTONE = new Uint8Array()
 const isTombstone = ({ inline }: InlineEntry): boolean => inline.byteLength === 0
 

@@ -5,7 +5,7 @@
  *
  * A single neighbour is offered everything at once. A chunk whose holders have left is offered again. Once every chunk is
  * out, each group of neighbours that cannot reach the others, as behind NAT, gets a copy of its own. Neighbours report whom
- * they reach; for older nodes and broken links, a timeout shows it.
+ * they reach; for broken links, a timeout shows it.
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import { ChunkSet } from './chunk-set.ts'
@@ -37,7 +37,7 @@ interface Viewer {
   grewElsewhereAtMs: number
   /** Whether the neighbour has received a chunk from another neighbour. */
   isConnected: boolean
-  /** The neighbour's own peers; undefined for older nodes, which do not report them. */
+  /** The neighbour's own peers; undefined until it has reported them. */
   neighbours: readonly string[] | undefined
   /** When the neighbour gained its first chunk in this swarm. */
   firstGrewAtMs: number | undefined

@@ -52,11 +52,10 @@ export const Submission = z.object({
   traceparent: Traceparent.optional(),
   /** The results of derivations with `run.cache = false` and no credentials replace the cached ones. */
   replacesCached: z.boolean().optional(),
-  /** A job whose builder has failed within this time fails at once. Older nodes ignore the field, and build. */
+  /** A job whose builder has failed within this time fails at once. */
   knownFailuresMs: KnownFailuresMs.optional(),
   /**
    * Adds the derivations to the open request with this id, creating it if needed. The response describes that request.
-   * Older coordinators ignore the field and create an ordinary request.
    */
   partOf: RequestId.optional(),
   /** Set if `graph` is a piece of a graph that is too large for one call. The response describes the whole request. */
@@ -156,9 +155,9 @@ export const AttemptView = z.object({
   phases: z.object({ fetch: count, build: count, upload: count }).partial(),
   /** Progress of a slow input download: bytes received, and total bytes to fetch. */
   fetched: z.object({ bytes: count, ofBytes: count }).optional(),
-  /** CPUs currently or last assigned to the attempt. Older nodes omit it. */
+  /** CPUs currently or last assigned to the attempt. */
   cpus: count.optional(),
-  /** The CPUs and memory that a running build uses. Workers up to 0.6, compiles and virtual machines do not report it. */
+  /** The CPUs and memory that a running build uses. Compiles and virtual machines do not report it. */
   load: BuildLoad.optional(),
   usage: Usage.nullable(),
   measured: AttemptMeasurements.optional(),
@@ -219,7 +218,7 @@ export const Failure = z.object({
   logTail: z.string(),
   /** CID of the build directory, where it was kept (`--keep-failed`). */
   kept: z.string().max(200).optional(),
-  /** The limit that MESH0402 is about, such as `timeout` or `silent`. Roots up to 0.6 omit it. */
+  /** The limit that MESH0402 is about, such as `timeout` or `silent`. */
   limit: z.string().max(32).optional(),
 })
 export type Failure = z.infer<typeof Failure>
@@ -335,9 +334,9 @@ export const JobResult = z.object({
   /** The node that built the job, and the build time; null and 0 for a cache hit. */
   node: z.string().nullable(),
   buildMs: count,
-  /** The CPU time of the build. Older roots omit it. */
+  /** The CPU time of the build. */
   cpuMs: count.optional(),
-  /** For a cache hit, the build time of the original run, or its CPU time if that is less. Older roots omit it, and a restart of the root forgets it. */
+  /** For a cache hit, the build time of the original run, or its CPU time if that is less. A restart of the root forgets it. */
   cachedMs: count.optional(),
   outputs: z.record(z.string(), EntryJson).optional(),
   failure: Failure.optional(),
@@ -463,14 +462,14 @@ export const Status = z.object({
       address: z.string(),
       connected: z.boolean(),
       error: z.string().nullable(),
-      /** Code and hints for `error`. Older nodes send neither. */
+      /** Code and hints for `error`. */
       code: z.string().nullable().default(null),
       hints: z.array(z.string()).readonly().default([]),
     }),
   ),
   /** The root and its direct children, by state. */
   nodes: z.partialRecord(NodeState, count),
-  /** Connected nodes further down the tree, whose states only their relays know. Older versions omit this. */
+  /** Connected nodes further down the tree, whose states only their relays know. */
   nodesBelowRelays: count.optional(),
   cpus: z.object({ total: count, busy: count }),
   jobs: z.object({ waiting: count, running: count }),
@@ -827,12 +826,8 @@ export const CacheValidityStamp = z.object({
    * Changes only when results turn out to be untrustworthy: at a revocation, or after damage to a worker's disk. Null
    * from a node that coordinates while the root is offline.
    */
-  invalidations: z.string().nullish(),
+  invalidations: z.string().nullable(),
   /** Digests of the userlands, files and kernels that workers have, and their sandboxes' revisions. Null while no worker has reported. */
-  hosts: z.array(z.string()).nullish(),
+  hosts: z.array(z.string()).nullable(),
 })
 export type CacheValidityStamp = z.infer<typeof CacheValidityStamp>
-/** Older roots send only `stamp`. It can stand for the other fields, since it changes at least as often. */
-export const ReceivedCacheStamp = CacheValidityStamp.transform(
-  ({ stamp, invalidations = stamp, hosts = [stamp] }) => ({ stamp, invalidations, hosts }),
-)

@@ -179,7 +179,7 @@ export const RevokeResponse = z.object({
   /** Affected requests, newest first. */
   distrusted: z.array(RevocationAffectedRequest),
   more: z.int(),
-  /** The store paths of Nix and Guix that the member has built or supplied. Roots of 0.6 leave it out. */
+  /** The store paths of Nix and Guix that the member has built or supplied. */
   paths: DroppedPaths.optional(),
 })
 export type RevokeResponse = z.infer<typeof RevokeResponse>
@@ -192,8 +192,8 @@ export const WhoAmI = z.object({
   mesh: z.string().nullable(),
   roles: z.array(Role),
   tags: z.array(z.string()),
-  /** Names of the OPERATIONS that the roles allow. Older nodes omit it. */
-  may: z.array(z.string()).optional(),
+  /** Names of the OPERATIONS that the roles allow. */
+  may: z.array(z.string()),
   /** Present only if the user may not supply store paths of Nix and Guix. */
   maySupply: z.literal(false).optional(),
 })

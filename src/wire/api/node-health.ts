@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { PeerId } from '../core/names.ts'
 
 export const FAILING_TASKS_MAX = 16
+export const OUTDATED_PEERS_MAX = 16
 export const HEALTH_TEXT_MAX = 1024
 
 const TaskFailure = z.object({
@@ -18,6 +19,8 @@ export const NodeHealth = z.object({
   tasks: z.array(TaskFailure).max(FAILING_TASKS_MAX),
   /** Why the store is full. The root does not otherwise know that of a node below a relay. */
   full: z.string().max(HEALTH_TEXT_MAX).optional(),
+  /** A line for each member that the node refuses because of its version. */
+  outdated: z.array(z.string().max(HEALTH_TEXT_MAX)).max(OUTDATED_PEERS_MAX).optional(),
 })
 export type NodeHealth = z.infer<typeof NodeHealth>
 

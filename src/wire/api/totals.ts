@@ -12,9 +12,9 @@ export const CoordinatorTotals = z.object({
   jobs: Status.shape.jobs,
   activeRequests: z.int(),
   root: z.object({ name: z.string(), peerId: z.string() }),
-  /** Whether the coordinator has just started and its nodes are reconnecting. Older versions omit this. */
+  /** Whether the coordinator has just started and its nodes are reconnecting. */
   isRecovering: z.boolean().default(false),
-  /** Number of broken machines, including those whose nodes are running. Older versions omit this. */
+  /** Number of broken machines, including those whose nodes are running. */
   brokenMachines: z.int().optional(),
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),

@@ -47,10 +47,10 @@ export const BucketPollRequest = z.object({
   /** Whether the node is ready for a new batch of outputs to upload. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
-  /** Set if the node can keep images in the bucket whose names the root lost when it was restored from backup. */
+  /** A root of 0.7 names the images during a restore only to a node that sets this. */
   keepsLost: z.literal(true).optional(),
-  /** Bytes that the node has written since its start. Older nodes leave it out. */
-  writtenBytes: count.optional(),
+  /** Bytes that the node has written since its start. */
+  writtenBytes: count,
   /** Changes each time that the node finds packs lost, so that the root offers all outputs again. */
   losses: count.optional(),
   /** Id of the batch that the node is uploading to the bucket. */
@@ -59,12 +59,6 @@ export const BucketPollRequest = z.object({
   done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
 })
 export type BucketPollRequest = z.infer<typeof BucketPollRequest>
-/** For an older node, the bucket's size approximates the bytes written. */
-export const withWrittenBytes = (poll: BucketPollRequest): ReceivedBucketPoll => ({
-  ...poll,
-  writtenBytes: poll.writtenBytes ?? poll.state.usedBytes,
-})
-export type ReceivedBucketPoll = BucketPollRequest & { readonly writtenBytes: number }
 
 export const BucketPollResponse = z.object({
   batch: z.object({ id: text(64), entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX) }).optional(),
@@ -77,8 +71,8 @@ export const BucketPollResponse = z.object({
   lost: RestoreLossPeriod.optional(),
   /** Whether this node is the one that the root chose to upload the named caches' entries. */
   savesCaches: z.boolean(),
-  /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
-  quota: z.object({ bytes: count, isComplete: z.boolean() }).optional(),
+  /** The largest quota of the nodes with this bucket; complete once all had time to report. */
+  quota: z.object({ bytes: count, isComplete: z.boolean() }),
 })
 export type BucketPollResponse = z.infer<typeof BucketPollResponse>
 

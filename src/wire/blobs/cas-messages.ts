@@ -128,7 +128,7 @@ const MESSAGES = {
   }),
   /**
    * Without `peers`, announces that the sender has the whole blob. With `peers`, tells such a node which swarm members
-   * the sender is connected to. Older nodes ignore both.
+   * the sender is connected to.
    */
   neighbours: z.object({
     digest: DigestBytes,
@@ -348,7 +348,7 @@ export const encodeBatchRequest = (digests: readonly Digest[]): Uint8Array<Array
 export const decodeBatchRequest = (bytes: Uint8Array): Digest[] =>
   decodeObject(BatchRequest, bytes, 'batch request')
 
-/** Header of `POST /cas/batch` that also requests all subdirectory listings. Older nodes ignore it. */
+/** Header of `POST /cas/batch` that also requests all subdirectory listings. */
 export const BASE_TREES_HEADER = 'mesh-tree-bases'
 
 export const encodeBaseTrees = (bases: readonly Digest[]): string => bases.join(',') || 'none'

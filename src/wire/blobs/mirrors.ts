@@ -18,9 +18,9 @@ export const MirrorView = z.object({
   asks: count,
   /** Number of blobs delivered intact. */
   hits: count,
-  /** Number of responses with invalid data. Older nodes omit it. */
+  /** Number of responses with invalid data. */
   wrong: count.default(0),
-  /** Number of failed or truncated transfers. Older nodes omit it. */
+  /** Number of failed or truncated transfers. */
   broken: count.default(0),
   bytes: count,
 })
@@ -53,7 +53,7 @@ export const MirrorTest = z.object({
   blob: z.object({ digest: DigestHex, size: Size }).nullable(),
   wrongBytes: z.boolean(),
   problems: z.array(z.string()),
-  /** Skipped checks and the reasons. Older nodes omit it. */
+  /** Skipped checks and the reasons. */
   notes: z.array(z.string()).default([]),
 })
 export type MirrorTest = z.infer<typeof MirrorTest>

@@ -44,7 +44,7 @@ export const Storage = z.object({
   directory: z.string(),
   space: DiskUsageView,
   classes: z.record(StorageClass, Amount),
-  /** Divides the class `leased` by who holds its blobs. Nodes before 0.7 omit it. */
+  /** Divides the class `leased` by who holds its blobs. */
   holders: z.partialRecord(BlobHolder, Amount).optional(),
   /** State of the node's S3 bucket; absent if it has none. */
   bucket: BucketState.optional(),

@@ -78,8 +78,8 @@ export const CacheCall = z.discriminatedUnion('method', [
     after: Seq,
     version: CatalogVersion,
     mayWait: z.boolean(),
-    /** Id of the change log that `after` refers to. Version 0.1 omits it, and is sent no entries of built-in caches. */
-    log: z.int().optional(),
+    /** Id of the change log that `after` refers to. */
+    log: z.int(),
     /** Identifies the caller's current process, so that the entries which that process wrote are not sent back to it. */
     session: z.int().optional(),
     isBuiltInOnly: z.boolean().optional(),

@@ -23,7 +23,7 @@ export const CACHE_PATH = '/cache/'
 
 /**
  * Cache name that grants tokens and OIDC rules read access to the Nix and Guix binary cache, unless an older version
- * created a named cache with it. Older nodes store and forward such tokens, but grant them nothing.
+ * created a named cache with it.
  */
 export const NIX_CACHE_NAME = 'mesh.nix'
 /** A token for this name opens no cache: it lets a visitor read all builds on the dashboard. */

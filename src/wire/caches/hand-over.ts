@@ -128,7 +128,7 @@ export const HandOverOfferResponse = z.object({
   log: z.number(),
   /** The successor is still downloading or verifying, and the offer is to be repeated. */
   isBusy: z.boolean(),
-  /** Whether the other blobs are verified and synced. Older nodes answer from their index, and older roots drop this. */
+  /** Whether the other blobs are verified and synced. */
   isVerified: z.boolean().optional(),
   problem: text(PROBLEM_CHARS_MAX).optional(),
 })
@@ -152,7 +152,7 @@ export const HandOverCall = z.discriminatedUnion('kind', [
 export type HandOverCall = z.infer<typeof HandOverCall>
 
 export const HandOverResponse = RemovalCheckProgress.extend({
-  /** Whether `check` counts only verified copies, unlike that of an older node. */
+  /** A root of 0.7 trusts `check` only if this is set. */
   isVerified: z.boolean().optional(),
   lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),

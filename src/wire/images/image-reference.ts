@@ -1,7 +1,7 @@
 /**
  * References to images as Docker writes them, such as `debian:12` or `ghcr.io/org/tool@sha256:…`.
  *
- * Messages and the journal have an `ImageName`, which older nodes check. So each reference maps to such a name.
+ * The journal and the pins of stores have an `ImageName`, so each reference maps to such a name.
  */
 import * as z from 'zod'
 import { sha256 } from '../core/digest.ts'

@@ -44,7 +44,7 @@ const about = <D extends z.ZodType<Digest>>(digest: D) => ({
   label: text(64),
   sizeBytes: count,
   fileCount: count,
-  /** Environment variables for builds in the image. Older coordinators and clients drop them. */
+  /** Environment variables for builds in the image. */
   env: ImageEnv.optional(),
   /** The node that the image was uploaded to. */
   from: z.object({ peerId: PeerId, name: NodeName }),
@@ -78,7 +78,7 @@ export const NamedImage = z.object({
   pulled: Pulled.optional(),
   /** Whether an operator has uploaded the image. Only then does it take the place of a registry's. */
   isOfOperator: z.boolean().optional(),
-  /** Makes the tree a pinned closure of Nix or Guix. A root of 0.6 takes it for an image, and so keeps it too. */
+  /** Makes the tree a pinned closure of Nix or Guix. */
   pin: PinnedPaths.optional(),
   /** Incremented each time the name points to a new tree. */
   version: z.int().min(1),

@@ -1,6 +1,5 @@
 /** Has the root resolve or pull an image, over any client of the API. */
 import type * as z from 'zod'
-import { hasCode, MeshError } from '../../base/errors.ts'
 import { hasRegistryHost } from './image-reference.ts'
 import { ImageView } from './images.ts'
 import { PullState, type ImagePullRequest, type PullProgress } from './image-pull.ts'
@@ -39,28 +38,19 @@ export async function obtainImage(
   return pullImage(imageApi, name, () => order)
 }
 
-/** Polls until the pull ends. Throws the pull's error, or MESH0121 if the root is too old to pull. */
+/** Polls until the pull ends. Throws the pull's error. */
 export async function pullImage(
   imageApi: ImageApiClient,
   reference: string,
   order: () => ImagePullRequest,
 ): Promise<ObtainedImage> {
   for (;;) {
-    const { image, progress, warnings } = await imageApi
-      .ask(PullState, pathOf('POST /api/images/{id}/pull', { id: reference }), order())
-      .catch((error: unknown) => {
-        // MESH0601 here means that the route is missing; a missing image has a different code.
-        throw hasCode(error, 'MESH0601') ? olderRoot(reference) : error
-      })
+    const { image, progress, warnings } = await imageApi.ask(
+      PullState,
+      pathOf('POST /api/images/{id}/pull', { id: reference }),
+      order(),
+    )
     if (image !== undefined) return { image, warnings }
     if (progress !== undefined) await imageApi.onProgress?.(progress)
   }
 }
-
-const olderRoot = (reference: string): MeshError =>
-  new MeshError('MESH0121', `the root runs an older version, which cannot pull ${reference}`, {
-    hints: [
-      'upgrade the root',
-      'or upload the image under a plain name: docker save IMAGE | mesh image put NAME -',
-    ],
-  })

@@ -19,7 +19,7 @@ import {
   type ExecutionPlatform,
   type ResolvedDerivation,
 } from './derivation.ts'
-import { withoutGuardVariables } from '../released/disguises.ts'
+import { withoutGuardVariables } from './field-guards.ts'
 import { OutputName, System, text, VariableName } from '../core/names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
 import { dependsOnSandbox, SANDBOX_REVISIONS, type SandboxRevision } from './sandbox-revision.ts'
@@ -210,3 +210,17 @@ export function findSandboxRevision(
     (one) => actionDigest(makeAction(resolved, place, EMPTY_DIGEST, one)) === digest,
   )
 }
+
+/** The variable that has a slot's terms, as JSON, in the slot's action. No derivation may set it. */
+export const SLOT_TERMS_VARIABLE = 'mesh_slot'
+
+export const slotTermsAsEnv = (terms: object): Record<string, string> => ({
+  [SLOT_TERMS_VARIABLE]: JSON.stringify(terms),
+})
+
+/** Returns the JSON of a slot's terms, or undefined if the action is that of a job. */
+export const findSlotTerms = ({
+  env,
+}: {
+  readonly env: Readonly<Record<string, string>>
+}): string | undefined => env[SLOT_TERMS_VARIABLE]

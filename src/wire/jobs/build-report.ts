@@ -43,7 +43,7 @@ const BuildTiming = z.object({
   compileMs: z.object({ remote: count, cached: count, local: count }),
   /** The number of compiles whose run time is unknown. The sums and `estimatedAloneMs` omit them. */
   untimed: count,
-  /** The elapsed time without mesh, with a job for each local CPU. Only older clients give a range. */
+  /** The elapsed time without mesh, with a job for each local CPU. Only old reports have a range. */
   estimatedAloneMs: z.object({ min: count, max: count }),
   estimatedWaitMs: BuildWaits.optional(),
   /** Set if other programs held this machine's CPUs, which makes the estimates worthless. */
@@ -67,7 +67,7 @@ export const BuildReport = z.object({
   unit: z.enum(['compile', 'action']).optional(),
   /** Compiles by where their result came from. Failed ones count only as failed. */
   counts: Counts,
-  /** The parts of `counts` that are runs of clang-tidy, and tests. Older roots drop them, and show those as compiles. */
+  /** The parts of `counts` that are runs of clang-tidy, and tests. */
   checks: Counts.optional(),
   tests: Counts.extend({
     /** The part of `failed` that ran on workers. */
@@ -79,7 +79,7 @@ export const BuildReport = z.object({
   local: ReasonCounts,
   /** The local compiles that the mesh should have run. All requests of one `build` report the same counts. */
   fallbacks: z.object({ build: Text, counts: FallbackCounts }).optional(),
-  /** The reasons why checkouts at other paths cannot share results. Older clients omit them, and older roots drop them. */
+  /** The reasons why checkouts at other paths cannot share results. */
   tied: ReasonCounts.optional(),
   /** The slowest compiles; `node` is null for the client's machine. */
   slowest: z
@@ -98,7 +98,7 @@ export const BuildReport = z.object({
     )
     .max(REPORT_SLOWEST_MAX)
     .optional(),
-  /** Older clients and Remote Execution API clients omit it, and older roots drop it. */
+  /** Clients of the Remote Execution API omit it. */
   timing: BuildTiming.optional(),
 })
 export type BuildReport = z.infer<typeof BuildReport>

@@ -46,7 +46,7 @@ const AS_IS = { resolve: same, copy: same }
 /** Each job in a slot may have its own value. */
 const PER_JOB: SlotRule = {}
 
-/** Released versions compute the kind of a slot too, so the rows with `shares` keep their order, and new ones come last. */
+/** Nodes of 0.7 compute the kind of a slot too, so the rows with `shares` keep their order, and new ones come last. */
 const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
   readonly [K in OtherName]: OtherField<K>
 } = {

@@ -144,7 +144,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     args: Args,
     env: Env,
     inputs,
-    /** Names of the inputs that the job runs without if their derivations fail. Older nodes drop it, and cancel the job. */
+    /** Names of the inputs that the job runs without if their derivations fail. */
     optional: z.array(InputName).max(INPUTS_MAX).optional(),
     outputs: z.array(OutputName).min(1).max(OUTPUTS_MAX),
     /** The system that the outputs run on. */
@@ -310,3 +310,7 @@ export function hostSystemsOf(derivation: {
   if (derivation.variants.length === 0) return [derivation.system]
   return [...new Set([derivation.system, ...derivation.variants.map((variant) => variant.host)])]
 }
+
+/** Returns the text for the summary of a request in which the derivation ran without this optional input. */
+export const missingInputNote = ({ env }: Derivation, input: string): string | undefined =>
+  env[`MESH_NOTE_WITHOUT_${input}`]

@@ -136,3 +136,19 @@ export function fingerprintOf(
   fingerprints.set(key, fingerprint)
   return fingerprint
 }
+
+/** A result has the digest of the host's files as a tool of this name. */
+const HOST_FILES_TOOL = '+host-files'
+
+export const joinHostFiles = (userland: Userland, hostFiles: Digest): Userland => ({
+  ...userland,
+  tools: { ...userland.tools, [HOST_FILES_TOOL]: hostFiles },
+})
+
+/** The inverse of `joinHostFiles`; undefined if the userland has no such digest. */
+export function splitHostFiles(
+  userland: Userland,
+): { readonly userland: Userland; readonly hostFiles: Digest } | undefined {
+  const { [HOST_FILES_TOOL]: hostFiles, ...tools } = userland.tools
+  return hostFiles ? { userland: { ...userland, tools }, hostFiles } : undefined
+}

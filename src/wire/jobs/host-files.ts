@@ -13,7 +13,7 @@ export const HostFilesWire = z.object({
   sinceWallMs: z.int().min(0).optional(),
   /** Whether a machine is scanning its files and will report their digest soon. */
   isScanning: z.boolean().optional(),
-  /** Whether the subtree also has workers that report no digest, such as older versions. */
+  /** Whether the subtree also has workers that report no digest, since they cannot watch their files. */
   isPartial: z.boolean().optional(),
 })
 export type HostFilesWire = z.infer<typeof HostFilesWire>

@@ -11,7 +11,7 @@ export const DECISION_CACHE_MS = 2_000
 /** Looks up objects by the hash part of their store paths. */
 export const NixHashQuery = z.object({
   hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_PER_QUERY_MAX),
-  /** The caller could not fetch the closures of these paths, so the root is to search for their files. 0.6 ignores it. */
+  /** The caller could not fetch the closures of these paths, so the root is to search for their files. */
   areLost: z.boolean().optional(),
 })
 export type NixHashQuery = z.infer<typeof NixHashQuery>
@@ -52,7 +52,7 @@ export const NixPathIndexEntry = PathDecision.partial({ content: true }).extend(
   users: z.array(z.string()).readonly().optional(),
 })
 
-/** Absent if the answer may lead to the wrong outputs of 0.5 or earlier, whose roots decide on no contents. */
+/** A node or client of 0.7 uses an answer only if it has this field. */
 const IsDecided = z.literal(true).optional()
 
 export const ObjectLocations = z.object({
@@ -81,7 +81,7 @@ export type ObjectLocations = z.infer<typeof ObjectLocations>
 /** Reports the objects that a client has uploaded to a node. */
 export const RegisterNixObjectsRequest = ObjectLocations.pick({ objects: true }).extend({
   node: PeerId,
-  /** Uploaded `.drv` files; separate from `objects`, where an older coordinator would mistake them for build logs. */
+  /** Uploaded `.drv` files. In `objects`, the path of a `.drv` file stands for its build log. */
   derivations: ObjectLocations.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
   discarded: NixPathQuery.shape.paths.optional(),
@@ -97,7 +97,7 @@ export const PathRefusal = z.object({
 })
 export type PathRefusal = z.infer<typeof PathRefusal>
 
-/** Lists the uploads that were discarded in favour of existing objects. Older coordinators list none. */
+/** Lists the uploads that were discarded in favour of existing objects. */
 export const RegisterNixObjectsResponse = z.object({
   discarded: NixPathQuery.shape.paths.default([]),
   /** Those of them that are false, or that the user may not supply. */
@@ -175,7 +175,7 @@ export type DropPathsRequest = z.infer<typeof DropPathsRequest>
 export const DroppedPaths = z.object({
   /** The named paths, the other outputs of their builds, and their dependents if that was asked for. */
   dropped: ListedPaths,
-  /** The paths that were made from those, and are still served. Roots of 0.6 leave out this field and the counts. */
+  /** The paths that were made from those, and are still served. */
   dependents: ListedPaths.optional(),
   droppedCount: z.int().optional(),
   dependentCount: z.int().optional(),

@@ -7,11 +7,10 @@ import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BlobRefJson, BlobRefWire, DigestBytes, DigestHex, type Digest } from '../core/digest.ts'
 import { AttemptId, NodeName, OutputName, PeerId, System } from '../core/names.ts'
-import { Isolation, userlandSchema } from './environment.ts'
+import { joinHostFiles, splitHostFiles, Isolation, userlandSchema } from './environment.ts'
 import { Signature, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
 import { checkExtensionsKnown, Extensions } from '../core/extensions.ts'
-import { joinHostFiles, splitHostFiles } from '../released/disguises.ts'
 
 const usage = {
   wallMs: z.int().min(0),
@@ -32,7 +31,7 @@ export const AttemptMeasurements = z.object({
   /** Size of the attempt's directories when it ended. */
   diskBytes: z.int().min(0),
   speed: z.number().optional(),
-  /** Set for a build with a range of CPUs, or with several compilers at once. Nodes up to 0.6 drop it. */
+  /** Set for a build with a range of CPUs, or with several compilers at once. */
   parallel: z
     .object({
       /** The job count of a builder that has read it once. */
@@ -74,7 +73,6 @@ const resultSchema = <
     builder: z.object({ peerId: PeerId, name: NodeName, system: System, isolation: Isolation }),
     /** End time in Unix milliseconds by the builder's clock; revocations are compared against it. */
     endedAtWallMs: z.int().min(0),
-    /** Nodes of 0.5 and earlier refuse a result with this field. */
     extensions: Extensions.optional(),
   })
 

@@ -46,3 +46,28 @@ export const dependsOnSandbox = ({
   args,
 }: Pick<Derivation, 'builder' | 'args'>): boolean =>
   builder !== NIX_STORE_BUILDER && !isCompile({ argv: [builder, ...args.slice(0, 3)], image: [] })
+
+/** A worker reports its sandbox's revision for images as a feature. */
+const SANDBOX_PREFIX = 'mesh-sandbox-'
+/** For derivations that change their image's files. Unlike the feature of a revision, later revisions keep it. */
+const WRITABLE_IMAGES_FEATURE = 'writable-images'
+
+/** Returns the features that match exactly this revision; none if it is unknown. */
+export const exactSandboxFeatures = (revision: SandboxRevision): string[] =>
+  revision === undefined ? [] : [`${SANDBOX_PREFIX}${revision}`]
+
+/** Returns the features that an image environment of this revision has. */
+export const sandboxFeaturesOf = (revision: number): string[] => [
+  ...exactSandboxFeatures(revision),
+  ...(revision >= 2 ? [WRITABLE_IMAGES_FEATURE] : []),
+]
+
+export const isSandboxFeature = (feature: string): boolean =>
+  feature.startsWith(SANDBOX_PREFIX) || feature === WRITABLE_IMAGES_FEATURE
+
+export const sandboxRevisionOf = ({
+  features,
+}: {
+  readonly features: readonly string[]
+}): SandboxRevision =>
+  SANDBOX_REVISIONS.find((one) => one !== undefined && features.includes(`${SANDBOX_PREFIX}${one}`))

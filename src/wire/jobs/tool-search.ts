@@ -1,9 +1,9 @@
 /**
  * Programs that are looked up in a derivation's own PATH.
  *
- * Messages and results list the programs of a host by bare name, and older nodes accept no other form. So a search has an
- * alias in that form, `NAME+HASH`. A worker that is sent the search reports its result under the alias. An older worker
- * reports the alias as missing, and the program that it has in /usr/bin under the name counts instead.
+ * Messages and results list the programs of a host by bare name. So a search has an
+ * alias in that form, `NAME+HASH`. A worker that is sent the search reports its result under the alias. If it
+ * reports the alias as missing, the program that it has in /usr/bin under the name counts instead.
  */
 import * as z from 'zod'
 import { sha256 } from '../core/digest.ts'

@@ -40,7 +40,6 @@ export const Certificate = z.object({
   tags: z.array(Tag).max(TAGS_MAX),
   notBeforeWallMs: WallMs,
   notAfterWallMs: WallMs,
-  /** Nodes of 0.5 and earlier refuse a certificate with this field. */
   extensions: Extensions.optional(),
 })
 export type Certificate = z.infer<typeof Certificate>

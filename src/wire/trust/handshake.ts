@@ -23,7 +23,7 @@ export const CLOCK_SKEW_MS_MAX = 5 * 60_000
 const who = {
   /** Range of supported protocol versions. */
   versions: z.object({ min: z.int().min(0), max: z.int().min(0) }),
-  /** Program version, for display. */
+  /** The version of the program, such as `0.7.0`. */
   program: text(64),
   wallMs: WallMs,
   /** Identifies the process run, to detect two machines that share a key. `place` is HOST:DIRECTORY, for display. */
@@ -62,7 +62,7 @@ export const Handshake = z.object({
   v: z.literal(1),
   ...who,
   join: JoinRequest.optional(),
-  /** Set if the certificate has expired. The response is then `renewed` or `refused`; up to 0.4, nodes ignore this. */
+  /** Set if the certificate has expired. The response is then `renewed` or `refused`. */
   renewal: RenewalProofBytes.optional(),
 })
 export type Handshake = z.infer<typeof Handshake>

@@ -73,8 +73,8 @@ export const MemberPattern = z
   .regex(/^[A-Za-z0-9_.*?-]{1,63}$/, 'expected the name of a member, with * for any text')
 
 /**
- * Members whose jobs must run in VMs; the newest applies. Separate from `Policy`, since older nodes drop statements
- * with unknown fields.
+ * Members whose jobs must run in VMs; the newest applies. It is separate from `Policy`, since a node drops a
+ * statement with an unknown field.
  */
 const VmPolicy = z.object({
   ...head,

@@ -1,4 +1,4 @@
-/** The loads that a worker reports for its builds, and the job counts that a lease allows. Nodes up to 0.6 drop both. */
+/** The loads that a worker reports for its builds, and the job counts that a lease allows. */
 import * as z from 'zod'
 
 const count = z.int().min(0)

@@ -62,7 +62,7 @@ export const WorkerResponse = z.discriminatedUnion('type', [
     /** Blobs of the outputs that stay on the worker. */
     omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),
     allowsWithdrawal: z.literal(true).optional(),
-    /** Equal for the processes that share the worker's CPUs. Workers of 0.4 omit it. */
+    /** Equal for the processes that share the worker's CPUs. */
     machine: z.string().max(64).optional(),
   }),
   z.object({ type: z.literal('bounced'), id, hasKeptBlobs: z.literal(true).optional() }),

@@ -61,7 +61,7 @@ export const VoteWire = z.object({
   outputs: z.record(OutputName, EntryWire).nullable(),
   error: text(1024).nullable(),
   log: BlobRefWire.nullable(),
-  /** When the result was accepted, or its time in the action cache. Older versions omit it. */
+  /** When the result was accepted, or its time in the action cache. Old journals lack it. */
   atWall: wallMs.optional(),
 })
 export type VoteWire = z.infer<typeof VoteWire>
@@ -90,7 +90,7 @@ export const RequestWire = z.object({
   knownFailuresMs: KnownFailuresMs.optional(),
   /** The open request that this part is added to. */
   partOf: RequestId.optional(),
-  /** Set if `graph` is a piece of a large one. Only for nodes with FEATURE_GRAPH_PIECES. */
+  /** Set if `graph` is a piece of a large one. */
   piece: GraphPiece.optional(),
   session: SessionId.optional(),
   sessionJobs: count.optional(),
@@ -103,8 +103,6 @@ export const RequestWire = z.object({
   submitted: z
     .object({ bytes: z.instanceof(Uint8Array), hasUnknownFields: z.boolean() })
     .optional(),
-  /** The request has changed on its way, and has only the fields that its signature still proves. */
-  isReduced: z.boolean().optional(),
 })
 export type RequestWire = z.infer<typeof RequestWire>
 
@@ -190,7 +188,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
   z.object({ type: z.literal('epoch'), epoch: count }),
   /** A request was accepted. If `part` (its first part's id) is set, it is open and takes more parts until closed. */
   z.object({ type: z.literal('accepted'), request: RequestWire, part: RequestId.optional() }),
-  /** The first piece of a large graph was accepted. Older versions do not open a journal with this record. */
+  /** The first piece of a large graph was accepted. */
   z.object({ type: z.literal('announced'), request: RequestWire }),
   /** The next piece of a large graph. */
   z.object({
@@ -202,7 +200,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
   /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
   z.object({
     type: z.literal('added'),
-    /** Makes this record a description and no part. A new type of record would keep a root of 0.1 from taking over. */
+    /** Makes this record a description and no part. */
     build: BuildDescription.optional(),
     /** With `build`: the client's last report, if the request had closed before it came. */
     report: BuildReport.optional(),
@@ -236,13 +234,13 @@ export const JournalRecord = z.discriminatedUnion('type', [
   /** The request may use any userland for `system` again, since none of its results used the one chosen earlier. */
   z.object({ type: z.literal('unbound'), request: RequestId, system: System }),
   Joined,
-  /** The same without optional inputs that failed. Older versions cannot resolve that, and do not open the journal. */
+  /** The same without optional inputs that failed. */
   Joined.extend({ type: z.literal('joined-incomplete') }),
   z.object({
     type: z.literal('granted'),
     job: JobId,
     attempt: AttemptId,
-    /** Set if this record creates a slot, for jobs like the given one. Older versions skip the record. */
+    /** Set if this record creates a slot, for jobs like the given one. */
     slotFor: JobId.optional(),
     /** The attempt ran in this slot, and has no lease of its own. */
     inSlot: AttemptId.optional(),
@@ -284,7 +282,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     exitCode: z.int().min(0).max(255).nullable(),
     /** The node that ran the attempt, if not the one it was granted to. */
     runner: NodeRef.optional(),
-    /** Why the attempt was lost. Older versions omit it. */
+    /** Why the attempt was lost. Old journals lack it. */
     cause: AttemptLossCause.optional(),
     measured: AttemptMeasurements.optional(),
     /** The coordinator's estimate of the machine's speed. */
@@ -309,14 +307,14 @@ export const JournalRecord = z.discriminatedUnion('type', [
     estimates: z
       .array(z.tuple([text(200), z.array(OutcomeWire).max(RUNS_PER_ESTIMATE_MAX)]))
       .max(STATISTICS_PER_RECORD_MAX),
-    /** The package history. Versions up to 0.6 drop it. */
+    /** The package history. */
     packages: z
       .array(z.tuple([text(200), PackageRuns]))
       .max(STATISTICS_PER_RECORD_MAX)
       .optional(),
     /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
-    /** Decisions about Nix store paths, new ones or a snapshot. A new type of record would keep a root of 0.5 from taking over. */
+    /** Decisions about Nix store paths, new ones or a snapshot. */
     paths: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).optional(),
     atWall: wallMs,
   }),
@@ -335,7 +333,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     store: NodeRef.optional(),
     /** Number of nodes that produced these same outputs, if the job was verified. */
     agreed: z.int().min(1).max(VERIFICATION_BUILDS_MAX).optional(),
-    /** Builder and build time. Older versions omit it. */
+    /** Builder and build time. Old journals lack it. */
     built: BuildProvenance.optional(),
     /** The other builders that agreed. */
     builtToo: z.array(BuildProvenance).max(VERIFICATION_BUILDS_MAX).optional(),

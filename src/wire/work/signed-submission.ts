@@ -16,14 +16,9 @@ const UNSIGNED = {
   submittedAtWall: true,
   proof: true,
 } as const
-/** The fields that a node sets for itself, and never takes from another. */
-const LOCAL = { submitted: true, isReduced: true } as const
 
-const Submitted = RequestWire.omit({ ...UNSIGNED, ...LOCAL, audits: true })
+const Submitted = RequestWire.omit({ ...UNSIGNED, submitted: true, audits: true })
 export type Submitted = z.infer<typeof Submitted>
-
-/** A request as a node of 0.5 or earlier sends and takes it. */
-export const ParsedSubmission = RequestWire.omit(LOCAL)
 
 export const SignedSubmission = RequestWire.pick(UNSIGNED).extend({
   bytes: z.instanceof(Uint8Array),

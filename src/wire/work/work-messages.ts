@@ -17,7 +17,7 @@ import {
   UserlandWire,
 } from '../jobs/environment.ts'
 import { BytesMoved, NodeRef, PhaseDurations } from './journal-records.ts'
-import { ParsedSubmission, SignedSubmission } from './signed-submission.ts'
+import { SignedSubmission } from './signed-submission.ts'
 import {
   AttemptId,
   CredentialName,
@@ -53,32 +53,21 @@ export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
 export const LOG_PROTOCOL = '/mesh/log/1'
 export const CACHE_PROTOCOL = '/mesh/cache/1'
-/** Supported protocol versions, exchanged in the handshake. */
-export const WORK_VERSION = { min: 1, max: 1 } as const
-/** Feature flag: the node handles requests for access tokens. */
-export const FEATURE_ACCESS_TOKENS = 'token'
-/** Feature flag: the node accepts announcements of which blobs a child has. */
-export const FEATURE_BLOB_ANNOUNCEMENTS = 'announce'
-/** Feature flag: the node can check blobs, and protect them from eviction, on request. */
-export const FEATURE_BLOB_RETENTION = 'keep'
-/** Feature flag: the node can relay leases, and understands the messages about subtrees. */
-export const FEATURE_LEASE_RELAYING = 'tree'
-/** Feature flag: the node understands the outcome `refused`. */
-export const FEATURE_JOB_REFUSAL = 'refuse'
-/** Feature flag: the node keeps images for its parent on request. */
-export const FEATURE_IMAGES = 'images'
-/** Feature flag: the node understands `vm` in environments. */
-export const FEATURE_VM = 'vm'
-/** Feature flag: the node asks blob holders that it cannot dial to dial back. */
-export const FEATURE_DIAL_BACK = 'call-back'
-/** Feature flag: the node takes a large graph in pieces. */
-export const FEATURE_GRAPH_PIECES = 'pieces'
-/** Feature flag: the node's worker serves slots. */
-export const FEATURE_SLOTS = 'slots'
-/** Feature flag: the node says on request which blobs it and its descendants announce. */
-export const FEATURE_BLOB_SEARCH = 'search'
-/** Feature flag: the node forwards the signed bytes of a request, and keeps extensions. */
-export const FEATURE_EXTENSIONS = 'extensions'
+/** A node of 0.7 uses these abilities of a peer only if its hello lists them. Every node has them all. */
+export const LINK_FEATURES = [
+  'token',
+  'pieces',
+  'announce',
+  'keep',
+  'tree',
+  'refuse',
+  'images',
+  'vm',
+  'call-back',
+  'slots',
+  'search',
+  'extensions',
+]
 
 /** Lease duration from the last exchange, measured on each side's monotonic clock. */
 export const LEASE_MS = 20_000
@@ -143,7 +132,7 @@ export const RequirementWire = z.object({
   users: JobUsers.optional(),
   features: z.array(Feature).max(64),
   tools: z.array(ToolName).max(257),
-  /** Programs that the node must have; left out if there are none, and ignored by older versions. */
+  /** Programs that the node must have; left out if there are none. */
   programs: z.array(ToolName).max(REQUIRED_PROGRAMS_MAX).optional(),
   cpusMin: count,
   cpusMax: count,
@@ -167,7 +156,7 @@ export type RequirementWire = z.infer<typeof RequirementWire>
 const LeaseTerms = z.object({
   /** System of the environment that the action is for. */
   host: System,
-  /** The machine's native system, which differs from `host` under emulation. Older versions omit it: any machine. */
+  /** The machine's native system, which differs from `host` under emulation. */
   machine: System.optional(),
   features: z.array(Feature).max(64),
   cpusMin: count,
@@ -219,7 +208,7 @@ export const Lease = z.object({
   /** The URLs to download; only for `builtin:fetch`. */
   urls: z.array(text(4096)).max(16),
   terms: LeaseTerms.optional(),
-  /** Whether to label the result with a digest of the host's files; older versions cannot use such a result. */
+  /** Whether to label the result with a digest of the host's files. */
   wantsHostFiles: z.boolean().optional(),
   /** Trace context passed to the build, if the user supplied one. */
   traceparent: Traceparent.optional(),
@@ -271,7 +260,6 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
       'MESH0406',
       'MESH0407',
       'MESH0408',
-      // Used only for VM jobs, so older nodes, which do not know this code, never receive it.
       'MESH0409',
     ]),
     message: text(4096),
@@ -279,7 +267,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     /** For MESH0402, one of these two has the limit and its value; see `findReachedLimit`. */
     limit: z.object({ name: z.enum(['timeout', 'silent', 'log']), value: count }).optional(),
     exceeded: z.object({ name: z.enum(['output', 'disk', 'processes']), value: count }).optional(),
-    /** For MESH0406, whether the builder does not exist. Nodes of 0.6 and earlier leave it out. */
+    /** For MESH0406, whether the builder does not exist. */
     isBuilderAbsent: z.boolean().optional(),
     log: BlobRefWire.nullable(),
     logTail: text(16 * 1024),
@@ -309,7 +297,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     isHandedBack: z.boolean().optional(),
     log: BlobRefWire.optional(),
   }),
-  /** The node's own check refused the job before it started. Requires FEATURE_JOB_REFUSAL. */
+  /** The node's own check refused the job before it started. */
   z.object({
     kind: z.literal('refused'),
     /** Extent of the refusal: this job, all jobs with its derivation's name, or all jobs. */
@@ -317,7 +305,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     reason: text(1024),
     forMs: z.int().min(0).max(REFUSAL_MS_MAX),
   }),
-  /** A relay had no free capacity after all, and returns the job unstarted. Requires FEATURE_LEASE_RELAYING. */
+  /** A relay had no free capacity after all, and returns the job unstarted. */
   z.object({ kind: z.literal('returned'), message: text(4096) }),
 ])
 export type AttemptOutcome = z.infer<typeof AttemptOutcome>
@@ -369,7 +357,7 @@ const Hello = z.object({
   boot: text(64),
   /** The sender's epoch; 0 if it grants no leases. */
   epoch: count,
-  /** How long the process has been running; left out by older versions. */
+  /** How long the process has been running. */
   upMs: count.optional(),
 })
 
@@ -377,7 +365,7 @@ const Hello = z.object({
 const SubtreeCapacity = z.object({
   /** Total number of jobs that could start now. */
   slots: count,
-  /** Set if all workers of the subtree are full, drained or in quarantine. Relays of 0.4 omit it. */
+  /** Set if all workers of the subtree are full, drained or in quarantine. */
   isUnavailable: z.boolean().optional(),
   /** CPU totals of the subtree, for display. */
   cpus: z.object({ total: count, busy: count }),
@@ -422,15 +410,13 @@ const Sync = z.object({
   capacity: Resources,
   running: z.array(RunningAttempt).max(RUNNING_ATTEMPTS_MAX),
   finished: z.array(FinishedAttempt).max(RUNNING_ATTEMPTS_MAX),
-  /** Set if the sender represents a subtree, in which case `capacity` is only for display. Requires FEATURE_LEASE_RELAYING. */
+  /** Set if the sender represents a subtree, in which case `capacity` is only for display. */
   bundle: SubtreeCapacity.optional(),
-  /** Whether some worker below the sender serves no slots. Requires FEATURE_SLOTS. */
-  lacksSlots: z.boolean().optional(),
-  /** Environments and largest capacity of offline descendants that may return. Requires FEATURE_LEASE_RELAYING. */
+  /** Environments and largest capacity of offline descendants that may return. */
   away: z
     .object({ environments: z.array(EnvironmentWire).max(64), capacity: Resources })
     .optional(),
-  /** Maximum time until the sender knows all attempts running in its subtree. Requires FEATURE_LEASE_RELAYING. */
+  /** Maximum time until the sender knows all attempts running in its subtree. */
   recoveringMs: count.optional(),
   /** Self-measured CPU speed; 1 is the reference machine. */
   speed: z.number().optional(),
@@ -442,7 +428,7 @@ const Sync = z.object({
   policy: SharingPolicyWire.optional(),
   /** Machine properties for display; omitted once the receiver has them. */
   facts: z.array(MachineFact).max(FACTS_MAX).optional(),
-  /** Digests of the host files that builds can read; omitted by older versions, or if they cannot be watched. */
+  /** Digests of the host files that builds can read; omitted if they cannot be watched. */
   hostFiles: HostFilesWire.optional(),
 })
 export type SyncMessage = z.infer<typeof Sync>
@@ -463,12 +449,12 @@ const Desired = z.object({
   tools: z.array(ToolName).max(TOOLS_TO_HASH_MAX),
   /** For each `NAME+HASH` entry in `tools`, the program and the PATH in which to look it up. */
   searches: z.array(ToolSearch).max(TOOLS_TO_HASH_MAX).optional(),
-  /** Requirement classes with jobs waiting at or above the sender. Requires FEATURE_LEASE_RELAYING. */
+  /** Requirement classes with jobs waiting at or above the sender. */
   classes: z
     .array(z.object({ key: text(64), requirement: RequirementWire }))
     .max(ANNOUNCED_JOB_CLASSES_MAX)
     .optional(),
-  /** The path from the sender up to the root. Requires FEATURE_LEASE_RELAYING. */
+  /** The path from the sender up to the root. */
   ancestors: z.array(NodeRef).max(ANCESTORS_MAX).optional(),
   /** Drains that the receiver, or a node below it, may match. */
   drains: z.array(DrainWire).max(DRAINS_MAX).optional(),
@@ -485,7 +471,7 @@ const Desired = z.object({
     .optional(),
   /**
    * Attempts in the subtree that get priority for their machine's CPUs, by manual override or because they hold up
-   * their request. Requires FEATURE_LEASE_RELAYING.
+   * their request.
    */
   claims: z
     .array(
@@ -506,7 +492,7 @@ const KeptEntryWire = z.object({
   digest: DigestBytes,
   size: Size,
   kind: z.enum(['file', 'dir']),
-  /** No unfinished work needs the entry. Nodes before 0.5 ignore this, and always keep it. */
+  /** No unfinished work needs the entry. */
   isOptional: z.boolean().optional(),
   /** A `BlobHolder`, for `mesh du`. An absent or unknown one counts as `requests`. */
   holder: text(32).optional(),
@@ -546,14 +532,14 @@ export const LocateBlobsRequest = z.object({
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
   /** Instead of locating blobs, requests the peer records (names and addresses) of these nodes, if connected. */
   records: z.array(PeerId).max(256).optional(),
-  /** The caller is about to give up on `refs`, so ask the connected nodes first. Older nodes ignore this. */
+  /** The caller is about to give up on `refs`, so ask the connected nodes first. */
   isSearch: z.boolean().optional(),
   /**
    * The caller is about to evict, so send it `keep` before the response. `isShort` means that eviction will not free
-   * enough, so the root should also unpin a pulled image. The name means retainers. Older nodes ignore this.
+   * enough, so the root should also unpin a pulled image. The name means retainers.
    */
   syncLeases: z.object({ isShort: z.boolean() }).optional(),
-  /** Blobs that their holders should retain. Older nodes ignore this. */
+  /** Blobs that their holders should retain. */
   promised: PromisedEntries.optional(),
 })
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
@@ -580,18 +566,12 @@ export type OptionalWrite = z.infer<typeof OptionalWrite>
 
 /** Calls that a node makes to its parent or to a child. A feature in parentheses must be supported by the receiver. */
 export const NodeRpcCall = z.discriminatedUnion('method', [
-  /** To the parent (FEATURE_EXTENSIONS): hands a request to the coordinator. Returns `SubmitResponse`. */
+  /** To the parent: hands a request to the coordinator. Returns `SubmitResponse`. */
   z.object({
     method: z.literal('submitSigned'),
     submission: SignedSubmission,
     /** Number of nodes that have forwarded the call. */
     hops: z.int().min(0).max(64),
-  }),
-  /** The same from or to a node of 0.5 or earlier. */
-  z.object({
-    method: z.literal('submit'),
-    request: ParsedSubmission,
-    hops: z.int().min(0).max(64).optional(),
   }),
   /** To the parent: forwards a user's signed API call to the coordinator. Returns `ApiResponse`. */
   z.object({
@@ -606,7 +586,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
   z.object({
     method: z.literal('events'),
     request: text(64),
-    /** Allows omitting job events. Older coordinators send them anyway. */
+    /** Allows omitting job events. */
     isBrief: z.boolean().optional(),
     /** The user's signature on the equivalent GET request. */
     proof: CallerProofBytes,
@@ -615,11 +595,11 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
   /** To the parent: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
   LocateBlobsRequest.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
   /**
-   * To the parent (FEATURE_BLOB_ANNOUNCEMENTS): announces the blobs of the caller or a descendant. Returns
+   * To the parent: announces the blobs of the caller or a descendant. Returns
    * `BlobAnnouncementAck`.
    */
   BlobAnnouncement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
-  /** To a child (FEATURE_BLOB_SEARCH): asks which nodes of its subtree announce the blobs. Returns `BlobHolders`. */
+  /** To a child: asks which nodes of its subtree announce the blobs. Returns `BlobHolders`. */
   BlobSearch.extend({ method: z.literal('search') }),
   /** To a child: reports that watched blobs have become available. Returns `CallStatus`. */
   z.object({
@@ -627,7 +607,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
   }),
   /**
-   * To the parent (FEATURE_ACCESS_TOKENS): requests an access token for the caller or a descendant that it vouches for.
+   * To the parent: requests an access token for the caller or a descendant that it vouches for.
    * Returns `AccessTokenResponse`.
    */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
@@ -649,12 +629,12 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     from: z.int().min(0).max(CA_STATEMENTS_MAX).default(0),
   }),
   /**
-   * To the parent (FEATURE_LEASE_RELAYING): looks up jobs in the ancestors' action cache. Returns
+   * To the parent: looks up jobs in the ancestors' action cache. Returns
    * `CachedResultsResponse`.
    */
   z.object({ method: z.literal('results'), keys: z.array(DigestBytes).max(RESULT_KEYS_MAX) }),
   /**
-   * To the parent (FEATURE_LEASE_RELAYING): offers results that the sender or a descendant coordinated. Returns
+   * To the parent: offers results that the sender or a descendant coordinated. Returns
    * `CallStatus`.
    */
   z.object({
@@ -662,7 +642,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     results: z.array(SignedResult).max(OFFERED_RESULTS_MAX),
   }),
   /**
-   * To the parent (FEATURE_LEASE_RELAYING): updates the list of the sender's descendants; `isWhole` resets it. Returns
+   * To the parent: updates the list of the sender's descendants; `isWhole` resets it. Returns
    * `CallStatus`.
    */
   z.object({
@@ -673,7 +653,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     /** The nodes in `gone` that were removed for good: stopped ephemeral nodes. */
     forgotten: z.array(PeerId).max(DESCENDANTS_PER_CALL_MAX).optional(),
   }),
-  /** To a child (FEATURE_LEASE_RELAYING): forwards a dag-cbor call to a descendant, and returns its response. */
+  /** To a child: forwards a dag-cbor call to a descendant, and returns its response. */
   z.object({
     method: z.literal('down'),
     to: PeerId,
@@ -688,7 +668,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
   z.object({ method: z.literal('roots'), list: RootList }),
   /** The root's call about a stopping node's data, wrapped in a `down` call. Returns `HandOverResponse`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
-  /** To a child (FEATURE_LEASE_RELAYING): an API query about the receiver's subtree. Returns `ApiResponse`. */
+  /** To a child: an API query about the receiver's subtree. Returns `ApiResponse`. */
   z.object({
     method: z.literal('survey'),
     path: text(4096),
@@ -701,7 +681,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     method: z.literal('pull'),
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
-    /** Set for a prefetch or a further copy, which must not evict much. 0.6 ignores it. */
+    /** Set for a prefetch or a further copy, which must not evict much. */
     optional: OptionalWrite.optional(),
   }),
   /**
@@ -710,17 +690,17 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
    */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
   /**
-   * To a child (FEATURE_BLOB_RETENTION): asks which entries the node has complete and intact. Returns
+   * To a child: asks which entries the node has complete and intact. Returns
    * `CheckEntriesResponse`.
    */
   z.object({
     method: z.literal('check'),
     entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX),
-    /** Also asks for the `sizes` of this blob. Nodes of 0.6 ignore it. */
+    /** Also asks for the `sizes` of this blob. */
     sizeOf: DigestBytes.optional(),
   }),
   /**
-   * To a child (FEATURE_BLOB_RETENTION): updates and renews the caller's set of blobs protected from eviction. Returns
+   * To a child: updates and renews the caller's set of blobs protected from eviction. Returns
    * `CallStatus`, with `ok` false if the set does not match `base`.
    */
   z.object({
@@ -730,7 +710,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     add: z.array(KeptEntryWire).max(RETENTION_CHANGES_MAX),
     remove: z.array(DigestBytes).max(RETENTION_CHANGES_MAX),
   }),
-  /** To a child (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
+  /** To a child: replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
   z.object({
     method: z.literal('images'),
     owner: PeerId,
@@ -754,7 +734,7 @@ export const REQUEST_VIEW_CHARS_MAX = 1024 * 1024
 export const SubmitResponse = z.object({
   name: NodeName,
   peerId: PeerId,
-  /** The request's API view. If it is omitted (too long, or an older version), the caller fetches it. */
+  /** The request's API view. If it is too long, the caller fetches it. */
   request: text(REQUEST_VIEW_CHARS_MAX).optional(),
 })
 export type SubmitResponse = z.infer<typeof SubmitResponse>
@@ -812,7 +792,7 @@ export const CallStatus = z.object({
   ok: z.boolean(),
   bytes: Size,
   message: text(4096),
-  /** Whether a transfer has failed with MESH0503. 0.6 omits it. */
+  /** Whether a transfer has failed with MESH0503. */
   lacksSpace: z.boolean().optional(),
 })
 export type CallStatus = z.infer<typeof CallStatus>

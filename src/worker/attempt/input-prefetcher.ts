@@ -3,10 +3,9 @@
  * for the attempt to report.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { decodeAction, type Action } from '../../wire/jobs/action.ts'
+import { findSlotTerms, decodeAction, type Action } from '../../wire/jobs/action.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import { findSlotTerms } from '../../wire/released/disguises.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'

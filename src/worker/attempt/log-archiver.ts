@@ -34,7 +34,7 @@ export interface LogArchiverDeps {
   readonly log: Logger
   readonly store: BlobStore
   readonly records?: AttemptRecords
-  /** Tells the blob index about a tree. Resolves when older nodes can find it too, or after a short timeout. */
+  /** Tells the blob index about a tree. Resolves when the index has it, or after a short timeout. */
   readonly announce?: (tree: BlobRef) => Promise<void>
 }
 

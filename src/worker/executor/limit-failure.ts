@@ -2,7 +2,7 @@
 import { formatSize } from '../../base/units.ts'
 import type { Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd } from './executor-protocol.ts'
-import { limitAsFields, type LimitFields } from '../../wire/released/disguises.ts'
+import { limitAsFields, type LimitFields } from '../../wire/jobs/reached-limit.ts'
 
 /** The exceeded limit, with a `message` that is shown after the build's name. */
 interface LimitFailure extends LimitFields {

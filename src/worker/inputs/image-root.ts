@@ -3,7 +3,7 @@
  * the host, so a machine that can execute a system's programs can run any image of that system.
  */
 import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
-import { NIX_REVISION_FEATURE } from '../../wire/released/disguises.ts'
+import { NIX_REVISION_FEATURE } from '../../wire/jobs/nix-revision.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'

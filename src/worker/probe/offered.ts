@@ -12,8 +12,7 @@ import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import type { BuildCapabilities } from './machine-facts.ts'
 import type { RunnableSystem } from './systems.ts'
 import { vmEnvironments, type GuestVmSupport } from './vm-offer.ts'
-import { IMAGE_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
-import { sandboxFeaturesOf } from '../../wire/released/disguises.ts'
+import { sandboxFeaturesOf, IMAGE_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 import { offeredExtensionFeatures } from '../../wire/jobs/job-extensions.ts'
 
 /** The relevant settings of the configuration's [worker] section. */

@@ -1,6 +1,6 @@
 /** Converts a worker's VM support to environments and display text. Pure. */
 import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
-import { NIX_REVISION_FEATURE } from '../../wire/released/disguises.ts'
+import { NIX_REVISION_FEATURE } from '../../wire/jobs/nix-revision.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 

@@ -2,6 +2,7 @@
 import { derivedId } from '../../base/random.ts'
 import { ACTION_INLINE_BYTES_MAX } from '../../wire/jobs/action-limits.ts'
 import {
+  findSlotTerms,
   encodeAction,
   inputEntriesOfAction,
   makeAction,
@@ -13,7 +14,6 @@ import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
-import { findSlotTerms } from '../../wire/released/disguises.ts'
 import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
@@ -48,7 +48,7 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
     const action = decode(lease)
     const { vm, fingerprint } = action
     const json = findSlotTerms(action)
-    // An older root lets users set the variable that marks a slot. Ignore it for VM jobs, which could escape their VM.
+    // A slot has neither a VM nor secrets. If a job with a VM were taken for one, it could escape that VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
     const sandbox = sandboxOfAction(action, lease.host ?? action.system)
     return { lease, fingerprint, sandbox, terms: SlotLeaseTerms.parse(JSON.parse(json)) }

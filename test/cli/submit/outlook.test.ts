@@ -64,11 +64,3 @@ test('submit: only the first few unsatisfiable derivations are listed', async ()
   assert.equal(stderr.match(/cannot start anywhere/g)?.length, 5)
   assert.match(stderr, /the same applies to 35 more; to fail at once: mesh submit --no-wait/)
 })
-
-test('submit: an older daemon that cannot predict unsatisfiable jobs causes no error', async () => {
-  await using daemon = await FakeDaemon.start()
-  using work = place()
-  const { code, stderr } = await work.mesh('submit', '-d', 'a.mesh.toml', '--socket', daemon.socket)
-  assert.equal(code, 0)
-  assert.doesNotMatch(stderr, /cannot start anywhere|error/)
-})

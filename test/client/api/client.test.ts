@@ -185,18 +185,6 @@ test('client: complete uploads share one connection', async (t) => {
   assert.equal(sockets.size, 1)
 })
 
-test('client: an older daemon without resumable uploads gets the whole blob', async (t) => {
-  const { client } = await clientOf(t, async (request, response) => {
-    const bytes = await bytesOf(request)
-    if (sha256(bytes) === REF.digest) response.end('{"stored":1}')
-    else
-      response
-        .writeHead(502)
-        .end(JSON.stringify({ title: '', status: 502, code: 'MESH0502', detail: '', hints: [] }))
-  })
-  await uploadBlob(client, REF, open)
-})
-
 test('client: a slow submission prints a notice and eventually times out', async (t) => {
   const asked = Promise.withResolvers<string>()
   const { client, clock } = await clientOf(t, ({ url }) => asked.resolve(url ?? ''))

@@ -9,7 +9,7 @@ import { test } from 'node:test'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-compile-limiter.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from '../../e2e/compiles.ts'
 import { Checkout, manifest } from '../../e2e/crates.ts'
-import { releasedPrograms, SUPPORTED_RELEASES } from '../../compat/released.ts'
+import { releasedPrograms } from '../../compat/released.ts'
 import { lacks, NEWER_RUST } from '../../support/needs.ts'
 import { PROGRAMS } from '../../support/programs.ts'
 import { warmPidsIn, withWarmProcess } from '../../support/warm-process.ts'
@@ -282,20 +282,19 @@ test(
   },
 )
 
-for (const release of SUPPORTED_RELEASES)
-  test(
-    `with: a cmake build directory of ${release} keeps its settings @tools`,
-    needs('cmake'),
-    async () => {
-      using place = new Workplace(LOCAL)
-      using _ = withWarmProcess(place)
-      writePreset(place)
-      await keepsCache(
-        place,
-        `${await releasedPrograms(release)}/mesh with -- cmake --preset dev`,
-        'mesh with -- cmake --preset dev',
-        'rm -r .cache; touch CMakeLists.txt; mesh make -C out/dev && out/dev/p',
-      )
-      assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 1 })
-    },
-  )
+test(
+  'with: a cmake build directory of the last release keeps its settings @tools',
+  needs('cmake'),
+  async () => {
+    using place = new Workplace(LOCAL)
+    using _ = withWarmProcess(place)
+    writePreset(place)
+    await keepsCache(
+      place,
+      `${await releasedPrograms()}/mesh with -- cmake --preset dev`,
+      'mesh with -- cmake --preset dev',
+      'rm -r .cache; touch CMakeLists.txt; mesh make -C out/dev && out/dev/p',
+    )
+    assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 1 })
+  },
+)

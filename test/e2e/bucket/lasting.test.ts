@@ -5,7 +5,6 @@ import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cidOf, sha256 } from '../../../src/wire/core/digest.ts'
-import { olderPrograms } from '../../compat/released.ts'
 import { lacks } from '../../support/needs.ts'
 import { isPresigned, keysIn, startS3Server } from '../../support/s3-server.ts'
 import { CacheClient, makeToken, order, untilReplicas } from '../caches/cache-client.ts'
@@ -119,10 +118,6 @@ test(
       bucket.fault = isPresigned
       assert((await download('unanswered')) > 0)
       bucket.fault = undefined
-    })
-
-    await t.test('an older node reads through the store node', async () => {
-      assert.equal(await download('released', { programs: await olderPrograms() }), 0)
     })
 
     await t.test(

@@ -1,7 +1,7 @@
 /** Store nodes that share a bucket: different quotas, unpins, an archived object, and a fast turnover. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { RELEASE_0_1, releasedPrograms } from '../../compat/released.ts'
+import { releasedPrograms } from '../../compat/released.ts'
 import { lacks } from '../../support/needs.ts'
 import { keysIn, startS3Server } from '../../support/s3-server.ts'
 import { send } from '../caches/cache-client.ts'
@@ -111,7 +111,7 @@ test(
       'a node of an older release can read a bucket that contains tombstones',
       async () => {
         const released = await start('released', '2M', {
-          programs: await releasedPrograms(RELEASE_0_1),
+          programs: await releasedPrograms(),
         })
         assert.match(await succeed(mesh.desk(released), 'pin'), /again/)
       },

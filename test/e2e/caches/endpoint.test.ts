@@ -11,7 +11,7 @@ import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { CreateBearerTokenResponse } from '../../../src/wire/api/members.ts'
-import { olderPrograms } from '../../compat/released.ts'
+import { releasedPrograms } from '../../compat/released.ts'
 import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { lacks } from '../../support/needs.ts'
 import { certify } from '../../support/test-authority.ts'
@@ -143,7 +143,7 @@ test(
     await t.test(
       'a worker of an older release fetches inputs by its pinned certificate',
       async () => {
-        const programs = await olderPrograms()
+        const programs = await releasedPrograms()
         await mesh.start({
           name: 'old',
           role: 'worker',

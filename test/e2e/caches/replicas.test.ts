@@ -5,7 +5,6 @@ import { rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { CacheChangeResponse } from '../../../src/wire/caches/caches.ts'
-import { olderPrograms } from '../../compat/released.ts'
 import { joinRoot } from '../join-root.ts'
 import { freePort, mountTmpfs, openMesh, tcp, until } from '../meshes.ts'
 import { CacheClient, makeToken, order, untilCache, untilReplicas } from './cache-client.ts'
@@ -228,34 +227,5 @@ test(
     rmSync(join(directory, 'filler'))
     await until('room', async () => (await client.put('after', LARGE)) === 200 || undefined)
     assert.equal(await client.get('after'), LARGE)
-  },
-)
-
-test(
-  'caches: lookups work through an older relay, and miss under an older root',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const programs = await olderPrograms()
-    const [root, oldRoot] = await Promise.all([
-      mesh.start({ name: 'root', role: 'root' }),
-      mesh.start({ name: 'old-root', role: 'root', programs }),
-    ])
-    const relay = await mesh.start({
-      name: 'relay',
-      role: 'relay,store',
-      parents: [root],
-      programs,
-    })
-    const [a, below] = await Promise.all([
-      mesh.start({ name: 'a', role: 'store', parents: [relay] }),
-      mesh.start({ name: 'below', role: 'store', parents: [oldRoot] }),
-    ])
-    await order(root, 'caches/main', {})
-    await untilReplicas(root, 'a')
-    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
-    const client = new CacheClient(a.file.http, { token })
-    assert.deepEqual([await client.put('k', 'v'), await client.get('k')], [200, 'v'])
-    assert.equal(await new CacheClient(below.file.http).get('k'), 404)
   },
 )

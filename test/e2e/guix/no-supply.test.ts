@@ -51,7 +51,7 @@ test(
       assert.equal(code, 0, stderr)
       assert.match(
         stderr,
-        /not offloading: you may not supply store paths, which needs a newer hook/,
+        /not offloading: this hook is of mesh 0\.6 or earlier, and its node has \d/,
       )
     })
   },

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { lastJson, run } from '../../../scripts/cluster.ts'
 import { RequestView, Status } from '../../../src/wire/api/api.ts'
 import { Workplace } from '../../cli/mesh-process.ts'
-import { olderPrograms } from '../../compat/released.ts'
+import { releasedPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
@@ -232,7 +232,7 @@ test('roots: a mesh keeps working after its leading root fails', options, async 
         name: 'old',
         cpus: 1,
         listen: 'none',
-        programs: await olderPrograms(),
+        programs: await releasedPrograms(),
       })
       assert.equal(
         (await run(MESH_NODE, ['authority', 'rotate', '--data', leader.directory])).code,

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
 import { Workplace } from '../../cli/mesh-process.ts'
-import { olderPrograms } from '../../compat/released.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
 import { startS3Server } from '../../support/s3-server.ts'
@@ -130,10 +129,3 @@ test(
       assert.equal(problem(await next.mesh(verb, '--json', request)).code, 'MESH0603')
   },
 )
-
-test('VM policy: a node that cannot enforce it is reported', { timeout }, async (t) => {
-  await using mesh = await openMesh(t)
-  const root = await mesh.start({ name: 'root', role: 'root', args: ['--vm-member', 'pr-*'] })
-  await mesh.start({ name: 'old', role: 'relay', parents: [root], programs: await olderPrograms() })
-  await untilProblem(mesh.desk(root), /^the VM policy is not enforced at or below old /)
-})

@@ -1,10 +1,9 @@
 /** Tests that the action cache survives a leader change, fail-over and restore. Random outputs reveal rebuilds. */
 import assert from 'node:assert/strict'
-import { existsSync, rmSync } from 'node:fs'
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
-import { RELEASE_0_1, releasedPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
@@ -12,7 +11,7 @@ import { startS3Server } from '../../support/s3-server.ts'
 import { throwAway, untilSaved } from '../bucket/bucket-mesh.ts'
 import { lastBuild, outcomesOf, succeeds } from '../compiles.ts'
 import { joinRoot } from '../join-root.ts'
-import { freePort, openMesh, tcp, until, type Desk } from '../meshes.ts'
+import { openMesh, until, type Desk } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
 
 const draw = (desk: Desk, name: string, ...flags: string[]) =>
@@ -112,38 +111,5 @@ test(
     assert.deepEqual(await compile(desk, 'int a = 1;'), built)
     assert.deepEqual(outcomesOf(await lastBuild(desk)), { remoteHit: 1 })
     assert.notEqual((await compile(desk, 'int a = 2;')).stdout, built.stdout)
-  },
-)
-
-test(
-  'results: the action cache of a previous release is migrated, and replicated to a keeper that is upgraded later',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const released = { programs: await releasedPrograms(RELEASE_0_1) }
-    const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }
-    let root = await mesh.start({ ...ofRoot, ...released })
-    // The result is a hit only while its worker has the old sandbox.
-    await mesh.start({ name: 'w1', role: 'worker', parents: [root], ...released })
-    const ofKeeper = { name: 'keeper', role: 'store', parents: [root] }
-    const keeper = await mesh.start({ ...ofKeeper, ...released })
-    const desk = mesh.desk(root)
-    const drawWhenReady = () => desk.untilReady('w1').then(() => draw(desk, 'old'))
-    const drawn = await drawWhenReady()
-    await root.stop()
-    root = await mesh.start(ofRoot)
-    assert.equal(await drawWhenReady(), drawn)
-    await keeper.stop()
-    const upgraded = await mesh.start(ofKeeper)
-    const [{ action } = assert.fail()] = await desk.jobs()
-    await until(
-      'the copy',
-      async () => (await fetch(`${upgraded.file.http}/ac/${action}`)).ok || undefined,
-    )
-    await root.stop()
-    assert(!existsSync(join(root.directory, 'actions')))
-    rmSync(join(root.directory, 'caches'), { recursive: true })
-    await mesh.start(ofRoot)
-    assert.equal(await drawWhenReady(), drawn)
   },
 )

@@ -311,7 +311,7 @@ function playOrders(dice: Dice): void {
   apply({
     type: 'node-up',
     record,
-    version: { mesh: '0', protocols: [], features: ['tree'] },
+    version: { mesh: '0', protocols: [] },
     boot: '1',
   })
   for (let seq = 1; seq < dice.between(3, 20); seq++) {

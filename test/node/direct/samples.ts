@@ -1,11 +1,10 @@
 /** A direct job, and the lease of a slot for it. */
 import assert from 'node:assert/strict'
 import type { OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
-import { encodeAction, makeAction } from '../../../src/wire/jobs/action.ts'
+import { SLOT_TERMS_VARIABLE, encodeAction, makeAction } from '../../../src/wire/jobs/action.ts'
 import { DEFAULT_LIMITS, jobKey, type Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { resolveDerivation, slotKindOf } from '../../../src/wire/jobs/derivation-fields.ts'
-import { SLOT_TERMS_VARIABLE } from '../../../src/wire/released/disguises.ts'
 import type { Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { OWNER } from '../../wire/samples.ts'

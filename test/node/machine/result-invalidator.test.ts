@@ -62,15 +62,3 @@ test('invalidation: an offline coordinator receives all invalidations when it re
     ['/api/doubts', span(10, 30)],
   ])
 })
-
-test('invalidation: the call is not retried if the coordinator is too old to support it', async () => {
-  const scene = setUp()
-  using invalidator = scene.invalidator
-  scene.problem = new MeshError('MESH0601', 'the API has no POST doubts')
-  await invalidator.invalidate(span(1, 2))
-  for (let turn = 0; turn < 5; turn++) {
-    scene.clock.step(60_000)
-    await turnOver()
-  }
-  assert.equal(scene.told.length, 1)
-})

@@ -43,7 +43,14 @@ const bytes = new Uint8Array(8)
 
 /** Every RPC with the operation that it requires; undefined means that any member may call it. */
 const CALLS: readonly [operation: string | undefined, call: NodeRpcCall][] = [
-  [undefined, { method: 'submit', request: requestWire('r', [derivation('a')]) }],
+  [
+    undefined,
+    {
+      method: 'submitSigned',
+      submission: toSignedSubmission(requestWire('r', [derivation('a')])),
+      hops: 0,
+    },
+  ],
   [
     undefined,
     {

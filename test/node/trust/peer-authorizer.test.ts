@@ -12,7 +12,6 @@ import type { Certificate } from '../../../src/wire/trust/certificate.ts'
 import type { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import { signRenewalProof } from '../../../src/wire/trust/renewal-proof.ts'
 import { TrustState } from '../../../src/wire/trust/trust-state.ts'
-import { WORK_VERSION } from '../../../src/wire/work/work-messages.ts'
 import { log, StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import {
@@ -27,6 +26,7 @@ import {
   SECOND,
   SUCCESSION,
 } from '../../wire/trust/samples.ts'
+import { PROTOCOL_VERSIONS, UPGRADE_STEP } from '../../../src/wire/trust/protocol-version.ts'
 
 const ROOT = signerOf('root')
 const ADDRESS = '/ip4/10.0.0.9/tcp/40000'
@@ -49,7 +49,7 @@ class Node {
   readonly keeper: PeerAuthorizer
 
   constructor({ peerId }: Pick<Signer, 'peerId'>, name: string, options: Options = {}) {
-    const { certificate, admits = () => false, program = '0.1.0', mesh = FIRST.peerId } = options
+    const { certificate, admits = () => false, program = '0.8.0', mesh = FIRST.peerId } = options
     this.trustState = new TrustState(mesh)
     this.end = { peerId, address: ADDRESS }
     this.keeper = new PeerAuthorizer(
@@ -233,23 +233,23 @@ test('handshake: the reason for rejecting a known member is kept until it is adm
 
 test('handshake: on a protocol mismatch, both sides name the node to upgrade', async () => {
   const [root, member] = [rootOf(), memberOf()]
-  const { min, max } = WORK_VERSION
-  const older = { versions: { min: 0, max: min - 1 }, program: '0.0.9' }
+  const { max } = PROTOCOL_VERSIONS
+  const ofProtocolOne = (program: string) =>
+    member.greeting({ versions: { min: 1, max: 1 }, program })
+  const text = 'arm-1 has mesh 0.6.0, which is too old for mesh 0.8.0 on root: upgrade arm-1'
   assert.deepEqual(
-    await root.keeper.answer(member.greeting(older), member.end),
-    refused(
-      'MESH0121',
-      `arm-1 (0.0.9) speaks protocol 0-${min - 1}, root (0.1.0) speaks ${min}-${max}`,
-      'upgrade arm-1',
-    ),
+    await root.keeper.answer(ofProtocolOne('0.6.0'), member.end),
+    refused('MESH0121', text, UPGRADE_STEP),
   )
+  assert.deepEqual(root.keeper.outdated.problems(), [text])
+  assert.equal((await root.keeper.answer(ofProtocolOne('0.7.0'), member.end)).type, 'welcome')
+  assert.deepEqual(root.keeper.outdated.problems(), [])
   const newer = { versions: { min: max + 1, max: max + 2 }, program: '9.0.0' }
   await assert.rejects(
     member.keeper.heard({ type: 'welcome', ...root.greeting(newer) }, root.end),
     {
       code: 'MESH0121',
-      message: `root (9.0.0) speaks protocol ${max + 1}-${max + 2}, arm-1 (0.1.0) speaks ${min}-${max}`,
-      hints: ['upgrade arm-1'],
+      message: 'arm-1 has mesh 0.8.0, which is too old for mesh 9.0.0 on root: upgrade arm-1',
     },
   )
 })

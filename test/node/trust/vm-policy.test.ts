@@ -1,10 +1,8 @@
 /** Tests which users are confined to virtual machines. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { certifiedTags, confineToVms, requiresVm } from '../../../src/node/trust/vm-policy.ts'
-import { vmOnlyUserName } from '../../../src/wire/released/disguises.ts'
-import { derivation, requestWire } from '../../scheduler/samples.ts'
-import { withGuardedFields } from '../../../src/node/trust/guarded-fields.ts'
+import { certifiedTags, requiresVm } from '../../../src/node/trust/vm-policy.ts'
+import { vmOnlyUserName } from '../../../src/wire/trust/user-names.ts'
 
 test('vm-policy: a member pattern matches any segment of the user name', () => {
   const isConfined = (user: string) =>
@@ -28,13 +26,4 @@ test('vm-policy: while the root is offline, a user whose tags no certificate pro
   assert(isConfined('bob/local', 'bob', 'guest'))
   assert(isConfined('relay/bob/local', 'relay'))
   assert(isConfined('bob'))
-})
-
-test('vm-policy: a request whose vm fields were dropped by an older node is rejected', () => {
-  const request = confineToVms(requestWire('r', [derivation('a')]))
-  withGuardedFields(request)
-  const derivations = request.graph.derivations.map((one) => ({ ...one, vm: undefined }))
-  assert.throws(() => withGuardedFields({ ...request, graph: { ...request.graph, derivations } }), {
-    code: 'MESH0210',
-  })
 })

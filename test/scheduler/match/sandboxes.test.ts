@@ -4,8 +4,11 @@ import { test } from 'node:test'
 import { COMPILE_SCRIPT_NAME } from '../../../src/wire/jobs/compile-action.ts'
 import { NIX_STORE_BUILDER, type Derivation } from '../../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
-import { IMAGE_SANDBOX_REVISION } from '../../../src/wire/jobs/sandbox-revision.ts'
-import { inVirtualMachine, sandboxFeaturesOf } from '../../../src/wire/released/disguises.ts'
+import {
+  sandboxFeaturesOf,
+  IMAGE_SANDBOX_REVISION,
+} from '../../../src/wire/jobs/sandbox-revision.ts'
+import { inVirtualMachine } from '../../../src/wire/jobs/field-guards.ts'
 import { derivation, environment, sha } from '../samples.ts'
 import { World } from '../world.ts'
 import { TreeWorld } from '../tree-world.ts'

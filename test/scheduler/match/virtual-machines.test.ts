@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
-import { inVirtualMachine } from '../../../src/wire/released/disguises.ts'
+import { inVirtualMachine } from '../../../src/wire/jobs/field-guards.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
 import { derivation, environment, fileEntry, sha } from '../samples.ts'
 import { TreeWorld } from '../tree-world.ts'

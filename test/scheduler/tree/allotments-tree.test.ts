@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredStateMessage } from '../../../src/node/coordinator/children/desired-message.ts'
-import { FEATURE_LEASE_RELAYING } from '../../../src/wire/work/work-messages.ts'
 import type { DesiredNodeState, Effect, Event } from '../../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { derivation, environment, GIB, peerOf } from '../samples.ts'
@@ -152,7 +151,7 @@ function upOf(name: string): Event {
   return {
     type: 'node-up',
     record: { peerId: peerOf(name), name, roles: ['worker'], addresses: [], http: null },
-    version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING] },
+    version: { mesh: '0', protocols: [] },
     boot: '1',
   }
 }

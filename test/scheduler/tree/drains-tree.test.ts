@@ -3,7 +3,6 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { desiredStateMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import type { Grant } from '../../../src/scheduler/state/events.ts'
-import { FEATURE_LEASE_RELAYING, FEATURE_SLOTS } from '../../../src/wire/work/work-messages.ts'
 import { derivation, peerOf } from '../samples.ts'
 import { broken, World, type WorldNode } from '../world.ts'
 import { addPart, RETURNED, slotJob, slotWorker } from '../direct-world.ts'
@@ -25,7 +24,7 @@ class Tree {
     this.top.apply({
       type: 'node-up',
       record: { peerId: MIDDLE, name: 'middle', roles: ['worker'], addresses: [], http: null },
-      version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING, FEATURE_SLOTS] },
+      version: { mesh: '0', protocols: [] },
       boot: '1',
     })
     this.middle.apply({ type: 'uplink-up', peerId: TOP, boot: '1' })
@@ -191,13 +190,4 @@ test("a slot below a relay accepts its worker's reports, and is recalled when th
   node.finish(RETURNED)
   tree.talk()
   assert.equal(tree.top.scheduler.state.leases.size, 0)
-})
-
-test('a relay whose worker is too old for slots gets no slot', () => {
-  const tree = new Tree()
-  const node = tree.middle.node('old')
-  tree.talk()
-  addPart(tree.top, 'ann', [derivation('a')])
-  tree.talk()
-  assert.deepEqual(node.names, ['a'])
 })

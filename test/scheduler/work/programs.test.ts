@@ -128,23 +128,12 @@ test('programs: the "command not found" messages of common shells are recognized
   ]
   for (const [logTail, program] of said)
     assert.equal(
-      missingProgram('/bin/sh', { code: 'MESH0401', exitCode: 127, message: 'exit 127', logTail }),
+      missingProgram('/bin/sh', { code: 'MESH0401', exitCode: 127, logTail }),
       program,
       logTail,
     )
-  const failure = { exitCode: 1, message: 'exit 1', logTail: 'sh: jq: not found\n' }
+  const failure = { exitCode: 1, logTail: 'sh: jq: not found\n' }
   assert.equal(missingProgram('/bin/sh', { code: 'MESH0401', ...failure }), undefined)
-})
-
-test("programs: a missing builder is told by a field, and by the wording only for 0.6's workers", () => {
-  const failure = { code: 'MESH0406', exitCode: 127, logTail: '' } as const
-  const [old, other] = ['jq: No such file or directory', 'jq: not there']
-  assert.equal(missingProgram('jq', { ...failure, message: other, isBuilderAbsent: true }), 'jq')
-  assert.equal(
-    missingProgram('jq', { ...failure, message: old, isBuilderAbsent: false }),
-    undefined,
-  )
-  assert.equal(missingProgram('jq', { ...failure, message: old }), 'jq')
 })
 
 test('programs: a node on which a program has disappeared is not listed as having it', () => {

@@ -1,9 +1,5 @@
 /** Simulates `src/node/coordinator/children/children.ts`: a node's children and its local worker. */
 import { desiredStateMessage } from '../../../src/node/coordinator/children/desired-message.ts'
-import {
-  FEATURE_JOB_REFUSAL,
-  FEATURE_LEASE_RELAYING,
-} from '../../../src/wire/work/work-messages.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Message, Question } from './messages.ts'
@@ -15,7 +11,6 @@ import type { TreeWorld } from './world.ts'
 const VERSION = {
   mesh: '0',
   protocols: [],
-  features: [FEATURE_LEASE_RELAYING, FEATURE_JOB_REFUSAL],
 }
 
 interface Port {

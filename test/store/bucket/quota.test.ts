@@ -15,15 +15,10 @@ test('bucket quota: a freshly started root can raise the quota, but cannot lower
   assert.deepEqual([quota.bytes, quota.findObjection(100)], [3, undefined])
 })
 
-test('bucket quota: with the default quota or an older root, a much larger bucket is not shrunk', () => {
+test('bucket quota: with the default quota, a much larger bucket is not shrunk', () => {
   const bytes = QUOTA_BYTES_DEFAULT
-  for (const [answer, advice] of [
-    [{ bytes, isComplete: true }, /never cut to the default of 100 GiB/],
-    [undefined, /upgrade the root/],
-  ] as const) {
-    const quota = new BucketQuota(bytes)
-    quota.update(answer)
-    assert.equal(quota.findObjection(bytes + 1), undefined)
-    assert.match(quota.findObjection(20 * bytes) ?? '', advice)
-  }
+  const quota = new BucketQuota(bytes)
+  quota.update({ bytes, isComplete: true })
+  assert.equal(quota.findObjection(bytes + 1), undefined)
+  assert.match(quota.findObjection(20 * bytes) ?? '', /never cut to the default of 100 GiB/)
 })

@@ -10,7 +10,7 @@ import {
   standaloneCopy,
 } from '../../../src/wire/jobs/derivation-fields.ts'
 import { DerivationWire, jobKey, type Derivation } from '../../../src/wire/jobs/derivation.ts'
-import { signingDigestOfRequest } from '../../../src/wire/released/submission-signature.ts'
+import { signingDigestOfRequest } from '../../../src/wire/work/submission-signature.ts'
 import { builtOutput, DIRECT, SAMPLES } from './derivation-samples.ts'
 
 const resolve = (derivation: Derivation) =>

@@ -33,7 +33,7 @@ export class RootLogins {
     this.#deps = deps
   }
 
-  /** Lists the providers: none if the root is too old, or this node may not serve other users. */
+  /** Lists the providers: none if this node may not serve other users. */
   async providers(): Promise<LoginProviders> {
     try {
       return parseWith(
@@ -74,10 +74,6 @@ export class RootLogins {
     try {
       return await ask({ principal: authenticator.node }, path, body)
     } catch (error) {
-      if (hasCode(error, 'MESH0601'))
-        throw new MeshError('MESH0604', 'the root is too old for this login', {
-          hints: ['upgrade the root, or get a link: mesh dashboard'],
-        })
       // The original message has addresses, which are not for anonymous visitors.
       if (hasCode(error, 'MESH0120'))
         throw new MeshError('MESH0120', 'a login needs the root, which this node cannot reach', {

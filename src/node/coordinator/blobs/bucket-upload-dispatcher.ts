@@ -14,7 +14,7 @@ import {
   type CopyToNodeRequest,
   type CopyToNodeResponse,
   type BucketState,
-  type ReceivedBucketPoll,
+  type BucketPollRequest,
   type BucketPollResponse,
 } from '../../../wire/blobs/bucket.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
@@ -54,7 +54,7 @@ interface BucketFeedDeps extends Pick<RemoteBlobCopierDeps, 'recordOf'> {
 }
 
 interface BucketNode {
-  turn: ReceivedBucketPoll
+  turn: BucketPollRequest
   heardAtMs: number
   batch?: { readonly id: string; readonly queued: readonly QueuedOutput[] } | undefined
   copies?: { isDone: boolean } | undefined
@@ -113,7 +113,7 @@ export class BucketUploadDispatcher {
   }
 
   /** Records a store node's report and returns its next work. Throws MESH0120 on a non-root node, and MESH0603. */
-  async turn(turn: ReceivedBucketPoll, user: string): Promise<BucketPollResponse> {
+  async turn(turn: BucketPollRequest, user: string): Promise<BucketPollResponse> {
     const { clock, log, state } = this.#deps
     const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
@@ -135,8 +135,7 @@ export class BucketUploadDispatcher {
     return {
       ...(turn.wantsBatch &&
         batch && { batch: { id: batch.id, entries: batch.queued.map(({ entry }) => entry) } }),
-      // After an unconfirmed restore the image list may be incomplete, and an older node would unpin the missing images.
-      ...(ranked[0] === node && (turn.keepsLost ?? !isPending) && { images }),
+      ...(ranked[0] === node && { images }),
       ...(lost && (isPending || clock.wallMs() - lost.toWallMs < LOST_IMAGES_MS) && { lost }),
       savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
       quota: {
@@ -176,7 +175,7 @@ export class BucketUploadDispatcher {
     this.#wakeUp.ring()
   }
 
-  #admit(turn: ReceivedBucketPoll, user: string): BucketNode {
+  #admit(turn: BucketPollRequest, user: string): BucketNode {
     const { clock, isRoot } = this.#deps
     if (!isRoot) throw new MeshError('MESH0120', 'only the root knows what a bucket should have')
     const node = this.#nodes.get(turn.node) ?? { turn, heardAtMs: 0 }

@@ -342,7 +342,7 @@ export class LocalBlobIndex {
     return this.#recordsOf(this.#swarms.others(digest, asker, nowMs))
   }
 
-  /** Asks a peer to answer a ping (sent as an empty pull) or to dial back (an empty push), as version 0.1 expects. */
+  /** Asks a peer to answer a ping (sent as an empty pull) or to dial back (an empty push). */
   async #contact(
     { peerId, wish }: NonNullable<LocateBlobsRequest['contact']>,
     asker: string,

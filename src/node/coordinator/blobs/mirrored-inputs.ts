@@ -31,7 +31,7 @@ export interface MirroredInputsDeps extends Omit<RemoteBlobCopierDeps, 'carry'> 
   readonly log: Logger
   /** Returns the connected nodes, including this one. */
   readonly records: () => readonly PeerRecord[]
-  /** Returns undefined for a node that is too old to tell. */
+  /** Returns undefined for a node that is offline. */
   readonly claimsAt: (
     peerId: string,
     digest: Digest,

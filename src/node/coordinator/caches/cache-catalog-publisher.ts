@@ -20,7 +20,7 @@ import {
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
 import { signObject } from '../../../wire/core/signed-object.ts'
-import { ephemeralMsOf } from '../../../wire/released/disguises.ts'
+import { ephemeralMsOf } from '../../../wire/trust/reserved-tags.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/caller-authenticator.ts'

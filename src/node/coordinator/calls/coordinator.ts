@@ -107,12 +107,10 @@ export type ChildCallHandler = (
 export function childCallHandler(coordinator: Coordinator): ChildCallHandler {
   return (call, { signal, peerId }) => {
     switch (call.method) {
-      case 'submitSigned':
-      case 'submit': {
-        const request =
-          call.method === 'submit' ? call.request : parseSignedSubmission(call.submission)
+      case 'submitSigned': {
+        const request = parseSignedSubmission(call.submission)
         return coordinator
-          .handOver(request, { via: peerId, hops: nextHop(call.hops ?? 0), signal })
+          .handOver(request, { via: peerId, hops: nextHop(call.hops), signal })
           .then((owner) => encodeObject(SubmitResponse, owner))
       }
       case 'api': {

@@ -10,8 +10,6 @@ import {
   BlobHolders,
   NodeRpcCall,
   CallStatus,
-  FEATURE_BLOB_SEARCH,
-  FEATURE_LEASE_RELAYING,
   type DesiredStateMessage,
 } from '../../../wire/work/work-messages.ts'
 import type { ChildCallHandler } from '../calls/coordinator.ts'
@@ -24,7 +22,6 @@ import type { ConnectingMember } from '../../trust/peer-authorizer.ts'
 import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import { DuplicateIdentities } from './duplicate-identities.ts'
 import { ChildHeartbeat } from './child-heartbeat.ts'
-import { withSandboxRevision } from './older-sandboxes.ts'
 
 /** Maximum number of connected children; more are refused. */
 const CHILDREN_MAX = 4_000
@@ -126,18 +123,15 @@ export class ChildConnections {
     return hop?.call(down, answer, { signal })
   }
 
-  /** Links to the children that can answer queries about their descendants. */
-  get subtrees(): PeerLink[] {
-    return [...this.#children.values()].flatMap(({ link }) =>
-      link.remote.features.includes(FEATURE_LEASE_RELAYING) ? [link] : [],
-    )
+  get links(): PeerLink[] {
+    return [...this.#children.values()].map(({ link }) => link)
   }
 
-  /** The responsive children that answer searches for blobs. Each may name only itself and its descendants. */
+  /** The responsive children, for searches for blobs. Each may name only itself and its descendants. */
   get searchable(): SearchedChild[] {
     const { members } = this.#deps.driver.scheduler
     return [...this.#children.values()]
-      .filter(({ link }) => link.isHeard && link.remote.features.includes(FEATURE_BLOB_SEARCH))
+      .filter(({ link }) => link.isHeard)
       .map(({ link }) => ({
         peerId: link.peerId,
         async search(search, signal) {
@@ -155,9 +149,9 @@ export class ChildConnections {
     const { driver, locator, log, onBelow } = this.#deps
     if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
       throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
-    const { record, mesh, protocols, features, boot } = link.remote
-    // Check for a duplicate identity again, since older versions send their process run's id only now, not on dialing.
-    this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
+    const { record, mesh, protocols, boot } = link.remote
+    // Another machine with this identity may have connected since the handshake.
+    this.#checkTwin(record, { id: boot, where: record.http ?? 'another machine' })
     let seq = 0
     const channel: DesiredStateChannel = {
       requestDesired: () =>
@@ -169,7 +163,7 @@ export class ChildConnections {
     const heartbeat = new ChildHeartbeat(channel)
     this.#children.get(link.peerId)?.link.close('the same node has connected again')
     this.#children.set(link.peerId, { link, channel, heartbeat })
-    driver.attach(record, { mesh, protocols, features }, boot, channel)
+    driver.attach(record, { mesh, protocols }, boot, channel)
     locator.attached(link.peerId)
     onBelow()
     log.info({ peer: link.peerId, node: record.name }, 'node connected')
@@ -186,8 +180,7 @@ export class ChildConnections {
       onSync: (message) => {
         heartbeat.synced()
         const { standingOf, policy, onWork } = this.#deps
-        const whole = withSandboxRevision(message, link.remote.features)
-        const told = restrictSyncToRoles(whole, standingOf(link.peerId), policy())
+        const told = restrictSyncToRoles(message, standingOf(link.peerId), policy())
         const jobCount = driver.endedBy(link.peerId, told)
         if (jobCount > 0) onWork(link.peerId, jobCount)
         const node = driver.scheduler.nodes.get(link.peerId)

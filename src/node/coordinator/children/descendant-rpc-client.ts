@@ -9,13 +9,7 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { HandOverResponse, type HandOverCall } from '../../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
-import {
-  NodeRpcCall,
-  CheckEntriesResponse,
-  CallStatus,
-  FEATURE_IMAGES,
-  FEATURE_BLOB_RETENTION,
-} from '../../../wire/work/work-messages.ts'
+import { NodeRpcCall, CheckEntriesResponse, CallStatus } from '../../../wire/work/work-messages.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type RetentionStore } from '../../blobs/keep-and-check.ts'
 import { runBlobTransfer } from '../../blobs/blob-transfer.ts'
@@ -62,7 +56,7 @@ export class DescendantRpcClient {
   ): Promise<Uint8Array<ArrayBuffer>> {
     const inner = decodeObject(NodeRpcCall, call, 'call that is passed down')
     const children = this.#deps.children()
-    // Keep a hand-over call wrapped as a forwarded call: an older node disconnects on an unknown unwrapped method.
+    // A node takes a hand-over call only inside a forwarded call.
     const answer = await (inner.method === 'handOver'
       ? children.callDown(to, inner, AnyAnswer, signal)
       : children.call(to, inner, AnyAnswer, signal))
@@ -94,22 +88,19 @@ export class DescendantRpcClient {
     signal: AbortSignal,
   ): Promise<CheckEntriesResponse> {
     if (this.#isSelf(peerId)) return checkBlobs(this.#deps.store, entries, signal)
-    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION))
-      throw new MeshError('MESH0604', 'the node does not support that call')
     const call: NodeRpcCall = { method: 'check', entries: [...entries] }
     return (
       (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal)) ?? { held: [] }
     )
   }
 
-  /** Returns undefined if the node is offline, or too old to tell. */
+  /** Returns undefined if the node is offline. */
   async sizeClaims(
     peerId: string,
     digest: Digest,
     signal: AbortSignal,
   ): Promise<SizeClaims | undefined> {
     if (this.#isSelf(peerId)) return this.#deps.blobs.sizeClaimsOf(digest, signal)
-    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION)) return undefined
     const call: NodeRpcCall = { method: 'check', entries: [], sizeOf: digest }
     return (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal))?.sizes
   }
@@ -120,9 +111,7 @@ export class DescendantRpcClient {
     signal: AbortSignal,
   ): Promise<CallStatus> {
     if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.retainers, peerId, keep)
-    // Report success for a node too old to support blob retainers; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
-    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION)) return taken
     return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken
   }
 
@@ -133,13 +122,11 @@ export class DescendantRpcClient {
   ): Promise<CallStatus> {
     const { clock, store } = this.#deps
     if (this.#isSelf(peerId)) return syncImagePins({ clock, pins: store.pins }, hold)
-    // Report success for an older node that cannot pin images; the coordinator's list of blobs to retain covers them.
-    if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
     const answer = await this.#deps.children().call(peerId, hold, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
   }
 
-  /** Sends a hand-over call. Throws MESH0604 if the node does not support it, and MESH0505 if it is offline. */
+  /** Sends a hand-over call. Throws MESH0505 if the node is offline. */
   async handOver(
     peerId: string,
     call: HandOverCall,
@@ -148,22 +135,9 @@ export class DescendantRpcClient {
     const { children, answerHandOver } = this.#deps
     if (this.#isSelf(peerId)) return answerHandOver(call)
     const name = this.recordOf(peerId)?.name ?? peerId
-    try {
-      const answer = await children().callDown(
-        peerId,
-        { method: 'handOver', call },
-        HandOverResponse,
-        signal,
-      )
-      if (answer !== undefined) return answer
-    } catch (error) {
-      if (!hasCode(error, 'MESH0210')) throw error
-      throw new MeshError(
-        'MESH0604',
-        `${name} or a relay above it is too old to be asked for its data; upgrade it`,
-        { cause: error },
-      )
-    }
+    const asked = { method: 'handOver', call } as const
+    const answer = await children().callDown(peerId, asked, HandOverResponse, signal)
+    if (answer !== undefined) return answer
     throw new MeshError('MESH0505', `${name} is not connected`)
   }
 
@@ -203,11 +177,6 @@ export class DescendantRpcClient {
 
   #isSelf(peerId: string): boolean {
     return peerId === this.#deps.self().peerId
-  }
-
-  /** Returns false only for a direct child without the feature; the features of deeper nodes are unknown. */
-  #mayKnow(peerId: string, feature: string): boolean {
-    return this.#deps.children().link(peerId)?.remote.features.includes(feature) !== false
   }
 
   #peerIdOf(name: string): string {

@@ -44,7 +44,7 @@ interface SurveyDeps {
   readonly clock: Clock
   readonly driver: SchedulerDriver
   readonly self: () => PeerRecord
-  /** Returns the links to the children that can answer queries about their descendants. */
+  /** Returns the links to the children. */
   readonly subtrees: () => readonly PeerLink[]
   /** Returns the reason why a previously connected node is now refused. */
   readonly refusalOf: (peerId: string) => string | undefined

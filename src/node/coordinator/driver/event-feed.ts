@@ -12,8 +12,7 @@ import { isRunning, jobView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
-import { requestView } from '../../../scheduler/explain/request-view.ts'
-import { viewForEndEvent } from './unpaged-outputs.ts'
+import { requestView, withOutputs } from '../../../scheduler/explain/request-view.ts'
 
 /** Time after a message during which changes are coalesced, to one event per job. */
 const GATHER_MS = 100
@@ -141,7 +140,7 @@ class Told {
     this.#notices = request.notices.length
     if (hasEnded && !this.hasBacklog) {
       const view = requestView(this.#driver.scheduler, request, this.#ownerName, eventTime)
-      events.push({ type: 'end', at, request: viewForEndEvent(request, view) })
+      events.push({ type: 'end', at, request: withOutputs(request, view) })
     }
     return events
   }

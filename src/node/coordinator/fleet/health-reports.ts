@@ -30,6 +30,12 @@ export class HealthReports {
       .slice(0, LISTED_MAX)
   }
 
+  outdatedPeers(): string[] {
+    return this.#current()
+      .flatMap(({ outdated = [] }) => outdated)
+      .slice(0, LISTED_MAX)
+  }
+
   /** Returns the full nodes among `children`, followed by those below relays. */
   fullNodes(children: ReadonlyMap<string, NodeEntry>): FullNode[] {
     return [

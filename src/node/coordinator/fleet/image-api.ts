@@ -196,7 +196,6 @@ export class ImageApi {
       pulled.find(({ system }) => system === (viewer.system ?? this.#deps.system)) ?? pulled[0]
     if (image !== undefined) return image
     const missing = `there is no image ${JSON.stringify(name)}`
-    // The hint is part of the message because older nodes do not show hints to Bazel clients.
     if (hasRegistryHost(name))
       throw new MeshError('MESH0601', `${missing} until it is pulled: mesh image pull ${name}`)
     const names = [...new Set(seen.map((one) => one.reference ?? one.name))]

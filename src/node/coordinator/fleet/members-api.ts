@@ -25,7 +25,7 @@ import {
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
-import { NO_SUPPLY_TAG } from '../../../wire/released/disguises.ts'
+import { NO_SUPPLY_TAG } from '../../../wire/trust/reserved-tags.ts'
 import {
   hasPermission,
   permittedOperationsOf,

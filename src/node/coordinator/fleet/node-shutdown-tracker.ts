@@ -1,6 +1,6 @@
 /** The root's side of a hand-over: tracks leaving nodes, chooses their successors, and forwards their offers. */
 import { deadline, type Clock } from '../../../base/clock.ts'
-import { hasCode, MeshError } from '../../../base/errors.ts'
+import { MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
@@ -186,15 +186,13 @@ export class NodeShutdownTracker {
     }
     const peerId = this.#connectedPeerOf(name)
     using limit = this.#limit(CALL_MS)
-    const {
-      check,
-      progress,
-      isVerified = false,
-    } = await descendantRpc.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
+    const { check, progress } = await descendantRpc.handOver(
+      peerId,
+      { kind: 'check', handsOver },
+      limit.signal,
+    )
     if (check === undefined) return progress ? { progress } : {}
-    const named = { ...check, node: root?.name ?? check.node }
-    const problem = `${name} is too old to ask for verified copies; upgrade it, and check again`
-    return { check: isVerified ? named : markUnsafeToRemove(named, problem) }
+    return { check: { ...check, node: root?.name ?? check.node } }
   }
 
   /** Throws as `check` does, and MESH0604 for a node that cannot tell. */
@@ -237,16 +235,11 @@ export class NodeShutdownTracker {
     return peerId
   }
 
-  /** Queries a node's bucket state. Returns undefined if its version lacks the query; throws on timeout. */
+  /** Queries a node's bucket state. Throws on timeout. */
   async bucketOf(peerId: string): Promise<BucketState | undefined> {
     using limit = this.#limit(BUCKET_STATE_MS)
-    try {
-      return (await this.#deps.descendantRpc.handOver(peerId, { kind: 'bucket' }, limit.signal))
-        .bucket
-    } catch (error) {
-      if (hasCode(error, 'MESH0604')) return undefined
-      throw error
-    }
+    return (await this.#deps.descendantRpc.handOver(peerId, { kind: 'bucket' }, limit.signal))
+      .bucket
   }
 
   #checkRoot(): void {

@@ -138,7 +138,7 @@ export class RootListBroadcaster {
     await Promise.all([...this.#told.keys()].map((link) => this.#tell(link, list, FLUSH_MS)))
   }
 
-  /** Sends the list, ignoring errors: version 0.1 rejects the call, and a call is only lost along with its link. */
+  /** Sends the list, ignoring errors, since a call is only lost along with its link. */
   async #tell(link: PeerLink, list: RootList, limitMs = TELL_MS): Promise<void> {
     this.#told.set(link, list)
     using limit = deadline(this.#clock, limitMs, () => new Error('the node does not answer'))

@@ -20,7 +20,7 @@ import { BEARER_TOKEN_PREFIX } from '../../../wire/trust/proof.ts'
 import { OIDC_VALIDITY_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
 import type { Document } from '../../state/documents.ts'
 import type { CallerAuthenticator } from '../../trust/caller-authenticator.ts'
-import { vmOnlyUserName } from '../../../wire/released/disguises.ts'
+import { vmOnlyUserName } from '../../../wire/trust/user-names.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import {
   isSameIssuer,

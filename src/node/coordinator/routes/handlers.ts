@@ -13,7 +13,6 @@ import { sha256 } from '../../../wire/core/digest.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseNixPath } from '../../../nix/store-path.ts'
-import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-upload-dispatcher.ts'
 import type { MirroredInputs } from '../blobs/mirrored-inputs.ts'
@@ -79,10 +78,9 @@ import type { Detours } from '../fleet/detours.ts'
 import { withoutUrlLogins } from '../../../base/credentials.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import { limitedWorkerNotices } from '../../../scheduler/explain/limited-workers.ts'
-import { requestView } from '../../../scheduler/explain/request-view.ts'
+import { requestView, withOutputs } from '../../../scheduler/explain/request-view.ts'
 import { resultsOf } from '../../../scheduler/explain/request-results.ts'
 import type { BodyOf, JsonRouteName, ReplyOf } from '../../../wire/routes/route-types.ts'
-import { viewForDownload } from '../driver/unpaged-outputs.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -106,7 +104,7 @@ export interface CoordinatorApiDeps extends Pick<
   readonly pathWithdrawals: Pick<PathWithdrawals, 'drop' | 'ofMember' | 'originOf' | 'unproven'>
   readonly pathPins: Pick<PathPins, 'list' | 'pin' | 'unpin'>
   readonly proofs: JobProofs
-  readonly nixObjects: Pick<NixObjects, 'hasOldRoot' | 'locate' | 'upstreamKeys'>
+  readonly nixObjects: Pick<NixObjects, 'locate' | 'upstreamKeys'>
   readonly uploads: Pick<UploadedNixPathIndex, 'take'>
   readonly submissions: Pick<SubmissionsApi, 'asAccepted' | 'memberOf'>
   readonly members: MembersApi
@@ -210,7 +208,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
       brokenMachines,
       dashboard: dashboard(),
       copies: copies(),
-      problems: roots.view().problems,
+      problems: [...new Set([...roots.view().problems, ...deps.health.outdatedPeers()])],
       notices: [
         ...limitedWorkerNotices(driver.scheduler),
         ...detours.notices(driver.scheduler.records(), driver.moment().nowMs),
@@ -305,7 +303,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const view = viewOf(deps, request)
     if (query.get('outputs') !== '1') return deps.authorizer.seen(view, call.principal)
     deps.authorizer.checkRead(request.wire.id, call.principal)
-    return viewForDownload(request, view)
+    return withOutputs(request, view)
   },
   'GET /api/requests/{id}/results'({ names }, { id, query }) {
     const { from } = parseWith(ResultsQuery, Object.fromEntries(query), 'question for results')
@@ -559,8 +557,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     shutdownTracker.plan(body(), call),
   'POST /api/hand-over-offer': ({ shutdownTracker }, { body, call }) =>
     shutdownTracker.offer(body(), call),
-  'POST /api/bucket-turn': ({ bucket }, { body, call }) =>
-    bucket.turn(withWrittenBytes(body()), call.principal.user),
+  'POST /api/bucket-turn': ({ bucket }, { body, call }) => bucket.turn(body(), call.principal.user),
   'POST /api/bucket-bring': ({ bucket }, { body, call }) =>
     bucket.bring(body(), call.principal.user),
   'POST /api/cache-sync': ({ caches }, { body, call }) => caches().sync(body(), call),

@@ -7,11 +7,11 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import {
-  keepSignedFields,
+  checkSignedBytes,
   signingDigestOfRequest,
-} from '../../../wire/released/submission-signature.ts'
+} from '../../../wire/work/submission-signature.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { NO_SUPPLY_TAG } from '../../../wire/released/disguises.ts'
+import { NO_SUPPLY_TAG } from '../../../wire/trust/reserved-tags.ts'
 import { verifyCertificateSignature, type Certificate } from '../../../wire/trust/certificate.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
@@ -35,7 +35,7 @@ import type { SchedulerDriver } from '../driver/driver.ts'
 import { submitResponseOf } from '../calls/submit-response.ts'
 import { sessionUpdateForPart } from './direct-api.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
-import { withGuardedFields } from '../../trust/guarded-fields.ts'
+import { withExtensionFeatures } from '../../trust/extension-features.ts'
 
 interface SubmissionsDeps {
   readonly driver: SchedulerDriver
@@ -98,7 +98,7 @@ export class SubmissionsApi {
       ...(registrar?.tagsOf(memberNamesInUser(user)) ?? []),
       ...tags,
     ])
-    const guarded = withGuardedFields(wire)
+    const guarded = withExtensionFeatures(wire)
     return this.#withRequiredTags({ ...(isConfined ? confineToVms(guarded) : guarded), user })
   }
 
@@ -133,7 +133,7 @@ export class SubmissionsApi {
     const { driver, members, policy, onAccepted } = this.#deps
     const { audit, trust } = members
     // Unless the copy lacks a field, it encodes to the submitted bytes, and the journal need not have them twice.
-    const wanted = withGuardedFields(
+    const wanted = withExtensionFeatures(
       submitted?.hasUnknownFields === true ? { ...parsed, submitted } : parsed,
     )
     const isConfined = requiresVm(trust.trustState?.vmPolicy, wanted.user, () =>
@@ -189,8 +189,8 @@ export class SubmissionsApi {
     await auditDenials(members.audit, deedOf(user, request), async () => {
       if (!isAllowed) throw permissionDeniedError(principal, 'submit')
     })
-    const signed = proof === undefined ? request : keepSignedFields(request, proof)
-    return { ...signed, user, ...(holder !== undefined && { holder }) }
+    if (proof !== undefined) checkSignedBytes(request, proof)
+    return { ...request, user, ...(holder !== undefined && { holder }) }
   }
 
   #isKnown(id: string): boolean {

@@ -11,18 +11,13 @@ import type { Random } from '../../../base/random.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import {
-  CallStatus,
-  FEATURE_LEASE_RELAYING,
-  type DesiredStateMessage,
-} from '../../../wire/work/work-messages.ts'
+import { CallStatus, type DesiredStateMessage } from '../../../wire/work/work-messages.ts'
 import {
   createParentConnector,
   type ParentConnector,
   type ParentStatus,
 } from '../../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
-import { downgradeSyncMessage } from './downgrade-sync.ts'
 import {
   DESCENDANT_REPORT_DELAY_MS,
   PARENT_LOSS_TIMEOUT_MS,
@@ -137,9 +132,7 @@ export class Uplink implements AsyncDisposable {
 
   /** Waits until a newly connected descendant has been reported to the parent. Throws only on abort. */
   async untilKnownAbove(peerId: string, signal: AbortSignal): Promise<void> {
-    const isWorthIt = (): boolean =>
-      this.link()?.remote.features.includes(FEATURE_LEASE_RELAYING) === true &&
-      !this.isKnownAbove(peerId)
+    const isWorthIt = (): boolean => this.link() !== undefined && !this.isKnownAbove(peerId)
     while (isWorthIt()) await raceWithAbort(this.#told.promise, signal)
   }
 
@@ -223,11 +216,9 @@ export class Uplink implements AsyncDisposable {
       if (this.#session !== session) return undefined
       this.#deps.catchUp()
       const message = session.state.sync(clock.nowMs())
-      if (message === undefined) return undefined
-      const known = downgradeSyncMessage(message, session.link.remote.features)
-      if (!this.#isStopped) return known
-      this.#lastSeq = known.seq
-      return { ...known, state: 'draining', isLeaving: true }
+      if (message === undefined || !this.#isStopped) return message
+      this.#lastSeq = message.seq
+      return { ...message, state: 'draining', isLeaving: true }
     })
   }
 
@@ -262,7 +253,7 @@ export class Uplink implements AsyncDisposable {
   }
 
   async #tellBelow(session: Session): Promise<void> {
-    if (session.isTelling || !session.link.remote.features.includes(FEATURE_LEASE_RELAYING)) return
+    if (session.isTelling) return
     const { clock, log } = this.#deps
     session.isTelling = true
     using limit = deadline(

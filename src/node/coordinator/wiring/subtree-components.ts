@@ -16,6 +16,8 @@ import { authorizePeerRecord } from '../../trust/link-rules.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
+import { OutdatedDescendants } from '../children/outdated-descendants.ts'
+import { packageVersion } from '../../../install/package-version.ts'
 
 export interface SubtreeComponents {
   readonly descendantRpc: DescendantRpcClient
@@ -27,6 +29,7 @@ export interface SubtreeComponents {
   readonly mirroredInputs: MirroredInputs
   readonly children: ChildConnections
   readonly subtreeQueries: SubtreeQueries
+  readonly outdatedDescendants: OutdatedDescendants
   readonly copying: BlobCopying
 }
 
@@ -120,8 +123,16 @@ export function createSubtreeComponents(
     clock,
     driver,
     self,
-    subtrees: () => children.subtrees,
+    subtrees: () => children.links,
     refusalOf: (peerId) => deps.members.peerAuthorizer.refusalOf(peerId),
+  })
+  const program = packageVersion()
+  const outdatedDescendants = new OutdatedDescendants({
+    clock,
+    subtreeQueries,
+    outdated: deps.members.peerAuthorizer.outdated,
+    belowCount: () => driver.scheduler.members.size,
+    self: () => ({ name: self().name, program }),
   })
   const copying = blobCopyingOf(deps.replicator, descendantRpc, locator)
   return {
@@ -133,6 +144,7 @@ export function createSubtreeComponents(
     mirroredInputs,
     children,
     subtreeQueries,
+    outdatedDescendants,
     copying,
   }
 }

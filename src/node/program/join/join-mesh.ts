@@ -13,12 +13,13 @@ import {
 } from '../../../wire/trust/handshake.ts'
 import { multiaddrOf, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
-import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work/work-messages.ts'
+import { WORK_PROTOCOL } from '../../../wire/work/work-messages.ts'
 import type { HandshakeHandler, RemoteEnd } from '../../links/handshake-encrypter.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import { openLibp2pHost } from '../../links/libp2p-host.ts'
 import type { Identity } from '../../process/identity.ts'
 import type { Membership } from '../../trust/membership-file.ts'
+import { PROTOCOL_VERSIONS } from '../../../wire/trust/protocol-version.ts'
 
 export interface JoinResult {
   readonly membership: Membership
@@ -117,7 +118,7 @@ class Joiner implements HandshakeHandler {
     const { secret } = token
     return {
       v: 1,
-      versions: WORK_VERSION,
+      versions: PROTOCOL_VERSIONS,
       program,
       wallMs: this.#clock.wallMs(),
       successions: [],

@@ -83,7 +83,7 @@ export function serviceUnit({
     'KillMode=mixed',
     ...(isRoot ? ['StateDirectory=mesh', 'StateDirectoryMode=0700'] : []),
     // The socket gets the group, since systemd resets that of the runtime directory before each command of the unit.
-    // The chgrp is for 0.6 after a rollback, and for a node that a drop-in runs as another user.
+    // The chgrp is for a node that a drop-in runs as another user.
     ...(isRoot ? ['RuntimeDirectory=mesh', GROUP_LINE] : []),
     ...(isRoot && !hasSocketGroup
       ? [`ExecStartPost=-+/bin/chgrp ${GROUP} %t/mesh/${SOCKET_FILE}`]

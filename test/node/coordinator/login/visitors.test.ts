@@ -7,7 +7,7 @@ import {
   mergeClaims,
   personOf,
 } from '../../../../src/node/coordinator/login/oidc-rules.ts'
-import { isVisitorOf } from '../../../../src/wire/released/disguises.ts'
+import { isVisitorOf } from '../../../../src/wire/trust/user-names.ts'
 
 test('visitors: only a root can name a visitor, and a CI subject cannot pose as one', () => {
   assert(isVisitorOf({ name: 'r', roles: ['root'] }, 'r/login:team/ann'))

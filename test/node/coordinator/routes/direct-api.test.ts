@@ -7,7 +7,6 @@ import {
 } from '../../../../src/node/coordinator/routes/direct-api.ts'
 import { encodeObject } from '../../../../src/wire/codec/cbor.ts'
 import { SlotJobs } from '../../../../src/wire/work/slot-leases.ts'
-import { FEATURE_SLOTS } from '../../../../src/wire/work/work-messages.ts'
 import { sessionId, slotJob } from '../../../scheduler/direct-world.ts'
 import { derivation, environment, GIB, peerOf, requestWire } from '../../../scheduler/samples.ts'
 import { Bench } from '../../owner-bench.ts'
@@ -18,7 +17,7 @@ import { systemClock } from '../../../../src/base/clock.ts'
 function attachWorker(driver: SchedulerDriver, peerId: string): void {
   driver.attach(
     { peerId, name: 'w', roles: ['worker'], addresses: [], http: null },
-    { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
+    { mesh: '0', protocols: [] },
     '1',
     { requestDesired() {} },
   )

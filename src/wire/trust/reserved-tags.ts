@@ -1,0 +1,17 @@
+/** Tags with a meaning to mesh. They are stored in certificates and tokens. Pure. */
+import { formatTimeLimit, parseDuration } from '../../base/units.ts'
+
+const EPHEMERAL_PREFIX = 'ephemeral-'
+
+/** Returns a tag such as `ephemeral-1h`, whose member is removed that long after it was last seen. */
+export const ephemeralTag = (forMs: number): string =>
+  `${EPHEMERAL_PREFIX}${formatTimeLimit(forMs)}`
+
+/** Returns the duration in a member's ephemeral tag, if it has one. */
+export function ephemeralMsOf(tags: readonly string[]): number | undefined {
+  const tag = tags.find((each) => each.startsWith(EPHEMERAL_PREFIX))
+  return tag === undefined ? undefined : parseDuration(tag.slice(EPHEMERAL_PREFIX.length))
+}
+
+/** The tag of a member who may build store paths of Nix and Guix, but not supply their contents. */
+export const NO_SUPPLY_TAG = 'no-supply'
