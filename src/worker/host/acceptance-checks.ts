@@ -8,7 +8,7 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { tryDecodeText } from '../../base/text.ts'
+import { decodeText } from '../../base/text.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { REFUSAL_MS_MAX, type AttemptOutcome, type Lease } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
@@ -125,19 +125,13 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
       if (end.code === 0) return { refused: undefined, problem: '' }
       const scope = ([undefined, 'job', 'name', 'all'] as const)[end.code]
       if (scope === undefined) return wrong(`ended with ${end.code}, which is none of 0, 1, 2, 3`)
-      const { reason, forMs } = parseCheckOutput(wordsOf(output))
+      const { reason, forMs } = parseCheckOutput(decodeText(output))
       return {
         refused: { kind: 'refused', scope, reason: reason || `check ${path} refused it`, forMs },
         problem: '',
       }
     }
   }
-}
-
-/** Decodes a check's output. Invalid text is tolerated, because the refusal still applies. */
-function wordsOf(output: Uint8Array): string {
-  const read = tryDecodeText(output)
-  return 'text' in read ? read.text : Buffer.from(output).toString().replaceAll('\ufffd', '?')
 }
 
 export function parseCheckOutput(output: string): {

@@ -5,9 +5,10 @@
  * lines and # comments are ignored, and values are unquoted. A fact is also the feature `NAME-VALUE`, if that is a
  * valid name. If a program fails, the node withdraws the facts of its earlier runs.
  */
+import { isUtf8 } from 'node:buffer'
 import { mkdir, mkdtemp } from 'node:fs/promises'
 import { join } from 'node:path'
-import { tryDecodeText } from '../../base/text.ts'
+import { decodeText } from '../../base/text.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { Feature } from '../../wire/core/names.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
@@ -119,11 +120,10 @@ export async function collectCustomFacts(
           limitMs,
           signal,
         })
-        const read = tryDecodeText(output)
         const problem =
-          problemOf(end, limitMs) || ('text' in read ? '' : `printed: ${read.problem}`)
-        return problem === '' && 'text' in read
-          ? parseFacts(path, read.text)
+          problemOf(end, limitMs) || (isUtf8(output) ? '' : 'printed text that is not UTF-8')
+        return problem === ''
+          ? parseFacts(path, decodeText(output))
           : { ...NO_CUSTOM_FACTS, problems: [`facts ${path} ${problem}`] }
       }),
     )

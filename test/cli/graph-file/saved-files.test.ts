@@ -23,11 +23,9 @@ const MODULE = `const graph: object = ${JSON_TEXT}\nexport default graph\n`
 const SAVED: Readonly<Record<string, (text: string) => Buffer>> = {
   editor: (text) => Buffer.from(text),
   notepad: (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`),
-  powershell: (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`, 'utf16le'),
-  unicode: (text) => Buffer.from(`\ufeff${text}`, 'utf16le').swap16(),
 }
 
-test('saved files: TOML, JSON and modules parse identically with BOMs, CRLF and UTF-16', async () => {
+test('saved files: TOML, JSON and modules parse identically with a BOM and CRLF', async () => {
   for (const [name, save] of Object.entries(SAVED))
     for (const [extension, text] of [
       ['toml', TOML],
@@ -49,7 +47,7 @@ test('saved files: Latin-1 is rejected in TOML, JSON and modules', async () => {
     writeFileSync(join(directory, name), Buffer.from('\n\n"ö"\n', 'latin1'))
     await assert.rejects(readGraphFile({ cwd: directory, stdin: process.stdin }, name), {
       code: 'MESH0201',
-      message: 'line 3 is not UTF-8: byte 0xf6; save the file as UTF-8',
+      message: 'the file is not UTF-8 text; save it as UTF-8',
     })
   }
 })

@@ -210,13 +210,13 @@ test('config: a leading ~ expands to the home directory in files, variables and 
     )
 })
 
-test('config: UTF-8 with a BOM and UTF-16 are read, and other encodings are rejected', () => {
+test('config: UTF-8 with a BOM is read, and other encodings are rejected', () => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-config-'))
   try {
     const file = join(directory, 'mesh.toml')
     const io = systemConfigIo({}, { isTty: false })
     const text = '[node]\r\nname = "ci-a"\r\n'
-    for (const bytes of [Buffer.from(`\ufeff${text}`), Buffer.from(`\ufeff${text}`, 'utf16le')]) {
+    for (const bytes of [Buffer.from(`\ufeff${text}`), Buffer.from(text)]) {
       writeFileSync(file, bytes)
       const { settings } = resolveConfig(readCommandLine(['--config', file]), {}, io)
       const name = settings.find(({ flag }) => flag === 'name')
@@ -225,7 +225,7 @@ test('config: UTF-8 with a BOM and UTF-16 are read, and other encodings are reje
     writeFileSync(file, Buffer.from('[node]\ndata = "/srv/b\xf6se"\n', 'latin1'))
     const error = errorOf(() => load(['--config', file], {}, io))
     assert.deepEqual([error.code, error.where], ['MESH0201', file])
-    assert.match(error.message, /^line 2 is not UTF-8: byte 0xf6/)
+    assert.match(error.message, /save it as UTF-8/)
   } finally {
     rmSync(directory, { recursive: true })
   }

@@ -125,7 +125,7 @@ test('custom-facts: CRLF scripts and non-UTF-8 output get specific errors', asyn
   const told = await ask(['true', String.raw`printf 'a=1\n#\366\n'`, String.raw`printf 'b=1\r\n'`])
   assert.deepEqual(
     told.problems.map((problem) => problem.replace(/.*facts-(\d)\.sh /, '$1 ')),
-    ['1 printed: line 2 is not UTF-8: byte 0xf6'],
+    ['1 printed text that is not UTF-8'],
   )
   assert.deepEqual(told.features, ['b-1'])
   const path = join(builds.directory, 'windows.sh')
