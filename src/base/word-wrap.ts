@@ -1,4 +1,5 @@
-/** Word-wraps text with aligned columns to the terminal width. */
+/** Word-wraps text, also with aligned columns. `wrap-ansi` would load `string-width`; see display-width.ts. */
+import { displayWidth } from './display-width.ts'
 
 /** Minimum width of the last column; if less is left, its text starts on the next line. */
 const TEXT_WIDTH_MIN = 24
@@ -11,32 +12,37 @@ const BELOW = ' '.repeat(6)
 export function wordWrapLines(
   lines: readonly string[],
   columns: number | undefined,
-  widthOf: (text: string) => number = ({ length }) => length,
 ): readonly string[] {
   if (columns === undefined) return lines
-  return lines.flatMap((line) =>
-    widthOf(line) <= columns ? [line] : foldLine(line, columns, widthOf),
-  )
+  return lines.flatMap((line) => (displayWidth(line) <= columns ? [line] : foldLine(line, columns)))
 }
 
-function foldLine(line: string, columns: number, widthOf: (text: string) => number): string[] {
+function foldLine(line: string, columns: number): string[] {
   const columnsBefore = /^.*\S {2,}(?=\S)/.exec(line)?.[0]
   const head = columnsBefore ?? /^ */.exec(line)?.[0] ?? ''
-  const isBeside = columnsBefore === undefined || columns - widthOf(head) >= TEXT_WIDTH_MIN
-  const indent = isBeside ? ' '.repeat(widthOf(head)) : BELOW
-  const lines = isBeside ? [] : [head.trimEnd()]
-  let current = isBeside ? head : indent
-  let isEmpty = true
-  for (const word of line.slice(head.length).split(' ')) {
-    if (!isEmpty && widthOf(current) + 1 + widthOf(word) > columns) {
-      lines.push(current)
-      current = indent
-      isEmpty = true
+  const isBeside = columnsBefore === undefined || columns - displayWidth(head) >= TEXT_WIDTH_MIN
+  const indent = isBeside ? ' '.repeat(displayWidth(head)) : BELOW
+  const text = line.slice(head.length)
+  const lines = wrapWords(text, columns, { first: isBeside ? head : indent, indent })
+  return isBeside ? lines : [head.trimEnd(), ...lines]
+}
+
+/** Wraps text without splitting words. Its first line starts with `first`, and the others with `indent`. */
+export function wrapWords(
+  text: string,
+  columns: number,
+  { indent = '', first = indent }: { readonly indent?: string; readonly first?: string } = {},
+): string[] {
+  const [head = '', ...words] = text.split(' ')
+  const lines: string[] = []
+  let line = first + head
+  for (const word of words)
+    if (displayWidth(`${line} ${word}`) <= columns) line += ` ${word}`
+    else {
+      lines.push(line)
+      line = indent + word
     }
-    current += isEmpty ? word : ` ${word}`
-    isEmpty = false
-  }
-  return [...lines, current]
+  return [...lines, line]
 }
 
 /** Like `wordWrapLines`, for a multi-line string. */

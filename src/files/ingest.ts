@@ -6,12 +6,13 @@
  * read throw MESH0207.
  */
 import { closeSync, constants, fstatSync, openSync, readSync, type BigIntStats } from 'node:fs'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode } from '../base/errors.ts'
 import { scratchBuffer } from '../base/scratch-buffer.ts'
 import { BLOB_BYTES_MAX, Hasher, sha256, type BlobRef } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
-import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
+import { mapLimited } from '../io/async/map-limited.ts'
 import {
   fileChangedError,
   describeFileType,

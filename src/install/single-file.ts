@@ -46,7 +46,7 @@ export async function packSelfExtractingFile(
     (async function* () {
       yield head
       // The callback can ignore errors: a tar error also destroys the gzip stream, so the iteration throws it.
-      yield* pipeline(Readable.from(tarOf(files)), createGzip(), () => undefined)
+      yield* pipeline(tarOf(files), createGzip(), () => undefined)
     })(),
   )
 }

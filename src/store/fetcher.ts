@@ -2,11 +2,12 @@
  * The entry to the download engine in fetch/ (ADR 50). It divides blobs and trees into downloads of batches, whole blobs
  * and chunks, limits how many run at once, and lets concurrent fetches of a blob share one.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
-import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
+import { mapLimited } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { isChunked } from '../wire/blobs/chunk-list.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/digest.ts'

@@ -15,9 +15,9 @@ import {
   statSync,
   type Stats,
 } from 'node:fs'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { isDiskFull, MeshError } from '../base/errors.ts'
 import type { StagedBlob, UnpackedNar } from '../files/threads/unpack-job.ts'
-import { nextTurn } from '../io/async/map-limited.ts'
 import { PIECE_BYTES } from '../io/fs/file-io.ts'
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'

@@ -1,6 +1,6 @@
 /** Finds the files and directories that a store does not have completely. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode } from '../base/errors.ts'
-import { nextTurn } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { sha256, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../wire/core/tree.ts'

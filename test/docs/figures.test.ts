@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { dayChart } from '../../scripts/day-chart.ts'
-import { cellsOf, CHART_FILE, currentChart, SIMULATED, withFigures } from '../../scripts/figures.ts'
+import { dayChart } from '../../bench/day-chart.ts'
+import { cellsOf, CHART_FILE, currentChart, SIMULATED, withFigures } from '../../bench/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */

@@ -28,9 +28,7 @@ test('tar-writer: tar unpacks files of all sizes, with long paths', async (t) =>
   assert.equal(readFileSync(join(directory, long), 'utf8'), 'x'.repeat(100_000))
 })
 
-test('tar-writer: a path that does not fit is refused', async () => {
-  const path = `${'folder/'.repeat(37)}name`
-  await assert.rejects(buffer(tarOf([{ path, from: new Uint8Array(), isExecutable: false }])))
-  const flat = 'n'.repeat(101)
-  await assert.rejects(buffer(tarOf([{ path: flat, from: new Uint8Array(), isExecutable: false }])))
+test('tar-writer: a file that is missing, or longer than its size, fails the archive', async () => {
+  for (const from of ['/no/such/file', '/proc/self/status'])
+    await assert.rejects(buffer(tarOf([{ path: 'a', from, isExecutable: false }])))
 })

@@ -2,11 +2,11 @@
  * Fuzzes one target in a thread with a limited heap. The parent detects hangs and memory exhaustion, and reads the
  * failing iteration from a shared counter.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { parentPort, workerData } from 'node:worker_threads'
 import { z } from 'zod'
-import { nextTurn } from '../../src/io/async/map-limited.ts'
 import { Finding, open, type Tried } from './fuzz.ts'
 import type { Target } from './target.ts'
 import { TARGETS } from './targets.ts'

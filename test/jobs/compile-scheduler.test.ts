@@ -1,6 +1,7 @@
 /** Where compiles run, and when they move. The cases drive the pure scheduler through its shell. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { CompileTimeEstimator } from '../../src/compile/build/compile-times.ts'
 import { LocalCompileLimiter } from '../../src/compile/build/local-compile-limiter.ts'
 import {
@@ -10,7 +11,6 @@ import {
   type RemoteOutcome,
   type RemoteRunHooks,
 } from '../../src/compile/build/placement.ts'
-import { nextTurn } from '../../src/io/async/map-limited.ts'
 import { isTooShortForMesh, ShortTestLane, type TimedTest } from '../../src/jobs/short-tests.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { slotKindOf } from '../../src/wire/jobs/derivation-fields.ts'

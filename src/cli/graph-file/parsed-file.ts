@@ -2,7 +2,7 @@
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
 import { truncateText } from '../../base/truncate-text.ts'
 import type { KeyPositionIndex, Position } from '../../formats/key-position-index.ts'
-import { displayWidth } from '../../client/text/style.ts'
+import { displayWidth } from '../../base/display-width.ts'
 
 export type KeyPath = readonly (string | number)[]
 

@@ -3,7 +3,7 @@ import { ERRORS, isErrorCode, MeshError, type ErrorCode } from '../../base/error
 import { closestWords } from '../../base/spelling-suggestions.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { wrap } from '../../client/text/wrap.ts'
+import { wrapWords } from '../../base/word-wrap.ts'
 import { isTopic, TOPICS } from './topics.ts'
 
 export async function explain(context: Context, args: Arguments): Promise<number> {
@@ -25,7 +25,7 @@ export async function explain(context: Context, args: Arguments): Promise<number
         `${asked}: ${title}`,
         ...paragraphs.flatMap((text) => [
           '',
-          ...(text.startsWith('  ') ? text.split('\n') : wrap(text, 80)),
+          ...(text.startsWith('  ') ? text.split('\n') : wrapWords(text, 80)),
         ]),
       ])
     return 0
@@ -45,7 +45,7 @@ export async function explain(context: Context, args: Arguments): Promise<number
     await printLines(context.stdout, [
       `${code}: ${ERRORS[code].title}`,
       '',
-      ...wrap(ERRORS[code].explain, 80),
+      ...wrapWords(ERRORS[code].explain, 80),
       '',
       facts(code),
     ])

@@ -12,6 +12,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { LocalBuildCpuGrant, type LocalBuild } from '../../wire/machines/local-build.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 /** Maximum length of a line from the daemon, which should contain only a number. */
@@ -108,18 +109,10 @@ function connect(
 }
 
 function refusalOf(status: number, text: string): Error {
-  const parsed = Problem.safeParse(parseJson(text))
+  const parsed = Problem.safeParse(tryParseJson(text))
   if (parsed.success && isErrorCode(parsed.data.code))
     return new MeshError(parsed.data.code, parsed.data.detail, { hints: parsed.data.hints })
   return new MeshError('MESH0101', `the daemon answered ${status} and told no share`, {
     hints: ['run without it: mesh jobserver --no-daemon'],
   })
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined // The body is not a JSON error response.
-  }
 }

@@ -6,6 +6,7 @@ import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
 import { MeshError } from '../../base/errors.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import { stripControlSequences } from '../../client/text/style.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 /** nixpkgs does not check `meta` by default, so a malformed limit is ignored. Hydra also takes one as a string. */
 const SecondsAsMs = z
@@ -49,7 +50,7 @@ export function parseDerivationList(
     }
     // Skip parsing unless this looks like nix-eval-jobs output: a JSON graph file may be one multi-megabyte line.
     if (!line.includes('"attr"')) return undefined
-    const told = Line.safeParse(parseJson(line)).data
+    const told = Line.safeParse(tryParseJson(line)).data
     if (told === undefined) return undefined
     listed.add(told.attr)
     if (attributes.length > 0 && !attributes.includes(told.attr)) continue
@@ -72,12 +73,4 @@ export function parseDerivationList(
       hints: [`it has ${formatTruncatedList([...listed])}`],
     })
   return paths.length + problems.size === 0 ? undefined : { paths, limits, problems }
-}
-
-function parseJson(line: string): unknown {
-  try {
-    return JSON.parse(line)
-  } catch {
-    return undefined
-  }
 }

@@ -12,8 +12,8 @@ import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
 import { applyCarriageReturns } from '../../client/text/carriage-return-splitter.ts'
+import { displayWidth } from '../../base/display-width.ts'
 import {
-  displayWidth,
   padEnd,
   padStart,
   meshCommand,

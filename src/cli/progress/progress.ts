@@ -5,7 +5,7 @@ import { isInForeground } from '../terminal/foreground.ts'
 import type { Event, RequestView } from '../../wire/api/api.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
-import { displayWidth } from '../../client/text/style.ts'
+import { displayWidth } from '../../base/display-width.ts'
 import {
   failureLines,
   heartbeatLine,

@@ -1,7 +1,8 @@
 /** The table of `mesh why` for a terminal. Pure. */
 import { buildNodeMatchTable, type Cell } from '../../views/why-table.ts'
 import type { JobWaitExplanation } from '../../wire/api/api.ts'
-import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
+import { displayWidth } from '../../base/display-width.ts'
+import { padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 
 /** Width to use when the output is not a terminal. */
 const WIDTH_DEFAULT = 80

@@ -2,12 +2,15 @@
 import type { JobWaitExplanation } from '../../wire/api/api.ts'
 import { formatDuration, formatTimeLimit } from '../../base/units.ts'
 import { dateTime, timeZoneNameAt } from '../../client/options/moment.ts'
-import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
+import { displayWidth } from '../../base/display-width.ts'
+import { padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
-import { wrap } from '../../client/text/wrap.ts'
+import { wrapWords } from '../../base/word-wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
 import { requirementTableLines } from './requirement-table.ts'
 import { loadText } from '../../views/load.ts'
+
+const BULLET = { first: '  - ', indent: '    ' }
 
 export interface WhyViewOptions {
   readonly style: Style
@@ -26,7 +29,7 @@ const ORDERLY: readonly string[] = ['busy', 'share', 'faster', 'reserved', 'loca
 export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): string[] {
   const { style, width, onlyNode } = options
   const sentence = (text: string, indent = ''): string[] =>
-    width === undefined ? [text] : wrap(text, width, indent)
+    width === undefined ? [text] : wrapWords(text, width, { first: '', indent })
   const lines = sentence(headline(why))
   if (why.load !== undefined) lines.push(...sentence(`It ${loadText(why.load)}.`))
   const isWaiting = why.state === 'waiting'
@@ -139,11 +142,10 @@ function adviceLines(why: JobWaitExplanation, width: number | undefined): string
   return [
     'You can:',
     ...rows.flatMap(({ text, how }) => {
-      if (how === '')
-        return width === undefined ? [`  - ${text}`] : wrap(`  - ${text}`, width, '    ')
+      if (how === '') return width === undefined ? [`  - ${text}`] : wrapWords(text, width, BULLET)
       return isWide
         ? [`  - ${padEnd(text, left + ADVICE_GAP)}${how}`]
-        : [...wrap(`  - ${text}`, width, '    '), `      ${how}`]
+        : [...wrapWords(text, width, BULLET), `      ${how}`]
     }),
   ]
 }

@@ -31,6 +31,7 @@ import type { CallArguments, JsonRouteName, Last, Reader } from '../../wire/rout
 import { ignoreNotFound } from './not-found.ts'
 import { userAgentOf } from '../../wire/trust/protocol-version.ts'
 import { packageVersion } from '../../install/package-version.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 const USER_AGENT = userAgentOf(packageVersion())
 
@@ -437,7 +438,7 @@ async function readWhole(
 }
 
 function parseAnswer<T>(schema: z.ZodType<T>, bytes: Buffer, path: string): T {
-  const parsed = schema.safeParse(parseJson(bytes))
+  const parsed = schema.safeParse(tryParseJson(bytes))
   if (parsed.success) return parsed.data
   const [issue] = parsed.error.issues
   throw new MeshError(
@@ -446,17 +447,9 @@ function parseAnswer<T>(schema: z.ZodType<T>, bytes: Buffer, path: string): T {
   )
 }
 
-function parseJson(bytes: Buffer): unknown {
-  try {
-    return JSON.parse(bytes.toString('utf8'))
-  } catch {
-    return undefined // Invalid JSON. Schema validation then fails with a message that names the request.
-  }
-}
-
 /** Parses an event. Returns undefined for an unknown event type from a newer daemon. */
 function parseEvent(line: string): Event | undefined {
-  const value = parseJson(Buffer.from(line))
+  const value = tryParseJson(Buffer.from(line))
   const parsed = Event.safeParse(value)
   if (parsed.success) return parsed.data
   const type =
@@ -491,7 +484,7 @@ export async function* linesOf(pieces: AsyncIterable<Uint8Array>): AsyncIterable
 async function problemOf(response: IncomingMessage, what: string): Promise<Error> {
   const bytes = await readWhole(response)
   const status = response.statusCode ?? 0
-  const parsed = Problem.safeParse(parseJson(bytes))
+  const parsed = Problem.safeParse(tryParseJson(bytes))
   if (!parsed.success) {
     if (status === 404) return new MeshError('MESH0601', `${what}: not found`)
     return new MeshError(

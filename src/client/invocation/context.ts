@@ -2,7 +2,7 @@
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { wordWrapLines } from '../../base/word-wrap.ts'
-import { displayWidth, type Style } from '../text/style.ts'
+import type { Style } from '../text/style.ts'
 
 export interface Output {
   /** Writes immediately. The promise resolves when the stream can accept more data. */
@@ -58,7 +58,7 @@ export async function printLines(output: Output, lines: readonly string[]): Prom
 
 /** Prints tabular lines, word-wrapped to the terminal width. */
 export const printWrapped = (output: Output, lines: readonly string[]): Promise<void> =>
-  printLines(output, wordWrapLines(lines, output.columns(), displayWidth))
+  printLines(output, wordWrapLines(lines, output.columns()))
 
 export function printJson(output: Output, value: unknown): Promise<void> {
   return output.write(`${JSON.stringify(value)}\n`)

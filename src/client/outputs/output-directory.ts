@@ -16,6 +16,7 @@ import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { DerivationName, OutputName } from '../../wire/core/names.ts'
 import { EntryJson, sameEntry, type Entry } from '../../wire/core/tree.ts'
 import { isFinishedInStore, isStoreLink, removeStoreLink } from './store-links.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 export const OUTPUT_MANIFEST_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
@@ -241,7 +242,7 @@ async function readMarker(directory: string): Promise<Written> {
     throw error
   }
   const parsed =
-    bytes.byteLength > MARKER_BYTES_MAX ? undefined : Marker.safeParse(parseJson(bytes))
+    bytes.byteLength > MARKER_BYTES_MAX ? undefined : Marker.safeParse(tryParseJson(bytes))
   if (!parsed?.success) throw refused(path, 'is not what mesh submit writes there')
   return new Map(Object.entries(parsed.data.outputs))
 }
@@ -254,14 +255,6 @@ async function writeMarker(directory: string, outputs: Written, beside: string):
   } catch (error) {
     await rm(beside, { force: true })
     throw error
-  }
-}
-
-function parseJson(bytes: Buffer): unknown {
-  try {
-    return JSON.parse(bytes.toString('utf8'))
-  } catch {
-    return undefined // the caller reports the invalid file
   }
 }
 

@@ -17,6 +17,7 @@ import { PACKAGE_UNIT, unitPathOf } from '../../io/process/unit-path.ts'
 import type { Arguments } from '../invocation/command.ts'
 import type { Context } from '../invocation/context.ts'
 import { userName } from '../invocation/user-name.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 const NODE_FILE_BYTES_MAX = 64 * 1024
 /** Data directory of a system-wide daemon. */
@@ -161,21 +162,14 @@ export async function readNodeInfoFile(directory: string): Promise<DaemonInfoFil
 }
 
 const parseNodeFile = (bytes: Buffer): DaemonInfoFile | undefined =>
-  DaemonInfoFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
+  DaemonInfoFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : tryParseJson(bytes))
+    .data
 
 /** Returns the pid of the live process that holds the data directory's lock. */
 async function lockHolder(directory: string): Promise<number | undefined> {
   const text = await readFile(join(directory, LOCK_FILE)).catch(() => undefined)
-  const holder = z.object({ pid: z.int().min(1) }).safeParse(text && parseJson(text)).data
+  const holder = z.object({ pid: z.int().min(1) }).safeParse(text && tryParseJson(text)).data
   return holder !== undefined && isAlive(holder.pid) ? holder.pid : undefined
-}
-
-function parseJson(bytes: Buffer): unknown {
-  try {
-    return JSON.parse(bytes.toString('utf8'))
-  } catch {
-    return undefined // the caller reports the invalid node.json
-  }
 }
 
 /** Connects to a socket. Resolves to the error on failure. */

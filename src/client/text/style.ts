@@ -3,6 +3,7 @@
  * text such as build logs.
  */
 import { styleText } from 'node:util'
+import { displayWidth } from '../../base/display-width.ts'
 
 /** The display capabilities of one output stream, determined at startup. */
 export interface Style {
@@ -98,34 +99,6 @@ export function stripControlSequences(
 export const printableLine = (text: string): string =>
   stripControlSequences(text).replaceAll(/\s+/g, ' ').trim()
 
-/** Returns the width of `text` in terminal columns, ignoring escape sequences. */
-export function displayWidth(text: string): number {
-  let width = 0
-  for (const character of text.replace(ESCAPES, ''))
-    width += characterWidth(character.codePointAt(0) ?? 0)
-  return width
-}
-
-/** Combining marks take no column, East Asian wide characters and emoji two (Unicode Annex 11, in coarse ranges). */
-function characterWidth(code: number): number {
-  if (code < 0x300) return 1
-  if (code <= 0x36f || (code >= 0x200b && code <= 0x200f) || (code >= 0xfe00 && code <= 0xfe0f))
-    return 0
-  if (
-    (code >= 0x1100 && code <= 0x115f) ||
-    (code >= 0x2e80 && code <= 0xa4cf) ||
-    (code >= 0xac00 && code <= 0xd7a3) ||
-    (code >= 0xf900 && code <= 0xfaff) ||
-    (code >= 0xfe30 && code <= 0xfe6f) ||
-    (code >= 0xff00 && code <= 0xff60) ||
-    (code >= 0xffe0 && code <= 0xffe6) ||
-    (code >= 0x1f300 && code <= 0x1faff) ||
-    (code >= 0x20000 && code <= 0x3fffd)
-  )
-    return 2
-  return 1
-}
-
 /** Truncates uncoloured text to `width` columns, marking the cut with an ellipsis. */
 export function truncate(style: Style, text: string, width: number): string {
   if (displayWidth(text) <= width) return text
@@ -133,7 +106,7 @@ export function truncate(style: Style, text: string, width: number): string {
   let cut = ''
   let used = 0
   for (const character of text) {
-    const next = characterWidth(character.codePointAt(0) ?? 0)
+    const next = displayWidth(character)
     if (used + next > width - 1) break
     cut += character
     used += next

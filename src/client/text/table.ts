@@ -1,5 +1,6 @@
 /** Formats tables with upper-case headers, two spaces between columns, no borders and right-aligned numbers. */
-import { displayWidth, padEnd, padStart, printableLine, truncate, type Style } from './style.ts'
+import { displayWidth } from '../../base/display-width.ts'
+import { padEnd, padStart, printableLine, truncate, type Style } from './style.ts'
 
 export interface Column<Row> {
   readonly header: string

@@ -14,7 +14,7 @@ import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
-import { wrap } from '../../client/text/wrap.ts'
+import { wrapWords } from '../../base/word-wrap.ts'
 import { CHECKOUT_FILE, MAP_SETTING, MAPPED_TOP, UNMAPPED } from '../local/path-map.ts'
 import { isByChoice, isUsual } from '../local/local-reason.ts'
 import type { BuildStats } from './build-log.ts'
@@ -161,7 +161,7 @@ function timingLines(
   const section = (title: string, bars: readonly TimeBar[]): string[] => {
     const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
     return [
-      ...wrap(title, Math.min(width, TEXT_COLUMNS)),
+      ...wrapWords(title, Math.min(width, TEXT_COLUMNS)),
       ...bars.map(
         ({ label, ms, text }) =>
           `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, ms, wholeMs, BAR_COLUMNS)}  ${text}`,
@@ -185,7 +185,7 @@ function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableO
       .flatMap(({ from, to }) => ['-ex', `set substitute-path ${to} ${JSON.stringify(from)}`]),
   ]
   return [
-    ...notes.flatMap((text) => wrap(printableLine(text), Math.min(width, TEXT_COLUMNS))),
+    ...notes.flatMap((text) => wrapWords(printableLine(text), Math.min(width, TEXT_COLUMNS))),
     ...(notes.length > 0 && tied.some(({ id }) => id === UNMAPPED.id)
       ? [`  echo '${MAP_SETTING}' >${CHECKOUT_FILE}`]
       : []),

@@ -11,9 +11,9 @@ import {
   statSync,
   type Stats,
 } from 'node:fs'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'

@@ -4,11 +4,11 @@
  * Archive paths never touch the file system, so a hostile archive cannot escape; its resource use is bounded.
  */
 import { join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import type { ArchiveOptions } from '../../formats/open-archive.ts'
 import { readTar, type TarItem } from '../../formats/tar-reader.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { IMAGE_ENTRIES_MAX } from '../../wire/images/images.ts'
 import {

@@ -6,10 +6,10 @@
  * none is started for a few megabytes. When one dies its jobs fail, and the next job starts another.
  */
 import { extname, join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Worker } from 'node:worker_threads'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import {
   FILE_JOBS,
   type FileJobInput,

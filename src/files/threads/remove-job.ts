@@ -9,8 +9,8 @@ import {
   unlinkSync,
 } from 'node:fs'
 import { join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 
 /** Maximum recursion depth. Deeper directories are moved up first, to keep paths short. */
 const DEPTH_MAX = 12

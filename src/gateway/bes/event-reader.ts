@@ -1,8 +1,8 @@
 /** Answers queries about stored build events, reading one segment at a time. Any submitter can forge the data. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { stripVTControlCharacters } from 'node:util'
 import type * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { blobOf, type Tree } from '../../wire/core/tree.ts'

@@ -1,7 +1,8 @@
 /** The mesh as the store of one Nix client: valid paths, and builds of whole graphs from uploaded `.drv` files. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/truncate-text.ts'
-import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import { METADATA_FILE_BYTES_MAX, type NixObject } from '../../nix/closure.ts'
 import {
   derivationsToBuild,

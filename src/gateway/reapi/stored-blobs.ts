@@ -1,5 +1,5 @@
 /** Store lookups for the Remote Execution API, in which the empty blob always exists. */
-import { nextTurn } from '../../io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 

@@ -30,10 +30,3 @@ export async function mapLimited<T, R>(
   for (const outcome of runners) if (outcome.status === 'rejected') throw outcome.reason
   return results
 }
-
-/** Yields to the event loop, so that I/O and timers can run. */
-export function nextTurn(): Promise<void> {
-  return new Promise((resolve) => {
-    setImmediate(resolve)
-  })
-}

@@ -1,5 +1,5 @@
 /** Lets a process finish the I/O that is ready before it starts a long computation. */
-import { nextTurn } from './map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 
 /** A turn of the event loop accepts one connection, or sends one frame of a message. An empty one takes microseconds. */
 const TURNS = 32

@@ -1,6 +1,6 @@
 /** Lists the blobs of outputs, pins and images, and fetches any that neither this node nor the bucket has. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { ContentRef } from '../../wire/blobs/bucket.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'

@@ -9,9 +9,9 @@
  * A batch counts once its last part is there. A generation is named after the one before it, and not after a revision of
  * etcd, which starts low again in a copy.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { SerialQueue } from '../../io/async/serial-queue.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { prefixEndOf, type EtcdMutation } from './etcd-space.ts'
 import type { StateRows, Term } from './term.ts'
 

@@ -1,7 +1,7 @@
 /** The durable state in etcd: one log each for the journal, the members, and the documents with the root's other keys. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { decodeObject, encodeIntoSharedBuffer } from '../../wire/codec/cbor.ts'
 import { JournalRecord, unknownRecordType } from '../../wire/work/journal-records.ts'
 import type { DurableState, Journal, Snapshot, Table } from '../state/durable-state.ts'

@@ -1,9 +1,9 @@
 /** Writes blobs, cache entries and holds into a bucket. One call runs at a time. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import {
   encodeRecord,
   BucketHold,

@@ -8,10 +8,10 @@
  * | `b` digest number | the copies of a piece |
  * | `e` cache key | the last saved state of an entry of a named cache |
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import {
   packHeaderBytesOf,
   isPackForHold,

@@ -1,12 +1,12 @@
 /** A `BucketClient` over the S3 API. It talks to its endpoint only, follows no redirects, and retries briefly. */
 import { createHash } from 'node:crypto'
 import { Readable } from 'node:stream'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { AwsV4Signer } from 'aws4fetch'
 import type { Dispatcher } from 'undici'
 import { idleDeadline, sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/caches/bucket-format.ts'
 import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
 import { streamUnlessStalled } from '../fetch/stall-watch.ts'

@@ -1,6 +1,6 @@
 /** Downloads small blobs many at a time. Each source is asked for those that the earlier ones did not deliver. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'

@@ -5,10 +5,10 @@
  * crash in between leaves an unindexed file, which recovery finds.
  */
 import { rmSync, statSync } from 'node:fs'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
 import { hasCode } from '../../base/errors.ts'
 import type { StagedBlob } from '../../files/threads/unpack-job.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import type { BlobIndex } from '../blob-index.ts'

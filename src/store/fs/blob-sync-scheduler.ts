@@ -3,9 +3,10 @@
  * Unmarked blobs are rehashed after a crash.
  */
 import { join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import type { Clock } from '../../base/clock.ts'
-import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import { syncFile } from './file-reads.ts'

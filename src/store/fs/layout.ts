@@ -11,6 +11,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { replaceFile, replaceFileAsync } from '../../io/fs/replace-file.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 const STORE_FORMAT = 1
 
@@ -110,7 +111,7 @@ export type Checkpoint = z.infer<typeof Checkpoint>
 
 export function readCheckpoint(directory: string): Checkpoint {
   const text = readIfThere(join(directory, 'checkpoint.json'))
-  const parsed = Checkpoint.safeParse(text === undefined ? undefined : parseJson(text))
+  const parsed = Checkpoint.safeParse(text === undefined ? undefined : tryParseJson(text))
   return parsed.success ? parsed.data : { atWallMs: 0, clean: false }
 }
 
@@ -133,13 +134,5 @@ function readIfThere(path: string): string | undefined {
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
     throw error
-  }
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined // Treat an invalid checkpoint as missing, so that all blobs are verified.
   }
 }

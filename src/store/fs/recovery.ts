@@ -7,9 +7,9 @@
  */
 import { existsSync, lstatSync } from 'node:fs'
 import { basename, join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
 import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobFiles } from './blob-files.ts'

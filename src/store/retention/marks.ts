@@ -1,5 +1,5 @@
 /** The mark phase of garbage collection: a compact digest set, and the tree walk that fills it. */
-import { nextTurn } from '../../io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'

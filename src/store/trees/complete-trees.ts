@@ -6,7 +6,7 @@
  * which `writeUses` brings into the index before anything reads the order of use. Nothing survives a restart, after which
  * each blob must be hashed again anyway.
  */
-import { nextTurn } from '../../io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import type { BlobIndex } from '../blob-index.ts'

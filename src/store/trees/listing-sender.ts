@@ -4,8 +4,8 @@
  * The receiver names bases: trees that it has. They are walked beside the requested trees, path by path, and a directory
  * that a base has too is skipped with everything below it. So the work grows with the difference, not with the tree.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { hasCode } from '../../base/errors.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import { BATCH_HEAD_BYTES, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'

@@ -9,6 +9,7 @@ import { hasCode } from '../../base/errors.ts'
 import type { CgroupPaths } from '../cgroups/build-group.ts'
 import { CGROUP_CONTROLS } from '../cgroups/parent-cgroups.ts'
 import { bootId, liveStatOf } from '../../proc/process-stat.ts'
+import { tryParseJson } from '../../base/json.ts'
 
 const GroupPath = z.object({ version: z.union([z.literal(1), z.literal(2)]), path: z.string() })
 const BuildRecord = z.object({
@@ -63,7 +64,7 @@ export function readBuildRecords(dataDirectory: string): BuildRecord[] {
   return names.flatMap((name) => {
     const path = join(directoryOf(dataDirectory), name)
     try {
-      const parsed = BuildRecord.safeParse(parseJson(readFileSync(path, 'utf8')))
+      const parsed = BuildRecord.safeParse(tryParseJson(readFileSync(path, 'utf8')))
       if (!parsed.success) unlinkSync(path)
       return parsed.data ?? []
     } catch (error) {
@@ -72,12 +73,4 @@ export function readBuildRecords(dataDirectory: string): BuildRecord[] {
       return []
     }
   })
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
 }

@@ -1,4 +1,5 @@
 /** Creates the files and symlinks of one tree in batches on the file threads, and at last finishes its directories. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
 import type {
@@ -6,7 +7,6 @@ import type {
   MaterializeInput,
   TreeAttributes,
 } from '../../files/threads/materialize-job.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { cidOf, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'

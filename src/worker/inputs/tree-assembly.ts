@@ -3,6 +3,7 @@
  * similar idle one that is moved here and changed, or else a new one.
  */
 import { mkdirSync, unlinkSync } from 'node:fs'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import {
   DuplicateFileDetector,
@@ -12,7 +13,6 @@ import {
 import type { KeySet } from '../../files/key-set.ts'
 import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { nextTurn } from '../../io/async/map-limited.ts'
 import type { DecodedListings } from '../../store/trees/decoded-listings.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX, type Tree } from '../../wire/core/tree.ts'

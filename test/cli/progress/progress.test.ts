@@ -11,8 +11,8 @@ import {
   transitionLine,
 } from '../../../src/cli/progress/lines.ts'
 import { ProgressState, transitionTimeOf } from '../../../src/cli/progress/state.ts'
+import { displayWidth } from '../../../src/base/display-width.ts'
 import {
-  displayWidth,
   isUtf8Locale,
   stripControlSequences,
   wantsColour,

@@ -6,7 +6,7 @@ import {
   type RequirementVerdict,
   type NodeMatchVerdicts,
 } from '../../../src/wire/api/api.ts'
-import { displayWidth } from '../../../src/client/text/style.ts'
+import { displayWidth } from '../../../src/base/display-width.ts'
 import { whyLines } from '../../../src/cli/views/why-view.ts'
 
 // Times are formatted in the local time zone.

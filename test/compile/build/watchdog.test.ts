@@ -1,10 +1,10 @@
 /** How long a build waits for the mesh, and which cancels fail it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { messageOf } from '../../../src/base/errors.ts'
 import { cancellationOf, CancelledByUser } from '../../../src/compile/build/cancellation.ts'
 import { MeshWatchdog, WAIT_LIMITS } from '../../../src/compile/build/watchdog.ts'
-import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
 const HEALTHY = { isFrozen: false, hasRoot: true, hasParent: true, isWorking: true }

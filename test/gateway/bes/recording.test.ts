@@ -1,11 +1,11 @@
 /** The verdict of a build whose stream breaks, or whose coordinator or store fails. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { pino } from 'pino'
 import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { BuildRecording } from '../../../src/gateway/bes/recording.ts'
-import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import type { BuildDescription } from '../../../src/wire/jobs/build-details.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'

@@ -1,8 +1,8 @@
 /** How a store node takes uploads, and answers a reader that cannot reach the holder of a blob. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { systemClock } from '../../../src/base/clock.ts'
-import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { createUploadHandlers } from '../../../src/node/blobs/upload-handlers.ts'
 import { BlobRetainers } from '../../../src/store/retention/retainers.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
-import { nextTurn } from '../../../src/io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { readGrowingBlob } from '../../../src/store/partial/growing-blob.ts'
 import { refOfBytes } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'

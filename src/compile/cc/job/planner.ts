@@ -1,8 +1,8 @@
 /** Turns a command into a job: finds its toolchain and its inputs, and computes the key of its result. */
 import { dirname, resolve } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Clock } from '../../../base/clock.ts'
-import { nextTurn } from '../../../io/async/map-limited.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { PrivateFiles } from '../../inputs/private-files.ts'

@@ -2,7 +2,7 @@
  * Plans one compile at a time, and lets all I/O go first. A build starts with dozens of compiles at once, and the first
  * could otherwise not be sent before the last was planned. Of those that arrive together, large sources go first.
  */
-import { nextTurn } from '../../../io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { afterPendingIo } from '../../../io/async/pending-io.ts'
 
 export class PlanningTurns {

@@ -1,6 +1,6 @@
 /** Before autoscaling powers a machine off, copies needed blobs that only it has to a store node that stays on. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { plural } from '../../../base/units.ts'
-import { nextTurn } from '../../../io/async/map-limited.ts'
 import { outputEntriesOf } from '../../../scheduler/nodes/stores.ts'
 import { allJobsOfStep } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'

@@ -4,10 +4,11 @@
  * A set is sent as a delta to what the node last accepted, and renewed by its digest; a node with a different set, as
  * after a restart, gets all of it again. Retainers only save work: a blob that is lost anyway is rebuilt.
  */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import { SetDigest } from '../../../wire/core/set-digest.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'

@@ -1,6 +1,6 @@
 /** Looks up the scheduler's jobs in the action cache, in batches. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
-import { nextTurn } from '../../../io/async/map-limited.ts'
 import type { Effect, Event } from '../../../scheduler/state/events.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { Digest } from '../../../wire/core/digest.ts'

@@ -1,7 +1,7 @@
 /** The root's side of a hand-over: tracks leaving nodes, chooses their successors, and forwards their offers. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { nextTurn } from '../../../io/async/map-limited.ts'
 import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'

@@ -1,4 +1,5 @@
 /** Reads and stores the decisions about Nix store paths: first in the journal, and then in the index that keepers replicate. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import {
   decisionIn,
   entryOfDecision,
@@ -6,7 +7,7 @@ import {
   type ObjectIndex,
 } from '../../../gateway/nix/object-index.ts'
 import { uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
-import { mapLimited, nextTurn } from '../../../io/async/map-limited.ts'
+import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { Closure, NixObject } from '../../../nix/closure.ts'
 import { contentAddressOf } from '../../../nix/content-address.ts'
 import { decidedContentOf } from '../../../nix/content-id.ts'

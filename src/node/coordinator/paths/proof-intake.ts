@@ -1,5 +1,5 @@
 /** Takes the `.drv` files with which members prove the output paths of their jobs. */
-import { nextTurn } from '../../../io/async/map-limited.ts'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { JobProofs } from '../../../nix/job-proofs.ts'
 import type { ProveDerivationsRequest } from '../../../wire/jobs/nix-object-messages.ts'
 

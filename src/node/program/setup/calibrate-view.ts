@@ -5,7 +5,7 @@ import type { SetupMachine, MachineMeasurements } from './machine.ts'
 import { isDerivationAdvice, type ProposedSetting } from './proposals/proposal.ts'
 import { formatSpeedup } from './proposals/propose-worker.ts'
 import type { MeasuredMachine } from './measure/take-measurements.ts'
-import { wrap } from './wrap.ts'
+import { wrapWords } from '../../../base/word-wrap.ts'
 
 const LABEL_COLUMNS = 12
 
@@ -39,7 +39,7 @@ export function machineSummaryLines({ machine, measured }: MeasuredMachine): str
 
 const line = (label: string, text: string): string[] => {
   const indent = ' '.repeat(LABEL_COLUMNS + 2)
-  const [first = '', ...rest] = wrap(text, indent)
+  const [first = '', ...rest] = wrapWords(text, 79, { indent })
   return [`  ${label.padEnd(LABEL_COLUMNS)}${first.slice(indent.length)}`, ...rest]
 }
 
@@ -80,7 +80,7 @@ function startText({ walls }: SetupMachine, { starts }: MachineMeasurements): st
 }
 
 function proposalLines({ setting, value, reason }: ProposedSetting): string[] {
-  return [`  ${setting} = ${JSON.stringify(value)}`, ...wrap(reason, '      ')]
+  return [`  ${setting} = ${JSON.stringify(value)}`, ...wrapWords(reason, 79, { indent: '      ' })]
 }
 
 function needsLines(proposals: readonly ProposedSetting[], jobs: JobKindName): string[] {

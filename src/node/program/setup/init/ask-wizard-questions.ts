@@ -5,7 +5,7 @@ import type { Disk } from '../machine.ts'
 import { questions, type WizardDirectories, type Question } from './questions.ts'
 import { settingsToml } from './settings-toml.ts'
 import type { Terminal } from '../terminal.ts'
-import { wrap } from '../wrap.ts'
+import { wrapWords } from '../../../../base/word-wrap.ts'
 
 interface InterviewDeps {
   readonly terminal: Terminal
@@ -46,7 +46,7 @@ async function answered(
     const taken = question.take(answer)
     const problem = 'problem' in taken ? taken.problem : problemOf(taken, io)
     if (problem === undefined && !('problem' in taken)) return taken
-    terminal.show(`${wrap(`! ${problem}`, '  ').join('\n')}\n`)
+    terminal.show(`${wrapWords(`! ${problem}`, 79, { indent: '  ' }).join('\n')}\n`)
   }
 }
 
@@ -70,7 +70,7 @@ function titleText({ title, choices, reason }: Question, number: number): string
   return [
     `${number}. ${title}`,
     ...choices.map((choice) => `     ${choice}`),
-    ...wrap(`proposed: ${reason}`, '  '),
+    ...wrapWords(`proposed: ${reason}`, 79, { indent: '  ' }),
     '',
   ].join('\n')
 }

@@ -1,6 +1,6 @@
 /** Renders a configuration file with an explanatory comment above each value. */
 import type { ProposedSetting, SettingValue } from '../proposals/proposal.ts'
-import { wrap } from '../wrap.ts'
+import { wrapWords } from '../../../../base/word-wrap.ts'
 
 const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http']
 /** Line width that still fits an 80-column terminal when the file is shown indented. */
@@ -14,12 +14,12 @@ export function settingsToml(choices: readonly ProposedSetting[], title: string)
   )
   const known = SECTIONS.filter((section) => bySection.has(section))
   const others = [...bySection.keys()].filter((section) => !SECTIONS.includes(section))
-  const lines = wrap(title, '# ', COLUMNS)
+  const lines = wrapWords(title, COLUMNS, { indent: '# ' })
   for (const section of [...known, ...others.toSorted()]) {
     lines.push('', `[${section}]`)
     for (const { setting, value, reason } of bySection.get(section) ?? [])
       lines.push(
-        ...wrap(reason, '# ', COLUMNS),
+        ...wrapWords(reason, COLUMNS, { indent: '# ' }),
         `${setting.slice(section.length + 1)} = ${tomlValue(value)}`,
       )
   }

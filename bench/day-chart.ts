@@ -1,5 +1,5 @@
 /** Draws the README's chart: the time with mesh as a ratio of the peer's, on a logarithmic axis, with its range. */
-import type { Figure } from '../bench/subject.ts'
+import type { Figure } from './subject.ts'
 
 export interface ChartRow {
   readonly label: string

@@ -1,8 +1,8 @@
 /** Writes the newest results of `npm run bench` into the tables of docs/figures.md and the README's chart. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { readFigures } from '../bench/report.ts'
-import type { Figure } from '../bench/subject.ts'
+import { readFigures } from './report.ts'
+import type { Figure } from './subject.ts'
 import { dayChart } from './day-chart.ts'
 
 export const CHART_FILE = 'docs/images/day.svg'
