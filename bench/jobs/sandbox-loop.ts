@@ -13,7 +13,7 @@ import {
   WRITABLE_DIRECTORIES,
   type HostLayout,
 } from '../../src/worker/sandbox/sandbox-layout.ts'
-import { sandboxHelperCommand } from '../../src/worker/sandbox/helper-command.ts'
+import { encodeSandboxSpec } from '../../src/worker/sandbox/helper-command.ts'
 import { timed } from '../subject.ts'
 
 /** Equal to the number of workers in the small mesh. */
@@ -75,8 +75,8 @@ async function prepare(
     stdio: ['pipe', 'ignore', 'ignore'],
   })
   const inside = { places: sandboxMountsOf(layout, spec), inherited: undefined }
-  const how = { parentPid: shell.pid ?? 0, isTerminal: false }
-  const { input } = sandboxHelperCommand(helper, layout, spec, inside, how)
+  const words = ['parent', `${shell.pid ?? 0}`, ...encodeSandboxSpec(layout, spec, inside)]
+  const input = `${words.join('\0')}\0`
   for (let at = 0; at < count; at += 1) await writeFile(join(directory, `order-${at}`), input)
   return async () => {
     shell.stdin.end('\n')

@@ -4,11 +4,14 @@ import { existsSync, readFileSync } from 'node:fs'
 import { chmod, mkdir, mkdtemp, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
+import { MeshError } from '../base/errors.ts'
 import { findTool, SEARCH_PATH } from '../io/fs/tool-path.ts'
 import { sha256 } from '../wire/core/digest.ts'
 import { hardeningFlags, PRELOAD_FLAGS, STATIC_FLAGS, STRICT_FLAGS } from './c-flags.ts'
 
 const COMPILE_MS = 60_000
+const INSTALL_HINT =
+  'install one (`apt install gcc libc6-dev`, `dnf install gcc`), or use a package of mesh, which includes the program'
 const OWN_COMPILERS = ['cc', 'gcc', 'clang'] as const
 export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
   x64: 'x86_64-linux-gnu-gcc',
@@ -72,7 +75,11 @@ export async function compileProgram(
   const { name, sources, mustBeStatic = false } = program
   const compiler = findCompiler(arch)
   if (compiler === undefined)
-    throw new Error(`no C compiler (${compilersFor(arch).join(', ')}) in ${SEARCH_PATH}`)
+    throw new MeshError(
+      'MESH0604',
+      `${name} must be compiled, and there is no C compiler (${compilersFor(arch).join(', ')}) in ${SEARCH_PATH}`,
+      { hints: [arch === process.arch ? INSTALL_HINT : `install ${compilersFor(arch).join()}`] },
+    )
   const path = join(directory, folderOf(program, arch), name)
   // Concurrent compiles use separate directories and produce the same program; the last rename wins.
   const temporary = await mkdtemp(join(directory, 'compile-'))

@@ -411,7 +411,7 @@ function beginMachine({ clock, log, config, stack }: StartupContext): OpeningMac
     { clock, log: log.child({ component: 'executor' }) },
     {
       directory: config.data,
-      ...(config.isolation === 'host' ? { forbid: ['helper', 'bwrap', 'unshare'] } : {}),
+      allowsSandbox: config.isolation !== 'host',
     },
   )
   const initialProbe = startInitialProbe(config, executor)

@@ -15,7 +15,8 @@ import { materializeInputs, obtainInputs, type InputDownloader } from './attempt
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
-import { shellCommand, rerunBuilderScript } from './sandbox/sandbox-command.ts'
+import { encodeShellSpec } from './sandbox/helper-command.ts'
+import { shellQuote } from '../base/quote.ts'
 import { readHostLayout, type HostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
 import type { PreparedVmLaunch } from './vm/guest-build.ts'
@@ -114,9 +115,10 @@ export class DebugShellManager {
     makeAttemptDirectory(spec, layout)
     // The kept home directory may have a link of this name.
     await rm(script, { recursive: true, force: true })
-    await writeFile(script, rerunBuilderScript(action.argv), { flag: 'wx' })
+    await writeFile(script, `exec ${action.argv.map(shellQuote).join(' ')}\n`, { flag: 'wx' })
     await chmod(script, 0o644) // the umask may have removed bits
-    const command = shellCommand(executor.sandbox, layout, spec, request.parentPid)
+    const input = encodeShellSpec(layout, spec, request.parentPid)
+    const command = { program: executor.sandbox.program, input }
     const opened = cleanup.move()
     return { command, [Symbol.asyncDispose]: () => opened.disposeAsync() }
   }
@@ -146,8 +148,8 @@ export class DebugShellManager {
     const { sandbox } = this.#deps.executor
     const problem = !action.sealed
       ? 'it is not hermetic (sealed = false), and so has no environment of its own'
-      : sandbox.method !== 'helper'
-        ? `this machine's sandbox is ${sandbox.method}, which has no shells`
+      : sandbox.method === 'none'
+        ? `this machine has no sandbox: ${sandbox.reasons.join('; ')}`
         : action.image !== undefined && action.vm === undefined
           ? sandbox.imageProblem
           : undefined

@@ -23,7 +23,7 @@ function writeGraph(place: Workplace): string {
 
 function assertToldOnce(text: string): void {
   for (const part of [
-    /Operation not permitted|Permission denied|\w is [01]\b/g,
+    /[Oo]peration not permitted|Permission denied|\w is [01]\b/g,
     /In Docker, start the container with .*?seccomp=unconfined/g,
     /sudo sysctl -w [\w.]+=\d/g,
   ])

@@ -80,7 +80,6 @@ async function bundleInto(directory: string): Promise<void> {
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { SANDBOX_HELPER } = await import('../../src/worker/sandbox/helper-program.ts')
   const { TRACERS } = await import('../../src/install/tracers.ts')
-  // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
     for (const program of [SANDBOX_HELPER, ...TRACERS])
@@ -104,11 +103,9 @@ export const DIST = join(current, 'dist')
 export const MESH = join(PROGRAMS, 'mesh')
 export const MESH_NODE = join(PROGRAMS, 'mesh-node')
 export const MESH_SERVE = join(PROGRAMS, 'mesh-serve')
-/** The bundled executor, whose sandbox helper is precompiled. */
-export const EXECUTOR = join(current, 'dist/worker/executor/executor-process.js')
 /** Copies the compiled sandbox helper into a data directory, so that an unbundled executor need not compile it. */
 export function placeHelper(dataDirectory: string): void {
-  const options = { recursive: true, filter: (path: string) => !path.endsWith('.c') }
+  const options = { recursive: true, filter: (path: string) => !/\.[ch]$/.test(path) }
   cpSync(join(current, 'dist/worker/sandbox'), join(dataDirectory, 'sandbox'), options)
 }
 export const PROGRAM_HOST = join(current, 'dist/program-host.js')

@@ -14,20 +14,17 @@ import type {
   Executor,
   SandboxChoice,
 } from '../../src/worker/executor/executor.ts'
-import type { ForbiddenSandboxMethods } from '../../src/worker/executor/executor-protocol.ts'
-import { PipePool } from '../../src/worker/executor/pipe-pool.ts'
 import { readHostLayout } from '../../src/worker/sandbox/sandbox-layout.ts'
 import { createSandboxDirectory, probeSandbox } from '../../src/worker/sandbox/sandbox.ts'
+import { openSpawner } from '../../src/worker/spawner/open-spawner.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
-import { lacks } from '../support/needs.ts'
-import { EXECUTOR, placeHelper } from '../support/programs.ts'
+import { placeHelper } from '../support/programs.ts'
 import { sweeperOf } from '../support/sweeper.ts'
 
-export const SEALED_METHODS = ['helper', 'bwrap', 'unshare'] as const
-export type SealedMethod = (typeof SEALED_METHODS)[number]
+const log = { info() {}, warn() {} }
 
 export interface Ran {
   readonly outcome: BuildOutcome
@@ -48,18 +45,10 @@ export class Builds implements AsyncDisposable {
     this.executor = executor
   }
 
-  /** `by` says who starts the processes: the spawner, where it can, or a second process of Node. */
-  static async open(
-    forbid: ForbiddenSandboxMethods = [],
-    by: 'spawner' | 'process' = 'spawner',
-  ): Promise<Builds> {
+  static async open({ allowsSandbox = true } = {}): Promise<Builds> {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-build-'))
-    const isSpawned = by === 'spawner' && (forbid.length === 3 || !forbid.includes('helper'))
-    if (isSpawned) placeHelper(directory)
-    const executor = await openExecutor(
-      { clock: systemClock(), log: { info() {}, warn() {} } },
-      { directory, forbid, ...(isSpawned ? {} : { program: EXECUTOR }) },
-    )
+    placeHelper(directory)
+    const executor = await openExecutor({ clock: systemClock(), log }, { directory, allowsSandbox })
     return new Builds(directory, executor)
   }
 
@@ -114,20 +103,13 @@ export class Builds implements AsyncDisposable {
 /** Opens the sandbox dependencies of a `RunningBuild` in a data directory. */
 export async function openWalls(
   data: string,
-  forbid: ForbiddenSandboxMethods = [],
-  clock = systemClock(),
+  { allowsSandbox = true, clock = systemClock() } = {},
 ) {
   const directory = await createSandboxDirectory(data)
-  const layout = readHostLayout(directory)
-  const pipes = await PipePool.open(directory, layout)
-  const sandbox = await probeSandbox({ clock, layout, pipes }, { directory, forbid })
-  return {
-    clock,
-    layout,
-    pipes,
-    sandbox,
-    [Symbol.asyncDispose]: () => pipes[Symbol.asyncDispose](),
-  }
+  const spawner = await openSpawner(directory, log)
+  const deps = { clock, layout: readHostLayout(directory), spawner: spawner.current }
+  const sandbox = await probeSandbox(deps, { directory, allowsSandbox })
+  return { ...deps, sandbox, [Symbol.asyncDispose]: () => spawner[Symbol.asyncDispose]() }
 }
 
 export async function readRun(outcome: BuildOutcome, directory: string): Promise<Ran> {
@@ -193,12 +175,6 @@ let marks = 0
 /** A duration for `sleep` that no other process on this machine has, to find its process by. */
 export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
 
-/** Returns the skip reason for a test whose sandbox method is unavailable. */
-export function whyNot(
-  method: Builds['sandbox']['method'],
-  { sandbox }: Pick<Builds, 'sandbox'>,
-): string {
-  const reason = sandbox.reasons.find((line) => line.startsWith(`${method}:`)) ?? method
-  const lacking = method !== 'none' && lacks(method === 'helper' ? 'cc' : method)
-  return lacking || lacksSandbox() || `this machine cannot seal with ${reason}`
-}
+/** Returns the skip reason for a test that needs the sandbox. */
+export const whyNot = ({ sandbox }: Pick<Builds, 'sandbox'>): string =>
+  lacksSandbox() || `this machine has no sandbox: ${sandbox.reasons.join('; ')}`

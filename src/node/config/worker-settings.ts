@@ -55,9 +55,9 @@ export const WorkerSettings = z.strictObject({
     flag: '--isolation KIND',
     env: 'MESH_ISOLATION',
     schema: z.enum(['auto', 'host', 'vm']).default('auto'),
-    help: 'auto: strongest sandbox; host: none, for all; vm: only VMs',
+    help: 'auto: the sandbox; host: none, for all; vm: only VMs',
     meaning:
-      "`auto`: the strongest available sandbox, or [without one](operating.md#without-a-sandbox) only the jobs of the node's own user; `host`: no sandbox, so each member's jobs have the rights of the node's user; `vm`: only jobs in virtual machines",
+      "`auto`: the sandbox, or [without one](operating.md#without-a-sandbox) only the jobs of the node's own user; `host`: no sandbox, so each member's jobs have the rights of the node's user; `vm`: only jobs in virtual machines",
     toConfig: (isolation) => ({ isolation }),
   }),
   vm: setting({

@@ -337,7 +337,6 @@ export class Machine implements Disposable {
       custom: this.#custom,
       environments: [...this.#userland.environments, ...images],
       isSecure: cgroupSupport.isSecure,
-      sandbox: sandbox.method,
       noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, this.#options.data),
       vms: this.#vms,
     })

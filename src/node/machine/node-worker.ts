@@ -492,7 +492,7 @@ function withToolsAndImages(
 }
 
 function tellLimits({ sandbox, cgroupSupport }: Executor, log: Logger): void {
-  for (const reason of sandbox.reasons) log.info({ reason }, 'a stronger sandbox was not taken')
+  for (const reason of sandbox.reasons) log.info({ reason }, 'there is no sandbox')
   // Several resource limits are often unavailable for the same reason, so report each reason once.
   for (const reason of new Set(cgroupSupport.reasons))
     log.info(

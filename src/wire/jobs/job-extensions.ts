@@ -14,8 +14,6 @@ export type JobExtensions = z.infer<typeof JobExtensions>
 export interface JobPlace {
   readonly isolation: Isolation
   readonly isVm: boolean
-  /** The program that creates the machine's sandboxes. Only `helper` is mesh's own, in src/worker/sandbox. */
-  readonly sandbox: 'helper' | 'bwrap' | 'unshare' | 'none'
 }
 
 /** For each extension, the places that implement it. A worker offers it only there. */

@@ -34,13 +34,6 @@ export async function writeCredentials(
   return cleanup.move()
 }
 
-/** Removes credential files left by a killed executor. Overwriting is unsafe: their paths may lead elsewhere. */
-export async function removeCredentials(
-  spec: Pick<BuildSpec, 'directory' | 'credentials'>,
-): Promise<void> {
-  if (spec.credentials !== undefined) await removeTree(unsandboxedPath(spec, CREDENTIALS_DIRECTORY))
-}
-
 async function overwrite(written: readonly Written[]): Promise<void> {
   for (const { file, sizeBytes } of written) {
     await using opened = file

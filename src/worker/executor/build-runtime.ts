@@ -1,7 +1,7 @@
 /** Prepares a data directory for builds: kills leftover processes, and probes the sandbox and cgroups. */
 import type { Clock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
-import type { CgroupSupport, ForbiddenSandboxMethods } from './executor-protocol.ts'
+import type { CgroupSupport, SandboxChoice } from './executor-protocol.ts'
 import { openExecutorCgroups } from '../cgroups/executor-groups.ts'
 import type { BuildCgroup } from '../cgroups/build-group.ts'
 import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
@@ -15,19 +15,18 @@ import { probeSandbox, removeStaleSandboxFiles, sandboxDirectory } from '../sand
 import { ReusableResourcePool } from './reusable-resource-pool.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 import { CompilerThrottle } from '../throttle/compiler-throttle.ts'
-import { LazySpawner } from '../throttle/lazy-spawner.ts'
 
 export interface BuildRuntime extends AsyncDisposable {
   readonly deps: BuildDeps & { readonly throttle: CompilerThrottle }
+  readonly sandbox: SandboxChoice
   readonly cgroupSupport: CgroupSupport
 }
 
 interface GroundOptions {
   /** The data directory, in which one executor works at a time. */
   readonly directory: string
-  readonly forbid: ForbiddenSandboxMethods
-  /** Returns the running spawner. Absent if this process starts builds itself. */
-  readonly spawner?: (() => Spawner) | undefined
+  readonly allowsSandbox: boolean
+  readonly spawner: () => Spawner
   readonly onError: (error: unknown) => void
 }
 
@@ -35,7 +34,7 @@ export async function openBuildRuntime(
   clock: Clock,
   options: GroundOptions,
 ): Promise<BuildRuntime> {
-  const { directory: data, forbid, spawner, onError } = options
+  const { directory: data, allowsSandbox, spawner, onError } = options
   // Kill the builds left behind by a killed executor or daemon.
   await killAllOrphans(clock, data)
   const executorCgroups = openExecutorCgroups(data)
@@ -43,27 +42,22 @@ export async function openBuildRuntime(
   await removeStaleSandboxFiles(data)
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
-  const pipes = await PipePool.open(directory, layout, spawner)
-  const components = { clock, spawner, layout, pipes }
-  const sandbox = await probeSandbox(components, { directory, forbid })
+  const pipes = await PipePool.open(directory, spawner)
+  const components = { clock, spawner, layout }
+  const sandbox = await probeSandbox(components, { directory, allowsSandbox })
   const spareGroups = new ReusableResourcePool<BuildCgroup>({ clock, onError }, (cgroup) =>
     cgroup.remove(clock),
   )
-  const walls = { ...components, sandbox }
   const jobs = new BuildJobservers({
     clock,
     random: systemRandom(),
     pipes,
     owner: layout,
-    runTrial: createProbeRunner(walls, directory),
+    runTrial: createProbeRunner(components, directory),
     directory: pipes.directory,
     onError,
   })
-  const lazySpawner = new LazySpawner(directory)
-  const throttle = new CompilerThrottle(
-    { clock, spawner: spawner ?? (() => lazySpawner.get()), onError },
-    executorCgroups.memoryBytesMax,
-  )
+  const throttle = new CompilerThrottle({ clock, spawner, onError }, executorCgroups.memoryBytesMax)
   const of: Partial<Record<CgroupControl, 1 | 2>> = {}
   for (const control of CGROUP_CONTROLS) {
     const place = executorCgroups.parentCgroups.of[control]
@@ -73,11 +67,11 @@ export async function openBuildRuntime(
   const isSomebodyElse = layout.uid !== process.geteuid?.()
   const isSecure = sandbox.isFiltered === true && isSomebodyElse && isLimited
   return {
-    deps: { ...walls, executorCgroups, spareGroups, jobs, throttle, dataDirectory: data },
+    deps: { ...components, executorCgroups, spareGroups, jobs, throttle, dataDirectory: data },
+    sandbox,
     cgroupSupport: { of, reasons: executorCgroups.parentCgroups.reasons, isSecure },
     async [Symbol.asyncDispose]() {
       await jobs[Symbol.asyncDispose]()
-      await lazySpawner[Symbol.asyncDispose]()
       await pipes[Symbol.asyncDispose]()
       await spareGroups[Symbol.asyncDispose]()
       executorCgroups.close()

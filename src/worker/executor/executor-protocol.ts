@@ -1,42 +1,29 @@
-/**
- * The protocol between the daemon and its executor process: one JSON object per line, validated on arrival.
- *
- * The daemon sends builds to start, cancel and limit; the executor process reports log growth and how builds ended.
- * When the daemon's end of the pipe closes, the executor process kills all builds.
- */
+/** What the daemon asks of its executor and gets back: the description of a build, its validation, and its outcome. */
 import * as z from 'zod'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../../wire/jobs/derivation.ts'
 import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { Isolation } from '../../wire/jobs/environment.ts'
 import { CredentialName } from '../../wire/core/names.ts'
-import { Usage } from '../../wire/jobs/result.ts'
+import type { Usage } from '../../wire/jobs/result.ts'
 import { isPathSegment } from '../../wire/core/tree.ts'
-import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
+import type { CgroupControl } from '../cgroups/parent-cgroups.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
 import { JobExtensions } from '../../wire/jobs/job-extensions.ts'
-import { CompilerWait } from '../../wire/work/build-load.ts'
 import type { ParallelWork } from '../throttle/load-meter.ts'
 
 /** Maximum concurrent builds per executor. Further builds fail with an infrastructure error. */
 const BUILDS_MAX = 1024
-/** Maximum line length: enough for a `BuildSpec` with the largest action and its input paths. */
-const LINE_CHARS_MAX = 64 * 1024 * 1024
 
-/** Sandbox implementations, strongest first. `none` runs only unsandboxed processes. */
-export const SANDBOX_METHODS = ['helper', 'bwrap', 'unshare', 'none'] as const
-type SandboxMethod = (typeof SANDBOX_METHODS)[number]
-export type ForbiddenSandboxMethods = readonly Exclude<SandboxMethod, 'none'>[]
-
-/** Suffix of the reason given for a sandbox method that the configuration forbids. */
-export const FORBIDDEN_METHOD_REASON = 'not allowed here'
+/** The reason for having no sandbox on a node whose configuration turns it off. */
+export const SANDBOX_OFF_REASON = 'worker.isolation is host'
 
 export interface SandboxChoice {
-  readonly method: SandboxMethod
+  /** `helper` is sandbox/mesh-sandbox.c. With `none`, only unsandboxed builds run. */
+  readonly method: 'helper' | 'none'
   /** Whether builds run under the seccomp filter (sandbox/mesh-filter.c). */
   readonly isFiltered?: boolean | undefined
-  /** Why each stronger sandbox method is unavailable, one line each with its exact error. */
+  /** Why there is no sandbox, with the exact error; empty if there is one. */
   readonly reasons: readonly string[]
   /** The program that creates the sandbox; empty for `none`. */
   readonly program: string
@@ -174,8 +161,7 @@ export const STOP_FILE = 'home/.mesh-stop'
  * Limits that a build can exceed. The machine sets `processes`, the machine or `needs` sets `disk`, and the `run`
  * settings set the rest.
  */
-const LIMIT_NAMES = ['timeout', 'silent', 'log', 'output', 'disk', 'processes', 'fatal'] as const
-type LimitName = (typeof LIMIT_NAMES)[number]
+type LimitName = 'timeout' | 'silent' | 'log' | 'output' | 'disk' | 'processes' | 'fatal'
 
 export type BuildEnd =
   | { readonly kind: 'exited'; readonly code: number }
@@ -192,7 +178,7 @@ export type BuildEnd =
   | { readonly kind: 'builder-not-found'; readonly message: string; readonly isAbsent: boolean }
   /** The VM crashed, hung or did not boot. This is blamed on the build or its kernel. */
   | { readonly kind: 'crashed'; readonly message: string }
-  /** Not the build's fault: setup failed, the executor process died, or the disk is full. */
+  /** Not the build's fault: setup failed, the spawner died, or the disk is full. */
   | { readonly kind: 'infrastructure'; readonly message: string }
 
 export interface BuildOutcome {
@@ -328,8 +314,6 @@ export function whyCannotIsolate(
   if (guest !== undefined) return 'this executor runs no virtual machines'
   if (isolation !== 'host' && method === 'none')
     return `no sandbox on this machine: ${reasons.join('; ')}`
-  if (isolation === 'image' && method !== 'helper')
-    return `no images with the sandbox ${method}: ${reasons.join('; ')}`
   return undefined
 }
 
@@ -341,137 +325,4 @@ function overlap(inputs: readonly BuildInput[]): boolean {
     for (let end = path.lastIndexOf('/'); end > 0; end = path.lastIndexOf('/', end - 1))
       if (paths.has(path.slice(0, end))) return true
   return false
-}
-
-const End: z.ZodType<BuildEnd> = z.discriminatedUnion('kind', [
-  z.object({ kind: z.literal('exited'), code: z.int() }),
-  z.object({ kind: z.literal('signalled'), signal: z.string() }),
-  z.object({
-    kind: z.literal('limit'),
-    limit: z.enum(LIMIT_NAMES),
-    value: z.int().optional(),
-    line: z.string().optional(),
-  }),
-  z.object({ kind: z.literal('cancelled') }),
-  z.object({ kind: z.literal('builder-not-found'), message: z.string(), isAbsent: z.boolean() }),
-  z.object({ kind: z.literal('infrastructure'), message: z.string() }),
-])
-
-/** A message from the daemon to the executor process. */
-const ExecutorCommand = z.discriminatedUnion('type', [
-  z.object({ type: z.literal('start'), spec: Spec }),
-  z.object({ type: z.literal('cancel'), attempt: z.string() }),
-  z.object({ type: z.literal('limits'), attempt: z.string(), limits: Limits }),
-  z.object({
-    type: z.literal('jobs'),
-    attempt: z.string(),
-    jobs: z.int().min(1),
-    isHard: z.boolean().optional(),
-  }),
-  z.object({ type: z.literal('freeze'), attempt: z.string(), isFrozen: z.boolean() }),
-  z.object({ type: z.literal('capacity'), cpus: z.int(), memoryBytes: z.number() }),
-])
-export type ExecutorCommand = z.infer<typeof ExecutorCommand>
-
-const Choice: z.ZodType<SandboxChoice> = z.object({
-  method: z.enum(SANDBOX_METHODS),
-  isFiltered: z.boolean().optional(),
-  reasons: z.array(z.string()),
-  program: z.string(),
-  imageProblem: z.string().optional(),
-  needsOwnedLayers: z.boolean().optional(),
-})
-/** A message from the executor process to the daemon. `ready` is sent first, and only once. */
-const ExecutorReport = z.discriminatedUnion('type', [
-  z.object({
-    type: z.literal('ready'),
-    sandbox: Choice,
-    controls: z.object({
-      of: z.partialRecord(z.enum(CGROUP_CONTROLS), z.union([z.literal(1), z.literal(2)])),
-      reasons: z.array(z.string()).readonly(),
-      isSecure: z.boolean(),
-    }),
-  }),
-  z.object({ type: z.literal('log'), attempt: z.string(), sizeBytes: z.int() }),
-  z.object({
-    type: z.literal('load'),
-    attempt: z.string(),
-    canPause: z.boolean(),
-    load: z.object({
-      cpus: z.number(),
-      cpuMs: z.int(),
-      wantedCpus: z.number(),
-      otherCpus: z.number(),
-      memoryBytes: z.int(),
-      neededBytes: z.int(),
-      running: z.int(),
-      paused: z.int(),
-      waitsFor: CompilerWait.optional(),
-    }),
-  }),
-  z.object({
-    type: z.literal('end'),
-    attempt: z.string(),
-    outcome: z.object({
-      end: End,
-      usage: Usage,
-      logBytes: z.int(),
-      memory: z
-        .object({ peakBytes: z.int(), from: z.enum(['cgroup', 'sampled']), isOut: z.boolean() })
-        .optional(),
-      diskBytes: z.int().optional(),
-      outputBytes: z.int().optional(),
-      parallel: z
-        .object({
-          cpuMs: z.int(),
-          width: z.int(),
-          neededBytes: z.int().optional(),
-          cpuWaitMs: z.int(),
-          memoryWaitMs: z.int(),
-        })
-        .optional(),
-    }),
-  }),
-])
-export type ExecutorReport = z.infer<typeof ExecutorReport>
-
-/** Options of the executor process, passed as JSON in its only argument. */
-export const ExecutorOptions = z.object({
-  directory: HostPath,
-  forbid: z.array(z.enum(['helper', 'bwrap', 'unshare'])),
-})
-export type ExecutorOptions = z.infer<typeof ExecutorOptions>
-
-export const encodeLine = (message: ExecutorCommand | ExecutorReport): string =>
-  `${JSON.stringify(message)}\n`
-/** Throws MESH0210 or a SyntaxError. */
-export const decodeExecutorCommand = (line: string): ExecutorCommand =>
-  parseWith(ExecutorCommand, JSON.parse(line), 'order')
-/** Throws MESH0210 or a SyntaxError. */
-export const decodeReport = (line: string): ExecutorReport =>
-  parseWith(ExecutorReport, JSON.parse(line), 'report')
-
-/** Splits a text stream into lines. Throws RangeError if a line exceeds LINE_CHARS_MAX. */
-export class LineDecoder {
-  #pieces: string[] = []
-  #length = 0
-
-  push(piece: string): string[] {
-    const lines: string[] = []
-    let from = 0
-    for (let at = piece.indexOf('\n'); at !== -1; at = piece.indexOf('\n', from)) {
-      this.#pieces.push(piece.slice(from, at))
-      lines.push(this.#pieces.join(''))
-      this.#pieces = []
-      this.#length = 0
-      from = at + 1
-    }
-    if (from < piece.length) {
-      this.#pieces.push(piece.slice(from))
-      this.#length += piece.length - from
-      if (this.#length > LINE_CHARS_MAX)
-        throw new RangeError(`a line has more than ${LINE_CHARS_MAX} characters`)
-    }
-    return lines
-  }
 }

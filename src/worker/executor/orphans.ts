@@ -24,18 +24,6 @@ export async function killAllOrphans(clock: Clock, dataDirectory: string): Promi
   return left + (await killLeftoverProcesses(clock, dataDirectory, 'below'))
 }
 
-/** Kills the leftover processes of one attempt. Returns the number of survivors. */
-export async function killAttemptOrphans(
-  clock: Clock,
-  dataDirectory: string,
-  { attempt, directory }: { readonly attempt: string; readonly directory: string },
-): Promise<number> {
-  let left = 0
-  for (const record of readBuildRecords(dataDirectory))
-    if (record.attempt === attempt) left += await endRecorded(clock, dataDirectory, record)
-  return left + (await killLeftoverProcesses(clock, directory, 'attempt'))
-}
-
 async function endRecorded(
   clock: Clock,
   dataDirectory: string,

@@ -30,11 +30,10 @@ import { CpuOveruseDetector } from './overuse.ts'
 /** Path of the control directory inside the sandbox. */
 const CONTROL_AT = `/build/${CONTROL_DIRECTORY}`
 /**
- * Jobserver descriptors for make 4.2 and 4.3: above those that scripts use, and below select's limit of 1024. A
- * launcher that is a shell script can pass only single-digit descriptors.
+ * Jobserver descriptors for make 4.2 and 4.3: above those that scripts use, and below select's limit of 1024.
+ * They must match ../sandbox/build-start.c.
  */
 export const JOBSERVER_FDS = [198, 199] as const
-export const SCRIPT_JOBSERVER_FDS = [8, 9] as const
 const LOOK_MS = 1000
 
 export interface BuildJobserversDeps {
@@ -82,15 +81,8 @@ export class BuildJobservers implements AsyncDisposable {
     this.#owner = deps.owner.uid === process.geteuid?.() ? undefined : deps.owner
   }
 
-  /**
-   * Sets up a build's control directory and jobserver; its other directories must exist. `descriptors` are used if its
-   * make needs inherited descriptors.
-   */
-  async open(
-    spec: BuildSpec,
-    jobs: number,
-    descriptors: readonly [number, number],
-  ): Promise<BuildJobserverHandle> {
+  /** Sets up a build's control directory and jobserver; its other directories must exist. */
+  async open(spec: BuildSpec, jobs: number): Promise<BuildJobserverHandle> {
     const style = await this.#probe.styleFor(spec, this.#deps.runTrial)
     let control: BuildJobserverHandle | undefined
     const build = { id: spec.attempt, jobs, jobsMost: spec.jobsMost, busy: () => control?.busy() }
@@ -102,7 +94,7 @@ export class BuildJobservers implements AsyncDisposable {
       served,
       jobs,
       fixedJobs: spec.fixedJobs,
-      env: server.variables(style, { directory: seenAt, descriptors }),
+      env: server.variables(style, { directory: seenAt, descriptors: JOBSERVER_FDS }),
       inherited: style === 'descriptors' ? `${seenAt}/${FIFO_NAME}` : undefined,
     })
     return control

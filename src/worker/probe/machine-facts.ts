@@ -90,8 +90,7 @@ export async function probeBuildCapabilities({
   return {
     kernel,
     userland: { ...userland, system: userland.system ?? kernel.system },
-    // Exclude the probe's own executor, which runs in `directory`.
-    otherNodes: findColocatedNodes(data).filter((other) => other !== directory),
+    otherNodes: findColocatedNodes(data),
     cpus: probeCpuCount(),
     memoryBytes: probeMemoryBytes(),
     disk,

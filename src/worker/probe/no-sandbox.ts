@@ -3,7 +3,7 @@ import { existsSync, readFileSync } from 'node:fs'
 import { release } from 'node:os'
 import { dirname } from 'node:path'
 import { fileSystemTypeOf } from '../../io/fs/disk-space.ts'
-import { FORBIDDEN_METHOD_REASON, type SandboxChoice } from '../executor/executor-protocol.ts'
+import { SANDBOX_OFF_REASON, type SandboxChoice } from '../executor/executor-protocol.ts'
 
 /** Sysctls that forbid user namespaces: name, blocking value, working value. */
 const SETTINGS = [
@@ -28,7 +28,7 @@ export function noSandboxNotice(
   { method, reasons }: Pick<SandboxChoice, 'method' | 'reasons'>,
   { isRoot = process.geteuid?.() === 0, read = readSetting, kernel = release() } = {},
 ): string | undefined {
-  const [tried] = reasons.filter((reason) => !reason.endsWith(FORBIDDEN_METHOD_REASON))
+  const [tried] = reasons.filter((reason) => reason !== SANDBOX_OFF_REASON)
   if (method !== 'none' || tried === undefined) return undefined
   const start = 'builds have no sandbox here, and most builds require one'
   const setting = isRoot ? undefined : SETTINGS.find(([name, closed]) => read(name) === closed)
@@ -36,7 +36,7 @@ export function noSandboxNotice(
   if (setting === undefined && (oldKernel !== undefined || !REFUSAL.test(tried)))
     return `${start}: ${oldKernel ?? tried}; mesh-node guess-env shows what works`
   const [name, closed, open] = setting ?? SETTINGS[0]
-  const step = tried.replaceAll(/^helper: sandbox: | \(a container needs .*?\)/g, '')
+  const step = tried.replaceAll(/^sandbox: | \(a container needs .*?\)/g, '')
   // A container on Ubuntu can need both remedies, and the first refusal hides the second.
   return [
     `${start}: ${setting === undefined ? `the system refuses to set it up (${step.slice(0, REASON_CHARS_MAX)})` : `${name} is ${closed}`}`,
@@ -47,14 +47,14 @@ export function noSandboxNotice(
 
 /** Returns why a node with a sandbox runs no jobs in images. `data` is its data directory. */
 export function noImagesNotice(
-  { method, reasons, imageProblem }: Pick<SandboxChoice, 'method' | 'reasons' | 'imageProblem'>,
+  { method, imageProblem }: Pick<SandboxChoice, 'method' | 'imageProblem'>,
   data: string,
 ): string | undefined {
   if (method === 'none' || imageProblem === undefined) return undefined
   const fileSystem = unfitFileSystemOf(data)
   const why =
     fileSystem === undefined
-      ? (tooOldKernel(release()) ?? (method === 'helper' ? imageProblem : reasons[0]))
+      ? imageProblem
       : `${data} is on ${fileSystem}, which cannot hold an overlay: stop the node, move that directory to a local disk, and set node.data (--data)`
   return `no compiles, Nix builds or jobs in images run here: ${why}`
 }

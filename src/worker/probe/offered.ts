@@ -8,7 +8,6 @@ import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
 import { PROBED_FEATURES, isReservedFeature, type CustomFacts } from './custom-facts.ts'
 import type { MachineProperty } from './machine-property.ts'
-import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import type { BuildCapabilities } from './machine-facts.ts'
 import type { RunnableSystem } from './systems.ts'
 import { vmEnvironments, type GuestVmSupport } from './vm-offer.ts'
@@ -54,7 +53,6 @@ export function offeredResourcesOf(options: {
   readonly environments: readonly Environment[]
   /** Whether hermetic builds get full isolation. */
   readonly isSecure: boolean
-  readonly sandbox: SandboxChoice['method']
   /** The notice that explains a missing sandbox, or missing images. */
   readonly noWalls?: string | undefined
   /** VM support for each guest system, the machine's own system first. */
@@ -161,7 +159,7 @@ function capped(
 function probedFeatures(
   { system, isolation, machine, features, vm }: Environment,
   facts: BuildCapabilities,
-  { isSecure, sandbox }: { readonly isSecure: boolean; readonly sandbox: SandboxChoice['method'] },
+  { isSecure }: { readonly isSecure: boolean },
 ): string[] {
   const isEmulated = ({ system: other, how }: RunnableSystem): boolean =>
     other === system && how === 'emulated'
@@ -170,7 +168,7 @@ function probedFeatures(
   return [
     ...features.filter((name) => !isReservedFeature(name)),
     ...(isolation === 'image' ? sandboxFeaturesOf(IMAGE_SANDBOX_REVISION) : []),
-    ...offeredExtensionFeatures({ isolation, isVm: vm !== undefined, sandbox }),
+    ...offeredExtensionFeatures({ isolation, isVm: vm !== undefined }),
     ...(isNative ? ['native'] : []),
     ...(isNative && kvm.ok && vm === undefined ? ['kvm'] : []),
     ...(isSecure && isolation !== 'host' ? ['secure'] : []),

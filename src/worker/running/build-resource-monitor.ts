@@ -2,9 +2,7 @@
  * Measures and limits a build for its whole lifetime: manages its cgroups, samples its memory and disk use, and writes
  * the record by which its processes are found after a crash.
  */
-import { writeFileSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode } from '../../base/errors.ts'
 import { removeBuildRecord, writeBuildRecord } from '../executor/build-records.ts'
 import { BuildLimitPoller } from './build-limit-poller.ts'
 import type {
@@ -17,7 +15,6 @@ import type { BuildCgroup } from '../cgroups/build-group.ts'
 import type { ExecutorCgroups } from '../cgroups/executor-groups.ts'
 import { MemoryMeter } from '../cgroups/memory-meter.ts'
 import type { ReusableResourcePool } from '../executor/reusable-resource-pool.ts'
-import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {
   readonly clock: Clock
@@ -80,27 +77,15 @@ export class BuildResourceMonitor {
   }
 
   /** Starts measuring. Unless `isGrouped`, first adds `pid` and its descendants to the cgroups. */
-  begin(pid: number, { isGrouped }: { readonly isGrouped: boolean }): void {
+  begin(pid: number): void {
     const { attempt, directory, isolation } = this.#spec
-    if (!isGrouped) this.#add(pid)
     const { dataDirectory } = this.#deps
-    // A sandboxed build that the spawner started dies with the spawner.
-    this.#isContained = isGrouped && isolation !== 'host'
+    // A sandboxed build dies with the spawner.
+    this.#isContained = isolation !== 'host'
     if (dataDirectory !== undefined && !this.#isContained)
       writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.cgroup.at })
     this.#meter.start(pid)
     this.#limitPoller.start()
-  }
-
-  #add(pid: number): void {
-    preferToEnd(pid)
-    // Repeat until no new descendants appear. Processes forked later inherit the cgroup.
-    const known = new Set<number>()
-    for (let found = [pid]; found.length > 0;) {
-      for (const each of found) this.cgroup.add(each)
-      for (const each of found) known.add(each)
-      found = descendantsOf(pid).filter((each) => !known.has(each))
-    }
   }
 
   /**
@@ -127,14 +112,5 @@ export class BuildResourceMonitor {
       // The directory cannot be read, or the group is not empty: the next start of the node cleans up.
     }
     return this.#measured
-  }
-}
-
-/** Has the kernel kill a build rather than the daemon when memory runs out. */
-function preferToEnd(pid: number): void {
-  try {
-    writeFileSync(`/proc/${pid}/oom_score_adj`, '500')
-  } catch (error) {
-    if (!hasCode(error, 'ENOENT', 'ESRCH', 'EACCES', 'EPERM')) throw error
   }
 }

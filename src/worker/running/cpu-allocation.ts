@@ -4,12 +4,10 @@ import { messageOf } from '../../base/errors.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildCgroup } from '../cgroups/build-group.ts'
-import {
-  JOBSERVER_FDS,
-  SCRIPT_JOBSERVER_FDS,
-  type BuildJobservers,
-  type BuildJobserverHandle,
-  type JobserverLaunchSettings,
+import type {
+  BuildJobservers,
+  BuildJobserverHandle,
+  JobserverLaunchSettings,
 } from '../jobserver/build-jobs.ts'
 import { CONTROL_DIRECTORY } from '../sandbox/sandbox-layout.ts'
 
@@ -43,19 +41,11 @@ export class BuildCpuAllocation {
   }
 
   /** Creates the build's control directory. Returns a warning if its jobserver could not be opened. */
-  async open(
-    control: BuildJobservers | undefined,
-    spec: BuildSpec,
-    { isScript }: { readonly isScript: boolean },
-  ): Promise<string | undefined> {
+  async open(control: BuildJobservers | undefined, spec: BuildSpec): Promise<string | undefined> {
     const jobs = this.#jobs
     this.#told = jobs
     try {
-      this.#control = await control?.open(
-        spec,
-        jobs,
-        isScript ? SCRIPT_JOBSERVER_FDS : JOBSERVER_FDS,
-      )
+      this.#control = await control?.open(spec, jobs)
       return undefined
     } catch (error) {
       return `it has no jobserver: ${messageOf(error)}`

@@ -1,9 +1,4 @@
-/**
- * The command that starts an unsandboxed ("plain") build: a shell waits until it has been moved into the build's
- * cgroups, if any, and then execs the build. Starting at once could leave processes outside the cgroups.
- */
-import { existsSync } from 'node:fs'
-import { waitingParent } from '../../install/c-client.ts'
+/** The program, arguments and variables of an unsandboxed ("plain") build. */
 import { findProgram } from '../../io/fs/find-program.ts'
 import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
@@ -11,16 +6,7 @@ import { ATTEMPT_DIRECTORY_ENV } from '../executor/leftovers.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { hostPathForBuilds } from '../../io/fs/tool-path.ts'
 
-const ENV = '/usr/bin/env'
-const SHELL = '/bin/sh'
-/**
- * The shell waits for a line on descriptor 3 and then executes `env`, so that the build inherits no variable of the
- * shell. Node has raised the limit of open files to the maximum; programs that use select() or close all descriptors
- * rely on the usual limit of 1024.
- */
-const GATE = `read -r go <&3 || exit 125; exec 3<&-; ulimit -Sn 1024 2>/dev/null; exec "$@"`
-
-export interface UnsandboxedBuild {
+interface UnsandboxedBuild {
   readonly builder: string
   readonly args: readonly string[]
   readonly env: Readonly<Record<string, string>>
@@ -51,16 +37,3 @@ export function unsandboxedBuildOf(
 /** Resolves the builder's path. Throws ENOENT or EACCES if it is not executable. */
 export const resolveBuilderPath = ({ builder, env, cwd }: UnsandboxedBuild): string =>
   findProgram(builder, { path: env['PATH'] ?? hostPathForBuilds(), cwd })
-
-/** Wraps the builder in a script that waits to join its cgroups; undefined if impossible. Throws ENOENT or EACCES. */
-export function cgroupWaitCommand(
-  build: UnsandboxedBuild,
-): { readonly command: string; readonly args: readonly string[] } | undefined {
-  if (!existsSync(ENV) || !existsSync(SHELL)) return undefined
-  const program = resolveBuilderPath(build)
-  // `env` would parse such a path as a variable assignment.
-  if (program.includes('=')) return undefined
-  const variables = Object.entries(build.env).map(([name, value]) => `${name}=${value}`)
-  const words = [...waitingParent().words, ENV, '-i', ...variables, program, ...build.args]
-  return { command: SHELL, args: ['-c', GATE, 'sh', ...words] }
-}

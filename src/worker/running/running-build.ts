@@ -14,22 +14,19 @@ import {
   type BuildLimits,
   type BuildOutcome,
   type BuildSpec,
-  type SandboxChoice,
 } from '../executor/executor-protocol.ts'
 import type { BuildCgroup } from '../cgroups/build-group.ts'
 import type { ExecutorCgroups } from '../cgroups/executor-groups.ts'
 import type { BuildJobservers } from '../jobserver/build-jobs.ts'
-import type { PipePool } from '../executor/pipe-pool.ts'
 import {
   NO_USAGE,
   startFailure,
-  type BuildLauncher,
+  BuildLauncher,
   type BuildProcess,
   type BuildExitSummary,
-} from './build-process.ts'
+} from './build-launcher.ts'
 import { BuildSignalSender } from './build-signals.ts'
 import { FatalLineScanner } from './fatal-lines.ts'
-import { openBuildLauncher } from './open-launch.ts'
 import { BuildCpuAllocation } from './cpu-allocation.ts'
 import { TimeLimits } from './time-limits.ts'
 import { BuildResourceMonitor } from './build-resource-monitor.ts'
@@ -49,11 +46,9 @@ const isTimeout = (end: BuildEnd): boolean => end.kind === 'limit' && end.limit 
 
 export interface BuildDeps {
   readonly clock: Clock
-  readonly pipes: PipePool
-  readonly sandbox: SandboxChoice
   readonly layout: HostLayout
-  /** Returns the running spawner. Absent if this process starts builds itself. */
-  readonly spawner?: (() => Spawner) | undefined
+  /** Returns the running spawner. */
+  readonly spawner: () => Spawner
   readonly jobs?: BuildJobservers
   readonly throttle?: CompilerThrottle
   /** Absent if builds need no measuring or limits. */
@@ -167,7 +162,7 @@ export class RunningBuild {
   /** Runs the build, and always closes its log and jobserver afterwards. */
   async #runLogged(): Promise<BuildExitSummary> {
     const { credentials, isolation } = this.#spec
-    await using launcher = await openBuildLauncher(this.#deps, this.#spec, {
+    await using launcher = new BuildLauncher(this.#deps, this.#spec, {
       onOutput: () => this.#time.heard(),
       onGrowth: (sizeBytes) => {
         this.#onLog(sizeBytes)
@@ -176,7 +171,6 @@ export class RunningBuild {
       onEnd: (end) => this.#kill(end),
     })
     this.#launcher = launcher
-    launcher.limit(this.#limits.maxLogBytes)
     try {
       await this.#prepare(launcher)
       const isPlain = isolation === 'host'
@@ -189,16 +183,14 @@ export class RunningBuild {
   }
 
   async #prepare(launcher: BuildLauncher): Promise<void> {
-    const { layout, sandbox, jobs } = this.#deps
+    const { layout, jobs } = this.#deps
     const isPlain = this.#spec.isolation === 'host'
     makeAttemptDirectory(this.#spec, isPlain ? undefined : layout)
     if (isPlain) await copyInputs(this.#spec)
-    const isScript = !isPlain && sandbox.method !== 'helper'
     const problem = await this.#cpuAllocation?.open(
       // Builders of Nix and Guix get no jobserver: their outputs may depend on nothing of the machine.
       this.#spec.store === undefined && this.#spec.isLauncher !== true ? jobs : undefined,
       this.#spec,
-      { isScript },
     )
     if (problem !== undefined) launcher.note(`note: ${problem}\n`)
   }
@@ -217,20 +209,17 @@ export class RunningBuild {
       await launcher.drain()
       return { end: this.#killedBy ?? { kind: 'cancelled' }, usage: NO_USAGE }
     }
-    this.#release(started)
     if (started.pid !== undefined) this.#begin(started.pid, started, launcher)
     const ended = await started.ended
-    if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
-    await this.#clear({ isReaped: ended.code !== null || ended.signal !== null })
+    await this.#clear(ended)
     await launcher.drain()
     await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
     await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
-    const hasEndedItself = this.#killedBy === undefined && ended.code === 0
+    const hasEndedItself = this.#killedBy === undefined && ended.isSuccess
     const measured = await this.#resourceMonitor?.end({ hasEndedItself })
     this.#killedBy ??= measured?.reached
-    const { end, usage } = started.judge(ended, launcher.stderrTail)
-    return { end: this.#killedBy ?? end, usage }
+    return { end: this.#killedBy ?? ended.end, usage: ended.usage }
   }
 
   #openMeter(): BuildResourceMonitor | undefined {
@@ -248,11 +237,10 @@ export class RunningBuild {
     return resourceMonitor
   }
 
-  /** Lets the process execute the builder, unless limiting or recording it fails. */
-  #release({ pid, release, isGrouped = false }: BuildProcess): void {
+  /** Starts measuring the process, and saves its PID. If that fails, the build is killed. */
+  #record(pid: number): void {
     try {
-      if (pid !== undefined) this.#resourceMonitor?.begin(pid, { isGrouped })
-      release()
+      this.#resourceMonitor?.begin(pid)
     } catch (error) {
       this.#killedBy ??= {
         kind: 'infrastructure',
@@ -262,7 +250,8 @@ export class RunningBuild {
   }
 
   /** Starts supervising the process, and applies changes that were requested before it existed. */
-  #begin(pid: number, { isInit = false }: BuildProcess, launcher: BuildLauncher): void {
+  #begin(pid: number, { isInit }: BuildProcess, launcher: BuildLauncher): void {
+    this.#record(pid)
     const { clock } = this.#deps
     this.#signals = new BuildSignalSender(clock, this.#spec, {
       pid,

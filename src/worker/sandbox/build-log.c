@@ -4,7 +4,8 @@
  *
  * Two pipes do not keep the order, but the kernel reports each write to a watched file. The report has no length, and
  * several writes to one pipe in a row may come as one. The lines of a stream are therefore spread evenly over its
- * writes, as in src/worker/running/output-interleaver.ts, which explains when that is exact.
+ * writes. That is exact when each write is one line, or when the writes have the same number of lines. Lines are never
+ * cut, unless their end does not come.
  */
 #include <sys/epoll.h>
 #include <sys/inotify.h>
@@ -35,7 +36,10 @@ struct stream {
 };
 
 struct log {
-	char *path; /* NULL once the first write creates the file, or if there is no log */
+	char *path; /* NULL once the first write creates the file */
+	/* If set, it gets the output in place of a file, and no limit applies. */
+	void (*pass)(void *context, int stream, const char *bytes, size_t size);
+	void *context;
 	int file; /* -1 if not open */
 	int error; /* errno of the first failed write, which stops all writing */
 	int is_full, has_news, has_output; /* has_output: output arrived since the last report */
@@ -57,10 +61,9 @@ static void open_log(struct log *log, const char *path, uint64_t size_max)
 {
 	log->opened_ms = now_ms();
 	log->size_max = size_max;
-	int is_kept = strcmp(path, "-") != 0;
-	log->path = is_kept ? strdup(path) : NULL;
+	log->path = strdup(path);
 	log->file = -1;
-	log->error = is_kept && log->path == NULL ? ENOMEM : 0;
+	log->error = log->path == NULL ? ENOMEM : 0;
 	for (int i = 0; i < STREAMS; i++) log->streams[i] = (struct stream){.fd = -1, .watch = -1, .unfinished_since = -1};
 }
 
@@ -101,6 +104,10 @@ static void put_number(char *at, uint32_t value)
 /* Appends bytes as records, until the log reaches `size_max`. */
 static void append(struct log *log, int stream, const char *bytes, size_t size, uint64_t size_max)
 {
+	if (log->pass != NULL) {
+		if (size > 0) log->pass(log->context, stream, bytes, size);
+		return;
+	}
 	while (size > 0 && log->error == 0) {
 		if (outgoing.size + RECORD_HEAD_BYTES + RECORD_BYTES_MAX > sizeof outgoing.bytes) flush_log(log);
 		uint64_t used = log->size + outgoing.size + RECORD_HEAD_BYTES;
@@ -217,6 +224,11 @@ static void give_next(struct share *share, const struct stream *stream)
 		share->given = end_of_line(stream->bytes, share->given, share->end);
 }
 
+static void append_output(struct log *log, int stream, size_t from, size_t to)
+{
+	if (to > from) append(log, stream, log->streams[stream].bytes + from, to - from, log->size_max);
+}
+
 /* Logs the complete lines, or with `is_last` all buffered output. */
 static void write_lines(struct log *log, int is_last)
 {
@@ -234,17 +246,18 @@ static void write_lines(struct log *log, int is_last)
 		if (is_rest) shares[at].given = shares[at].end;
 		else give_next(&shares[at], &log->streams[at]);
 		if (at == last || shares[at].given == start) continue;
-		append(log, last, log->streams[last].bytes + from, shares[last].given - from, log->size_max);
+		append_output(log, last, from, shares[last].given);
 		last = at;
 		from = start;
 	}
-	append(log, last, log->streams[last].bytes + from, shares[last].given - from, log->size_max);
+	append_output(log, last, from, shares[last].given);
 	flush_log(log);
 	log->write_count = 0;
 	for (int i = 0; i < STREAMS; i++) {
 		struct stream *stream = &log->streams[i];
 		stream->size -= shares[i].end;
 		if (stream->size > 0) memmove(stream->bytes, stream->bytes + shares[i].end, stream->size);
+		if (log->pass != NULL && shares[i].end > 0) explicit_bzero(stream->bytes + stream->size, shares[i].end);
 		for (size_t count = 0; count < later[i]; count++) add_write(log, i);
 	}
 }

@@ -1,6 +1,6 @@
 /**
- * Builds the command for the sandbox helper (mesh-sandbox.c). It reads its specification from descriptor 3 as
- * NUL-terminated words, which unlike arguments the build cannot see.
+ * Encodes the specification for the sandbox helper (mesh-sandbox.c): NUL-terminated words, which unlike arguments the
+ * build cannot see.
  */
 import { basename, join } from 'node:path'
 import type { BuildSpec, ImageRoot } from '../executor/executor-protocol.ts'
@@ -8,23 +8,24 @@ import {
   IMAGE_CHANGES_DIRECTORY,
   OVERLAY_SCRATCH,
   NIX_BUILD_GIDS,
+  sandboxMountsOf,
   type HostLayout,
   type SandboxMount,
 } from './sandbox-layout.ts'
 import { findDeviceGroup } from '../host/device-group.ts'
-import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
-export function sandboxHelperCommand(
-  program: string,
-  layout: HostLayout,
-  spec: BuildSpec,
-  { places, inherited }: SandboxContents,
-  { parentPid, isTerminal } = { parentPid: process.pid, isTerminal: false },
-): SandboxCommand {
-  const words = ['parent', `${parentPid}`]
-  if (isTerminal) words.push('terminal')
-  words.push(...encodeSandboxSpec(layout, spec, { places, inherited }), '')
-  return { command: program, args: [], input: words.join('\0'), files: [] }
+interface SandboxContents {
+  /** Mounts and links, in creation order. */
+  readonly places: readonly SandboxMount[]
+  /** Sandbox path of the jobserver FIFO, if the build must inherit it as open descriptors. */
+  readonly inherited: string | undefined
+}
+
+/** Returns the specification of an interactive shell, whose helper the process `parentPid` starts. */
+export function encodeShellSpec(layout: HostLayout, spec: BuildSpec, parentPid: number): string {
+  const contents = { places: sandboxMountsOf(layout, spec), inherited: undefined }
+  const words = ['parent', `${parentPid}`, 'terminal', ...encodeSandboxSpec(layout, spec, contents)]
+  return `${words.join('\0')}\0`
 }
 
 export function encodeSandboxSpec(

@@ -1,8 +1,9 @@
 /*
  * mesh-sandbox: sets up the sandbox of one hermetic build, runs it, and reports how it ended.
  *
- * Its executor writes a specification to descriptor 3 (a socket) and reads the report from it. The
- * specification is a list of NUL-terminated strings, a key and its values each time:
+ * The spawner (spawner.c) gets the specification of each build from the daemon. For a shell, `mesh` starts this
+ * program, writes the specification to descriptor 3 (a socket) and reads the report from it. The specification is a
+ * list of NUL-terminated strings, a key and its values each time:
  *
  *   uid N, gid N          the identity outside of the build's user namespace; inside it is 1000
  *   parent PID            the executor: the build does not outlive it
@@ -55,6 +56,7 @@
  * Needs Linux 5.12 (mount_setattr) for its recursive read-only mounts.
  */
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
@@ -96,7 +98,6 @@
 #define TREE_NOFOLLOW 0x100u
 #define EMPTY_PATH 0x1000u
 #define MOVE_FROM_EMPTY_PATH 4u
-#define CLOSE_ON_EXEC 4u
 #define FS_CLOEXEC 1u
 #define FS_SET_FLAG 0u
 #define FS_SET_STRING 1u
@@ -233,6 +234,19 @@ static void run_monitor(const struct spec *spec, int as_root)
 	tell("usage", "%lld %lld", cpu_ms(&usage), 1024LL * usage.ru_maxrss);
 }
 
+/* Closes all descriptors from `first` on. Unsandboxed builds also run where close_range (Linux 5.9) is missing. */
+static void close_from(int first)
+{
+	if (syscall(NR_CLOSE_RANGE, (unsigned)first, ~0u, 0u) == 0) return;
+	DIR *open_files = opendir("/proc/self/fd");
+	if (open_files == NULL) fail_errno("list the open descriptors");
+	for (const struct dirent *entry; (entry = readdir(open_files)) != NULL;) {
+		int fd = (int)strtol(entry->d_name, NULL, 10);
+		if (fd >= first && fd != dirfd(open_files)) close(fd);
+	}
+	closedir(open_files);
+}
+
 #include "build-log.c"
 #include "spare-namespaces.c"
 #include "sweeper.c"
@@ -270,7 +284,8 @@ static int wall_in(struct spec *spec)
 int main(int count, char **arguments)
 {
 	if (getenv("MESH_WATCHER") != NULL && count > 1) watch_files(arguments + 1);
-	check(syscall(NR_CLOSE_RANGE, 3u, ~0u, CLOSE_ON_EXEC), "close_range (needs Linux 5.11)");
+	close_from(STATUS_FD + 1);
+	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "find the descriptor of the specification");
 	if (getenv("MESH_SPAWNER") != NULL) serve();
 	struct spec spec = {.id_map = -1};
 	read_spec(&spec, STATUS_FD);

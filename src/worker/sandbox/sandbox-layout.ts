@@ -1,4 +1,4 @@
-/** The file system that a hermetic build sees, as a list of mounts and links that each sandbox method translates into its own arguments. */
+/** The file system that a hermetic build sees, as a list of mounts and links. */
 import {
   accessSync,
   chmodSync,

@@ -1,8 +1,8 @@
 /**
- * Finds the strongest sandbox that works on this machine, by running a trial build in each.
+ * Finds out whether the sandbox works on this machine, by running a trial build in it.
  *
  * Nothing is inferred from versions or settings: kernels, containers and security modules forbid namespaces in too many
- * ways. A method that fails the trial is reported with its exact error.
+ * ways. A failed trial is reported with its exact error.
  */
 import { mkdirSync, readFileSync } from 'node:fs'
 import { chmod, chown, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
@@ -10,11 +10,10 @@ import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import {
-  FORBIDDEN_METHOD_REASON,
+  SANDBOX_OFF_REASON,
   type BuildOutcome,
   type BuildSpec,
   type SandboxChoice,
-  type ForbiddenSandboxMethods,
 } from '../executor/executor-protocol.ts'
 import { HELPER_SOURCE, findSandboxHelper } from './helper-program.ts'
 import { systemOfKernel } from '../probe/systems.ts'
@@ -27,7 +26,6 @@ import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
-import { findTool } from '../../io/fs/tool-path.ts'
 
 const TRIAL_MS = 20_000
 const UNFILTERED_EXIT = 6
@@ -71,40 +69,30 @@ export async function removeStaleSandboxFiles(dataDirectory: string): Promise<vo
     if (/^(?:pipes|trial|compile|etc)-/.test(name)) await removeTree(join(directory, name))
 }
 
-/** Returns the strongest working sandbox method. `directory` is the sandbox directory. */
+/** `directory` is the sandbox directory. */
 export async function probeSandbox(
-  deps: Omit<TrialDeps, 'sandbox'>,
-  { directory, forbid }: { readonly directory: string; readonly forbid?: ForbiddenSandboxMethods },
+  deps: TrialDeps,
+  { directory, allowsSandbox }: { readonly directory: string; readonly allowsSandbox: boolean },
 ): Promise<SandboxChoice> {
-  const reasons: string[] = []
-  for (const method of ['helper', 'bwrap', 'unshare'] as const) {
-    if (forbid?.includes(method)) {
-      reasons.push(`${method}: ${FORBIDDEN_METHOD_REASON}`)
-      continue
-    }
-    try {
-      const program = method === 'helper' ? await findSandboxHelper(directory) : findTool(method)
-      if (program === undefined) {
-        reasons.push(`${method}: ${method} is not installed`)
-        continue
-      }
-      const choice = { method, program, reasons }
-      const trial = { ...deps, sandbox: choice }
-      const trials = [tryOut(trial, directory), probeImages(trial, directory)] as const
-      // Wait for both probe builds, even if one fails, before trying the next sandbox method.
-      await Promise.allSettled(trials)
-      const [isFiltered, images] = await Promise.all(trials)
-      return { ...choice, isFiltered, ...images }
-    } catch (error) {
-      reasons.push(
-        `${method}: ${messageOf(error)
-          .trim()
-          .replaceAll(/\s*\n\s*/g, '; ')}`,
-      )
-    }
+  if (!allowsSandbox) return noSandbox(SANDBOX_OFF_REASON)
+  const program = await findSandboxHelper(directory)
+  const trials = [tryOut(deps, directory), probeImages(deps, directory)] as const
+  // Wait for both trial builds, even if one fails.
+  await Promise.allSettled(trials)
+  try {
+    const [isFiltered, images] = await Promise.all(trials)
+    return { method: 'helper', program, reasons: [], isFiltered, ...images }
+  } catch (error) {
+    return noSandbox(messageOf(error))
   }
-  return { method: 'none', program: '', reasons, imageProblem: 'there is no sandbox' }
 }
+
+const noSandbox = (reason: string): SandboxChoice => ({
+  method: 'none',
+  program: '',
+  reasons: [reason],
+  imageProblem: 'there is no sandbox',
+})
 
 async function probeImages(
   deps: TrialDeps,
@@ -122,7 +110,6 @@ async function problemOfImages(
   directory: string,
   { isOwned }: { readonly isOwned: boolean },
 ): Promise<string | undefined> {
-  if (deps.sandbox.method !== 'helper') return `the sandbox ${deps.sandbox.method} has no images`
   const kind = PROBE_ELF_TARGETS.get(systemOfKernel())
   if (kind === undefined) return `no trial program for ${systemOfKernel()}`
   const attempt = await mkdtemp(join(directory, 'trial-'))
@@ -144,7 +131,7 @@ async function problemOfImages(
   }
 }
 
-type TrialDeps = Pick<BuildDeps, 'clock' | 'pipes' | 'sandbox' | 'layout' | 'spawner'>
+type TrialDeps = Pick<BuildDeps, 'clock' | 'layout' | 'spawner'>
 
 function runTrial(
   deps: TrialDeps,

@@ -5,11 +5,11 @@
  * The spawner reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as
  * this machine has it) and words that end in NUL, of which the second one names a build:
  *
- *   log BUILD PATH BYTES_MAX   opens its log (`-` for none); the file is created lazily, and timestamps count from now
+ *   log BUILD PATH BYTES_MAX   opens its log; the file is created lazily, and timestamps count from now. With the PATH
+ *                              `-` the output goes to the daemon, which redacts secrets
  *   note BUILD TEXT            writes a line of mesh itself
  *   limit BUILD BYTES_MAX      changes the log's size limit
- *   start BUILD OUT ERR ... end   starts it, by the words that mesh-sandbox.c explains. OUT and ERR are pipes that
- *                              the daemon reads; `-` for those of the log
+ *   start BUILD ... end        starts it, by the words that mesh-sandbox.c explains
  *   start-init BUILD ...       the same, and its first process is its init, which saves the fork of a monitor. Only for
  *                              a hermetic build without layers that runs as another user
  *   close BUILD                stops reading its output: an escaped process may hold the pipes
@@ -20,6 +20,7 @@
  * A response is a line:
  *
  *   grew BUILD BYTES 0|1       its log grew; 1 if the build itself wrote output
+ *   output BUILD STREAM HEX    the next bytes of a log without a file: 0 is stdout, 1 stderr, and 2 a note
  *   full BUILD                 its log has reached its limit
  *   broken BUILD ERRNO         its log cannot be written
  *   started BUILD PID          its first process
@@ -96,6 +97,7 @@ static void send_answers(void)
 		if (count >= 0) at += (size_t)count;
 		else if (errno != EINTR) break; /* the daemon is gone; EOF follows */
 	}
+	explicit_bzero(spawner.answers, spawner.answer_size); /* output may contain secrets */
 	spawner.answer_size = 0;
 	spawner.has_news = 0;
 }
@@ -110,10 +112,27 @@ __attribute__((format(printf, 1, 2))) static void answer(const char *format, ...
 	if (length < 0) return;
 	if ((size_t)length > sizeof line - 2) length = sizeof line - 2;
 	line[length++] = '\n';
-	if (strncmp(line, "told ", 5)) spawner.has_news = 1;
 	if (spawner.answer_size + (size_t)length > sizeof spawner.answers) send_answers();
+	if (strncmp(line, "told ", 5)) spawner.has_news = 1;
 	memcpy(spawner.answers + spawner.answer_size, line, (size_t)length);
 	spawner.answer_size += (size_t)length;
+	explicit_bzero(line, (size_t)length);
+}
+
+/* Sends output of a build to the daemon. */
+static void pass_output(void *build, int stream, const char *bytes, size_t size)
+{
+	char hex[TOLD_BYTES_MAX + 1];
+	for (size_t at = 0; at < size;) {
+		size_t length = 0;
+		for (; at < size && length < TOLD_BYTES_MAX; at++) {
+			hex[length++] = "0123456789abcdef"[(unsigned char)bytes[at] >> 4];
+			hex[length++] = "0123456789abcdef"[bytes[at] & 15];
+		}
+		hex[length] = 0;
+		answer("output %s %d %s", ((struct build *)build)->name, stream, hex);
+	}
+	explicit_bzero(hex, sizeof hex);
 }
 
 /* Adds a descriptor of a build to epoll. Returns 0 on failure. */
@@ -182,8 +201,7 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	if (spec.is_init) give_to_init(spawner.self, SPAWNER_FD);
 	if (spec.is_init && sweeper >= 0) give_to_init(sweeper, SWEEPER_FD);
 	if (spec.has_root) give_to_init(shared_root, SHARED_ROOT_FD);
-	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1u, ~0u, 0u),
-		"close_range (needs Linux 5.9)");
+	close_from((spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1);
 	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "close the report with the start of the build");
 	if (spec.plain) {
 		check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
@@ -192,13 +210,6 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	}
 	check(setsid(), "setsid");
 	_exit(wall_in(&spec));
-}
-
-/* Opens the write end of the pipe at `path`, or creates a new pipe for `-`. */
-static int open_output(const char *path, int *ends)
-{
-	if (!strcmp(path, "-")) return pipe2(ends, O_CLOEXEC);
-	return ends[1] = open(path, O_WRONLY | O_CLOEXEC);
 }
 
 static int read_output(struct build *build, int at, int fd)
@@ -220,14 +231,14 @@ static pid_t fork_init(void)
 #endif
 }
 
-static void start(struct build *build, const char *const *outputs, char *words, size_t size)
+static void start(struct build *build, char *words, size_t size)
 {
 	int report[2] = {-1, -1}, pipes[STREAMS][2] = {{-1, -1}, {-1, -1}};
 	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = getpid(), .is_init = build->is_init};
 	pid_t pid = -1;
 	int network = take_network();
-	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 &&
-		open_output(outputs[1], pipes[1]) >= 0)
+	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && pipe2(pipes[0], O_CLOEXEC) == 0 &&
+		pipe2(pipes[1], O_CLOEXEC) == 0)
 		pid = spec.is_init ? fork_init() : fork();
 	if (pid == 0) {
 		const int theirs[] = {pipes[0][1], pipes[1][1]};
@@ -315,6 +326,7 @@ static void obey(char *words, size_t size)
 		strcpy(build->name, name);
 		build->report = -1;
 		open_log(&build->log, rest, strtoull(most, NULL, 10));
+		if (!strcmp(rest, "-")) build->log.pass = pass_output, build->log.context = build;
 		build->next = spawner.builds;
 		spawner.builds = build;
 	} else if (build == NULL) return; /* already closed; the daemon will be notified */
@@ -322,13 +334,7 @@ static void obey(char *words, size_t size)
 	else if (!strcmp(words, "limit")) build->log.size_max = strtoull(rest, NULL, 10);
 	else if (!strcmp(words, "start") || !strcmp(words, "start-init")) {
 		build->is_init = !strcmp(words, "start-init");
-		const char *outputs[STREAMS];
-		for (int i = 0; i < STREAMS; i++) {
-			if (rest >= end) fail("the start of %s is not complete", name);
-			outputs[i] = rest;
-			rest += strlen(rest) + 1;
-		}
-		start(build, outputs, rest, (size_t)(end - rest));
+		start(build, rest, (size_t)(end - rest));
 	} else if (!strcmp(words, "close")) build->is_closing = 1;
 	else fail("unknown order \"%s\"", words);
 }

@@ -43,7 +43,7 @@ static void start_sweeper(void)
 		prctl(PR_SET_NAME, "mesh-sweeper", 0, 0, 0);
 		/* The working directory identifies a spawner. */
 		if (chdir("/") < 0 || dup2(ends[0], STDIN_FILENO) < 0) _exit(1);
-		syscall(NR_CLOSE_RANGE, 1u, ~0u, 0u);
+		close_from(1);
 		sweep();
 	}
 	close(ends[0]);

@@ -6,21 +6,28 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import { constants } from 'node:os'
 import { basename } from 'node:path'
 import { Duplex } from 'node:stream'
-import { getSystemErrorName } from 'node:util'
+import { getSystemErrorMessage, getSystemErrorName } from 'node:util'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
+import type { LogStream } from '../../wire/logs/log-record.ts'
 
 const STDERR_CHARS_MAX = 2000
+const STREAMS: readonly LogStream[] = ['stdout', 'stderr', 'mesh']
 
-export interface SpawnerLogOptions {
+export interface LogFileOptions {
   readonly path: string
   readonly sizeBytesMax: number
   /** Called with the log's new size. `isOutput` is false if only mesh's own notes were added. */
   readonly onGrowth: (sizeBytes: number, isOutput: boolean) => void
   /** Called when the log reaches its limit. Further output is discarded. */
   readonly onFull: () => void
-  /** Called with the errno name if the log cannot be written. */
-  readonly onBroken: (code: string) => void
+  /** Called if the log cannot be written. */
+  readonly onBroken: (reason: string) => void
 }
+
+/** The spawner writes a build's output to `file`, or passes it to `onOutput` in the same order. */
+type LogTarget =
+  | { readonly file: LogFileOptions; readonly onOutput?: undefined }
+  | { readonly file?: undefined; readonly onOutput: (stream: LogStream, bytes: Buffer) => void }
 
 export interface SpawnedProcessExit {
   readonly code: number | null
@@ -33,7 +40,8 @@ export interface SpawnedProcessExit {
 /** The daemon's handle to one build that the spawner runs. It lives until the build's log is complete. */
 export class SpawnedBuild {
   readonly #name: string
-  readonly #log: SpawnerLogOptions | undefined
+  readonly #log: LogFileOptions | undefined
+  readonly #onOutput: LogTarget['onOutput']
   readonly #order: (...words: readonly string[]) => void
   readonly #started = Promise.withResolvers<number | undefined>()
   readonly #over = Promise.withResolvers<SpawnedProcessExit>()
@@ -41,16 +49,18 @@ export class SpawnedBuild {
   #report = ''
   #sizeBytesMax: number
   #isClosed = false
+  #isInit = false
   isStarted = false
   sizeBytes = 0
 
   constructor(
     name: string,
-    log: SpawnerLogOptions | undefined,
+    { file: log, onOutput }: LogTarget,
     order: (...words: readonly string[]) => void,
   ) {
     this.#name = name
     this.#log = log
+    this.#onOutput = onOutput
     this.#order = order
     this.#sizeBytesMax = log?.sizeBytesMax ?? 0
     order('log', name, log?.path ?? '-', `${this.#sizeBytesMax}`)
@@ -74,6 +84,7 @@ export class SpawnedBuild {
    */
   start(words: readonly string[], { isInit = false } = {}): Promise<number | undefined> {
     this.isStarted = true
+    this.#isInit = isInit
     this.#order(isInit ? 'start-init' : 'start', this.#name, ...words)
     return this.#started.promise
   }
@@ -101,6 +112,9 @@ export class SpawnedBuild {
         this.#isClosed = kind === 'closed'
         if (this.#isClosed) this.#closed.resolve()
         return !this.#isClosed
+      case 'output':
+        this.#onOutput?.(STREAMS[number] ?? 'stdout', Buffer.from(rest[0] ?? '', 'hex'))
+        return true
       case 'full':
         this.#log?.onFull()
         return true
@@ -132,7 +146,8 @@ export class SpawnedBuild {
     const report = this.#report
     if (how === 'failed') {
       this.#started.resolve(undefined)
-      const problem = `starting the build: ${getSystemErrorName(-number)}`
+      const step = `starting the build${this.#isInit ? ' in a new PID namespace' : ''}`
+      const problem = `${step}: ${getSystemErrorName(-number)}: ${getSystemErrorMessage(-number)}`
       this.#over.resolve({ code: null, report, problem })
     } else if (how === 'signalled') this.#over.resolve({ code: null, signal: number, report })
     else this.#over.resolve({ code: number, report })
@@ -194,7 +209,7 @@ export class Spawner implements AsyncDisposable {
   }
 
   /** Registers a build under a unique name. Its log timestamps are relative to this call. */
-  open(name: string, log: SpawnerLogOptions | undefined): SpawnedBuild {
+  open(name: string, log: LogTarget): SpawnedBuild {
     const build = new SpawnedBuild(name, log, (...words) => this.#send(words))
     if (this.#problem === undefined) this.#builds.set(name, build)
     else build.lose(this.#problem)

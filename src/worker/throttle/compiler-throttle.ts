@@ -2,7 +2,6 @@
  * Pauses the surplus compilers and linkers of all builds of one executor (ADR 73). It scans the builds' processes,
  * asks `planCompilers` which ones run, and has the spawner pause and resume them.
  */
-import { messageOf } from '../../base/errors.ts'
 import { threadCpuMs, type Clock, type Timer } from '../../base/clock.ts'
 import { readShortFile } from '../../proc/process-stat.ts'
 import type { PauseListener, Spawner } from '../spawner/spawner.ts'
@@ -25,8 +24,7 @@ const RESERVE_BYTES = 256 * 2 ** 20
 
 interface Deps {
   readonly clock: Clock
-  /** Returns undefined while the spawner starts, and throws if there can be none. */
-  readonly spawner: () => Pick<Spawner, 'pause' | 'resume'> | undefined
+  readonly spawner: () => Pick<Spawner, 'pause' | 'resume'>
   readonly onError: (error: unknown) => void
 }
 
@@ -154,24 +152,14 @@ export class CompilerThrottle {
   }
 
   #setPaused(process: BuildProcess, isPaused: boolean): void {
-    if (process.hasMissedPause) this.#spawner()?.resume(process.stat.pid)
+    if (process.hasMissedPause) this.#deps.spawner().resume(process.stat.pid)
     process.hasMissedPause = false
     if (process.isPaused === isPaused) return
-    const spawner = this.#spawner()
-    if (spawner === undefined) return
+    const spawner = this.#deps.spawner()
     process.isPaused = isPaused
     process.dueAtMs = 0
     if (isPaused) spawner.pause(process.stat.pid, this.#listener)
     else spawner.resume(process.stat.pid)
-  }
-
-  #spawner(): ReturnType<Deps['spawner']> {
-    try {
-      return this.#deps.spawner()
-    } catch (error) {
-      this.#giveUp(messageOf(error))
-      return undefined
-    }
   }
 
   #giveUp(reason: string): void {

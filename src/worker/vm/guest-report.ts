@@ -1,6 +1,6 @@
 /** Derives a build's outcome from the exit and the report of its VM launcher (host/mesh-vm.c). Pure. */
 import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
-import { signalName } from '../sandbox/sandbox-command.ts'
+import { signalName } from '../sandbox/sandbox-report.ts'
 
 /** Path of the launcher's report, relative to the attempt directory. */
 export const REPORT_FILE = 'home/.mesh-vm-report'

@@ -51,7 +51,7 @@ export interface Scene extends AsyncDisposable {
 
 export async function openScene(checks: readonly string[] = []): Promise<Scene> {
   const stack = new AsyncDisposableStack()
-  const { directory, executor, sandbox } = stack.use(await Builds.open([]))
+  const { directory, executor, sandbox } = stack.use(await Builds.open())
   const base = { clock: systemClock(), log, workers: inlineFileWorkers() }
   const store = stack.use(await openFsBlobStore(base, { directory: join(directory, 'store') }))
   const trees = stack.use(

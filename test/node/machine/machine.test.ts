@@ -29,7 +29,7 @@ const FACTS: BuildCapabilities = {
 
 let builds: Builds
 before(async () => {
-  builds = await Builds.open(['helper', 'bwrap', 'unshare'])
+  builds = await Builds.open({ allowsSandbox: false })
 })
 after(() => builds[Symbol.asyncDispose]())
 

@@ -13,7 +13,7 @@ import { MemoryWatchdog } from '../../../src/worker/cgroups/memory-watch.ts'
 import { processTreeMemory } from '../../../src/proc/process-memory.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { temporaryDirectory } from '../../store/support.ts'
-import { SEALED_METHODS, Builds, until } from '../builds.ts'
+import { Builds, until } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
 
 const MIB = 2 ** 20
@@ -43,7 +43,7 @@ test('memory: all processes of a build count together @tools', async () => {
 })
 
 test('memory: unsandboxed builds are measured too @tools', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
+  await using builds = await Builds.open({ allowsSandbox: false })
   // An unsandboxed build starts before it joins its cgroup, so early allocations may be missed.
   const { outcome } = await builds.run(`sleep 0.2; ${hold(60)}`)
   assert((outcome.memory?.peakBytes ?? 0) > 55 * MIB)

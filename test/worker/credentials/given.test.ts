@@ -10,15 +10,7 @@ import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { filesWith } from '../../support/files-with.ts'
-import {
-  Builds,
-  processesWith,
-  readRun,
-  SEALED_METHODS,
-  uniqueSleep,
-  until,
-  whyNot,
-} from '../builds.ts'
+import { Builds, processesWith, readRun, uniqueSleep, until, whyNot } from '../builds.ts'
 
 const TOKEN = `npm_${randomBytes(18).toString('hex')}`
 const KEY = `-----BEGIN KEY-----\n${randomBytes(48).toString('base64')}\n-----END KEY-----\n`
@@ -50,18 +42,18 @@ function processesThatShow(text: string): number[] {
   })
 }
 
-for (const method of [...SEALED_METHODS, 'none'] as const)
-  describe(`credentials are visible only to their build under ${method}${method === 'bwrap' || method === 'unshare' ? ' @tools' : ''}`, () => {
+for (const method of ['helper', 'none'] as const)
+  describe(`credentials are visible only to their build under ${method}`, () => {
     let builds: Builds
     before(async () => {
-      builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
+      builds = await Builds.open({ allowsSandbox: method !== 'none' })
     })
     after(() => builds[Symbol.asyncDispose]())
 
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
       test(`credentials stay private to a build under ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
-          return context.skip(whyNot(method, builds))
+          return context.skip(whyNot(builds))
         }
         await body(context)
       })
@@ -111,6 +103,30 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
       for (const line of [TOKEN, ...KEY.split('\n').filter((each) => each !== '')])
         for (const secret of [line, Buffer.from(line).toString('base64').slice(0, -4)])
           assert(!printed.includes(secret), `${secret} in ${printed}`)
+    })
+
+    check('the log keeps the order of both streams, with all their bytes', async () => {
+      const script =
+        'for i in 1 2 3; do echo $i; cat $CREDENTIALS_DIRECTORY/npm-token >&2; echo >&2; done'
+      const { records } = await builds.run(script, both)
+      assert.deepEqual(
+        records.map(({ stream, bytes }) => `${stream} ${String(Buffer.from(bytes))}`),
+        [1, 2, 3].flatMap((at) => [`stdout ${at}\n`, 'stderr ***\n']),
+      )
+      const numbers = Array.from({ length: 100_000 }, (_, at) => `${at + 1}\n`).join('')
+      const output = await builds.output(`seq 100000; printf '\\0\\377'`, both)
+      assert(output === `${numbers}\0\u00ff`)
+    })
+
+    check('the limit of the log cuts no secret in two', async () => {
+      const limits = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 200 }
+      const ran = await builds.run('yes $(cat $CREDENTIALS_DIRECTORY/npm-token)', {
+        ...both,
+        limits,
+      })
+      assert.deepEqual(ran.outcome.end, { kind: 'limit', limit: 'log' })
+      assert.match(ran.stdout, /^[*\n]+$/)
+      assert(ran.outcome.logBytes <= 200)
     })
 
     check('secrets are stored nowhere else and are removed with the build', async () => {

@@ -6,7 +6,6 @@ import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { AttemptRecords } from '../../../src/worker/attempt/attempt-records.ts'
 import type { CredentialProvider } from '../../../src/worker/attempt/credentials.ts'
-import type { ForbiddenSandboxMethods } from '../../../src/worker/executor/executor-protocol.ts'
 import { openMaterializedTrees } from '../../../src/worker/inputs/materialized.ts'
 import { DebugShellManager } from '../../../src/worker/shells.ts'
 import { Worker } from '../../../src/worker/worker.ts'
@@ -22,15 +21,7 @@ import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { log, never } from '../../store/support.ts'
 import { filesWith } from '../../support/files-with.ts'
 import { BUILDER } from '../../wire/samples.ts'
-import {
-  Builds,
-  processesWith,
-  SEALED_METHODS,
-  spawnerOf,
-  uniqueSleep,
-  until,
-  whyNot,
-} from '../builds.ts'
+import { Builds, processesWith, spawnerOf, uniqueSleep, until, whyNot } from '../builds.ts'
 
 const TOKEN = 'npm_0123456789abcdefghij'
 const give: CredentialProvider = async ({ credentials = [] }) =>
@@ -59,10 +50,10 @@ function actionOf(script: string): Action {
 
 async function open(
   credentials: CredentialProvider | undefined,
-  forbid: ForbiddenSandboxMethods = [],
+  { allowsSandbox = true } = {},
 ): Promise<Scene> {
   await using stack = new AsyncDisposableStack()
-  const builds = stack.use(await Builds.open(forbid))
+  const builds = stack.use(await Builds.open({ allowsSandbox }))
   const isolation = builds.sandbox.method === 'none' ? 'host' : 'namespace'
   const { directory: data, executor } = builds
   const clock = systemClock()
@@ -175,14 +166,12 @@ async function open(
   }
 }
 
-for (const method of [...SEALED_METHODS, 'none'] as const) {
-  const forbid = SEALED_METHODS.filter((other) => other !== method)
-  const tag = method === 'bwrap' || method === 'unshare' ? ' @tools' : ''
+for (const method of ['helper', 'none'] as const) {
   const check = (what: string, body: (scene: Scene) => Promise<void>): void =>
-    void test(`worker: handles build credentials safely under ${method}: ${what}${tag}`, async (context) => {
-      await using scene = await open(give, forbid)
+    void test(`worker: handles build credentials safely under ${method}: ${what}`, async (context) => {
+      await using scene = await open(give, { allowsSandbox: method !== 'none' })
       if (scene.builds.sandbox.method === method) await body(scene)
-      else context.skip(whyNot(method, scene.builds))
+      else context.skip(whyNot(scene.builds))
     })
 
   check('a build that prints its secret and fails leaves no trace of it', async (scene) => {
@@ -208,35 +197,29 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
     assert.deepEqual(filesWith(TOKEN, scene.directory), [])
   })
 
-  check(
-    'a build that is given up, or killed with its executor, leaves no secret',
-    async (scene) => {
-      const { builds, worker } = scene
-      const mark = uniqueSleep()
-      const given = scene.begin(`sleep ${mark}`)
-      await until('it runs', async () => (await processesWith(mark)).length > 0)
-      worker.take({ grants: [], limits: [], cancel: [given], ack: [] })
-      assert.equal((await scene.ended(given)).kind, 'cancelled')
-      assert.deepEqual(filesWith(TOKEN, scene.directory), [])
+  check('a build that is given up, or killed with its spawner, leaves no secret', async (scene) => {
+    const { builds, worker } = scene
+    const mark = uniqueSleep()
+    const given = scene.begin(`sleep ${mark}`)
+    await until('it runs', async () => (await processesWith(mark)).length > 0)
+    worker.take({ grants: [], limits: [], cancel: [given], ack: [] })
+    assert.equal((await scene.ended(given)).kind, 'cancelled')
+    assert.deepEqual(filesWith(TOKEN, scene.directory), [])
 
-      // Simulate a build whose daemon died before it could clean up.
-      const directory = join(scene.directory, 'build', 'a-killed')
-      await mkdir(directory)
-      const { build } = await builds.start(`sleep ${mark}`, {
-        directory,
-        credentials: [{ name: 'npm-token', value: Buffer.from(TOKEN).toString('base64') }],
-      })
-      await until('it runs', async () => (await processesWith(mark)).length > 0)
-      const [executor = spawnerOf(scene.directory)] = await processesWith(
-        JSON.stringify({ directory: scene.directory, forbid }),
-      )
-      process.kill(executor ?? assert.fail('there is an executor'), 'SIGKILL')
-      assert.equal((await build.outcome).end.kind, 'infrastructure')
-      assert.deepEqual(filesWith(TOKEN, scene.directory), [])
-      await scene.next().start()
-      assert.deepEqual(filesWith(TOKEN, scene.directory), [])
-    },
-  )
+    // Simulate a build whose daemon died before it could clean up.
+    const directory = join(scene.directory, 'build', 'a-killed')
+    await mkdir(directory)
+    const { build } = await builds.start(`sleep ${mark}`, {
+      directory,
+      credentials: [{ name: 'npm-token', value: Buffer.from(TOKEN).toString('base64') }],
+    })
+    await until('it runs', async () => (await processesWith(mark)).length > 0)
+    process.kill(spawnerOf(scene.directory) ?? assert.fail('there is no spawner'), 'SIGKILL')
+    assert.equal((await build.outcome).end.kind, 'infrastructure')
+    assert.deepEqual(filesWith(TOKEN, scene.directory), [])
+    await scene.next().start()
+    assert.deepEqual(filesWith(TOKEN, scene.directory), [])
+  })
 }
 
 test('worker: a build does not start if any of its credentials is unavailable', async () => {
@@ -246,7 +229,7 @@ test('worker: a build does not start if any of its credentials is unavailable', 
     [() => Promise.reject(new Error('it may not have npm-token')), /^it may not have npm-token$/],
   ]
   for (const [credentials, message] of others) {
-    await using scene = await open(credentials, SEALED_METHODS)
+    await using scene = await open(credentials, { allowsSandbox: false })
     const outcome = await scene.ended(scene.begin('touch $out'))
     assert(outcome.kind === 'infrastructure', JSON.stringify(outcome))
     assert.equal(outcome.code, 'MESH0505')
@@ -256,7 +239,7 @@ test('worker: a build does not start if any of its credentials is unavailable', 
 
 test("worker: a debug shell does not get the build's credentials", async (context) => {
   await using scene = await open(give)
-  if (scene.builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', scene.builds))
+  if (scene.builds.sandbox.method !== 'helper') return context.skip(whyNot(scene.builds))
   const input = await scene.openShell('cat $CREDENTIALS_DIRECTORY/npm-token')
   const words = input.split('\0')
   assert(words.includes('/build/home'))

@@ -3,16 +3,16 @@ import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { systemClock } from '../../../src/base/clock.ts'
 import { openExecutor } from '../../../src/worker/executor/open-executor.ts'
-import { EXECUTOR, placeHelper } from '../../support/programs.ts'
+import { placeHelper } from '../../support/programs.ts'
 
-const [directory = '', mark = '', by = '', manner = ''] = process.argv.slice(2)
+const [directory = '', mark = '', manner = ''] = process.argv.slice(2)
 /** Starts orphaned processes in a new session with an empty environment. */
 const flee = `(env -i setsid sh -c 'sleep 0.2; sleep ${mark} & sleep ${mark} & wait' > /dev/null 2>&1 &); echo begin; env -i sleep 1000`
 const stay = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
 placeHelper(directory)
 const executor = await openExecutor(
   { clock: systemClock(), log: { info() {}, warn() {} } },
-  { directory, ...(by === 'process' ? { program: EXECUTOR } : {}) },
+  { directory },
 )
 const isolations =
   executor.sandbox.method === 'none' ? (['host'] as const) : (['host', 'namespace'] as const)

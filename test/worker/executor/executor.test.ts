@@ -1,9 +1,9 @@
-/** The executor: unsandboxed builds, crashes of the executor or daemon, and full disks. */
+/** The executor: unsandboxed builds, crashes of the spawner or daemon, and full disks. */
 import assert from 'node:assert/strict'
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
-import { mkdir, mkdtemp, readFile, writeFile } from 'node:fs/promises'
+import { mkdir, mkdtemp, mkdtempDisposable, readFile, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
@@ -13,9 +13,7 @@ import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../../src/proc/process-tree.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
-import { EXECUTOR } from '../../support/programs.ts'
 import {
-  SEALED_METHODS,
   Builds,
   firstProcessesOf,
   processesWith,
@@ -27,9 +25,9 @@ import {
 } from '../builds.ts'
 
 test('executor: an unsandboxed build runs in a directory on the host', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
+  await using builds = await Builds.open({ allowsSandbox: false })
   assert.equal(builds.sandbox.method, 'none')
-  assert.equal(builds.sandbox.reasons.length, 3)
+  assert.equal(builds.sandbox.reasons.length, 1)
   const store = join(builds.directory, 'store')
   await mkdir(join(store, 'tree'), { recursive: true })
   await writeFile(join(store, 'tree', 'file'), 'file', { mode: 0o444 })
@@ -56,18 +54,16 @@ test('executor: an unsandboxed build runs in a directory on the host', async () 
 })
 
 test('executor: an unsandboxed build gets the same open file limit as a sandboxed one', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
+  await using builds = await Builds.open({ allowsSandbox: false })
   assert.equal(await builds.output('ulimit -Sn'), '1024\n')
 })
 
 test('executor: exit codes, signals and start failures of unsandboxed builds are reported', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
+  await using builds = await Builds.open({ allowsSandbox: false })
   const end = async (...argv: string[]): Promise<unknown> => (await builds.run(argv)).outcome.end
   assert.deepEqual(await end('sh', '-c', 'exit 127'), { kind: 'exited', code: 127 })
   assert.deepEqual(await end('sh', '-c', 'kill -9 $$'), { kind: 'signalled', signal: 'SIGKILL' })
-  await using ofNode = await Builds.open(SEALED_METHODS, 'process')
-  for (const one of [builds, ofNode])
-    assert.match(JSON.stringify((await one.run('kill -34 $$')).outcome.end), /signal 34|"code":162/)
+  assert.deepEqual(await end('sh', '-c', 'kill -34 $$'), { kind: 'signalled', signal: 'signal 34' })
   for (const builder of ['nowhere', './nowhere', '/etc/passwd', '/build/in/nowhere']) {
     const { outcome } = await builds.run([builder])
     assert.equal(outcome.end.kind, 'builder-not-found', builder)
@@ -77,12 +73,12 @@ test('executor: exit codes, signals and start failures of unsandboxed builds are
   const { build } = await builds.start('true', { isolation: 'namespace' })
   assert.match(
     JSON.stringify((await build.outcome).end),
-    /infrastructure.*helper: not allowed here/,
+    /infrastructure.*worker\.isolation is host/,
   )
 })
 
 test('executor: all processes of an unsandboxed build are killed, even after setsid', async () => {
-  await using builds = await Builds.open(SEALED_METHODS)
+  await using builds = await Builds.open({ allowsSandbox: false })
   const mark = uniqueSleep()
   const { outcome } = await builds.run(
     `(setsid sleep ${mark} &) ; setsid sleep ${mark} > /dev/null & sleep ${mark} & exit 0`,
@@ -96,30 +92,12 @@ test('executor: all processes of an unsandboxed build are killed, even after set
   assert.deepEqual(await processesWith(mark), [])
 })
 
-test('executor: an executor process killed during startup is restarted', async () => {
-  const directory = await mkdtemp(join(tmpdir(), 'mesh-executor-'))
-  try {
-    const log = { warn() {}, info() {} }
-    const opening = openExecutor(
-      { clock: systemClock(), log },
-      { directory, forbid: SEALED_METHODS, program: EXECUTOR },
-    )
-    const mark = JSON.stringify({ directory, forbid: SEALED_METHODS })
-    await until('the process to be there', async () => (await processesWith(mark)).length > 0)
-    for (const pid of await processesWith(mark)) process.kill(pid, 'SIGKILL')
-    await using executor = await opening
-    assert.equal(executor.sandbox.method, 'none')
-  } finally {
-    await removeTree(directory)
-  }
-})
-
 for (const isolation of ['host', 'namespace'] as const)
   test(
     `executor: a killed spawner is replaced, and its ${isolation} builds die`,
     { skip: lacks('cc') || (isolation !== 'host' && lacksSandbox()) },
     async () => {
-      await using builds = await Builds.open(isolation === 'host' ? SEALED_METHODS : [])
+      await using builds = await Builds.open({ allowsSandbox: isolation !== 'host' })
       const mark = uniqueSleep()
       const script = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
       const { build } = await builds.start(script, { isolation })
@@ -137,7 +115,7 @@ for (const isolation of ['host', 'namespace'] as const)
 
 test('executor: killing the spawner while it starts sandboxed builds leaves no processes', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method !== 'helper') return context.skip(whyNot('helper', builds))
+  if (builds.sandbox.method !== 'helper') return context.skip(whyNot(builds))
   const mark = uniqueSleep()
   for (let round = 0; round < 10; round++) {
     await builds.output(':')
@@ -157,67 +135,55 @@ test('executor: killing the spawner while it starts sandboxed builds leaves no p
   assert.deepEqual(await processesWith(mark), [])
 })
 
-test('executor: a killed executor process is replaced, and its unsandboxed builds die', async () => {
-  await using builds = await Builds.open(SEALED_METHODS, 'process')
-  const mark = uniqueSleep()
-  const { build } = await builds.start(`(setsid sleep ${mark} &); echo begin; sleep ${mark}`)
-  await new Promise<void>((resolve) => build.onLog(() => resolve()))
-  const [pid] = await processesWith(
-    JSON.stringify({ directory: builds.directory, forbid: SEALED_METHODS }),
-  )
-  assert(pid !== undefined)
-  process.kill(pid, 'SIGKILL')
-  const { end } = await build.outcome
-  assert(end.kind === 'infrastructure')
-  assert.match(end.message, /SIGKILL/)
-  assert.deepEqual(await processesWith(mark), [])
-  // A build started while the executor is down waits for its replacement.
-  assert.equal(await builds.output('echo again'), 'again\n')
-})
-
-for (const [victim, by] of [
-  ['daemon', 'spawner'],
-  ['daemon and its spawner', 'spawner'],
-  ['daemon', 'process'],
-  ['daemon and its executor', 'process'],
-] as const) {
-  test(
-    `executor: kill -9 of the ${victim} leaves no build running (${by})`,
-    { skip: by === 'spawner' && lacks('cc') },
-    async () => {
-      const directory = await mkdtemp(join(tmpdir(), 'mesh-doomed-'))
-      const mark = uniqueSleep()
-      const daemon = spawn(
-        process.execPath,
-        [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark, by],
-        { stdio: ['pipe', 'pipe', 'inherit'] },
+for (const victim of ['daemon', 'daemon and its spawner']) {
+  test(`executor: kill -9 of the ${victim} leaves no build running`, async () => {
+    const directory = await mkdtemp(join(tmpdir(), 'mesh-doomed-'))
+    const mark = uniqueSleep()
+    const daemon = spawn(
+      process.execPath,
+      [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark],
+      { stdio: ['pipe', 'pipe', 'inherit'] },
+    )
+    await once(daemon.stdout, 'data')
+    assert((await processesWith(mark)).length >= 2)
+    if (victim !== 'daemon') {
+      const executor = spawnerOf(directory, daemon.pid)
+      assert(executor !== undefined)
+      daemon.kill('SIGSTOP') // so that it cannot clean up
+      process.kill(executor, 'SIGKILL')
+    }
+    daemon.kill('SIGKILL')
+    if (victim !== 'daemon') {
+      // Unsandboxed builds survive until the next executor of this data directory kills them.
+      await using next = await openExecutor(
+        { clock: systemClock(), log: { info() {}, warn() {} } },
+        { directory },
       )
-      await once(daemon.stdout, 'data')
-      assert((await processesWith(mark)).length >= 2)
-      if (victim !== 'daemon') {
-        const [executor] =
-          by === 'process'
-            ? await processesWith(JSON.stringify({ directory, forbid: [] }))
-            : [spawnerOf(directory, daemon.pid)]
-        assert(executor !== undefined)
-        daemon.kill('SIGSTOP') // so that it cannot clean up
-        process.kill(executor, 'SIGKILL')
-      }
-      daemon.kill('SIGKILL')
-      if (victim !== 'daemon') {
-        // Unsandboxed builds survive until the next executor of this data directory kills them.
-        await using next = await openExecutor(
-          { clock: systemClock(), log: { info() {}, warn() {} } },
-          { directory, program: EXECUTOR },
-        )
-        assert(next.sandbox.method !== undefined)
-        assert.deepEqual(await processesWith(mark), [])
-      }
-      await until('all builds are dead', async () => (await processesWith(mark)).length === 0)
-      await removeTree(directory)
-    },
-  )
+      assert(next.sandbox.method !== undefined)
+      assert.deepEqual(await processesWith(mark), [])
+    }
+    await until('all builds are dead', async () => (await processesWith(mark)).length === 0)
+    await removeTree(directory)
+  })
 }
+
+test(
+  'executor: without a C compiler, a checkout says what to install @root',
+  { skip: lacksSandbox() || (process.geteuid?.() !== 0 && 'only root hides files') },
+  async () => {
+    await using place = await mkdtempDisposable(join(tmpdir(), 'mesh-no-cc-'))
+    const hide = `for name in cc gcc clang; do for file in /usr/bin/$name /usr/local/bin/$name; do
+    [ ! -f $file ] || mount --bind /dev/null $file; done; done; exec "$@"`
+    const node = [join(import.meta.dirname, '../../../src/node/main.ts'), '--data', place.path]
+    const args = ['--mount', '--net', 'sh', '-ec', hide, 'sh', process.execPath, ...node]
+    const { status, stderr } = spawnSync('unshare', args, { encoding: 'utf8', timeout: 60_000 })
+    assert.match(
+      stderr,
+      /mesh-sandbox must be compiled, and there is no C compiler.*apt install gcc/s,
+    )
+    assert.equal(status, 2)
+  },
+)
 
 test('executor: stopping ends running builds as cancelled', async () => {
   const builds = await Builds.open()

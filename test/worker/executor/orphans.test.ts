@@ -12,8 +12,7 @@ import { openExecutor } from '../../../src/worker/executor/open-executor.ts'
 import { killAllOrphans } from '../../../src/worker/executor/orphans.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
 import { killProcess } from '../../../src/proc/signal-processes.ts'
-import { EXECUTOR } from '../../support/programs.ts'
-import { processesWith, uniqueSleep, until } from '../builds.ts'
+import { processesWith, spawnerOf, uniqueSleep, until } from '../builds.ts'
 
 const clock = systemClock()
 
@@ -123,7 +122,7 @@ test('orphans: daemonized processes with an empty environment are killed through
   const mark = uniqueSleep()
   const daemon = spawn(
     process.execPath,
-    [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark, 'process', 'fleeing'],
+    [join(import.meta.dirname, 'doomed-daemon.ts'), directory, mark, 'fleeing'],
     { stdio: ['pipe', 'pipe', 'inherit'] },
   )
   t.after(async () => {
@@ -134,16 +133,13 @@ test('orphans: daemonized processes with an empty environment are killed through
   daemon.stdout.on('data', (bytes: Buffer) => (said += bytes.toString()))
   await until('its builds run', () => said.includes('running'))
   await until('they have fled', async () => (await processesWith(mark)).length >= 2)
-  const [executor] = await processesWith(JSON.stringify({ directory, forbid: [] }))
+  const executor = spawnerOf(directory, daemon.pid)
   assert(executor !== undefined)
   daemon.kill('SIGSTOP') // so that it cannot clean up
   process.kill(executor, 'SIGKILL')
   daemon.kill('SIGKILL')
   {
-    await using next = await openExecutor(
-      { clock, log: { info() {}, warn() {} } },
-      { directory, program: EXECUTOR },
-    )
+    await using next = await openExecutor({ clock, log: { info() {}, warn() {} } }, { directory })
     if (next.cgroupSupport.of.kill === undefined) {
       t.skip('no control group can be made here, and nothing else holds such a process')
     } else assert.deepEqual(await processesWith(mark), [])

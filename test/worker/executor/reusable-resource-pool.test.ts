@@ -56,7 +56,7 @@ test('sandbox reuse: pooled resources are discarded when they are idle or the po
 
 test("sandbox reuse: a reused jobserver keeps neither the previous build's tokens nor its job count", async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method === 'none') return context.skip(whyNot('helper', builds))
+  if (builds.sandbox.method === 'none') return context.skip(whyNot(builds))
   const show = `exec 7<>/build/control/jobserver; stat -c %i /build/control; cat /build/control/jobs
     dd iflag=nonblock bs=100 count=1 <&7 2>/dev/null | wc -c; echo $BUILDTOKEN; printf +++++++ >&7
     chmod 0 /build/control/jobserver 2>/dev/null || echo kept`
@@ -135,7 +135,6 @@ test('sandbox reuse: builds reuse one root file system until the process that sp
 test('sandbox reuse: a reused root file system looks the same to a build as a new one @root', async (context) => {
   await using sharing = await Builds.open()
   if (!sharing.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
-  await using plain = await Builds.open([], 'process')
   const look = `find / /etc /dev /var /build /build/in /tmp -maxdepth 1 -printf '%p %y %m %u %l\\n' | sort
     awk '$5 != "/build" { print $5, $6 }' /proc/self/mountinfo | sort
     for at in / /etc /dev /build /build/in /tmp /dev/shm; do touch $at/mark 2>&1; done; :`
@@ -147,7 +146,9 @@ test('sandbox reuse: a reused root file system looks the same to a build as a ne
     seen = await sharing.output(IS_SHARED + look, named('own'))
     return seen.startsWith('shared\n')
   })
-  assert.equal(seen, `shared\n${await plain.output(IS_SHARED + look, named('own'))}`)
+  // A build with extensions never gets a shared root.
+  const fresh = await sharing.output(IS_SHARED + look, { ...named('own'), extensions: {} })
+  assert.equal(seen, `shared\n${fresh}`)
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 
@@ -226,21 +227,19 @@ test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, 
   assert.equal(await builds.output('echo built'), 'built\n')
 })
 
-test('sandbox reuse: a build has the same processes, privileges and usage with or without a supervising process @root', async (context) => {
+test('sandbox reuse: a build without a supervising process has no privileges, and its usage is measured @root', async (context) => {
   await using direct = await Builds.open()
   if (!direct.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
-  await using monitored = await Builds.open([], 'process')
-  const look = `echo $$ $PPID; ls /proc/self/fd; grep -E '^(Uid|Gid|Cap|NoNewPrivs|Seccomp|SigBlk)' /proc/1/status
-    readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
-  const [own, other] = [await direct.run(look), await monitored.run(look)]
-  assert.match(own.stdout, /^2 1\n/)
-  // Process 1 blocks SIGCHLD only after it has started the build, which may look earlier.
-  const settled = (status: string) => status.replace(/(?<=^SigBlk:\t0{11})1/m, '0')
-  assert.equal(settled(own.stdout), settled(other.stdout))
-  for (const { end, usage } of [own.outcome, other.outcome]) {
-    assert.deepEqual(end, { kind: 'exited', code: 3 })
-    assert(usage.cpuMs >= 50 && usage.maxRssBytes >= 32 * MIB, JSON.stringify(usage))
-  }
+  const look = `echo $$ $PPID; ls /proc/self/fd; grep -E '^(Uid|Cap(Prm|Eff|Bnd)|NoNewPrivs)' /proc/1/status
+    kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
+  const { stdout, outcome } = await direct.run(look)
+  assert.match(
+    stdout,
+    /^2 1\n0\n1\n2\n3\nUid:(?:\t1000){4}\n(?:Cap\w+:\t0{16}\n){3}NoNewPrivs:\t1\n$/,
+  )
+  assert.deepEqual(outcome.end, { kind: 'exited', code: 3 })
+  const { usage } = outcome
+  assert(usage.cpuMs >= 50 && usage.maxRssBytes >= 32 * MIB, JSON.stringify(usage))
 
   const { build } = await direct.start('echo begin; sleep 1000')
   await new Promise<void>((resolve) => build.onLog(() => resolve()))
@@ -268,7 +267,7 @@ test('sandbox reuse: a build sees an input on a file system that was mounted aft
 
 test('sandbox reuse: a build directory is reused only if the previous build did not modify it', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method === 'none') return context.skip(whyNot('helper', builds))
+  if (builds.sandbox.method === 'none') return context.skip(whyNot(builds))
   const clock = new ManualClock()
   const directories = new AttemptDirectories({ clock, onError: assert.ifError }, builds.directory)
   let count = 0

@@ -291,16 +291,3 @@ test(
     )
   },
 )
-
-test(
-  'image: weaker sandboxes report that they do not support images',
-  { skip: lacksSandbox() },
-  async () => {
-    await using weak = await Builds.open(['helper'])
-    if (weak.sandbox.method === 'none') return
-    assert.match(weak.sandbox.imageProblem ?? '', /has no images/)
-    const ran = await weak.start(['/bin/true'], { isolation: 'image', image: { layers: [images] } })
-    const { end } = await ran.build.outcome
-    assert.match(JSON.stringify(end), /no images with the sandbox/)
-  },
-)

@@ -5,7 +5,7 @@ import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lacks } from '../../support/needs.ts'
-import { SEALED_METHODS, Builds, readRun, until, type SealedMethod, whyNot } from '../builds.ts'
+import { Builds, readRun, until, whyNot } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
 import {
   count,
@@ -21,14 +21,7 @@ import {
  * (bench/jobs/jobs.bench.ts); a tool that never lost tokens would run all 2000 jobs.
  */
 const ENDS_MAX = 400
-const SHOW =
-  'env | sort; [ -e /proc/self/fd/198 ] && echo has 198; [ -e /proc/self/fd/8 ] && echo has 8; :'
-
-type Kind = 'plain' | SealedMethod
-
-function forbidden(kind: Kind): SealedMethod[] {
-  return kind === 'plain' ? [...SEALED_METHODS] : SEALED_METHODS.filter((name) => name !== kind)
-}
+const SHOW = 'env | sort; [ -e /proc/self/fd/198 ] && echo has 198; :'
 
 async function growAndShrink(builds: Builds, tool: WorkTool): Promise<void> {
   const { script, path, inputs } = parallelWork(tool, { jobs: 2000, seconds: 0.2 })
@@ -56,13 +49,13 @@ async function growAndShrink(builds: Builds, tool: WorkTool): Promise<void> {
   assert.doesNotMatch(ran.stderr, /make|ninja|jobserver/)
 }
 
-for (const kind of ['plain', ...SEALED_METHODS] as const) {
+for (const kind of ['plain', 'helper'] as const) {
   test(
     `job control: the system make follows changes to the job limit (${kind})`,
     { skip: lacks('make') },
     async (context) => {
-      await using builds = await Builds.open(forbidden(kind))
-      if (kind !== 'plain' && builds.sandbox.method !== kind) context.skip(whyNot(kind, builds))
+      await using builds = await Builds.open({ allowsSandbox: kind !== 'plain' })
+      if (kind !== 'plain' && builds.sandbox.method !== kind) context.skip(whyNot(builds))
       else await growAndShrink(builds, 'make')
     },
   )
@@ -74,7 +67,7 @@ for (const tool of ['newer make', 'newer ninja'] as const)
       `job control: ${tool} follows changes to the job limit (${kind})`,
       { skip: lacks('a newer make and ninja') },
       async () => {
-        await using builds = await Builds.open(forbidden(kind))
+        await using builds = await Builds.open({ allowsSandbox: kind !== 'plain' })
         await growAndShrink(builds, tool)
       },
     )
@@ -89,9 +82,8 @@ test(
     assert.match(older, /^NIX_BUILD_CORES=3$/m)
     const isOld = /^GNU Make 4\.[23]\b/m.test(await builds.output('make --version'))
     if (isOld) {
-      const fd = builds.sandbox.method === 'helper' || builds.sandbox.method === 'none' ? 198 : 8
-      assert.match(older, new RegExp(`^MAKEFLAGS=-j --jobserver-auth=${fd},${fd + 1}$`, 'm'))
-      assert.match(older, new RegExp(`^has ${fd}$`, 'm'))
+      assert.match(older, /^MAKEFLAGS=-j --jobserver-auth=198,199$/m)
+      assert.match(older, /^has 198$/m)
     }
     const lacking = lacks('a newer make and ninja')
     if (lacking !== false) return context.skip(lacking)
@@ -172,7 +164,7 @@ test(
   "job control: a build's jobserver tokens are not lent out while processes started by its threads are busy",
   { skip: lacks('make') },
   async () => {
-    await using builds = await Builds.open(SEALED_METHODS)
+    await using builds = await Builds.open({ allowsSandbox: false })
     // The build must keep running afterwards, since a finished build has no tokens to lend.
     const spin = 'touch "started-$$"; while [ ! -e ended ]; do :; done; exec sleep 1000'
     const program = [process.execPath, '-e', startedByThreads(6, spin)]

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { CPU_COUNT_FILE } from '../../../src/worker/executor/executor-protocol.ts'
-import { SEALED_METHODS, Builds, readRun, type SealedMethod, whyNot } from '../builds.ts'
+import { Builds, readRun, whyNot } from '../builds.ts'
 
 /** Prints the CPU count on each change, until it is 3. */
 const WATCH = `last=
@@ -14,15 +14,11 @@ while :; do
 done`
 const env = { PATH: '/usr/bin:/bin', MESH_JOBS_FILE: CPU_COUNT_FILE }
 
-function others(method: SealedMethod): SealedMethod[] {
-  return SEALED_METHODS.filter((name) => name !== method)
-}
-
-for (const kind of ['plain', ...SEALED_METHODS] as const) {
-  test(`jobs: a running build sees changes to its CPU count (${kind})${kind === 'bwrap' || kind === 'unshare' ? ' @tools' : ''}`, async (context) => {
-    await using builds = await Builds.open(kind === 'plain' ? SEALED_METHODS : others(kind))
+for (const kind of ['plain', 'helper'] as const) {
+  test(`jobs: a running build sees changes to its CPU count (${kind})`, async (context) => {
+    await using builds = await Builds.open({ allowsSandbox: kind !== 'plain' })
     if (kind !== 'plain' && builds.sandbox.method !== kind) {
-      context.skip(whyNot(kind, builds))
+      context.skip(whyNot(builds))
       return
     }
     const { build, directory } = await builds.start(WATCH, { env, jobs: 8 })
@@ -43,7 +39,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
 test('jobs: a build cannot change its own CPU count', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') {
-    context.skip(whyNot('helper', builds))
+    context.skip(whyNot(builds))
     return
   }
   const script = `(echo 99 > "$MESH_JOBS_FILE") 2>/dev/null && exit 1

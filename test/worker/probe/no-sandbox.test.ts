@@ -2,11 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MachineFact } from '../../../src/wire/machines/machine-fact.ts'
+import { SANDBOX_OFF_REASON } from '../../../src/worker/executor/executor-protocol.ts'
 import { noSandboxNotice } from '../../../src/worker/probe/no-sandbox.ts'
 
 const none = {
   method: 'none',
-  reasons: ['helper: permission denied', 'bwrap: not installed'],
+  reasons: ['sandbox: permission denied'],
 } as const
 
 test('no sandbox: the notice names the blocking sysctl and how to change it', () => {
@@ -19,15 +20,12 @@ test('no sandbox: the notice names the blocking sysctl and how to change it', ()
   assert.match(told ?? '', /apparmor_restrict_unprivileged_userns is 1/)
   assert.match(told ?? '', /sudo sysctl -w kernel\.apparmor_restrict_unprivileged_userns=0/)
   // That sysctl does not restrict root.
-  assert.match(noSandboxNotice(none, { isRoot: true, read }) ?? '', /\(helper: permission denied\)/)
+  assert.match(noSandboxNotice(none, { isRoot: true, read }) ?? '', /\(permission denied\)/)
 })
 
 test('no sandbox: there is no notice if a sandbox works or is disabled', () => {
   assert.equal(noSandboxNotice({ method: 'helper', reasons: [] }), undefined)
-  assert.equal(
-    noSandboxNotice({ method: 'none', reasons: ['helper: not allowed here'] }),
-    undefined,
-  )
+  assert.equal(noSandboxNotice({ method: 'none', reasons: [SANDBOX_OFF_REASON] }), undefined)
 })
 
 test('no sandbox: the notice names a kernel that is too old', () => {
@@ -47,12 +45,12 @@ test('no sandbox: hints appear only if the kernel denied the sandbox, and fit th
       { method: 'none', reasons: [reason] },
       { isRoot, read: () => undefined, kernel: '6.8.0' },
     ) ?? ''
-  const long = `helper: sandbox: mount ${'/a'.repeat(300)}: Operation not permitted`
+  const long = `sandbox: mount ${'/a'.repeat(300)}: Operation not permitted`
   for (const isRoot of [true, false]) {
     const notice = MachineFact.shape.how.parse(noticeOf(long, isRoot))
     assert.match(notice, /In Docker, .*On Ubuntu 24\.04, .*userns=0$/)
     assert.equal(notice.includes('--cap-add SYS_ADMIN'), isRoot)
     assert.equal(notice.includes('systempaths=unconfined'), !isRoot)
-    assert.doesNotMatch(noticeOf('helper: no C compiler was found', isRoot), /Docker|Ubuntu/)
+    assert.doesNotMatch(noticeOf('sandbox: No space left on device', isRoot), /Docker|Ubuntu/)
   }
 })

@@ -41,7 +41,6 @@ function offer(
       ...imageEnvironments(facts.systems),
     ],
     isSecure,
-    sandbox: 'helper',
   })
 }
 

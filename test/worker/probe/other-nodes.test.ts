@@ -1,39 +1,10 @@
 /** Tests detecting other nodes on the same machine by the processes that start their builds. */
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { probeBuildCapabilities } from '../../../src/worker/probe/machine-facts.ts'
 import { findColocatedNodes } from '../../../src/worker/probe/other-nodes.ts'
-
-test('other-nodes: an executor process with a different data directory is detected as another node', () => {
-  const proc = mkdtempSync(join(tmpdir(), 'mesh-proc-'))
-  try {
-    const executor = (directory: string): string[] => [
-      '/usr/bin/node',
-      '/opt/mesh/dist/build/executor-process.js',
-      JSON.stringify({ directory, forbid: [] }),
-    ]
-    const lines = [
-      executor('/srv/own'),
-      executor('/srv/other'),
-      ['/usr/bin/node', '/srv/ann/executor-process.js', '--help'],
-      ['vi', 'executor-process.ts'],
-      [],
-    ]
-    for (const [at, line] of lines.entries()) {
-      mkdirSync(join(proc, String(at + 1)))
-      writeFileSync(join(proc, String(at + 1), 'stat'), `${at + 1} (node) S 1 1 1 0`)
-      writeFileSync(join(proc, String(at + 1), 'cmdline'), line.map((word) => `${word}\0`).join(''))
-    }
-    assert.deepEqual(findColocatedNodes('/srv/own', proc), ['/srv/other'])
-  } finally {
-    rmSync(proc, { recursive: true })
-  }
-})
 
 test('other-nodes: an idle node is found by its spawner, whose builds are not counted as nodes', () => {
   const place = mkdtempSync(join(tmpdir(), 'mesh-proc-'))
@@ -61,29 +32,6 @@ test('other-nodes: an idle node is found by its spawner, whose builds are not co
       'process 40',
     ])
   } finally {
-    rmSync(place, { recursive: true })
-  }
-})
-
-test("other-nodes: the probe's own executor is not counted as another node", async () => {
-  const place = mkdtempSync(join(tmpdir(), 'mesh-look-'))
-  const program = join(place, 'executor-process.js')
-  writeFileSync(program, 'echo runs; read line')
-  const started = ['own', 'other'].map((name) =>
-    spawn('/bin/sh', [program, JSON.stringify({ directory: join(place, name) })], {
-      stdio: ['pipe', 'pipe', 'inherit'],
-    }),
-  )
-  try {
-    await Promise.all(started.map(({ stdout }) => once(stdout, 'data')))
-    const options = { data: join(place, 'data'), directory: join(place, 'own'), systems: [] }
-    mkdirSync(options.directory)
-    const found = (await probeBuildCapabilities(options)).otherNodes.filter((node) =>
-      node.startsWith(place),
-    )
-    assert.deepEqual(found, [join(place, 'other')])
-  } finally {
-    for (const { stdin } of started) stdin.end()
     rmSync(place, { recursive: true })
   }
 })

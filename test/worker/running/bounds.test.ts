@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { describeExceededLimit, diskLimitOf } from '../../../src/worker/executor/limit-failure.ts'
-import { SEALED_METHODS, Builds, processesWith, uniqueSleep, until } from '../builds.ts'
+import { Builds, processesWith, uniqueSleep, until } from '../builds.ts'
 
 const MIB = 2 ** 20
 const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }
@@ -11,7 +11,7 @@ const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }
 function check(what: string, body: (builds: Builds, context: TestContext) => Promise<void>): void {
   for (const walls of ['sealed', 'plain'] as const)
     test(`build limits are enforced (${walls}): ${what}`, async (context) => {
-      await using builds = await Builds.open(walls === 'sealed' ? [] : SEALED_METHODS)
+      await using builds = await Builds.open({ allowsSandbox: walls === 'sealed' })
       await body(builds, context)
     })
 }

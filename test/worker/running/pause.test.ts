@@ -45,8 +45,7 @@ async function trial(
   const clock = new MovedClock()
   try {
     placeHelper(data)
-    const forbid = isolation === 'host' ? (['helper', 'bwrap', 'unshare'] as const) : []
-    await using walls = await openWalls(data, [...forbid], clock)
+    await using walls = await openWalls(data, { allowsSandbox: isolation !== 'host', clock })
     if (isolation === 'namespace' && walls.sandbox.method === 'none') return 'no sandbox'
     const directory = join(data, ATTEMPT)
     await mkdir(directory)

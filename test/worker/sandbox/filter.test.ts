@@ -61,7 +61,7 @@ for (const network of [false, true])
     { skip: lacks('cc') },
     async (context) => {
       await using builds = await Builds.open()
-      if (builds.sandbox.isFiltered !== true) return context.skip(whyNot('helper', builds))
+      if (builds.sandbox.isFiltered !== true) return context.skip(whyNot(builds))
       const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
       const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
         network,
@@ -88,7 +88,7 @@ for (const network of [false, true])
 
 test('filter: tar, chmod, cp -a and Unix sockets still work @tools', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.isFiltered !== true) return context.skip(whyNot('helper', builds))
+  if (builds.sandbox.isFiltered !== true) return context.skip(whyNot(builds))
   assert.equal(
     await builds.output(`mkdir d && echo x > d/f && chmod 1777 d && cp -a d e && tar cf a.tar e &&
 rm -r e && tar xf a.tar && cat e/f && ls -l d > /dev/null && install -m 755 d/f g && mv g h &&

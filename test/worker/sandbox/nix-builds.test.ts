@@ -47,13 +47,12 @@ test(
   },
 )
 
-for (const by of ['spawner', 'process'] as const)
-  test(`a Nix builder's terminal loses and changes no byte: ${by}`, { skip }, async () => {
-    await using builds = await Builds.open([], by)
-    const script = `[ -t 1 ]; $bb seq 100000; echo error >&2; $bb sleep 60 & printf last > /dev/stderr`
-    const lines = Array.from({ length: 100_000 }, (_, at) => `${at + 1}\n`).join('')
-    assert.equal(await builds.output('', nixBuild('/nix/store', script)), `${lines}error\nlast`)
-  })
+test("a Nix builder's terminal loses and changes no byte", { skip }, async () => {
+  await using builds = await Builds.open()
+  const script = `[ -t 1 ]; $bb seq 100000; echo error >&2; $bb sleep 60 & printf last > /dev/stderr`
+  const lines = Array.from({ length: 100_000 }, (_, at) => `${at + 1}\n`).join('')
+  assert.equal(await builds.output('', nixBuild('/nix/store', script)), `${lines}error\nlast`)
+})
 
 test('/bin/sh follows the links of a builder only to other inputs', () => {
   using place = temporaryDirectory()

@@ -6,18 +6,13 @@ import { mkdir, mkdtemp, readdir, symlink } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import fc from 'fast-check'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
-import {
-  LineDecoder,
-  type SandboxChoice,
-  type ForbiddenSandboxMethods,
-} from '../../../src/worker/executor/executor-protocol.ts'
-import { parseReport } from '../../../src/worker/sandbox/sandbox-command.ts'
+import type { SandboxChoice } from '../../../src/worker/executor/executor-protocol.ts'
+import { parseReport } from '../../../src/worker/sandbox/sandbox-report.ts'
 import { openWalls, whyNot } from '../builds.ts'
 
-async function probe(data: string, forbid: ForbiddenSandboxMethods = []) {
-  await using walls = await openWalls(data, forbid)
+async function probe(data: string, { allowsSandbox = true } = {}) {
+  await using walls = await openWalls(data, { allowsSandbox })
   return walls.sandbox
 }
 
@@ -29,16 +24,19 @@ before(async () => {
 })
 after(() => removeTree(directory))
 
-test('sandbox: each rejected method has a reason, and the probe leaves no files', async () => {
-  const none = await probe(directory, ['helper', 'bwrap', 'unshare'])
+test('sandbox: a sandbox that is turned off has a reason, and the probe leaves no files', async () => {
+  const none = await probe(directory, { allowsSandbox: false })
   assert.deepEqual(none, {
     method: 'none',
     program: '',
-    reasons: ['helper: not allowed here', 'bwrap: not allowed here', 'unshare: not allowed here'],
+    reasons: ['worker.isolation is host'],
     imageProblem: 'there is no sandbox',
   })
   for (const name of await readdir(join(directory, 'sandbox')))
-    assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|sys|certificates|(?:nix-|guix-|network-)?etc)$/)
+    assert.match(
+      name,
+      /^(?:[0-9a-f]{64}-\w+|root|sys|revision-\d+|certificates|(?:nix-|guix-|network-)?etc)$/,
+    )
 })
 
 test('sandbox: concurrent runs of sandbox detection choose the same helper program', async () => {
@@ -72,7 +70,7 @@ const ids = [
 ]
 
 test('sandbox: the helper refuses malformed specifications', async (context) => {
-  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
+  if (choice.method !== 'helper') return context.skip(whyNot({ sandbox: choice }))
   const root = join(directory, 'root')
   await mkdir(root, { recursive: true })
   const good = [...ids, 'root', root, 'cwd', '/', 'arg', 'true', 'end']
@@ -101,7 +99,7 @@ test('sandbox: the helper refuses malformed specifications', async (context) => 
 })
 
 test('sandbox: the helper names the capability that root lacks in a container @root', async (context) => {
-  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
+  if (choice.method !== 'helper') return context.skip(whyNot({ sandbox: choice }))
   if (process.geteuid?.() !== 0) return context.skip('only root has capabilities to lose')
   const root = join(directory, 'root-of-few')
   await mkdir(root)
@@ -115,7 +113,7 @@ test('sandbox: the helper names the capability that root lacks in a container @r
 })
 
 test('sandbox: the helper refuses to mount through a symlink or to mount the wrong file type', async (context) => {
-  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
+  if (choice.method !== 'helper') return context.skip(whyNot({ sandbox: choice }))
   const root = join(directory, 'root2')
   const tree = join(directory, 'tree')
   await mkdir(root)
@@ -135,36 +133,11 @@ test('sandbox: the helper refuses to mount through a symlink or to mount the wro
 })
 
 test("sandbox: the helper's status lines are parsed in any order", () => {
-  const usage = { cpuMs: 0, maxRssBytes: 0, begun: false }
   assert.deepEqual(parseReport('exited 3\nusage 12 4096\n'), {
-    ...usage,
     end: { kind: 'exited', code: 3 },
     cpuMs: 12,
     maxRssBytes: 4096,
   })
-  assert.deepEqual(parseReport('begun\nexited 0\n0m0.00s 0m0.00s\n1m1.50s 0m0.25s\n'), {
-    ...usage,
-    begun: true,
-    end: { kind: 'exited', code: 0 },
-    cpuMs: 61_750,
-  })
   assert.deepEqual(parseReport('signalled 9\n').end, { kind: 'signalled', signal: 'SIGKILL' })
   assert.deepEqual(parseReport('').end, undefined)
-})
-
-test('sandbox: lines are decoded correctly for any chunk size', () => {
-  fc.assert(
-    fc.property(
-      fc.array(fc.string().map((line) => line.replaceAll('\n', ' '))),
-      fc.integer({ min: 1, max: 7 }),
-      (lines, size) => {
-        const whole = lines.map((line) => `${line}\n`).join('')
-        const decoder = new LineDecoder()
-        const read: string[] = []
-        for (let at = 0; at < whole.length; at += size)
-          read.push(...decoder.push(whole.slice(at, at + size)))
-        assert.deepEqual(read, lines)
-      },
-    ),
-  )
 })

@@ -1,4 +1,4 @@
-/** The guarantees of a hermetic build, with each available sandbox method. */
+/** The guarantees of a hermetic build. */
 import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { chmod, lstat, mkdir, readFile, symlink, writeFile } from 'node:fs/promises'
@@ -7,41 +7,28 @@ import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { lacks } from '../../support/needs.ts'
-import {
-  Builds,
-  processesWith,
-  readRun,
-  SEALED_METHODS,
-  spawnerOf,
-  uniqueSleep,
-  until,
-  type SealedMethod,
-  whyNot,
-} from '../builds.ts'
+import { Builds, processesWith, readRun, spawnerOf, uniqueSleep, until, whyNot } from '../builds.ts'
 
-for (const method of SEALED_METHODS) {
-  describe(`builds are hermetic in the ${method} sandbox${method === 'helper' ? '' : ' @tools'}`, () => {
-    let builds: Builds
-    before(async () => {
-      builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
-    })
-    after(() => builds[Symbol.asyncDispose]())
-
-    const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
-      test(`a build is hermetic in the ${method} sandbox: ${what}`, async (context) => {
-        if (builds.sandbox.method !== method) {
-          context.skip(whyNot(method, builds))
-          return
-        }
-        await body(context)
-      })
-    }
-    contract(method, () => builds, check)
+describe('builds are hermetic in the sandbox', () => {
+  let builds: Builds
+  before(async () => {
+    builds = await Builds.open()
   })
-}
+  after(() => builds[Symbol.asyncDispose]())
+
+  const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
+    test(`a build is hermetic in the sandbox: ${what}`, async (context) => {
+      if (builds.sandbox.method === 'none') {
+        context.skip(whyNot(builds))
+        return
+      }
+      await body(context)
+    })
+  }
+  contract(() => builds, check)
+})
 
 function contract(
-  method: SealedMethod,
   builds: () => Builds,
   check: (what: string, body: (context: TestContext) => Promise<void>) => void,
 ): void {
@@ -90,7 +77,7 @@ function contract(
   })
 
   check('inputs are in their places and cannot be changed', async () => {
-    const store = join(builds().directory, `store ${method}`)
+    const store = join(builds().directory, 'store')
     await mkdir(join(store, 'tree', 'sub'), { recursive: true })
     await writeFile(join(store, 'blob'), 'blob', { mode: 0o444 })
     await writeFile(join(store, 'tree', 'sub', 'file'), 'file')
@@ -216,7 +203,7 @@ function contract(
     assert.equal(await builds().output('cat /etc/hosts', { network: true }), own + ofHost)
   })
 
-  check("the host's loopback is out of reach, the own one is up", async (context) => {
+  check("the host's loopback is out of reach, the own one is up", async () => {
     await using server = createServer((socket) => socket.end('hello')).listen(0, '127.0.0.1')
     await new Promise((resolve) => server.once('listening', resolve))
     const address = server.address()
@@ -225,9 +212,7 @@ function contract(
     assert.equal((await builds().run(connect, { network: true })).stdout, 'hello')
     const sealed = await builds().run(connect)
     assert.deepEqual(sealed.outcome.end, { kind: 'exited', code: 1 })
-    if (method === 'unshare' && sealed.stderr.includes('unreachable'))
-      context.diagnostic('unshare: no `ip` on this machine, so the loopback is down')
-    else assert.match(sealed.stderr, /refused/i)
+    assert.match(sealed.stderr, /refused/i)
     assert.equal(
       await builds().output(
         'cat /proc/net/dev | tail -n +3 | cut -d: -f1 | grep -v "lo$" | grep -vE "tunl|sit|ip6|gre|erspan|vti" || true',
@@ -244,11 +229,7 @@ function contract(
     const pids = (await builds().output('cd /proc; echo [0-9]*')).trim().split(' ').map(Number)
     assert(pids.length < 10 && Math.max(...pids) < 500, pids.join(' '))
     const { outcome } = await builds().run('kill -9 -1; exit 5')
-    // bubblewrap and unshare have their reporting shell among what the build can kill.
-    assert(
-      outcome.end.kind === 'exited' || outcome.end.kind === 'signalled',
-      JSON.stringify(outcome.end),
-    )
+    assert.deepEqual(outcome.end, { kind: 'exited', code: 5 })
     assert(outcome.usage.wallMs < 30_000)
     assert.equal(await builds().output('echo still here'), 'still here\n')
   })
@@ -260,13 +241,10 @@ function contract(
     assert.deepEqual(await end('/bin/sh', '-c', 'exit 3'), { kind: 'exited', code: 3 })
     assert.deepEqual(await end('sh', '-c', 'exit 127'), { kind: 'exited', code: 127 })
     assert.deepEqual(await end('sh', '-c', 'exit 125'), { kind: 'exited', code: 125 })
-    assert.deepEqual(
-      await end('sh', '-c', 'kill -SEGV $$'),
-      // A shell reports for the weaker methods, and knows only 128 + the signal.
-      method === 'helper'
-        ? { kind: 'signalled', signal: 'SIGSEGV' }
-        : { kind: 'exited', code: 139 },
-    )
+    assert.deepEqual(await end('sh', '-c', 'kill -SEGV $$'), {
+      kind: 'signalled',
+      signal: 'SIGSEGV',
+    })
     for (const builder of ['nowhere', './nowhere', '/build/in/nowhere', '/etc/passwd', '/usr']) {
       const { outcome, records } = await builds().run([builder])
       assert.equal(outcome.end.kind, 'builder-not-found', builder)
@@ -280,11 +258,8 @@ function contract(
       source: { kind: 'file', hostPath: script },
     } as const
     const { end: windowsEnd } = (await builds().run(['/build/in/s'], { inputs: [windows] })).outcome
-    // The weaker methods run it by a shell, which says it in the log.
-    if (method === 'helper') {
-      assert(windowsEnd.kind === 'builder-not-found', JSON.stringify(windowsEnd))
-      assert.match(windowsEnd.message, /it has Windows line ends/)
-    }
+    assert(windowsEnd.kind === 'builder-not-found', JSON.stringify(windowsEnd))
+    assert.match(windowsEnd.message, /it has Windows line ends/)
     const missing = {
       path: '/build/in/a',
       source: { kind: 'file', hostPath: '/nowhere/blob' },
@@ -297,7 +272,7 @@ function contract(
   check(
     'a script without a file name of its own is found in the PATH of its env, and `./` in its directory',
     async () => {
-      const store = join(builds().directory, `path ${method}`)
+      const store = join(builds().directory, 'path')
       await mkdir(store)
       await writeFile(join(store, 'hello'), '#!/bin/sh\necho "$0" "$@"\n')
       await chmod(join(store, 'hello'), 0o555)
@@ -401,14 +376,10 @@ function contract(
       outcome.usage.cpuMs >= 20 && outcome.usage.wallMs >= outcome.usage.cpuMs / 4,
       JSON.stringify(outcome.usage),
     )
-    // Shells cannot ask for the memory of their children.
-    assert(
-      method === 'helper' ? outcome.usage.maxRssBytes > 100_000 : outcome.usage.maxRssBytes === 0,
-    )
+    assert(outcome.usage.maxRssBytes > 100_000)
   })
 
-  // bubblewrap scans all mounts for each input, so it gets fewer.
-  const inputCount = method === 'helper' ? 1500 : 500
+  const inputCount = 1500
   check(`${inputCount} inputs are set up in a moment`, async (context) => {
     const blob = join(builds().directory, 'many')
     await writeFile(blob, 'x')
@@ -418,8 +389,8 @@ function contract(
     }))
     const { outcome, stdout } = await builds().run('ls /build/in | wc -l', { inputs })
     assert.equal(stdout, `${inputCount}\n`)
-    context.diagnostic(`${method}: ${outcome.usage.wallMs} ms with ${inputCount} inputs`)
-    assert(outcome.usage.wallMs < (method === 'helper' ? 2000 : 30_000))
+    context.diagnostic(`${outcome.usage.wallMs} ms with ${inputCount} inputs`)
+    assert(outcome.usage.wallMs < 2000)
   })
 
   check('many builds run at once', async () => {
@@ -434,25 +405,17 @@ function contract(
     )
   })
 
-  check(
-    'a killed executor process or spawner takes its builds with it, and another one starts',
-    async () => {
-      const mark = uniqueSleep()
-      const { build } = await builds().start(`echo begin; (setsid sleep ${mark} &); sleep ${mark}`)
-      await new Promise<void>((resolve) => build.onLog(() => resolve()))
-      const [executor = spawnerOf(builds().directory)] = await processesWith(
-        JSON.stringify({
-          directory: builds().directory,
-          forbid: SEALED_METHODS.filter((other) => other !== method),
-        }),
-      )
-      assert(executor !== undefined)
-      process.kill(executor, 'SIGKILL')
-      assert.equal((await build.outcome).end.kind, 'infrastructure')
-      await until('the builds are dead', async () => (await processesWith(mark)).length === 0)
-      assert.equal(await builds().output('echo again'), 'again\n')
-    },
-  )
+  check('a killed spawner takes its builds with it, and another one starts', async () => {
+    const mark = uniqueSleep()
+    const { build } = await builds().start(`echo begin; (setsid sleep ${mark} &); sleep ${mark}`)
+    await new Promise<void>((resolve) => build.onLog(() => resolve()))
+    const executor = spawnerOf(builds().directory)
+    assert(executor !== undefined)
+    process.kill(executor, 'SIGKILL')
+    assert.equal((await build.outcome).end.kind, 'infrastructure')
+    await until('the builds are dead', async () => (await processesWith(mark)).length === 0)
+    assert.equal(await builds().output('echo again'), 'again\n')
+  })
 }
 
 /** Asserts that each command fails in the sandbox, for a reason other than "not found". */

@@ -7,7 +7,6 @@ import type { BuildSpec } from '../../../src/worker/executor/executor.ts'
 import type { MeasuredLoad } from '../../../src/worker/throttle/load-meter.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
-import { placeHelper } from '../../support/programs.ts'
 import { Builds, readRun, spawnerOf, until } from '../builds.ts'
 import {
   compilersOf,
@@ -21,17 +20,10 @@ const [MIB, GIB] = [2 ** 20, 2 ** 30]
 const skip = lacks('cc') || lacksSandbox()
 
 /** Opens an executor for a machine of this size. */
-async function openMachine(
-  cpus: number,
-  {
-    memoryBytes = 4 * GIB,
-    by = 'spawner',
-  }: { memoryBytes?: number; by?: 'spawner' | 'process' } = {},
-) {
-  const builds = await Builds.open([], by)
+async function openMachine(cpus: number, { memoryBytes = 4 * GIB } = {}) {
+  const builds = await Builds.open()
   const hostPath = makeFakeCompiler(builds.directory)
   const mark = uniqueMark()
-  if (by === 'process') placeHelper(builds.directory)
   builds.executor.throttle.setCapacity({ cpus, memoryBytes })
   const start = async (script: string | readonly string[], more: Partial<BuildSpec> = {}) => {
     const { build, directory } = await builds.start(script, {
@@ -66,23 +58,22 @@ async function openMachine(
   }
 }
 
-for (const by of ['spawner', 'process'] as const)
-  for (const isolation of ['namespace', 'host'] as const)
-    test(`throttle: the oldest compilers run (${by}, ${isolation})`, { skip }, async () => {
-      await using machine = await openMachine(2, { by })
-      const one = await machine.start(startAll(machine.mark, 'a b c d'), { isolation })
-      await machine.until('a b (c) (d)')
-      await one.untilLoad(
-        ({ running, paused, waitsFor }) => running === 2 && paused === 2 && waitsFor === 'cpus',
-      )
-      one.release('b')
-      await machine.until('a c (d)')
-      const { outcome, stdout, stderr } = await one.succeed()
-      assert.equal(stdout + stderr, '')
-      assert.equal(outcome.parallel?.width, 4)
-      assert(outcome.parallel.cpuWaitMs > 0 && outcome.usage.cpuMs > 0)
-      assert.equal(machine.builds.executor.throttle.canPause, true)
-    })
+for (const isolation of ['namespace', 'host'] as const)
+  test(`throttle: the oldest compilers run (${isolation})`, { skip }, async () => {
+    await using machine = await openMachine(2)
+    const one = await machine.start(startAll(machine.mark, 'a b c d'), { isolation })
+    await machine.until('a b (c) (d)')
+    await one.untilLoad(
+      ({ running, paused, waitsFor }) => running === 2 && paused === 2 && waitsFor === 'cpus',
+    )
+    one.release('b')
+    await machine.until('a c (d)')
+    const { outcome, stdout, stderr } = await one.succeed()
+    assert.equal(stdout + stderr, '')
+    assert.equal(outcome.parallel?.width, 4)
+    assert(outcome.parallel.cpuWaitMs > 0 && outcome.usage.cpuMs > 0)
+    assert.equal(machine.builds.executor.throttle.canPause, true)
+  })
 
 test('throttle: builds get their allotments, and idle CPUs are lent', { skip }, async () => {
   await using machine = await openMachine(4)

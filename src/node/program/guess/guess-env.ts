@@ -122,7 +122,6 @@ async function guess(
       custom,
       environments: [...userland.environments, ...images],
       isSecure: executor?.cgroupSupport.isSecure ?? false,
-      sandbox: sandbox.method,
       noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, config.data),
       vms: config.vm.isWanted ? vms : [],
     })

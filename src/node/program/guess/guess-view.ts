@@ -60,7 +60,7 @@ export function formatMachineProbe({ facts, custom, offered, vms }: MachineProbe
         [
           'sandbox',
           sandbox.method === 'none' ? 'no' : sandbox.method,
-          sandbox.reasons.join('; ') || 'the strongest available',
+          sandbox.reasons.join('; ') || 'a trial build ran in it',
         ],
         ...facts.engines.map((engine) => able(engine.name, engine, engine.version)),
       ],

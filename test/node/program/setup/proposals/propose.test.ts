@@ -158,7 +158,7 @@ const ROWS: readonly Row[] = [
   },
   {
     name: 'no namespaces',
-    machine: machine({ walls: { method: 'none', reasons: ['helper: EPERM', 'unshare: EPERM'] } }),
+    machine: machine({ walls: { method: 'none', reasons: ['unshare: EPERM'] } }),
     values: { 'worker.isolation': 'auto' },
     reasons: { 'worker.isolation': /only non-hermetic builds.*unshare: EPERM/ },
   },
