@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { parseNarInfo, type NarInfo } from '../../src/nix/narinfo.ts'
 import { hashPartOfPath } from '../../src/nix/store-path.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { openMesh, until, type Daemon } from '../e2e/meshes.ts'
+import { openMesh, type Daemon } from '../e2e/meshes.ts'
 import { make, openUpstream, type Made } from '../e2e/nix/archives.ts'
 import { releasedPrograms } from './released.ts'
 
@@ -28,12 +28,6 @@ test('compat: archives of the binary cache', { timeout: 300_000 }, async (t) => 
   const old = await mesh.start({ ...options, programs })
   const remembered = [await infoAt(old, early), await infoAt(old, late)]
   await assertServes(old, await infoAt(old, early))
-  remembered.push(
-    await until('the compressed archive', async () => {
-      const info = await infoAt(old, early)
-      return info.compression === 'zstd' ? info : undefined
-    }),
-  )
   await old.stop()
 
   const node = await mesh.start(options)

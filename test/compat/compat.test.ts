@@ -4,7 +4,6 @@ import { readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
-import { JobView } from '../../src/wire/api/api.ts'
 import { openMesh, submitted, until, type Daemon } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
@@ -76,8 +75,7 @@ for (const [title, release, old] of [
     assert.equal(desk.read('got/file'), 'made\n')
     assert.equal(readlinkSync(join(desk.directory, 'got/link')), 'file')
 
-    const results = await desk.ask(JobView.array(), `/api/jobs?request=${told.good.request}`)
-    const stored = `${root.file.http}/ac/${results?.[0]?.action}`
+    const stored = `${root.file.http}/ac/${(await desk.job('good')).attempts[0]?.action}`
     await until('the stored result', async () => (await fetch(stored)).ok || undefined)
 
     // The request that waited for the feature is now built, using the root's stored secret.

@@ -31,6 +31,14 @@ async function checkSettings(step: Step, head: Machine, box: Machine): Promise<v
     await assertMember(box)
   })
 
+  await step('the settings of a new drop-in count, in whichever directory', async () => {
+    const folder = '/run/systemd/system/mesh-node.service.d'
+    await box.output(`mkdir -p ${folder} '/srv/my data'; cp -a /var/lib/mesh/identity '/srv/my data'
+        printf '[Service]\\nEnvironment="MESH_DATA=/srv/my data"\\n' >${folder}/data.conf`)
+    assert.match(await box.output('mesh-node install-service --print'), /srv-my\\x20data\.mount/)
+    await box.output(`rm -r ${folder} '/srv/my data'; systemctl daemon-reload`)
+  })
+
   await step('an address that comes late is retried', async () => {
     const address = `${LATE_ADDRESS}/32 dev lo`
     await box.output(`ip address add ${address}

@@ -109,12 +109,12 @@ export async function runDaemon(
 async function mustHaveJoined(
   resolution: LoadedConfig['resolution'],
   { isJoined, data }: Config,
-  { io }: ProcessServices,
+  { io, env }: ProcessServices,
 ): Promise<boolean> {
   if (isJoined || isExplicitlySet(resolution, 'node.joined')) return isJoined
   if (!existsSync(unitPathOf(io))) return false
   const { isDataOfMemberService } = await import('../setup/service-plan.ts')
-  return isDataOfMemberService(io, data)
+  return isDataOfMemberService({ io, env }, data)
 }
 
 async function startDaemon(

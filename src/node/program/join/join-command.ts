@@ -73,7 +73,7 @@ export async function joinCommand(
     return await service.startService(
       system,
       { ...plan.options, isJoined: !unset.has('joined') },
-      plan.report,
+      async () => plan.report,
     )
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
@@ -103,10 +103,14 @@ async function planJoinedService(
   { io, env }: ProcessServices,
 ): Promise<ServicePlan> {
   const { planService } = await import('../setup/service-plan.ts')
-  const plan = await planService(io, line, unset)
+  const plan = await planService({ io, env }, line, unset)
   const data = resolveConfig(plan.line, { ...plan.installed.env, ...env }, io).config?.data
   if (data === undefined || data === plan.options.data || plan.line.flags.has('data')) return plan
-  return planService(io, { ...line, flags: new Map([...line.flags, ['data', [data]]]) }, unset)
+  return planService(
+    { io, env },
+    { ...line, flags: new Map([...line.flags, ['data', [data]]]) },
+    unset,
+  )
 }
 
 /** The plan cannot tell a path with `%` or `$` from a specifier, but `join` takes its own flag as it is. */

@@ -1,8 +1,7 @@
 /** `mesh-node install-service`: installs, enables and starts a systemd unit. `--print` only prints the unit. */
-import { execFile } from 'node:child_process'
-import { mkdir, writeFile } from 'node:fs/promises'
+import { existsSync } from 'node:fs'
+import { access, constants, mkdir, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { promisify } from 'node:util'
 import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
@@ -12,12 +11,11 @@ import { isMemberService, planService, type UnitOptions } from './service-plan.t
 import { serviceUnit, type ServiceUnit } from './service-unit.ts'
 import type { SetupArgs } from './setup-flags.ts'
 import type { SetupProcessServices } from './setup-system.ts'
+import { runCommand, systemctl, type Command } from './systemctl.ts'
 
 /** Path of this package's `bin/mesh-node`; the relative path works from both src/ and dist/. */
 const PROGRAM = join(import.meta.dirname, '../../../../bin/mesh-node')
 const JOURNAL_MS = 10_000
-/** Matches the trailing comment on one of a unit's setup commands. */
-const REMARK = / #.*/
 
 interface ServiceSystem extends Pick<SetupProcessServices, 'env' | 'err' | 'clock'> {
   readonly io: Pick<SetupProcessServices['io'], 'isRoot' | 'home'>
@@ -43,15 +41,13 @@ export async function installService(
   // Validate only the flags, since the configuration file may be written later.
   const { problems } = resolveConfig({ words: [], flags }, {}, { ...io, readFile: () => undefined })
   if (problems[0] !== undefined) throw problems[0]
-  const plan = await planService(io, line, unset)
+  const plan = await planService(system, line, unset)
   const options = { ...plan.options, isJoined: await isMemberService(io, plan, unset) }
-  if (!switches.has('print')) {
-    const forgotten = options.data === undefined ? [] : await forgetJoinFlags(options.data, unset)
-    return await startService(system, options, [
-      ...forgotten.map((flag) => `removes ${flag}`),
-      ...plan.report,
-    ])
-  }
+  if (!switches.has('print'))
+    return await startService(system, options, async () => {
+      const forgotten = options.data === undefined ? [] : await forgetJoinFlags(options.data, unset)
+      return [...forgotten.map((flag) => `removes ${flag}`), ...plan.report]
+    })
   const unit = systemdUnitFor(system, options)
   system.out(unit.text)
   system.err(
@@ -60,17 +56,17 @@ export async function installService(
   return EXIT.ok
 }
 
-/** Installs and starts the unit. `changes` are printed before that. Throws MESH0604 if systemd cannot start it. */
+/** Installs and starts the unit. `change` runs once the unit is written, and returns lines to print. Throws MESH0604 if systemd cannot start it. */
 export async function startService(
   system: ServiceSystem,
   options: UnitOptions,
-  changes: readonly string[] = [],
+  change: () => Promise<readonly string[]> = async () => [],
 ): Promise<number> {
   const { env, io, err } = system
   const file = env['MESH_FILE']
   const unit = systemdUnitFor(system, options)
-  const run = (line: string): Promise<void> => runLine(line, env)
-  const [reload = '', ...others] = unit.commands
+  const run = (command: Command): Promise<string> => runCommand(command, env)
+  const reload = systemctl(io.isRoot, 'daemon-reload')
   // Check that systemd is running before writing anything.
   await run(reload).catch((error: unknown) => {
     throw new MeshError('MESH0604', `systemd does not start anything here: ${messageOf(error)}`, {
@@ -81,32 +77,41 @@ export async function startService(
       cause: error,
     })
   })
+  await checkWritable(unit)
   if (file !== undefined) await placeFile(file, binOf(io))
-  await writeUnit(unit)
-  for (const change of changes) err(`the service ${change}\n`)
+  await writeFile(unit.path, unit.text)
+  for (const line of await change()) err(`the service ${line}\n`)
   // Members of this group may use the node's socket. Systems without groupadd manage groups elsewhere.
-  if (io.isRoot) await run('groupadd --system --force mesh').catch(() => undefined)
-  // Use restart instead of `--now`, since an older version may already be running.
-  const now = others.flatMap((command) =>
-    command.includes(' --now ')
-      ? [command.replace(' --now ', ' '), command.replace('enable --now', 'restart')]
-      : [command],
-  )
-  const journal = `journalctl ${io.isRoot ? '' : '--user '}-u mesh-node -n 50`
+  if (io.isRoot) await run(['groupadd', '--system', '--force', 'mesh']).catch(() => undefined)
+  const commands: Command[] = [
+    reload,
+    systemctl(io.isRoot, 'enable', 'mesh-node'),
+    // The service may already be running, with other flags or another version.
+    systemctl(io.isRoot, 'restart', 'mesh-node'),
+    ...(io.isRoot ? [] : [['loginctl', 'enable-linger'] as const]),
+  ]
+  const journal: Command = [
+    'journalctl',
+    ...(io.isRoot ? [] : ['--user']),
+    '-u',
+    'mesh-node',
+    '-n',
+    '50',
+  ]
   const since = Math.floor(system.clock.wallMs() / 1000)
-  for (const command of [reload, ...now])
+  for (const command of commands)
     await run(command).catch(async (error: unknown) => {
-      const isLinger = command.startsWith('loginctl ')
+      const isLinger = command[0] === 'loginctl'
       if (isLinger && (await lingers(env))) return
-      const said = await lastError(`${journal} -o cat --since @${since}`, env)
+      const said = await lastError([...journal, '-o', 'cat', '--since', `@${since}`], env)
       const why = said === undefined ? messageOf(error) : `the node does not start\n${said}`
-      throw new MeshError('MESH0604', `${command.replace(REMARK, '')}: ${why}`, {
+      throw new MeshError('MESH0604', `${command.join(' ')}: ${why}`, {
         hints: isLinger
           ? [
               'the node runs, but only while you are logged in',
               'an administrator can change that: sudo loginctl enable-linger $USER',
             ]
-          : [`the unit is there: ${unit.path}`, `see why: ${journal}`],
+          : [`the unit is there: ${unit.path}`, `see why: ${journal.join(' ')}`],
         cause: error,
       })
     })
@@ -116,11 +121,11 @@ export async function startService(
   return EXIT.ok
 }
 
-/** Writes the unit file. Throws MESH0604 if units are read-only, as on NixOS. */
-async function writeUnit({ path, text }: ServiceUnit): Promise<void> {
+/** Throws MESH0604 if units are read-only, as on NixOS. */
+async function checkWritable({ path }: ServiceUnit): Promise<void> {
   try {
     await mkdir(dirname(path), { recursive: true })
-    await writeFile(path, text)
+    await access(existsSync(path) ? path : dirname(path), constants.W_OK)
   } catch (error) {
     throw new MeshError('MESH0604', `the unit cannot be written: ${messageOf(error)}`, {
       hints: [
@@ -137,8 +142,8 @@ export async function withServiceStopped<T>(
   { env, io }: Pick<ServiceSystem, 'env' | 'io'>,
   work: () => Promise<T>,
 ): Promise<T> {
-  const tell = (verb: string): Promise<void> =>
-    runLine(`systemctl ${io.isRoot ? '' : '--user '}${verb} mesh-node`, env)
+  const tell = (verb: string): Promise<string> =>
+    runCommand(systemctl(io.isRoot, verb, 'mesh-node'), env)
   const isActive = await tell('is-active').then(
     () => true,
     () => false,
@@ -156,20 +161,12 @@ export async function withServiceStopped<T>(
 /** Returns whether lingering is already enabled for this user, e.g. by an administrator. */
 async function lingers(env: ServiceSystem['env']): Promise<boolean> {
   const user = String(process.getuid?.())
-  const asked = promisify(execFile)('loginctl', ['show-user', user, '--property=Linger'], { env })
-  return (await asked.catch(() => ({ stdout: '' }))).stdout.trim() === 'Linger=yes'
+  const asked = runCommand(['loginctl', 'show-user', user, '--property=Linger'], env)
+  return (await asked.catch(() => '')).trim() === 'Linger=yes'
 }
 
 /** Returns the node's last error message from the systemd journal, if this user can read one. */
-async function lastError(journal: string, env: ServiceSystem['env']): Promise<string | undefined> {
-  const [program = '', ...args] = journal.split(' ')
-  const read = promisify(execFile)(program, args, { env, timeout: JOURNAL_MS })
-  const { stdout } = await read.catch(() => ({ stdout: '' }))
+async function lastError(journal: Command, env: ServiceSystem['env']): Promise<string | undefined> {
+  const stdout = await runCommand(journal, env, JOURNAL_MS).catch(() => '')
   return stdout.match(/^error\[.*(?:\n {2}.*)*/gm)?.at(-1)
-}
-
-/** Runs a command without a timeout, since stopping the service waits for the node to drain. */
-export async function runLine(line: string, env: ServiceSystem['env']): Promise<void> {
-  const [program = '', ...args] = line.replace(REMARK, '').split(' ')
-  await promisify(execFile)(program, args, { env })
 }

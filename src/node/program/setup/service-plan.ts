@@ -9,7 +9,11 @@ import { resolveConfig } from '../../config/resolve-config.ts'
 import { SETTINGS } from '../../config/settings.ts'
 import { hasUrlCredentials } from '../../config/url-credentials.ts'
 import { hasJoined, MissingMembershipError } from '../join/has-joined.ts'
-import { readInstalledService, type InstalledService } from './installed-service.ts'
+import {
+  readInstalledService,
+  type InstalledService,
+  type ServiceOwner,
+} from './installed-service.ts'
 import { mergeFlags } from './service-settings.ts'
 import type { ServiceOptions } from './service-unit.ts'
 import { expandWords } from './unit-words.ts'
@@ -68,11 +72,12 @@ function refuseLogins(flags: CommandLine['flags']): void {
 
 /** Throws MESH0104 if the installed unit has a flag that this version cannot read, and like `unitOptionsOf`. */
 export async function planService(
-  io: ConfigIo,
+  owner: ServiceOwner,
   asked: CommandLine,
   unset: ReadonlySet<string> = new Set(),
 ): Promise<ServicePlan> {
-  const installed = await readInstalledService(io)
+  const { io } = owner
+  const installed = await readInstalledService(owner)
   const { unit, override, env } = installed
   const { config, flags } = unitOptionsOf(asked, io)
   const named = Map.groupBy(flags, (word) => word.slice(2, word.indexOf('=')))
@@ -165,8 +170,8 @@ export async function isMemberService(
 }
 
 /** Returns whether the caller's service is that of a member, and has this data directory. */
-export async function isDataOfMemberService(io: ConfigIo, data: string): Promise<boolean> {
-  const installed = await readInstalledService(io)
-  const ofService = installed.unit.isJoined ? dataOf(io, installed) : undefined
+export async function isDataOfMemberService(owner: ServiceOwner, data: string): Promise<boolean> {
+  const installed = await readInstalledService(owner)
+  const ofService = installed.unit.isJoined ? dataOf(owner.io, installed) : undefined
   return ofService !== undefined && (await realPathOf(ofService)) === (await realPathOf(data))
 }

@@ -17,12 +17,13 @@ import { resolveConfig } from '../../config/resolve-config.ts'
 import { cidOfPin, HandedPins } from '../../departure/handed-pins.ts'
 import { hasIdentity } from '../../process/identity.ts'
 import { DATA_ENTRIES, openNodeDirectory } from '../../process/node-directory.ts'
-import { runLine, withServiceStopped } from './install-service.ts'
+import { withServiceStopped } from './install-service.ts'
 import { readInstalledService } from './installed-service.ts'
 import { binOf, placedFiles, unpackedVersions } from './installed-files.ts'
 import { dataOf, planService } from './service-plan.ts'
 import type { SetupArgs } from './setup-flags.ts'
 import type { SetupProcessServices } from './setup-system.ts'
+import { runCommand, systemctl } from './systemctl.ts'
 
 export async function uninstall(
   { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
@@ -44,19 +45,20 @@ export async function uninstall(
     const check = async (): Promise<void> => checkPins(data)
     await (hasUnit || hasPackage ? withServiceStopped(system, check) : check())
   }
-  const control = `systemctl ${io.isRoot ? '' : '--user '}`
+  const tell = (...args: readonly string[]): Promise<string> =>
+    runCommand(systemctl(io.isRoot, ...args), env)
   const removed: string[] = []
   if (hasUnit || hasPackage) {
-    await runLine(`${control}disable --now mesh-node`, env)
+    await tell('disable', '--now', 'mesh-node')
     // systemd lists a failed unit even after its file is gone. The command fails for a unit that is not loaded.
-    await runLine(`${control}reset-failed mesh-node`, env).catch(() => undefined)
+    await tell('reset-failed', 'mesh-node').catch(() => undefined)
   }
   // The unit names the data directory, so it stays until that is gone, for a second try.
   if (deletesData && data !== undefined) removed.push(...(await deleteData(data, { isForced })))
   if (hasUnit) {
     await rm(unit)
     removed.push(unit)
-    await runLine(`${control}daemon-reload`, env)
+    await tell('daemon-reload')
   }
   for (const path of [...(await placedFiles(binOf(io))), ...(await unpackedVersions(io, env))]) {
     await rm(path, { recursive: true, force: true })
@@ -96,8 +98,8 @@ async function certainData(
 ): Promise<string | undefined> {
   if (line.flags.has('data'))
     return resolveConfig(line, {}, { ...io, readFile: () => '' }).config?.data
-  if (line.flags.has('config')) return (await planService(io, line)).options.data
-  const data = hasService ? dataOf(io, await readInstalledService(io)) : undefined
+  if (line.flags.has('config')) return (await planService({ io, env }, line)).options.data
+  const data = hasService ? dataOf(io, await readInstalledService({ io, env })) : undefined
   const isNamed = Boolean(env['MESH_DATA'] || env['MESH_CONFIG'])
   return isNamed && resolveConfig(line, env, io).config?.data !== data ? undefined : data
 }

@@ -23,6 +23,9 @@ export const unitWordsOf = (line: string): UnitWord[] =>
     text: unquoted(raw).replaceAll(/([%$])\1/g, '$1'),
   }))
 
+/** Returns the words of a list that `systemctl show` has printed. */
+export const shownWordsOf = (line: string): string[] => (line.match(WORD) ?? []).map(unquoted)
+
 /** Whether the word is a variable, such as `$OPTIONS`, that stands for any number of arguments. */
 export const isWordList = ({ raw }: UnitWord): boolean => /^\$\w+$/.test(raw)
 
@@ -30,15 +33,15 @@ export const isWordList = ({ raw }: UnitWord): boolean => /^\$\w+$/.test(raw)
 export function expandWords(
   words: readonly UnitWord[],
   { home, hostname }: { readonly home: string; readonly hostname: string },
-  env?: Readonly<Record<string, string>>,
+  env: Readonly<Record<string, string>>,
 ): string[] {
   const fixed: Record<string, string> = { '%%': '%', $$: '$', '%h': home, '%H': hostname }
   return words.flatMap((word) =>
-    env !== undefined && isWordList(word)
-      ? unitWordsOf(env[word.raw.slice(1)] ?? '').map(({ raw }) => unquoted(raw))
+    isWordList(word)
+      ? shownWordsOf(env[word.raw.slice(1)] ?? '')
       : unquoted(word.raw).replaceAll(
           /%[%hH]|\$\$|\$\{(\w+)\}/g,
-          (all, name: string = '') => fixed[all] ?? env?.[name] ?? all,
+          (all, name: string = '') => fixed[all] ?? env[name] ?? all,
         ),
   )
 }

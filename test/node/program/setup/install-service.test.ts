@@ -76,6 +76,7 @@ test('install-service: gives a hint when the unit cannot be written, as on NixOS
     assert.match(error.hints[0] ?? '', /NixOS/)
     return true
   })
+  assert(!existsSync(join(home, '.local')))
 })
 
 test('install-service: reinstalling without flags keeps the previous flags', async (t) => {

@@ -33,14 +33,25 @@ function write(path: string, text = ''): void {
   writeFileSync(path, text, { mode: 0o755 })
 }
 
+/** Answers `show` for the units of these tests, in the format of systemd 252. */
+const SYSTEMCTL = `#!/bin/sh
+PATH=/usr/bin:/bin
+[ "$2" = show ] || exit 0
+echo DropInPaths=$(ls "$UNIT".d/*.conf 2>/dev/null)
+all=$(cat "$UNIT" "$UNIT".d/*.conf 2>/dev/null | tr -d '\\r')
+echo Environment=$(echo "$all" | sed -n 's/^Environment=//p')
+echo "$all" | sed -n 's/^EnvironmentFile=-\\(.*\\)/EnvironmentFiles=\\1 (ignore_errors=yes)/p'
+`
+
 function withSystemd(t: TestContext, more: Record<string, string> = {}) {
   const tools = temporaryDirectory()
   t.after(() => tools[Symbol.dispose]())
-  for (const name of ['systemctl', 'loginctl']) write(join(tools.path, name), '#!/bin/sh\n')
+  write(join(tools.path, 'loginctl'), '#!/bin/sh\n')
   const file = join(tools.path, 'downloaded')
   write(file, '#!/bin/sh\n# mesh 0.7.0 for linux-x64: all in one\n')
   const here = machine(t, { env: { PATH: tools.path, MESH_FILE: file, ...more } })
   const path = join(here.directory, '.config/systemd/user/mesh-node.service')
+  write(join(tools.path, 'systemctl'), SYSTEMCTL.replaceAll('$UNIT', path))
   const run = async (argv: readonly string[], env: Record<string, string> = {}) => {
     let said = ''
     const say = (text: string): void => void (said += text)
@@ -144,6 +155,18 @@ test('join: the node remembers --parent and --mirror until they are unset', asyn
   )
   await joinMesh(await tokenFrom(t, root, ['worker']), '--unset', 'mirror')
   assert.match(await check(), /^parents = \["\/ip4\/127\.[^]*^mirrors = \[\]/m)
+})
+
+test('service: without systemd, --unset leaves the remembered parent', async (t) => {
+  const root = await startNode(t, 'root')
+  const { join: joinMesh, check, run, data, tools } = withSystemd(t)
+  await joinMesh(await tokenFrom(t, root, ['worker']), '--parent', '192.0.2.1:7421')
+  write(join(tools, 'systemctl'), '#!/bin/sh\nexit 1\n')
+  assert.match(
+    (await run(['install-service', '--data', data, '--unset', 'parent'])).said,
+    /MESH0604/,
+  )
+  assert.match(await check(), /^parents = \["\/ip4\/192\.0\.2\.1\/tcp\/7421"\]/m)
 })
 
 test('service: a second installation is noticed', async (t) => {
@@ -319,7 +342,7 @@ test("service: the group mesh gets only the service's own socket, and only by de
   assert.equal(groupOf('', false), undefined)
 
   await succeed('install-service', '--socket-group', 'team')
-  const plan = await planService(system.io, readCommandLine([]))
+  const plan = await planService(system, readCommandLine([]))
   assert.doesNotMatch(serviceUnit({ ...options, ...plan.options }).text, /chgrp/)
 })
 
