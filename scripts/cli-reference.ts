@@ -55,7 +55,7 @@ ${GLOBAL_OPTIONS.map(optionLine).join('\n')}
 
 Colours: \`--color\`, \`NO_COLOR\`, \`FORCE_COLOR\`, \`CLICOLOR_FORCE\`. Progress: \`--progress\` or \`MESH_PROGRESS\`.
 
-The second command within a minute starts a process that makes those after it ten times as fast. It ends after ten hours without a command, after 15 s if it was started with \`CI\` set, by \`mesh resident stop\`, or with its installation or runtime directory, and sleeps meanwhile; \`MESH_WARM=0\` does without it ([why](adr/0019-a-warm-client.md)).
+The second command within a minute starts a process that makes those after it ten times as fast. It ends after ten hours without a command, after 15 s if it was started with \`CI\` set, by \`mesh resident stop\`, or with its installation or runtime directory, and sleeps meanwhile; \`MESH_WARM=0\` does without it ([why](compile-path.md#1-the-build-tool-calls-mesh)).
 
 ## Exit status
 

@@ -1,4 +1,4 @@
-/** The libraries that trace a compile. Clients and workers each have their own build of them (ADR 43). */
+/** The libraries that trace a compile. Clients and workers each have their own build of them (docs/compile-path.md). */
 import type { CProgram } from './c-program.ts'
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Places the compiles and tests of one build, without I/O or a clock (ADR 61). Its methods record events, and `next` and
+ * Places the compiles and tests of one build, without I/O or a clock (docs/compile-path.md). Its methods record events, and `next` and
  * `nextTest` say what to do. Its lanes are this machine's CPUs and the slots in `slots`. A compile is in one place at a
  * time, and moves only if it makes no progress there.
  *

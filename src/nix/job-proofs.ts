@@ -1,6 +1,6 @@
 /**
  * Derives the output paths of derivations as Nix and Guix do, and recognizes the jobs that build exactly such a
- * derivation (ADR 74). A `.drv` path is a hash of its file, so what one member has proven holds for all. Pure.
+ * derivation (ADR 20). A `.drv` path is a hash of its file, so what one member has proven holds for all. Pure.
  */
 import { BoundedMap } from '../base/bounded-map.ts'
 import { MeshError } from '../base/errors.ts'

@@ -1,5 +1,5 @@
 /**
- * The rule that gives a store path one content in a mesh (ADR 64): the first content that the root accepts stays, and
+ * The rule that gives a store path one content in a mesh (ADR 20): the first content that the root accepts stays, and
  * takes the place of any other in every closure. path-origin.ts says which it accepts. This module is pure. Its caller
  * reads closures, gathers evidence and stores decisions.
  */

@@ -1,5 +1,5 @@
 /**
- * The part of the rule in path-agreement.ts that judges a content which the mesh does not have yet (ADR 74). It believes
+ * The part of the rule in path-agreement.ts that judges a content which the mesh does not have yet (ADR 20). It believes
  * a worker, an upstream's key and a hash. It takes a member's word only for the path, and only if the member has that
  * right. This module is pure, and asks its caller for the evidence that it lacks.
  */

@@ -1,4 +1,4 @@
-/** Sends the root the `.drv` files that it needs to derive the output paths of a graph's jobs (ADR 74). */
+/** Sends the root the `.drv` files that it needs to derive the output paths of a graph's jobs (ADR 20). */
 import { hasCode, MeshError } from '../base/errors.ts'
 import {
   DERIVATIONS_PER_CALL_MAX,

@@ -1,5 +1,5 @@
 /**
- * The entry to the download engine in fetch/ (ADR 50). It divides blobs and trees into downloads of batches, whole blobs
+ * The entry to the download engine in fetch/ (ADR 4). It divides blobs and trees into downloads of batches, whole blobs
  * and chunks, limits how many run at once, and lets concurrent fetches of a blob share one.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises'

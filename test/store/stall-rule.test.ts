@@ -1,4 +1,4 @@
-/** The contract of ADR 50: each unit of work has the same stall rule on each transport. The connections are real. */
+/** The contract of ADR 4: each unit of work has the same stall rule on each transport. The connections are real. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { setTimeout } from 'node:timers/promises'

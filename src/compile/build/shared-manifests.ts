@@ -1,6 +1,6 @@
 /**
  * Shares manifests, and the headers that a preprocessor has found, between machines through a named cache, if the mesh
- * has that cache (ADR 37). Any failure is a miss.
+ * has that cache (docs/compile-path.md). Any failure is a miss.
  */
 import { hash } from 'node:crypto'
 import * as z from 'zod'

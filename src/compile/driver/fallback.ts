@@ -1,5 +1,5 @@
 /**
- * The rule of ADR 42: whatever goes wrong in mesh, the compile runs on this machine, and one line says why. The only
+ * The rule of docs/compile-path.md: whatever goes wrong in mesh, the compile runs on this machine, and one line says why. The only
  * exceptions are a person's cancel and MESH_CC_FALLBACK=0. build/watchdog.ts and mesh-client.c turn hangs into errors.
  */
 import { statSync } from 'node:fs'

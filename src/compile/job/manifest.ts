@@ -1,5 +1,5 @@
 /**
- * A manifest lists earlier results of compiles that differ only in inputs which a compiler may not use (ADR 37). Each
+ * A manifest lists earlier results of compiles that differ only in inputs which a compiler may not use (docs/compile-path.md). Each
  * entry names the inputs that its compile did use, and is encrypted with their contents. So an entry matches exactly if
  * it decrypts, and its result stays hidden from a reader who lacks one of those inputs.
  */

@@ -1,5 +1,5 @@
 /**
- * All that this machine remembers of one object, as one entry of the local cache (ADR 60): its results with the files
+ * All that this machine remembers of one object, as one entry of the local cache (docs/compile-path.md): its results with the files
  * that each has used, its last miss, its compile times, and the headers that its scan lacked.
  */
 import * as z from 'zod'

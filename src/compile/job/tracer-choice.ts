@@ -1,4 +1,4 @@
-/** Chooses for one build between the workers' tracer, whose bytes are in no key, and this machine's (ADR 43). */
+/** Chooses for one build between the workers' tracer, whose bytes are in no key, and this machine's (docs/compile-path.md). */
 import { NO_TRACER_EXIT, TRACER_VARIABLE } from '../../wire/jobs/compile-action.ts'
 import { layerOf, type CompileJob } from './derivation.ts'
 

@@ -1,4 +1,4 @@
-/** The setting with which a checkout makes compilers record its paths in the same way on every machine (ADR 53). */
+/** The setting with which a checkout makes compilers record its paths in the same way on every machine (docs/compile-path.md). */
 import { readFileSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import * as z from 'zod'

@@ -1,5 +1,5 @@
 /**
- * Decides whether a trace shows all that the plug-ins of a compile have learned about the machine (ADR 43). Proc macros
+ * Decides whether a trace shows all that the plug-ins of a compile have learned about the machine (docs/compile-path.md). Proc macros
  * are plug-ins too. Whatever is not known to be traced or pure prevents caching.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'

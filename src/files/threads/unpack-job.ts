@@ -1,5 +1,5 @@
 /**
- * The file job that takes a stream of many files: a batch of blobs or a NAR (ADR 67).
+ * The file job that takes a stream of many files: a batch of blobs or a NAR (ADR 4).
  *
  * It hashes the small blobs of each piece, asks which of them the store lacks, and writes those. Large blobs are written
  * while they are hashed. The caller reserves the space, and gives the finished files their names.

@@ -2,7 +2,7 @@
  * Serves the mesh's store objects as a binary cache for Nix and Guix: `substituters = http://127.0.0.1:7420/nix`, `guix
  * build --substitute-urls=http://127.0.0.1:7420/guix`.
  *
- * This node signs each narinfo. It trusts an object's store path because the coordinator has accepted it (ADR 74), and
+ * This node signs each narinfo. It trusts an object's store path because the coordinator has accepted it (ADR 20), and
  * verifies its content by digest. For an upstream's object it signs only what a trusted key has signed.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'

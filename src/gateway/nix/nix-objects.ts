@@ -578,7 +578,7 @@ export class NixObjects {
 
   /**
    * Unpacks the upstream's archives that this node has kept for these paths, unless the mesh has a content for them. They
-   * then count as the first contents of their paths (ADR 64).
+   * then count as the first contents of their paths (ADR 20).
    */
   async unpackKept(paths: Iterable<string>): Promise<void> {
     for (const path of paths) {

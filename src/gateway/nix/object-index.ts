@@ -1,6 +1,6 @@
 /**
  * Maps the hash of a Nix or Guix store path to a closure that contains the object. The root's entries are its decisions
- * (ADR 64). A path without an entry is built or substituted again.
+ * (ADR 20). A path without an entry is built or substituted again.
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'

@@ -1,5 +1,5 @@
 /**
- * Makes all copies of blobs that this node is responsible for (ADR 34). A goal compares the copies that should exist with
+ * Makes all copies of blobs that this node is responsible for (docs/blob-path.md). A goal compares the copies that should exist with
  * those that do, and asks for the difference. The replicator decides when goals run, and owns the queue, the time limits,
  * the retries and the counts.
  */

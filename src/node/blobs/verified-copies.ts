@@ -1,5 +1,5 @@
 /**
- * Answers "where is a verified copy?" for replication, hand-overs and the bucket (ADR 44). An index only suggests whom to
+ * Answers "where is a verified copy?" for replication, hand-overs and the bucket (docs/blob-path.md). An index only suggests whom to
  * ask. A copy counts when its holder confirms it, so a holder that fails or is not asked has none.
  */
 import type { BucketReader } from '../../store/bucket/bucket-reader.ts'

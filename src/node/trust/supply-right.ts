@@ -1,4 +1,4 @@
-/** Decides who may supply the contents of Nix and Guix store paths without a proof (ADR 74). Pure. */
+/** Decides who may supply the contents of Nix and Guix store paths without a proof (ADR 20). Pure. */
 import { matchesGlob } from '../../base/glob.ts'
 import { NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import type { SupplyPolicy, VmPolicy } from '../../wire/trust/trust-fact.ts'

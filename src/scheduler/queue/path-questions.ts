@@ -1,5 +1,5 @@
 /**
- * The steps of Nix and Guix that wait until their closures are compared with the mesh's contents (ADR 64). A step asks
+ * The steps of Nix and Guix that wait until their closures are compared with the mesh's contents (ADR 20). A step asks
  * about its inputs before it gets a job, and about its outputs before anything uses them.
  *
  * Questions are not journaled: a restarted root asks again.

@@ -1,5 +1,5 @@
 /**
- * One download, whether of a whole blob, a batch or chunks (ADR 50). It counts what its sources send, and decides which of
+ * One download, whether of a whole blob, a batch or chunks (ADR 4). It counts what its sources send, and decides which of
  * them get the credit or the blame.
  */
 import type { Logger } from 'pino'

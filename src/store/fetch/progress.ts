@@ -1,5 +1,5 @@
 /**
- * The definition of progress and of a stall, for every transport and blob size (ADR 50). Pure: time is passed in.
+ * The definition of progress and of a stall, for every transport and blob size (ADR 4). Pure: time is passed in.
  *
  * Only data is progress: for the request itself, or for one that it is queued behind. A holder that is still hashing the
  * blob sends keep-alives, which excuse the lack of data for as long as hashing can take.

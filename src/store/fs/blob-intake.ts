@@ -1,5 +1,5 @@
 /**
- * The way into the store for many files at once (ADR 67). A file job verifies and writes them, and this thread handles
+ * The way into the store for many files at once (ADR 4). A file job verifies and writes them, and this thread handles
  * each piece of the stream once: one reservation, one write to the index, one report to the listeners.
  */
 import { existsSync, rmdirSync } from 'node:fs'

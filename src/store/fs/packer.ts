@@ -1,5 +1,5 @@
 /**
- * Reads and compresses sets of blobs for other nodes, once for all that ask within a minute (ADR 67).
+ * Reads and compresses sets of blobs for other nodes, once for all that ask within a minute (ADR 4).
  *
  * A request is cut into groups after blobs that their digests select. So two nodes that lack nearly the same files of a
  * tree ask for mostly the same groups.

@@ -1,4 +1,4 @@
-/** Decides whether a blob may be removed (ADR 56). Pure; `planSpace` decides how much is removed. */
+/** Decides whether a blob may be removed (docs/blob-path.md). Pure; `planSpace` decides how much is removed. */
 
 /** Granularity of last-use times, so that most reads cause no write. */
 export const USED_RESOLUTION_MS = 60_000

@@ -1,5 +1,5 @@
 /**
- * Decides about a node's disk space (ADR 56). Pure, and without memory: equal facts give equal plans.
+ * Decides about a node's disk space (docs/blob-path.md). Pure, and without memory: equal facts give equal plans.
  *
  * Pins and unfinished work are *needed*; all other blobs are *cached*. The *room* is what a limit leaves for cached
  * blobs. Eviction levels are fractions of the room, so the newest blobs stay however much is needed.

@@ -1,6 +1,6 @@
 /**
  * Direct jobs. A client names a session in the parts of its open request. The root then leases slots on workers to that
- * session, and the client sends its jobs straight to them (ADR 36).
+ * session, and the client sends its jobs straight to them (docs/compile-path.md).
  */
 import * as z from 'zod'
 import { DigestHex } from '../core/digest.ts'

@@ -1,4 +1,4 @@
-/** The root's decisions about the contents of Nix and Guix store paths (ADR 64), and where each content is from (ADR 74). */
+/** The root's decisions about the contents of Nix and Guix store paths, and where each content is from (ADR 20). */
 import * as z from 'zod'
 import { BlobRefWire, DigestBytes, Size } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'

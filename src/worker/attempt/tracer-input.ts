@@ -1,4 +1,4 @@
-/** Gives a compile this worker's own tracer, so that no client chooses code that is not in the job's key (ADR 43). */
+/** Gives a compile this worker's own tracer, so that no client chooses code that is not in the job's key (docs/compile-path.md). */
 import { mkdtempDisposable, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** The part of a plan that the command and the compiler decide, without a scan. It finds the record of a hit (ADR 60). */
+/** The part of a plan that the command and the compiler decide, without a scan. It finds the record of a hit (docs/compile-path.md). */
 import { lstatSync } from 'node:fs'
 import { basename, dirname, resolve } from 'node:path'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'

@@ -1,5 +1,5 @@
 /**
- * The headers that one object has needed beyond those of the scan (ADR 46). They are only a prediction, which the trace of
+ * The headers that one object has needed beyond those of the scan (docs/compile-path.md). They are only a prediction, which the trace of
  * each result checks. A worker can name a header only within the compile's include directories.
  */
 import { basename, dirname } from 'node:path'

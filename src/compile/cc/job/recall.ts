@@ -1,5 +1,5 @@
 /**
- * Reduces a verified result to the paths that its compile read or found absent, and later checks only those (ADR 60).
+ * Reduces a verified result to the paths that its compile read or found absent, and later checks only those (docs/compile-path.md).
  *
  * Each line of the list is a real path, a NUL and a state: that of `layerEntryFingerprint`, `*` for a file whose
  * contents do not matter, or for a directory a slash followed by the names that it must lack, each with a slash after

@@ -1,5 +1,5 @@
 /**
- * Decides which content each store path of Nix and Guix has in the mesh (ADR 64, ADR 74). It does the I/O for the rule in
+ * Decides which content each store path of Nix and Guix has in the mesh (ADR 20). It does the I/O for the rule in
  * src/nix/path-agreement.ts: it reads closures, and assembles those in which an object is replaced.
  */
 import type { Logger } from 'pino'

@@ -1,5 +1,5 @@
 /**
- * The root's pins of store paths (ADR 76). A pin is a name for a whole closure in the table of images, so the journal has
+ * The root's pins of store paths (ADR 20). A pin is a name for a whole closure in the table of images, so the journal has
  * it, two store nodes keep it, and buckets and hand-overs include it.
  */
 import type { BackgroundTask, BackgroundTasks } from '../../../base/background-tasks.ts'

@@ -1,4 +1,4 @@
-/** Shows operators where store paths are from, and drops those that are no longer trusted (ADR 74). */
+/** Shows operators where store paths are from, and drops those that are no longer trusted (ADR 20). */
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { plural } from '../../../base/units.ts'
