@@ -18,10 +18,15 @@ import {
   type SyncMessage,
   type WorkMessage,
 } from '../../src/wire/work/work-messages.ts'
-import { derivation, environment, fileEntry, requestWire } from '../scheduler/samples.ts'
+import {
+  derivation,
+  environment,
+  fileEntry,
+  requestWire,
+  submissionOf,
+} from '../scheduler/samples.ts'
 import { ACTION, BUILDER, DERIVATION, OWNER, RESULT } from '../wire/samples.ts'
 import { certify, MEMBER, PROOF, REVOCATION, say } from '../wire/trust/samples.ts'
-import { toSignedSubmission } from '../../src/wire/work/signed-submission.ts'
 
 const attempt = 'a-23456789abcdefgh'
 const job = 'j-23456789abcd'
@@ -254,7 +259,7 @@ const image = { digest, size: 2, system: 'x86_64-linux', label: 'debian-12', fro
 
 /** Returns a sample of each call, with `record` for every node in them. */
 export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly NodeRpcCall[] => [
-  { method: 'submitSigned', submission: toSignedSubmission(wanted), hops: 1 },
+  { method: 'submitSigned', submission: submissionOf(wanted), hops: 1 },
   { method: 'api', verb: 'POST', path: '/api/nodes/drain', body: '{}', proof, hops: 0 },
   { method: 'events', request, proof, hops: 0 },
   { method: 'certify', holder: BUILDER.peerId, certificate: certify() },

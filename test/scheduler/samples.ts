@@ -16,6 +16,8 @@ import type { Entry } from '../../src/wire/core/tree.ts'
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Grant, LastSeenNode } from '../../src/scheduler/state/events.ts'
 import { derivedId } from '../../src/base/random.ts'
+import { SignedSubmission, toSignedSubmission } from '../../src/wire/work/signed-submission.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 
 export const GIB = 2 ** 30
 export const LINUX = 'x86_64-linux'
@@ -240,3 +242,11 @@ export function unsigned(result: ActionResult): SignedResult {
 }
 
 export const sha = (text: string): Digest => sha256(text)
+
+/** Returns a request as it travels, without the fields that are undefined. */
+export const submissionOf = (request: RequestWire): SignedSubmission =>
+  decodeObject(
+    SignedSubmission,
+    encodeObject(SignedSubmission, toSignedSubmission(request)),
+    'sample',
+  )

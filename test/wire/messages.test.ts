@@ -27,9 +27,8 @@ import {
   type NodeRpcCall,
 } from '../../src/wire/work/work-messages.ts'
 import { signResult } from '../../src/wire/jobs/result.ts'
-import { environment, peerOf, requestWire, derivation } from '../scheduler/samples.ts'
+import { environment, peerOf, requestWire, derivation, submissionOf } from '../scheduler/samples.ts'
 import { BUILDER, RESULT } from './samples.ts'
-import { toSignedSubmission } from '../../src/wire/work/signed-submission.ts'
 
 const refused = { code: 'MESH0210' }
 const attempt = 'a-23456789abcdefgh'
@@ -71,7 +70,7 @@ const calls: NodeRpcCall[] = [
   {
     method: 'submitSigned',
     hops: 0,
-    submission: toSignedSubmission(
+    submission: submissionOf(
       requestWire('r', [
         derivation('a', { sources: ['s'], urls: ['https://a'] }),
         derivation('b', { after: ['a'] }),
