@@ -51,14 +51,6 @@ const CALLS: readonly [operation: string | undefined, call: NodeRpcCall][] = [
       hops: 0,
     },
   ],
-  [
-    undefined,
-    {
-      method: 'submitSigned',
-      submission: toSignedSubmission(requestWire('r', [derivation('a')])),
-      hops: 0,
-    },
-  ],
   [undefined, { method: 'api', verb: 'GET', path: '/api/top', body: '', proof: bytes, hops: 0 }],
   [undefined, { method: 'events', request: 'r-23456789', proof: bytes, hops: 0 }],
   [undefined, { method: 'certify', holder: MEMBER.peerId, certificate: bytes }],

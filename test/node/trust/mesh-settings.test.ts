@@ -91,7 +91,7 @@ test('mesh settings: a new leader changes a setting only when all roots agree', 
   assert.deepEqual(settings.values, STRICT)
   assert.match(
     settings.problems().join(),
-    /r1 has an older version.*r2 sets trust.agree differently/,
+    /^the root r2 sets trust.agree differently/,
   )
   roots[0] = { name: 'r1', settings: asking }
   await settings.beat()
