@@ -1,7 +1,9 @@
 /** Reads the limits of this process's cgroups. Tests override `root`. */
 import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { ifAccessible } from './if-accessible.ts'
+import { findHierarchies } from './cgroup-hierarchies.ts'
+import { readOrEmptySync } from './read-or-empty.ts'
 
 export interface CpuQuota {
   readonly cpus: number
@@ -25,21 +27,12 @@ export function cpuQuotas(root = '/'): CpuQuota[] {
 /** Returns this process's cgroup and its ancestors for one controller, in both v1 and v2. */
 export function groupDirectories(root: string, controller: string): string[] {
   const directories: string[] = []
-  const text = ifAccessible(() => readFileSync(join(root, 'proc/self/cgroup'), 'utf8'))
-  for (const line of (text ?? '').split('\n')) {
-    const [, id, controllers = '', path = ''] = /^(\d+):([^:]*):(.*)$/.exec(line) ?? []
-    if (id === undefined || (controllers !== '' && !controllers.split(',').includes(controller)))
-      continue
-    // Always include the mount's root, which in a container may be this process's own cgroup.
-    const mounts =
-      controllers === ''
-        ? ['sys/fs/cgroup', 'sys/fs/cgroup/unified']
-        : [`sys/fs/cgroup/${controllers}`, `sys/fs/cgroup/${controller}`]
-    for (const mount of mounts)
-      for (let group = path; ; group = group.slice(0, group.lastIndexOf('/'))) {
-        directories.push(join(root, mount, group))
-        if (group === '' || group === '/') break
-      }
+  for (const { version, controllers, own, top } of findHierarchies((path) =>
+    readOrEmptySync(root, path),
+  )) {
+    if (version === 1 && !controllers.includes(controller)) continue
+    for (let group = own; group !== top; group = dirname(group)) directories.push(join(root, group))
+    directories.push(join(root, top))
   }
   return directories
 }

@@ -9,7 +9,7 @@
 import { basename, dirname, join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { processesIn, type ControlFiles } from './control-files.ts'
-import { findHierarchies, type Hierarchy } from './hierarchies.ts'
+import { findHierarchies, type Hierarchy } from '../../io/fs/cgroup-hierarchies.ts'
 
 /** The limits and operations that a cgroup can apply to a whole build. */
 export const CGROUP_CONTROLS = ['memory', 'processes', 'cpu', 'freeze', 'kill'] as const
@@ -68,7 +68,7 @@ interface GroupOwner {
 export function findParentCgroups(files: ControlFiles, owner: GroupOwner): ParentCgroups {
   const of: Partial<Record<CgroupControl, CgroupLocation>> = {}
   const reasons: string[] = []
-  const hierarchies = findHierarchies(files)
+  const hierarchies = findHierarchies((path) => files.read(path))
   // Try v2 first: it freezes and kills better, even if the limits come from v1.
   for (const hierarchy of hierarchies.toSorted((a, b) => b.version - a.version)) {
     const wanted = CGROUP_CONTROLS.filter((control) => {
@@ -168,7 +168,7 @@ function makeV2(files: ControlFiles, hierarchy: Hierarchy, owner: GroupOwner): s
 /** Yields the cgroups in which the common parent of all build cgroups could be created, best first. */
 function* basesOf(
   files: ControlFiles,
-  { own, isTop }: Hierarchy,
+  { own, top }: Hierarchy,
   owner: GroupOwner,
 ): Generator<string> {
   // A restarted executor: the daemon has already moved into its leaf cgroup.
@@ -178,7 +178,7 @@ function* basesOf(
   }
   if (!isRoot(files, own) && isAllOurs(files, own, owner)) moveIntoLeaf(files, own)
   yield own
-  if (!isTop) yield dirname(own)
+  if (own !== top) yield dirname(own)
 }
 
 /** Returns true if the cgroup contains only the daemon, the executor, their descendants and a container's init. */

@@ -1,13 +1,14 @@
 /**
  * Probes which cgroup limits can be set, by creating a cgroup and writing each limit. v1 has one hierarchy per
  * controller and v2 one for all; a machine may have both.
- *
- * The result is only for display. The executor finds its cgroups separately.
+ * The result is only for display.
  */
-import { mkdir, readFile, rmdir, writeFile } from 'node:fs/promises'
+import { mkdir, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { FeatureProbeResult } from './machine-property.ts'
+import { findHierarchies, type Hierarchy } from '../../io/fs/cgroup-hierarchies.ts'
+import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 
 export const CONTROLLERS = ['cpu', 'memory', 'pids', 'freezer'] as const
 type Controller = (typeof CONTROLLERS)[number]
@@ -33,19 +34,12 @@ const FREE: Readonly<Record<1 | 2, Readonly<Record<Controller, readonly [string,
   },
 }
 
-interface Hierarchy {
-  readonly version: 1 | 2
-  readonly controllers: readonly string[]
-  readonly path: string
-  /** Whether `path` is the topmost visible cgroup. */
-  readonly isTop: boolean
-}
-
 /** Probes each controller. Tests override `root`. */
 export async function probeCgroups(root = '/'): Promise<CgroupProbeResult> {
-  const all = await hierarchiesOf(root)
+  const all = findHierarchies((path) => readOrEmptySync(root, path))
   const has = (version: 1 | 2): boolean => all.some((each) => each.version === version)
-  const of = (controller: Controller): Promise<FeatureProbeResult> => tryController(controller, all)
+  const of = (controller: Controller): Promise<FeatureProbeResult> =>
+    tryController(controller, all, root)
   return {
     version: has(1) ? (has(2) ? 'both' : 'v1') : has(2) ? 'v2' : 'none',
     controllers: {
@@ -57,50 +51,18 @@ export async function probeCgroups(root = '/'): Promise<CgroupProbeResult> {
   }
 }
 
-/** Returns the mounted cgroup hierarchies that this process belongs to. */
-async function hierarchiesOf(root: string): Promise<Hierarchy[]> {
-  const groups = (await readText(join(root, 'proc/self/cgroup'))).split('\n').flatMap((line) => {
-    const [, controllers, path] = /^\d+:([^:]*):(.*)$/.exec(line) ?? []
-    return controllers === undefined || path === undefined
-      ? []
-      : [{ controllers: controllers.split(','), path }]
-  })
-  const mounts = (await readText(join(root, 'proc/self/mountinfo'))).split('\n')
-  return mounts.flatMap((line): Hierarchy[] => {
-    const [before = '', after = ''] = line.split(' - ')
-    const [, , , top = '', at = ''] = before.split(' ')
-    const [type, , options = ''] = after.split(' ')
-    if (type !== 'cgroup' && type !== 'cgroup2') return []
-    const own = groups.find(({ controllers }) =>
-      type === 'cgroup2'
-        ? controllers.join() === ''
-        : controllers.every((name) => options.split(',').includes(name)),
-    )
-    if (own === undefined) return []
-    const isInside = own.path === top || own.path.startsWith(top === '/' ? '/' : `${top}/`)
-    // In a container, the cgroup's path may be outside the mount's root. The mount is then the cgroup itself.
-    const below = isInside ? own.path.slice(top === '/' ? 0 : top.length) : ''
-    return [
-      {
-        version: type === 'cgroup2' ? 2 : 1,
-        controllers: type === 'cgroup2' ? [] : own.controllers,
-        path: join(root, at, below).replace(/(?<=.)\/$/, ''),
-        isTop: below === '' || below === '/',
-      },
-    ]
-  })
-}
-
 async function tryController(
   controller: Controller,
   all: readonly Hierarchy[],
+  root: string,
 ): Promise<FeatureProbeResult> {
   const reasons: string[] = []
-  for (const { version, controllers, path, isTop } of all) {
+  for (const { version, controllers, own, top } of all) {
     if (version === 1 && !controllers.includes(controller)) continue
+    const path = join(root, own)
     const [file, value] = FREE[version][controller]
     // In v2, a cgroup with processes cannot have children with controllers, so also try a sibling.
-    for (const parent of version === 1 || isTop ? [path] : [path, join(path, '..')]) {
+    for (const parent of version === 1 || own === top ? [path] : [path, join(path, '..')]) {
       const tried = await tryLimit(join(parent, `mesh-probe-${process.pid}`), file, value)
       if (tried === '') return { ok: true, why: `${file} in ${parent}` }
       reasons.push(`v${version}: ${tried}`)
@@ -126,11 +88,4 @@ async function tryLimit(group: string, file: string, value: string): Promise<str
   } finally {
     await rmdir(group)
   }
-}
-
-async function readText(path: string): Promise<string> {
-  return readFile(path, 'utf8').catch((error: unknown) => {
-    if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES')) throw error
-    return ''
-  })
 }

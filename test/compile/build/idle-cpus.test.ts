@@ -42,11 +42,16 @@ test('idle CPUs: a whole machine is judged by its run queue', () => {
 for (const [limit, filesAt] of Object.entries({
   'a quota of cgroup v2': (usedMs: number): Files => ({
     'proc/self/cgroup': '0::/ci/job\n',
+    'proc/self/mountinfo': '30 24 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n',
     'sys/fs/cgroup/ci/cpu.max': '100000 100000\n',
     'sys/fs/cgroup/ci/cpu.stat': `usage_usec ${usedMs * 1000}\nuser_usec 1\n`,
   }),
   'a quota of cgroup v1': (usedMs: number): Files => ({
     'proc/self/cgroup': '2:cpuacct:/ci\n1:cpu:/ci\n',
+    'proc/self/mountinfo': [
+      '31 24 0:28 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu',
+      '31 24 0:28 / /sys/fs/cgroup/cpuacct rw - cgroup cgroup rw,cpuacct',
+    ].join('\n'),
     'sys/fs/cgroup/cpu/ci/cpu.cfs_quota_us': '20000\n',
     'sys/fs/cgroup/cpu/ci/cpu.cfs_period_us': '20000\n',
     'sys/fs/cgroup/cpuacct/ci/cpuacct.usage': `${usedMs * 1e6}\n`,

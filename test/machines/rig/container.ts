@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { kernelControlFiles as files } from '../../../src/worker/cgroups/control-files.ts'
-import { findHierarchies } from '../../../src/worker/cgroups/hierarchies.ts'
+import { findHierarchies } from '../../../src/io/fs/cgroup-hierarchies.ts'
 import { HostProcess } from './host-process.ts'
 import type { Backend } from './machine.ts'
 
@@ -13,7 +13,7 @@ const NAMESPACES = ['--mount', '--pid', '--uts', '--ipc', '--cgroup', '--fork', 
 
 /** `within` enters the machine's network namespace. */
 export function openContainer(name: string, root: string, within: readonly string[]): Backend {
-  const hierarchy = findHierarchies(files).find(({ version }) => version === 2)
+  const hierarchy = findHierarchies().find(({ version }) => version === 2)
   if (hierarchy === undefined) throw new Error('systemd needs cgroup v2, which is not mounted here')
   const cgroup = join(hierarchy.own, `machine-${process.pid}-${name}`)
   const enter = ['sh', '-c', 'echo $$ >"$0/cgroup.procs" && exec "$@"', cgroup]

@@ -18,7 +18,7 @@ import {
   findParentCgroups,
   type CgroupControl,
 } from '../../../src/worker/cgroups/parent-cgroups.ts'
-import { findHierarchies } from '../../../src/worker/cgroups/hierarchies.ts'
+import { findHierarchies } from '../../../src/io/fs/cgroup-hierarchies.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
 import { until } from '../builds.ts'
 import { FakeCgroups } from '../fake-cgroups.ts'
@@ -135,6 +135,7 @@ test("cgroups: builds get the unit's memory less the reserve, although the daemo
   files.prepare(`${SERVICE}/mesh-daemon`, { pids: [process.pid, process.ppid] })
   await using root = await makeRoot({
     'proc/self/cgroup': `0::${SERVICE}/mesh-daemon\n`,
+    'proc/self/mountinfo': '30 24 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n',
     [`sys/fs/cgroup${SERVICE}/memory.max`]: `${900 * 2 ** 20}\n`,
     [`sys/fs/cgroup${SERVICE}/mesh-daemon/memory.max`]: 'max\n',
   })
@@ -282,7 +283,7 @@ class Bench implements AsyncDisposable {
     for (const child of this.#children) child.kill('SIGKILL')
     this.executorCgroups.close()
     rmSync(this.directory, { recursive: true })
-    const left = findHierarchies(kernelControlFiles).flatMap(({ own }) =>
+    const left = findHierarchies().flatMap(({ own }) =>
       kernelControlFiles
         .groupsIn(own)
         .filter((name) => this.executorCgroups.parentCgroups.of.kill?.path.endsWith(name)),

@@ -8,6 +8,9 @@ import {
   probeSwapBytes,
 } from '../../../src/worker/probe/limits.ts'
 import { makeRoot } from './roots.ts'
+import { findHierarchies } from '../../../src/io/fs/cgroup-hierarchies.ts'
+import { readOrEmptySync } from '../../../src/io/fs/read-or-empty.ts'
+import { probeCgroups } from '../../../src/worker/probe/cgroups.ts'
 
 interface Case {
   readonly what: string
@@ -25,6 +28,7 @@ const CASES: readonly Case[] = [
     what: 'version 2: the tightest of the groups above counts',
     files: {
       'proc/self/cgroup': '0::/a/b\n',
+      'proc/self/mountinfo': '30 24 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n',
       'sys/fs/cgroup/a/b/cpu.max': 'max 100000\n',
       'sys/fs/cgroup/a/cpu.max': '50000 100000\n',
       'sys/fs/cgroup/a/b/memory.max': 'max\n',
@@ -37,6 +41,10 @@ const CASES: readonly Case[] = [
     what: 'version 1: each controller has a hierarchy of its own',
     files: {
       'proc/self/cgroup': '4:memory:/x\n3:cpu,cpuacct:/x\n0::/\n',
+      'proc/self/mountinfo': [
+        '31 24 0:28 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory',
+        '31 24 0:28 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct',
+      ].join('\n'),
       'sys/fs/cgroup/cpu,cpuacct/x/cpu.cfs_quota_us': '100000',
       'sys/fs/cgroup/cpu,cpuacct/x/cpu.cfs_period_us': '100000',
       'sys/fs/cgroup/memory/x/memory.limit_in_bytes': '2000000',
@@ -49,6 +57,9 @@ const CASES: readonly Case[] = [
     what: 'version 1: no quota is -1',
     files: {
       'proc/self/cgroup': '3:cpu:/x\n',
+      'proc/self/mountinfo': ['31 24 0:28 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu'].join(
+        '\n',
+      ),
       'sys/fs/cgroup/cpu/x/cpu.cfs_quota_us': '-1',
       'sys/fs/cgroup/cpu/x/cpu.cfs_period_us': '100000',
     },
@@ -59,13 +70,44 @@ const CASES: readonly Case[] = [
     what: 'a container sees its own group as the top, under a path that it does not see',
     files: {
       'proc/self/cgroup': '0::/kubepods/pod1/c1\n',
+      'proc/self/mountinfo':
+        '30 24 0:27 /kubepods/pod1/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n',
       'sys/fs/cgroup/cpu.max': '20000 100000\n',
       'sys/fs/cgroup/memory.max': '536870912\n',
     },
     cpus: [1, '/sys/fs/cgroup/cpu.max'],
     memory: [536_870_912, '/sys/fs/cgroup/memory.max'],
   },
+  {
+    what: 'the hierarchy may be mounted anywhere',
+    files: {
+      'proc/self/cgroup': '0::/a\n',
+      'proc/self/mountinfo': '30 24 0:27 / /my\\040groups rw - cgroup2 cgroup2 rw\n',
+      'my groups/a/memory.max': '1000000\n',
+    },
+    cpus: ALL_CPUS,
+    memory: [1_000_000, '/my groups/a/memory.max'],
+  },
 ]
+
+for (const [own, mounted] of [
+  ['/other', '/box'],
+  ['/boxes', '/box'],
+  ['/../other', '/'],
+])
+  test(`limits: a mount of the cgroup ${mounted} says nothing about a process in ${own}`, async () => {
+    await using root = await makeRoot({
+      'proc/self/cgroup': `0::${own}\n`,
+      'proc/self/mountinfo': `30 24 0:27 ${mounted} /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n`,
+      'sys/fs/cgroup/memory.max': '1000000\n',
+    })
+    assert.deepEqual(
+      findHierarchies((path) => readOrEmptySync(root.path, path)),
+      [],
+    )
+    assert.equal(probeMemoryBytes(root.path).value, totalmem())
+    assert.equal((await probeCgroups(root.path)).version, 'none')
+  })
 
 for (const { what, files, cpus, memory } of CASES)
   test(`limits: CPU and memory limits are read from cgroups: ${what}`, async () => {
