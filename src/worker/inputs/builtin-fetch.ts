@@ -1,14 +1,15 @@
 /** `builtin:fetch`: the worker downloads a declared source from one of its URLs and checks its sha256. */
-import { createReadStream, createWriteStream } from 'node:fs'
-import { rename } from 'node:fs/promises'
+import { createReadStream } from 'node:fs'
+import { open, rename } from 'node:fs/promises'
 import { pipeline } from 'node:stream/promises'
-import { request } from 'undici'
+import { request, type Dispatcher } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { decodeContentEncoding } from '../../store/http-body.ts'
 import { openRedirectingAgent, withoutPassword, type Logins } from '../../io/net/external-http.ts'
 import { awaitWithTimeout, withStallLimit } from '../../store/stall-limit.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
+import { resumedDownload, StatusError, type Download } from '../../io/net/resumed-download.ts'
 
 const SOURCE_BYTES_MAX = 64 * 1024 ** 3
 const CONNECT_MS = 10_000
@@ -18,7 +19,18 @@ const BACKOFF_FACTOR = 4
 /** Maximum idle timeout. Some servers generate an archive before they send anything. */
 const SOURCE_SILENCE_MS_MAX = 300_000
 
+/** `via` keeps a node of this machine from taking the job's request for one of its own user. */
+const HEADERS = {
+  accept: '*/*',
+  'accept-encoding': 'identity',
+  'user-agent': 'mesh',
+  via: '1.1 mesh',
+}
+/** The headers that must not change when a download is resumed. */
+const SAME_FILE = ['etag', 'last-modified', 'content-encoding']
+
 class Silence extends Error {}
+class Changed extends Error {}
 
 export type SourceFetchResult =
   | { readonly kind: 'fetched' }
@@ -27,7 +39,7 @@ export type SourceFetchResult =
   | { readonly kind: 'unreachable'; readonly message: string }
 
 /**
- * Downloads the source to `path`, trying the URLs in order and retrying silent servers last. `mirror:///NAME` stands
+ * Downloads the source to `path`, trying the URLs in order and retrying silent and busy servers last. `mirror:///NAME` stands
  * for NAME at each mirror. `say` receives a log line for each try.
  */
 export async function fetchSource(
@@ -52,23 +64,30 @@ export async function fetchSource(
   )
   const results: string[] = []
   let wrong: string | undefined
-  const tries = urls.map((url) => ({ url, silenceMs: SILENCE_MS }))
+  const tries = urls.map((url) => ({ url, silenceMs: SILENCE_MS, isFirst: true }))
   for (let next = tries.shift(); next !== undefined; next = tries.shift()) {
     const { url } = next
     // The log is shown to the submitter, who must not learn the password of the operator's mirror.
     const shown = URL.canParse(url) ? withoutPassword(url) : url
-    // The last URL gets the maximum timeout, because no alternative is waiting.
-    const silenceMs = tries.length === 0 ? SOURCE_SILENCE_MS_MAX : next.silenceMs
+    // Only the last URL gets the maximum timeout and pauses between tries, because no alternative is waiting.
+    const isLast = tries.length === 0
+    const silenceMs = isLast ? SOURCE_SILENCE_MS_MAX : next.silenceMs
     options.signal.throwIfAborted()
     say(`fetching ${shown}`)
     let outcome: { readonly got: Digest } | { readonly error: string }
     try {
-      outcome = await fetchOne(url, { ...options, clock, silenceMs })
+      outcome = await fetchOne(url, { ...options, clock, silenceMs, isLast })
     } catch (error) {
       options.signal.throwIfAborted()
       outcome = { error: messageOf(error) }
       if (error instanceof Silence && silenceMs < SOURCE_SILENCE_MS_MAX)
-        tries.push({ url, silenceMs: Math.min(BACKOFF_FACTOR * silenceMs, SOURCE_SILENCE_MS_MAX) })
+        tries.push({
+          url,
+          silenceMs: Math.min(BACKOFF_FACTOR * silenceMs, SOURCE_SILENCE_MS_MAX),
+          isFirst: false,
+        })
+      else if (error instanceof StatusError && error.isTransient && next.isFirst && !isLast)
+        tries.push({ ...next, isFirst: false })
     }
     if ('got' in outcome && outcome.got === (options.sha256 ?? outcome.got))
       return { kind: 'fetched' }
@@ -94,41 +113,47 @@ interface Wanted {
   readonly signal: AbortSignal
 }
 
+interface Try extends Wanted {
+  readonly logins?: Logins
+  readonly clock: Clock
+  readonly silenceMs: number
+  readonly isLast: boolean
+}
+
 async function fetchOne(
   url: string,
-  {
-    sha256,
-    path,
-    signal,
-    clock,
-    silenceMs,
-    logins,
-  }: Wanted & { readonly logins?: Logins; readonly clock: Clock; readonly silenceMs: number },
+  { sha256, path, signal, clock, silenceMs, isLast, logins }: Try,
 ): Promise<{ readonly got: Digest } | { readonly error: string }> {
   const { protocol } = new URL(url)
   if (protocol !== 'http:' && protocol !== 'https:')
     return { error: `${protocol} is not fetched, only http: and https:` }
   const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS }, logins)
   const silence = (): Error => new Silence(`sent nothing for ${silenceMs / 1000} s`)
+  let first: Dispatcher.ResponseData['headers'] | undefined
+  const download: Download = {
+    send(range) {
+      const asking = request(url, { dispatcher, signal, headers: { ...HEADERS, ...range } })
+      return awaitWithTimeout(clock, asking, silenceMs, silence)
+    },
+    bodyOf({ headers, body }) {
+      first ??= headers
+      if (SAME_FILE.every((name) => String(headers[name]) === String(first?.[name])))
+        return withStallLimit(clock, body, silenceMs, silence)
+      void body.dump()
+      throw new Changed('the file changed during the download')
+    },
+    mayRetry(error, needsPause) {
+      if (error instanceof Silence || error instanceof Changed || (needsPause && !isLast))
+        return false
+      // As in curl, a server that cannot be reached at all is not retried.
+      if (first === undefined) return error instanceof StatusError
+      // Without one of these, the parts of two different files could be joined unnoticed.
+      return (sha256 ?? first['etag'] ?? first['last-modified']) !== undefined
+    },
+  }
   try {
-    const asking = request(url, {
-      dispatcher,
-      signal,
-      // `via` keeps a node of this machine from taking the job's request for one of its own user.
-      headers: {
-        accept: '*/*',
-        'accept-encoding': 'identity',
-        'user-agent': 'mesh',
-        via: '1.1 mesh',
-      },
-    })
-    const { statusCode, headers, body } = await awaitWithTimeout(clock, asking, silenceMs, silence)
-    if (statusCode !== 200) {
-      await body.dump()
-      return { error: `HTTP status ${statusCode}` }
-    }
-    const got = await save(withStallLimit(clock, body, silenceMs, silence), path, signal)
-    const encoding = headers['content-encoding']
+    const got = await save(resumedDownload(clock, download, signal), path, signal)
+    const encoding = first?.['content-encoding']
     if (sha256 === undefined || got === sha256 || typeof encoding !== 'string') return { got }
     return { got: (await isInside({ sha256, path, signal }, encoding)) ? sha256 : got }
   } finally {
@@ -168,6 +193,8 @@ async function save(
       yield chunk
     }
   }
-  await pipeline(hashed(), createWriteStream(path), { signal })
+  // A stream that opens the file itself could truncate it after a failure, during the next try.
+  await using file = await open(path, 'w')
+  await pipeline(hashed(), file.createWriteStream(), { signal })
   return hasher.digest()
 }

@@ -129,3 +129,81 @@ test("builtin-fetch: a mirror's password is redacted in logs and errors", async 
   assert.deepEqual(lines, [`fetching ${shown}`, `${shown}: HTTP status 404`])
   assert.deepEqual(end, { kind: 'unreachable', message: lines[1] })
 })
+
+/** Fetches `text` with a clock that skips all pauses. */
+async function fetchedFrom(
+  urls: readonly string[],
+  digest: Digest | undefined,
+): Promise<{ readonly got: string; readonly pausesMs: readonly number[] }> {
+  using place = temporaryDirectory()
+  const path = join(place.path, 'source')
+  const pausesMs: number[] = []
+  const clock = new StepClock()
+  const setTimer = clock.setTimer.bind(clock)
+  clock.setTimer = (ms, run) => {
+    const timer = setTimer(ms, run)
+    if (ms < 5_000) {
+      pausesMs.push(ms)
+      setImmediate(() => clock.step(ms))
+    }
+    return timer
+  }
+  const options = { urls, mirrors: [], sha256: digest, path, signal: never }
+  const end = await fetchSource({ clock }, options, () => undefined)
+  return { got: end.kind === 'fetched' ? await readFile(path, 'utf8') : end.kind, pausesMs }
+}
+
+test('builtin-fetch: a busy server is retried, but only after the other URLs', async (context) => {
+  let asked = 0
+  const busy = await serve(context, (_, response) => {
+    if (++asked > 3) response.end(text)
+    else response.writeHead(503, { 'retry-after': '2' }).end()
+  })
+  const good = await serve(context, (_, response) => void response.end(text))
+  const without = await serve(context, (_, response) => void response.writeHead(404).end())
+  const got = text.toString()
+  assert.deepEqual(await fetchedFrom([busy, good], sha256(text)), { got, pausesMs: [] })
+  assert.deepEqual(await fetchedFrom([busy, without], sha256(text)), { got, pausesMs: [2_000] })
+  assert.equal(asked, 4)
+})
+
+for (const [what, { digest, etags, usesRange, isResumed }] of Object.entries({
+  'is resumed': { digest: sha256(text), etags: [], usesRange: true, isResumed: true },
+  'is resumed if the range is ignored': {
+    digest: undefined,
+    etags: ['"a"', '"a"'],
+    usesRange: false,
+    isResumed: true,
+  },
+  'is not joined with a changed file': {
+    digest: undefined,
+    etags: ['"a"', '"b"'],
+    usesRange: true,
+    isResumed: false,
+  },
+  'is not resumed if a change would go unnoticed': {
+    digest: undefined,
+    etags: [],
+    usesRange: true,
+    isResumed: false,
+  },
+}))
+  test(`builtin-fetch: a broken download ${what}, and each request has Via`, async (context) => {
+    const vias: unknown[] = []
+    const url = await serve(context, ({ headers }, response) => {
+      const etag = etags[vias.length]
+      if (etag !== undefined) response.setHeader('etag', etag)
+      const from = Number(/\d+/.exec(headers.range ?? '')?.[0] ?? 0)
+      if (vias.push(headers.via) === 1)
+        response
+          .writeHead(200, { 'content-length': text.length })
+          .write(text.subarray(0, 1_001), () => response.socket?.end())
+      else if (usesRange && from > 0) response.writeHead(206).end(text.subarray(from))
+      else response.end(text)
+    })
+    assert.equal(
+      (await fetchedFrom([url], digest)).got,
+      isResumed ? text.toString() : 'unreachable',
+    )
+    assert.deepEqual(new Set(vias), new Set(['1.1 mesh']))
+  })
