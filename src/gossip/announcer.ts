@@ -1,5 +1,5 @@
 /**
- * Announces this node's blobs to the index nodes, so that peers can find them. Only tree roots and large blobs are
+ * Announces this node's blobs to its index node, so that peers can find them. Only tree roots and large blobs are
  * announced; small blobs are found through their root.
  *
  * Changes are batched. Announcements are renewed by fingerprint, so a reconnect costs one message if nothing changed.
@@ -19,18 +19,17 @@ import {
 } from '../wire/core/announcement.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
-import type { IndexNodeResolver } from './index-node-resolver.ts'
 import { BatchDelay } from '../base/batch-delay.ts'
 
-/** Minimum interval between announcements to one index node. */
+/** Minimum interval between announcements. */
 export const ANNOUNCE_INTERVAL_MS_MIN = 250
-/** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
+/** Batching delay once the index node is up to date. Harmless, since the coordinator already knows job outputs. */
 export const ANNOUNCE_BATCH_MS = 1_000
 const ANNOUNCE_BATCH_MS_MAX = 4_000
 const RENEW_MS = ANNOUNCEMENT_TTL_MS / 4
-/** Maximum wait for index nodes to confirm announcements, since one may be offline. */
+/** Maximum wait for the index node to confirm announcements, since it may be offline. */
 const KNOWN_MS_MAX = 2_000
-/** Response timeout. It is long because an index node applies a burst of announcements gradually. */
+/** Response timeout. It is long because the index node applies a burst of announcements gradually. */
 const ANSWER_MS = 120_000
 const BACKOFF = { firstMs: 1_000, maxMs: 60_000 }
 
@@ -39,13 +38,13 @@ interface AnnouncerDeps {
   readonly random: Random
   readonly log: Logger
   readonly send: (
-    indexNode: string,
     announcement: BlobAnnouncement,
     signal: AbortSignal,
   ) => Promise<BlobAnnouncementAck>
 }
 
 interface Session {
+  readonly indexNode: string
   readonly set: AnnouncedSet
   readonly delay: BatchDelay
   /** No announcement is sent before this time. */
@@ -58,18 +57,17 @@ interface Session {
 
 export class Announcer implements Disposable {
   readonly #deps: AnnouncerDeps
-  /** Announced digests, oldest first, each with its index nodes. */
-  readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_BLOBS_MAX, (digest) =>
+  /** Announced digests, oldest first. */
+  readonly #digests = new BoundedMap<Digest, true>(ANNOUNCED_BLOBS_MAX, (digest) =>
     this.#drop(digest),
   )
   /** The digests of `addOld`, newest first. They are withdrawn before all others. */
   readonly #old: Digest[] = []
   readonly #isOld = new Set<Digest>()
-  readonly #sessions = new Map<string, Session>()
+  #session: Session | undefined
   readonly #lifetime = new AbortController()
-  /** Callbacks to run once all index nodes are up to date. */
+  /** Callbacks to run once the index node is up to date. */
   #waiting: (() => void)[] = []
-  #indexResolver: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
   /** Total announcements and digests sent. */
@@ -91,7 +89,7 @@ export class Announcer implements Disposable {
       if (oldest === undefined) break
       if (this.#isOld.has(oldest)) this.#drop(oldest)
     }
-    this.#place(digest, this.#digests.get(digest) ?? this.#indexResolver.indexNodesOf(digest))
+    this.#place(digest)
     this.#arm()
   }
 
@@ -104,7 +102,7 @@ export class Announcer implements Disposable {
       if (this.#isFull || this.#digests.has(digest)) continue
       this.#old.push(digest)
       this.#isOld.add(digest)
-      this.#place(digest, this.#indexResolver.indexNodesOf(digest))
+      this.#place(digest)
     }
     this.#arm()
     return !this.#isFull
@@ -114,7 +112,7 @@ export class Announcer implements Disposable {
     return this.#digests.size >= ANNOUNCED_BLOBS_MAX
   }
 
-  /** Whether the blob is among those to announce. The index nodes may not know it yet. */
+  /** Whether the blob is among those to announce. The index node may not know it yet. */
   has(digest: Digest): boolean {
     return this.#digests.has(digest)
   }
@@ -128,12 +126,12 @@ export class Announcer implements Disposable {
     return this.known()
   }
 
-  /** Resolves when all index nodes are up to date but for a backlog of old blobs, or after KNOWN_MS_MAX. */
+  /** Resolves when the index node is up to date but for a backlog of old blobs, or after KNOWN_MS_MAX. */
   async known(): Promise<void> {
     if (this.#isKnown) return
     const { promise, resolve } = Promise.withResolvers<void>()
     this.#waiting.push(resolve)
-    for (const session of this.#sessions.values()) session.pacedUntilMs = 0
+    if (this.#session !== undefined) this.#session.pacedUntilMs = 0
     this.#arm()
     const limit = this.#deps.clock.setTimer(KNOWN_MS_MAX, resolve)
     await promise
@@ -141,7 +139,7 @@ export class Announcer implements Disposable {
   }
 
   get #isKnown(): boolean {
-    return this.#sessions.values().every(({ set }) => !set.hasUrgentNews)
+    return this.#session?.set.hasUrgentNews !== true
   }
 
   /** Withdraws blobs that were evicted or found corrupt. */
@@ -150,30 +148,12 @@ export class Announcer implements Disposable {
     this.#arm()
   }
 
-  /** Switches the mapping of digests to index nodes. Only digests whose index nodes changed are re-announced. */
-  use(indexResolver: IndexNodeResolver): void {
-    this.#indexResolver = indexResolver
-    const indexNodes = new Set(indexResolver.indexNodes)
-    // No need to retract announcements from a node that is no longer an index node: they expire.
-    for (const indexNode of this.#sessions.keys())
-      if (!indexNodes.has(indexNode)) this.#sessions.delete(indexNode)
-    for (const [digest, before] of this.#digests) {
-      const now = indexResolver.indexNodesOf(digest)
-      if (now === before) continue
-      for (const indexNode of before)
-        if (!now.includes(indexNode)) this.#sessions.get(indexNode)?.set.remove(digest)
-      this.#place(digest, now)
-    }
-    this.#arm()
-  }
-
   /**
-   * Syncs with an index node as soon as it connects, even with nothing to announce: it may hold records from before
+   * Syncs with the index node as soon as it connects, even with nothing to announce: it may hold records from before
    * this node restarted.
    */
   reached(indexNode: string): void {
-    if (!this.#indexResolver.indexNodes.includes(indexNode)) return
-    const session = this.#session(indexNode)
+    const session = this.#session?.indexNode === indexNode ? this.#session : this.#begin(indexNode)
     session.failures = 0
     session.retryAtMs = 0
     session.renewAtMs = 0
@@ -187,27 +167,28 @@ export class Announcer implements Disposable {
   [Symbol.dispose](): void {
     this.#timer?.cancel()
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    this.#sessions.clear()
+    this.#session = undefined
   }
 
-  #place(digest: Digest, indexNodes: readonly string[]): void {
-    this.#digests.set(digest, indexNodes)
-    for (const indexNode of indexNodes) {
-      const { set } = this.#session(indexNode)
-      if (this.#isOld.has(digest)) set.addOld(digest)
-      else set.add(digest)
-    }
+  #place(digest: Digest): void {
+    this.#digests.set(digest, true)
+    this.#offer(digest)
+  }
+
+  #offer(digest: Digest): void {
+    if (this.#isOld.has(digest)) this.#session?.set.addOld(digest)
+    else this.#session?.set.add(digest)
   }
 
   #drop(digest: Digest): void {
-    for (const indexNode of this.#digests.get(digest) ?? [])
-      this.#sessions.get(indexNode)?.set.remove(digest)
-    this.#digests.delete(digest)
+    if (this.#digests.delete(digest)) this.#session?.set.remove(digest)
     this.#isOld.delete(digest)
   }
 
-  #session(indexNode: string): Session {
-    const session = this.#sessions.get(indexNode) ?? {
+  /** Nothing is withdrawn from the previous index node, since its records expire. */
+  #begin(indexNode: string): Session {
+    const session = {
+      indexNode,
       set: new AnnouncedSet(),
       delay: new BatchDelay({ minMs: ANNOUNCE_BATCH_MS, maxMs: ANNOUNCE_BATCH_MS_MAX }),
       pacedUntilMs: 0,
@@ -216,7 +197,8 @@ export class Announcer implements Disposable {
       retryAtMs: 0,
       isSending: false,
     }
-    this.#sessions.set(indexNode, session)
+    this.#session = session
+    for (const digest of this.#digests.keys()) this.#offer(digest)
     return session
   }
 
@@ -227,22 +209,21 @@ export class Announcer implements Disposable {
   }
 
   #arm(): void {
-    let nextAtMs = Number.POSITIVE_INFINITY
-    for (const session of this.#sessions.values())
-      nextAtMs = Math.min(nextAtMs, this.#dueAtMs(session))
+    if (this.#session === undefined) return
+    const nextAtMs = this.#dueAtMs(this.#session)
     if (nextAtMs >= this.#timerAtMs) return
     this.#timer?.cancel()
     this.#timerAtMs = nextAtMs
     const { clock } = this.#deps
     this.#timer = clock.setTimer(Math.max(0, nextAtMs - clock.nowMs()), () => {
       this.#timerAtMs = Number.POSITIVE_INFINITY
-      for (const [indexNode, session] of this.#sessions)
-        if (this.#dueAtMs(session) <= clock.nowMs()) void this.#send(indexNode, session)
+      const session = this.#session
+      if (session !== undefined && this.#dueAtMs(session) <= clock.nowMs()) void this.#send(session)
       this.#arm()
     })
   }
 
-  async #send(indexNode: string, session: Session): Promise<void> {
+  async #send(session: Session): Promise<void> {
     const { clock, random, log, send } = this.#deps
     const announcement = session.set.next()
     session.isSending = true
@@ -258,13 +239,13 @@ export class Announcer implements Disposable {
     )
     let isGood = false
     try {
-      const { held } = await send(indexNode, announcement, limit.signal)
+      const { held } = await send(announcement, limit.signal)
       isGood = session.set.answered(held)
       session.renewAtMs = clock.nowMs() + RENEW_MS
       if (announcement.added.length > 0 && !session.set.hasNews)
         session.pacedUntilMs = sentAtMs + session.delay.next(sentAtMs)
     } catch (error) {
-      log.debug({ err: error, peer: indexNode }, 'blobs were not announced')
+      log.debug({ err: error, peer: session.indexNode }, 'blobs were not announced')
     } finally {
       session.isSending = false
     }

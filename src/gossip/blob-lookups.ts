@@ -1,5 +1,5 @@
 /**
- * Locates blobs with few queries. Concurrent lookups are deduplicated and batched per index node, and misses are
+ * Locates blobs with few queries. Concurrent lookups are deduplicated and batched, and misses are
  * cached. Blobs unknown to the index are looked for on the store nodes, with one batched `have` each.
  *
  * Results are only hints for the fetcher. An unreachable peer causes no error.
@@ -15,7 +15,6 @@ import {
   type BlobLocations,
   type LocateBlobsRequest,
 } from '../wire/work/work-messages.ts'
-import type { IndexNodeResolver } from './index-node-resolver.ts'
 import { BlobMissCache, type PossibleHolders } from './blob-miss-cache.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'
@@ -37,12 +36,9 @@ const TOLD_MAX = 1_024
 interface BlobLookupsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly directory: () => IndexNodeResolver
-  readonly ask: (
-    indexNode: string,
-    question: LocateBlobsRequest,
-    signal: AbortSignal,
-  ) => Promise<BlobLocations>
+  /** Until this is true, lookups find nothing and send nothing. */
+  readonly hasIndex: () => boolean
+  readonly ask: (question: LocateBlobsRequest, signal: AbortSignal) => Promise<BlobLocations>
   /** Queries a store node; returns one flag per digest. */
   readonly has: (
     store: PeerRecord,
@@ -81,7 +77,7 @@ export class BlobLookups implements Disposable {
   readonly #flights = new Map<Digest, Flight>()
   /** Lookups waiting to be sent in the next batch. */
   #gathered: Flight[] = []
-  #absent: [Digest, string][] = []
+  readonly #absent: [Digest, string][] = []
   #absentTimer: Timer | undefined
   readonly #counts = { questions: 0, digests: 0 }
 
@@ -90,7 +86,7 @@ export class BlobLookups implements Disposable {
     this.#stores = new StoreProber(deps, this.#lifetime.signal)
   }
 
-  /** Total queries to index nodes, queries to store nodes, and digests looked up. */
+  /** Total queries to the index, queries to store nodes, and digests looked up. */
   get counts(): { readonly questions: number; readonly haves: number; readonly digests: number } {
     return { ...this.#counts, haves: this.#stores.haves }
   }
@@ -162,7 +158,7 @@ export class BlobLookups implements Disposable {
     this.#told.delete(digest)
     this.#absentTimer ??= this.#deps.clock.setTimer(ABSENT_MS, () => {
       this.#absentTimer = undefined
-      void this.#tellAbsent()
+      void this.#ask({ ...PLAIN, absent: this.#absent.splice(0) })
     })
   }
 
@@ -233,43 +229,27 @@ export class BlobLookups implements Disposable {
     }
   }
 
-  /** Queries each digest's index nodes in turn until one knows a provider. */
   async #askIndex(
     refs: readonly BlobRef[],
     found: Map<Digest, Found>,
     watched: Set<Digest>,
   ): Promise<void> {
-    const indexResolver = this.#deps.directory()
     const isWatched = ({ digest }: BlobRef): boolean =>
       refs.length <= WATCHED_AT_ONCE_MAX || this.#missCache.has(digest)
-    let left = [...refs]
-    for (let replica = 0; left.length > 0; replica++) {
-      const groups = Map.groupBy(left, ({ digest }) => indexResolver.indexNodesOf(digest)[replica])
-      left = []
-      const asking = [...groups].map(async ([indexNode, group]) => {
-        if (indexNode === undefined) return
-        for (let at = 0; at < group.length; at += LOCATE_ITEMS_MAX) {
-          const some = group.slice(at, at + LOCATE_ITEMS_MAX)
-          const watch = some.filter(isWatched).map(({ digest }) => digest)
-          const answer = await this.#ask(indexNode, { ...PLAIN, refs: some, watch })
-          if (answer === undefined) {
-            left.push(...group.slice(at))
-            return
-          }
-          for (const digest of answer.watching ?? []) watched.add(digest)
-          for (const [digest, one] of foundIn(answer, some)) {
-            found.set(digest, one)
-            if (isNobody(one)) left.push(...some.filter((ref) => ref.digest === digest))
-          }
-        }
-      })
-      await Promise.all(asking)
+    for (let at = 0; at < refs.length; at += LOCATE_ITEMS_MAX) {
+      const some = refs.slice(at, at + LOCATE_ITEMS_MAX)
+      const watch = some.filter(isWatched).map(({ digest }) => digest)
+      const answer = await this.#ask({ ...PLAIN, refs: some, watch })
+      if (answer === undefined) return
+      for (const digest of answer.watching ?? []) watched.add(digest)
+      for (const [digest, one] of foundIn(answer, some)) found.set(digest, one)
     }
   }
 
-  /** Queries one index node. Returns undefined on failure or timeout. */
-  async #ask(indexNode: string, question: LocateBlobsRequest): Promise<BlobLocations | undefined> {
-    const { clock, log, ask } = this.#deps
+  /** Queries the index. Returns undefined on failure or timeout. */
+  async #ask(question: LocateBlobsRequest): Promise<BlobLocations | undefined> {
+    const { clock, log, hasIndex, ask } = this.#deps
+    if (!hasIndex()) return undefined
     using limit = deadline(
       clock,
       ASK_MS,
@@ -278,24 +258,11 @@ export class BlobLookups implements Disposable {
     )
     this.#counts.questions += 1
     try {
-      return await ask(indexNode, question, limit.signal)
+      return await ask(question, limit.signal)
     } catch (error) {
-      log.debug({ err: error, peer: indexNode }, 'blobs could not be located')
+      log.debug({ err: error }, 'blobs could not be located')
       return undefined
     }
-  }
-
-  async #tellAbsent(): Promise<void> {
-    const indexResolver = this.#deps.directory()
-    const reports = this.#absent.flatMap((report) =>
-      indexResolver.indexNodesOf(report[0]).map((indexNode) => ({ indexNode, report })),
-    )
-    this.#absent = []
-    const telling = [...Map.groupBy(reports, ({ indexNode }) => indexNode)].map(
-      ([indexNode, some]) =>
-        this.#ask(indexNode, { ...PLAIN, absent: some.map(({ report }) => report) }),
-    )
-    await Promise.all(telling)
   }
 }
 

@@ -6,10 +6,6 @@ import {
   ANNOUNCE_INTERVAL_MS_MIN,
   Announcer,
 } from '../../src/gossip/announcer.ts'
-import {
-  singleIndexResolver,
-  type IndexNodeResolver,
-} from '../../src/gossip/index-node-resolver.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
   ANNOUNCE_BYTES_MIN,
@@ -20,11 +16,10 @@ import {
 } from '../../src/wire/core/announcement.ts'
 import { isDigest, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { log, random, StepClock, turnOver } from '../store/support.ts'
-import { rendezvous } from './rendezvous.ts'
 
 const BIG = ANNOUNCE_BYTES_MIN
 
-/** A node and its index nodes, some of which cannot be reached. */
+/** A node and its successive parents, some of which cannot be reached. */
 class World implements Disposable {
   readonly clock = new StepClock()
   readonly tables = new Map<string, ProviderTable>()
@@ -32,6 +27,7 @@ class World implements Disposable {
   readonly sent: { readonly atMs: number; readonly to: string; readonly what: BlobAnnouncement }[] =
     []
   tries = 0
+  #parent = ''
   announcer = this.#start()
 
   #start(): Announcer {
@@ -39,7 +35,8 @@ class World implements Disposable {
       clock: this.clock,
       random,
       log,
-      send: async (to, what) => {
+      send: async (what) => {
+        const to = this.#parent
         this.tries += 1
         if (this.away.has(to)) throw new Error('not reached')
         this.sent.push({ atMs: this.clock.nowMs(), to, what })
@@ -73,9 +70,9 @@ class World implements Disposable {
     return this.sent.slice(from)
   }
 
-  use(indexResolver: IndexNodeResolver): void {
-    this.announcer.use(indexResolver)
-    for (const indexNode of indexResolver.indexNodes) this.announcer.reached(indexNode)
+  use(parent: string): void {
+    this.#parent = parent
+    this.announcer.reached(parent)
   }
 
   [Symbol.dispose](): void {
@@ -93,7 +90,7 @@ test('announcer: announces tree roots and large blobs, but not the small blobs i
   using world = new World()
   const [root, big, small] = [sha256('root'), sha256('big'), sha256('small')]
   world.announcer.add(root, 100, 'root')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   world.announcer.add(big, BIG, 'nested')
   world.announcer.add(small, BIG - 1, 'nested')
   await world.pass(1_000)
@@ -111,7 +108,7 @@ test('announcer: announces tree roots and large blobs, but not the small blobs i
 
 test('announcer: blobs added close together are announced in one message', async () => {
   using world = new World()
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   await world.pass(1_000)
   for (let at = 0; at < 1_000; at++) {
     world.announcer.add(numbered(at), BIG, 'nested')
@@ -128,7 +125,7 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
   using world = new World()
   const count = ANNOUNCED_BLOBS_MAX + 20_000
   for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'nested')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   const messagesMax = 1 + ANNOUNCED_BLOBS_MAX / ANNOUNCEMENT_ITEMS_MAX
   const first = await world.pass(60_000)
   assert.equal(first.length, messagesMax)
@@ -159,7 +156,7 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
   world.restart()
   for (let at = count - 1; at >= count - announced; at--)
     world.announcer.add(numbered(at), BIG, 'nested')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   assert.deepEqual(
     (await world.pass(60_000)).map(({ what }) => what.added),
     [[]],
@@ -168,7 +165,7 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
 
 test('announcer: the oldest announcements are withdrawn at the limit', async () => {
   using world = new World()
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   for (let at = 0; at < ANNOUNCED_BLOBS_MAX; at++) world.announcer.add(numbered(at), BIG, 'nested')
   await world.pass(20_000)
   world.announcer.add(numbered(ANNOUNCED_BLOBS_MAX), BIG, 'nested')
@@ -186,7 +183,7 @@ test('announcer: announced blob locations stay in the index with infrequent rene
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   await world.pass(1_000)
   const sent = await world.pass(5 * ANNOUNCEMENT_TTL_MS, 60_000)
   assert(world.has('p', root))
@@ -201,7 +198,7 @@ test('announcer: an unreachable index node is retried with backoff, and at once 
   const root = sha256('root')
   world.away.add('p')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   await world.pass(3600_000, 1_000)
   assert(world.tries > 5 && world.tries < 100, `${world.tries} tries in an hour`)
   world.away.clear()
@@ -214,9 +211,9 @@ test('announcer: a new parent gets all announcements, and the old one gets no mo
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   await world.pass(1_000)
-  world.use(singleIndexResolver('q'))
+  world.use('q')
   world.announcer.forget([root])
   world.announcer.add(sha256('other'), 1, 'root')
   const sent = await world.pass(ANNOUNCEMENT_TTL_MS - 2_000, 60_000)
@@ -224,34 +221,9 @@ test('announcer: a new parent gets all announcements, and the old one gets no mo
   assert(world.has('q', sha256('other')) && !world.has('q', root) && world.has('p', root))
 })
 
-test('announcer: each blob is announced to its three index nodes, and reannounced when those nodes change', async () => {
-  using world = new World()
-  const nodes = Array.from({ length: 10 }, (_, at) => `index-${at}`)
-  const digests = Array.from({ length: 200 }, (_, at) => sha256(`${at}`))
-  for (const digest of digests) world.announcer.add(digest, BIG, 'nested')
-  const check = (indexResolver: IndexNodeResolver): void => {
-    for (const digest of digests)
-      assert.deepEqual(
-        indexResolver.indexNodes.filter((indexNode) => world.has(indexNode, digest)),
-        indexResolver.indexNodesOf(digest).toSorted(),
-      )
-  }
-  const before = rendezvous(nodes.slice(0, 9))
-  world.use(before)
-  await world.pass(5_000)
-  check(before)
-  const after = rendezvous(nodes)
-  world.use(after)
-  const sent = await world.pass(5_000)
-  check(after)
-  const moved = sent.reduce((sum, { what }) => sum + what.added.length, 0)
-  const expected = digests.filter((digest) => after.indexNodesOf(digest).includes('index-9')).length
-  assert.equal(moved, expected)
-})
-
 test('announcer: known() waits for the index to acknowledge, but not for an offline index', async () => {
   using world = new World()
-  world.use(singleIndexResolver('parent'))
+  world.use('parent')
   await world.pass(ANNOUNCE_INTERVAL_MS_MIN)
   const isKnown = async (at: number): Promise<boolean> => {
     world.announcer.add(numbered(at), BIG, 'root')
@@ -271,7 +243,7 @@ test('announcer: known() waits for the index to acknowledge, but not for an offl
 
 test('announcer: occasional blobs are announced once a second, or at once if a caller waits', async () => {
   using world = new World()
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   await world.pass(1_000)
   const from = world.sent.length
   for (let at = 0; at < 15; at++) {
@@ -292,7 +264,7 @@ test('announcer: occasional blobs are announced once a second, or at once if a c
 
 test('announcer: a blob each second for a minute costs fewer than 25 messages, and all arrive', async () => {
   using world = new World()
-  world.use(singleIndexResolver('root'))
+  world.use('root')
   for (let at = 0; at < 60; at++) {
     world.announcer.add(numbered(at), BIG, 'root')
     await world.pass(1_000)
@@ -304,7 +276,7 @@ test('announcer: a blob each second for a minute costs fewer than 25 messages, a
 
 test('announcer: old blobs neither displace nor delay new ones, also after a restart of the index', async () => {
   using world = new World()
-  world.use(singleIndexResolver('p'))
+  world.use('p')
   world.announcer.add(sha256('first'), 1, 'root')
   const old = Array.from({ length: ANNOUNCED_BLOBS_MAX }, (_, at) => ({
     digest: numbered(at),

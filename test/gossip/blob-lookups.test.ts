@@ -1,16 +1,11 @@
 /** Blob lookups: message counts, caching, and the cost of a digest that no node has. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import {
-  singleIndexResolver,
-  type IndexNodeResolver,
-} from '../../src/gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import type { BlobLocations, LocateBlobsRequest } from '../../src/wire/work/work-messages.ts'
 import { log, never, StepClock, turnOver } from '../store/support.ts'
-import { rendezvous } from './rendezvous.ts'
 
 const BIG = 100_000
 const ref = (name: string, size = BIG): BlobRef => ({ digest: sha256(name), size })
@@ -31,19 +26,19 @@ class World implements Disposable {
   readonly away = new Map<Digest, string[]>()
   /** Stores and index nodes that never answer. */
   readonly silent = new Set<string>()
-  readonly questions: { readonly to: string; readonly question: LocateBlobsRequest }[] = []
+  readonly questions: { readonly question: LocateBlobsRequest }[] = []
   readonly haves: { readonly store: string; readonly count: number }[] = []
   readonly watched = new Set<Digest>()
   /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
   isOld = false
-  indexResolver: IndexNodeResolver = singleIndexResolver('parent')
+  hasIndex = true
   readonly blobLookups = new BlobLookups({
     clock: this.clock,
     log,
-    directory: () => this.indexResolver,
-    ask: async (to, question, signal) => {
-      this.questions.push({ to, question })
-      if (this.silent.has(to)) await hang(signal)
+    hasIndex: () => this.hasIndex,
+    ask: async (question, signal) => {
+      this.questions.push({ question })
+      if (this.silent.has('parent')) await hang(signal)
       return this.#answer(question)
     },
     has: async (store, digests, signal) => {
@@ -303,16 +298,11 @@ test('blob lookups: stale provider records are reported to the index in one mess
   assert.deepEqual([absent.length, absent.at(-1)], [1_024, [sha256('2999'), 'x']])
 })
 
-test('blob lookups: a lookup falls back to the next index node on a timeout or miss', async () => {
+test('blob lookups: nothing is asked before the index has been reached', async () => {
   using world = new World()
-  world.indexResolver = rendezvous(['i1', 'i2', 'i3', 'i4', 'i5'])
-  const wanted = ref('a')
-  const [first = '', second = '', third = ''] = world.indexResolver.indexNodesOf(wanted.digest)
-  world.providers.set(wanted.digest, ['x'])
-  world.silent.add(first).add(second)
-  assert.deepEqual(await world.locate([wanted]), [['x']])
-  assert.deepEqual(
-    world.questions.map(({ to }) => to),
-    [first, second, third],
-  )
+  world.providers.set(ref('a').digest, ['x'])
+  world.hasIndex = false
+  assert.deepEqual([await world.locate([ref('a')]), world.questions], [[[]], []])
+  world.hasIndex = true
+  assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })

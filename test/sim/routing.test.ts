@@ -1,13 +1,8 @@
-/**
- * Counts the messages needed to locate blobs among 300 nodes, 60 of which hold a rendezvous-hashed index. Uses the
- * production finder, announcer and tables.
- */
+/** Counts the messages needed to locate blobs among 300 nodes. Uses the production lookups, announcer and table. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Random } from '../../src/base/random.ts'
 import { Announcer } from '../../src/gossip/announcer.ts'
-import { rendezvous, REPLICAS } from '../gossip/rendezvous.ts'
-import type { IndexNodeResolver } from '../../src/gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import { ANNOUNCEMENT_TTL_MS } from '../../src/wire/core/announcement.ts'
@@ -20,7 +15,6 @@ import { SimClock } from './sim-clock.ts'
 
 const SEED = 20_241_122
 const NODES = 300
-const INDEX_NODES = 60
 const BLOBS_PER_NODE = 10
 const BIG = 100_000
 
@@ -36,9 +30,7 @@ class World {
   readonly dice = new Dice(SEED)
   readonly clock = new SimClock()
   readonly nodes: Node[]
-  readonly tables = new Map<string, ProviderTable>()
-  readonly away = new Set<string>()
-  indexResolver: IndexNodeResolver
+  table = new ProviderTable()
   /** `announced` counts digests; `wasted` counts requests to nodes that lacked the blob. */
   counts = { announcements: 0, announced: 0, questions: 0, wasted: 0 }
 
@@ -47,7 +39,6 @@ class World {
       bytes: (count) => Uint8Array.from({ length: count }, () => this.dice.between(0, 255)),
     }
     const names = Array.from({ length: NODES }, (_, at) => `node-${at}`)
-    this.indexResolver = rendezvous(names.slice(0, INDEX_NODES))
     this.nodes = names.map((name) => ({
       name,
       blobs: new Set<Digest>(),
@@ -55,32 +46,24 @@ class World {
         clock: this.clock,
         random,
         log,
-        send: async (indexNode, announcement) => {
+        send: async (announcement) => {
           this.counts.announcements += 1
           this.counts.announced += announcement.added.length
-          if (this.away.has(indexNode)) throw new Error('away')
-          return { held: this.table(indexNode).announce(name, announcement, this.clock.nowMs()) }
+          return { held: this.table.announce(name, announcement, this.clock.nowMs()) }
         },
       }),
       blobLookups: new BlobLookups({
         clock: this.clock,
         log,
-        directory: () => this.indexResolver,
-        ask: async (indexNode, question) => {
+        hasIndex: () => true,
+        ask: async (question) => {
           this.counts.questions += 1
-          if (this.away.has(indexNode)) throw new Error('away')
-          return this.#answer(this.table(indexNode), question)
+          return this.#answer(this.table, question)
         },
         has: async (_store, digests) => digests.map(() => false),
       }),
     }))
-    for (const { announcer } of this.nodes) announcer.use(this.indexResolver)
-  }
-
-  table(indexNode: string): ProviderTable {
-    const table = this.tables.get(indexNode) ?? new ProviderTable()
-    this.tables.set(indexNode, table)
-    return table
+    for (const { announcer } of this.nodes) announcer.reached('root')
   }
 
   #answer(table: ProviderTable, { refs, absent = [] }: LocateBlobsRequest): BlobLocations {
@@ -142,11 +125,11 @@ const at = <T>(items: readonly T[], index: number): T => {
 }
 
 test(
-  'routing: a rendezvous-hashed index locates blobs among 300 nodes with few messages',
+  'routing: the index locates blobs among 300 nodes with few messages',
   { timeout: 120_000 },
   async (t) => {
     const world = new World()
-    const { dice, nodes, indexResolver } = world
+    const { dice, nodes } = world
     const blobs = nodes.flatMap((owner) =>
       Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
         owner,
@@ -154,26 +137,16 @@ test(
       })),
     )
     for (const { owner, ref } of blobs) world.give(owner, ref)
-    const placements = blobs.length * REPLICAS
 
     await t.test(
-      'each blob location reaches its three index nodes, with at most two messages for each',
+      'each blob location reaches the index, with two messages for each node',
       async () => {
         await world.pass(5_000)
         const { announcements, announced } = world.reset()
-        for (const { owner, ref } of blobs) {
-          const places = indexResolver.indexNodesOf(ref.digest)
-          assert.equal(places.length, REPLICAS)
-          for (const place of places)
-            assert.deepEqual(world.table(place).of(ref.digest, world.clock.nowMs()), [owner.name])
-        }
-        assert.equal(announced, placements)
-        assert(announcements <= 2 * placements, `${announcements} messages`)
-        const sizes = [...world.tables.values()].map(({ size }) => size)
-        assert(
-          Math.max(...sizes) < (1.5 * placements) / INDEX_NODES,
-          `${Math.max(...sizes)} records`,
-        )
+        for (const { owner, ref } of blobs)
+          assert.deepEqual(world.table.of(ref.digest, world.clock.nowMs()), [owner.name])
+        assert.equal(announced, blobs.length)
+        assert.equal(announcements, 2 * NODES)
       },
     )
 
@@ -190,38 +163,12 @@ test(
       })
     })
 
-    await t.test(
-      'blob locations survive the loss of any two of their three index nodes',
-      async () => {
-        for (let time = 0; time < 200; time++) {
-          const { owner, ref } = dice.pick(blobs)
-          const places = indexResolver.indexNodesOf(ref.digest)
-          const survivor = dice.between(0, REPLICAS - 1)
-          world.away.clear()
-          for (const [place, name] of places.entries()) if (place !== survivor) world.away.add(name)
-          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name, `seed ${SEED}`)
-          assert(world.reset().questions <= REPLICAS)
-        }
-        world.away.clear()
-      },
-    )
-
-    await t.test(
-      'lookups fall back from an index node that lost its table, which is refilled within half an hour',
-      async () => {
-        const lost = at(indexResolver.indexNodes, 0)
-        world.tables.delete(lost)
-        const hit = blobs.filter(({ ref }) => indexResolver.indexNodesOf(ref.digest)[0] === lost)
-        assert(hit.length > 0)
-        for (const { owner, ref } of hit)
-          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-        assert.equal(world.reset().questions, 2 * hit.length)
-        await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
-        for (const { owner, ref } of hit)
-          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-        assert.equal(world.reset().questions, hit.length)
-      },
-    )
+    await t.test('an index that lost its table is refilled within half an hour', async () => {
+      world.table = new ProviderTable()
+      await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
+      for (const { owner, ref } of blobs)
+        assert.deepEqual(world.table.of(ref.digest, world.clock.nowMs()), [owner.name])
+    })
 
     await t.test(
       'blob locations are renewed in batches, and expire when their node leaves',
@@ -233,7 +180,7 @@ test(
         const { announcements, announced } = world.reset()
         assert.equal(announced, 0)
         // Four renewals per lease, plus one that may fall on the boundary.
-        assert(announcements <= 5 * placements, `${announcements} messages`)
+        assert(announcements <= 5 * NODES, `${announcements} messages`)
         for (const { owner, ref } of blobs.slice(1_400, 1_600))
           assert.equal(
             await world.fetch(dice.pick(nodes), ref),
@@ -253,36 +200,10 @@ test(
         }
         assert.equal(world.reset().wasted, stale.length)
         await world.pass(5_000)
-        assert(world.reset().questions <= stale.length * REPLICAS)
+        assert(world.reset().questions <= stale.length)
         for (const { ref } of stale)
           assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
         assert.equal(world.reset().wasted, 0)
-      },
-    )
-
-    await t.test(
-      "adding or removing an index node moves only that node's share of the blob locations",
-      async () => {
-        const use = async (names: readonly string[]): Promise<number> => {
-          world.indexResolver = rendezvous(names)
-          for (const { announcer } of nodes) announcer.use(world.indexResolver)
-          await world.pass(5_000)
-          return world.reset().announced
-        }
-        const share = placements / INDEX_NODES
-        const joined = at(nodes, INDEX_NODES).name
-        const movedIn = await use([...indexResolver.indexNodes, joined])
-        assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
-        const movedOut = await use(indexResolver.indexNodes)
-        assert(
-          movedOut > 0.5 * share && movedOut < 1.5 * share,
-          `${movedOut} of ${placements} moved`,
-        )
-        for (let time = 0; time < 200; time++) {
-          const { owner, ref } = at(blobs, dice.between(1_600, blobs.length - 1))
-          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-        }
-        assert.equal(world.reset().questions, 200)
       },
     )
 
@@ -297,7 +218,7 @@ test(
       for (const file of files) world.give(owner, file, 'nested')
       await world.pass(5_000)
       const { announcements } = world.reset()
-      assert(announcements <= 2 * INDEX_NODES, `${announcements} announcements`)
+      assert(announcements <= 2, `${announcements} announcements`)
       const asker = at(nodes, 100)
       const { peers, providers } = await asker.blobLookups.locate(files, {
         within: root,
@@ -322,7 +243,7 @@ test(
           await world.pass(1_000)
         }
         const { questions } = world.reset()
-        assert(questions <= REPLICAS * 15, `${questions} questions in ten minutes`)
+        assert(questions <= 15, `${questions} questions in ten minutes`)
       },
     )
 

@@ -8,7 +8,6 @@ import { MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { Announcer } from '../../gossip/announcer.ts'
-import { singleIndexResolver, type IndexNodeResolver } from '../../gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../gossip/blob-lookups.ts'
 import { SEARCH_MS } from '../../gossip/holder-search.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
@@ -50,7 +49,6 @@ const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
 const RETAINERS_ANSWER_MS = 3_000
 const SEARCH_ANSWER_MS = SEARCH_MS + 2_000
-const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 
 export class BlobIndexClient implements Disposable {
   /** Must be notified of every blob that this node stores or loses. */
@@ -60,7 +58,7 @@ export class BlobIndexClient implements Disposable {
   readonly #clock: Clock
   readonly #log: Logger
   #stores: { readonly all: readonly PeerRecord[]; readonly untilMs: number } | undefined
-  #indexResolver = NO_INDEX
+  #wasReached = false
 
   constructor({ clock, random, log, index, sourcesOf }: BlobIndexClientDeps) {
     this.#index = index
@@ -70,13 +68,13 @@ export class BlobIndexClient implements Disposable {
       clock,
       random,
       log: log.child({ component: 'announcer' }),
-      send: (_indexNode, announcement, signal) => index.announce(announcement, signal),
+      send: (announcement, signal) => index.announce(announcement, signal),
     })
     this.#blobLookups = new BlobLookups({
       clock,
       log: log.child({ component: 'finder' }),
-      directory: () => this.#indexResolver,
-      ask: (_indexNode, question, signal) => index.locate(question, signal),
+      hasIndex: () => this.#wasReached,
+      ask: (question, signal) => index.locate(question, signal),
       async has(store, digests, signal) {
         for (const source of sourcesOf([store]))
           if (source.has !== undefined && (await source.isBlocked?.()) !== true)
@@ -88,10 +86,7 @@ export class BlobIndexClient implements Disposable {
 
   /** Must be called each time the index becomes reachable. */
   reached(indexNode: string): void {
-    if (this.#indexResolver.indexNodes[0] !== indexNode) {
-      this.#indexResolver = singleIndexResolver(indexNode)
-      this.announcer.use(this.#indexResolver)
-    }
+    this.#wasReached = true
     this.announcer.reached(indexNode)
     this.#blobLookups.forgetNobody()
   }

@@ -5,7 +5,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Announcer } from '../../../../src/gossip/announcer.ts'
-import { singleIndexResolver } from '../../../../src/gossip/index-node-resolver.ts'
 import { BlobLookups } from '../../../../src/gossip/blob-lookups.ts'
 import { SWARM_MEMBERSHIP_MS, SWARM_PEERS_MAX } from '../../../../src/gossip/swarm-tracker.ts'
 import { openPeerLink, type PeerLink } from '../../../../src/node/links/peer-link.ts'
@@ -168,12 +167,11 @@ class Mesh {
       ),
     ])
     this.links.set(peerId, parent)
-    const indexResolver = singleIndexResolver(OWNER)
     const blobLookups = new BlobLookups({
       clock,
       log,
-      directory: () => indexResolver,
-      ask: (_to, question, signal) =>
+      hasIndex: () => true,
+      ask: (question, signal) =>
         child.call({ method: 'locate', ...question }, BlobLocations, { signal }),
       has: async (_store, digests) => digests.map(() => false),
     })
@@ -181,10 +179,10 @@ class Mesh {
       clock,
       random,
       log,
-      send: (_to, announcement, signal) =>
+      send: (announcement, signal) =>
         child.call({ method: 'announce', ...announcement }, BlobAnnouncementAck, { signal }),
     })
-    announcer.use(indexResolver)
+    announcer.reached(OWNER)
     return { blobLookups, announcer }
   }
 }
