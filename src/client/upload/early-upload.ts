@@ -13,6 +13,7 @@ import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import { isDownload, type Derivation, type Graph } from '../../wire/jobs/derivation.ts'
 import type { Client } from '../api/client.ts'
 import { uploadAll, type Upload } from './upload.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Smaller inputs cost no additional call. */
 export const EARLY_BATCH_BYTES = 16 * 2 ** 20
@@ -49,7 +50,7 @@ export class EarlyUpload implements AsyncDisposable {
   #jobs: { readonly count: number; readonly sample: Derivation } | undefined
   #batch: IngestedBlob[] = []
   #batchBytes = 0
-  #sending = Promise.resolve()
+  readonly #sending = new SerialQueue()
   #hasTold = false
   #isStopped = false
 
@@ -74,8 +75,8 @@ export class EarlyUpload implements AsyncDisposable {
     const batch = this.#batch
     ;[this.#batch, this.#batchBytes] = [[], 0]
     // The upload that follows meets any error again, and reports it.
-    this.#sending = this.#sending
-      .then(() => (this.#isStopped ? undefined : this.#send(batch)))
+    this.#sending
+      .run(async () => (this.#isStopped ? undefined : this.#send(batch)))
       .catch(() => void (this.#isStopped = true))
   }
 
@@ -83,7 +84,7 @@ export class EarlyUpload implements AsyncDisposable {
   async finish(graph: Graph, upload: Upload): Promise<void> {
     const isLarge = upload.blobs.reduce((sum, blob) => sum + weightOf(blob), 0) >= EARLY_BATCH_BYTES
     if (this.#jobs === undefined && isLarge) await this.#addShared(graph, upload)
-    await this.#sending
+    await this.#sending.settled()
   }
 
   async #addShared({ derivations }: Graph, upload: Upload): Promise<void> {
@@ -138,7 +139,7 @@ export class EarlyUpload implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isStopped = true
-    await this.#sending
+    await this.#sending.settled()
   }
 }
 

@@ -28,6 +28,7 @@ import {
   type FileThreadReply,
   type FileJobStep,
 } from './messages.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 const THREADS = 2
 /** Buffers are freed by minor GCs, which a small young generation makes frequent and cheap. */
@@ -79,7 +80,7 @@ export function inlineFileWorkers(): FileWorkers {
 class InlineJob<N extends JobName> implements RunningJob<N> {
   readonly #job: FileJob<N>
   #isStopped = false
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #steps = new SerialQueue()
   #isDone = false
 
   constructor(job: FileJob<N>) {
@@ -87,9 +88,7 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
   }
 
   next(...[sent]: [] | [JobResumeValue<N>]): Promise<FileJobStep<N>> {
-    const step = this.#last.then(() => this.#advance(sent))
-    this.#last = Promise.allSettled([step])
-    return step
+    return this.#steps.run(() => this.#advance(sent))
   }
 
   async #advance(sent: JobResumeValue<N> | undefined): Promise<FileJobStep<N>> {
@@ -112,7 +111,7 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
   async stop(): Promise<void> {
     if (this.#isDone) return
     this.#isStopped = true
-    await this.#last
+    await this.#steps.settled()
     try {
       this.#job.throw(new Error('the job was stopped'))
     } catch {

@@ -14,6 +14,7 @@ import {
   type EventTable,
 } from '../../wire/jobs/build-events.ts'
 import { TOOL_LOGS_LABEL } from '../../views/build-event-names.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 const CONSOLE_BYTES_MAX = 16 * 1024 * 1024
 const ROW_BYTES_MAX = 128 * 1024 * 1024
@@ -43,7 +44,7 @@ export class EventWriter {
   readonly #bytes = { console: 0, rows: 0, logs: 0 }
   readonly #pendingRows: EventRow[] = []
   #pendingConsole = ''
-  #lastWrite: Promise<unknown> = Promise.resolve()
+  readonly #writes = new SerialQueue()
   #isCut = false
 
   constructor(deps: EventWriterDeps, stream: string) {
@@ -80,7 +81,9 @@ export class EventWriter {
 
   /** Moves pending data to segments. Never rejects: a full disk cuts the events short. */
   flush(): Promise<void> {
-    return this.#inOrder(() => this.#flush().catch((error: unknown) => this.cut(messageOf(error))))
+    return this.#writes.run(() =>
+      this.#flush().catch((error: unknown) => this.cut(messageOf(error))),
+    )
   }
 
   async #flush(): Promise<void> {
@@ -150,7 +153,7 @@ export class EventWriter {
   /** Stores everything received so far, and returns its tree. */
   async snapshot(): Promise<StoredEvents> {
     await this.flush()
-    return this.#inOrder(async () => {
+    return this.#writes.run(async () => {
       const open = await Promise.all([
         this.#storeFile(EVENT_SUMMARY_FILE, JSON.stringify(this.#summary)),
         ...this.#openSegments.keys().map((table) => this.#storeSegment(table)),
@@ -166,12 +169,6 @@ export class EventWriter {
         ),
       }
     })
-  }
-
-  #inOrder<T>(write: () => Promise<T>): Promise<T> {
-    const result = this.#lastWrite.then(write, write)
-    this.#lastWrite = result
-    return result
   }
 }
 

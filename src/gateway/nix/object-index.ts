@@ -21,6 +21,7 @@ import {
   NixPathIndexEntry,
   type UploadedNarinfoFields,
 } from '../../wire/jobs/nix-object-messages.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 export interface IndexedObject extends Omit<PathDecision, 'content'> {
   /** Set if the entry is a decision. Versions up to 0.5 made none. */
@@ -57,7 +58,7 @@ const valueOf = (object: IndexedObject): InlineValue => ({
 export class ObjectIndex implements AsyncDisposable {
   readonly #log: Logger
   readonly #entries: SignedEntries
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #writes = new SerialQueue()
 
   constructor(log: Logger, entries: SignedEntries) {
     this.#log = log
@@ -91,9 +92,9 @@ export class ObjectIndex implements AsyncDisposable {
 
   /** Never rejects: an object that cannot be indexed is a miss. */
   async add(objects: readonly IndexedObject[]): Promise<void> {
-    await (this.#last = this.#last
-      .then(() => this.#entries.put(objects.map(valueOf)))
-      .catch((error: unknown) => this.#failed(error)))
+    await this.#writes
+      .run(() => this.#entries.put(objects.map(valueOf)))
+      .catch((error: unknown) => this.#failed(error))
   }
 
   #failed(error: unknown): never[] {
@@ -102,7 +103,7 @@ export class ObjectIndex implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#last
+    await this.#writes.settled()
   }
 }
 

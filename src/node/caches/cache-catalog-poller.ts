@@ -31,6 +31,7 @@ import { verifySignedObject, type SignedObjectFormat } from '../../wire/core/sig
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustState } from '../../wire/trust/trust-state.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 const RETRY = { firstMs: 2_000, maxMs: 5_000 }
 /** Timeout for a catalog refresh that a client triggers. Such refreshes are at least `REFRESH_GAP_MS` apart. */
@@ -78,7 +79,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
   #isWaiting = false
   #askedAtMs = -Infinity
   #refreshing: Promise<boolean> | undefined
-  #applied: Promise<void> = Promise.resolve()
+  readonly #applied = new SerialQueue()
 
   constructor(deps: FollowerDeps, options: { readonly file: string; readonly selfId: string }) {
     this.#deps = deps
@@ -181,7 +182,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
       ...(endpoint && { endpoint }),
     }
     this.#askedAtMs = clock.nowMs()
-    await this.#applied
+    await this.#applied.settled()
     const send = (more: Partial<CatalogSyncRequest>): Promise<CatalogSyncResponse> =>
       callRoute(ask, 'POST /api/cache-sync', CatalogSyncResponse, { body: { ...order, ...more } })
     const first = await send({})
@@ -203,13 +204,12 @@ export class CacheCatalogPoller implements AsyncDisposable {
     )
     this.#current = catalog
     this.hasSynced = true
-    this.#applied = this.#applied.then(async () => {
+    await this.#applied.run(async () => {
       const done = await Promise.allSettled([isKept && this.#write(signed), this.#onChange()])
       for (const one of done)
         if (one.status === 'rejected')
           this.#deps.log.warn({ err: one.reason }, 'the catalog of caches was not fully applied')
     })
-    await this.#applied
   }
 
   /** Verifies and decodes a catalog or grant that the root signed. Throws MESH0210, MESH0603 and certificate errors. */
@@ -247,7 +247,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#following?.stop()
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    await this.#applied
+    await this.#applied.settled()
   }
 }
 

@@ -22,6 +22,7 @@ import { workerResponseOf } from '../../jobs/stream/outcomes.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import type { IncomingDirectJob } from '../../worker/slots/job-lease.ts'
 import { InputRequests } from './input-requests.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -61,7 +62,7 @@ class JobServer {
   #peers: readonly PeerRecord[] = []
   #heldBytes = 0
   /** Pending blob writes. A job omits blobs sent with earlier jobs, so it must wait for their writes too. */
-  #storing: Promise<unknown> = Promise.resolve()
+  readonly #storing = new SerialQueue()
 
   constructor(deps: ServeDirectJobsDeps, channel: FrameChannel) {
     this.#deps = deps
@@ -173,9 +174,8 @@ class JobServer {
 
   #store(blobs: readonly Uint8Array[]): Promise<unknown> {
     const { store, log } = this.#deps
-    this.#storing = this.#storing
-      .then(() => storeInlineBlobs(store, blobs))
-      .catch((error: unknown) => log.debug({ err: error }, 'carried inputs were not stored'))
     return this.#storing
+      .run(() => storeInlineBlobs(store, blobs))
+      .catch((error: unknown) => log.debug({ err: error }, 'carried inputs were not stored'))
   }
 }

@@ -4,6 +4,7 @@ import type { Logger } from 'pino'
 import type { HostEnvironment } from '../../worker/host/host-environment.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { aliasOf, type ToolSearch } from '../../wire/jobs/tool-search.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Maximum number of programs tracked; further names are ignored. */
 const TOOLS_MAX = 4096
@@ -25,7 +26,7 @@ export class HostToolDigests implements Disposable {
   /** Watchers by directory. An unsandboxed build's PATH may include directories that nothing else watches. */
   readonly #watchers = new Map<string, FSWatcher>()
   /** Tail of the promise chain that serializes lookups. */
-  #last = Promise.resolve()
+  readonly #probes = new SerialQueue()
   /** The refresh that has not begun yet. */
   #nextRefresh: Promise<void> | undefined
   #isDisposed = false
@@ -64,12 +65,11 @@ export class HostToolDigests implements Disposable {
   }
 
   #queue(choose: () => readonly string[]): Promise<void> {
-    this.#last = this.#last.then(async () => {
+    return this.#probes.run(async () => {
       const before = this.#tools
       for (const tool of new Set(choose())) await this.#probe(tool)
       if (this.#tools !== before) this.#deps.onChange()
     })
-    return this.#last
   }
 
   async #probe(tool: string): Promise<void> {

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { identityDirectory } from '../process/identity.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 export const DOCUMENTS = [
   'trust-facts',
@@ -46,14 +47,11 @@ export function fileDocument(
   read: (path: string) => Uint8Array | undefined = readPrivate,
 ): Document {
   const where = join(directory, name)
-  let last = Promise.resolve()
+  const writes = new SerialQueue()
   return {
     where,
     read: () => read(where),
-    write(bytes) {
-      const write = (): Promise<void> => writePrivate(directory, name, bytes())
-      return (last = last.then(write, write))
-    },
+    write: (bytes) => writes.run(() => writePrivate(directory, name, bytes())),
   }
 }
 

@@ -9,6 +9,7 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { AuditEntry, type AuditQuery } from '../../wire/trust/audit-entries.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 const FILE_BYTES_MAX = 8 * 1024 * 1024
 const FILES_MAX = 64
@@ -26,7 +27,7 @@ export class AuditLog implements AsyncDisposable {
   readonly #directory: string
   #file: { readonly handle: FileHandle; bytes: number } | undefined
   #waiting: string[] = []
-  #written: Promise<void> = Promise.resolve()
+  readonly #written = new SerialQueue()
 
   constructor(deps: AuditLogDeps, { directory }: { readonly directory: string }) {
     this.#deps = deps
@@ -49,10 +50,9 @@ export class AuditLog implements AsyncDisposable {
     }
     log.info(whole, 'audit')
     this.#waiting.push(`${JSON.stringify(whole)}\n`)
-    this.#written = this.#written
-      .then(() => this.#write())
-      .catch((error: unknown) => log.error({ err: error }, 'the audit log cannot be written'))
     await this.#written
+      .run(() => this.#write())
+      .catch((error: unknown) => log.error({ err: error }, 'the audit log cannot be written'))
   }
 
   /** Returns the matching entries, newest first; with `did`, only those of this operation. */
@@ -119,7 +119,7 @@ export class AuditLog implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#written
+    await this.#written.settled()
     await this.#file?.handle.close()
   }
 }

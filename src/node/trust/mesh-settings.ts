@@ -21,6 +21,7 @@ import type { Document } from '../state/documents.ts'
 import type { AuditLog } from './audit-log.ts'
 import { requestedMeshSettings } from './own-settings.ts'
 import type { Registrar } from './registrar.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** The values that differ from their defaults, as JSON. */
 const Stored = z.object({ v: z.literal(1), json: z.string() })
@@ -74,7 +75,7 @@ export class MeshSettings {
   #config: MeshWideConfig
   #own: SettingValues = {}
   #onChange: (config: MeshWideConfig) => Promise<void> = async () => undefined
-  #last: Promise<void> = Promise.resolve()
+  readonly #updates = new SerialQueue()
   #waitingCount = 0
 
   /** Loads the stored settings. Throws MESH0104, MESH0106 and MESH0109. */
@@ -138,7 +139,7 @@ export class MeshSettings {
   update(edited: readonly string[] = []): Promise<void> {
     const run = (): Promise<void> => this.#update(edited).finally(() => this.#waitingCount--)
     this.#waitingCount++
-    return (this.#last = this.#last.then(run, run))
+    return this.#updates.run(run)
   }
 
   get #isStored(): boolean {

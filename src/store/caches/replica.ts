@@ -9,6 +9,7 @@ import { isBuiltIn } from './built-in.ts'
 import type { LocalCacheSet } from './local-cache-set.ts'
 import { isCacheEntryLive } from './entry-rules.ts'
 import type { EntryTable } from './entry-table.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Last-use updates are batched for this long, or up to USES_MAX. A crash loses only the current batch. */
 const USES_MS = 10_000
@@ -38,7 +39,7 @@ export class Replica implements AsyncDisposable {
   /** Entries with an unwritten last-use time, by cache and key. */
   #uses = new Map<string, CacheEntry>()
   #usesTimer: Timer | undefined
-  #trimmed: Promise<unknown> = Promise.resolve()
+  readonly #trimmed = new SerialQueue()
 
   constructor(deps: ReplicaDeps) {
     this.#deps = deps
@@ -146,16 +147,14 @@ export class Replica implements AsyncDisposable {
 
   /** Evicts entries that are expired or over the quota. Calls are serialized. */
   trim(cache: CatalogCache): Promise<void> {
-    const trimming = this.#trimmed.then(async () => {
+    return this.#trimmed.run(async () => {
       await this.#writeUses()
       await this.#deps.table.trim(cache)
     })
-    this.#trimmed = trimming.catch(() => undefined)
-    return trimming
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#trimmed
+    await this.#trimmed.settled()
     await this.#writeUses()
   }
 }

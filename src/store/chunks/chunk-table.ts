@@ -11,6 +11,7 @@ import { decodeChunkList, type Chunk, type ChunkList } from '../../wire/blobs/ch
 import { digestBytes, digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelReopener } from '../level-reopener.ts'
 import { openCacheDatabase, type Database } from '../open-level.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Number of chunk locations per write batch, which takes a few milliseconds. */
 const BATCH_CHUNKS = 1_000
@@ -41,7 +42,8 @@ export class ChunkTable {
   /** Sequence number of the oldest stored chunk list; lists are numbered in insertion order. */
   #firstSequence = 0
   #nextSequence = 0
-  #last: Promise<unknown> = Promise.resolve()
+  /** Serializes changes, since each reads what the previous one wrote. */
+  readonly #changes = new SerialQueue()
 
   private constructor(db: Database, chunksMax: number) {
     this.#db = db
@@ -89,32 +91,25 @@ export class ChunkTable {
 
   /** Stores a list if it is new, and points its chunks' locations at this blob. */
   put(list: ChunkList, encoded: Uint8Array): Promise<void> {
-    return this.#inTurn(() => this.#put(list, encoded))
+    return this.#changes.run(() => this.#put(list, encoded))
   }
 
   /** Removes an unreadable list. Its chunk locations are dropped lazily, once found stale. */
   dropList(blob: Digest): Promise<void> {
-    return this.#inTurn(() => this.#write([{ type: 'del', key: keyOf('l', blob) }]))
+    return this.#changes.run(() => this.#write([{ type: 'del', key: keyOf('l', blob) }]))
   }
 
   /** Removes a chunk's location, unless it now points to another blob. */
   dropPlace(chunk: Digest, place: ChunkLocation): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#changes.run(async () => {
       if (this.findPlace(chunk)?.blob === place.blob)
         await this.#write([{ type: 'del', key: keyOf('c', chunk) }])
     })
   }
 
   async close(): Promise<void> {
-    await this.#last
+    await this.#changes.settled()
     await this.#db.close()
-  }
-
-  /** Serializes changes, since each reads what the previous one wrote. */
-  #inTurn(change: () => Promise<void>): Promise<void> {
-    const done = this.#last.then(change)
-    this.#last = Promise.allSettled([done])
-    return done
   }
 
   #write(changes: Change[]): Promise<void> {

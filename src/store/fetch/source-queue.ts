@@ -3,6 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import type { SourceHealth } from './source-health.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Maximum number of times a source that failed midway is retried once no other is left. */
 const RESUMES_MAX = 3
@@ -32,7 +33,7 @@ export class SourceQueue {
   readonly #resumes = new Map<string, number>()
   /** Names of the sources that `next` has returned, including those with no result yet. */
   readonly #named = new Set<string>()
-  #turn: Promise<unknown> = Promise.resolve()
+  readonly #turn = new SerialQueue()
 
   /**
    * Each of `stages` finds more sources once the earlier ones are exhausted. `lastly` finds a node to proxy through,
@@ -62,7 +63,7 @@ export class SourceQueue {
    * `isWanted` is false.
    */
   next(nowMs: () => number, isWanted: () => boolean = () => true): Promise<BlobSource | undefined> {
-    return this.#inTurn(async () => {
+    return this.#turn.run(async () => {
       const trusted = await this.#take(nowMs, isWanted)
       if (trusted !== undefined || !isWanted()) return trusted
       return takeFirst(this.#banned, (source) => this.#isNew(source))
@@ -74,7 +75,7 @@ export class SourceQueue {
     nowMs: () => number,
     isWanted: () => boolean = () => true,
   ): Promise<BlobSource | undefined> {
-    return this.#inTurn(() => this.#take(nowMs, isWanted))
+    return this.#turn.run(() => this.#take(nowMs, isWanted))
   }
 
   /** Returns another healthy source of the current stage, for a download that uses several at once. */
@@ -91,12 +92,6 @@ export class SourceQueue {
   /** Whether all stages have run, and only banned sources are left. */
   get isExhausted(): boolean {
     return this.#stages.length + this.#next.length + this.#again.length === 0
-  }
-
-  #inTurn(take: () => Promise<BlobSource | undefined>): Promise<BlobSource | undefined> {
-    const taken = this.#turn.then(take)
-    this.#turn = taken.catch(() => undefined) // Avoid an unhandled rejection; the caller gets the error through `taken`.
-    return taken
   }
 
   async #take(nowMs: () => number, isWanted: () => boolean): Promise<BlobSource | undefined> {

@@ -11,6 +11,7 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MAX, CHUNKS_MAX } from '../../wire/blobs/chunk-list.ts'
 import { DigestBytes } from '../../wire/core/digest.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** A crash loses at most the chunks of the last second or 16 MiB, whichever is more. */
 const STALE_MS_MAX = 1_000
@@ -44,7 +45,7 @@ export class ChunkMapWriter {
   readonly #current: () => WrittenChunkMap
   #staleBytes = 0
   #timer: Timer | undefined
-  #last: Promise<void> = Promise.resolve()
+  readonly #writes = new SerialQueue()
 
   constructor(
     deps: { readonly clock: Clock; readonly log: Logger },
@@ -74,8 +75,7 @@ export class ChunkMapWriter {
     this.#timer?.cancel()
     this.#timer = undefined
     this.#staleBytes = 0
-    this.#last = Promise.allSettled([this.#last]).then(() => this.#write())
-    return this.#last
+    return this.#writes.run(() => this.#write())
   }
 
   async #write(): Promise<void> {
@@ -88,6 +88,6 @@ export class ChunkMapWriter {
   async stop(): Promise<void> {
     this.#timer?.cancel()
     this.#timer = undefined
-    await Promise.allSettled([this.#last])
+    await this.#writes.settled()
   }
 }

@@ -18,6 +18,7 @@ import type { NeededBlobs } from './needed-blobs.ts'
 import { OptionalShare } from './optional-share.ts'
 import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
 import { planSpace, quotaOf, type SpaceLimit, type SpacePlan } from './space-plan.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Intervals between measurements of the disk: while idle, while space is short, and while builds write to it. */
 const CHECK_MS = { idle: 10_000, short: 5_000, building: 1_000 }
@@ -87,7 +88,7 @@ export class SpaceManager implements AsyncDisposable {
   #isStalled = false
   /** Resolves when a batch of blobs has been evicted. */
   #progress = Promise.withResolvers<void>()
-  #removing: Promise<unknown> = Promise.resolve()
+  readonly #removing = new SerialQueue()
   #buildCount = 0
   #hasAcceptedUpload = false
   #checkMs = CHECK_MS.idle
@@ -144,7 +145,9 @@ export class SpaceManager implements AsyncDisposable {
   async checkRoom(missingBytes: () => number): Promise<void> {
     const { meter, needs } = this.#deps
     if (meter.fits(missingBytes())) return
-    await this.#serialize(async () => (await needs.mark(this.#lifetime.signal))[Symbol.dispose]())
+    await this.#removing.run(async () =>
+      (await needs.mark(this.#lifetime.signal))[Symbol.dispose](),
+    )
     const sizeBytes = missingBytes()
     if (sizeBytes === 0 || sizeBytes <= this.#plan().writeBytesMax + meter.facts().reservedBytes)
       return
@@ -204,7 +207,7 @@ export class SpaceManager implements AsyncDisposable {
     if (meter.limits.isQuotaDeferred !== true) return
     if (!isAny(plan().evict) && !isAny(needs.totals)) return
     await this.#tell(this.preparation, undefined)
-    await this.#serialize(async () => {
+    await this.#removing.run(async () => {
       using marks = await needs.mark(signal)
       const { evict, optionalBytes } = plan()
       if (!isAny(evict)) return
@@ -235,17 +238,11 @@ export class SpaceManager implements AsyncDisposable {
   /** Runs a removal that was asked for, after any other one. */
   async remove<T>(removal: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const { meter, emptyTrash } = this.#deps
-    const removed = await this.#serialize(() => removal(this.#lifetime.signal))
+    const removed = await this.#removing.run(() => removal(this.#lifetime.signal))
     await emptyTrash()
     await meter.refresh()
     if (this.#plan().shortage === undefined) await this.#setShortage(undefined)
     return removed
-  }
-
-  #serialize<T>(work: () => Promise<T>): Promise<T> {
-    const working = this.#removing.then(work)
-    this.#removing = Promise.allSettled([working])
-    return working
   }
 
   #plan(buildBytes = 0): SpacePlan {
@@ -298,7 +295,7 @@ export class SpaceManager implements AsyncDisposable {
     await this.#tell(this.preparation, undefined)
     for (let round = 1, before = -Infinity; ; round++) {
       // Before the first eviction, a shortage may still be ended by dropping something other than all cached blobs.
-      const { shortage, mustGiveWay, writeBytesMax } = await this.#serialize(() =>
+      const { shortage, mustGiveWay, writeBytesMax } = await this.#removing.run(() =>
         this.#evict(demand, { isDeferrable: round === 1 }),
       )
       if (!mustGiveWay || writeBytesMax <= before || round === GIVE_WAY_ROUNDS_MAX)
@@ -384,6 +381,6 @@ export class SpaceManager implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort(new Error('the store is closing'))
     await this.#task[Symbol.asyncDispose]()
-    await Promise.allSettled([this.#pass, this.#removing])
+    await Promise.allSettled([this.#pass, this.#removing.settled()])
   }
 }

@@ -16,6 +16,7 @@ import { diskSpace } from '../../io/fs/disk-space.ts'
 import { formatDuration, formatSize } from '../../base/units.ts'
 import { BlobRefJson, type Digest } from '../../wire/core/digest.ts'
 import { AttemptId, JobId } from '../../wire/core/names.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Maximum number of finished attempts retained. Each takes about 500 bytes of memory. */
 const RECORDS_MAX = 100_000
@@ -89,7 +90,7 @@ export class AttemptRecords {
   #lines = 0
   /** Descriptor of the file that lists the finished attempts, opened at the first append. */
   #file: number | undefined
-  #writing: Promise<void> = Promise.resolve()
+  readonly #writing = new SerialQueue()
 
   private constructor(deps: AttemptRecordsDeps, options: AttemptRecordsOptions) {
     this.#deps = deps
@@ -177,7 +178,7 @@ export class AttemptRecords {
   /** Waits for pending writes and closes the file. */
   async flush(): Promise<void> {
     this.#write(() => this.#close())
-    await this.#writing
+    await this.#writing.settled()
   }
 
   async #read(): Promise<void> {
@@ -255,9 +256,11 @@ export class AttemptRecords {
 
   /** Queues a write. If it fails, the record stays in memory until the process exits. */
   #write(work: () => Promise<void> | void): void {
-    this.#writing = this.#writing.then(work).catch((error: unknown) => {
-      this.#deps.log.warn({ err: error }, 'record of an attempt could not be written')
-    })
+    this.#writing
+      .run(async () => work())
+      .catch((error: unknown) => {
+        this.#deps.log.warn({ err: error }, 'record of an attempt could not be written')
+      })
   }
 }
 

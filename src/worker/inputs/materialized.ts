@@ -26,6 +26,7 @@ import { WritableCopyPool } from './copy-pool.ts'
 import { FilePlacer, notInStoreError } from './file-placer.ts'
 import { TreeAssembly } from './tree-assembly.ts'
 import { TreeCache, type CachedTree } from './tree-cache.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** Limits of the tree cache: entries, directories (each has a record in memory), and bytes that hard links keep on disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -170,7 +171,7 @@ class Trees implements MaterializedTrees {
   readonly #shared = new Map<string, SharedTree>()
   readonly #sharedOf = new WeakMap<CachedTree, SharedTree>()
   #pathCount = 0
-  #removing: Promise<void> = Promise.resolve()
+  readonly #removing = new SerialQueue()
 
   constructor(deps: TreesDeps, options: TreesOptions) {
     this.hasWritable = options.writableBy !== undefined
@@ -350,7 +351,7 @@ class Trees implements MaterializedTrees {
   trim(unusedMs = 0): Promise<void> {
     this.#cache.evictIdle(unusedMs)
     this.#pool.trim(unusedMs)
-    return this.#removing
+    return this.#removing.settled()
   }
 
   distrust(): void {
@@ -372,14 +373,14 @@ class Trees implements MaterializedTrees {
 
   /** Queues a removal. Removals run one at a time, so that they never occupy all threads. */
   #remove(path: string): void {
-    this.#removing = this.#removing
-      .then(() => runJob(this.#workers, 'remove-tree', path))
+    this.#removing
+      .run(() => runJob(this.#workers, 'remove-tree', path))
       .catch((error: unknown) => this.#log.warn({ err: error, path }, 'old tree not removed'))
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.allSettled(this.#shared.values().map(({ assembled }) => assembled))
-    await this.#removing
+    await this.#removing.settled()
   }
 }
 

@@ -14,6 +14,7 @@ import { SESSION_MS_MAX } from '../../../wire/api/logins.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Caller, CallerAuthenticator } from '../../trust/caller-authenticator.ts'
 import type { SharedLogins } from './shared-logins.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 
 const CODE_MS = 5 * 60_000
 /** Maximum numbers of valid login codes and sessions; the oldest is evicted. */
@@ -66,7 +67,7 @@ export class BrowserSessions {
   /** Pending logins by the hash of their code. */
   readonly #codes = new BoundedMap<Digest, Held>(CODES_MAX)
   readonly #sessions = new BoundedMap<Digest, Held>(SESSIONS_MAX)
-  #writing: Promise<void> = Promise.resolve()
+  readonly #writing = new SerialQueue()
 
   /** Loads the sessions stored before a restart. */
   static async open(deps: BrowserSessionsDeps, directory: string): Promise<BrowserSessions> {
@@ -166,7 +167,7 @@ export class BrowserSessions {
 
   /** Resolves when all session changes so far are on disk. */
   async written(): Promise<void> {
-    await this.#writing
+    await this.#writing.settled()
     await this.#deps.shared?.written()
   }
 
@@ -205,7 +206,7 @@ export class BrowserSessions {
 
   /** Queues a write of the sessions. A failure only means that browsers must log in again after a restart. */
   #write(): void {
-    this.#writing = this.#writing.then(async () => {
+    void this.#writing.run(async () => {
       const sessions = [...this.#sessions].map(([cookie, { caller, untilWallMs }]) => ({
         ...{ cookie, untilWallMs, user: caller.principal?.user },
         proof: caller.proof && Buffer.from(caller.proof).toString('base64'),

@@ -18,6 +18,7 @@ import {
   type EndpointCall,
 } from '../../../wire/caches/endpoint-messages.ts'
 import type { EndpointLinks } from '../../caches/endpoint-links.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 
 /** Maximum number of logins; those that expire first are dropped. */
 const LOGINS_MAX = 10_000
@@ -52,7 +53,7 @@ export class SharedLogins {
   #isComplete = false
   #caughtUp: Promise<unknown> | undefined
   #isWriteDue = false
-  #writing: Promise<void> = Promise.resolve()
+  readonly #writing = new SerialQueue()
 
   static open(
     deps: Deps,
@@ -122,14 +123,14 @@ export class SharedLogins {
   }
 
   written(): Promise<void> {
-    return this.#writing
+    return this.#writing.settled()
   }
 
   async #change(login: Login): Promise<void> {
     if (!this.#merge([login])) return
     this.#write()
     await this.#deps.endpointLinks.callAll({ kind: 'logins', logins: [login], isComplete: false })
-    await this.#writing
+    await this.#writing.settled()
   }
 
   /** Merges logins and logouts. Returns whether anything changed. */
@@ -165,7 +166,7 @@ export class SharedLogins {
   #write(): void {
     if (this.#isWriteDue) return
     this.#isWriteDue = true
-    this.#writing = this.#writing.then(async () => {
+    void this.#writing.run(async () => {
       this.#isWriteDue = false
       const text = JSON.stringify({ v: 1, logins: [...this.#logins.values()] })
       await writePrivate(this.#directory, FILE, `${text}\n`).catch((error: unknown) =>

@@ -18,6 +18,7 @@ import {
   type CallStatus,
 } from '../../../wire/work/work-messages.ts'
 import type { BlobHolder } from '../../../wire/blobs/blob-holder.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 
 /** Interval at which each node's set of blobs to keep is recomputed. A node also asks before it evicts. */
 const REFRESH_MS = 20_000
@@ -62,7 +63,7 @@ export class RetainerSets {
   /** The last message to each node, since a delta must wait for the one before it. */
   readonly #sending = new Map<string, Promise<unknown>>()
   #latest: ReadonlyMap<string, ReadonlyMap<Digest, Kept>> = new Map()
-  #computing: Promise<unknown> = Promise.resolve()
+  readonly #computing = new SerialQueue()
   #nextComputation: Promise<void> | undefined
   #refreshedAtMs = Number.NEGATIVE_INFINITY
 
@@ -92,11 +93,10 @@ export class RetainerSets {
 
   /** Callers that arrive during a computation share the next one. */
   #compute(): Promise<void> {
-    this.#nextComputation ??= this.#computing.then(async () => {
+    this.#nextComputation ??= this.#computing.run(async () => {
       this.#nextComputation = undefined
       this.#latest = await this.#wanted()
     })
-    this.#computing = Promise.allSettled([this.#nextComputation])
     return this.#nextComputation
   }
 

@@ -21,6 +21,7 @@ import { Autoscaler, type AutoscalerDeps } from './autoscale.ts'
 import type { ImageApi } from './image-api.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { SubtreeQueries } from '../children/subtree-queries.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 
 /** Time for a powered-on machine's node to connect before the machine is marked broken. */
 const WAKE_MS = 10 * 60_000
@@ -56,7 +57,7 @@ export class MachineController {
   readonly #deps: MachineControllerDeps
   readonly #autoscale: Autoscaler
   /** Promise chain that serializes changes to drains. */
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #work = new SerialQueue()
   #isGathering = false
   /** The nodes that were last reported to the scheduler as power-managed. */
   #managed: readonly string[] = []
@@ -160,9 +161,7 @@ export class MachineController {
   }
 
   alone<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#last.then(work, work)
-    this.#last = done
-    return done
+    return this.#work.run(work)
   }
 
   #tell(commands: readonly StoredPowerCommand[]): void {

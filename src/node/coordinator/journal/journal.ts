@@ -30,6 +30,7 @@ import {
 } from './compacted-journal-writer.ts'
 import { HighWaterMarkFile } from './mark.ts'
 import { JournalLossDetector, type JournalLoss } from './journal-loss-detector.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 
 const READ_AT_ONCE = 1000
 /** Read size during compaction: a few milliseconds of work. */
@@ -98,7 +99,7 @@ class LevelJournal implements Journal {
   readonly #failures: string[] = []
   problems: () => string[] = () => []
   /** Tail of the promise chain that serializes journal writes. */
-  #turn: Promise<void> = Promise.resolve()
+  readonly #turn = new SerialQueue()
   readonly #lifetime = new AbortController()
   #compaction: Promise<void> | undefined
   /** Whether an unfinished compaction may have left a partial new copy of the journal. */
@@ -261,21 +262,14 @@ class LevelJournal implements Journal {
   async append(facts: readonly JournalRecord[]): Promise<void> {
     if (facts.length === 0) return
     const values = encodeIntoSharedBuffer(JournalRecord, facts)
-    await this.#inTurn(() => this.#append(values))
+    await this.#turn.run(() => this.#append(values))
   }
 
   /** Returns a snapshot of the encoded records, unaffected by concurrent appends and compactions. */
   async snapshot(): Promise<AsyncIterable<Uint8Array>> {
     const { promise, resolve } = Promise.withResolvers<AsyncIterable<Uint8Array>>()
-    await this.#inTurn(async () => resolve(this.#files.db.values(this.#range)))
+    await this.#turn.run(async () => resolve(this.#files.db.values(this.#range)))
     return promise
-  }
-
-  /** Serializes appends and compaction writes. */
-  #inTurn(write: () => Promise<void>): Promise<void> {
-    const turn = this.#turn.then(write)
-    this.#turn = turn.catch(() => undefined)
-    return turn
   }
 
   async #append(values: readonly Uint8Array[]): Promise<void> {
@@ -327,7 +321,7 @@ class LevelJournal implements Journal {
     const add = async (value: Uint8Array): Promise<void> => {
       signal.throwIfAborted()
       next.add(value)
-      if (next.isFull) await this.#inTurn(() => this.#reopener.write(() => next.write()))
+      if (next.isFull) await this.#turn.run(() => this.#reopener.write(() => next.write()))
     }
     if (this.#isHalfCompacted)
       await db.clear({ gte: journalRecordKey(next.number, 0), lt: RECORDS_END_KEY })
@@ -349,7 +343,7 @@ class LevelJournal implements Journal {
       for await (const value of valuesOf(copied + 1, last)) await add(value)
       copied = last
     }
-    await this.#inTurn(async () => {
+    await this.#turn.run(async () => {
       signal.throwIfAborted()
       for await (const value of valuesOf(copied + 1, this.#lossDetector.last)) next.add(value)
       await this.#reopener.write(() => next.end())
