@@ -1,27 +1,23 @@
 /** Limits how many request bodies of one caller are buffered in memory at a time. Further ones wait unread. */
 import type { IncomingMessage } from 'node:http'
+import { WeightedSemaphore } from '../../store/weighted-semaphore.ts'
 
 /** Maximum number of buffered bodies per caller, equal to the client's concurrency. */
 const BODIES_MAX = 8
 
 export class RequestBodyLimiter {
-  /** Completion promises of each caller's in-flight bodies. */
-  readonly #underWay = new Map<string, Set<Promise<void>>>()
+  readonly #bodies = new WeightedSemaphore({ bytesMax: BODIES_MAX })
 
   /** Resolves when the request's body may be read, or its sender has disconnected. */
   async admit(asker: string, request: IncomingMessage): Promise<void> {
-    if (!isGathered(request)) return
-    const bodies = this.#underWay.get(asker) ?? new Set()
-    this.#underWay.set(asker, bodies)
-    const end = new Promise<void>((resolve) => {
-      request.once('close', () => {
-        bodies.delete(end)
-        if (bodies.size === 0) this.#underWay.delete(asker)
-        resolve()
-      })
-    })
-    while (bodies.size >= BODIES_MAX && !request.closed) await Promise.race([...bodies, end])
-    if (!request.closed) bodies.add(end)
+    if (!isGathered(request) || request.closed) return
+    if (!this.#bodies.tryAcquire(1, asker)) {
+      const gone = new AbortController()
+      request.once('close', () => gone.abort())
+      if (await this.#bodies.acquire(1, gone.signal, asker).catch(() => true)) return
+    }
+    if (request.closed) this.#bodies.release(1, asker)
+    else request.once('close', () => this.#bodies.release(1, asker))
   }
 }
 

@@ -19,7 +19,8 @@ import { Hasher, type BlobRef } from '../../../wire/core/digest.ts'
 import type { PathRefusal } from '../../../wire/jobs/nix-object-messages.ts'
 import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
-import { MemberTurns } from './member-turns.ts'
+import { WeightedSemaphore } from '../../../store/weighted-semaphore.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 
 /** At about 400 bytes each. */
 const MEASURED_MAX = 100_000
@@ -50,7 +51,7 @@ export class ObjectMeter {
   readonly #deps: Deps
   readonly #measured = new BoundedMap<string, Measurement>(MEASURED_MAX)
   readonly #running = new Map<string, Promise<Measurement | PathRefusal>>()
-  readonly #turns = new MemberTurns(OBJECTS_AT_ONCE)
+  readonly #turns = new WeightedSemaphore({ bytesMax: OBJECTS_AT_ONCE })
 
   constructor(deps: Deps) {
     this.#deps = deps
@@ -77,7 +78,11 @@ export class ObjectMeter {
         throw new RangeError(
           `it has ${formatSize(object.nar.sizeBytes)}, and the limit is ${formatSize(HASHED_BYTES_MAX)}`,
         )
-      const measurement = await this.#turns.run(by, () => this.#measure(order), signal)
+      const measurement = await this.#turns.run(
+        memberOfUser(by.user),
+        () => this.#measure(order),
+        signal,
+      )
       this.#measured.setNewest(keyOf(object), measurement)
       return measurement
     } catch (error) {

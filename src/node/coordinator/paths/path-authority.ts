@@ -33,10 +33,11 @@ import type { BlobTransfers } from '../../blobs/blobs.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { PathDecisionTable, type DecisionLookup } from './decision-table.ts'
-import { MemberTurns } from './member-turns.ts'
+import { WeightedSemaphore } from '../../../store/weighted-semaphore.ts'
 import { ObjectMeter } from './object-meter.ts'
 import { OfferEvidence, type OfferSources } from './offer-evidence.ts'
 import { PathRestorer, RESTORES_AT_ONCE } from './path-restorer.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 
 /** Maximum number of closures that are remembered to have only the mesh's contents. */
 const AGREED_MAX = 100_000
@@ -85,7 +86,7 @@ export class NixPathAuthority {
   /** The `files` of the decisions of 0.6, by their `content`. */
   readonly #oldFiles = new BoundedMap<Digest, Digest>(OLD_CONTENTS_MAX)
   /** At most one question waits for each step. */
-  readonly #turns = new MemberTurns(QUESTIONS_AT_ONCE)
+  readonly #turns = new WeightedSemaphore({ bytesMax: QUESTIONS_AT_ONCE })
   /** The number of paths whose content was dropped or replaced. */
   #changeCount = 0
 
@@ -115,7 +116,7 @@ export class NixPathAuthority {
   ask(question: PathQuestion): void {
     const { driver, log, signal } = this.#deps
     void this.#turns
-      .run(question.by, () => this.#answer(question), signal)
+      .run(memberOfUser(question.by.user), () => this.#answer(question), signal)
       .catch((error: unknown) => {
         if (!signal.aborted) log.warn({ err: error }, 'store paths were not compared')
         return unchecked(question, messageOf(error))
