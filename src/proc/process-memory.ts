@@ -2,6 +2,7 @@
 import { readFile } from 'node:fs/promises'
 import { ignoreExitedProcess } from './process-stat.ts'
 import { descendantsOf } from './process-tree.ts'
+import { bytesIn } from './proc-fields.ts'
 
 /** Returns the proportional set size of a process tree. Mapped files, which the kernel can drop, are excluded on Linux 5.3 and later. */
 export async function processTreeMemory(pid: number): Promise<number> {
@@ -12,8 +13,6 @@ export async function processTreeMemory(pid: number): Promise<number> {
 
 async function memoryOf(pid: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/smaps_rollup`, 'utf8').catch(ignoreExitedProcess)
-  const kib = (name: string): number =>
-    Number(new RegExp(`^${name}: +(\\d+) kB$`, 'm').exec(text ?? '')?.[1] ?? Number.NaN)
-  const held = kib('Pss_Anon') + kib('Pss_Shmem')
-  return 1024 * ((Number.isNaN(held) ? kib('Pss') : held) || 0)
+  const held = bytesIn(text, 'Pss_Anon') + bytesIn(text, 'Pss_Shmem')
+  return (Number.isNaN(held) ? bytesIn(text, 'Pss') : held) || 0
 }

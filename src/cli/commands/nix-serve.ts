@@ -1,5 +1,4 @@
 /** `mesh nix-serve`: the fallback for machines where warm/mesh-serve.c was not compiled. */
-import { readFileSync } from 'node:fs'
 import { request, type IncomingMessage } from 'node:http'
 import { pipeline } from 'node:stream/promises'
 import { EXIT, MeshError } from '../../base/errors.ts'
@@ -9,6 +8,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { findSocket } from '../../client/remote/find-socket.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { fieldIn, statusOf } from '../../proc/proc-fields.ts'
 
 /** Options that the node applies, as in warm/mesh-serve.c. */
 const PASSED_OPTIONS = ['netrc', 'impure-env', 'hashed-mirror', 'decline-offline']
@@ -63,13 +63,7 @@ function endWithNix(context: Context, nix = parentOf(process.ppid)): void {
 }
 
 /** Returns a process's parent pid, or undefined if /proc is unavailable. */
-function parentOf(pid: number): string | undefined {
-  try {
-    return /^PPid:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'latin1'))?.[1]
-  } catch {
-    return undefined
-  }
-}
+const parentOf = (pid: number): string | undefined => fieldIn(statusOf(pid), 'PPid')
 
 /** Demultiplexes the response's frames to stdout and stderr. */
 async function passOn({ stdout, stderr }: Context, answer: IncomingMessage): Promise<void> {

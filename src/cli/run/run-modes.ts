@@ -1,7 +1,8 @@
 /** Carries the modes of files, which trees lack, to the command of `mesh run` and back. */
-import { lstatSync, readdirSync, readFileSync, statSync, type Stats } from 'node:fs'
+import { lstatSync, readdirSync, statSync, type Stats } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { shellQuote } from '../../base/quote.ts'
+import { fieldIn, statusOf } from '../../proc/proc-fields.ts'
 
 /** Permission bits by path, relative to the working directory. */
 export type Modes = ReadonlyMap<string, number>
@@ -13,8 +14,7 @@ export type InputStats = ReadonlyMap<string, Stats>
 const CALL_CHARS_MAX = 30_000
 
 /** Returns this process's umask in octal. `process.umask()` would change it for a moment. */
-export const readUmask = (): string =>
-  /^Umask:\s*(\d+)$/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1] ?? '022'
+export const readUmask = (): string => fieldIn(statusOf('self'), 'Umask') ?? '022'
 
 export function readInputStats(
   cwd: string,

@@ -5,7 +5,7 @@
  * The arguments are the socket path, and `cc` if a compile or a build is waiting. The process exits after a working day
  * without a command, or when its socket or its program is gone.
  */
-import { existsSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { existsSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
 import { setFlagsFromString } from 'node:v8'
@@ -26,6 +26,7 @@ import {
   ResidentCommandRunner,
 } from './resident-command-runner.ts'
 import { watchFile, watchSources } from './watch-sources.ts'
+import { bytesIn, statusOf } from '../../proc/proc-fields.ts'
 
 /** Idle timeout in a CI job, and under a preloaded library such as fakeroot, whose session it must not outlast. */
 const SESSION_IDLE_MS = 15_000
@@ -79,8 +80,7 @@ function pause(): void {
   })
 }
 
-const ownBytes = (): number =>
-  1024 * Number(/^RssAnon:\s*(\d+)/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1])
+const ownBytes = (): number => bytesIn(statusOf('self'), 'RssAnon')
 
 /** The new process has its code loaded, and finds the digests of files in the local cache. */
 function restart(): void {

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { cpuQuotas, type CpuQuota } from '../../io/fs/cgroup-limits.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { allowedCpusIn } from '../../proc/allowed-cpus.ts'
+import { allowedCpusIn } from '../../proc/proc-fields.ts'
 import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 
 /** A sample covers at least two usual periods of a quota. An older one says nothing about the present. */

@@ -2,9 +2,8 @@
  * Finds the files that their owner keeps from others: by their mode, or by having git ignore them outside a build
  * directory. Such a file must not be uploaded on a guess.
  */
-import { readFileSync } from 'node:fs'
 import type { Context } from '../../client/invocation/context.ts'
-import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { fieldIn, statusOf } from '../../proc/proc-fields.ts'
 import type { FileIndex, FileNode } from './file-index.ts'
 import { Repository } from './repository.ts'
 
@@ -147,10 +146,4 @@ function append<K>(lists: Map<K, FileNode[]>, key: K, node: FileNode): void {
 }
 
 /** `process.umask()` sets the mask for a moment. A resident process has that of its callers. */
-const readUmask = (): number =>
-  Number.parseInt(
-    /^Umask:\s*(\d+)/m.exec(
-      ifAccessible(() => readFileSync('/proc/self/status', 'latin1')) ?? '',
-    )?.[1] ?? '0',
-    8,
-  )
+const readUmask = (): number => Number.parseInt(fieldIn(statusOf('self'), 'Umask') ?? '0', 8)

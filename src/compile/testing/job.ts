@@ -12,6 +12,7 @@ import { JOB_DIRECTORY, type View } from './inputs/layer.ts'
 import { isOfMesh } from './inputs/user-variables.ts'
 import { LIST_ENV } from './list.ts'
 import { LocalTest } from './local-test.ts'
+import { fieldIn } from '../../proc/proc-fields.ts'
 
 export const OBSERVER_IN_IMAGE = `${JOB_DIRECTORY}/mesh-test`
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
@@ -92,20 +93,14 @@ export function jobOf(context: Context, test: TestJob): CompileJob {
 function conditionsOf({ pid, stdout, stderr }: Context, { limitMs }: TestJob): string[] {
   if (stdout.isTty || stderr.isTty) throw new LocalTest(because('terminal'))
   const text = readFileSync(`/proc/${pid}/status`, 'latin1')
-  const fieldOf = (name: string): string =>
-    new RegExp(`^${name}[ \t]*(.*)`, 'm').exec(text)?.[1]?.trim() ?? ''
+  const fieldOf = (name: string): string => fieldIn(text, name) ?? ''
   const numberOf = (name: string): string => /^\d+/.exec(fieldOf(name))?.[0] ?? '-1'
   const [input, out, err] = [0, 1, 2].map((fd) => readlinkSync(`/proc/${pid}/fd/${fd}`))
   const numbers = [
-    ...[
-      Math.ceil(limitMs),
-      numberOf('Uid:'),
-      numberOf('Gid:'),
-      Number.parseInt(fieldOf('Umask:'), 8),
-    ],
+    ...[Math.ceil(limitMs), numberOf('Uid'), numberOf('Gid'), Number.parseInt(fieldOf('Umask'), 8)],
     ...[Number(out === err), Number(input !== '/dev/null')],
   ]
-  return [numbers.join(' '), fieldOf('Groups:')]
+  return [numbers.join(' '), fieldOf('Groups')]
 }
 
 /** Returns the file that process.c reads. */
@@ -113,7 +108,7 @@ function inheritedBy({ pid }: Context): LayerEntry {
   const read = (name: string): string => readFileSync(`/proc/${pid}/${name}`, 'latin1')
   const { session, group } = statOf(pid) ?? {}
   const rank = Number(group === pid) + Number(session === pid)
-  const ignored = BigInt(`0x${/^SigIgn:\s*(\w+)/m.exec(read('status'))?.[1] ?? 0}`) & ~SIGPIPE_BIT
+  const ignored = BigInt(`0x${fieldIn(read('status'), 'SigIgn') ?? 0}`) & ~SIGPIPE_BIT
   const limits = read('limits').match(/\b(?:\d+|unlimited)\b/g) ?? []
   const words = [rank, ignored.toString(16), ...limits.map((one) => one.replace('unlimited', '-1'))]
   return generatedFile(`${JOB_DIRECTORY}/process`, words.join(' '))

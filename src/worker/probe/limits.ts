@@ -1,10 +1,10 @@
 /** The CPUs and memory available to this process: the machine's, or less if its cgroups have limits. */
-import { readFileSync } from 'node:fs'
 import { availableParallelism, totalmem } from 'node:os'
 import { join } from 'node:path'
-import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 import { probedProperty, type MachineProperty } from './machine-property.ts'
 import { cpuQuotas, groupDirectories, readLimit } from '../../io/fs/cgroup-limits.ts'
+import { bytesIn } from '../../proc/proc-fields.ts'
 
 /** Returns the CPU count allowed by the affinity mask and all cgroup quotas, rounded up. Tests override `root`. */
 export function probeCpuCount(root = '/'): MachineProperty<number> {
@@ -30,12 +30,8 @@ export function probeMemoryBytes(root = '/'): MachineProperty<number> {
 }
 
 export function probeSwapBytes(root = '/'): MachineProperty<number> {
-  const text = ifAccessible(() => readFileSync(join(root, 'proc/meminfo'), 'utf8'))
-  const kib = /^SwapTotal: +(\d+) kB$/m.exec(text ?? '')?.[1]
-  return probedProperty(
-    1024 * Number(kib ?? 0),
-    kib === undefined ? 'not in /proc/meminfo' : '/proc/meminfo',
-  )
+  const bytes = bytesIn(readOrEmptySync(root, 'proc/meminfo'), 'SwapTotal')
+  return probedProperty(bytes || 0, Number.isNaN(bytes) ? 'not in /proc/meminfo' : '/proc/meminfo')
 }
 
 /** Returns the file's path as seen from inside `root`. */

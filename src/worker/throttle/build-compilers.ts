@@ -3,6 +3,7 @@ import { readShortFile } from '../../proc/process-stat.ts'
 import type { PlannedCompiler } from './compiler-plan.ts'
 import type { BuildProcess, ProcessTree } from './process-table.ts'
 import { hasTimeout, waitsWithTimeout } from './timed-waits.ts'
+import { fieldIn } from '../../proc/proc-fields.ts'
 
 /** How long it is believed that a process has a timeout on its children, and that it has none. */
 const TIMED_MS = 1_000
@@ -86,8 +87,7 @@ export class BuildCompilers {
     if (!process.isPaused || nowMs < (this.#signalsDueAtMs.get(process) ?? 0)) return false
     this.#signalsDueAtMs.set(process, nowMs + SIGNALS_MS)
     const status = readShortFile(`/proc/${process.stat.pid}/status`) ?? ''
-    const maskOf = (name: string): bigint =>
-      BigInt(`0x${new RegExp(`^${name}:\\s(\\w+)$`, 'm').exec(status)?.[1] ?? 0}`)
+    const maskOf = (name: string): bigint => BigInt(`0x${fieldIn(status, name) ?? 0}`)
     return ((maskOf('ShdPnd') | maskOf('SigPnd')) & ~maskOf('SigBlk')) !== 0n
   }
 

@@ -2,7 +2,9 @@
  * Pauses the surplus compilers and linkers of all builds of one executor (ADR 73). It scans the builds' processes,
  * asks `planCompilers` which ones run, and has the spawner pause and resume them.
  */
+import { freemem } from 'node:os'
 import { threadCpuMs, type Clock, type Timer } from '../../base/clock.ts'
+import { fieldIn } from '../../proc/proc-fields.ts'
 import { readShortFile } from '../../proc/process-stat.ts'
 import type { PauseListener, Spawner } from '../spawner/spawner.ts'
 import type { BuildCompiler } from './build-compilers.ts'
@@ -128,7 +130,7 @@ export class CompilerThrottle {
     const usedBytes = scanned.reduce((sum, build) => sum + build.memoryBytes, 0)
     const freeBytes = Math.min(
       Math.min(memoryBytes, this.#memoryBytesMax) * MEMORY_FILL - usedBytes,
-      hasSeveral ? readAvailableBytes() - RESERVE_BYTES : Infinity,
+      hasSeveral ? freemem() - RESERVE_BYTES : Infinity,
     )
     let takenCpus = 0
     for (const target of this.#unscanned) takenCpus += target.share().allotted
@@ -176,15 +178,10 @@ export class CompilerThrottle {
     for (const build of this.#builds)
       if (build.tree === process.tree) build.compilers.exempt(process)
     if (this.#hasSeenPause) return
-    const status = readShortFile(`/proc/${pid}/status`) ?? ''
-    if (/^State:\s+R/m.test(status) && /^TracerPid:\s+0$/m.test(status))
+    const status = readShortFile(`/proc/${pid}/status`)
+    if (fieldIn(status, 'State')?.[0] === 'R' && fieldIn(status, 'TracerPid') === '0')
       this.#giveUp(
         `ptrace was refused for ${process.stat.name}; see kernel.yama.ptrace_scope, or a container's capability SYS_PTRACE`,
       )
   }
-}
-
-function readAvailableBytes(): number {
-  const kib = /^MemAvailable: +(\d+) kB$/m.exec(readShortFile('/proc/meminfo') ?? '')?.[1]
-  return kib === undefined ? Infinity : 1024 * Number(kib)
 }

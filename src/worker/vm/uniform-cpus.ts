@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { allowedCpusIn } from '../../proc/allowed-cpus.ts'
+import { allowedCpusIn } from '../../proc/proc-fields.ts'
 
 /** Returns the allowed CPUs of the type with the highest total capacity; none if there is only one type. */
 export function selectSameTypeCpus(root = '/'): number[] {

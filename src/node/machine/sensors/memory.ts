@@ -1,5 +1,6 @@
 /** Measures the memory available to builds, and memory pressure. */
 import type { MachineFiles } from './machine-files.ts'
+import { bytesIn } from '../../../proc/proc-fields.ts'
 
 /** Memory reserved for other processes (FASTBuild's floor), capped at `LEFT_SHARE` of the total. */
 const LEFT_BYTES = 1024 ** 3
@@ -11,11 +12,9 @@ export function memoryForBuilds(
   ownBytes: number,
   missing: string[],
 ): number | undefined {
-  const text = files.read('proc/meminfo') ?? ''
-  const kib = (name: string): number =>
-    Number(new RegExp(`^${name}: +(\\d+) kB$`, 'm').exec(text)?.[1])
-  const available = kib('MemAvailable') * 1024
-  const total = kib('MemTotal') * 1024
+  const text = files.read('proc/meminfo')
+  const available = bytesIn(text, 'MemAvailable')
+  const total = bytesIn(text, 'MemTotal')
   if (Number.isNaN(available) || Number.isNaN(total)) {
     missing.push('free memory: /proc/meminfo cannot be read')
     return undefined
