@@ -25,6 +25,8 @@ export interface CProgram {
   readonly name: string
   /** Source files relative to `src/worker`. The first includes the others. */
   readonly sources: readonly [string, ...string[]]
+  /** Units that are compiled alone and linked with it, relative to `src/worker`. Each has a `.c` and a `.h` file. */
+  readonly parts?: readonly string[]
   /** Whether the program must run without a C library installed. */
   readonly mustBeStatic?: boolean
   /** A library for LD_PRELOAD, which loads with any version of the C library. */
@@ -43,10 +45,15 @@ export async function findProgram(
 }
 
 /** Returns a directory name that hashes the sources and flags, so that any change causes a recompile. */
-function folderOf({ sources }: CProgram, arch: string): string {
-  const texts = sources.map((path) => readFileSync(join(SOURCES, path)))
+function folderOf({ sources, parts = [] }: CProgram, arch: string): string {
+  const paths = [...sources, ...parts.flatMap((part) => [`${part}.c`, `${part}.h`])]
+  const texts = paths.map((path) => readFileSync(join(SOURCES, path)))
   return `${sha256(Buffer.concat([...texts, Buffer.from(hardeningFlags(arch).join())]))}-${arch}`
 }
+
+/** Returns the paths of the files that the compiler is given. */
+export const unitsOf = ({ sources, parts = [] }: CProgram): string[] =>
+  [sources[0], ...parts.map((part) => `${part}.c`)].map((path) => join(SOURCES, path))
 
 const compilersFor = (arch: string): readonly string[] =>
   arch === process.arch ? OWN_COMPILERS : [CROSS_COMPILERS[arch] ?? arch]
@@ -70,9 +77,9 @@ export async function compileProgram(
   program: CProgram,
   directory: string,
   arch: string = process.arch,
-  { isStrict = false } = {},
+  { isStrict = false, moreFlags = [] }: { isStrict?: boolean; moreFlags?: readonly string[] } = {},
 ): Promise<string> {
-  const { name, sources, mustBeStatic = false } = program
+  const { name, mustBeStatic = false } = program
   const compiler = findCompiler(arch)
   if (compiler === undefined)
     throw new MeshError(
@@ -87,7 +94,7 @@ export async function compileProgram(
     const compile = (flags: readonly string[]): Promise<unknown> =>
       promisify(execFile)(
         compiler,
-        [...flags, ...(mustBeStatic ? ['-s'] : []), '-o', name, join(SOURCES, sources[0])],
+        [...flags, ...moreFlags, ...(mustBeStatic ? ['-s'] : []), '-o', name, ...unitsOf(program)],
         {
           cwd: temporary,
           env: { PATH: SEARCH_PATH, LC_ALL: 'C' },

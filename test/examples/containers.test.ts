@@ -105,7 +105,7 @@ test('containers: the Kubernetes worker leaves memory for the daemon and sets no
 })
 
 test("containers: workers get the privileges that the sandbox's error messages name", () => {
-  const source = ['mesh-sandbox.c', 'build-start.c']
+  const source = ['isolate.c', 'build-start.c']
     .map((name) => readFileSync(join(ROOT, 'src/worker/sandbox', name), 'utf8'))
     .join('')
   const needs = [...source.matchAll(/\(a container needs (?:the capability )?([\w=]+)\)/g)].map(

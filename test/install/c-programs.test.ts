@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { compileSmallParts, SMALL_PARTS } from '../../scripts/compile-small.ts'
 import { hardeningFlags, STRICT_FLAGS } from '../../src/install/c-flags.ts'
-import { compileProgram } from '../../src/install/c-program.ts'
+import { compileProgram, unitsOf } from '../../src/install/c-program.ts'
 import { SANDBOX_HELPER } from '../../src/worker/sandbox/helper-program.ts'
 import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../../src/worker/vm/vm-programs.ts'
 import { OBSERVER } from '../../src/compile/testing/list.ts'
@@ -16,9 +16,7 @@ import { lacks } from '../support/needs.ts'
 // The tests of packages compile everything with gcc, for both architectures.
 test('C: all sources compile without clang warnings @tools', { skip: lacks('clang') }, () => {
   const sources = [
-    ...[SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, OBSERVER, ...TRACERS].map(
-      (program) => `worker/${program.sources[0]}`,
-    ),
+    ...[SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, OBSERVER, ...TRACERS].flatMap(unitsOf),
     ...SMALL_PARTS.map(({ name }) => `${name}.c`),
   ]
   const flags = [...hardeningFlags(process.arch), ...STRICT_FLAGS, '-Qunused-arguments']

@@ -5,7 +5,7 @@
  * earlier tests are preferred. So a specific row comes before that of its folder.
  */
 export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
-  'src/worker/sandbox/{log-terminal.c,nix-bin-sh.ts}': ['e2e/nix/daemons'],
+  'src/worker/sandbox/{log-terminal.*,nix-bin-sh.ts}': ['e2e/nix/daemons'],
   'src/{worker/attempt/download-secrets,cli/nix-graph/download-mirrors}.ts': ['e2e/nix/private'],
   'src/worker/attempt/nix-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
   'src/worker/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
@@ -31,11 +31,11 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/**/{optional-share,keeper-blob-fetcher,copy-routes,blob-transfer,fetcher}.ts': [
     'e2e/optional-writes',
   ],
-  'src/worker/{throttle/*,sandbox/pauses.c}': ['worker/throttle/*', 'e2e/whole-worker'],
+  'src/worker/{throttle/*,sandbox/pauses.*}': ['worker/{spawner,throttle}/*', 'e2e/whole-worker'],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [
-    'worker/{cgroups,executor,running,sandbox}/*',
+    'worker/{cgroups,executor,running,sandbox,spawner}/*',
     'worker/inputs/image',
     'e2e/older-machines',
     'e2e/bombs',

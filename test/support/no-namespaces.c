@@ -1,9 +1,10 @@
 /*
- * no-namespaces docker|ubuntu COMMAND...: runs a command as on a machine that allows no sandbox.
+ * no-namespaces docker|ubuntu|linux-5.4 COMMAND...: runs a command as on a machine that allows no sandbox.
  *
  * docker: of the calls that Docker's default seccomp profile refuses, those that a build tool might make fail here too,
  * and root has only Docker's default capabilities (https://docs.docker.com/engine/security/seccomp/).
  * ubuntu: namespaces can be created, but nothing can be mounted in them, as for an ordinary user of Ubuntu 24.04.
+ * linux-5.4: the later calls that the sandbox uses do not exist.
  */
 #define _GNU_SOURCE
 #include <err.h>
@@ -64,6 +65,8 @@ static struct sock_filter docker[] = {
 
 static struct sock_filter ubuntu[] = {LOAD(nr), REFUSE_MOUNTS(EACCES), REFUSE(sethostname, EPERM), ALLOW};
 
+static struct sock_filter old[] = {LOAD(nr), REFUSE(close_range, ENOSYS), REFUSE(mount_setattr, ENOSYS), ALLOW};
+
 static void drop_capabilities(void)
 {
 	for (int bit = 0; bit <= CAP_LAST_CAP; bit++)
@@ -73,9 +76,11 @@ static void drop_capabilities(void)
 
 int main(int count, char **arguments)
 {
-	if (count < 3 || (strcmp(arguments[1], "docker") && strcmp(arguments[1], "ubuntu")))
-		errx(125, "usage: no-namespaces docker|ubuntu COMMAND...");
+	if (count < 3 ||
+		(strcmp(arguments[1], "docker") && strcmp(arguments[1], "ubuntu") && strcmp(arguments[1], "linux-5.4")))
+		errx(125, "usage: no-namespaces docker|ubuntu|linux-5.4 COMMAND...");
 	struct sock_fprog filter = {COUNT(ubuntu), ubuntu};
+	if (!strcmp(arguments[1], "linux-5.4")) filter = (struct sock_fprog){COUNT(old), old};
 	if (!strcmp(arguments[1], "docker")) {
 		filter = (struct sock_fprog){COUNT(docker), docker};
 		if (geteuid() == 0) drop_capabilities();

@@ -21,11 +21,15 @@ const SOURCES = [
   'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
   HOST,
+  'test/support/programs.ts',
   'test/support/{advancing-clock,cpu-time}.ts',
   'test/cli/silent-output.ts',
   'package.json',
   'package-lock.json',
 ]
+/** The directory of a second sandbox helper, which dies at undefined behavior. A trap needs no library. */
+const SANITIZED = 'sanitized'
+const UBSAN_FLAGS = ['-fsanitize=undefined', '-fsanitize-undefined-trap-on-error']
 const UNUSED_MS_MAX = 60 * 60_000
 
 // Each of some hundred workers would scan /usr for a second, and a package that is installed meanwhile would turn their
@@ -86,6 +90,10 @@ async function bundleInto(directory: string): Promise<void> {
       await compileProgram(program, join(directory, 'dist/worker/sandbox'), process.arch, {
         isStrict: true,
       })
+    mkdirSync(join(directory, SANITIZED))
+    await compileProgram(SANDBOX_HELPER, join(directory, SANITIZED), process.arch, {
+      moreFlags: UBSAN_FLAGS,
+    })
     compileSmallParts(join(directory, 'dist'), process.arch, compiler)
   }
   symlinkSync(realpathSync(join(ROOT, 'node_modules')), join(directory, 'node_modules'))
@@ -103,9 +111,10 @@ export const DIST = join(current, 'dist')
 export const MESH = join(PROGRAMS, 'mesh')
 export const MESH_NODE = join(PROGRAMS, 'mesh-node')
 export const MESH_SERVE = join(PROGRAMS, 'mesh-serve')
-/** Copies the compiled sandbox helper into a data directory, so that an unbundled executor need not compile it. */
+/** Copies the compiled C programs into a data directory for an unbundled executor. Its sandbox helper has UBSan. */
 export function placeHelper(dataDirectory: string): void {
   const options = { recursive: true, filter: (path: string) => !/\.[ch]$/.test(path) }
   cpSync(join(current, 'dist/worker/sandbox'), join(dataDirectory, 'sandbox'), options)
+  cpSync(join(current, SANITIZED), join(dataDirectory, 'sandbox'), options)
 }
 export const PROGRAM_HOST = join(current, 'dist/program-host.js')

@@ -1,64 +1,37 @@
 /*
- * The log of one build: what it writes to its two pipes, in one file and in the order in which it was written, part of
- * mesh-sandbox.c. The format is that of src/wire/logs/log-record.ts.
+ * The log of one build: what it writes to its two pipes, in one file and in the order in which it was written. The
+ * format is that of src/wire/logs/log-record.ts.
  *
  * Two pipes do not keep the order, but the kernel reports each write to a watched file. The report has no length, and
  * several writes to one pipe in a row may come as one. The lines of a stream are therefore spread evenly over its
  * writes. That is exact when each write is one line, or when the writes have the same number of lines. Lines are never
  * cut, unless their end does not come.
  */
-#include <sys/epoll.h>
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/inotify.h>
-#include <sys/uio.h>
-#include <time.h>
+#include <unistd.h>
+
+#include "build-log.h"
+#include "system-calls.h"
 
 #define RECORD_HEAD_BYTES 9
 #define RECORD_BYTES_MAX (64u * 1024)
 #define READ_BYTES (64u * 1024)
-/* Maximum buffered bytes of both streams. Beyond it, the build waits for the disk. */
-#define UNWRITTEN_BYTES_MAX (256u * 1024)
 /* An unfinished line, such as a prompt, is written once it reaches this age or size. */
 #define UNFINISHED_MS 200
 #define UNFINISHED_BYTES_MAX (32u * 1024)
 /* Maximum number of pending write events. Lines of further writes are ordered last. */
 #define WRITES_MAX (128u * 1024)
-#define STREAMS 2
 #define MESH_STREAM 2
 
-/* The epoll and inotify descriptors. `watches` is -1 if the kernel has no inotify instances left. */
-static int loop, watches;
-
-struct stream {
-	int fd, watch; /* fd is -1 after EOF; watch is -1 if unwatched */
-	char *bytes; /* read but not yet logged */
-	size_t size, room;
-	int64_t unfinished_since; /* -1 if all lines are complete */
-};
-
-struct log {
-	char *path; /* NULL once the first write creates the file */
-	/* If set, it gets the output in place of a file, and no limit applies. */
-	void (*pass)(void *context, int stream, const char *bytes, size_t size);
-	void *context;
-	int file; /* -1 if not open */
-	int error; /* errno of the first failed write, which stops all writing */
-	int is_full, has_news, has_output; /* has_output: output arrived since the last report */
-	int64_t opened_ms;
-	uint64_t size, size_max;
-	struct stream streams[STREAMS];
-	unsigned char *writes; /* the stream of each write event, in order */
-	size_t write_count, write_room;
-};
-
-static int64_t now_ms(void)
+void open_log(struct log *log, const char *path, uint64_t size_max, int loop, int watches)
 {
-	struct timespec now;
-	clock_gettime(CLOCK_MONOTONIC, &now);
-	return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
-}
-
-static void open_log(struct log *log, const char *path, uint64_t size_max)
-{
+	*log = (struct log){.loop = loop, .watches = watches};
 	log->opened_ms = now_ms();
 	log->size_max = size_max;
 	log->path = strdup(path);
@@ -128,14 +101,13 @@ static void append(struct log *log, int stream, const char *bytes, size_t size, 
 	}
 }
 
-/* Appends a line from mesh itself, ignoring the size limit. */
-static void append_note(struct log *log, const char *text)
+void append_note(struct log *log, const char *text)
 {
 	append(log, MESH_STREAM, text, strlen(text), UINT64_MAX);
 	flush_log(log);
 }
 
-static void add_write(struct log *log, int stream)
+void add_write(struct log *log, int stream)
 {
 	if (log->write_count == log->write_room) {
 		size_t room = log->write_room == 0 ? 64 : 2 * log->write_room;
@@ -147,20 +119,7 @@ static void add_write(struct log *log, int stream)
 	log->writes[log->write_count++] = (unsigned char)stream;
 }
 
-/*
- * Removes a descriptor from epoll, closes it and sets it to -1. `close` alone is not enough while a just-forked child
- * still has a copy.
- */
-static void stop_reading(int *fd)
-{
-	if (*fd < 0) return;
-	epoll_ctl(loop, EPOLL_CTL_DEL, *fd, NULL);
-	close(*fd);
-	*fd = -1;
-}
-
-/* Reads from one pipe. Returns 1 if it got data or EOF. */
-static int read_stream(struct log *log, int at)
+int read_stream(struct log *log, int at)
 {
 	struct stream *stream = &log->streams[at];
 	if (stream->fd < 0) return 0;
@@ -174,7 +133,7 @@ static int read_stream(struct log *log, int at)
 	if (count < 0 && (errno == EAGAIN || errno == EINTR)) return 0;
 	log->has_news = 1;
 	if (count <= 0) {
-		stop_reading(&stream->fd);
+		stop_reading(log->loop, &stream->fd);
 		return 1;
 	}
 	log->has_output = 1;
@@ -229,8 +188,7 @@ static void append_output(struct log *log, int stream, size_t from, size_t to)
 	if (to > from) append(log, stream, log->streams[stream].bytes + from, to - from, log->size_max);
 }
 
-/* Logs the complete lines, or with `is_last` all buffered output. */
-static void write_lines(struct log *log, int is_last)
+void write_lines(struct log *log, int is_last)
 {
 	size_t writes[STREAMS] = {0}, later[STREAMS] = {0};
 	struct share shares[STREAMS];
@@ -262,8 +220,7 @@ static void write_lines(struct log *log, int is_last)
 	}
 }
 
-/* Milliseconds until an unfinished line is due; -1: there is none. */
-static int unfinished_in(const struct log *log)
+int unfinished_in(const struct log *log)
 {
 	int64_t least = -1;
 	for (int i = 0; i < STREAMS; i++) {
@@ -275,12 +232,12 @@ static int unfinished_in(const struct log *log)
 	return (int)least;
 }
 
-static void close_log(struct log *log)
+void close_log(struct log *log)
 {
 	for (int i = 0; i < STREAMS; i++) {
-		stop_reading(&log->streams[i].fd);
+		stop_reading(log->loop, &log->streams[i].fd);
 		/* A watch would keep the pipe alive. */
-		if (log->streams[i].watch >= 0) inotify_rm_watch(watches, log->streams[i].watch);
+		if (log->streams[i].watch >= 0) inotify_rm_watch(log->watches, log->streams[i].watch);
 		free(log->streams[i].bytes);
 	}
 	free(log->writes);

@@ -1,16 +1,33 @@
-/* Starts a builder and waits for it, as PID 1 of a namespace; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
+/* Starts a builder and waits for it, as PID 1 of a namespace. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <net/if.h>
+#include <poll.h>
+#include <sched.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <sys/personality.h>
+#include <sys/resource.h>
 #include <sys/signalfd.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
-#include "mesh-filter.c"
-#include "log-terminal.c"
+#include "build-start.h"
+#include "log-terminal.h"
+#include "mesh-filter.h"
+#include "report.h"
+#include "spec.h"
 
-#define OPEN_FILES_SOFT 1024u
-/* The limit that the service of nix-daemon sets. That of guix-daemon sets none, and so gets the one above. */
+/* The limit that the service of nix-daemon sets. That of guix-daemon sets none, and so gets OPEN_FILES_SOFT. */
 #define NIX_OPEN_FILES_SOFT 1048576u
 /* Well above the descriptors that scripts use. Must match src/worker/jobserver/build-jobs.ts. */
 static const int JOBSERVER_FDS[] = {198, 199};
 
-static void interface_up(const char *name)
+void interface_up(const char *name)
 {
 	struct ifreq request = {0};
 	strcpy(request.ifr_name, name);
@@ -22,7 +39,7 @@ static void interface_up(const char *name)
 	close(fd);
 }
 
-static void limit(int resource, rlim_t soft)
+void limit(int resource, rlim_t soft)
 {
 	struct rlimit value;
 	check(getrlimit(resource, &value), "getrlimit");
@@ -30,7 +47,7 @@ static void limit(int resource, rlim_t soft)
 	check(setrlimit(resource, &value), "setrlimit");
 }
 
-static void prepare_start(const struct spec *spec)
+void prepare_start(const struct spec *spec)
 {
 	const char *host = spec->host == NULL ? "mesh" : spec->host;
 	check(sethostname(host, strlen(host)), "sethostname (a container needs seccomp=unconfined)");
@@ -51,8 +68,7 @@ static void open_jobserver(const char *path)
 	}
 }
 
-/* Sets the handler for the signals that a terminal generates. */
-static void handle_terminal(void (*handler)(int))
+void handle_terminal(void (*handler)(int))
 {
 	static const int signals[] = {SIGINT, SIGQUIT, SIGTSTP, SIGTTOU, SIGTTIN};
 	for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) signal(signals[i], handler);
@@ -71,7 +87,7 @@ static int has_windows_lines(const char *path)
 	return length > 2 && head[0] == '#' && head[1] == '!' && end != NULL && end[-1] == '\r';
 }
 
-__attribute__((noreturn)) static void run_build(const struct spec *spec)
+void run_build(const struct spec *spec)
 {
 	if (spec->terminal) {
 		/* Create a process group inside this PID namespace: a shell returns the terminal to its initial group. */
@@ -134,8 +150,7 @@ static int await_build(pid_t build, struct log_terminal log)
 	}
 }
 
-/* Reports how the builder ended, and returns its status when no other process of the namespace is alive. */
-static int run_and_reap(const struct spec *spec, int is_filtered)
+int run_and_reap(const struct spec *spec, int is_filtered)
 {
 	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
 	struct start start = {spec, is_filtered, open_log_terminal(spec)};

@@ -1,5 +1,5 @@
 /*
- * Summarizes the files of the host that builds can read, and reports when one of them changes; part of mesh-sandbox.c.
+ * Summarizes the files of the host that builds can read, and reports when one of them changes.
  * It is in C because Node takes 40 MiB to watch the 20,000 directories of a large /usr.
  *
  * The arguments are a time in seconds, then `+PATH` for each file or tree to scan and `-PATH` for each one to skip. A
@@ -11,8 +11,24 @@
  * The checksum has the ctime only of files that changed after the given time. The caller passes the creation of the
  * root file system: the files of a container image have other ctimes on each machine that unpacks it.
  */
+#define _GNU_SOURCE
 #include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/inotify.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/statfs.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "file-watcher.h"
+#include "spec.h"
 
 #define WATCH_EVENTS \
 	(IN_MODIFY | IN_ATTRIB | IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF | IN_DONT_FOLLOW)
@@ -190,7 +206,7 @@ static long watches_allowed(void)
 	return most / 2;
 }
 
-__attribute__((noreturn)) static void watch_files(char **arguments)
+void watch_files(char **arguments)
 {
 	prctl(PR_SET_NAME, "mesh-watcher", 0, 0, 0);
 	setvbuf(stdout, NULL, _IOLBF, 0);

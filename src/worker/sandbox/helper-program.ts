@@ -2,33 +2,36 @@
 import { join } from 'node:path'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
 
-/** Source files that the helper shares with the init program of VMs. */
-export const SHARED_C_SOURCES = [
-  'report.c',
-  'spec.c',
-  'root-files.c',
-  'build-start.c',
-  'mesh-filter.c',
-  'log-terminal.c',
+/** The parts that the helper shares with the init program of VMs. */
+export const SHARED_C_PARTS = [
+  'report',
+  'spec',
+  'root-files',
+  'build-start',
+  'mesh-filter',
+  'log-terminal',
+].map((name) => `sandbox/${name}`)
+
+const OWN_PARTS = [
+  'system-calls',
+  'isolate',
+  'new-root',
+  'spare-namespaces',
+  'sweeper',
+  'build-log',
+  'pauses',
+  'orders',
+  'answers',
+  'spawner',
+  'file-watcher',
 ].map((name) => `sandbox/${name}`)
 
 export const HELPER_SOURCE = join(import.meta.dirname, 'mesh-sandbox.c')
 
 export const SANDBOX_HELPER: CProgram = {
   name: 'mesh-sandbox',
-  sources: [
-    'sandbox/mesh-sandbox.c',
-    ...SHARED_C_SOURCES,
-    ...[
-      'new-root.c',
-      'spare-namespaces.c',
-      'sweeper.c',
-      'build-log.c',
-      'pauses.c',
-      'spawner.c',
-      'file-watcher.c',
-    ].map((name) => `sandbox/${name}`),
-  ],
+  sources: ['sandbox/mesh-sandbox.c'],
+  parts: [...SHARED_C_PARTS, ...OWN_PARTS],
 }
 
 /** Returns the sandbox helper's path: the packaged binary, or one compiled into `directory` if needed. */

@@ -1,16 +1,20 @@
 /*
- * The pseudo-terminal that is the standard output and error of a Nix builder, as under Nix; part of mesh-sandbox.c and
- * of
- * ../vm/guest/mesh-init.c. The init copies from it to its own standard output.
+ * The pseudo-terminal that is the standard output and error of a Nix builder, as under Nix. The init copies from it to
+ * its own standard output.
  */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
 #include <termios.h>
+#include <unistd.h>
 
-/* The init keeps `builder` open too, so that `reader` never hangs up. Both are -1 if the builder writes to pipes. */
-struct log_terminal {
-	int reader, builder;
-};
+#include "log-terminal.h"
+#include "report.h"
+#include "spec.h"
 
-static struct log_terminal open_log_terminal(const struct spec *spec)
+struct log_terminal open_log_terminal(const struct spec *spec)
 {
 	struct log_terminal terminal = {-1, -1};
 	if (spec->daemon != NIX || spec->terminal) return terminal;
@@ -27,15 +31,14 @@ static struct log_terminal open_log_terminal(const struct spec *spec)
 	return terminal;
 }
 
-static void write_to_terminal(struct log_terminal terminal)
+void write_to_terminal(struct log_terminal terminal)
 {
 	if (terminal.builder < 0) return;
 	check(dup2(terminal.builder, STDOUT_FILENO), "place the terminal");
 	check(dup2(terminal.builder, STDERR_FILENO), "place the terminal");
 }
 
-/* Copies one piece of output. Returns 0 if there is none now, or if nobody reads the log any more. */
-static int copy_from_terminal(struct log_terminal terminal)
+int copy_from_terminal(struct log_terminal terminal)
 {
 	char bytes[16 * 1024];
 	ssize_t count = read(terminal.reader, bytes, sizeof bytes);

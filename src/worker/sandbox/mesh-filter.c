@@ -1,5 +1,5 @@
 /*
- * The seccomp filter of hermetic builds; part of mesh-sandbox.c.
+ * The seccomp filter of hermetic builds.
  *
  * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules,
  * mounts, unusual sockets), and extended attributes, which a tree cannot store. Calls for which programs have a
@@ -17,10 +17,20 @@
  * Each section is a binary search. The kernel runs the filter for every call number at installation, and again for each
  * call whose arguments matter, such as `ioctl`.
  */
+#define _GNU_SOURCE
+#include <errno.h>
 #include <linux/audit.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
+#include <stdint.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "mesh-filter.h"
+#include "report.h"
+#include "spec.h"
 
 #define RULES_MAX 512
 #define JUMP_MAX 255
@@ -283,8 +293,7 @@ static int install_filter(const struct spec *spec, unsigned flags)
 	return (int)syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &program);
 }
 
-/* Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. */
-static void apply_filter(const struct spec *spec)
+void apply_filter(const struct spec *spec)
 {
 	if (ABIS[0].name == 0) return;
 	if (install_filter(spec, SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(spec, 0) == 0)) return;

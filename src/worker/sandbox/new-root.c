@@ -1,11 +1,31 @@
-/* Assembles a build's root from the specified mounts, on a tmpfs or over image layers; part of mesh-sandbox.c. */
+/* Assembles a build's root from the specified mounts, on a tmpfs or over image layers. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <sched.h>
+#include <signal.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/mount.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "new-root.h"
+#include "report.h"
+#include "root-files.h"
+#include "spec.h"
+#include "system-calls.h"
 
 #define ROOT_OPTIONS "mode=0755,size=64m"
 /* The size is that of /dev/shm, and the memory limit of the build covers both. */
 #define IN_MEMORY_OPTIONS "mode=0755,size=50%"
 
 /* Creates the mount point, attaches `tree` to it, and closes `tree`. */
-static void mount_at(int root, int tree, const char *path, mode_t type)
+static void mount_at(struct root *root, int tree, const char *path, mode_t type)
 {
 	const char *name;
 	int parent = make_mount_point(root, path, type, &name);
@@ -33,14 +53,10 @@ static int create_mount(int fs, unsigned attributes)
 		: (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, attributes);
 }
 
-/* Host mounts that are cloned before a shared root hides the host, in the order of the specification. */
-static struct {
-	int trees[TAKEN_MAX], count, used, proc, overlay;
-} taken;
-
-static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags, int is_taken)
+static void attach(
+	struct root *root, const char *host, const char *path, mode_t type, uint64_t flags, struct taken_mounts *taken)
 {
-	int tree = is_taken ? taken.trees[taken.used++] : clone_tree(host);
+	int tree = taken != NULL ? taken->trees[taken->used++] : clone_tree(host);
 	check(tree, "open_tree %s", host);
 	struct stat stat;
 	check(fstat(tree, &stat), "stat %s", host);
@@ -51,17 +67,16 @@ static void attach(int root, const char *host, const char *path, mode_t type, ui
 	mount_at(root, tree, path, type);
 }
 
-/* Attaches the mounts listed from offset `at`. The ones after `shared` are already in `taken`. */
-static void place_mounts(const struct spec *spec, size_t at, int root)
+/* Attaches the mounts listed from offset `at`. The ones after `shared` are in `taken`, otherwise NULL. */
+static void place_mounts(const struct spec *spec, size_t at, struct root *root, struct taken_mounts *taken)
 {
-	int is_taken = at > 0;
 	for (struct place it; next_place(spec, &at, &it);) {
 		if (!strcmp(it.kind, "dir"))
-			attach(root, it.host, it.path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
+			attach(root, it.host, it.path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, taken);
 		else if (!strcmp(it.kind, "file"))
-			attach(root, it.host, it.path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
-		else if (!strcmp(it.kind, "rw")) attach(root, it.host, it.path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV, is_taken);
-		else if (!strcmp(it.kind, "dev")) attach(root, it.host, it.path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC, is_taken);
+			attach(root, it.host, it.path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, taken);
+		else if (!strcmp(it.kind, "rw")) attach(root, it.host, it.path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV, taken);
+		else if (!strcmp(it.kind, "dev")) attach(root, it.host, it.path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC, taken);
 		else if (!strcmp(it.kind, "copy")) copy_file(root, it.host, it.path, 0);
 		else if (!strcmp(it.kind, "default")) copy_file(root, it.host, it.path, 1);
 	}
@@ -95,24 +110,20 @@ static int open_overlay(const struct spec *spec, int as_root)
 	return tree;
 }
 
-/*
- * Clones the mounts listed after `shared`, and creates a /proc, which the kernel allows only while another is fully
- * visible. Returns 0 on failure; the build then assembles its whole root itself.
- */
-static int take_places(const struct spec *spec)
+int take_places(const struct spec *spec, struct taken_mounts *taken)
 {
 	size_t at = spec->shared_size;
 	int fs = (int)syscall(NR_FSOPEN, "proc", FS_CLOEXEC);
-	int last = taken.proc =
+	int last = taken->proc =
 		fs >= 0 && set_option(fs, "source", "proc") ? create_mount(fs, ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC) : -1;
 	close(fs);
 	for (struct place it; last >= 0 && next_place(spec, &at, &it);)
-		if (strcmp(it.kind, "link")) last = taken.trees[taken.count++] = clone_tree(it.host);
+		if (strcmp(it.kind, "link")) last = taken->trees[taken->count++] = clone_tree(it.host);
 	/* The overlay comes last, since a volatile one cannot be mounted a second time. */
-	if (last >= 0 && spec->overlay != NULL) last = taken.overlay = open_overlay(spec, 1);
+	if (last >= 0 && spec->overlay != NULL) last = taken->overlay = open_overlay(spec, 1);
 	if (last >= 0) return 1;
-	while (taken.count > 0) close(taken.trees[--taken.count]);
-	close(taken.proc);
+	while (taken->count > 0) close(taken->trees[--taken->count]);
+	close(taken->proc);
 	return 0;
 }
 
@@ -145,7 +156,7 @@ static void write_credential(int directory, const char *text, uid_t uid, gid_t g
 }
 
 /* Writes the credentials to a private tmpfs, which has no host path and vanishes with the build's mounts. */
-static void place_credentials(const struct spec *spec, int root, int as_root)
+static void place_credentials(const struct spec *spec, struct root *root, int as_root)
 {
 	int fs = (int)syscall(NR_FSOPEN, "tmpfs", FS_CLOEXEC);
 	check(fs, "open a tmpfs for the credentials");
@@ -165,15 +176,13 @@ static void place_credentials(const struct spec *spec, int root, int as_root)
 	mount_at(root, tree, "/build/credentials", S_IFDIR);
 }
 
-/* An overlay takes ID-mapped layers only since Linux 5.19. Before, the daemon makes copies that the build owns. */
-static int needs_id_map(const struct spec *spec)
+int needs_id_map(const struct spec *spec)
 {
 	struct stat layer;
 	return spec->layer_count > 0 && (stat(spec->layers[0], &layer) < 0 || layer.st_uid != spec->uid);
 }
 
-/* Opens a user namespace that maps our IDs to the build's, for ID-mapped mounts of root-owned layers. */
-static int open_id_map(const struct spec *spec)
+int open_id_map(const struct spec *spec)
 {
 	int go[2];
 	char path[64], map[64];
@@ -203,9 +212,16 @@ static int open_id_map(const struct spec *spec)
 	return fd;
 }
 
+/* In an image, the build owns all files. */
+static struct owner owner_of(const struct spec *spec, int as_root)
+{
+	return as_root && spec->layer_count > 0 ? (struct owner){spec->uid, spec->gid} : UNCHANGED_OWNER;
+}
+
 /* Mounts the layers as an overlay at `./merged`. The build owns all their files, and its writes go to `changes`. */
 static void mount_layers(const struct spec *spec, int as_root)
 {
+	struct owner owner = owner_of(spec, as_root);
 	char options[256] = "lowerdir=";
 	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, .propagation = MS_PRIVATE};
 	if (spec->id_map >= 0) {
@@ -228,12 +244,12 @@ static void mount_layers(const struct spec *spec, int as_root)
 	}
 	check(mkdir("changes", 0755), "mkdir for the changes");
 	if (spec->in_memory) {
-		make_owned("work", 0700);
-		make_owned("home", 0700);
-		make_owned("tmp", 0700);
+		make_owned("work", 0700, owner);
+		make_owned("home", 0700, owner);
+		make_owned("tmp", 0700, owner);
 	} else check(mount(spec->changes, "changes", NULL, MS_BIND, NULL), "mount %s", spec->changes);
-	make_owned("changes/upper", 0755);
-	make_owned("changes/work", 0755);
+	make_owned("changes/upper", 0755, owner);
+	make_owned("changes/work", 0755, owner);
 	/* The changes are thrown away. Without `volatile`, each unmount would sync the whole file system. */
 	strcat(options, ",upperdir=changes/upper,workdir=changes/work,volatile");
 	/* With --keep-failed the upper directory is stored, so it must hold whole files. */
@@ -258,19 +274,17 @@ static void begin_root(const struct spec *spec, int as_root)
 	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, spec->in_memory ? IN_MEMORY_OPTIONS : ROOT_OPTIONS),
 		"mount a tmpfs at %s", spec->root);
 	check(chdir(spec->root), "chdir %s", spec->root);
-	if (spec->layer_count > 0) {
-		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
-		mount_layers(spec, as_root);
-	}
+	if (spec->layer_count > 0) mount_layers(spec, as_root);
 	/* The daemons give the root to the builder's group, for which the tests of coreutils skip one. */
 	if (as_root && spec->daemon) check(chown(".", (uid_t)-1, spec->gid), "chown the root");
-	int root = open_root();
-	place_mounts(spec, 0, root);
+	struct root root;
+	open_root(&root, owner_of(spec, as_root));
+	place_mounts(spec, 0, &root, NULL);
 	make_directory("proc", 0555);
 	make_directory("dev", 0755);
 	make_directory("dev/shm", 0755);
 	make_directory("dev/pts", 0755);
-	close_root(root);
+	close_root(&root);
 }
 
 /* The working directory becomes the root, and the mounts of the host leave this namespace. */
@@ -281,46 +295,46 @@ static void leave_host(void)
 	check(chdir("/"), "chdir /");
 }
 
-/* Creates and enters the read-only root that builds can share. */
-static void make_shared_root(const struct spec *spec)
+void make_shared_root(const struct spec *spec)
 {
 	begin_root(spec, 1);
 	make_directory("build", 0755);
 	make_directory("tmp", 0755);
-	int root = open_root();
-	place_links(spec, 0, root);
-	close_root(root);
+	struct root root;
+	open_root(&root, owner_of(spec, 1));
+	place_links(spec, 0, &root);
+	close_root(&root);
 	leave_host();
 	make_read_only("/");
 }
 
-/* Completes the build's root. With a shared root, the process is already inside its own copy. */
-static void make_root(const struct spec *spec, int as_root)
+void make_root(const struct spec *spec, int as_root, struct taken_mounts *taken)
 {
 	int is_shared = spec->shared_size > 0;
 	if (is_shared) {
 		umask(0);
 		check(mount("mesh", "build", "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount /build");
 	} else begin_root(spec, as_root);
-	int root = open_root();
+	struct root root;
+	open_root(&root, owner_of(spec, as_root));
 	if (is_shared) {
-		place_mounts(spec, spec->shared_size, root);
-		mount_at(root, taken.proc, "/proc", S_IFDIR);
+		place_mounts(spec, spec->shared_size, &root, taken);
+		mount_at(&root, taken->proc, "/proc", S_IFDIR);
 	} else
 		check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL),
 			"mount /proc (a container needs systempaths=unconfined)");
 	if (spec->overlay != NULL) {
-		int overlay = is_shared ? taken.overlay : open_overlay(spec, as_root);
+		int overlay = is_shared ? taken->overlay : open_overlay(spec, as_root);
 		check(overlay, "mount the inputs (overlay of %s and %s)", spec->overlay, spec->upper);
-		mount_at(root, overlay, "/build/out", S_IFDIR);
+		mount_at(&root, overlay, "/build/out", S_IFDIR);
 	}
-	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
+	if (spec->credential_count > 0) place_credentials(spec, &root, as_root);
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
 	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 &&
 		errno != ENODEV)
 		fail_errno("mount /dev/pts");
-	place_links(spec, spec->shared_size, root);
+	place_links(spec, spec->shared_size, &root);
 	if (!is_shared) leave_host();
 	if (spec->layer_count > 0) return; /* an image stays writable; its changes are discarded */
 	make_read_only(is_shared ? "/build" : "/");

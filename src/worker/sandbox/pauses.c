@@ -1,36 +1,40 @@
 /*
- * Pauses and resumes processes of builds for spawner.c; part of mesh-sandbox.c.
+ * Pauses and resumes processes of builds for spawner.c.
  *
  * A process is paused by attaching to its threads with ptrace, and resumed by detaching. Unlike SIGSTOP, that is not
  * reported to its parent, and the kernel resumes it if the spawner dies (ADR 73).
  */
+#define _GNU_SOURCE
 #include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 #include <sys/ptrace.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
-#define PAUSED_THREADS_MAX 65536
+#include "pauses.h"
+
 /* Maximum number of times that a process's threads are listed, since it may start more until all have stopped. */
 #define LISTINGS_MAX 4
+/* In /proc/PID/stat, counted from 1. */
+#define START_TIME_FIELD 22
 
-struct paused_thread {
-	pid_t id, process;
-	int is_stopped; /* only a stopped thread can be detached */
-	int is_resumed; /* it is detached as soon as it has stopped */
-	int signal; /* a signal that arrived while it was being paused, and is delivered when it is resumed */
-};
-
-static struct paused_thread paused[PAUSED_THREADS_MAX];
-static int paused_count;
-
-static struct paused_thread *paused_thread_of(pid_t id)
+static struct paused_thread *paused_thread_of(struct pauses *pauses, pid_t id)
 {
-	for (int at = 0; at < paused_count; at++)
-		if (paused[at].id == id) return &paused[at];
+	for (int at = 0; at < pauses->count; at++)
+		if (pauses->threads[at].id == id) return &pauses->threads[at];
 	return NULL;
 }
 
-static void forget_thread(struct paused_thread *thread)
+static void forget_thread(struct pauses *pauses, struct paused_thread *thread)
 {
-	*thread = paused[--paused_count];
+	*thread = pauses->threads[--pauses->count];
 }
 
 /* Fails only for a thread that has been killed, whose exit the spawner then passes on by waiting for it. */
@@ -39,58 +43,95 @@ static void detach(pid_t id, int signal)
 	ptrace(PTRACE_DETACH, id, NULL, (void *)(intptr_t)signal);
 }
 
-static void resume_process(pid_t process)
+void resume_process(struct pauses *pauses, pid_t process)
 {
-	for (int at = paused_count - 1; at >= 0; at--) {
-		struct paused_thread *thread = &paused[at];
+	for (int at = pauses->count - 1; at >= 0; at--) {
+		struct paused_thread *thread = &pauses->threads[at];
 		if (thread->process != process) continue;
 		thread->is_resumed = 1;
 		if (!thread->is_stopped) continue;
 		detach(thread->id, thread->signal);
-		forget_thread(thread);
+		forget_thread(pauses, thread);
 	}
 }
 
 /* Returns 1 if the thread was not attached before, 0 if it was or has exited, and -1 if it cannot be paused. */
-static int pause_thread(pid_t process, pid_t id)
+static int pause_thread(struct pauses *pauses, pid_t process, DIR *threads, const char *name)
 {
-	struct paused_thread *known = paused_thread_of(id);
-	if (known != NULL) return known->is_resumed = 0;
-	if (paused_count == PAUSED_THREADS_MAX) return -1;
+	pid_t id = (pid_t)strtol(name, NULL, 10);
+	if (id <= 0) return 0;
+	struct paused_thread *known = paused_thread_of(pauses, id);
+	if (known != NULL) {
+		known->is_resumed = 0;
+		return 0;
+	}
+	if (pauses->count == PAUSED_THREADS_MAX) return -1;
 	if (ptrace(PTRACE_SEIZE, id, NULL, NULL) < 0) return errno == ESRCH ? 0 : -1;
+	/* If the ID was reused since the listing, the thread is a stranger. It must stop once before it can be detached. */
+	struct stat entry;
+	int is_stranger = fstatat(dirfd(threads), name, &entry, 0) < 0;
 	ptrace(PTRACE_INTERRUPT, id, NULL, NULL);
-	paused[paused_count++] = (struct paused_thread){.id = id, .process = process};
-	return 1;
+	pauses->threads[pauses->count++] = (struct paused_thread){.id = id, .process = process, .is_resumed = is_stranger};
+	return !is_stranger;
 }
 
-/* Returns 0 if the process keeps running, because the build traces it or this machine forbids ptrace. */
-static int pause_process(pid_t process)
+/* Returns the start time in the file `stat` of a process's directory, or 0 with errno set. */
+static uint64_t start_ticks_of(int directory)
+{
+	char text[1024];
+	int fd = openat(directory, "stat", O_RDONLY | O_CLOEXEC);
+	if (fd < 0) return 0;
+	ssize_t count = read(fd, text, sizeof text - 1);
+	close(fd);
+	text[count < 0 ? 0 : count] = 0;
+	/* The name is the second field, and may contain anything. */
+	const char *at = strrchr(text, ')');
+	for (int field = 2; field < START_TIME_FIELD && at != NULL; field++) at = strchr(at + 1, ' ');
+	errno = ESRCH;
+	return at == NULL ? 0 : strtoull(at, NULL, 10);
+}
+
+/* Returns NULL with errno set, to ESRCH if another process has the PID now. The directory never follows a reused PID.
+ */
+static DIR *open_threads(pid_t process, uint64_t start_ticks)
 {
 	char path[64];
-	snprintf(path, sizeof path, "/proc/%d/task", process);
-	DIR *threads = opendir(path);
-	if (threads == NULL) return errno == ENOENT;
+	snprintf(path, sizeof path, "/proc/%d", process);
+	int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+	if (directory < 0) return NULL;
+	int fd =
+		start_ticks_of(directory) == start_ticks ? openat(directory, "task", O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
+	DIR *threads = fd < 0 ? NULL : fdopendir(fd);
+	int error = errno;
+	if (fd >= 0 && threads == NULL) close(fd);
+	close(directory);
+	errno = error;
+	return threads;
+}
+
+int pause_process(struct pauses *pauses, pid_t process, uint64_t start_ticks)
+{
+	DIR *threads = open_threads(process, start_ticks);
+	if (threads == NULL) return errno == ENOENT || errno == ESRCH;
 	int found = 1;
 	for (int listing = 0; listing < LISTINGS_MAX && found > 0; listing++) {
 		rewinddir(threads);
 		found = 0;
 		for (const struct dirent *entry; found >= 0 && (entry = readdir(threads)) != NULL;) {
-			pid_t id = (pid_t)strtol(entry->d_name, NULL, 10);
-			int result = id > 0 ? pause_thread(process, id) : 0;
+			int result = pause_thread(pauses, process, threads, entry->d_name);
 			if (result != 0) found = result;
 		}
 	}
 	closedir(threads);
-	if (found < 0) resume_process(process);
+	if (found < 0) resume_process(pauses, process);
 	return found >= 0;
 }
 
-/* Handles a status from wait4. Returns 1 if it only says that a thread has stopped. */
-static int hear_of_thread(pid_t id, int status)
+int hear_of_thread(struct pauses *pauses, pid_t id, int status)
 {
-	struct paused_thread *thread = paused_thread_of(id);
+	struct paused_thread *thread = paused_thread_of(pauses, id);
 	if (!WIFSTOPPED(status)) {
-		if (thread != NULL) forget_thread(thread);
+		if (thread != NULL) forget_thread(pauses, thread);
 		return 0;
 	}
 	int signal = status >> 16 == 0 ? WSTOPSIG(status) : 0;
@@ -100,6 +141,12 @@ static int hear_of_thread(pid_t id, int status)
 		return 1;
 	}
 	detach(id, signal);
-	if (thread != NULL) forget_thread(thread);
+	if (thread != NULL) forget_thread(pauses, thread);
 	return 1;
+}
+
+void kill_paused(const struct pauses *pauses)
+{
+	for (int at = 0; at < pauses->count; at++)
+		if (!pauses->threads[at].is_resumed) kill(pauses->threads[at].process, SIGKILL);
 }

@@ -1,6 +1,14 @@
-/* Status reports on descriptor 3, and fatal error handling; part of mesh-sandbox.c and of the programs in ../vm. */
+/* Status reports on descriptor 3, and fatal error handling. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
-#define STATUS_FD 3
+#include "report.h"
 
 static void report(const char *kind, const char *format, va_list values)
 {
@@ -21,7 +29,7 @@ static void report(const char *kind, const char *format, va_list values)
 	}
 }
 
-__attribute__((format(printf, 2, 3))) static void tell(const char *kind, const char *format, ...)
+void tell(const char *kind, const char *format, ...)
 {
 	va_list values;
 	va_start(values, format);
@@ -31,7 +39,12 @@ __attribute__((format(printf, 2, 3))) static void tell(const char *kind, const c
 
 static void (*before_failure)(void);
 
-__attribute__((noreturn, format(printf, 1, 2))) static void fail(const char *format, ...)
+void on_failure(void (*handler)(void))
+{
+	before_failure = handler;
+}
+
+void fail(const char *format, ...)
 {
 	va_list values;
 	va_start(values, format);
@@ -41,11 +54,7 @@ __attribute__((noreturn, format(printf, 1, 2))) static void fail(const char *for
 	_exit(125);
 }
 
-#define check(call, ...) \
-	do { \
-		if ((call) < 0) fail_errno(__VA_ARGS__); \
-	} while (0)
-__attribute__((noreturn, format(printf, 1, 2))) static void fail_errno(const char *format, ...)
+void fail_errno(const char *format, ...)
 {
 	int number = errno;
 	char text[6000];
@@ -56,7 +65,7 @@ __attribute__((noreturn, format(printf, 1, 2))) static void fail_errno(const cha
 	fail("%s: %s", text, strerror(number));
 }
 
-__attribute__((unused)) static void write_file(const char *path, const char *text)
+void write_file(const char *path, const char *text)
 {
 	int fd = open(path, O_WRONLY | O_CLOEXEC);
 	check(fd, "open %s", path);

@@ -1,26 +1,29 @@
 /*
- * Creates files, directories and links in a build's root, never following the image's symlinks; part of mesh-sandbox.c
- * and of ../vm/mesh-init.c.
+ * Creates files, directories and links in a build's root, never following the image's symlinks.
  */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
-/* Owner of the files created in the root: the build's user in an image, otherwise -1 (unchanged). */
-static uid_t root_uid = (uid_t)-1;
-static gid_t root_gid = (gid_t)-1;
-
-/* The directory that open_parent() opened last. */
-static int last_fd = -1;
+#include "root-files.h"
+#include "report.h"
+#include "spec.h"
 
 /*
  * Opens the parent of `path` under `root`, creating it without following symlinks, and sets `*name` to the last
  * segment. Caches the descriptor, because sorted inputs mostly share a parent.
  */
-static int open_parent(int root, const char *path, const char **name)
+static int open_parent(struct root *root, const char *path, const char **name)
 {
-	static char last[PATH_BYTES_MAX];
+	char *last = root->last_path;
 	size_t length = (size_t)(strrchr(path, '/') - path);
 	*name = path + length + 1;
-	if (last_fd >= 0 && strlen(last) == length && memcmp(last, path, length) == 0) return last_fd;
-	int at = fcntl(root, F_DUPFD_CLOEXEC, 10);
+	if (root->last_fd >= 0 && strlen(last) == length && memcmp(last, path, length) == 0) return root->last_fd;
+	int at = fcntl(root->fd, F_DUPFD_CLOEXEC, 10);
 	check(at, "duplicate a descriptor");
 	memcpy(last, path, length);
 	last[length] = 0;
@@ -28,15 +31,16 @@ static int open_parent(int root, const char *path, const char **name)
 	strcpy(walk, last);
 	for (char *segment = strtok_r(walk, "/", &rest); segment != NULL; segment = strtok_r(NULL, "/", &rest)) {
 		if (mkdirat(at, segment, 0755) == 0)
-			check(fchownat(at, segment, root_uid, root_gid, AT_SYMLINK_NOFOLLOW), "chown the directory of %s", path);
+			check(fchownat(at, segment, root->owner.uid, root->owner.gid, AT_SYMLINK_NOFOLLOW),
+				"chown the directory of %s", path);
 		else if (errno != EEXIST) fail_errno("make the directory of %s", path);
 		int next = openat(at, segment, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
 		check(next, "open the directory of %s", path);
 		close(at);
 		at = next;
 	}
-	if (last_fd >= 0) close(last_fd);
-	return last_fd = at;
+	if (root->last_fd >= 0) close(root->last_fd);
+	return root->last_fd = at;
 }
 
 /* Returns 1 if the existing entry can serve as `type`. Otherwise removes it, if any, and returns 0. */
@@ -54,8 +58,7 @@ static int make_room(int parent, const char *name, const char *path, mode_t type
 	return 0;
 }
 
-/* Creates a mount point, and returns its parent directory as open_parent() does. */
-static int make_mount_point(int root, const char *path, mode_t type, const char **name)
+int make_mount_point(struct root *root, const char *path, mode_t type, const char **name)
 {
 	int parent = open_parent(root, path, name);
 	if (make_room(parent, *name, path, type)) return parent;
@@ -69,8 +72,7 @@ static int make_mount_point(int root, const char *path, mode_t type, const char 
 	return parent;
 }
 
-/* Copies a host file into the root. Unlike a bind mount, the copy can be replaced or removed. */
-static void copy_file(int root, const char *host, const char *path, int is_default)
+void copy_file(struct root *root, const char *host, const char *path, int is_default)
 {
 	const char *name;
 	int parent = open_parent(root, path, &name);
@@ -86,30 +88,12 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 	while ((count = read(from, bytes, sizeof bytes)) > 0)
 		if (write(to, bytes, (size_t)count) != count) fail_errno("write %s", path);
 	check(count, "read %s", host);
-	check(fchown(to, root_uid, root_gid), "chown %s", path);
+	check(fchown(to, root->owner.uid, root->owner.gid), "chown %s", path);
 	close(from);
 	close(to);
 }
 
-struct place {
-	const char *kind, *host, *path;
-};
-
-/* Reads the next mount of the specification from offset `*at`. Returns 0 at the end, or where a shared root ends. */
-static int next_place(const struct spec *spec, size_t *at, struct place *place)
-{
-	for (;;) {
-		place->kind = next_string(spec, at);
-		if (!strcmp(place->kind, "end") || *at == spec->shared_size) return 0;
-		if (is_flag(place->kind)) continue;
-		place->host = next_string(spec, at);
-		if (!is_mount(place->kind)) continue;
-		place->path = next_string(spec, at);
-		return 1;
-	}
-}
-
-static void place_links(const struct spec *spec, size_t at, int root)
+void place_links(const struct spec *spec, size_t at, struct root *root)
 {
 	for (struct place it; next_place(spec, &at, &it);) {
 		if (strcmp(it.kind, "link")) continue;
@@ -120,29 +104,27 @@ static void place_links(const struct spec *spec, size_t at, int root)
 	}
 }
 
-static void make_owned(const char *path, mode_t mode)
+void make_owned(const char *path, mode_t mode, struct owner owner)
 {
 	check(mkdir(path, mode), "mkdir %s", path);
-	check(chown(path, root_uid, root_gid), "chown %s", path);
+	check(chown(path, owner.uid, owner.gid), "chown %s", path);
 }
 
-/* Makes `/dev`, `/proc` or a directory below them, which an image may already have. */
-static void make_directory(const char *path, mode_t mode)
+void make_directory(const char *path, mode_t mode)
 {
 	if (mkdir(path, mode) < 0 && errno != EEXIST) fail_errno("make /%s", path);
 }
 
-static int open_root(void)
+void open_root(struct root *root, struct owner owner)
 {
-	int root = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC);
-	check(root, "open the new root");
-	return root;
+	root->owner = owner;
+	root->last_fd = -1;
+	check(root->fd = open(".", O_PATH | O_DIRECTORY | O_CLOEXEC), "open the new root");
 }
 
-/* Closes all descriptors of the root, which would give access to the namespace in which they were opened. */
-static void close_root(int root)
+void close_root(struct root *root)
 {
-	close(root);
-	if (last_fd >= 0) close(last_fd);
-	last_fd = -1;
+	close(root->fd);
+	if (root->last_fd >= 0) close(root->last_fd);
+	root->last_fd = -1;
 }

@@ -1,5 +1,5 @@
 /*
- * Reuses namespaces across hermetic builds when the daemon is root; part of mesh-sandbox.c. A build's first process
+ * Reuses namespaces across hermetic builds when the daemon is root. A build's first process
  * sends them to the spawner, which passes them to later builds.
  *
  * Creating and removing a network namespace takes 10% of a small build, much of it under global kernel locks. The host
@@ -9,22 +9,29 @@
  * mount namespace of which each build gets a copy. The host's mounts are already detached there, so no build waits for
  * their removal.
  */
+#define _GNU_SOURCE
+#include <fcntl.h>
 #include <linux/nsfs.h>
+#include <sched.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
-/* Maximum number of pooled network namespaces; further ones are closed. */
-#define SPARE_NETWORKS_MAX 64
+#include "spare-namespaces.h"
+#include "new-root.h"
+#include "report.h"
+#include "spec.h"
+#include "system-calls.h"
+
 /* Lifetime of a shared root. Host files that are replaced during that time stay stale in it. */
 #define SHARED_ROOT_MS 1000
 
 /* ---- in the first process of a build ---- */
 
-/* Descriptors of this process's network namespace, and of its traffic and socket statistics. */
-struct network {
-	int namespace, devices, sockets;
-};
-
-/* Opens the network namespace and its statistics. Call while the host's /proc is still mounted. */
-static struct network watch_network(void)
+struct network watch_network(void)
 {
 	return (struct network){
 		open("/proc/self/ns/net", O_RDONLY | O_CLOEXEC),
@@ -49,8 +56,7 @@ union one_descriptor {
 	char bytes[CMSG_SPACE(sizeof(int))];
 };
 
-/* Sends a namespace over a socket without blocking. On failure the namespace dies with this process. */
-static void offer(int socket, int namespace, char *line)
+void offer(int socket, int namespace, char *line)
 {
 	union one_descriptor control = {
 		.head = {.cmsg_len = CMSG_LEN(sizeof(int)), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
@@ -61,8 +67,7 @@ static void offer(int socket, int namespace, char *line)
 	sendmsg(socket, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
-/* Offers the network namespace for reuse if the build did not use it. All its processes must have exited. */
-static void offer_network(struct network network)
+void offer_network(struct network network)
 {
 	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used"))
 		offer(STATUS_FD, network.namespace, "network\n");
@@ -73,8 +78,7 @@ static void unshare_mounts(void)
 	check(unshare(CLONE_NEWNS), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 }
 
-/* Enters a private copy of the shared root, creating the shared root first if there is none. */
-static void enter_shared_root(const struct spec *spec)
+void enter_shared_root(const struct spec *spec)
 {
 	if (!spec->has_root || setns(SHARED_ROOT_FD, CLONE_NEWNS) < 0) {
 		unshare_mounts();
@@ -88,13 +92,7 @@ static void enter_shared_root(const struct spec *spec)
 
 /* ---- in the spawner ---- */
 
-static int spare_networks[SPARE_NETWORKS_MAX], spare_network_count;
-/* Descriptor of the shared root's mount namespace, or -1. */
-static int shared_root = -1;
-static int64_t shared_root_until_ms, last_start_ms;
-
-/* Like read(), and keeps a namespace that comes with the bytes. */
-static ssize_t read_report(int report, char *bytes, size_t size)
+ssize_t read_report(struct spares *spares, int report, char *bytes, size_t size)
 {
 	union one_descriptor control;
 	struct iovec room = {bytes, size};
@@ -105,36 +103,33 @@ static ssize_t read_report(int report, char *bytes, size_t size)
 	int namespace;
 	memcpy(&namespace, CMSG_DATA(&control.head), sizeof namespace);
 	int type = ioctl(namespace, NS_GET_NSTYPE);
-	if (type == CLONE_NEWNET && spare_network_count < SPARE_NETWORKS_MAX)
-		spare_networks[spare_network_count++] = namespace;
-	else if (type == CLONE_NEWNS && shared_root < 0) {
-		shared_root = namespace;
-		shared_root_until_ms = now_ms() + SHARED_ROOT_MS;
+	if (type == CLONE_NEWNET && spares->network_count < SPARE_NETWORKS_MAX)
+		spares->networks[spares->network_count++] = namespace;
+	else if (type == CLONE_NEWNS && spares->root < 0) {
+		spares->root = namespace;
+		spares->root_until_ms = now_ms() + SHARED_ROOT_MS;
 	} else close(namespace);
 	return count;
 }
 
-/* Returns a pooled network namespace, or -1. The caller closes it. */
-static int take_network(void)
+int take_network(struct spares *spares)
 {
-	return spare_network_count == 0 ? -1 : spare_networks[--spare_network_count];
+	return spares->network_count == 0 ? -1 : spares->networks[--spares->network_count];
 }
 
-/* Decides, in the child, whether to use a shared root. Creating one costs extra, so a build after a pause does not. */
-static void choose_root(struct spec *spec)
+void choose_root(const struct spares *spares, struct spec *spec)
 {
 	if (spec->shared_size == 0) return;
-	if (shared_root >= 0) spec->has_root = 1;
-	else if (now_ms() - last_start_ms >= SHARED_ROOT_MS) spec->shared_size = 0;
+	if (spares->root >= 0) spec->has_root = 1;
+	else if (now_ms() - spares->last_start_ms >= SHARED_ROOT_MS) spec->shared_size = 0;
 }
 
-/* Drops an expired shared root. Returns its remaining lifetime in milliseconds, or -1 if there is none. */
-static int expire_root(void)
+int expire_root(struct spares *spares)
 {
-	int64_t left = shared_root_until_ms - now_ms();
-	if (left <= 0 && shared_root >= 0) {
-		close(shared_root);
-		shared_root = -1;
+	int64_t left = spares->root_until_ms - now_ms();
+	if (left <= 0 && spares->root >= 0) {
+		close(spares->root);
+		spares->root = -1;
 	}
-	return shared_root < 0 ? -1 : (int)left;
+	return spares->root < 0 ? -1 : (int)left;
 }

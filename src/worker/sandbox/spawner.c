@@ -1,6 +1,6 @@
 /*
  * The spawner: one small process that starts the builds of a daemon, writes their logs, and ends them all when the
- * daemon is gone; part of mesh-sandbox.c. A fork of it costs a tenth of one of the daemon.
+ * daemon is gone. A fork of it costs a tenth of one of the daemon.
  *
  * The spawner reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as
  * this machine has it) and words that end in NUL, of which the second one names a build:
@@ -14,7 +14,8 @@
  *                              a hermetic build without layers that runs as another user
  *   close BUILD                stops reading its output: an escaped process may hold the pipes
  *   fifo - PATH ...            makes FIFOs
- *   pause - PID                pauses a process of a build (pauses.c)
+ *   pause - PID START          pauses a process of a build (pauses.c). START is its start time in /proc/PID/stat, so
+ *                              that a later process with that PID does not match
  *   resume - PID               resumes it
  *
  * A response is a line:
@@ -33,19 +34,46 @@
  *
  * The spawner is a subreaper, so it adopts the orphaned processes of builds.
  */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <sched.h>
+#include <signal.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/inotify.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/signalfd.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/wait.h>
+#include <time.h>
+#include <unistd.h>
 
-#define ORDER_BYTES_MAX SPEC_BYTES_MAX
-/* A larger command buffer is freed once it is empty. */
-#define ORDER_BYTES_KEPT (1024u * 1024)
+#include "spawner.h"
+#include "answers.h"
+#include "build-log.h"
+#include "build-start.h"
+#include "isolate.h"
+#include "orders.h"
+#include "pauses.h"
+#include "report.h"
+#include "spare-namespaces.h"
+#include "spec.h"
+#include "sweeper.h"
+#include "system-calls.h"
+
 #define NAME_BYTES_MAX 65
-#define TOLD_BYTES_MAX 8192
 #define EVENTS_MAX 64
 /* Minimum interval between reports of one build's log growth. */
 #define GROWTH_MS 20
 /* Maximum number of consecutive reads of a build's output. */
 #define GATHER_ROUNDS_MAX 1000
-#define ANSWER_BYTES_MAX (64u * 1024)
 /* Maximum number of resumed processes whose exit is reported. Each takes a descriptor. */
 #define RESUMED_MAX 256
 
@@ -65,6 +93,7 @@ struct resumed {
 
 struct build {
 	struct build *next;
+	struct answers *answers;
 	char name[NAME_BYTES_MAX];
 	pid_t pid; /* 0 before the start and after it is reaped */
 	int is_init; /* `pid` is the init, so the spawner reports its usage */
@@ -80,72 +109,29 @@ struct build {
 	struct source sources[STREAMS + 1];
 };
 
-static struct {
-	int children;
+struct spawner {
+	int loop, children, watches; /* of epoll, signalfd and inotify; `watches` may be -1 */
 	int self; /* a pidfd, by which an init sees that this process is dead */
+	int sweeper; /* -1 if there is none */
 	struct build *builds;
+	struct orders orders;
+	struct spares spares;
 	struct resumed resumed[RESUMED_MAX];
-	char answers[ANSWER_BYTES_MAX];
-	size_t answer_size;
-	int has_news; /* a buffered response needs the daemon's attention */
-} spawner;
-
-static void send_answers(void)
-{
-	for (size_t at = 0; at < spawner.answer_size;) {
-		ssize_t count = send(STATUS_FD, spawner.answers + at, spawner.answer_size - at, MSG_NOSIGNAL);
-		if (count >= 0) at += (size_t)count;
-		else if (errno != EINTR) break; /* the daemon is gone; EOF follows */
-	}
-	explicit_bzero(spawner.answers, spawner.answer_size); /* output may contain secrets */
-	spawner.answer_size = 0;
-	spawner.has_news = 0;
-}
-
-__attribute__((format(printf, 1, 2))) static void answer(const char *format, ...)
-{
-	char line[TOLD_BYTES_MAX + 256];
-	va_list values;
-	va_start(values, format);
-	int length = vsnprintf(line, sizeof line - 1, format, values);
-	va_end(values);
-	if (length < 0) return;
-	if ((size_t)length > sizeof line - 2) length = sizeof line - 2;
-	line[length++] = '\n';
-	if (spawner.answer_size + (size_t)length > sizeof spawner.answers) send_answers();
-	if (strncmp(line, "told ", 5)) spawner.has_news = 1;
-	memcpy(spawner.answers + spawner.answer_size, line, (size_t)length);
-	spawner.answer_size += (size_t)length;
-	explicit_bzero(line, (size_t)length);
-}
-
-/* Sends output of a build to the daemon. */
-static void pass_output(void *build, int stream, const char *bytes, size_t size)
-{
-	char hex[TOLD_BYTES_MAX + 1];
-	for (size_t at = 0; at < size;) {
-		size_t length = 0;
-		for (; at < size && length < TOLD_BYTES_MAX; at++) {
-			hex[length++] = "0123456789abcdef"[(unsigned char)bytes[at] >> 4];
-			hex[length++] = "0123456789abcdef"[bytes[at] & 15];
-		}
-		hex[length] = 0;
-		answer("output %s %d %s", ((struct build *)build)->name, stream, hex);
-	}
-	explicit_bzero(hex, sizeof hex);
-}
+	struct answers answers;
+	struct pauses pauses;
+};
 
 /* Adds a descriptor of a build to epoll. Returns 0 on failure. */
-static int listen_to(struct build *build, int at, int fd, uint32_t events)
+static int listen_to(struct spawner *spawner, struct build *build, int at, int fd, uint32_t events)
 {
 	build->sources[at] = (struct source){build, at};
 	struct epoll_event event = {.events = events, .data.ptr = &build->sources[at]};
-	return fcntl(fd, F_SETFL, O_NONBLOCK) == 0 && epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0;
+	return fcntl(fd, F_SETFL, O_NONBLOCK) == 0 && epoll_ctl(spawner->loop, EPOLL_CTL_ADD, fd, &event) == 0;
 }
 
-static struct build *build_named(const char *name)
+static struct build *build_named(struct spawner *spawner, const char *name)
 {
-	for (struct build *build = spawner.builds; build != NULL; build = build->next)
+	for (struct build *build = spawner->builds; build != NULL; build = build->next)
 		if (!strcmp(build->name, name)) return build;
 	return NULL;
 }
@@ -185,7 +171,8 @@ static void give_to_init(int fd, int at)
 	check(dup3(fd, at, O_CLOEXEC), "place a descriptor of the spawner");
 }
 
-__attribute__((noreturn)) static void become_build(struct spec spec, int report, const int *pipes, int network)
+__attribute__((noreturn)) static void become_build(
+	struct spawner *spawner, struct spec spec, int report, const int *pipes, int network)
 {
 	check(dup2(report, STATUS_FD), "place the report");
 	sigset_t none;
@@ -195,12 +182,12 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	enter_groups(&spec);
 	spec.offers_network = !spec.plain && !spec.network && spec.uid != geteuid();
 	spec.has_network = spec.offers_network && network >= 0 && setns(network, CLONE_NEWNET) == 0;
-	choose_root(&spec);
+	choose_root(&spawner->spares, &spec);
 	connect_output(pipes[0], STDOUT_FILENO, &spec);
 	connect_output(pipes[1], STDERR_FILENO, &spec);
-	if (spec.is_init) give_to_init(spawner.self, SPAWNER_FD);
-	if (spec.is_init && sweeper >= 0) give_to_init(sweeper, SWEEPER_FD);
-	if (spec.has_root) give_to_init(shared_root, SHARED_ROOT_FD);
+	if (spec.is_init) give_to_init(spawner->self, SPAWNER_FD);
+	if (spec.is_init && spawner->sweeper >= 0) give_to_init(spawner->sweeper, SWEEPER_FD);
+	if (spec.has_root) give_to_init(spawner->spares.root, SHARED_ROOT_FD);
 	close_from((spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1);
 	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "close the report with the start of the build");
 	if (spec.plain) {
@@ -212,13 +199,13 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	_exit(wall_in(&spec));
 }
 
-static int read_output(struct build *build, int at, int fd)
+static int read_output(struct spawner *spawner, struct build *build, int at, int fd)
 {
 	char path[64];
 	snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
 	build->log.streams[at].fd = fd;
-	build->log.streams[at].watch = inotify_add_watch(watches, path, IN_MODIFY);
-	return listen_to(build, at, fd, EPOLLIN);
+	build->log.streams[at].watch = inotify_add_watch(spawner->watches, path, IN_MODIFY);
+	return listen_to(spawner, build, at, fd, EPOLLIN);
 }
 
 /* Like fork(), and the child is the first process of a new pid namespace. */
@@ -231,162 +218,176 @@ static pid_t fork_init(void)
 #endif
 }
 
-static void start(struct build *build, char *words, size_t size)
+static void start(struct spawner *spawner, struct build *build, char *words, size_t size)
 {
 	int report[2] = {-1, -1}, pipes[STREAMS][2] = {{-1, -1}, {-1, -1}};
 	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = getpid(), .is_init = build->is_init};
 	pid_t pid = -1;
-	int network = take_network();
+	int network = take_network(&spawner->spares);
 	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && pipe2(pipes[0], O_CLOEXEC) == 0 &&
 		pipe2(pipes[1], O_CLOEXEC) == 0)
 		pid = spec.is_init ? fork_init() : fork();
 	if (pid == 0) {
 		const int theirs[] = {pipes[0][1], pipes[1][1]};
-		become_build(spec, report[1], theirs, network);
+		become_build(spawner, spec, report[1], theirs, network);
 	}
 	if (pid < 0) {
 		build->how = "failed";
 		build->number = errno;
 	} else {
 		build->pid = pid;
-		answer("started %s %d", build->name, pid);
+		answer(&spawner->answers, "started %s %d", build->name, pid);
 	}
-	last_start_ms = now_ms();
+	spawner->spares.last_start_ms = now_ms();
 	if (network >= 0) close(network);
 	int is_heard = 1;
 	if (report[0] >= 0) {
 		build->report = report[0];
 		/* Read the report early only if it may bring a new shared root. */
-		is_heard = listen_to(build, REPORT, report[0], shared_root < 0 ? EPOLLIN : EPOLLHUP);
+		is_heard = listen_to(spawner, build, REPORT, report[0], spawner->spares.root < 0 ? EPOLLIN : EPOLLHUP);
 		close(report[1]);
 	}
 	for (int i = 0; i < STREAMS; i++) {
-		if (pipes[i][0] >= 0) is_heard &= read_output(build, i, pipes[i][0]);
+		if (pipes[i][0] >= 0) is_heard &= read_output(spawner, build, i, pipes[i][0]);
 		if (pipes[i][1] >= 0) close(pipes[i][1]);
 	}
 	if (is_heard) return;
 	/* epoll registration failed: kill the build and ignore its output. */
 	if (pid > 0) kill(pid, SIGKILL);
-	stop_reading(&build->report);
-	for (int i = 0; i < STREAMS; i++) stop_reading(&build->log.streams[i].fd);
+	stop_reading(spawner->loop, &build->report);
+	for (int i = 0; i < STREAMS; i++) stop_reading(spawner->loop, &build->log.streams[i].fd);
 }
 
 /* ---- commands ---- */
 
-static void make_fifos(const char *paths, const char *end)
-{
-	int error = 0;
-	for (; paths < end && error == 0; paths += strlen(paths) + 1)
-		if (mkfifo(paths, 0600) < 0) error = errno;
-	answer("made %d", error);
-}
-
 /* Resumes a process, and reports its exit, so that the daemon can give its CPU to another one at once. */
-static void resume_and_watch(pid_t pid)
+static void resume_and_watch(struct spawner *spawner, pid_t pid)
 {
-	resume_process(pid);
+	resume_process(&spawner->pauses, pid);
 	struct resumed *entry = NULL;
 	for (int i = 0; i < RESUMED_MAX; i++) {
-		if (spawner.resumed[i].pid == pid) return;
-		if (spawner.resumed[i].pid == 0) entry = &spawner.resumed[i];
+		if (spawner->resumed[i].pid == pid) return;
+		if (spawner->resumed[i].pid == 0) entry = &spawner->resumed[i];
 	}
 	int fd = entry == NULL ? -1 : (int)syscall(NR_PIDFD_OPEN, pid, 0u);
 	if (fd < 0) return;
 	struct epoll_event event = {.events = EPOLLIN, .data.ptr = &entry->source};
-	if (epoll_ctl(loop, EPOLL_CTL_ADD, fd, &event) == 0) *entry = (struct resumed){{NULL, RESUMED}, pid, fd};
+	if (epoll_ctl(spawner->loop, EPOLL_CTL_ADD, fd, &event) == 0) *entry = (struct resumed){{NULL, RESUMED}, pid, fd};
 	else close(fd);
 }
 
-static void hear_exit(struct resumed *entry)
+static void hear_exit(struct spawner *spawner, struct resumed *entry)
 {
-	answer("exited %d", entry->pid);
-	stop_reading(&entry->fd);
+	answer(&spawner->answers, "exited %d", entry->pid);
+	stop_reading(spawner->loop, &entry->fd);
 	entry->pid = 0;
 }
 
-/* Executes one command. `words` has `size` bytes and ends in NUL. */
-static void obey(char *words, size_t size)
+static void pass_output(void *context, int stream, const char *bytes, size_t size)
 {
-	char *end = words + size, *name = words + strlen(words) + 1;
-	char *rest = name < end ? name + strlen(name) + 1 : end;
-	if (!strcmp(words, "fifo")) {
-		make_fifos(rest, end);
-		return;
-	}
-	if (name >= end || (rest >= end && strcmp(words, "close") != 0)) fail("the order %s is not complete", words);
-	struct build *build = build_named(name);
-	if (!strcmp(words, "pause")) {
-		if (!pause_process((pid_t)strtol(rest, NULL, 10))) answer("unpaused %s", rest);
-	} else if (!strcmp(words, "resume")) resume_and_watch((pid_t)strtol(rest, NULL, 10));
-	else if (!strcmp(words, "log")) {
-		char *most = rest + strlen(rest) + 1;
-		if (build != NULL || strlen(name) >= NAME_BYTES_MAX || most >= end) fail("the log of %s cannot be made", name);
-		build = calloc(1, sizeof *build);
-		if (build == NULL) fail("no memory for a build");
-		strcpy(build->name, name);
-		build->report = -1;
-		open_log(&build->log, rest, strtoull(most, NULL, 10));
-		if (!strcmp(rest, "-")) build->log.pass = pass_output, build->log.context = build;
-		build->next = spawner.builds;
-		spawner.builds = build;
-	} else if (build == NULL) return; /* already closed; the daemon will be notified */
-	else if (!strcmp(words, "note")) append_note(&build->log, rest);
-	else if (!strcmp(words, "limit")) build->log.size_max = strtoull(rest, NULL, 10);
-	else if (!strcmp(words, "start") || !strcmp(words, "start-init")) {
-		build->is_init = !strcmp(words, "start-init");
-		start(build, rest, (size_t)(end - rest));
-	} else if (!strcmp(words, "close")) build->is_closing = 1;
-	else fail("unknown order \"%s\"", words);
+	const struct build *build = context;
+	answer_output(build->answers, build->name, stream, bytes, size);
 }
 
-/* Reads and executes pending commands. Returns 0 when the daemon is gone. */
-static int take_orders(void)
+static void obey_log(void *context, const struct order *order)
 {
-	static char *bytes;
-	static size_t size, room;
-	if (room - size < READ_BYTES) {
-		room = room == 0 ? 2 * READ_BYTES : 2 * room;
-		if (room > 2 * (size_t)ORDER_BYTES_MAX || (bytes = realloc(bytes, room)) == NULL)
-			fail("no memory for an order");
-	}
-	ssize_t count = recv(STATUS_FD, bytes + size, room - size, MSG_DONTWAIT);
-	if (count < 0) return errno == EAGAIN || errno == EINTR;
-	if (count == 0) return 0;
-	size += (size_t)count;
-	size_t at = 0;
-	for (uint32_t length; size - at >= sizeof length; at += sizeof length + length) {
-		memcpy(&length, bytes + at, sizeof length);
-		if (length == 0 || length > ORDER_BYTES_MAX) fail("an order of %u bytes", length);
-		if (size - at - sizeof length < length) break;
-		char *words = bytes + at + sizeof length;
-		if (words[length - 1] != 0) fail("an order without an end");
-		obey(words, length);
-	}
-	size -= at;
-	memmove(bytes, bytes + at, size);
-	explicit_bzero(bytes + size, at); /* commands may contain secrets */
-	if (size == 0 && room > ORDER_BYTES_KEPT) {
-		free(bytes);
-		bytes = NULL;
-		room = 0;
-	}
-	return 1;
+	struct spawner *spawner = context;
+	if (build_named(spawner, order->build) != NULL || strlen(order->build) >= NAME_BYTES_MAX)
+		fail("the log of %s cannot be made", order->build);
+	struct build *build = calloc(1, sizeof *build);
+	if (build == NULL) fail("no memory for a build");
+	strcpy(build->name, order->build);
+	build->answers = &spawner->answers;
+	build->report = -1;
+	const char *path = order->arguments[0];
+	open_log(&build->log, path, strtoull(order->arguments[1], NULL, 10), spawner->loop, spawner->watches);
+	if (!strcmp(path, "-")) build->log.pass = pass_output, build->log.context = build;
+	build->next = spawner->builds;
+	spawner->builds = build;
 }
+
+/* This command and the next four ignore a build that is closed already, of which the daemon will be notified. */
+static void obey_note(void *spawner, const struct order *order)
+{
+	struct build *build = build_named(spawner, order->build);
+	if (build != NULL) append_note(&build->log, order->arguments[0]);
+}
+
+static void obey_limit(void *spawner, const struct order *order)
+{
+	struct build *build = build_named(spawner, order->build);
+	if (build != NULL) build->log.size_max = strtoull(order->arguments[0], NULL, 10);
+}
+
+static void obey_start(void *spawner, const struct order *order)
+{
+	struct build *build = build_named(spawner, order->build);
+	if (build != NULL) start(spawner, build, order->rest, order->rest_size);
+}
+
+static void obey_start_init(void *spawner, const struct order *order)
+{
+	struct build *build = build_named(spawner, order->build);
+	if (build != NULL) build->is_init = 1;
+	obey_start(spawner, order);
+}
+
+static void obey_close(void *spawner, const struct order *order)
+{
+	struct build *build = build_named(spawner, order->build);
+	if (build != NULL) build->is_closing = 1;
+}
+
+static void obey_fifo(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	int error = 0;
+	for (size_t at = 0; at < order->rest_size && error == 0; at += strlen(order->rest + at) + 1)
+		if (mkfifo(order->rest + at, 0600) < 0) error = errno;
+	answer(&spawner->answers, "made %d", error);
+}
+
+static void obey_pause(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	pid_t pid = (pid_t)strtol(order->arguments[0], NULL, 10);
+	if (!pause_process(&spawner->pauses, pid, strtoull(order->arguments[1], NULL, 10)))
+		answer(&spawner->answers, "unpaused %d", pid);
+}
+
+static void obey_resume(void *spawner, const struct order *order)
+{
+	resume_and_watch(spawner, (pid_t)strtol(order->arguments[0], NULL, 10));
+}
+
+static const struct command COMMANDS[] = {
+	{"log", 2, obey_log},
+	{"note", 1, obey_note},
+	{"limit", 1, obey_limit},
+	{"start", 0, obey_start},
+	{"start-init", 0, obey_start_init},
+	{"close", 0, obey_close},
+	{"fifo", 0, obey_fifo},
+	{"pause", 2, obey_pause},
+	{"resume", 1, obey_resume},
+	{NULL, 0, NULL},
+};
 
 /* ---- build events ---- */
 
-static void wait_for_children(void)
+static void wait_for_children(struct spawner *spawner)
 {
 	struct signalfd_siginfo signals[16];
-	while (read(spawner.children, signals, sizeof signals) > 0) continue;
+	while (read(spawner->children, signals, sizeof signals) > 0) continue;
 	int status;
 	struct rusage usage;
 	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG | __WALL, &usage)) > 0;) {
-		if (hear_of_thread(pid, status)) continue;
-		for (struct build *build = spawner.builds; build != NULL; build = build->next)
+		if (hear_of_thread(&spawner->pauses, pid, status)) continue;
+		for (struct build *build = spawner->builds; build != NULL; build = build->next)
 			if (build->pid == pid) {
 				if (build->is_init)
-					answer("told %s usage %lld %lld", build->name, cpu_ms(&usage), 1024LL * usage.ru_maxrss);
+					answer(&spawner->answers, "told %s usage %lld %lld", build->name, cpu_ms(&usage),
+						1024LL * usage.ru_maxrss);
 				build->pid = 0;
 				build->how = WIFSIGNALED(status) ? "signalled" : "exited";
 				build->number = WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status);
@@ -395,15 +396,15 @@ static void wait_for_children(void)
 }
 
 /* Reads inotify's write events. Returns whether there were any. */
-static int hear_writes(void)
+static int hear_writes(struct spawner *spawner)
 {
 	_Alignas(struct inotify_event) char bytes[16 * 1024];
-	ssize_t count = read(watches, bytes, sizeof bytes);
+	ssize_t count = read(spawner->watches, bytes, sizeof bytes);
 	for (ssize_t at = 0; at < count;) {
 		const struct inotify_event *event = (const struct inotify_event *)(bytes + at);
 		at += (ssize_t)(sizeof *event + event->len);
 		if ((event->mask & IN_MODIFY) == 0) continue;
-		for (struct build *build = spawner.builds; build != NULL; build = build->next)
+		for (struct build *build = spawner->builds; build != NULL; build = build->next)
 			for (int i = 0; i < STREAMS; i++)
 				if (build->log.streams[i].watch == event->wd) {
 					add_write(&build->log, i);
@@ -413,34 +414,34 @@ static int hear_writes(void)
 	return count > 0;
 }
 
-static void hear_report(struct build *build)
+static void hear_report(struct spawner *spawner, struct build *build)
 {
 	while (build->report >= 0) {
-		ssize_t count =
-			read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
+		ssize_t count = read_report(
+			&spawner->spares, build->report, build->told + build->told_size, sizeof build->told - build->told_size);
 		if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
 		if (count > 0) build->told_size += (size_t)count;
 		char *line = build->told, *end;
 		while ((end = memchr(line, '\n', build->told_size - (size_t)(line - build->told))) != NULL) {
 			*end = 0;
-			answer("told %s %s", build->name, line);
+			answer(&spawner->answers, "told %s %s", build->name, line);
 			line = end + 1;
 		}
 		build->told_size -= (size_t)(line - build->told);
 		memmove(build->told, line, build->told_size);
 		if (build->told_size == sizeof build->told) build->told_size = 0; /* no valid line is this long */
-		if (count <= 0) stop_reading(&build->report);
+		if (count <= 0) stop_reading(spawner->loop, &build->report);
 	}
 }
 
 /* Reads until nothing new arrives, by which time all write events for the read bytes have arrived. */
-static void gather(struct log *log)
+static void gather(struct spawner *spawner, struct log *log)
 {
 	for (int round = 0; round < GATHER_ROUNDS_MAX; round++) {
 		if (log->streams[0].size + log->streams[1].size >= UNWRITTEN_BYTES_MAX) return;
 		int news = read_stream(log, 0);
 		news |= read_stream(log, 1);
-		news |= hear_writes();
+		news |= hear_writes(spawner);
 		if (!news) return;
 	}
 }
@@ -451,47 +452,47 @@ static int has_output(const struct log *log)
 }
 
 /* Logs a build's output and reports its changes. Returns milliseconds until its next deadline, or -1. */
-static int tell_news(struct build *build)
+static int tell_news(struct spawner *spawner, struct build *build)
 {
 	struct log *log = &build->log;
 	int due_in = unfinished_in(log);
 	if (log->has_news || due_in == 0) {
 		log->has_news = 0;
-		gather(log);
+		gather(spawner, log);
 		write_lines(log, 0);
 		due_in = unfinished_in(log);
 	}
 	if (log->error != 0 && !build->is_error_told) {
 		build->is_error_told = 1;
-		answer("broken %s %d", build->name, log->error);
+		answer(&spawner->answers, "broken %s %d", build->name, log->error);
 	}
 	if (log->is_full && !build->is_full_told) {
 		build->is_full_told = 1;
-		answer("full %s", build->name);
+		answer(&spawner->answers, "full %s", build->name);
 	}
 	if (log->size != build->grown_told) {
 		int64_t now = now_ms(), left = build->grown_told_ms + GROWTH_MS - now;
 		if (left <= 0) {
 			build->grown_told = log->size;
 			build->grown_told_ms = now;
-			answer("grew %s %llu %d", build->name, (unsigned long long)log->size, log->has_output);
+			answer(&spawner->answers, "grew %s %llu %d", build->name, (unsigned long long)log->size, log->has_output);
 			log->has_output = 0;
 		} else if (due_in < 0 || left < due_in) due_in = (int)left;
 	}
 	if (build->how != NULL && build->report < 0 && !build->is_end_told) {
 		build->is_end_told = 1;
-		answer("ended %s %s %d", build->name, build->how, build->number);
+		answer(&spawner->answers, "ended %s %s %d", build->name, build->how, build->number);
 	}
 	return due_in;
 }
 
 /* Reports changes and frees finished builds. Returns the next epoll timeout. */
-static int settle(void)
+static int settle(struct spawner *spawner)
 {
-	int due_in = expire_root();
-	for (struct build **at = &spawner.builds; *at != NULL;) {
+	int due_in = expire_root(&spawner->spares);
+	for (struct build **at = &spawner->builds; *at != NULL;) {
 		struct build *build = *at;
-		int due = tell_news(build);
+		int due = tell_news(spawner, build);
 		if (due >= 0 && (due_in < 0 || due < due_in)) due_in = due;
 		int is_over = build->is_end_told && (build->is_closing || !has_output(&build->log));
 		if (!is_over && !(build->is_closing && build->pid == 0 && build->how == NULL)) {
@@ -499,24 +500,24 @@ static int settle(void)
 			continue;
 		}
 		write_lines(&build->log, 1);
-		answer("closed %s %llu", build->name, (unsigned long long)build->log.size);
+		answer(&spawner->answers, "closed %s %llu", build->name, (unsigned long long)build->log.size);
 		*at = build->next;
 		close_log(&build->log);
 		free(build);
 	}
 	/* Sandbox report lines alone do not wake the daemon, which needs them only when the build ends. */
-	if (spawner.has_news) send_answers();
+	if (spawner->answers.has_news) send_answers(&spawner->answers);
 	return due_in;
 }
 
 /* Kills all descendants, including orphans, and exits. Called when the daemon is gone. */
-__attribute__((noreturn)) static void end_all(void)
+__attribute__((noreturn)) static void end_all(struct spawner *spawner)
 {
 	char path[64], text[4096];
 	snprintf(path, sizeof path, "/proc/self/task/%d/children", getpid());
-	for (int i = 0; i < paused_count; i++) kill(paused[i].process, SIGKILL);
+	kill_paused(&spawner->pauses);
 	for (int round = 0; round < 2000; round++) {
-		for (struct build *build = spawner.builds; build != NULL; build = build->next)
+		for (struct build *build = spawner->builds; build != NULL; build = build->next)
 			if (build->pid > 0) {
 				kill(-build->pid, SIGKILL);
 				kill(build->pid, SIGKILL);
@@ -530,7 +531,7 @@ __attribute__((noreturn)) static void end_all(void)
 		for (long pid; (pid = strtol(rest, &rest, 10)) > 0 && *rest == ' ';) kill((pid_t)pid, SIGKILL);
 		pid_t ended;
 		while ((ended = waitpid(-1, NULL, WNOHANG)) > 0)
-			for (struct build *build = spawner.builds; build != NULL; build = build->next)
+			for (struct build *build = spawner->builds; build != NULL; build = build->next)
 				if (build->pid == ended) build->pid = 0;
 		if (ended < 0 && errno == ECHILD) _exit(0);
 		nanosleep(&(struct timespec){.tv_nsec = 5000000}, NULL);
@@ -538,8 +539,13 @@ __attribute__((noreturn)) static void end_all(void)
 	_exit(1);
 }
 
-__attribute__((noreturn)) static void serve(void)
+void serve(void)
 {
+	/* Static, so that the pages of its large tables take no memory until they are used. */
+	static struct spawner state;
+	struct spawner *spawner = &state;
+	spawner->orders = (struct orders){.fd = STATUS_FD, .commands = COMMANDS};
+	spawner->spares.root = -1;
 	static struct source orders = {NULL, ORDERS}, children = {NULL, CHILDREN}, writes = {NULL, WRITES};
 	sigset_t child;
 	sigemptyset(&child);
@@ -550,28 +556,29 @@ __attribute__((noreturn)) static void serve(void)
 	/* Reserve the fixed descriptor numbers that an init receives. */
 	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++)
 		check(dup3(STDIN_FILENO, at, O_CLOEXEC), "reserve a descriptor");
-	check(loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
-	check(spawner.children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
-	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without inotify, output is logged in read order */
-	spawner.self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u);
-	start_sweeper();
-	const int descriptors[] = {STATUS_FD, spawner.children, watches};
+	check(spawner->loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
+	check(spawner->children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
+	spawner->watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without inotify, output is logged in read order */
+	spawner->self = (int)syscall(NR_PIDFD_OPEN, getpid(), 0u);
+	spawner->sweeper = start_sweeper();
+	const int descriptors[] = {STATUS_FD, spawner->children, spawner->watches};
 	struct source *sources[] = {&orders, &children, &writes};
 	for (int i = 0; i < 3; i++) {
 		struct epoll_event event = {.events = EPOLLIN, .data.ptr = sources[i]};
-		if (descriptors[i] >= 0) check(epoll_ctl(loop, EPOLL_CTL_ADD, descriptors[i], &event), "wait for orders");
+		if (descriptors[i] >= 0)
+			check(epoll_ctl(spawner->loop, EPOLL_CTL_ADD, descriptors[i], &event), "wait for orders");
 	}
-	for (int due_in = -1;; due_in = settle()) {
+	for (int due_in = -1;; due_in = settle(spawner)) {
 		struct epoll_event events[EVENTS_MAX];
-		int count = epoll_wait(loop, events, EVENTS_MAX, due_in);
+		int count = epoll_wait(spawner->loop, events, EVENTS_MAX, due_in);
 		for (int i = 0; i < count; i++) {
 			struct source *source = events[i].data.ptr;
 			if (source->at == ORDERS) {
-				if (!take_orders()) end_all();
-			} else if (source->at == CHILDREN) wait_for_children();
-			else if (source->at == WRITES) hear_writes();
-			else if (source->at == RESUMED) hear_exit((struct resumed *)source);
-			else if (source->at == REPORT) hear_report(source->build);
+				if (!take_orders(&spawner->orders, spawner)) end_all(spawner);
+			} else if (source->at == CHILDREN) wait_for_children(spawner);
+			else if (source->at == WRITES) hear_writes(spawner);
+			else if (source->at == RESUMED) hear_exit(spawner, (struct resumed *)source);
+			else if (source->at == REPORT) hear_report(spawner, source->build);
 			else source->build->log.has_news = 1;
 		}
 	}

@@ -1,45 +1,13 @@
-/* Reads the specification of a build, which mesh-sandbox.c describes; part of that program and of ../vm/mesh-init.c. */
+/* Reads the specification of a build, which mesh-sandbox.c describes. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
 
-#define INNER_ID 1000
-#define SPEC_BYTES_MAX (256u * 1024 * 1024)
-#define PATH_BYTES_MAX 4096u
-#define LAYERS_MAX 9 /* those of a derivation, and the kept changes in a shell */
-#define CREDENTIALS_MAX 16
-#define GROUPS_MAX 8
-/* Maximum number of a build's own mounts with a shared root, where each needs a descriptor. */
-#define TAKEN_MAX 512
-
-/* The daemon whose sandbox a build gets. */
-enum daemon { NO_DAEMON, NIX, GUIX };
-
-struct spec {
-	char *bytes;
-	size_t size;
-	uid_t uid;
-	gid_t gid;
-	pid_t parent;
-	gid_t inner_gid;
-	/* The only supplementary group of the build; 0 for none. */
-	gid_t device_gid;
-	const char *root, *cwd, *jobserver, *program, *host;
-	int network, linux32, allows_namespaces, terminal;
-	enum daemon daemon;
-	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
-	int layer_count, in_memory;
-	const char *overlay, *upper, *scratch;
-	const char *credentials[CREDENTIALS_MAX];
-	int credential_count;
-	/* Cgroups to join. Only for builds that the spawner starts. */
-	const char *groups[GROUPS_MAX];
-	int group_count, plain;
-	int is_init; /* this process is the first of a new pid namespace */
-	size_t shared_size; /* bytes up to the word `shared`; 0 without a shared root */
-	int has_root; /* SHARED_ROOT_FD holds an existing shared root */
-	int offers_network; /* its network namespace may serve a later build: spare-namespaces.c */
-	int has_network; /* this process has entered the namespace of an earlier build */
-	int id_map; /* as root: the user namespace through which layers are seen */
-	char **argv, **env;
-};
+#include "spec.h"
+#include "report.h"
 
 static const char *next_string(const struct spec *spec, size_t *at)
 {
@@ -105,8 +73,7 @@ static void add_group(struct spec *spec, const char *path)
 	spec->groups[spec->group_count++] = path_of(path);
 }
 
-/* Reads to the end of the file, or until the executor closes its side for writing. */
-static void read_spec(struct spec *spec, int fd)
+void read_spec(struct spec *spec, int fd)
 {
 	size_t room = 0;
 	for (;;) {
@@ -125,7 +92,7 @@ static void read_spec(struct spec *spec, int fd)
 	if (spec->size == 0 || spec->bytes[spec->size - 1] != 0) fail("the specification ended early");
 }
 
-static void parse_spec(struct spec *spec)
+void parse_spec(struct spec *spec)
 {
 	size_t strings = 0, args = 0, envs = 0;
 	for (size_t i = 0; i < spec->size; i++) strings += spec->bytes[i] == 0;
@@ -185,4 +152,17 @@ static void parse_spec(struct spec *spec)
 		fail("the specification has only some of the words that belong together");
 	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */
 	if (spec->uid == geteuid() || !spec->is_init || own_mounts > TAKEN_MAX) spec->shared_size = 0;
+}
+
+int next_place(const struct spec *spec, size_t *at, struct place *place)
+{
+	for (;;) {
+		place->kind = next_string(spec, at);
+		if (!strcmp(place->kind, "end") || *at == spec->shared_size) return 0;
+		if (is_flag(place->kind)) continue;
+		place->host = next_string(spec, at);
+		if (!is_mount(place->kind)) continue;
+		place->path = next_string(spec, at);
+		return 1;
+	}
 }

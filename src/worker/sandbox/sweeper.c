@@ -1,21 +1,27 @@
 /*
- * The sweeper: a child of the spawner that removes the mounts of finished builds; part of mesh-sandbox.c.
+ * The sweeper: a child of the spawner that removes the mounts of finished builds.
  *
  * The last process to release a mount namespace waits until every CPU has stopped using its mounts, which takes 10% of
  * a small build. So an init sends its namespace here before it exits.
  */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <poll.h>
+#include <sys/ioctl.h>
+#include <sys/prctl.h>
+#include <sys/socket.h>
+#include <sys/statfs.h>
+#include <unistd.h>
+
+#include "sweeper.h"
+#include "spare-namespaces.h"
+#include "spec.h"
+#include "system-calls.h"
 
 /* How long the sweeper leaves a namespace in its socket, so that the init can exit first. */
 #define SWEEP_MS 20
 
-/* The end of the socket to which inits send; -1 where the spawner has no sweeper. */
-static int sweeper = -1;
-
-/*
- * Sends the init's mount namespace to the sweeper, unless it has secrets or files in /dev/shm. Those must be gone when
- * the daemon learns that the build has ended.
- */
-static void leave_mounts(const struct spec *spec)
+void leave_mounts(const struct spec *spec)
 {
 	struct statfs memory;
 	if (spec->credential_count > 0 || statfs("/dev/shm", &memory) < 0 || memory.f_ffree + 1 != memory.f_files) return;
@@ -34,11 +40,10 @@ __attribute__((noreturn)) static void sweep(void)
 	_exit(0);
 }
 
-/* Forks the sweeper, which exits at EOF. Without it, or while its socket is full, inits remove their own mounts. */
-static void start_sweeper(void)
+int start_sweeper(void)
 {
 	int ends[2];
-	if (geteuid() != 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0) return;
+	if (geteuid() != 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0) return -1;
 	if (fork() == 0) {
 		prctl(PR_SET_NAME, "mesh-sweeper", 0, 0, 0);
 		/* The working directory identifies a spawner. */
@@ -47,5 +52,5 @@ static void start_sweeper(void)
 		sweep();
 	}
 	close(ends[0]);
-	sweeper = ends[1];
+	return ends[1];
 }

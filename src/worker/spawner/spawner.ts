@@ -8,6 +8,7 @@ import { basename } from 'node:path'
 import { Duplex } from 'node:stream'
 import { getSystemErrorMessage, getSystemErrorName } from 'node:util'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
+import type { ProcessStat } from '../../proc/process-stat.ts'
 import type { LogStream } from '../../wire/logs/log-record.ts'
 
 const STDERR_CHARS_MAX = 2000
@@ -227,9 +228,12 @@ export class Spawner implements AsyncDisposable {
   }
 
   /** Pauses a process of a build, unseen by its parent. The kernel resumes it if the spawner dies. */
-  pause(pid: number, listener: PauseListener): void {
+  pause(
+    { pid, startTicks }: Pick<ProcessStat, 'pid' | 'startTicks'>,
+    listener: PauseListener,
+  ): void {
     this.#pauseListener = listener
-    this.#send(['pause', '-', `${pid}`])
+    this.#send(['pause', '-', `${pid}`, `${startTicks}`])
   }
 
   resume(pid: number): void {

@@ -112,6 +112,7 @@ export class CompilerThrottle {
       if (!this.#hasFailed) this.#deps.onError(error)
       this.#hasFailed = true
     }
+    for (const build of this.#builds) build.reportPauses()
     const restMs = Math.min(SCAN_GAP_MS_MAX, (threadCpuMs() - beganAtCpuMs) / SCAN_SHARE)
     this.#restUntilMs = nowMs + restMs
     this.#arm(Math.max(restMs, nowMs < this.#busyUntilMs ? BUSY_SCAN_MS : CALM_SCAN_MS))
@@ -160,7 +161,7 @@ export class CompilerThrottle {
     const spawner = this.#deps.spawner()
     process.isPaused = isPaused
     process.dueAtMs = 0
-    if (isPaused) spawner.pause(process.stat.pid, this.#listener)
+    if (isPaused) spawner.pause(process.stat, this.#listener)
     else spawner.resume(process.stat.pid)
   }
 
@@ -175,8 +176,11 @@ export class CompilerThrottle {
     const process = this.#table.find(pid)
     if (process === undefined) return
     process.isPaused = false
-    for (const build of this.#builds)
-      if (build.tree === process.tree) build.compilers.exempt(process)
+    for (const build of this.#builds) {
+      if (build.tree !== process.tree) continue
+      build.compilers.exempt(process)
+      build.reportPauses()
+    }
     if (this.#hasSeenPause) return
     const status = readShortFile(`/proc/${pid}/status`)
     if (fieldIn(status, 'State')?.[0] === 'R' && fieldIn(status, 'TracerPid') === '0')

@@ -91,11 +91,15 @@ export class ThrottledBuild {
 
   /** Reports the plan that was carried out for the result of `read`. */
   measure(build: ScannedBuild, plan: CompilerPlan, nowMs: number): void {
-    const hasPaused = plan.waitsFor !== undefined
-    if (hasPaused !== this.#hasPaused) this.target.onPaused(hasPaused)
-    this.#hasPaused = hasPaused
     const load = this.meter.add({ build, plan, cpuMs: build.cpuMs, width: build.width }, nowMs)
     if (load !== undefined) this.target.onLoad(load)
+  }
+
+  /** Tells the build whether one of its processes is paused, which a plan does not guarantee. */
+  reportPauses(): void {
+    const hasPaused = this.tree.processes.values().some(({ isPaused }) => isPaused)
+    if (hasPaused !== this.#hasPaused) this.target.onPaused(hasPaused)
+    this.#hasPaused = hasPaused
   }
 
   #exited({ kind, peakBytes }: BuildProcess): void {

@@ -1,6 +1,6 @@
 /** The C programs that VMs need: QEMU's launcher on the host, and the guest's init. */
 import type { CProgram } from '../../install/c-program.ts'
-import { SHARED_C_SOURCES } from '../sandbox/helper-program.ts'
+import { SHARED_C_PARTS } from '../sandbox/helper-program.ts'
 
 export const VM_LAUNCHER_PROGRAM: CProgram = {
   name: 'mesh-vm',
@@ -11,8 +11,8 @@ export const VM_LAUNCHER_PROGRAM: CProgram = {
     'vm/host/file-server.c',
     'vm/host/output-stream.c',
     'vm/channels.h',
-    'sandbox/report.c',
   ],
+  parts: ['sandbox/report'],
 }
 
 export const GUEST_INIT: CProgram = {
@@ -24,6 +24,6 @@ export const GUEST_INIT: CProgram = {
     'vm/guest/build-root.c',
     'vm/guest/send-outputs.c',
     'vm/channels.h',
-    ...SHARED_C_SOURCES,
   ],
+  parts: SHARED_C_PARTS,
 }

@@ -9,6 +9,7 @@ import { after, before, test } from 'node:test'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import type { SandboxChoice } from '../../../src/worker/executor/executor-protocol.ts'
 import { parseReport } from '../../../src/worker/sandbox/sandbox-report.ts'
+import { placeHelper } from '../../support/programs.ts'
 import { openWalls, whyNot } from '../builds.ts'
 
 async function probe(data: string, { allowsSandbox = true } = {}) {
@@ -20,6 +21,7 @@ let directory: string
 let choice: SandboxChoice
 before(async () => {
   directory = await mkdtemp(join(tmpdir(), 'mesh-sandbox-'))
+  placeHelper(directory)
   choice = await probe(directory)
 })
 after(() => removeTree(directory))

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { statOf, TICK_MS } from '../../../src/proc/process-stat.ts'
+import type { PauseListener } from '../../../src/worker/spawner/spawner.ts'
 import { CompilerThrottle } from '../../../src/worker/throttle/compiler-throttle.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { until } from '../builds.ts'
@@ -18,29 +19,39 @@ function throttled(t: TestContext, script: string, clock: Clock) {
     detached: true,
   })
   const paused = new Set<number>()
+  const scene = { isExcused: false, isBroken: false, errors: 0, refuse() {} }
   const spawner = {
-    pause: (one: number) => void paused.add(one),
+    pause(one: { pid: number }, listener: PauseListener) {
+      paused.add(one.pid)
+      scene.refuse = () => listener.onUnpaused(one.pid)
+    },
     resume: (one: number) => void paused.delete(one),
   }
   const throttle = new CompilerThrottle(
-    { clock, spawner: () => spawner, onError: assert.ifError },
+    { clock, spawner: () => spawner, onError: () => (scene.errors += 1) },
     Infinity,
   )
   throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 30 })
   const share = { allotted: 1, isHard: false, hasQuota: false, isFrozen: false }
   const remove = throttle.add({
-    ...{ pid, memoryLimitBytes: undefined, sampledBytes: () => 0, share: () => share },
-    ...{ onLoad: () => undefined, onPaused: () => undefined },
+    pid,
+    memoryLimitBytes: undefined,
+    sampledBytes: () => 0,
+    share: () => (scene.isBroken ? assert.fail('the scan fails') : share),
+    onLoad: () => undefined,
+    onPaused: (hasPaused) => (scene.isExcused = hasPaused),
   })
   t.after(() => {
     remove()
     process.kill(-pid, 'SIGKILL')
+    if (!scene.isBroken) assert.equal(scene.errors, 0)
   })
-  return { paused, directory, turn: () => writeFileSync(join(directory, 'turn'), '') }
+  return { scene, paused, directory, turn: () => writeFileSync(join(directory, 'turn'), '') }
 }
 
 const UNTIL_TURN = 'while [ ! -e turn ]; do :; done'
 const FOREVER = 'while :; do :; done'
+const TWO_COMPILERS = `./ld -c '${FOREVER}' & ./ld -c '${FOREVER}' & wait`
 
 test('throttle: a paused process that is no compiler any more is resumed, as when clang starts its linker', async (t) => {
   const script = `./ld -c '${FOREVER}' & sleep 0.03; ./ld -c '${UNTIL_TURN}; exec sleep 100' & wait`
@@ -48,6 +59,22 @@ test('throttle: a paused process that is no compiler any more is resumed, as whe
   await until('the second compiler is paused', () => paused.size === 1)
   turn()
   await until('it is resumed', () => paused.size === 0)
+})
+
+test('throttle: the silence limit applies again when a failed scan has resumed all compilers', async (t) => {
+  const { scene, paused } = throttled(t, TWO_COMPILERS, systemClock())
+  await until('a compiler is paused', () => scene.isExcused)
+  scene.isBroken = true
+  await until('it is resumed', () => paused.size === 0)
+  assert.equal(scene.isExcused, false)
+})
+
+test('throttle: a pause that was refused does not suspend the silence limit', async (t) => {
+  const { scene } = throttled(t, TWO_COMPILERS, systemClock())
+  await until('a compiler is paused', () => scene.isExcused)
+  scene.isBroken = true
+  scene.refuse()
+  assert.equal(scene.isExcused, false)
 })
 
 test('throttle: a compiler that ran on until a late pause is resumed when its turn comes', async (t) => {

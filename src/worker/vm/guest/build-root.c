@@ -10,7 +10,7 @@ static void mount_new(const char *type, const char *path, unsigned long flags, c
 }
 
 /* Bind-mounts `from` at `path`. The mount inherits its source's flags, so the share stays read-only. */
-static void bind_at(int root, const char *from, const char *path, mode_t type)
+static void bind_at(struct root *root, const char *from, const char *path, mode_t type)
 {
 	const char *name;
 	make_mount_point(root, path, type, &name);
@@ -25,20 +25,19 @@ static void mount_overlay(const char *path, const char *lower, const char *upper
 	check(mount("overlay", path, "overlay", 0, options), "mount an overlay at %s", path);
 }
 
-static void mount_base(const struct spec *spec)
+static void mount_base(const struct spec *spec, struct owner owner)
 {
 	make_directory(spec->root, 0755);
 	if (spec->layer_count == 0) return mount_new("tmpfs", spec->root, 0, "mode=0755");
 	char lower[512] = "";
 	for (int i = 0; i < spec->layer_count; i++)
 		snprintf(lower + strlen(lower), sizeof lower - strlen(lower), "%s%s", i == 0 ? "" : ":", spec->layers[i]);
-	root_uid = spec->uid, root_gid = spec->gid;
-	make_owned(DISK "/upper", 0755);
-	make_owned(DISK "/upper-work", 0755);
+	make_owned(DISK "/upper", 0755, owner);
+	make_owned(DISK "/upper-work", 0755, owner);
 	mount_overlay(spec->root, lower, DISK "/upper", DISK "/upper-work");
 }
 
-static void place_mounts(const struct spec *spec, int root)
+static void place_mounts(const struct spec *spec, struct root *root)
 {
 	size_t at = 0;
 	for (struct place it; next_place(spec, &at, &it);) {
@@ -71,25 +70,29 @@ static void show_modules(int modules)
 /* Assembles the new root and enters it. This process must have its own mount namespace. */
 static void make_root(const struct spec *spec)
 {
-	mount_base(spec);
+	/* In an image, the build owns all files. */
+	struct owner owner = spec->layer_count > 0 ? (struct owner){spec->uid, spec->gid} : UNCHANGED_OWNER;
+	mount_base(spec, owner);
 	check(chdir(spec->root), "chdir %s", spec->root);
-	int root = open_root(), modules = spec->uid == 0 ? open(MODULES, O_PATH | O_DIRECTORY | O_CLOEXEC) : -1;
+	struct root root;
+	open_root(&root, owner);
+	int modules = spec->uid == 0 ? open(MODULES, O_PATH | O_DIRECTORY | O_CLOEXEC) : -1;
 	if (spec->uid == 0) {
-		bind_at(root, "/sys", "/sys", S_IFDIR);
-		bind_at(root, "/dev", "/dev", S_IFDIR);
+		bind_at(&root, "/sys", "/sys", S_IFDIR);
+		bind_at(&root, "/dev", "/dev", S_IFDIR);
 	}
-	place_mounts(spec, root);
+	place_mounts(spec, &root);
 	if (spec->overlay != NULL) {
-		make_owned(spec->scratch, 0700);
+		make_owned(spec->scratch, 0700, owner);
 		mount_overlay("build/out", spec->overlay, spec->upper, spec->scratch);
 	}
 	if (spec->daemon == NO_DAEMON && access(SHARE "/credentials", F_OK) == 0)
-		bind_at(root, SHARE "/credentials", "/build/credentials", S_IFDIR);
-	bind_at(root, "/dev/pts", "/dev/pts", S_IFDIR);
+		bind_at(&root, SHARE "/credentials", "/build/credentials", S_IFDIR);
+	bind_at(&root, "/dev/pts", "/dev/pts", S_IFDIR);
 	mount_new("tmpfs", "dev/shm", MS_NOSUID | MS_NODEV, "mode=1777");
 	mount_new("proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL);
-	place_links(spec, 0, root);
-	close_root(root);
+	place_links(spec, 0, &root);
+	close_root(&root);
 	/* The initial file system cannot be left by pivot_root. */
 	check(mount(".", "/", NULL, MS_MOVE, NULL), "move the new root");
 	check(chroot("."), "enter the new root");

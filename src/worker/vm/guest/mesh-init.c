@@ -53,10 +53,10 @@
 #define PLUG_POLL_US 10000
 
 #include "../channels.h"
-#include "../../sandbox/report.c"
-#include "../../sandbox/spec.c"
-#include "../../sandbox/root-files.c"
-#include "../../sandbox/build-start.c"
+#include "../../sandbox/report.h"
+#include "../../sandbox/spec.h"
+#include "../../sandbox/root-files.h"
+#include "../../sandbox/build-start.h"
 
 static void write_all(int fd, const void *bytes, size_t count)
 {
@@ -112,7 +112,7 @@ static void power_off(void)
 static void boot(void)
 {
 	dup3(STDERR_FILENO, STATUS_FD, O_CLOEXEC);
-	before_failure = power_off;
+	on_failure(power_off);
 	umask(0);
 	mount_new("devtmpfs", "/dev", 0, NULL);
 	mount_new("devpts", "/dev/pts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620");
@@ -135,7 +135,7 @@ static void boot(void)
 /* Ends the output stream after a failure has been reported. The host then discards the outputs. */
 static void end_after_failure(void)
 {
-	if (getpid() == 1) before_failure = power_off, end_outputs();
+	if (getpid() == 1) on_failure(power_off), end_outputs();
 }
 
 static void open_share(void)
@@ -149,7 +149,7 @@ static void open_share(void)
 	}
 	check(dup3(channels[REPORT], STATUS_FD, O_CLOEXEC), "place the report");
 	sending.fd = channels[OUTPUTS];
-	before_failure = end_after_failure;
+	on_failure(end_after_failure);
 	check(mount(SHARE, SHARE, NULL, MS_BIND, NULL), "bind the share");
 	check(mount(NULL, SHARE, NULL, MS_REMOUNT | MS_BIND | MS_RDONLY | MS_NOSUID | MS_NODEV, NULL),
 		"make the share read-only");
@@ -302,7 +302,7 @@ static struct streams open_streams(const struct spec *spec, const struct orders 
 /* Runs as PID 1 of the build's namespaces. Applies the sandbox's seccomp filter unless the build runs as root. */
 __attribute__((noreturn)) static void run_init(struct spec *spec, const struct streams *streams, int is_terminal)
 {
-	before_failure = NULL;
+	on_failure(NULL);
 	setpriority(PRIO_PROCESS, 0, 0);
 	if (limits.memory_bytes > 0) limit_memory();
 	make_root(spec);

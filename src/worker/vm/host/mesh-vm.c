@@ -67,7 +67,7 @@
 __attribute__((noreturn)) static void give_up(const char *what);
 
 #include "../channels.h"
-#include "../../sandbox/report.c"
+#include "../../sandbox/report.h"
 #include "qemu.c"
 #include "vhost-user.c"
 #include "output-stream.c"
@@ -346,7 +346,7 @@ int main(int count, char **arguments)
 {
 	int report_fd = open(REPORT_FILE, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
 	if (count < 2 || report_fd < 0 || (report_fd != STATUS_FD && dup3(report_fd, STATUS_FD, O_CLOEXEC) < 0)) return 125;
-	before_failure = end_with_console;
+	on_failure(end_with_console);
 	signal(SIGPIPE, SIG_IGN);
 	umask(022);
 	char **steps = cut_pairs(arguments + 1), **command = cut_pairs(steps);

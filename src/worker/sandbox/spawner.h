@@ -1,0 +1,4 @@
+/* The interface of spawner.c. */
+#pragma once
+
+__attribute__((noreturn)) void serve(void);

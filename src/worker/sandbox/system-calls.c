@@ -1,0 +1,46 @@
+/* Small wrappers of system calls, and the constants that older headers lack. */
+#define _GNU_SOURCE
+#include <dirent.h>
+#include <errno.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/epoll.h>
+#include <sys/resource.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "system-calls.h"
+#include "report.h"
+
+int64_t now_ms(void)
+{
+	struct timespec now;
+	clock_gettime(CLOCK_MONOTONIC, &now);
+	return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+long long cpu_ms(const struct rusage *usage)
+{
+	return 1000LL * (usage->ru_utime.tv_sec + usage->ru_stime.tv_sec) +
+		(usage->ru_utime.tv_usec + usage->ru_stime.tv_usec) / 1000;
+}
+
+void close_from(int first)
+{
+	if (syscall(NR_CLOSE_RANGE, (unsigned)first, ~0u, 0u) == 0) return;
+	DIR *open_files = opendir("/proc/self/fd");
+	if (open_files == NULL) fail_errno("list the open descriptors");
+	for (const struct dirent *entry; (entry = readdir(open_files)) != NULL;) {
+		int fd = (int)strtol(entry->d_name, NULL, 10);
+		if (fd >= first && fd != dirfd(open_files)) close(fd);
+	}
+	closedir(open_files);
+}
+
+void stop_reading(int loop, int *fd)
+{
+	if (*fd < 0) return;
+	epoll_ctl(loop, EPOLL_CTL_DEL, *fd, NULL);
+	close(*fd);
+	*fd = -1;
+}
