@@ -91,21 +91,12 @@ export class BuildCgroup {
     return this.at[control] !== undefined
   }
 
-  /** Adds a process, and with it the children that it starts from now on. */
-  add(pid: number): void {
-    // Join the cgroup used for killing first: children forked before that could escape.
-    for (const path of this.paths.toReversed()) {
-      const isIn = tryTo(() => this.#files.write(join(path, 'cgroup.procs'), `${pid}`))
-      if (!isIn && path === this.at.kill?.path) this.#isPartial = true
-    }
-  }
-
   /** Records that the build's first process failed to join the cgroup at `path`. */
   missed(path: string): void {
     if (path === this.at.kill?.path) this.#isPartial = true
   }
 
-  /** Whether killing the cgroup reaches all added processes and their descendants. */
+  /** Whether killing the cgroup reaches all processes of the build. */
   get holdsAll(): boolean {
     return this.at.kill !== undefined && !this.#isPartial
   }

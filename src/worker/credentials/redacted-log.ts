@@ -55,7 +55,8 @@ export class RedactedLog implements Disposable {
 
   #append(stream: LogStream, bytes: Buffer): void {
     const isOutput = stream !== 'mesh'
-    for (let at = 0; at < bytes.byteLength && !(isOutput && this.#isFull);) {
+    for (let at = 0; at < bytes.byteLength;) {
+      if (isOutput && this.#isFull) return
       const room = isOutput ? this.sizeBytesMax - this.sizeBytes - LOG_RECORD_HEAD_BYTES : Infinity
       if (room <= 0) {
         this.#isFull = true

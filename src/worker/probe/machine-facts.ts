@@ -53,7 +53,7 @@ export interface MachineFacts extends BuildCapabilities, IsolationSupport {
   readonly cpuModel: MachineProperty<string>
   readonly cpuFlags: MachineProperty<readonly string[]>
   readonly cgroups: CgroupProbeResult
-  /** The sandbox method in use, and why stronger ones are unavailable. */
+  /** Whether there is a sandbox, and why not. */
   readonly sandbox: {
     readonly method: SandboxChoice['method']
     readonly reasons: readonly string[]

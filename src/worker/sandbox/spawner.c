@@ -551,7 +551,7 @@ void serve(void)
 	sigemptyset(&child);
 	sigaddset(&child, SIGCHLD);
 	check(sigprocmask(SIG_BLOCK, &child, NULL), "block a signal");
-	check(prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "keep the processes of builds");
+	prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); /* qemu-user refuses it; the daemon also finds orphans by itself */
 	umask(022);
 	/* Reserve the fixed descriptor numbers that an init receives. */
 	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++)

@@ -12,6 +12,7 @@ import {
   counterValue,
   type ControlFiles,
 } from '../../../src/worker/cgroups/control-files.ts'
+import type { BuildCgroup } from '../../../src/worker/cgroups/build-group.ts'
 import { openExecutorCgroups } from '../../../src/worker/cgroups/executor-groups.ts'
 import {
   CGROUP_CONTROLS,
@@ -32,6 +33,11 @@ const OWNER = {
 }
 const ALL = ['memory', 'processes', 'cpu', 'freeze', 'kill']
 const SERVICE = '/system.slice/mesh-node.service'
+
+/** Does what the first process of a build does for itself. */
+function addProcess(cgroup: BuildCgroup, pid: number, files: ControlFiles): void {
+  for (const path of cgroup.paths) files.write(join(path, 'cgroup.procs'), `${pid}`)
+}
 
 test('cgroups: a daemon alone in a delegated cgroup moves into a leaf to enable controllers', () => {
   const files = new FakeCgroups(SERVICE)
@@ -114,8 +120,7 @@ test('cgroups: limits, weights and quotas are written to the cgroup v2 files', a
   assert.deepEqual([value('cpu.weight'), value('cpu.max')], ['30', 'max 100000'])
   cgroup.setCpus(5000, { hard: true })
   assert.deepEqual([value('cpu.weight'), value('cpu.max')], ['10000', '500000000 100000'])
-  cgroup.add(41)
-  cgroup.add(42)
+  for (const pid of [41, 42]) addProcess(cgroup, pid, files)
   assert.equal(cgroup.memoryHeldBytes, 1024, 'the file cache is no memory of the build')
   assert.equal(cgroup.freeze(true), true)
   assert.equal(value('cgroup.freeze'), '1')
@@ -154,7 +159,7 @@ test('cgroups: without cgroup.kill (before Linux 5.14), processes are killed one
   const child = spawn('sleep', ['1000'])
   assert(child.pid !== undefined)
   try {
-    cgroup.add(child.pid)
+    addProcess(cgroup, child.pid, files)
     assert.equal(cgroup.holdsAll, true)
     const ended = once(child, 'exit')
     assert.equal(await cgroup.kill(systemClock()), 0)
@@ -171,12 +176,24 @@ test('cgroups: leftover processes are killed only by the next executor of the sa
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directories = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'mesh-groups-')))
   const [mine = '', other = ''] = directories
-  openExecutorCgroups(mine, files)
-    .open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
-    .add(41)
-  openExecutorCgroups(other, files)
-    .open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
-    .add(43)
+  addProcess(
+    openExecutorCgroups(mine, files).open({
+      attempt: 'a',
+      memoryBytes: undefined,
+      processesMax: 9,
+    }),
+    41,
+    files,
+  )
+  addProcess(
+    openExecutorCgroups(other, files).open({
+      attempt: 'a',
+      memoryBytes: undefined,
+      processesMax: 9,
+    }),
+    43,
+    files,
+  )
   assert.equal(await openExecutorCgroups(mine, files).endLeft(systemClock()), 0)
   assert.deepEqual(files.killed, [41])
   for (const path of directories) rmSync(path, { recursive: true })
@@ -273,7 +290,7 @@ class Bench implements AsyncDisposable {
     })
     this.#children.push(child)
     assert(child.pid !== undefined)
-    cgroup.add(child.pid)
+    addProcess(cgroup, child.pid, kernelControlFiles)
     child.stdin?.end('go\n')
     return child
   }

@@ -1,4 +1,4 @@
-/** Credentials are visible to their build and nowhere else, with each available sandbox method. */
+/** Credentials are visible to their build and nowhere else, with and without a sandbox. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { readdirSync, readFileSync } from 'node:fs'
