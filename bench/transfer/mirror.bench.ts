@@ -99,7 +99,7 @@ async function pullThrough(cluster: Cluster): Promise<Figures> {
   await writeFile(path, bytes)
   const put = await cluster.mesh(origin, ['put', path])
   if (put.code !== 0) throw new Error(`mesh put ended with ${put.code}: ${put.stderr}`)
-  const before = await metric(origin, 'mesh_transfer_bytes', 'sent')
+  const before = await metric(origin, 'mesh_transfer_bytes_total', 'sent')
   const url = `${mirror.file.http}/cas/${sha256(bytes)}`
   const wallMs = await timed(() =>
     Promise.all(
@@ -109,7 +109,7 @@ async function pullThrough(cluster: Cluster): Promise<Figures> {
       }),
     ),
   )
-  const sent = (await metric(origin, 'mesh_transfer_bytes', 'sent')) - before
+  const sent = (await metric(origin, 'mesh_transfer_bytes_total', 'sent')) - before
   return {
     [`${READERS} readers of a mirror node, sent by the origin`]: figure(
       sent / BIG_BYTES,

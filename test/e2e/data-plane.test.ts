@@ -52,7 +52,7 @@ async function get(prefix: readonly string[], url: string): Promise<[number, str
 /** Blob bytes that a node has sent. */
 async function sentBytes(prefix: readonly string[], url: string): Promise<number> {
   const { stdout } = await curl(prefix, `${url}/metrics`)
-  return Number(/^mesh_transfer_bytes\{direction="sent".*\} (\d+)$/m.exec(stdout)?.[1])
+  return Number(/^mesh_transfer_bytes_total\{direction="sent".*\} (\d+)$/m.exec(stdout)?.[1])
 }
 
 const portOf = (daemon: Daemon): string => new URL(daemon.file.http).port

@@ -71,7 +71,7 @@ async function metric(daemon: Daemon, line: string): Promise<number> {
   return Number(found?.split(' ').at(-1) ?? assert.fail(`no ${line}`))
 }
 const sentBytes = (daemon: Daemon): Promise<number> =>
-  metric(daemon, 'mesh_transfer_bytes{direction="sent",via="peer"}')
+  metric(daemon, 'mesh_transfer_bytes_total{direction="sent",via="peer"}')
 
 interface Got {
   readonly status: number
@@ -482,8 +482,11 @@ test(
         assert(bytes.equals(BIG))
       }
       assert.equal((await sentBytes(origin)) - before, BIG.byteLength)
-      assert.equal(await metric(mirror, 'mesh_mirror_bytes{direction="in"}'), BIG.byteLength)
-      assert.equal(await metric(mirror, 'mesh_mirror_bytes{direction="out"}'), 8 * BIG.byteLength)
+      assert.equal(await metric(mirror, 'mesh_mirror_bytes_total{direction="in"}'), BIG.byteLength)
+      assert.equal(
+        await metric(mirror, 'mesh_mirror_bytes_total{direction="out"}'),
+        8 * BIG.byteLength,
+      )
       assert.equal(await metric(mirror, 'mesh_mirror_pulls'), 0)
     })
 
@@ -502,7 +505,7 @@ test(
         assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
         await origin.kill()
         await fetch('second')
-        assert((await metric(mirror, 'mesh_mirror_reads{result="hit"}')) > 0)
+        assert((await metric(mirror, 'mesh_mirror_reads_total{result="hit"}')) > 0)
       },
     )
 

@@ -61,7 +61,7 @@ export async function movedBytes(daemon: Daemon): Promise<number> {
   const { body } = await request(`${daemon.file.http}/metrics`)
   const lines = (await body.text())
     .split('\n')
-    .filter((line) => line.startsWith('mesh_transfer_bytes{'))
+    .filter((line) => line.startsWith('mesh_transfer_bytes_total{'))
   assert(lines.length > 0)
   return lines.reduce((sum, line) => sum + Number(line.split(' ').at(-1)), 0)
 }

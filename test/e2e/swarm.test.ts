@@ -58,7 +58,7 @@ class Farm {
   /** Returns a function that reads the origin's egress since now, in multiples of the blob size. */
   async egress(): Promise<() => Promise<number>> {
     const sent = (): Promise<number> =>
-      metric(this.origin, 'mesh_transfer_bytes', 'direction="sent"')
+      metric(this.origin, 'mesh_transfer_bytes_total', 'direction="sent"')
     const before = await sent()
     return async () => ((await sent()) - before) / BLOB_BYTES
   }

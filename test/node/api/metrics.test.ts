@@ -31,7 +31,7 @@ const SOURCE: MetricsSource = {
   cacheTraffic: async () => new Map(),
 }
 
-test('metrics: monotonic values are counters, and also gauges under their old names', async () => {
+test('metrics: monotonic values are counters', async () => {
   let sent = 5
   const registry = openMetrics({
     ...SOURCE,
@@ -50,10 +50,9 @@ test('metrics: monotonic values are counters, and also gauges under their old na
     'mesh_mirror_bytes',
     'mesh_mirror_upstream_errors',
   ])
-    assert.deepEqual([typeOf(name), typeOf(`${name}_total`)], ['gauge', 'counter'], name)
+    assert.deepEqual([typeOf(name), typeOf(`${name}_total`)], [undefined, 'counter'], name)
   assert.equal(typeOf('mesh_relayed_bytes_total'), 'counter')
   assert.equal(typeOf('mesh_store_bytes'), 'gauge')
-  assert(lines.includes('mesh_transfer_bytes{direction="sent",via="peer"} 6'))
   assert(lines.includes('mesh_transfer_bytes_total{direction="sent",via="peer"} 6'))
   assert(lines.includes('mesh_relayed_bytes_total 7'))
   assert(lines.includes('mesh_wrong_blobs_total 5'))

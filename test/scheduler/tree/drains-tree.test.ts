@@ -8,8 +8,7 @@ import { broken, World, type WorldNode } from '../world.ts'
 import { addPart, RETURNED, slotJob, slotWorker } from '../direct-world.ts'
 
 const TOP = peerOf('top')
-/** Every `World` uses this peer id for itself. */
-const MIDDLE = peerOf('root')
+const MIDDLE = peerOf('middle')
 
 /** Two levels: `top` owns the requests, `middle` has the nodes. */
 class Tree {

@@ -142,7 +142,7 @@ test('programs: a node on which a program has disappeared is not listed as havin
   world.submit('r', [{ ...derivation('a'), builder: 'ruby' }])
   node.take()
   const message = 'ruby: No such file or directory'
-  node.finish({ ...failed, code: 'MESH0406', exitCode: 127, message })
+  node.finish({ ...failed, code: 'MESH0406', exitCode: 127, message, isBuilderAbsent: true })
   assert.equal(
     world.step('r', 'a').failure?.message,
     'ruby is not on n1, nor on any other node that is there',
@@ -150,16 +150,18 @@ test('programs: a node on which a program has disappeared is not listed as havin
 })
 
 test('programs: the message says that no node has the builder only for "not found" errors', () => {
-  const said = (message: string): string | undefined => {
+  const said = (message: string, isBuilderAbsent = false): string | undefined => {
     const world = new World()
     const node = world.node('n1', { environments: withTools({ ruby: null }) })
     world.submit('r', [{ ...derivation('a'), builder: 'ruby' }])
     node.take()
-    node.finish({ ...failed, code: 'MESH0406', exitCode: 127, message })
+    node.finish({ ...failed, code: 'MESH0406', exitCode: 127, message, isBuilderAbsent })
     return world.step('r', 'a').failure?.message
   }
-  for (const message of ['ruby: No such file or directory', 'ruby: spawn ruby ENOENT'])
-    assert.equal(said(message), 'ruby is not on n1, nor on any other node that is there')
+  assert.equal(
+    said('ruby: No such file or directory', true),
+    'ruby is not on n1, nor on any other node that is there',
+  )
   for (const message of [
     'ruby: Permission denied',
     'layer 1 of its image is a file, not a directory',
