@@ -1,4 +1,4 @@
-/** Workers, also those of 0.6, get inputs before the jobs that need them exist. */
+/** Workers, also those of the last release, get inputs before the jobs that need them exist. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { appendFileSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'

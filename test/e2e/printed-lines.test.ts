@@ -6,7 +6,6 @@ import { run } from '../../scripts/cluster.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { NodeView, Status } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { lanFor } from '../support/netns.ts'
 import { MESH_NODE } from '../support/programs.ts'
@@ -121,57 +120,48 @@ test(
   },
 )
 
-test(
-  'printed lines: an upgrade opens no port, and the status names closed ports and firewalls',
-  OPTIONS,
-  async (t) => {
-    const lan = lanFor(t, { hosts: 4 })
-    if (lan === undefined) return
-    await using mesh = await openMesh(t)
-    const root = await startRoot(mesh, { name: 'hub', role: 'root,store', within: lan.at(ROOT) })
-    const worker = { name: 'one', within: lan.at(ONE), cpus: 1 }
-    const [laptop, released] = await Promise.all([
-      joinHost(mesh, root, { name: 'laptop', role: 'client', within: lan.at(LAPTOP) }),
-      joinHost(mesh, root, { ...worker, programs: await releasedPrograms() }),
-    ])
-    await released.kill()
-    const upgraded = await joinHost(mesh, root, worker)
-    assert.deepEqual(await openPorts(lan.at(ONE)), [])
-    const desk = mesh.desk(laptop)
-    await build(desk, randomBytes(MB))
-    const shown = await printed(desk, 'status')
-    const [, flags = ''] =
-      /^! other machines cannot dial one, so inputs and outputs cross the root "hub": .* flags (.+) there$/m.exec(
-        shown,
-      ) ?? assert.fail(shown)
+test('printed lines: the status names closed ports and firewalls', OPTIONS, async (t) => {
+  const lan = lanFor(t, { hosts: 4 })
+  if (lan === undefined) return
+  await using mesh = await openMesh(t)
+  const root = await startRoot(mesh, { name: 'hub', role: 'root,store', within: lan.at(ROOT) })
+  const worker = { name: 'one', within: lan.at(ONE), cpus: 1 }
+  const [laptop, closed] = await Promise.all([
+    joinHost(mesh, root, { name: 'laptop', role: 'client', within: lan.at(LAPTOP) }),
+    joinHost(mesh, root, { ...worker, args: ['--listen', 'none'] }),
+  ])
+  assert.deepEqual(await openPorts(lan.at(ONE)), [])
+  const desk = mesh.desk(laptop)
+  await build(desk, randomBytes(MB))
+  const shown = await printed(desk, 'status')
+  const [, flags = ''] =
+    /^! other machines cannot dial one, so inputs and outputs cross the root "hub": .* flags (.+) there$/m.exec(
+      shown,
+    ) ?? assert.fail(shown)
 
-    await upgraded.kill()
-    lan.hide(ONE)
-    await mesh
-      .desk(await joinHost(mesh, root, { ...worker, args: flags.split(' ') }))
-      .untilReady('hub')
-    // Any transfer may find the firewall, so its notice can follow without a gap.
-    await until(
-      'the notice of the closed ports to end',
-      async () =>
-        (await statusOf(desk)).notices?.every((one) => !one.includes('cannot dial')) || undefined,
-    )
-    await build(desk, randomBytes(MB))
-    assert.match(
-      await until(
-        'the report of the blocked route',
-        async () => (await statusOf(desk)).notices?.[0],
-      ),
-      /^laptop and one could not connect .+ ago, so inputs and outputs cross the root "hub": open the firewall or NAT in front of one \(10\.232\.0\.2, TCP 7421 and 7420\)$/,
-    )
-    lan.unhide(ONE)
-    await until(
-      'a build to find the open route',
-      async () => {
-        await build(desk, randomBytes(100_000))
-        return (await statusOf(desk)).notices?.length === 0 || undefined
-      },
-      120_000,
-    )
-  },
-)
+  await closed.kill()
+  lan.hide(ONE)
+  await mesh
+    .desk(await joinHost(mesh, root, { ...worker, args: flags.split(' ') }))
+    .untilReady('hub')
+  // Any transfer may find the firewall, so its notice can follow without a gap.
+  await until(
+    'the notice of the closed ports to end',
+    async () =>
+      (await statusOf(desk)).notices?.every((one) => !one.includes('cannot dial')) || undefined,
+  )
+  await build(desk, randomBytes(MB))
+  assert.match(
+    await until('the report of the blocked route', async () => (await statusOf(desk)).notices?.[0]),
+    /^laptop and one could not connect .+ ago, so inputs and outputs cross the root "hub": open the firewall or NAT in front of one \(10\.232\.0\.2, TCP 7421 and 7420\)$/,
+  )
+  lan.unhide(ONE)
+  await until(
+    'a build to find the open route',
+    async () => {
+      await build(desk, randomBytes(100_000))
+      return (await statusOf(desk)).notices?.length === 0 || undefined
+    },
+    120_000,
+  )
+})

@@ -4,7 +4,6 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { releasedPrograms } from '../compat/released.ts'
 import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { outcomesOf, projectDirectory, shell } from './compiles.ts'
@@ -169,7 +168,7 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
 
   for (const MESH_CC_LOCAL of ['0', '1'])
     await t.test(
-      `with map-paths, a program has its own paths, also after 0.4 (MESH_CC_LOCAL=${MESH_CC_LOCAL})`,
+      `with map-paths, a program has its own paths (MESH_CC_LOCAL=${MESH_CC_LOCAL})`,
       async () => {
         const checkoutOf = (name: string) =>
           open(name + MESH_CC_LOCAL, {
@@ -181,9 +180,6 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         const rightIn = ({ directory: { length } }: Checkout) =>
           `${length} ${length + '/vendor/spans/src/lib.rs'.length}`
         const [one, two] = [checkoutOf('dora'), checkoutOf('eberhard')]
-        for (const checkout of [one, two])
-          await checkout.run(`MESH_WARM=0 ${await releasedPrograms()}/mesh with -- cargo build`)
-        assert.notEqual(await lengthsIn(two), rightIn(two))
         for (const checkout of [one, two]) {
           await checkout.build()
           assert.equal(await lengthsIn(checkout), rightIn(checkout))

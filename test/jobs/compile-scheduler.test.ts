@@ -166,7 +166,7 @@ test("scheduler: a colleague's hits start no job, and stop the compiler that beg
   assert.deepEqual([await after(), ended], [[0, 1], many(21).map(() => 'mesh')])
 })
 
-test('scheduler: a hit that an older root cannot confirm becomes a job', async () => {
+test('scheduler: a hit that the root has not confirmed becomes a job', async () => {
   const { facts, place, after, here } = openBuild()
   facts.found = () => 'likely'
   place()

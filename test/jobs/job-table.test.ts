@@ -209,7 +209,7 @@ test('job table: a short job is overtaken only a bounded number of times', () =>
 })
 
 for (const allowsWithdrawal of [true, false]) {
-  const worker = allowsWithdrawal ? 'a current worker' : 'an older worker'
+  const worker = allowsWithdrawal ? 'a worker' : 'a worker without withdrawals'
 
   test(`job table: a job in the queue of ${worker} moves to an idle one`, () => {
     const { sent, withdrawn, clear, end } = open(true, 'w1', 'w2')

@@ -60,7 +60,7 @@ test('prove derivations: a call has at most 2 MiB, or one larger file', async ()
   )
 })
 
-test('prove derivations: an old root gets nothing, and a supplier skips a very large graph', async () => {
+test('prove derivations: a silent root gets nothing, and a supplier skips a very large graph', async () => {
   assert.deepEqual(await callsFor(fanOf(1), { rights: FULL_RIGHTS }), [])
   assert.deepEqual(await callsFor(fanOf(50_001), { rights: SUPPLIER }), [])
   assert.equal((await callsFor(fanOf(50_001))).length, 12)

@@ -265,8 +265,8 @@ test('jobs, requests: filters are sent to the coordinator; -q prints IDs; unknow
   assert.equal(daemon.lastQuery, `?state=waiting%2Cleased%2Crunning&request=${id}&limit=1`)
   assert.deepEqual(await list('jobs', '-q', '--state', 'done,failed'), [''])
   assert.deepEqual(await list('jobs', '-q', '--user', 'bob'), [''])
-  // The daemon ignores the filters of builds, as a root of 0.1 does.
-  assert.deepEqual(await list('requests', '-q', '--repository', 'mesh'), [''])
+  await list('requests', '-q', '--repository', 'mesh')
+  assert.match(daemon.lastQuery ?? '', /repository=mesh/)
   assert.deepEqual(await list('requests', '-q', '--user', 'ann', '--state', 'active'), [id])
   assert.deepEqual(await list('jobs', '--requests', '-q', id.slice(2, 6)), [id])
   assert.deepEqual(await list('requests', '-q', id.slice(2, 6), '-n', '1'), [id])

@@ -1,4 +1,4 @@
-/** Entries of named caches across nodes that are killed, replaced, full, or of an older release. */
+/** Entries of named caches across nodes that are killed, replaced or full. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { rmSync, statfsSync, writeFileSync } from 'node:fs'

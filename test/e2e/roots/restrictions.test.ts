@@ -1,4 +1,4 @@
-/** Neither a restore, a reused name nor an older node loosens a restriction silently. */
+/** Neither a restore nor a reused name loosens a restriction silently. */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'

@@ -77,15 +77,12 @@ test('hand-over: absent blobs are copied first, and a deadline during the verifi
   assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
 })
 
-test('hand-over: a successor that does not verify confirms a copy only by a transfer', async (t) => {
+test('hand-over: an answer from an index confirms no copy', async (t) => {
   const { a, b, network, check } = await openTwoStores(t)
   for (const { store } of [a, b]) await store.put(ONE)
   const { offer } = network
   network.offer = (offered) => offer({ ...offered, proof: { isIndexOnly: true } })
-  assert.match((await check()).problems.join(), /^b: .* too old to verify/)
-  assert((await check(COPYING)).isSafe)
-  network.copy = () => Promise.reject(new Error('no route'))
-  assert.deepEqual((await check(COPYING)).problems, ['b: no route'])
+  assert.equal((await check()).isSafe, false)
 })
 
 test('hand-over: a successor whose disk hangs confirms nothing, and is given up', async (t) => {
