@@ -11,7 +11,16 @@ import { ERRORS } from '../src/base/errors.ts'
 
 /** The folders and packages that each folder of src may import, lowest layer first. `*` matches any package. */
 const LAYERS: Record<string, { folders: readonly string[]; packages: readonly string[] }> = {
-  base: { folders: [], packages: ['node:assert/strict', 'node:crypto', 'node:util'] },
+  base: {
+    folders: [],
+    packages: [
+      'node:assert/strict',
+      'node:buffer',
+      'node:crypto',
+      'node:util',
+      'get-east-asian-width',
+    ],
+  },
   wire: {
     folders: ['base'],
     packages: [
@@ -24,7 +33,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
     ],
   },
   io: { folders: ['wire', 'base'], packages: ['node:*', 'undici'] },
-  formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml'] },
+  formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml', 'tar-stream'] },
   files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
   install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
   proc: { folders: ['base'], packages: ['node:*'] },

@@ -30,7 +30,7 @@ import {
 import type { CallArguments, JsonRouteName, Last, Reader } from '../../wire/routes/route-types.ts'
 import { ignoreNotFound } from './not-found.ts'
 import { userAgentOf } from '../../wire/trust/protocol-version.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 import { tryParseJson } from '../../base/json.ts'
 
 const USER_AGENT = userAgentOf(packageVersion())

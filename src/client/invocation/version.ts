@@ -1,5 +1,5 @@
 /** `mesh version`. */
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 import type { Arguments } from './command.ts'
 import { printJson, type Context } from './context.ts'
 

@@ -24,7 +24,7 @@ import {
   verifyHandshakeResponse,
   signHandshake,
 } from '../../wire/trust/web-handshake.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 import type { TlsAgent } from './tls-agent.ts'
 import { checkProtocol, PROTOCOL_VERSIONS } from '../../wire/trust/protocol-version.ts'
 

@@ -22,7 +22,7 @@ import { RemoteNixStore } from './remote-nix-store.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS } from './single-build.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 
 export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
 /** Begins a refusal that the daemon should answer with the same offer later. */

@@ -58,7 +58,7 @@ import { serveRoute } from './serve-route.ts'
 import type { BodyOf, ReplyOf } from '../../wire/routes/route-types.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 import { checkProtocol, parseUserAgent } from '../../wire/trust/protocol-version.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore

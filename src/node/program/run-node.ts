@@ -16,7 +16,7 @@ import { readCommandLine, type CommandLine } from '../config/command-line.ts'
 import { resolveConfig, type ResolvedConfig } from '../config/resolve-config.ts'
 import { MissingMembershipError } from './join/has-joined.ts'
 import type { ProcessServices } from './node-system.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 
 /** System errors that are reported as configuration errors, since addresses and paths come from the configuration. */
 const SYSTEM_ERRORS: SystemErrorCodeMap = {

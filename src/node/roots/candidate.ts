@@ -20,7 +20,7 @@ import {
   writeIdentity,
   type Identity,
 } from '../process/identity.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 import type { Documents } from '../state/documents.ts'
 import { RestoreTracker } from '../state/restore-tracker.ts'
 import { readAuthority } from '../trust/authority-key.ts'

@@ -2,7 +2,7 @@
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Identity } from '../process/identity.ts'
-import { packageVersion } from '../../install/package-version.ts'
+import { packageVersion } from '../../io/package-version.ts'
 import { encodeBackup } from '../state/backup-file.ts'
 import type { Snapshot } from '../state/durable-state.ts'
 import { memberNameOf } from '../trust/member-registry.ts'

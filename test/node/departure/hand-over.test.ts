@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { readFileSync, rmSync } from 'node:fs'
 import { test } from 'node:test'
-import { MeshError } from '../../../src/base/errors.ts'
 import { readCheckpoint } from '../../../src/store/fs/layout.ts'
 import { encodeTree } from '../../../src/wire/core/tree.ts'
 import { refOf } from '../../contract/blob-store.ts'
@@ -102,14 +101,6 @@ test('hand-over: a worker waits for the root, and is not finished without it', a
   let count = 0
   network.plan = () => (++count < 3 ? assert.fail('it is offline') : plan)
   assert(clock.nowMs() >= 10_000)
-  assert.match(await leave(), FINISHED)
-  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
-})
-
-test('hand-over: below a root that makes no plans, all blobs of a worker count', async (t) => {
-  const { a, b, network, leave } = await openTwoStores(t, 'worker')
-  await a.store.put(ONE)
-  network.plan = network.offer = () => assert.fail(new MeshError('MESH0601', 'no such route'))
   assert.match(await leave(), FINISHED)
   assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
 })

@@ -1,3 +1,4 @@
+/** The migration of stored members that lack a decision about renewal after expiry. */
 import assert from 'node:assert/strict'
 import { rm } from 'node:fs/promises'
 import { test } from 'node:test'

@@ -1,7 +1,7 @@
 /** Caches the directives of each source in the file index, and the paths of the headers that they name. */
 import * as z from 'zod'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { packageVersion } from '../../../install/package-version.ts'
+import { packageVersion } from '../../../io/package-version.ts'
 import { DigestHex, type Digest } from '../../../wire/core/digest.ts'
 import type { FactCache, FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'

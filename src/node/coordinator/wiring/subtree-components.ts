@@ -17,7 +17,7 @@ import type { MembershipServices } from '../../trust/open-members.ts'
 import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
 import { OutdatedDescendants } from '../children/outdated-descendants.ts'
-import { packageVersion } from '../../../install/package-version.ts'
+import { packageVersion } from '../../../io/package-version.ts'
 
 export interface SubtreeComponents {
   readonly descendantRpc: DescendantRpcClient

@@ -4,7 +4,7 @@ import { wordWrapLines } from '../../../base/word-wrap.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet, type ResolvedConfig } from '../../config/resolve-config.ts'
 import type { Daemon } from '../node-system.ts'
-import { packageVersion } from '../../../install/package-version.ts'
+import { packageVersion } from '../../../io/package-version.ts'
 
 export function announceReady(
   { settings, file }: ResolvedConfig,

@@ -10,7 +10,7 @@ import type { Daemon, DaemonDeps, ProcessServices, Signal } from '../node-system
 import { ConfigReloader } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
-import { packageVersion } from '../../../install/package-version.ts'
+import { packageVersion } from '../../../io/package-version.ts'
 import { readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { memberConfig } from '../../trust/member-config.ts'
 import { hasJoined, MissingMembershipError } from '../join/has-joined.ts'

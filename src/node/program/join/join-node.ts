@@ -17,7 +17,7 @@ import {
   type Identity,
 } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
-import { packageVersion } from '../../../install/package-version.ts'
+import { packageVersion } from '../../../io/package-version.ts'
 import { etcdEnrollmentWriter, readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { readAuthority } from '../../trust/authority-key.ts'
 import {
