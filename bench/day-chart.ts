@@ -73,8 +73,10 @@ function rowOf(
     element('text', { x: 20, y: y + 4 }, label),
     element('rect', {
       class: (ratio > 1 ? 'slower' : 'faster') + (isSimulated ? ' simulated' : ''),
-      ...{ x: Math.min(xOf(ratio), xOf(1)), y: y - ROW.bar / 2 },
-      ...{ width: Math.abs(xOf(ratio) - xOf(1)), height: ROW.bar },
+      x: Math.min(xOf(ratio), xOf(1)),
+      y: y - ROW.bar / 2,
+      width: Math.abs(xOf(ratio) - xOf(1)),
+      height: ROW.bar,
     }),
     ...(range
       ? [element('path', { class: 'range', d: `M${from} ${y - 4}v8m0 -4H${to}m0 -4v8` })]
@@ -92,7 +94,10 @@ export function dayChart(rows: readonly ChartRow[]): string {
   const grid = TICKS.flatMap((tick) => [
     element('line', {
       ...(tick === 1 && { class: 'equal' }),
-      ...{ x1: xOf(tick), x2: xOf(tick), y1: PLOT.top, y2: bottom },
+      x1: xOf(tick),
+      x2: xOf(tick),
+      y1: PLOT.top,
+      y2: bottom,
     }),
     note(xOf(tick), bottom + 18, tick < 1 ? `1/${1 / tick}` : `${tick} ×`, 'middle'),
   ])

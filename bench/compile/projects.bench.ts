@@ -92,7 +92,10 @@ async function build(site: Site, project: RealProject, user: User): Promise<Buil
     : undefined
   if (summary) site.log(`${sources}, ${user.name}: ${describe(summary.build)}`)
   return {
-    ...{ ms, cpuSeconds, report: summary?.build, mostAtOnce: mostAtOnceIn(lines) },
+    ms,
+    cpuSeconds,
+    report: summary?.build,
+    mostAtOnce: mostAtOnceIn(lines),
     products: await shell(
       `find . -name '${products}' ! -path '*/_CMakeLTOTest-*' ! -path '*conf_check*' | LC_ALL=C sort | xargs sha256sum`,
     ),

@@ -28,14 +28,12 @@ function finish({ identity, name }: Member, lease: Lease): FinishedAttempt {
           executable: false,
         }
   const result = {
-    ...{
-      v: 1 as const,
-      action: digest,
-      jobKey: lease.jobKey,
-      attempt: lease.attempt,
-      exitCode: 0,
-      usage,
-    },
+    v: 1 as const,
+    action: digest,
+    jobKey: lease.jobKey,
+    attempt: lease.attempt,
+    exitCode: 0,
+    usage,
     outputs: Object.fromEntries(action.outputs.map(([output]) => [output, outputOf(output)])),
     log: { digest: sha256(''), size: 0 },
     userland: lease.userland,
@@ -52,7 +50,9 @@ function finish({ identity, name }: Member, lease: Lease): FinishedAttempt {
     outcome: action.env['problem']
       ? failed
       : { kind: 'built', result: signResult(result, identity.signer) },
-    ...{ usage, phases: { build: 1_000 }, bytes: { peer: 0, mirror: 0, local: 0 } },
+    usage,
+    phases: { build: 1_000 },
+    bytes: { peer: 0, mirror: 0, local: 0 },
   }
 }
 
@@ -64,7 +64,11 @@ export async function startSimulatedWorker(member: Member, root: string): Promis
   let [seq, ackSeq] = [0, 0]
   const report = (): void =>
     link?.requestSync(() => ({
-      ...{ type: 'sync', seq: (seq += 1), ackSeq, state: 'ready', note: '' },
+      type: 'sync',
+      seq: (seq += 1),
+      ackSeq,
+      state: 'ready',
+      note: '',
       environments: [environment({ tools }), environment({ isolation: 'image' })],
       capacity: { cpus: CPUS, memoryBytes: 1024 * GIB, diskBytes: 1024 * GIB },
       running: [],

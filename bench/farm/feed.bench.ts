@@ -51,7 +51,10 @@ export const subject: Subject = {
     const preload = `NODE_OPTIONS=--import=${import.meta.resolve('./replaying-worker.ts')}`
     const starting = Array.from({ length: WORKERS }, (_, at) =>
       cluster.start({
-        ...{ name: `w${at + 1}`, role: 'worker,store', parents: [root], cpus: CPUS },
+        name: `w${at + 1}`,
+        role: 'worker,store',
+        parents: [root],
+        cpus: CPUS,
         within: ['env', preload, `BENCH_RECORDINGS=${top.path}`],
         programs: join(import.meta.dirname, '../../bin'),
       }),

@@ -35,7 +35,11 @@ function simulate(spec: BuildSpec, start: () => Build): Build {
   const wallMs = outcome.usage.cpuMs
   return {
     outcome: delay(wallMs, { ...outcome, usage: { ...outcome.usage, wallMs } }),
-    ...{ cancel() {}, setLimits() {}, setJobs() {}, freeze() {}, onLog() {} },
+    cancel() {},
+    setLimits() {},
+    setJobs() {},
+    freeze() {},
+    onLog() {},
   }
 }
 

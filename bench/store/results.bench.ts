@@ -35,13 +35,11 @@ const jobOf = (at: number): Digest => sha256(`job ${at}`)
 
 function resultOf(at: number): CachedResult {
   const result: ActionResult = {
-    ...{
-      v: 1,
-      action: sha256(`${at}`),
-      jobKey: jobOf(at),
-      attempt: 'a-abcdefghabcdefgh',
-      exitCode: 0,
-    },
+    v: 1,
+    action: sha256(`${at}`),
+    jobKey: jobOf(at),
+    attempt: 'a-abcdefghabcdefgh',
+    exitCode: 0,
     // A keeper would look for outputs that are blobs.
     outputs: { out: { kind: 'symlink', target: sha256(`output ${at}`) } },
     log: { digest: sha256(''), size: 0 },

@@ -123,12 +123,10 @@ export class Apt {
         ),
       )
       kept = {
-        ...{
-          ...kept,
-          version,
-          roots: fresh.roots,
-          ...(isAll && { all: Object.keys(fresh.sources) }),
-        },
+        ...kept,
+        version,
+        roots: fresh.roots,
+        ...(isAll && { all: Object.keys(fresh.sources) }),
         binaries: { ...kept?.binaries, ...fresh.binaries },
         sources: { ...kept?.sources, ...fresh.sources },
       }
@@ -153,7 +151,10 @@ export class Apt {
   #run(program: string, args: readonly string[], input = ''): string {
     const env = { ...process.env, APT_CONFIG: this.configuration, LC_ALL: 'C.UTF-8' }
     const { status, stdout, stderr, error } = spawnSync('flock', [this.#state, program, ...args], {
-      ...{ env, input, encoding: 'utf8', maxBuffer: 2 ** 29 },
+      env,
+      input,
+      encoding: 'utf8',
+      maxBuffer: 2 ** 29,
       stdio: ['pipe', 'pipe', 'pipe', 2],
     })
     if (status === 0) return stdout

@@ -44,7 +44,8 @@ export const fileEntry = (
   bytes: Uint8Array,
   mode: number = CPIO_FILE_MODES.file,
 ): CpioEntry => ({
-  ...{ path, mode },
+  path,
+  mode,
   sizeBytes: bytes.byteLength,
   content: [bytes],
 })

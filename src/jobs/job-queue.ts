@@ -306,7 +306,10 @@ export class JobQueue {
     const partOf = this.#id
     const id = group === undefined ? partOf : randomId(this.#deps.random, 'r')
     const request = await this.#jobApi.submit(id, {
-      ...{ graph: { v: 1, name, derivations, wanted }, priority, replacesCached, takesCopy: true },
+      graph: { v: 1, name, derivations, wanted },
+      priority,
+      replacesCached,
+      takesCopy: true,
       keepGoing: group !== undefined,
       ...(group && { partOf }),
       ...(session && { session: session.id, sessionJobs: this.#table.open.size }),

@@ -21,7 +21,9 @@ export function decidedContentOf(
   const { path, entry, nar } = object
   const references = object.references.join(' ')
   return {
-    ...{ path, content: contentIdOf(object), files: filesIdOf(object) },
+    path,
+    content: contentIdOf(object),
+    files: filesIdOf(object),
     ...(references.length <= REFERENCES_CHARS_MAX && { object: { entry, nar, references } }),
   }
 }

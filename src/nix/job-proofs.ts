@@ -94,7 +94,10 @@ export class JobProofs {
     const seen = [...derivation.inputSources, ...made]
     const ref = refOfBytes(drvTextForWorker(derivation, seen))
     const job = toMeshDerivation(derivation, {
-      ...{ name: '', inputs: {}, run: NIX_BUILD_TIME_LIMITS, where },
+      name: '',
+      inputs: {},
+      run: NIX_BUILD_TIME_LIMITS,
+      where,
       recipe: { kind: 'file', ...ref, executable: false },
     })
     return { shape: shapeOf(job), features: job.needs.features, hasInputs: seen.length > 0 }

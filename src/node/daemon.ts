@@ -150,7 +150,9 @@ function openCaches(
   return openLazyCaches(
     {
       ...components,
-      ...{ clock, tasks, log: log.child({ component: 'caches' }) },
+      clock,
+      tasks,
+      log: log.child({ component: 'caches' }),
       authenticator: members.authenticator,
       standingOf: (peerId) => members.peerAuthorizer.standingOf(peerId),
       self: record,
@@ -169,7 +171,13 @@ async function openSaver(
 ): Promise<BucketSaver | undefined> {
   if (bucket === undefined) return undefined
   return new (await import('./bucket/bucket-saver.ts')).BucketSaver({
-    ...{ clock, random, log: log.child({ component: 'bucket' }), bucket, store, blobs, caches },
+    clock,
+    random,
+    log: log.child({ component: 'bucket' }),
+    bucket,
+    store,
+    blobs,
+    caches,
     tasks,
     self: record(),
     ask: (path, body) => coordinatorProxy.ask(path, body),
@@ -182,7 +190,10 @@ function openHandOver(
   data: { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
 ): HandOver {
   return new HandOver({
-    ...{ ...components, ...data, clock, log: log.child({ component: 'hand-over' }) },
+    ...components,
+    ...data,
+    clock,
+    log: log.child({ component: 'hand-over' }),
     self: components.record,
     storeDirectory: join(config.data, 'store'),
     ask: (path, body) => components.coordinatorProxy.ask(path, body),
@@ -250,7 +261,13 @@ async function openApi(
   )
   const { signer, plane, offers } = components
   const ofDirect = {
-    ...{ clock, log: log.child({ component: 'direct' }), host, blobs, signal, signer, plane },
+    clock,
+    log: log.child({ component: 'direct' }),
+    host,
+    blobs,
+    signal,
+    signer,
+    plane,
     store: offers.over(store),
     self: record,
     slots: worker?.builds.leased,
@@ -494,7 +511,10 @@ function daemonOf(
   const running = (): number => worker?.builds.running.length ?? 0
   const isStore = config.roles.includes('store')
   const planned = new PlannedStop({
-    ...{ clock, localWorker, handOver, running },
+    clock,
+    localWorker,
+    handOver,
+    running,
     isPlainWorker: worker !== undefined && !isStore,
     awaitsRoot: () =>
       (isStore || worker !== undefined) &&

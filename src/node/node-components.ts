@@ -130,13 +130,11 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
   const nixCache = stack.use(
     openNixCache(
       {
-        ...{
-          clock: startup.clock,
-          log,
-          tasks: startup.tasks,
-          workers: base.workers,
-          signal: base.signal,
-        },
+        clock: startup.clock,
+        log,
+        tasks: startup.tasks,
+        workers: base.workers,
+        signal: base.signal,
         keys: nixKeys,
         chunks: blobs.chunks,
         index: base.objects,
@@ -254,7 +252,9 @@ async function openSelf(
   const coordinatorProxy: CoordinatorProxy = new CoordinatorProxy(peerId, members.authenticator)
   const power = stack.use(
     new PowerController({
-      ...{ clock, random, log: log.child({ component: 'power' }) },
+      clock,
+      random,
+      log: log.child({ component: 'power' }),
       node: config.name,
       ask: (path, body) => coordinatorProxy.ask(path, body),
       path: PROGRAMS,

@@ -50,8 +50,11 @@ export function reportedGroupsOf({
   const less = (name: keyof typeof counts): number =>
     Math.max(0, counts[name] - (checks?.[name] ?? 0) - (tests?.[name] ?? 0))
   const others = {
-    ...{ localHit: less('localHit'), remoteHit: less('remoteHit'), remote: less('remote') },
-    ...{ local: less('local'), failed: less('failed') },
+    localHit: less('localHit'),
+    remoteHit: less('remoteHit'),
+    remote: less('remote'),
+    local: less('local'),
+    failed: less('failed'),
   }
   const groups = [
     groupOf(unit, others),
@@ -180,9 +183,13 @@ export function countsWithoutDownloads({ counts, downloads }: RequestView): Requ
   if (downloads === undefined) return counts
   const less = (key: keyof typeof counts): number => counts[key] - downloads[key]
   return {
-    ...{ total: less('total'), built: less('built'), cached: less('cached') },
-    ...{ failed: less('failed'), cancelled: less('cancelled') },
-    ...{ running: less('running'), waiting: less('waiting') },
+    total: less('total'),
+    built: less('built'),
+    cached: less('cached'),
+    failed: less('failed'),
+    cancelled: less('cancelled'),
+    running: less('running'),
+    waiting: less('waiting'),
   }
 }
 

@@ -49,8 +49,12 @@ export function otlpSpans({ request, traceparent, jobs, needs }: FinishedRequest
   const [failure] = request.failures
   return [
     {
-      ...{ traceId, spanId: root, ...(parentSpanId === undefined ? {} : { parentSpanId }) },
-      ...{ name: request.name, kind: INTERNAL, ...times(fromMs, nowMs) },
+      traceId,
+      spanId: root,
+      ...(parentSpanId === undefined ? {} : { parentSpanId }),
+      name: request.name,
+      kind: INTERNAL,
+      ...times(fromMs, nowMs),
       attributes: attributes({
         'cicd.pipeline.name': request.name,
         'cicd.pipeline.run.id': id,
@@ -62,8 +66,12 @@ export function otlpSpans({ request, traceparent, jobs, needs }: FinishedRequest
       status: statusOf(state, failure && `${failure.name}: ${failure.message}`),
     },
     ...waits.map((wait): OtlpSpan => ({
-      ...{ traceId, spanId: spanIdOf(`${id} queue ${wait.job.id}`), parentSpanId: root },
-      ...{ name: `queue ${wait.job.name}`, kind: INTERNAL, ...times(wait.fromMs, wait.toMs) },
+      traceId,
+      spanId: spanIdOf(`${id} queue ${wait.job.id}`),
+      parentSpanId: root,
+      name: `queue ${wait.job.name}`,
+      kind: INTERNAL,
+      ...times(wait.fromMs, wait.toMs),
       attributes: attributes({ 'cicd.pipeline.task.name': wait.job.name }),
       status: { code: OK },
     })),
@@ -81,21 +89,25 @@ function ofRun({ job, attempt, fromMs, toMs }: Span, traceId: string, root: stri
     if (at === from) return []
     return [
       {
-        ...{ traceId, spanId: spanIdOf(`${attempt.id} ${phase}`), parentSpanId: spanId },
-        ...{
-          name: phase,
-          kind: INTERNAL,
-          ...times(from, at),
-          attributes: [],
-          status: { code: OK },
-        },
+        traceId,
+        spanId: spanIdOf(`${attempt.id} ${phase}`),
+        parentSpanId: spanId,
+        name: phase,
+        kind: INTERNAL,
+        ...times(from, at),
+        attributes: [],
+        status: { code: OK },
       },
     ]
   })
   return [
     {
-      ...{ traceId, spanId, parentSpanId: root },
-      ...{ name: job.name, kind: INTERNAL, ...times(fromMs, toMs) },
+      traceId,
+      spanId,
+      parentSpanId: root,
+      name: job.name,
+      kind: INTERNAL,
+      ...times(fromMs, toMs),
       attributes: attributes({
         'cicd.pipeline.task.name': job.name,
         'cicd.pipeline.task.run.id': attempt.id,

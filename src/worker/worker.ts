@@ -185,7 +185,10 @@ export class Worker {
     this.#directories = new AttemptDirectories({ ...deps, onError }, options.directory)
     const { clock, log, hasUserland, reportJobs: send } = deps
     this.leased = new LeasedSlots({
-      ...{ clock, log, hasUserland, send },
+      clock,
+      log,
+      hasUserland,
+      send,
       start: (lease) => this.#beginInSlot(lease),
       cancel: (attempts) => this.#cancel(attempts),
     })
@@ -442,7 +445,10 @@ export class Worker {
       await this.#fetchInputs(attempt, action)
     }
     const context: JobContext = {
-      ...{ clock, store, closures: this.#closures, node: this.#options },
+      clock,
+      store,
+      closures: this.#closures,
+      node: this.#options,
       fetchInputs: () => this.#fetchInputs(attempt, action),
       fetchBlob: (ref) =>
         this.#deps.obtain([{ kind: 'file', ...ref, executable: false }], { peers: [], signal }),

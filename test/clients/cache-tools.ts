@@ -132,7 +132,9 @@ const WORKSPACES = {
     scripts: { build: 'mkdir -p dist && cp noise.txt dist' },
   }),
   'app/package.json': JSON.stringify({
-    ...{ name: 'app', version: '1.0.0', dependencies: { lib: '*' } },
+    name: 'app',
+    version: '1.0.0',
+    dependencies: { lib: '*' },
     scripts: { build: 'mkdir -p dist && wc -c < ../lib/dist/noise.txt > dist/size' },
   }),
 }

@@ -24,13 +24,14 @@ const PORTS = { e1: 7421, e2: 7422, small: 7423, front: 7424, absent: 7425, ngin
 type EndpointName = keyof typeof PORTS
 
 const QUIET = {
-  ...{
-    TURBO_TELEMETRY_DISABLED: '1',
-    TURBO_NO_UPDATE_NOTIFIER: '1',
-    NX_DAEMON: 'false',
-    NX_NO_CLOUD: 'true',
-  },
-  ...{ GOTOOLCHAIN: 'local', GOPROXY: 'off', npm_config_update_notifier: 'false', NO_COLOR: '1' },
+  TURBO_TELEMETRY_DISABLED: '1',
+  TURBO_NO_UPDATE_NOTIFIER: '1',
+  NX_DAEMON: 'false',
+  NX_NO_CLOUD: 'true',
+  GOTOOLCHAIN: 'local',
+  GOPROXY: 'off',
+  npm_config_update_notifier: 'false',
+  NO_COLOR: '1',
 }
 
 interface Build {

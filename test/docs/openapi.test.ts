@@ -158,7 +158,8 @@ class CheckingClient {
     const path = pattern.replace(/\{\w+\}/, id) + (search && `?${search}`)
     const { http, socket } = this.#node.ready
     const options = {
-      ...{ method, agent: false },
+      method,
+      agent: false,
       ...(operation['x-permission'] === 'public' ? {} : { socketPath: socket }),
       headers: body === undefined ? {} : { 'content-type': type?.replace('*/*', 'text/plain') },
     }

@@ -78,7 +78,9 @@ test('tests: the kernel gives the results of this machine', NEEDS, async (t) => 
         script: '#!../one/interpreter\necho hello\n',
         absent: '#!/no/such/interpreter\n',
         bare: 'true\n',
-        ...{ 'one/main.c': INTERPRETER, 'two/main.c': 'int main(void) {}', 'calls.c': CALLS },
+        'one/main.c': INTERPRETER,
+        'two/main.c': 'int main(void) {}',
+        'calls.c': CALLS,
       },
     )
     await succeeds(
@@ -218,7 +220,9 @@ set_tests_properties(own PROPERTIES ENVIRONMENT HOTKEY=F1)`,
       `it uses ${project.place.directory}/${name}, whose owner or attributes a sandbox cannot repeat`
     assert.deepEqual(failed, [])
     assert.deepEqual(places, {
-      ...{ owner: unusual('theirs'), setgid: unusual('shared'), acl: unusual('listed') },
+      owner: unusual('theirs'),
+      setgid: unusual('shared'),
+      acl: unusual('listed'),
       attribute: unusual('marked'),
       takes: 'it uses chown, which a sandbox denies or alters',
     })

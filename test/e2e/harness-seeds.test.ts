@@ -42,7 +42,9 @@ interface Named extends PartTest {
 
 const testsOf = (part: string): Named[] =>
   PARTS[part]?.tests.map((one, at) => ({
-    ...{ ...one, name: `${part}${at}`, previous: `${part}${at - 1}` },
+    ...one,
+    name: `${part}${at}`,
+    previous: `${part}${at - 1}`,
   })) ?? []
 const programOf = ({ name, program }: Named): string => program ?? `t/${name}`
 
@@ -58,7 +60,11 @@ function drawSuite(seed: number) {
     .slice(0, count)
     .map(({ name }) => name)
   return {
-    ...{ seed, harness, parts, hasOwnJobs, usesIdleCpus },
+    seed,
+    harness,
+    parts,
+    hasOwnJobs,
+    usesIdleCpus,
     isThroughLink: dice.chance(0.1),
     hasDashes: dice.chance(0.1),
     hasMultiplier: dice.chance(0.3),

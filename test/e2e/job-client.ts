@@ -64,7 +64,9 @@ export async function openJobClient(
     onRequest() {},
   })
   return {
-    ...{ id, client, jobs },
+    id,
+    client,
+    jobs,
     run: (job: string, script: string, signal = new AbortController().signal) =>
       jobs.run(scriptJob(job, script), signal),
     textOf: async ({ outputs, blobs }: JobOutcome) => {

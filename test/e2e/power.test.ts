@@ -20,7 +20,11 @@ test(
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const startWorker = () =>
       mesh.start({
-        ...{ name: 'w1', role: 'worker', listen: 'none', isProcess: true, parents: [root] },
+        name: 'w1',
+        role: 'worker',
+        listen: 'none',
+        isProcess: true,
+        parents: [root],
         args: ['--isolation', 'host'],
       })
     // This node has no listener, so it fetches its commands.

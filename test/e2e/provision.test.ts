@@ -94,7 +94,9 @@ test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 },
   serve('perl', '-e', ROUTER, String(process.pid))
 
   const root = await mesh.start({
-    ...{ name: 'root', role: 'root,store', within: star.atHub },
+    name: 'root',
+    role: 'root,store',
+    within: star.atHub,
     listen: `/ip4/${ADDRESS}/tcp/0`,
     args: ['--http', `${ADDRESS}:0`, '--boot', ADDRESS],
   })

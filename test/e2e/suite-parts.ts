@@ -42,7 +42,8 @@ export function put(top: string, path: string, text: string, mode = 0o644): void
 }
 
 const one = (weight: number, script: string, prepare?: Part['prepare']): Part => ({
-  ...{ weight, tests: [{ script }] },
+  weight,
+  tests: [{ script }],
   ...(prepare && { prepare }),
 })
 const UNNAMED_FILE = `import os
@@ -58,7 +59,8 @@ export const PARTS: Readonly<Record<string, Part>> = {
   crashes: one(3, 'kill -$((A % 2 ? 11 : 15)) $$'),
   inverted: { weight: 4, tests: [{ script: 'exit $((A % 2))', mustFail: true }] },
   matches: {
-    ...{ weight: 4, only: 'ctest' },
+    weight: 4,
+    only: 'ctest',
     tests: [{ script: 'echo $((A % 2)); exit 1', properties: 'PASS_REGULAR_EXPRESSION "^1\\n$"' }],
   },
   changes: one(
@@ -78,9 +80,11 @@ export const PARTS: Readonly<Record<string, Part>> = {
     tests: [{ script: 'test -e index || { touch index; exec sleep 100; }', timeout: 3 }],
   },
   ownZones: {
-    ...{ weight: 1, only: 'ctest' },
+    weight: 1,
+    only: 'ctest',
     tests: Array.from({ length: 11 }, (_, at) => ({
-      ...{ script: 'echo good; kill -11 $$', env: `TZ=Z${at}` },
+      script: 'echo good; kill -11 $$',
+      env: `TZ=Z${at}`,
       properties: 'PASS_REGULAR_EXPRESSION good',
     })),
   },
@@ -121,7 +125,8 @@ export const PARTS: Readonly<Record<string, Part>> = {
   unlimited: { weight: 2, tests: [{ script: 'exit $((A % 2))', timeout: 0 }] },
   holdsOutput: { weight: 0.4, only: 'meson', tests: [{ script: 'sleep 30 &', timeout: 1 }] },
   alike: {
-    ...{ weight: 0.4, only: 'meson' },
+    weight: 0.4,
+    only: 'meson',
     tests: [1, 300].map((timeout) => ({ program: 'sleeper', env: `LIMIT=${timeout}`, timeout })),
     prepare: (top) =>
       put(top, 'sleeper', '#!/bin/sh\nexec sleep $((LIMIT > 1 ? 2 : 100))\n', 0o755),
@@ -130,7 +135,8 @@ export const PARTS: Readonly<Record<string, Part>> = {
   edited: { weight: 0.3, only: 'meson', tests: [{ script: 'exec sleep 100', timeout: 299 }] },
   signalsGroup: { weight: 3, only: 'meson', tests: [{ script: 'trap "" TERM; kill 0' }] },
   cannotStart: {
-    ...{ weight: 3, only: 'ctest' },
+    weight: 3,
+    only: 'ctest',
     tests: [{ program: 'unstartable', mustFail: true }],
     prepare: (top, dice) =>
       dice.chance(0.5)

@@ -21,7 +21,11 @@ const OPTIONS = { timeout: 120_000, skip: lacks('cc') }
 const WHOLE = { max: 64, jobs: 'max' }
 
 const jobOf = (script: string, needs: object = { cpus: WHOLE }, more: object = {}): object => ({
-  ...{ builder: '/bin/sh', args: ['-c', script], needs, sealed: false, ...more },
+  builder: '/bin/sh',
+  args: ['-c', script],
+  needs,
+  sealed: false,
+  ...more,
 })
 
 const graphOf = (desk: Desk, derivation: object, name = 'g'): string =>

@@ -9,23 +9,22 @@ import { Apt } from '../../examples/debian/apt.ts'
 import { lacks } from '../support/needs.ts'
 
 const ARCHIVE: Record<string, string> = {
-  ...{
-    apt: '',
-    'apt-utils': '',
-    'build-essential': '',
-    debhelper: '',
-    fakeroot: '',
-    one: '',
-    two: '',
-  },
+  apt: '',
+  'apt-utils': '',
+  'build-essential': '',
+  debhelper: '',
+  fakeroot: '',
+  one: '',
+  two: '',
   'base-files': 'Essential: yes\nDepends: mawk | awk\n',
-  ...{
-    mawk: 'Provides: awk\n',
-    gawk: 'Provides: awk\n',
-    'only-awk': 'Provides: awk\nConflicts: mawk\n',
-  },
-  ...{ exim: 'Provides: mta\n', postfix: 'Provides: mta\n' },
-  ...{ either: 'Depends: one | two\n', enemy: 'Conflicts: one\n', broken: 'Depends: absent\n' },
+  mawk: 'Provides: awk\n',
+  gawk: 'Provides: awk\n',
+  'only-awk': 'Provides: awk\nConflicts: mawk\n',
+  exim: 'Provides: mta\n',
+  postfix: 'Provides: mta\n',
+  either: 'Depends: one | two\n',
+  enemy: 'Conflicts: one\n',
+  broken: 'Depends: absent\n',
 }
 const paragraphsOf = (names: readonly string[], more: string): string =>
   names

@@ -24,7 +24,10 @@ class Node implements SearchedChild {
   constructor(clock: StepClock, peerId: string, children: readonly SearchedChild[] = []) {
     this.peerId = peerId
     this.#search = new HolderSearch({
-      ...{ clock, log, signal, selfId: peerId },
+      clock,
+      log,
+      signal,
+      selfId: peerId,
       isHere: (digest) => this.blobs.has(digest),
       children: () => children,
     })

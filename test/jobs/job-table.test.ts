@@ -47,7 +47,16 @@ function open(mayRunTwice: boolean, ...workers: string[]) {
     return record
   }
   return {
-    ...{ sent, returned, stopped, withdrawn, costs, outcomes, table, pools, add, act },
+    sent,
+    returned,
+    stopped,
+    withdrawn,
+    costs,
+    outcomes,
+    table,
+    pools,
+    add,
+    act,
     clear: (...cleared: string[]): JobRecord[] => {
       const records = cleared.map(add)
       table.update(REQUEST.id, { session: id, cleared, withheld: [], pools })

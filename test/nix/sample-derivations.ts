@@ -58,7 +58,10 @@ export function drvOf(name: string, options: DrvOptions = {}): Drv {
   const text = printDerivation(derivation)
   const seen = [...sources, ...inputs.map((one) => one.out)]
   return {
-    ...{ text, derivation, out, seen },
+    text,
+    derivation,
+    out,
+    seen,
     path: derivationPath(STORE, `${name}.drv`, derivation, text),
     hash: sha256(
       fixed ? `fixed:out:${algorithm}:${hex}:${out}` : printDerivation(written('hash', out)),
@@ -72,6 +75,9 @@ export const jobOf = (
   inputs: Readonly<Record<string, InputRef>> = {},
 ): Derivation =>
   toMeshDerivation(derivation, {
-    ...{ name: nameOfDerivation(path), recipe, inputs },
-    ...{ run: NIX_BUILD_TIME_LIMITS, where: path },
+    name: nameOfDerivation(path),
+    recipe,
+    inputs,
+    run: NIX_BUILD_TIME_LIMITS,
+    where: path,
   })

@@ -17,7 +17,9 @@ const INFO: NarInfo = {
   path: `/gnu/store/${'a'.repeat(32)}-hello`,
   nar: { sha256: sha256('archive'), sizeBytes: 120 },
   references: [`/gnu/store/${'b'.repeat(32)}-libc`],
-  ...{ url: 'nar/hello', compression: 'none', signatures: [] },
+  url: 'nar/hello',
+  compression: 'none',
+  signatures: [],
 }
 const CHANGES: readonly Partial<NarInfo>[] = [
   { path: `${INFO.path}-other` },

@@ -32,7 +32,9 @@ export function seenBy({ nodes }: Pick<Scheduler, 'nodes'>): LastSeenNode[] {
   return [...nodes.values()]
     .filter(({ environments }) => environments.length > 0)
     .map(({ record, environments, capacity, lastSeenWall }) => ({
-      ...{ record, environments, capacity },
+      record,
+      environments,
+      capacity,
       seenWallMs: lastSeenWall,
     }))
 }

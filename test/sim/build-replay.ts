@@ -82,7 +82,10 @@ export function replay(
   const times = new CompileTimeEstimator({ get: () => undefined, set() {} })
   const shape = slotKindOf(derivation('any')) ?? assert.fail('the sample needs no slot')
   const pools = Array.from({ length: Math.ceil(meshCpus / CPUS_PER_WORKER) }, (_, at) => ({
-    ...{ shape, peerId: `w${at}`, name: `w${at}`, record: '' },
+    shape,
+    peerId: `w${at}`,
+    name: `w${at}`,
+    record: '',
     slots: Array.from(
       { length: Math.min(CPUS_PER_WORKER, meshCpus - at * CPUS_PER_WORKER) },
       String,
@@ -226,21 +229,17 @@ export function replay(
       while (startTest());
       const hasRoom = localCount < localCpus
       const decision = scheduler.next(clock.nowMs(), {
-        ...{
-          isSilent,
-          isCrowded: false,
-          isResident: true,
-          meshCpus,
-          localCpus,
-          overheadMs: JOB_MS + 2 * ROUND_TRIP_MS,
-        },
-        ...{
-          hasRoom,
-          hasIdleCpu: hasRoom,
-          machine: 'laptop',
-          isWorker: false,
-          compileCount: open.size,
-        },
+        isSilent,
+        isCrowded: false,
+        isResident: true,
+        meshCpus,
+        localCpus,
+        overheadMs: JOB_MS + 2 * ROUND_TRIP_MS,
+        hasRoom,
+        hasIdleCpu: hasRoom,
+        machine: 'laptop',
+        isWorker: false,
+        compileCount: open.size,
       })
       isBusy = effects.length > 0 || decision !== undefined
       if (decision === undefined) continue

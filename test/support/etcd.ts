@@ -141,7 +141,11 @@ export async function startEtcd(
     throw new Error(`etcd did not start; its logs end with:\n${logs.join('\n')}`, { cause })
   }
   return {
-    ...{ urls, kill, start, leader, snapshot },
+    urls,
+    kill,
+    start,
+    leader,
+    snapshot,
     control: (...args) => controlAt(alive(), args),
     async [Symbol.asyncDispose]() {
       await Promise.all([...children.keys()].map(kill))

@@ -100,7 +100,10 @@ async function createBucket(origin: string, name: string, keyFile: string): Prom
   })
   const objects = openObjects(origin, name)
   const bucket: S3Bucket = {
-    ...{ front, keyFile, objects, fault: undefined },
+    front,
+    keyFile,
+    objects,
+    fault: undefined,
     args: [
       '--bucket',
       objects.url,

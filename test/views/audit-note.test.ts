@@ -8,8 +8,13 @@ test('audit note: a JSON request body is formatted as text, and other notes are 
   assert.equal(auditNoteText(JSON.stringify(token)), 'roles worker store, ttl 24h, uses 1')
   assert.equal(auditNoteText('{"sinceWallMs":86400000}'), 'since 1970-01-02T00:00:00.000Z')
   const image = {
-    ...{ digest: 'ab'.repeat(32), system: 'x86_64-linux', label: '', sizeBytes: 2_097_152 },
-    ...{ fileCount: 10, from: { name: 'vm' }, publish: true },
+    digest: 'ab'.repeat(32),
+    system: 'x86_64-linux',
+    label: '',
+    sizeBytes: 2_097_152,
+    fileCount: 10,
+    from: { name: 'vm' },
+    publish: true,
   }
   assert.equal(
     auditNoteText(JSON.stringify(image)),

@@ -12,12 +12,30 @@ import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation, type DerivationOptions } from '../scheduler/samples.ts'
 
 const ATTEMPT: AttemptView = {
-  ...{ id: 'a-1', n: 1, node: 'ci-a', host: 'ci-a', arch: 'x86_64', platform: 'linux' },
-  ...{ environment: 'host', action: sha256('a'), state: 'done', phases: {}, usage: null },
-  ...{ startedAt: '', endedAt: '', error: null, exitCode: 0 },
+  id: 'a-1',
+  n: 1,
+  node: 'ci-a',
+  host: 'ci-a',
+  arch: 'x86_64',
+  platform: 'linux',
+  environment: 'host',
+  action: sha256('a'),
+  state: 'done',
+  phases: {},
+  usage: null,
+  startedAt: '',
+  endedAt: '',
+  error: null,
+  exitCode: 0,
 }
 const job = (name: string, cached = false): JobView => ({
-  ...{ id: `j-${name}`, request: 'r-2', name, key: null, state: 'done', cached, rewinds: 0 },
+  id: `j-${name}`,
+  request: 'r-2',
+  name,
+  key: null,
+  state: 'done',
+  cached,
+  rewinds: 0,
   attempts: cached ? [] : [ATTEMPT],
 })
 const graph = (...derivations: readonly Derivation[]) => ({ derivations })

@@ -248,8 +248,12 @@ test(
     const job = derivedId('f3.o', '3', 10)
     await report(mesh, {
       report: {
-        ...{ counts, tests: { ...counts, failedOnMesh: 1 }, failed: ['parser'] },
-        ...{ misses: [], local: [], slowest: [] },
+        counts,
+        tests: { ...counts, failedOnMesh: 1 },
+        failed: ['parser'],
+        misses: [],
+        local: [],
+        slowest: [],
         failedOnWorkers: [{ test: 'parser', node: 'ci-0', job, outputTail: `got ${MARKUP}\n` }],
       },
       isLast: true,

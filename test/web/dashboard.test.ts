@@ -319,12 +319,10 @@ test(
       await page.getByText(/^no answer for/).waitFor()
       const [port = ''] = /\d+$/.exec(root.file.http) ?? []
       const again = await mesh.start({
-        ...{
-          name: 'root',
-          role: 'root,store',
-          isProcess: true,
-          listen: root.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? '',
-        },
+        name: 'root',
+        role: 'root,store',
+        isProcess: true,
+        listen: root.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? '',
         args: ['--http', `127.0.0.1:${port}`],
       })
       // The session survives the restart, and the page reconnects by itself.

@@ -154,7 +154,10 @@ class SimulatedWorker {
       build: new SimulatedBuild(each, jobCount?.most ?? node.allotments.get(id) ?? 1),
       meter: new BuildLoadMeter(node.world.nowMs - STEP_MS),
       lease: { memoryBytes: node.running.get(id)?.attempt.memoryBytes ?? 0 },
-      ...{ jobCount, fixedJobs: jobCount?.most, hasJobserver: false, load: undefined },
+      jobCount,
+      fixedJobs: jobCount?.most,
+      hasJobserver: false,
+      load: undefined,
     })
   }
 
@@ -167,7 +170,9 @@ class SimulatedWorker {
       usage: { wallMs, cpuMs: Math.round(cpuMs), maxRssBytes: 0 },
       phases: { build: wallMs },
       measured: {
-        ...{ memoryBytes: Math.round(peakBytes), memoryFrom: 'cgroup', diskBytes: 0 },
+        memoryBytes: Math.round(peakBytes),
+        memoryFrom: 'cgroup',
+        diskBytes: 0,
         ...parallelMeasurementsOf(run.meter.total, run),
       },
     }
@@ -196,7 +201,9 @@ class SimulatedWorker {
 function plannedOf(build: SimulatedBuild, allotted: number): PlannedBuild {
   const compilers = build.processes.filter(({ isCompiler }) => isCompiler)
   return {
-    ...{ allotted, isHard: false, memoryLimitBytes: undefined },
+    allotted,
+    isHard: false,
+    memoryLimitBytes: undefined,
     otherCpus: build.processes.length - compilers.length,
     memoryBytes: build.memoryBytes,
     compilerBytes: build.compilerBytes,

@@ -77,7 +77,12 @@ export class SleepingFarm {
       const untilMs = this.#wakingUntilMs.get(at)
       const state = untilMs !== undefined ? 'waking' : this.#asleep.has(at) ? 'off' : 'on'
       return {
-        ...{ name, node, state, wakeMs: BOOT_MS, watts: wattsOf(machine), held: undefined },
+        name,
+        node,
+        state,
+        wakeMs: BOOT_MS,
+        watts: wattsOf(machine),
+        held: undefined,
         comesInMs: Math.max(0, (untilMs ?? nowMs) - nowMs),
       }
     })

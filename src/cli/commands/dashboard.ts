@@ -83,7 +83,9 @@ async function openBrowser({ env }: Context, url: string): Promise<boolean> {
   const file = pathToFileURL(join(directory, 'link.html')).href
   return await new Promise((resolve) => {
     const child = spawn(isMac ? 'open' : 'xdg-open', [file], {
-      ...{ stdio: 'ignore', detached: true, env },
+      stdio: 'ignore',
+      detached: true,
+      env,
     })
     child.once('spawn', () => {
       child.unref()

@@ -96,7 +96,10 @@ function orderOf(args: Arguments): PutMachineRequest {
   })
   const watts = args.parsed('watts', wattsOf, 'a number of watts')
   return {
-    ...{ power, macs, wake: false, sleep: false },
+    power,
+    macs,
+    wake: false,
+    sleep: false,
     ...(watts === undefined ? {} : { watts }),
     ...Object.fromEntries(words),
   }

@@ -83,8 +83,12 @@ export async function runBuild(
   using session =
     tests &&
     (await openTests(context, command, {
-      ...{ ...tests, settings, log, launched: launchers.env },
-      ...{ jobs: testJobs, isGiven: given !== undefined },
+      ...tests,
+      settings,
+      log,
+      launched: launchers.env,
+      jobs: testJobs,
+      isGiven: given !== undefined,
     }))
   const hooked = session
     ? { words: command, env: {} }

@@ -158,7 +158,13 @@ export function openDrvGraphSource(
       }
       const planned = await graphFromDrvFiles(
         {
-          ...{ upload, early, nixStore, reader, find: finder.find, rebuilds, onPlanned },
+          upload,
+          early,
+          nixStore,
+          reader,
+          find: finder.find,
+          rebuilds,
+          onPlanned,
           prover: isDryRun === true ? undefined : { rights, call },
           onRefused: keepsGoing === true ? onRefused : undefined,
         },

@@ -90,7 +90,9 @@ export class CommandOutputStreamer {
     const { attempt, endBytes: offsetBytes, seen } = place
     const of = attempt === undefined ? {} : { attempt }
     for await (const { stream, bytes, endBytes } of readLog(this.#client, this.#context, {
-      ...{ job, offsetBytes, ...of },
+      job,
+      offsetBytes,
+      ...of,
       ...options,
     })) {
       // mesh's own log lines do not advance the offset: one may mark an unreadable part that is reread at the end.

@@ -51,7 +51,10 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
     const place = { pid: groups.indexOf(span.group) + 1, tid: row + 1 }
     const ts = micros(fromMs)
     const event: TraceEvent = {
-      ...{ ph: 'X', name: job.name, ...place, ts },
+      ph: 'X',
+      name: job.name,
+      ...place,
+      ts,
       dur: Math.max(1, micros(toMs) - ts),
       cat: attempt === undefined ? WAITING_SPAN_GROUP : attempt.state,
       args: detailsOf(job, attempt),
@@ -95,7 +98,11 @@ function detailsOf(job: JobView, attempt: AttemptView | undefined): Record<strin
   if (attempt === undefined) return { job: job.id, why: job.why?.text }
   const { id, state, environment, cpus, usage, error, exitCode } = attempt
   return {
-    ...{ job: job.id, attempt: id, state, environment, cpus },
+    job: job.id,
+    attempt: id,
+    state,
+    environment,
+    cpus,
     cpuMs: usage?.cpuMs,
     memoryBytes: usage?.maxRssBytes,
     ...(error === null ? {} : { error, exitCode }),

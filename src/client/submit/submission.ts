@@ -95,7 +95,10 @@ async function submitLargeGraph(
   try {
     return await submitInPieces(
       {
-        ...{ clock, random, put, signal: stop.signal },
+        clock,
+        random,
+        put,
+        signal: stop.signal,
         cancel: () => client.call('POST /api/requests/{id}/cancel', RequestView, { id }),
         onProgress: (count) => void (sentCount = count),
       },

@@ -337,7 +337,8 @@ export class Build {
       runHere: async () => onIdleCpu(),
       send: (stop, { costMs, onRunning }) =>
         this.#runOnce(job, name, {
-          ...{ costMs, signal: stop },
+          costMs,
+          signal: stop,
           onRunning: (isRunning) => [onRunning, onWorker].forEach((tell) => tell(isRunning)),
         }),
     }

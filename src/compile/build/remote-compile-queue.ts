@@ -104,8 +104,12 @@ export class RemoteCompileQueue {
         : undefined,
     }
     this.queue = new JobQueue(client.context, this.#jobApi, {
-      ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
-      ...{ table: owner.slots, onChange: owner.onChange },
+      id: owner.id,
+      priority: PRIORITY_DEFAULT,
+      replacesCached: false,
+      areJobsPure: true,
+      table: owner.slots,
+      onChange: owner.onChange,
       waitPolicy: { waitMs: () => this.#patienceMs, error: noRoot },
       group: {
         title: owner.name,

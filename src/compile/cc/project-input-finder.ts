@@ -200,7 +200,10 @@ function filesReadBy(
     (word, at) => !WRITES.test(word) && !WRITES_NEXT.test(rest[at - 1] ?? ''),
   )
   const { status, stdout } = spawnSync(program, [...kept, '-M', '-MG', '-w'], {
-    ...{ cwd, env, encoding: 'utf8', maxBuffer: DEPENDENCIES_BYTES_MAX },
+    cwd,
+    env,
+    encoding: 'utf8',
+    maxBuffer: DEPENDENCIES_BYTES_MAX,
   })
   if (status !== 0) return undefined
   return stdout

@@ -70,7 +70,10 @@ export class Run<P extends KeyedCompile> {
     this.#startMs = context.clock.nowMs()
     this.#cache = new LocalCache(context, settings)
     this.#language = deps.open({
-      ...{ context, settings, localLimiter, sharedHeaders: build.sharedHeaders },
+      context,
+      settings,
+      localLimiter,
+      sharedHeaders: build.sharedHeaders,
       uploaded: build.uploaded,
       cache: this.#cache,
       images: this.#images,

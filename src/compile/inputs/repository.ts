@@ -107,8 +107,10 @@ export class Repository {
 
   #ask(words: readonly string[], names: readonly string[] = []): string[] | undefined {
     const { status, stdout } = spawnSync('git', ['-c', 'core.fsmonitor=false', ...words], {
-      ...{ cwd: this.top.path || '/', env: this.#env },
-      ...{ timeout: GIT_MS_MAX, maxBuffer: LIST_BYTES_MAX },
+      cwd: this.top.path || '/',
+      env: this.#env,
+      timeout: GIT_MS_MAX,
+      maxBuffer: LIST_BYTES_MAX,
       input: names.map((name) => `${name}\0`).join(''),
     })
     // check-ignore exits with 1 if it ignores nothing.

@@ -50,7 +50,10 @@ export class BackEndCompile implements Language<BackEndPlan> {
       path: name === index ? 'the ThinLTO index' : resolve(cwd, moduleNameOf(name)),
     }))
     return {
-      ...{ words: common, env: toolchain.env, cwd, project: cwd },
+      words: common,
+      env: toolchain.env,
+      cwd,
+      project: cwd,
       compiler: `${job.layers.at(-1)?.text}${toolchain.check.expected}`,
       files: layerOf(files).text,
     }

@@ -82,7 +82,11 @@ export function readJobFile(path: string): BackEnd[] {
       args.join('\0') === operandsOf({ module, index, object }).join('\0')
     const unusual = isUsual ? undefined : because('unknownLinkerJob')
     return {
-      ...{ module, index, imports, profile, object },
+      module,
+      index,
+      imports,
+      profile,
+      object,
       words: [...common.args, ...args],
       common: common.args,
       linkerOutput: common.linker_output,

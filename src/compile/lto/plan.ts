@@ -84,7 +84,11 @@ export class BackEndPlanner {
         [module, ...backEnd.imports].map((name) => files.find(name)),
       )?.path
     return {
-      ...{ job, toolchain, inputs, index: this.#index, placed: files.placed },
+      job,
+      toolchain,
+      inputs,
+      index: this.#index,
+      placed: files.placed,
       command: { program },
       // The real object has a temporary name, but compile times and reasons for misses need a lasting one.
       object: `${resolve(cwd, backEnd.linkerOutput)}/${moduleNameOf(module)}.lto`,

@@ -81,7 +81,11 @@ export function jobOf(context: Context, test: TestJob): CompileJob {
   const spec = generatedFile(`${JOB_DIRECTORY}/spec`, [...fields, ...variables, ''].join('\0'))
   const [own, ...shared] = view.map(({ encoded }) => encoded)
   return {
-    ...{ script: SCRIPT, words, cwd: context.cwd, outputDirectories: [], images: [] },
+    script: SCRIPT,
+    words,
+    cwd: context.cwd,
+    outputDirectories: [],
+    images: [],
     // A test that is repeated must really run again.
     env: { mesh_run: randomId(context.random, 'run') },
     isUncached: true,

@@ -97,11 +97,23 @@ export function parseObservation(trace: Buffer): Observation {
     textsOf('T')[0]?.match(/\d+/g)?.map(BigInt) ?? []
   const doubt = what ?? (text.includes('\uFFFD') ? 'name' : undefined)
   return {
-    ...{ found: pathsOf('+'), missed: pathsOf('-'), written: pathsOf('w'), listed: pathsOf('d') },
-    ...{ started: pathsOf('x'), wanted: pathsOf('s'), outputs: new Map(outputs) },
-    ...{ overwritten: pathsOf('o'), readable: pathsOf('r'), writable: pathsOf('p') },
-    ...{ plain: pathsOf('a'), unsent: pathsOf('u'), moved: pathsOf('m') },
-    ...{ ms: Number(ms), cpuMs: Number(cpuMs), startNs, endNs },
+    found: pathsOf('+'),
+    missed: pathsOf('-'),
+    written: pathsOf('w'),
+    listed: pathsOf('d'),
+    started: pathsOf('x'),
+    wanted: pathsOf('s'),
+    outputs: new Map(outputs),
+    overwritten: pathsOf('o'),
+    readable: pathsOf('r'),
+    writable: pathsOf('p'),
+    plain: pathsOf('a'),
+    unsent: pathsOf('u'),
+    moved: pathsOf('m'),
+    ms: Number(ms),
+    cpuMs: Number(cpuMs),
+    startNs,
+    endNs,
     doubt: doubt === undefined ? undefined : { what: doubt, detail },
     end:
       how === undefined

@@ -184,7 +184,11 @@ class TestRun {
       if (fault === undefined) {
         const node = ended.node ?? undefined
         addTestRun(suite.path, {
-          ...{ id, outcome: 'remote', node, ms: observation.ms, ...this.#uses },
+          id,
+          outcome: 'remote',
+          node,
+          ms: observation.ms,
+          ...this.#uses,
           job: derivationOf(job, test.name).derivation.name,
           outputTail: this.#tailOf(result),
         })
@@ -235,7 +239,8 @@ class TestRun {
     const hooks = {
       times: { worker: test.ms },
       note: (event: string) => this.#note(event),
-      ...{ onIdleCpu, onWorker },
+      onIdleCpu,
+      onWorker,
     }
     onWorker(false)
     const stop = AbortSignal.any([signal, late.signal])
@@ -326,7 +331,9 @@ class TestRun {
     this.#record({ outcome: 'local', local, localId: reason.id, fallback: this.#fallback })
     const startMs = context.clock.nowMs()
     addTestRun(suite.path, {
-      ...{ id, outcome: 'local', waitedMs: startMs - this.#startMs },
+      id,
+      outcome: 'local',
+      waitedMs: startMs - this.#startMs,
       lastingReason: isLasting ? local : undefined,
       untracked,
     })

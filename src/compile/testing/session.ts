@@ -258,7 +258,9 @@ class Session {
     if (this.#jobs === undefined) return []
     const judged = new Set(verdicts.map(({ id }) => id).filter((id) => id >= 0))
     const races = findRaces({
-      ...{ tests: this.#tests, lines, judged },
+      tests: this.#tests,
+      lines,
+      judged,
       versionNow: ({ path, identity }) => versionAt(path, (now) => now !== identity),
     })
     for (const { reader, writer } of races) {

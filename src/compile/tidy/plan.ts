@@ -203,8 +203,17 @@ export class TidyPlanner {
     const isNative =
       toolchain.isConfiguredNative || units.some((one) => nativeOptionsOf(one.command).length > 0)
     return {
-      ...{ job, index, placed, toolchain, cwdNode, words, units, sources },
-      ...{ relocation: undefined, dependencyFile: undefined, usesDate: false },
+      job,
+      index,
+      placed,
+      toolchain,
+      cwdNode,
+      words,
+      units,
+      sources,
+      relocation: undefined,
+      dependencyFile: undefined,
+      usesDate: false,
       inputs: { marksOthersOnce: false },
       files: [...nodes, ...(origin === undefined ? [] : [origin])],
       command: { program: command.program, source: sources[0] ?? '' },
@@ -251,7 +260,11 @@ export class TidyPlanner {
     if (index.nodesAt(candidates).some(Boolean)) throw new LocalOnly(because('precompiledHeader'))
     const headers = record().history?.headers ?? []
     const inputs: Inputs = findInputs(index, {
-      ...{ command, cwd, sources: [command.source], builtIns: toolchain, facts: cache.facts },
+      command,
+      cwd,
+      sources: [command.source],
+      builtIns: toolchain,
+      facts: cache.facts,
       data: [
         ...unit.responseFiles,
         ...command.inputValues,
@@ -265,8 +278,10 @@ export class TidyPlanner {
     return withoutGuesses(index, inputs, {
       uses: { files, headers, assemblerInputs: [] },
       privateFiles: new PrivateFiles(index, {
-        ...{ env: context.env, source: index.walk(inputs.cwd, command.source)?.node },
-        ...{ cwd: inputs.cwd, builtInDirectories: toolchain.searchDirectories },
+        env: context.env,
+        source: index.walk(inputs.cwd, command.source)?.node,
+        cwd: inputs.cwd,
+        builtInDirectories: toolchain.searchDirectories,
         outputDirectory: index.walk(inputs.cwd, dirname(command.object))?.node,
       }),
     })

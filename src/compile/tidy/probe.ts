@@ -83,7 +83,10 @@ async function probeTidy(
   const programs = findJobPrograms([program], [], env)
   const variables = cacheKeyVariables(trace).toSorted()
   return {
-    ...{ program, tracer, variables, major: report.major },
+    program,
+    tracer,
+    variables,
+    major: report.major,
     ...impliedBy(expected),
     searchDirectories: report.searchDirectories,
     isClang: true,
@@ -101,7 +104,12 @@ async function probeTidy(
     },
     check: { words: [program, ...probeOf(unit, { cwd, place: JOB_DIRECTORY }).words], expected },
     // clang-tidy has no locales and runs no other program. A command with a plug-in stays local.
-    ...{ locales: { own: {}, usual: {} }, hasSameMessages: true, knowsSourceDateEpoch: false },
-    ...{ plugins: [], mayLoadPlugins: false, nativeCpu: undefined, isWrapper: false },
+    locales: { own: {}, usual: {} },
+    hasSameMessages: true,
+    knowsSourceDateEpoch: false,
+    plugins: [],
+    mayLoadPlugins: false,
+    nativeCpu: undefined,
+    isWrapper: false,
   }
 }

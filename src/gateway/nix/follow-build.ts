@@ -39,7 +39,9 @@ export async function followBuild(
   else
     await submitInPieces(
       {
-        ...{ clock: deps.clock, random, signal },
+        clock: deps.clock,
+        random,
+        signal,
         put: async (pieceId, piece) =>
           parsed(RequestView, await requests.submitPart(pieceId, piece)),
         cancel: () => requests.cancel(id),

@@ -436,7 +436,11 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
     const log = backend.readLog(id, {
-      ...{ attempt, offsetBytes: 0, follow: true, by, signal },
+      attempt,
+      offsetBytes: 0,
+      follow: true,
+      by,
+      signal,
     })
     void streamTo(reply, 'text/plain; charset=utf-8', logAsPlainText(log), backend.log)
   })

@@ -118,7 +118,9 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     { directory: config.data },
   )
   const logins = new RootLogins({
-    ...{ clock, authenticator, sessions },
+    clock,
+    authenticator,
+    sessions,
     ask: async (by, path, body = '') =>
       queryCoordinator((await ready.promise).coordinator, by)(path, body),
   })

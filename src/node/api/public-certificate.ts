@@ -91,7 +91,9 @@ export class PublicCertificate {
         throw new Error('the key is not that of the first certificate')
       createSecureContext({ cert: certificate, key })
       return {
-        ...{ certificate, key, notAfterWallMs: leaf.validToDate.getTime() },
+        certificate,
+        key,
+        notAfterWallMs: leaf.validToDate.getTime(),
         keyFingerprint: publicKeyFingerprintOf(leaf),
         host: /(?:^|, )(?:DNS|IP Address):([\w.:-]+)(?:,|$)/.exec(leaf.subjectAltName ?? '')?.[1],
       }

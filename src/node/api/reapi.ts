@@ -155,7 +155,11 @@ export function openReapi(
     endpointId: endpoint.isEnabled ? self().peerId : undefined,
   })
   const eventMethods = buildEventMethods({
-    ...{ clock, random, store, log: backend.log, signal: lifetime },
+    clock,
+    random,
+    store,
+    log: backend.log,
+    signal: lifetime,
     admit: (call) =>
       senderOf(call).catch((error: unknown) => {
         if (hasCode(error, 'MESH0120', 'MESH0605')) return undefined

@@ -126,7 +126,12 @@ async function pin(
 function spaceOf(space: StoreSpaceReport): DiskUsageView {
   const { state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes, lowInodes } = space
   return {
-    ...{ state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes },
+    state,
+    usedBytes,
+    reservedBytes,
+    freeBytes,
+    floorBytes,
+    freeableBytes,
     quotaBytes: space.quotaBytes ?? null,
     ...(lowInodes && { lowInodes }),
   }

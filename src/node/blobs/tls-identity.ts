@@ -70,7 +70,9 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
 }
 
 const identityOf = (key: string, certificate: X509Certificate): TlsIdentity => ({
-  ...{ key, certificate: certificate.toString(), digest: sha256(certificate.raw) },
+  key,
+  certificate: certificate.toString(),
+  digest: sha256(certificate.raw),
   keyFingerprint: publicKeyFingerprintOf(certificate),
 })
 

@@ -98,7 +98,10 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     const { signal } = this.#lifetime
     this.#deps = deps
     this.#workPoller = new BucketWorkPoller({
-      ...{ ...deps, signal, selfId: self.peerId, quota: bucket.quota },
+      ...deps,
+      signal,
+      selfId: self.peerId,
+      quota: bucket.quota,
       report: () => ({
         state: this.state(),
         isWell: this.#isWell,

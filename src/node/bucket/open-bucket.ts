@@ -65,7 +65,12 @@ export async function openBucket(
   const host = new URL(bucket.base).hostname.replaceAll(/^\[|\]$/g, '')
   return {
     quota: new BucketQuota(quotaBytes),
-    ...{ log, objects, index, view, reader, wakeUp },
+    log,
+    objects,
+    index,
+    view,
+    reader,
+    wakeUp,
     source: bucketSource(reader, bucket.url),
     served: withBucketFallback(store, reader, signal),
     presigner: new Presigner({ objects, reader, isHere: (digest) => store.isListed(digest) }),

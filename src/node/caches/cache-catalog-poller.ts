@@ -254,7 +254,10 @@ export class CacheCatalogPoller implements AsyncDisposable {
 function indexed(signed: Uint8Array, catalog: Catalog): IndexedCacheCatalog {
   const { root, version, rulesVersion, caches, tokens, nodes } = catalog
   return {
-    ...{ signed, root, version, rulesVersion },
+    signed,
+    root,
+    version,
+    rulesVersion,
     byName: new Map(caches.map((cache) => [cache.name, cache])),
     byId: new Map(caches.map((cache) => [cache.id, cache])),
     tokens: new Map(tokens.map((token) => [token.digest, token])),

@@ -169,7 +169,9 @@ export class Replication {
         : cacheSet.shared(entry.cache) !== undefined && !isEcho(entry)
     const { current } = catalog
     return {
-      ...{ ...position, log: table.id, entries: entries.filter(isWanted) },
+      ...position,
+      log: table.id,
+      entries: entries.filter(isWanted),
       ...(isLoading && { isLoading }),
       ...(current && current.version > version && { catalog: new Uint8Array(current.signed) }),
     }

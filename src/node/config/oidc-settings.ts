@@ -142,7 +142,11 @@ export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
       dashboard,
     }) => ({
       requiresVm: isolation === 'vm',
-      ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
+      name,
+      issuer,
+      audience,
+      maySubmit: submit,
+      validMs: parseDuration(validFor) ?? 0,
       claims: patternsOf(claims),
       ...(maxAge !== undefined && { ageMsMax: parseDuration(maxAge) ?? 0 }),
       ...(dashboard !== undefined && { dashboard }),

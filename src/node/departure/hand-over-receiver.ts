@@ -80,7 +80,9 @@ export class HandOverReceiver {
     const isVerified = proof?.isIndexOnly !== true
     if (isVerified) await store.sync(blobs)
     return {
-      ...{ ...pulled, isBusy: false, isVerified },
+      ...pulled,
+      isBusy: false,
+      isVerified,
       blobs: lacking.map(({ digest }) => digest),
       lacksPin: pin !== undefined && !(await this.#hasPin(pin, offer)),
       ...(entries ? await this.#compare(from, entries, { takes }) : NO_ENTRIES),

@@ -141,8 +141,10 @@ export class HandOver {
     }
     const left = lacking()
     return {
-      ...{ cids: left.slice(0, REPORT_ITEMS_MAX), count: left.length },
-      ...{ movedCount: Math.max(0, count - left.length), problems },
+      cids: left.slice(0, REPORT_ITEMS_MAX),
+      count: left.length,
+      movedCount: Math.max(0, count - left.length),
+      problems,
     }
   }
 

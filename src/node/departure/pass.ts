@@ -292,7 +292,11 @@ export class HandOverPass {
       ...[...this.#successors.problems].map(([name, problem]) => `${name}: ${problem}`),
     ]
     const check = {
-      ...{ node: this.#deps.self().name, isSafe, blobs, bytes, problems: [] },
+      node: this.#deps.self().name,
+      isSafe,
+      blobs,
+      bytes,
+      problems: [],
       images: images.slice(0, REPORT_ITEMS_MAX),
       pins: pins.slice(0, REPORT_ITEMS_MAX),
       caches: caches.slice(0, REPORT_ITEMS_MAX),

@@ -101,7 +101,11 @@ export async function openNodeWorker(
   const trees = stack.use(
     await openMaterializedTrees(
       {
-        ...{ clock, store, log, workers, listings: deps.blobs.fetcher.listings },
+        clock,
+        store,
+        log,
+        workers,
+        listings: deps.blobs.fetcher.listings,
         makeRoom: async (sizeBytes) => (await store.admitBuild(sizeBytes))[Symbol.dispose](),
       },
       {

@@ -135,13 +135,21 @@ export class MachineRegistry {
     const { isOn = null, wokenWallMs = null, drain = null, wakeMs = null } = before ?? {}
     const { image = null, once = null } = before ?? {}
     const machine: StoredMachine = {
-      ...{ ...order, isOn, wokenWallMs, drain, wakeMs, image, once },
+      ...order,
+      isOn,
+      wokenWallMs,
+      drain,
+      wakeMs,
+      image,
+      once,
       // Re-adding a machine, e.g. to correct its address, must not turn autoscaling off.
-      ...{
-        wake: order.wake || before?.wake === true,
-        sleep: order.sleep || before?.sleep === true,
-      },
-      ...{ name, by, atWallMs: this.#deps.clock.wallMs(), broken: null, macs: [...macs] },
+      wake: order.wake || before?.wake === true,
+      sleep: order.sleep || before?.sleep === true,
+      name,
+      by,
+      atWallMs: this.#deps.clock.wallMs(),
+      broken: null,
+      macs: [...macs],
     }
     this.#machines.set(name, machine)
     await this.#write()
@@ -234,9 +242,18 @@ export class MachineRegistry {
     let after: string | null = null
     return switches.map((verb) => {
       const command: StoredPowerCommand = {
-        ...{ id: randomId(random, 'p', 8), machine, action: verb, ...how, after, start },
+        id: randomId(random, 'p', 8),
+        machine,
+        action: verb,
+        ...how,
+        after,
+        start,
         entry: verb === 'boot' ? entry : null,
-        ...{ state: 'waiting', boot: null, note: '', atWallMs: clock.wallMs(), endedWallMs: null },
+        state: 'waiting',
+        boot: null,
+        note: '',
+        atWallMs: clock.wallMs(),
+        endedWallMs: null,
       }
       this.#commands.set(command.id, command)
       after = command.id

@@ -84,7 +84,11 @@ export const fenceAgentDriver: Opened<'fence'> = (address, { user, password, out
     args: [],
     input: Object.entries({
       ...options,
-      ...{ action, ...place, username: user, password, plug: outlet },
+      action,
+      ...place,
+      username: user,
+      password,
+      plug: outlet,
     })
       .flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}\n`))
       .join(''),

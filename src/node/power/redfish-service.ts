@@ -56,7 +56,9 @@ export function redfishService(
         headers,
         body,
       } = await request(place, {
-        ...{ dispatcher, signal, method },
+        dispatcher,
+        signal,
+        method,
         headers: { authorization, accept: 'application/json', 'content-type': 'application/json' },
         ...(order === undefined ? {} : { body: JSON.stringify(order) }),
       })
@@ -100,14 +102,17 @@ export function redfishService(
 
 const outward = (origin: string): Dispatcher =>
   openRedirectingAgent(origin, {
-    ...{ connectMs: CONNECT_MS, headersTimeout: ANSWER_MS, bodyTimeout: ANSWER_MS },
+    connectMs: CONNECT_MS,
+    headersTimeout: ANSWER_MS,
+    bodyTimeout: ANSWER_MS,
     connections: 1,
   })
 
 /** Returns a dispatcher that trusts only the certificate with this fingerprint, regardless of its issuer. */
 function trustingOnly(fingerprint: Digest): Dispatcher {
   const open = buildConnector({
-    ...{ rejectUnauthorized: false, timeout: CONNECT_MS },
+    rejectUnauthorized: false,
+    timeout: CONNECT_MS,
     // Disable session resumption, since a resumed session presents no certificate.
     maxCachedSessions: 0,
   })

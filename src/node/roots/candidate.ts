@@ -180,7 +180,11 @@ export async function openCandidate(
   const following = stack.use(follow(election, remember))
   const closing = stack.move()
   return {
-    ...{ identity, place, keyspace, election, isStoreEmpty: self.isStoreEmpty },
+    identity,
+    place,
+    keyspace,
+    election,
+    isStoreEmpty: self.isStoreEmpty,
     async noteLoss(documents) {
       const fromWallMs = election.wentBackTo?.atWallMs
       if (fromWallMs !== undefined)

@@ -78,8 +78,14 @@ export async function openStandby(
   if (config.http !== undefined && config.http.port !== 0)
     stack.use(await listenOnPort(ofPort, config.http))
   const ready: DaemonInfoFile = {
-    ...{ v: 1, name: config.name, peerId: identity.peerId, listen: [], http: '' },
-    ...{ socket: directory.socketPath, pid: process.pid, protocols: [] },
+    v: 1,
+    name: config.name,
+    peerId: identity.peerId,
+    listen: [],
+    http: '',
+    socket: directory.socketPath,
+    pid: process.pid,
+    protocols: [],
   }
   await directory.publish(ready)
   const closing = stack.move()

@@ -147,7 +147,12 @@ export class Registrar {
     // A handshake validates the certificate by the time that the peer claims.
     if (clock.wallMs() > trustState.endOf(certificate)) return
     const member = {
-      ...{ holder, name, roles, tags, notAfterWallMs, lateRenewal: NOT_SEEN },
+      holder,
+      name,
+      roles,
+      tags,
+      notAfterWallMs,
+      lateRenewal: NOT_SEEN,
       joinedAtWallMs: notBeforeWallMs + BACKDATED_MS,
       certificate: new Uint8Array(bytes),
     }

@@ -184,8 +184,13 @@ const reused = new WeakMap<
 function progressInPieces(scheduler: ReadonlyScheduler, request: Request, nowMs: number): Progress {
   const { size } = request.steps
   const empty = {
-    ...{ outputs: {}, failures: [], serialMs: 0, ranLocally: 0, replicas: null },
-    ...{ graphSize: request.wire.piece?.total ?? size, isAbridged: true },
+    outputs: {},
+    failures: [],
+    serialMs: 0,
+    ranLocally: 0,
+    replicas: null,
+    graphSize: request.wire.piece?.total ?? size,
+    isAbridged: true,
     ...(request.wire.keepGoing && { cancelled: [] }),
   }
   const isActive = request.state === 'active'

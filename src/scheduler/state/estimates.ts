@@ -309,7 +309,11 @@ const ofRecentRun = ({
   diskBytes,
   cpuShare,
 }: RunMeasurement): RunMeasurement => ({
-  ...{ kind, durationMs, memoryBytes, diskBytes, cpuShare },
+  kind,
+  durationMs,
+  memoryBytes,
+  diskBytes,
+  cpuShare,
 })
 
 /** The prefix that distinguishes the keys of emulated runs. */

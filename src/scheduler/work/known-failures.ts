@@ -75,7 +75,8 @@ export class KnownFailures {
       const text = `not built, since it failed on ${node} at ${when} as ${failed.id} (${code}: ${message.slice(0, 2048)})`
       this.#context.fact({
         type: 'failed',
-        ...{ request, derivation: name },
+        request,
+        derivation: name,
         failure: {
           job: step.id,
           name,

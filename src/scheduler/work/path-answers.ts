@@ -100,8 +100,13 @@ export class PathAnswers {
     const [built, ...builtToo] = builtBy
     this.#context.fact({
       type: 'pinned',
-      ...{ request: request.wire.id, derivation: derivation.name },
-      ...{ action, outputs, cached, log, exitCode },
+      request: request.wire.id,
+      derivation: derivation.name,
+      action,
+      outputs,
+      cached,
+      log,
+      exitCode,
       ...(agreed > 1 && { agreed }),
       ...(built && { built }),
       ...(builtToo.length > 0 && { builtToo }),

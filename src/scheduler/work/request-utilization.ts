@@ -30,7 +30,11 @@ export function utilizationOf(request: Request, now: FarmTime): RequestUtilizati
   const busy = Math.min(1, (now.usedMs - before.usedMs) / offeredMs)
   const isFull = Math.max(busy, (now.allottedMs - before.allottedMs) / offeredMs) >= BUSY
   const spentMs: Record<RequestLimit, number> = {
-    ...{ dependencies: 0, cpus: 0, memory: 0, workers: 0, transfers: 0 },
+    dependencies: 0,
+    cpus: 0,
+    memory: 0,
+    workers: 0,
+    transfers: 0,
   }
   let readyAtWall = wire.submittedAtWall
   let longest = { name: '', ms: -1 }

@@ -143,7 +143,8 @@ async function assemble(
   )
   const syncScheduler = new BlobSyncScheduler({ clock, layout, index }, checkpoint)
   const completeTrees: CompleteTrees = new CompleteTrees({
-    ...{ index, accessClock },
+    index,
+    accessClock,
     isBelieved: (blob) => verifier.isBelieved(blob),
   })
   const base = { layout, index, syncScheduler, executables, trash, accessClock, completeTrees }

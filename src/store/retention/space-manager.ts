@@ -117,7 +117,10 @@ export class SpaceManager implements AsyncDisposable {
       freeBytes: disk.freeBytes,
       floorBytes: floor.bytes,
       freeableBytes: cachedBytes,
-      ...{ shortage, optionalBytes, spareBytes, writeBytesMax },
+      shortage,
+      optionalBytes,
+      spareBytes,
+      writeBytesMax,
       ...(shortage === 'inodes' && {
         lowInodes: { free: disk.inodes?.free ?? 0, floor: floor.count },
       }),

@@ -112,11 +112,15 @@ export function useNow(): number {
 
 const DAY_MS = 86_400_000
 const exact = new Intl.DateTimeFormat(undefined, {
-  ...{ dateStyle: 'medium', timeStyle: 'medium', hourCycle: 'h23' },
+  dateStyle: 'medium',
+  timeStyle: 'medium',
+  hourCycle: 'h23',
 })
 const clock = (seconds: '2-digit' | undefined): Intl.DateTimeFormat =>
   new Intl.DateTimeFormat(undefined, {
-    ...{ hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
+    hour: '2-digit',
+    minute: '2-digit',
+    hourCycle: 'h23',
     ...(seconds === undefined ? {} : { second: seconds }),
   })
 /** Time formats: `14:05` for `HH_MM_FORMAT`, and `14:05:30` for `HH_MM_SS_FORMAT`. */

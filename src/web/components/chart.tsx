@@ -31,7 +31,11 @@ const DASHES = [[], [8, 4], [2, 3], [10, 3, 2, 3]]
 
 const DAYS = new Intl.DateTimeFormat(undefined, { month: 'short', day: 'numeric' })
 const DAYS_AND_MINUTES = new Intl.DateTimeFormat(undefined, {
-  ...{ month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
+  month: 'short',
+  day: 'numeric',
+  hour: '2-digit',
+  minute: '2-digit',
+  hourCycle: 'h23',
 })
 
 /** Time formats for axis ticks and for individual values. */

@@ -135,7 +135,9 @@ function place(
       const jobs = groups.get(key) ?? []
       const [first] = jobs
       boxes.set(key, {
-        ...{ key, jobs, state: first === undefined ? '' : stateOf(first) },
+        key,
+        jobs,
+        state: first === undefined ? '' : stateOf(first),
         x: depth * COLUMN_PX,
         y: (row + (most - column.length) / 2) * ROW_PX,
         isCritical: jobs.some(({ name }) => critical.has(name)),

@@ -58,7 +58,9 @@ export function layOutTimeline(
   names: readonly string[],
 ): TimelineLayout {
   const spans = bars.filter(hasRun).map((bar) => ({
-    ...{ group: bar.group, bar, fromMs: beganMs(bar) },
+    group: bar.group,
+    bar,
+    fromMs: beganMs(bar),
     // Free the row before the upload phase, when the next job takes the CPU, and allow for clock skew.
     toMs: bar.toMs === null ? Infinity : bar.toMs - (bar.phases.upload ?? 0) - SLACK_MS,
   }))
@@ -76,7 +78,12 @@ export function layOutTimeline(
     })
   const firstRows = new Map(groups.map(({ name, row }) => [name, row]))
   const pieces: Record<TimelineBarKind, Piece[]> = {
-    ...{ fetch: [], build: [], upload: [], failed: [], lost: [], start: [] },
+    fetch: [],
+    build: [],
+    upload: [],
+    failed: [],
+    lost: [],
+    start: [],
   }
   const byRow: TimelineRun[][] = Array.from({ length: rowCount }, () => [])
   for (const [span, row] of inGroup) {

@@ -39,8 +39,14 @@ export const NodeRemovalCheck = z.object({
 export type NodeRemovalCheck = z.infer<typeof NodeRemovalCheck>
 
 export const safeToRemove = (node: string): NodeRemovalCheck => ({
-  ...{ node, isSafe: true, blobs: 0, bytes: 0 },
-  ...{ images: [], pins: [], caches: [], problems: [] },
+  node,
+  isSafe: true,
+  blobs: 0,
+  bytes: 0,
+  images: [],
+  pins: [],
+  caches: [],
+  problems: [],
 })
 
 export const markUnsafeToRemove = (

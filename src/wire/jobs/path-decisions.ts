@@ -35,7 +35,9 @@ export const PathOrigin = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('addressed'), atWall }),
   z.object({
     kind: z.literal('built'),
-    ...{ atWall, job: text(64), worker: text(256) },
+    atWall,
+    job: text(64),
+    worker: text(256),
     supplier: Supplier.optional(),
   }),
   /** `keys` are the public keys of upstream caches. */

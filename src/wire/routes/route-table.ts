@@ -271,7 +271,7 @@ export const ROUTES_BY_TAG = {
     'GET /api/requests': get('look', 'List requests, newest first', z.array(RequestView), {
       isForVisitors: true,
       query: z.object({
-        ...{ state: states(RequestState), user, limit },
+        state: states(RequestState), user, limit,
         ...Object.fromEntries(BUILD_FIELDS.map(({ filter, text: what }) => [filter, text(`List only builds ${what}; a glob.`)])),
         outputs: z.literal('0').optional().describe('Omit the outputs.'),
       }),
@@ -332,7 +332,7 @@ export const ROUTES_BY_TAG = {
       isForVisitors: true,
       query: z.object({
         request: text('The id of a request, or a unique prefix of it.'),
-        ...{ state: states(JobState), user, limit },
+        state: states(JobState), user, limit,
         node: text('A glob that the node of an attempt has to match.'),
         name: text('A glob that the name of the derivation has to match.'),
         downloads: z.enum(['0', '1']).optional().describe('Omit the downloads for other jobs, or list only those.'),

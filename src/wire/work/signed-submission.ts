@@ -48,7 +48,13 @@ export const withSubmittedBytes = (request: RequestWire): RequestWire => ({
 export function toSignedSubmission(request: RequestWire): SignedSubmission {
   const { user, holder, entry, traceparent, sessionJobs, submittedAtWall, proof } = request
   return {
-    ...{ user, holder, entry, traceparent, sessionJobs, submittedAtWall, proof },
+    user,
+    holder,
+    entry,
+    traceparent,
+    sessionJobs,
+    submittedAtWall,
+    proof,
     bytes: submittedBytes(request),
     ...(request.partOf === request.id && { standsAlone: true }),
   }

@@ -16,9 +16,25 @@ import { submittedBytes, type Submitted } from './signed-submission.ts'
 const NONCE_BYTES = 16
 
 const SubjectDerivation = DerivationWire.pick({
-  ...{ name: true, builder: true, args: true, env: true, inputs: true, outputs: true },
-  ...{ system: true, hosts: true, image: true, variants: true, network: true, sealed: true },
-  ...{ vm: true, tools: true, needs: true, run: true, fetch: true, where: true, lines: true },
+  name: true,
+  builder: true,
+  args: true,
+  env: true,
+  inputs: true,
+  outputs: true,
+  system: true,
+  hosts: true,
+  image: true,
+  variants: true,
+  network: true,
+  sealed: true,
+  vm: true,
+  tools: true,
+  needs: true,
+  run: true,
+  fetch: true,
+  where: true,
+  lines: true,
 } as const)
 
 /** The fields in the subject. Nodes of 0.7 compute it too, so none is ever added, here or in a nested object. */

@@ -56,7 +56,9 @@ export function openExecutorCgroups(
   const prefix = prefixOf(directory)
   const name = `${prefix}${process.pid}`
   const parentCgroups = findParentCgroups(files, {
-    ...{ self: process.pid, daemon: process.ppid, name },
+    self: process.pid,
+    daemon: process.ppid,
+    name,
     parentOf: (pid) => statOf(pid)?.parent,
   })
   const machineMax = Math.min(

@@ -33,7 +33,11 @@ export function buildLoadOf(
   // A make that follows the jobserver never wants more than it has, so such a build must be able to grow.
   const wanted = Math.max(1, Math.round(load.wantedCpus)) * (hasJobserver ? 2 : 1)
   return {
-    ...{ cpus: Math.round(10 * load.cpus) / 10, cpuMs, memoryBytes, running, paused },
+    cpus: Math.round(10 * load.cpus) / 10,
+    cpuMs,
+    memoryBytes,
+    running,
+    paused,
     ...(waitsFor !== undefined && { waitsFor }),
     ...(fixedJobs !== undefined && { jobs: fixedJobs, wantedCpus: Math.min(fixedJobs, wanted) }),
   }
@@ -48,7 +52,8 @@ export function parallelMeasurementsOf(
   if (count === undefined && neededBytes === undefined) return {}
   return {
     parallel: {
-      ...{ cpuWaitMs, memoryWaitMs },
+      cpuWaitMs,
+      memoryWaitMs,
       ...(fixedJobs !== undefined && { jobs: fixedJobs }),
       ...(count !== undefined && { width: Math.min(count.most, width) }),
       ...(count?.isLowered === true && { isLowered: true }),

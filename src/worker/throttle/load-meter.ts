@@ -111,7 +111,9 @@ export class BuildLoadMeter {
       otherCpus: window.otherMs / windowMs,
       memoryBytes: Math.round(memoryBytes),
       neededBytes: Math.round(Math.min(memoryBytes, otherBytes + pausedBytes) + oneCompilerBytes),
-      ...{ running, paused, waitsFor },
+      running,
+      paused,
+      waitsFor,
     }
   }
 }

@@ -118,9 +118,19 @@ export class ProcessTable {
     const tree = this.#trees.get(stat.pid) ?? parent?.tree ?? this.#trees.get(stat.session)
     if (tree === undefined) return
     const member: BuildProcess = {
-      ...{ tree, stat, kind: kindOf(stat), parent: undefined, childCount: 0 },
-      ...{ cpus: 0, memoryBytes: 0, peakBytes: 0, isPaused: false, hasMissedPause: false },
-      ...{ foundAtMs: nowMs, readAtMs: nowMs, dueAtMs: nowMs },
+      tree,
+      stat,
+      kind: kindOf(stat),
+      parent: undefined,
+      childCount: 0,
+      cpus: 0,
+      memoryBytes: 0,
+      peakBytes: 0,
+      isPaused: false,
+      hasMissedPause: false,
+      foundAtMs: nowMs,
+      readAtMs: nowMs,
+      dueAtMs: nowMs,
     }
     this.#members.set(stat.pid, member)
     tree.processes.add(member)

@@ -81,7 +81,11 @@ export class ThrottledBuild {
       (cpus - this.#otherCpus) * Math.min(1, (nowMs - this.#scannedAtMs) / AVERAGE_MS)
     this.#scannedAtMs = nowMs
     return {
-      ...{ allotted, isHard, compilers, memoryBytes, width },
+      allotted,
+      isHard,
+      compilers,
+      memoryBytes,
+      width,
       otherCpus: this.#otherCpus,
       memoryLimitBytes: this.target.memoryLimitBytes,
       compilerBytes: this.#compilerBytes,

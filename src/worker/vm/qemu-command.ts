@@ -87,7 +87,10 @@ export function jobCommand(
     ...(hasSnapshots
       ? { memory: guestSize.memoryBytes, restore: LAUNCHER_PATHS.memory, patience: SILENT_SECONDS }
       : bootOptions(hypervisor, guestSize)),
-    ...{ disk: disk.sizeBytes, 'disk-limit': disk.limitBytes, mke2fs, owner },
+    disk: disk.sizeBytes,
+    'disk-limit': disk.limitBytes,
+    mke2fs,
+    owner,
     ...(isShell && { shell: 'yes' }),
   }
   const load = send('migrate-incoming', { uri: `exec:cat ${LAUNCHER_PATHS.state}` })
@@ -111,8 +114,11 @@ function plugSteps(network: boolean): string[] {
     send('device_add', { driver, bus: PORT, addr: `0.${place}`, romfile: '', ...options })
   return [
     ...send('blockdev-add', {
-      ...{ driver: 'file', 'node-name': 'disk', filename: `/proc/self/fd/${FD.disk}` },
-      ...{ locking: 'off', cache: { 'no-flush': true } },
+      driver: 'file',
+      'node-name': 'disk',
+      filename: `/proc/self/fd/${FD.disk}`,
+      locking: 'off',
+      cache: { 'no-flush': true },
     }),
     ...(network
       ? [
@@ -127,7 +133,10 @@ function plugSteps(network: boolean): string[] {
       rerror: 'stop',
     }),
     ...plug('vhost-user-fs-pci', 0, {
-      ...{ chardev: 'share', tag: 'mesh', 'queue-size': 1024, multifunction: true },
+      chardev: 'share',
+      tag: 'mesh',
+      'queue-size': 1024,
+      multifunction: true,
     }),
   ]
 }

@@ -128,7 +128,13 @@ export class VmProvisioner implements AsyncDisposable {
     const job = guestJobOf(this.#deps.layout, spec, { guestSize, disk, style })
     const { attempt, directory, network, limits, jobs, isHard, credentials } = spec
     const launcher = launcherSpec(host, guestSize, {
-      ...{ attempt, directory, network, limits, jobs, isHard, credentials },
+      attempt,
+      directory,
+      network,
+      limits,
+      jobs,
+      isHard,
+      credentials,
       diskLimitBytes: spec.diskLimitBytes,
       argv: jobCommand(host, guestSize, { disk, owner: guestUidOf(spec), network, isShell }),
       inputs: [
@@ -225,8 +231,14 @@ export class VmProvisioner implements AsyncDisposable {
     const ask: ProbeRunner = (trial) =>
       this.inTrial(async (place) => {
         const whole = {
-          ...{ ...trial, ...place, jobs, memoryLimitBytes, guest, mayRunMake: false },
-          ...{ limits: PROBE_LIMITS, diskLimitBytes: PROBE_VM_DISK_BYTES },
+          ...trial,
+          ...place,
+          jobs,
+          memoryLimitBytes,
+          guest,
+          mayRunMake: false,
+          limits: PROBE_LIMITS,
+          diskLimitBytes: PROBE_VM_DISK_BYTES,
         }
         return await readProbeResult(
           await runBuildToOutcome(guests, whole, signal),

@@ -327,9 +327,19 @@ test('machine: a broken machine is listed with the command that clears it', asyn
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   const machine = {
-    ...{ name: 'ci-a', power: 'script:strip', via: 'root', node: 'ci-a', by: 'ann', macs: [] },
-    ...{ wake: false, sleep: false, wakeMs: null, image: null, at: '2026-11-22T10:00:00.000Z' },
-    ...{ state: 'broken', note: 'no answer' },
+    name: 'ci-a',
+    power: 'script:strip',
+    via: 'root',
+    node: 'ci-a',
+    by: 'ann',
+    macs: [],
+    wake: false,
+    sleep: false,
+    wakeMs: null,
+    image: null,
+    at: '2026-11-22T10:00:00.000Z',
+    state: 'broken',
+    note: 'no answer',
   }
   daemon.problem = {
     status: 200,

@@ -24,7 +24,9 @@ async function moved(onOrder: (roots: Roots) => void): Promise<number> {
     engine: 'etcd',
     problems: [],
     roots: ['r1', 'r2', 'r3'].map((name) => ({
-      ...{ name, addresses: [], version: '1' },
+      name,
+      addresses: [],
+      version: '1',
       state: name === roots.leader ? 'leader' : 'standby',
     })),
   })

@@ -75,8 +75,18 @@ async function derivationsOf(
           })
         const digest = digestOf(name)
         return {
-          ...{ name, digest, size: 100, cid: cidOf(digest, 'object'), system, label: '' },
-          ...{ sizeBytes: 0, fileCount: 0, version: 1, by: '', at: '', stores: [] },
+          name,
+          digest,
+          size: 100,
+          cid: cidOf(digest, 'object'),
+          system,
+          label: '',
+          sizeBytes: 0,
+          fileCount: 0,
+          version: 1,
+          by: '',
+          at: '',
+          stores: [],
           from: { peerId: '', name: '' },
           env: ENVS[name],
         }
@@ -303,8 +313,13 @@ inputs.src = { path = "archive.tar" }
 needs.image = ["cross:1", "golang:1"]
 `)
   assert.deepEqual(envAt(derivation, { system: 'x86_64-linux' }), {
-    ...{ PATH: '/go/bin', CC: 'cross-gcc', GOPATH: '/mine', LANG: 'C.UTF-8', LC_ALL: '' },
-    ...{ src: '/build/in/src', out: '/build/out/out' },
+    PATH: '/go/bin',
+    CC: 'cross-gcc',
+    GOPATH: '/mine',
+    LANG: 'C.UTF-8',
+    LC_ALL: '',
+    src: '/build/in/src',
+    out: '/build/out/out',
   })
 })
 

@@ -27,10 +27,19 @@ function seriesOf(name: string): TrafficSeries {
 }
 const endpoint = { isOnline: true, isKeeper: true, isEndpoint: true, entries: 40 }
 const DETAIL: CacheDetail = {
-  ...{ name: 'main', quotaBytes: 2 ** 32, ageMs: 30 * 86_400_000, entries: 40, bytes: 2 ** 30 },
-  ...{ by: 'ann/local', createdAt: new Date(0).toISOString(), traffic: seriesOf('').traffic },
+  name: 'main',
+  quotaBytes: 2 ** 32,
+  ageMs: 30 * 86_400_000,
+  entries: 40,
+  bytes: 2 ** 30,
+  by: 'ann/local',
+  createdAt: new Date(0).toISOString(),
+  traffic: seriesOf('').traffic,
   history: {
-    ...{ span: '1d', from: new Date(0).toISOString(), stepMs: 900_000, all: seriesOf('all') },
+    span: '1d',
+    from: new Date(0).toISOString(),
+    stepMs: 900_000,
+    all: seriesOf('all'),
     tools: [seriesOf('bazel')],
     users: [seriesOf('oidc:ci/\x1b[2Jrepo:acme/shop:ref:refs/heads/main')],
     bytes: Array.from({ length: STEPS }, (_, at) => (at < 48 ? null : 2 ** 30)),

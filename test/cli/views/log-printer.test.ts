@@ -9,8 +9,14 @@ test('log-printer: a UTF-8 character split across two records is decoded correct
   const texts: string[] = []
   const write = async (line: string | Uint8Array) => void texts.push(JSON.parse(String(line)).text)
   const job = JobView.parse({
-    ...{ id: 'j', request: 'r', name: 'a', key: null, state: 'done' },
-    ...{ cached: true, attempts: [], rewinds: 0 },
+    id: 'j',
+    request: 'r',
+    name: 'a',
+    key: null,
+    state: 'done',
+    cached: true,
+    attempts: [],
+    rewinds: 0,
   })
   const printer = logPrinter(
     { stdout: { ...SILENT, write } },

@@ -12,8 +12,14 @@ function lastLineOf(space: Partial<DiskUsageView>): string {
     node: 'w1',
     directory: '/data/store',
     space: {
-      ...{ state: 'full', usedBytes: 97 * MIB, reservedBytes: 0, freeableBytes: 2 * MIB },
-      ...{ quotaBytes: 100 * MIB, freeBytes: 900 * MIB, floorBytes: 250 * MIB, ...space },
+      state: 'full',
+      usedBytes: 97 * MIB,
+      reservedBytes: 0,
+      freeableBytes: 2 * MIB,
+      quotaBytes: 100 * MIB,
+      freeBytes: 900 * MIB,
+      floorBytes: 250 * MIB,
+      ...space,
     },
     classes: Object.fromEntries(
       StorageClass.options.map((name) => [name, { count: 1, bytes: MIB }]),

@@ -193,7 +193,10 @@ test('client: a slow submission prints a notice and eventually times out', async
     { client, context: { ...contextOf(), clock }, upload: new Upload() },
     {
       graph: { v: 1, name: 'a', derivations: [], wanted: [] },
-      ...{ priority: 50, keepGoing: false, noWait: false, takesCopy: false },
+      priority: 50,
+      keepGoing: false,
+      noWait: false,
+      takesCopy: false,
     },
     (text) => said.push(text),
   )

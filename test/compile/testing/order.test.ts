@@ -12,7 +12,9 @@ type Run = Parameters<typeof findRaces>[0]
 const version = (identity: string) => ({ path: '/p/f', identity, digest: identity.charAt(0) })
 const reads = (id: number, seen = 'old'): TestRunLine => ({ id, ms: 1, read: [version(seen)] })
 const writes = (id: number, left = 'new', sameAs?: string): TestRunLine => ({
-  ...{ id, ms: 1, read: [] },
+  id,
+  ms: 1,
+  read: [],
   written: [{ ...version(left), sameAs }],
 })
 const updates = (id: number): TestRunLine => ({ ...reads(id), written: [version('more')] })

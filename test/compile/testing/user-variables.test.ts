@@ -4,8 +4,16 @@ import { test } from 'node:test'
 import { sortVariables } from '../../../src/compile/testing/inputs/user-variables.ts'
 
 const ENV = {
-  ...{ HOME: '/users/a', LC_TIME: 'C', MESH_BUILD: '7', MESH_CC_LOCAL_CPUS: '0', UNSET: undefined },
-  ...{ CI_JOB: '1', CI_JOB_PASS: 'a', LC_TUNNEL: 'a', MESH_TOKEN: 'a', constructor: '' },
+  HOME: '/users/a',
+  LC_TIME: 'C',
+  MESH_BUILD: '7',
+  MESH_CC_LOCAL_CPUS: '0',
+  UNSET: undefined,
+  CI_JOB: '1',
+  CI_JOB_PASS: 'a',
+  LC_TUNNEL: 'a',
+  MESH_TOKEN: 'a',
+  constructor: '',
   PAGER: 'show https://a:b@pager.example',
 }
 const UNUSUAL = ['CI_JOB', 'CI_JOB_PASS', 'LC_TUNNEL', 'MESH_TOKEN', 'PAGER', 'constructor']

@@ -138,8 +138,13 @@ export class Machine {
     const print = (piece: string): void => void (text += piece)
     const env = { HOME: this.home, PATH: this.env['PATH'] }
     const code = await runNode([...argv, '--data', this.data], {
-      ...{ env, io: systemConfigIo(env, { isTty: false }), out: print, err: print },
-      ...{ clock: this.#clock, random: systemRandom(), pid: process.pid },
+      env,
+      io: systemConfigIo(env, { isTty: false }),
+      out: print,
+      err: print,
+      clock: this.#clock,
+      random: systemRandom(),
+      pid: process.pid,
       readInput: async () => '',
       createLogger: async () => pino({ level: 'silent' }),
       loadDaemon: () => assert.fail('no daemon is to run'),

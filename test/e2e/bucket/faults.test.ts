@@ -25,7 +25,9 @@ test(
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })
     const ofStore = {
-      ...{ role: 'worker,store', parents: [root], isProcess: true },
+      role: 'worker,store',
+      parents: [root],
+      isProcess: true,
       args: [...bucket.args, '--isolation', 'host'],
     }
     writeFileSync(bucket.keyFile, keyFileText({ ...KEY, secretAccessKey: 'wrong' }))

@@ -37,7 +37,14 @@ export async function openTwoEndpoints(
   await untilReplicas(root, 'a', 'b')
   const { pass } = CreateBearerTokenResponse.parse(await order(root, 'passes', { ttlMs: 600_000 }))
   return {
-    ...{ mesh, root, a, b, origin, tls, pass, startEndpoint },
+    mesh,
+    root,
+    a,
+    b,
+    origin,
+    tls,
+    pass,
+    startEndpoint,
     ca: readFileSync(tls.authority),
     requests: async () => RequestView.array().parse(await order(root, 'requests')),
     startWorker: async (name = 'w1'): Promise<Daemon> => {

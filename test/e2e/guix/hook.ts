@@ -32,7 +32,10 @@ export async function setUp(
     ...options,
     daemonEnv: {
       ...Object.fromEntries(variables.map(([, name, value]) => [name, value])),
-      ...{ PATH, LC_ALL: 'C', MESH_GUIX_JOBS: '2', MESH_SERVE: serve },
+      PATH,
+      LC_ALL: 'C',
+      MESH_GUIX_JOBS: '2',
+      MESH_SERVE: serve,
     },
     daemonArgs: ['--no-substitutes', '--cache-failures'],
   })

@@ -73,7 +73,9 @@ export async function openFarm(
   })
   const owned = stack.move()
   return {
-    ...{ mesh, nodes, desk },
+    mesh,
+    nodes,
+    desk,
     /** Kills a node as soon as it deletes a blob, and starts it again. */
     async killWhileEvicting(name: Host): Promise<void> {
       await untilDeletion(join(nodes[name].directory, 'store/blob'))

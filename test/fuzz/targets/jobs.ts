@@ -82,7 +82,10 @@ async function playWorker(dice: Dice): Promise<void> {
     new Attempt({ clock, onPhase() {} }, { lease, directory: '' })
   const started: Lease[] = []
   using slots = new LeasedSlots({
-    ...{ clock, log, hasUserland: () => true, cancel() {} },
+    clock,
+    log,
+    hasUserland: () => true,
+    cancel() {},
     send: async () => ({ againMs: 0, cancel: [] }),
     start(lease) {
       started.push(lease)

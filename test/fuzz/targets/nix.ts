@@ -218,7 +218,9 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
   })
   const deps: ServeDeps = {
     keep: () => undefined,
-    ...{ clock, store, objects },
+    clock,
+    store,
+    objects,
     sign: () => 'key:signature',
     rootAbsence: async () => undefined,
     rights: async () => FULL_RIGHTS,

@@ -22,7 +22,10 @@ test('a remotely executed action is a cache hit only if its signed result exists
   const entries = new Map<string, CacheValue>()
   let written = Promise.withResolvers<void>()
   const cache: NamedCacheHandle = {
-    ...{ name: 'main', user: 'ci', mayWrite: true, valueBytesMax: 1_000 },
+    name: 'main',
+    user: 'ci',
+    mayWrite: true,
+    valueBytesMax: 1_000,
     find: async (keys) => keys.map((key) => entries.get(key)),
     async put(values) {
       for (const [key, value] of values) entries.set(key, value)

@@ -22,7 +22,11 @@ test('archives: one that was wrong before is verified before its first byte', as
   using upstream = await openUpstream([made])
   const info = { ...made.info, url: `${upstream.origin}/${made.info.url}` }
   const archives = new Archives({
-    ...{ store, clock, log, signal: never, workers: inlineFileWorkers() },
+    store,
+    clock,
+    log,
+    signal: never,
+    workers: inlineFileWorkers(),
     objects: {
       obtain: () => assert.fail(),
       pourArchive: () => assert.fail(),

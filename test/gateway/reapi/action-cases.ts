@@ -39,8 +39,11 @@ export async function checkActions(client: RemoteClient): Promise<void> {
     outputs: ['copy', 'in', 'link', 'moved'],
   })
   assert.deepEqual(changed.outputs, {
-    ...{ copy: 'one\ntwo\nthree\n', in: 'one\ntwo\n', link: '-> a/same' },
-    ...{ 'moved/main.sh': 'echo main', 'moved/same': 'one\n' },
+    copy: 'one\ntwo\nthree\n',
+    in: 'one\ntwo\n',
+    link: '-> a/same',
+    'moved/main.sh': 'echo main',
+    'moved/same': 'one\n',
   })
   assert.equal((await client.run('cat in a/same', { inputs })).stdout, 'one\none\n')
 

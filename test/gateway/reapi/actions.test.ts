@@ -102,20 +102,34 @@ const endingWith = (failures: readonly Failure[]): GatewayRequestApi => ({
   async *events(id) {
     const at = new Date(0).toISOString()
     const counts = {
-      ...{ total: 1, built: 0, cached: 0, failed: 1 },
-      ...{ cancelled: 0, running: 0, waiting: 0 },
+      total: 1,
+      built: 0,
+      cached: 0,
+      failed: 1,
+      cancelled: 0,
+      running: 0,
+      waiting: 0,
     }
     const request = {
-      ...{ id, name: 'test', user: 'ann', state: 'failed', accepted: 'owned', owner: 'root' },
-      ...{ detachable: true, submittedAt: at, endedAt: at, counts, outputs: {}, failures },
-      ...{
-        bytes: { peer: 0, mirror: 0, local: 0, root: 0 },
-        wallMs: 0,
-        serialMs: 0,
-        ranLocally: 0,
-        exit: 1,
-      },
-      ...{ replicas: null, notices: [] },
+      id,
+      name: 'test',
+      user: 'ann',
+      state: 'failed',
+      accepted: 'owned',
+      owner: 'root',
+      detachable: true,
+      submittedAt: at,
+      endedAt: at,
+      counts,
+      outputs: {},
+      failures,
+      bytes: { peer: 0, mirror: 0, local: 0, root: 0 },
+      wallMs: 0,
+      serialMs: 0,
+      ranLocally: 0,
+      exit: 1,
+      replicas: null,
+      notices: [],
     }
     yield JSON.stringify({ type: 'end', at, request })
   },
@@ -611,7 +625,10 @@ test('reapi: outputs of a binary target of the Please build system are executabl
   const { bytes } = await new ActionResultBuilder(store, roots).resultOf(
     await derive(client, action),
     {
-      ...{ exitCode: 0, left: undefined, work, metadata: encode() },
+      exitCode: 0,
+      left: undefined,
+      work,
+      metadata: encode(),
     },
   )
   const [file] = new Message(bytes).get(proto.ACTION_RESULT.outputFiles)

@@ -47,13 +47,25 @@ class Mesh {
     const at = new Date(0).toISOString()
     const failure = { code: 'MESH0407', message: 'another sha256', name, job: 'j-1' }
     const request = {
-      ...{ id, name, user: 'ann', state: isRight ? 'done' : 'failed', accepted: 'owned' },
-      ...{ owner: 'root', detachable: true, submittedAt: at, endedAt: at },
+      id,
+      name,
+      user: 'ann',
+      state: isRight ? 'done' : 'failed',
+      accepted: 'owned',
+      owner: 'root',
+      detachable: true,
+      submittedAt: at,
+      endedAt: at,
       counts: { total: 1, built: 1, cached: 0, failed: 0, cancelled: 0, running: 0, waiting: 0 },
       outputs: isRight ? { [name]: { out: { kind: 'file', ...FILE, executable: false } } } : {},
       failures: isRight ? [] : [{ ...failure, logTail: '', node: 'w1' }],
-      ...{ bytes: { peer: 0, mirror: 0, local: 0, root: 0 }, wallMs: 0, serialMs: 0 },
-      ...{ ranLocally: 0, exit: 0, replicas: null, notices: [] },
+      bytes: { peer: 0, mirror: 0, local: 0, root: 0 },
+      wallMs: 0,
+      serialMs: 0,
+      ranLocally: 0,
+      exit: 0,
+      replicas: null,
+      notices: [],
     }
     yield JSON.stringify({ type: 'end', at, request })
   }

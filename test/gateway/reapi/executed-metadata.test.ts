@@ -12,9 +12,18 @@ const at = (ms: number): string => new Date(ms).toISOString()
 /** Returns the timestamps of an attempt's metadata in milliseconds. */
 function timesOf(attempt: Pick<AttemptView, 'startedAt' | 'endedAt' | 'phases'>): number[] {
   const ran: AttemptView = {
-    ...{ id: 'a1', n: 1, node: 'w1', host: 'h', arch: 'x64', platform: 'linux' },
-    ...{ environment: 'namespace', action: EMPTY_DIGEST, state: 'done' as const },
-    ...{ usage: null, error: null, exitCode: 0 },
+    id: 'a1',
+    n: 1,
+    node: 'w1',
+    host: 'h',
+    arch: 'x64',
+    platform: 'linux',
+    environment: 'namespace',
+    action: EMPTY_DIGEST,
+    state: 'done' as const,
+    usage: null,
+    error: null,
+    exitCode: 0,
     ...attempt,
   }
   const metadata = new Message(metadataOf(1_000, { node: ran.node, attempt: ran }))

@@ -70,7 +70,10 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
 const HEX = sha256('absent')
 const SUBMISSION = JSON.stringify(
   z.encode(Submission, {
-    ...{ priority: 50, keepGoing: false, noWait: false, takesCopy: true },
+    priority: 50,
+    keepGoing: false,
+    noWait: false,
+    takesCopy: true,
     graph: requestWire('r', [derivation('a')]).graph,
   }),
 )

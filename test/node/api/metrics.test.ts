@@ -72,8 +72,16 @@ test('metrics: CPU time counts from the start of the process', async () => {
 })
 
 const ended = (state: 'done' | 'lost', buildMs: number): JournalRecord => ({
-  ...{ type: 'ended', attempt: 'a-1', state, error: null, usage: null, log: null, exitCode: 0 },
-  ...{ phases: { build: buildMs }, bytes: { peer: 0, mirror: 0, local: 0 }, atWall: 0 },
+  type: 'ended',
+  attempt: 'a-1',
+  state,
+  error: null,
+  usage: null,
+  log: null,
+  exitCode: 0,
+  phases: { build: buildMs },
+  bytes: { peer: 0, mirror: 0, local: 0 },
+  atWall: 0,
 })
 
 test('metrics: attempt outcomes and phase durations are exported', async () => {

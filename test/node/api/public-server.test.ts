@@ -618,8 +618,14 @@ const delegate = (terms: Partial<Delegation> = {}, by = CLIENT): string =>
 let seq = 0
 const portOf = (port: number, more = {}): NodePort =>
   new NodePort(systemClock(), {
-    ...{ peerId: SERVER.peerId, seq: seq++, url: `https://127.0.0.1:${port}`, isStore: true },
-    ...{ certificate: SERVER_TLS.digest, token: mint(), delegation: delegate(), ...more },
+    peerId: SERVER.peerId,
+    seq: seq++,
+    url: `https://127.0.0.1:${port}`,
+    isStore: true,
+    certificate: SERVER_TLS.digest,
+    token: mint(),
+    delegation: delegate(),
+    ...more,
   })
 
 test('public-server: a delegation gives blobs and a job stream, until its node or member is revoked', async (t) => {

@@ -95,7 +95,9 @@ test('status: names full nodes and failing tasks, and those of this node only on
   }
   const coordinator = {
     answer: async () => ({ status: 200, body: JSON.stringify({ ...totals, waiting: [] }) }),
-    ...{ parents: () => [], problems: () => [], waiting: new Map() },
+    parents: () => [],
+    problems: () => [],
+    waiting: new Map(),
   }
   const own = { ...OWN, failingTasks: [{ node: 'root', ...failure }] }
   assert.deepEqual((await statusOf({ clock: new ManualClock(), coordinator }, own)).problems, [

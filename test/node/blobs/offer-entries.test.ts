@@ -18,7 +18,10 @@ test('offer-entries: a store node looks up only what is new in a closure', async
   const clock = systemClock()
   const handlers = createUploadHandlers({
     fetcher: openFetcher({ store, clock, log, random, complete: store.completeTrees }),
-    ...{ swarms: undefined, retainers: store.retainers, sourcesOf: () => [], onForwarded() {} },
+    swarms: undefined,
+    retainers: store.retainers,
+    sourcesOf: () => [],
+    onForwarded() {},
     sizeAt: async () => undefined,
     announce: async () => undefined,
   })

@@ -24,8 +24,12 @@ test('watch-store-changes: a start announces large blobs by their last use, with
   t.mock.method(announcer, 'addOld', announced.resolve)
   const list = t.mock.method(store, 'list')
   using _ = watchStoreChanges({
-    ...{ clock, store, announcer, tasks: new BackgroundTasks({ clock, random, log }) },
-    ...{ chunks: { add() {}, async keep() {} }, invalidateResults: () => assert.fail() },
+    clock,
+    store,
+    announcer,
+    tasks: new BackgroundTasks({ clock, random, log }),
+    chunks: { add() {}, async keep() {} },
+    invalidateResults: () => assert.fail(),
   })
   assert.deepEqual(await announced.promise, refs.slice(1))
   assert.equal(list.mock.callCount(), 0)

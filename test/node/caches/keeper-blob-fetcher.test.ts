@@ -30,7 +30,9 @@ test('keeper-blob-fetcher: a full keeper takes new outputs and replaces damaged 
     return { entry, builder: builder.peerId, usedAtWallMs: clock.wallMs() }
   }
   const blobFetcher = new KeeperBlobFetcher({
-    ...{ clock, store, replicator },
+    clock,
+    store,
+    replicator,
     peers: { gather: async () => 0 },
     blobs: {
       // After a fail-over the root's index is empty.

@@ -10,8 +10,13 @@ test('keeper-blob-sync: a failed blob copy blocks no other and is retried after 
   const clock = new StepClock()
   using replicator = replicatorOn(clock)
   const all = Array.from({ length: 600 }, (_, size) => ({
-    ...{ cache: 'c', key: sha256(String(size)), blob: { digest: sha256(String(size)), size } },
-    ...{ writer: '', version: 0, writtenAtWallMs: 0, usedAtWallMs: 0 },
+    cache: 'c',
+    key: sha256(String(size)),
+    blob: { digest: sha256(String(size)), size },
+    writer: '',
+    version: 0,
+    writtenAtWallMs: 0,
+    usedAtWallMs: 0,
   }))
   const here = new Set<number>()
   const failing = new Set([300])
@@ -31,7 +36,9 @@ test('keeper-blob-sync: a failed blob copy blocks no other and is retried after 
     new KeeperBlobSync(
       { clock, replicator, table, isKeeper: () => true, isPeerOffline: () => false, onChange() {} },
       {
-        ...{ reason: 'output', mark: 'm', gatherMs: () => undefined },
+        reason: 'output',
+        mark: 'm',
+        gatherMs: () => undefined,
         async fetch(entries) {
           for (const { blob } of entries) if (!failing.has(blob.size)) here.add(blob.size)
           return { waiting: entries.filter(({ blob }) => !here.has(blob.size)).length }

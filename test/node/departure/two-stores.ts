@@ -69,7 +69,12 @@ export async function openTwoStores(
       await openFsBlobStore({ clock, log }, { directory: join(directory, 'store') }),
     )
     const handOver = new HandOver({
-      ...{ clock, store, ask, signal: never, saver: undefined, isOnlyRoot: false },
+      clock,
+      store,
+      ask,
+      signal: never,
+      saver: undefined,
+      isOnlyRoot: false,
       log: pino({}, { write: (line) => void lines.push(line) }),
       self: () => record,
       storeDirectory: join(directory, 'store'),
@@ -103,7 +108,11 @@ export async function openTwoStores(
     },
   }
   return {
-    ...{ clock, a, b, plan, network },
+    clock,
+    a,
+    b,
+    plan,
+    network,
     async check({ handsOver } = { handsOver: false }) {
       for (;;) {
         const { check } = await a.handOver.answer({ kind: 'check', handsOver })

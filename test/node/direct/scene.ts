@@ -69,7 +69,13 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
   const located: Digest[] = []
   const worker = new Worker(
     {
-      ...{ clock, log, store, trees, executor, signer: BUILDER, onChange() {} },
+      clock,
+      log,
+      store,
+      trees,
+      executor,
+      signer: BUILDER,
+      onChange() {},
       // Nothing is fetched, so a job has only the inputs that came on its stream.
       async obtain(entries, { askClient }) {
         await askClient?.(await store.missing(entries.flatMap((entry) => blobOf(entry) ?? [])))
@@ -95,7 +101,12 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
     worker.take({ grants: [], limits: [], cancel: [], ack: [], ...orders })
   let slotCount = 0
   return {
-    ...{ worker, stores, reports, located, state, order },
+    worker,
+    stores,
+    reports,
+    located,
+    state,
+    order,
     connect(holder = OWNER.peerId, user?: string) {
       const [near, far] = memoryChannels({ remotePeers: [BUILDER.peerId, holder] })
       void serveDirectJobs(

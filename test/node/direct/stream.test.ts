@@ -112,7 +112,9 @@ test('a tunnel authenticates both ends, encrypts its frames, and closes on a rep
   const [near, far] = memoryChannels()
   const passed: Uint8Array[] = []
   const recorded: FrameChannel = {
-    ...{ remotePeer: 'store', closed: near.closed, close: () => near.close() },
+    remotePeer: 'store',
+    closed: near.closed,
+    close: () => near.close(),
     receive: () => near.receive(),
     send(frame) {
       passed.push(frame)

@@ -40,7 +40,11 @@ function beside(t: TestContext, clock: Clock = systemClock()) {
   const broken = new Set<string>()
   const said: string[] = []
   const controller = new PowerController({
-    ...{ node: 'lab', clock, random: systemRandom(), path: `${directory}:${PATH}`, scripts },
+    node: 'lab',
+    clock,
+    random: systemRandom(),
+    path: `${directory}:${PATH}`,
+    scripts,
     log: pino({ level: 'debug' }, { write: (line: string) => void said.push(line) }),
     ask: async (_path, body) => {
       const { key, ended: told } = JSON.parse(body)

@@ -16,27 +16,45 @@ test('power-address: parses the common formats', () => {
   })
   for (const mac of ['52:54:00:AB:cd:ef', '52-54-00-ab-cd-ef', '5254.00ab.cdef', '525400abcdef'])
     assert.deepEqual(parsePowerAddress(`wol:${mac}`), {
-      ...{ kind: 'wol', mac: '52:54:00:ab:cd:ef', host: '255.255.255.255', port: 9 },
+      kind: 'wol',
+      mac: '52:54:00:ab:cd:ef',
+      host: '255.255.255.255',
+      port: 9,
     })
   assert.deepEqual(parsePowerAddress('virsh:builder-1'), {
-    ...{ kind: 'virsh', uri: 'qemu:///system', domain: 'builder-1' },
+    kind: 'virsh',
+    uri: 'qemu:///system',
+    domain: 'builder-1',
   })
   assert.deepEqual(parsePowerAddress('virsh:qemu+ssh://lab/system#b'), {
-    ...{ kind: 'virsh', uri: 'qemu+ssh://lab/system', domain: 'b' },
+    kind: 'virsh',
+    uri: 'qemu+ssh://lab/system',
+    domain: 'b',
   })
   assert.deepEqual(parsePowerAddress('fence:fence_apc@pdu'), {
-    ...{ kind: 'fence', agent: 'apc', host: 'pdu', port: undefined, options: {} },
+    kind: 'fence',
+    agent: 'apc',
+    host: 'pdu',
+    port: undefined,
+    options: {},
   })
   assert.deepEqual(parsePowerAddress('fence:ipmilan@bmc:6230?lanplus=1&cipher=3'), {
-    ...{ kind: 'fence', agent: 'ipmilan', host: 'bmc', port: 6230 },
+    kind: 'fence',
+    agent: 'ipmilan',
+    host: 'bmc',
+    port: 6230,
     options: { lanplus: '1', cipher: '3' },
   })
   assert.deepEqual(parsePowerAddress('redfish:bmc.lan'), {
-    ...{ kind: 'redfish', url: 'https://bmc.lan/', fingerprint: undefined },
+    kind: 'redfish',
+    url: 'https://bmc.lan/',
+    fingerprint: undefined,
   })
   const fingerprint = 'AB:'.repeat(31)
   assert.deepEqual(parsePowerAddress(`redfish:https://bmc.lan#${fingerprint}AB`), {
-    ...{ kind: 'redfish', url: 'https://bmc.lan/', fingerprint: 'ab'.repeat(32) },
+    kind: 'redfish',
+    url: 'https://bmc.lan/',
+    fingerprint: 'ab'.repeat(32),
   })
 })
 

@@ -31,7 +31,10 @@ async function work(
 ) {
   const report = {
     consoles,
-    ...{ key: KEY, boot: 'b-1', isLeaving: false, running: [] },
+    key: KEY,
+    boot: 'b-1',
+    isLeaving: false,
+    running: [],
     ended: ended.map((one) => ({ isDone: true, isBroken: false, isOn: null, note: '', ...one })),
   }
   const roles: Role[] = ['worker']
@@ -134,8 +137,13 @@ test('power: jobs wake no further machine while one is being provisioned', async
   await using bench = await Bench.open()
   await sleeping(bench, ['a', 'b'], { wake: true })
   const image = {
-    ...{ digest: sha256('base'), size: 4, system: 'x86_64-linux', label: 'debian-12' },
-    ...{ sizeBytes: 4, fileCount: 1, from: { peerId: peerOf('a'), name: 'a' } },
+    digest: sha256('base'),
+    size: 4,
+    system: 'x86_64-linux',
+    label: 'debian-12',
+    sizeBytes: 4,
+    fileCount: 1,
+    from: { peerId: peerOf('a'), name: 'a' },
   }
   await bench.call(ImageView, 'POST', '/api/images/base', image)
   await bench.answer('POST', '/api/machines/a/provision', { image: 'base' })

@@ -89,10 +89,7 @@ test('mesh settings: a new leader changes a setting only when all roots agree', 
   const settings = await start(meshWide, { roots })
   await settings.reload({ meshWide })
   assert.deepEqual(settings.values, STRICT)
-  assert.match(
-    settings.problems().join(),
-    /^the root r2 sets trust.agree differently/,
-  )
+  assert.match(settings.problems().join(), /^the root r2 sets trust.agree differently/)
   roots[0] = { name: 'r1', settings: asking }
   await settings.beat()
   assert.deepEqual([trustState.policy?.agree, settings.problems()], [1, []])

@@ -29,7 +29,14 @@ function build() {
   const nameResolver = new NameResolver(state)
   const loadedCount = () => [...state.steps.loaded()].length
   return {
-    ...{ world, node, slot, jobs, reports, state, nameResolver, loadedCount },
+    world,
+    node,
+    slot,
+    jobs,
+    reports,
+    state,
+    nameResolver,
+    loadedCount,
     list: (query = '') =>
       listJobs(
         { scheduler, nameResolver, eventTime, ownerName: 'root' },

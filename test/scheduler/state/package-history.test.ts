@@ -15,7 +15,12 @@ const STORE_BUILD = { ...derivation('', { cpusMax: 64 }), builder: NIX_STORE_BUI
 const ofNix = (name: string, where = ''): Derivation => ({ ...STORE_BUILD, name, where })
 
 const ran = (durationMs: number, more: Partial<RunMeasurement> = {}): RunMeasurement => ({
-  ...{ kind: 'done', durationMs, memoryBytes: 0, diskBytes: 0, cpuShare: 1, ...more },
+  kind: 'done',
+  durationMs,
+  memoryBytes: 0,
+  diskBytes: 0,
+  cpuShare: 1,
+  ...more,
 })
 
 test('package-name: versions are left out, and what tells packages apart stays', () => {
@@ -64,7 +69,9 @@ test('package-history: the duration leaves out waits, and splits into a serial a
   // 100 s serial and 1,600 s parallel on 16 CPUs, and 300 s of waiting.
   estimates.learn([ofNix('a-1.0')], ran(500_000, { waitedMs: 300_000, jobs: 16, cpuShare: 3.4 }))
   assert.partialDeepStrictEqual(estimates.of(ofNix('a-1.1')), {
-    ...{ durationMs: 200_000, durationP90Ms: 500_000, cpuShare: 8.5 },
+    durationMs: 200_000,
+    durationP90Ms: 500_000,
+    cpuShare: 8.5,
     scaling: { serialMs: 100_000, parallelMs: 1_600_000 },
   })
 })

@@ -10,7 +10,10 @@ import { FINISHED_STEPS_MAX } from '../../../src/scheduler/state/request-history
 function finishBuilds(world: World, user: string, count: number, totalBytes = 0): void {
   for (let at = 0; at < count; at++)
     world.apply({
-      ...{ type: 'build', id: `r-${sha256(`${user} ${at}`).slice(0, 12)}`, title: 'make', user },
+      type: 'build',
+      id: `r-${sha256(`${user} ${at}`).slice(0, 12)}`,
+      title: 'make',
+      user,
       events: { digest: sha256(user), size: 1, totalBytes },
       verdict: { state: 'done', text: '' },
     })

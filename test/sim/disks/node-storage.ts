@@ -40,7 +40,10 @@ export class NodeStorage implements Disposable {
     const tasks = this.#stack.use(tasksOn(clock))
     const store = new SimStore(
       {
-        ...{ clock, tasks, disk, signal: this.#lifetime.signal },
+        clock,
+        tasks,
+        disk,
+        signal: this.#lifetime.signal,
         pins: () => (disks.without === 'pins' ? [] : [...disk.pins]),
         untilDeleted: () => sleep(clock, dice.between(0, 50)),
         onStored: (digest) => sim.places.add(digest, worker.peerId),
@@ -57,7 +60,10 @@ export class NodeStorage implements Disposable {
     const toStore = (entries: readonly Entry[]) => this.#pushToStore(entries)
     const replicator = this.#stack.use(new Replicator({ clock, log: SILENT, tasks, toStore }, name))
     const goal = new DiskOffloadGoal({
-      ...{ clock, log: SILENT, store, replicator },
+      clock,
+      log: SILENT,
+      store,
+      replicator,
       onProblem: (problem, isStuck) => this.monitor.setProblem({ problem, isStuck }),
     })
     this.#stack.defer(() => void goal[Symbol.asyncDispose]())

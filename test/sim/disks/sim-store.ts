@@ -55,13 +55,18 @@ export class SimStore {
     const bytesOf = (digest: Digest) => records.get(digest)?.sizeBytes
     const retainers = new BlobRetainers({ clock, onAdded: (entry) => needs.added(entry) })
     const needs = new NeededBlobs({
-      ...{ retainers, bytesOf, pins: { list: deps.pins }, useTimeMs: accessClock.nowMs },
+      retainers,
+      bytesOf,
+      pins: { list: deps.pins },
+      useTimeMs: accessClock.nowMs,
       read: async () => undefined,
       contentsOf: () => undefined,
       completeTrees: { writeUses: async () => undefined, hasDeferredUses: false },
     })
     const collector = new BlobGarbageCollector({
-      ...{ log: SILENT, needs, accessClock },
+      log: SILENT,
+      needs,
+      accessClock,
       index: {
         find: (digest) => records.get(digest),
         async *oldestFirst(_, untilMs = Infinity) {
@@ -88,7 +93,9 @@ export class SimStore {
     const space = () => ({ totalBytes: DISK_BYTES, freeBytes: DISK_BYTES - stored().bytes })
     const meter = new SpaceMeter(
       {
-        ...{ clock, stored, needed: () => needs.totals },
+        clock,
+        stored,
+        needed: () => needs.totals,
         measure: async () => space(),
         measureUnfinished: async () => 0,
       },

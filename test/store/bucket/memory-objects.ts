@@ -74,7 +74,9 @@ export async function openNode(objects: BucketClient, quotaBytes: number): Promi
   const writer = new BucketWriter({ ...parts, obtain: async () => undefined })
   await view.refresh(never)
   return {
-    ...{ view, reader, writer },
+    view,
+    reader,
+    writer,
     async save(...blobs) {
       const refs = await Promise.all(blobs.map((bytes) => store.put(bytes)))
       await view.refresh(never)

@@ -19,8 +19,13 @@ const QUOTA = 2 ** 30
 test('packs: the version 1 encoding is stable', () => {
   const { digest, size } = refOfBytes(Buffer.from('text'))
   const entry = {
-    ...{ key: digest, blob: { digest, size }, cache: 'abcdefgh2345', writer: 'ci', version: 1 },
-    ...{ writtenAtWallMs: 2, usedAtWallMs: 3 },
+    key: digest,
+    blob: { digest, size },
+    cache: 'abcdefgh2345',
+    writer: 'ci',
+    version: 1,
+    writtenAtWallMs: 2,
+    usedAtWallMs: 3,
   }
   const head = encodeRecord(PackHeader, { pieces: [[digest, size, 0]], entries: [entry] })
   const pin = { reason: 'pin', kind: 'file', label: 'l', atWall: 'w' } as const

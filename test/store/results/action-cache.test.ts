@@ -33,7 +33,9 @@ const JOB = sha256('job')
 /** The result's only output is a symlink to `output`. */
 function built(action: string, output = action, changes: Partial<ActionResult> = {}) {
   const result: ActionResult = {
-    ...{ ...RESULT, action: sha256(action), jobKey: JOB },
+    ...RESULT,
+    action: sha256(action),
+    jobKey: JOB,
     outputs: { out: { kind: 'symlink', target: output } },
     builder: { ...RESULT.builder, peerId: BUILDER.peerId, name: 'w1' },
     ...changes,
@@ -69,7 +71,9 @@ function newMesh() {
   const nodes = new Map([[KEEPER.peerId, { record, hasIndex: true, isKeeper: true }]])
   const catalog = { current: { root: OWNER.peerId, byId: new Map(), nodes } }
   return {
-    ...{ path, clock, revocations },
+    path,
+    clock,
+    revocations,
     async root(name = 'r1', { isConfirmed = true, state = 'state' } = {}) {
       clock.step(1_000)
       const deps = { clock, log, trustState, signer: OWNER, withdrawals: fileDocument(path, state) }
@@ -321,14 +325,16 @@ test('action cache: a revocation hides the results since its date, at every repl
   ])
   await copy(root, keeper)
   mesh.revocations.push({
-    ...{ v: 1, mesh: OWNER.peerId, issuer: OWNER.peerId, atWallMs: 1, type: 'revocation' },
-    ...{
-      holder: BUILDER.peerId,
-      name: 'w1',
-      by: 'ann',
-      reason: '',
-      sinceWallMs: 10 + CLOCK_SKEW_MS_MAX,
-    },
+    v: 1,
+    mesh: OWNER.peerId,
+    issuer: OWNER.peerId,
+    atWallMs: 1,
+    type: 'revocation',
+    holder: BUILDER.peerId,
+    name: 'w1',
+    by: 'ann',
+    reason: '',
+    sinceWallMs: 10 + CLOCK_SKEW_MS_MAX,
   })
   for (const index of [root, keeper]) {
     assert.deepEqual(await hits(index), ['before'])

@@ -58,7 +58,12 @@ export async function openStore(limits: SpaceLimits & { readonly directory?: str
     return store.put(bytesOf(size, ++seed))
   }
   return {
-    ...{ store, clock, directory, disk, settled, put },
+    store,
+    clock,
+    directory,
+    disk,
+    settled,
+    put,
     /** Lets time pass, and waits for the store's periodic check. */
     async checked(ms = 30_000) {
       await settled()

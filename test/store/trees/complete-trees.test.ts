@@ -44,7 +44,9 @@ async function putToolchain(lab: Lab, directoryCount = 4) {
 
 const fetch = ({ store, clock }: Lab, entry: Entry): Promise<unknown> =>
   openFetcher({
-    ...{ store, clock, log },
+    store,
+    clock,
+    log,
     random,
     complete: store.completeTrees,
   }).fetchTrees([entry], { signal: never })

@@ -16,8 +16,15 @@ const bar = (
   toMs: number | null,
   more: Partial<TimelineRun> = {},
 ): TimelineRun => ({
-  ...{ id, group: 'ci-a', name: id, job: id, fromMs, toMs, phases: {} },
-  ...{ state: toMs === null ? 'building' : 'done', ...more },
+  id,
+  group: 'ci-a',
+  name: id,
+  job: id,
+  fromMs,
+  toMs,
+  phases: {},
+  state: toMs === null ? 'building' : 'done',
+  ...more,
 })
 
 test('timeline: concurrent runs get separate rows, and an idle machine gets one row', () => {
@@ -70,7 +77,13 @@ test('timeline: a run is drawn by phase, and a lease that never started is not d
 })
 
 const job = (name: string, state: JobView['state'] = 'done'): JobView => ({
-  ...{ id: `j-${name}`, request: 'r-1', name, key: null, state, cached: false, attempts: [] },
+  id: `j-${name}`,
+  request: 'r-1',
+  name,
+  key: null,
+  state,
+  cached: false,
+  attempts: [],
   rewinds: 0,
 })
 

@@ -40,8 +40,15 @@ test('extensions: a result with an unknown required one can be forwarded, but no
 
 test('extensions: a certificate with an unknown required one admits nobody', () => {
   const certificate: Certificate = {
-    ...{ v: 1, mesh: OWNER.peerId, issuer: OWNER.peerId, holder: BUILDER.peerId, name: 'w1' },
-    ...{ roles: ['worker'], tags: [], notBeforeWallMs: 0, notAfterWallMs: 10 },
+    v: 1,
+    mesh: OWNER.peerId,
+    issuer: OWNER.peerId,
+    holder: BUILDER.peerId,
+    name: 'w1',
+    roles: ['worker'],
+    tags: [],
+    notBeforeWallMs: 0,
+    notAfterWallMs: 10,
   }
   const admit = (more: object) =>
     new TrustState(OWNER.peerId).admit(

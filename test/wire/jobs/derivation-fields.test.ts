@@ -24,7 +24,11 @@ test('fields: jobs have the keys, actions, slots and signatures that 0.5 gave th
     const subject = signingDigestOfRequest({
       id: 'r-23456789abcd',
       graph: { v: 1, name: 'g', derivations: [derivation], wanted: [name] },
-      ...{ priority: 50, keepGoing: true, noWait: false, takesCopy: true, waitLimitMs: 5 },
+      priority: 50,
+      keepGoing: true,
+      noWait: false,
+      takesCopy: true,
+      waitLimitMs: 5,
     })
     const action = actionDigest(makeAction(resolve(derivation), { system }, sha256('host'), 2))
     return [

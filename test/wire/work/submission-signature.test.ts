@@ -19,13 +19,20 @@ import { DIRECT } from '../jobs/derivation-samples.ts'
 import { OWNER } from '../samples.ts'
 
 const graphOf = (derivation = DIRECT): RequestWire['graph'] => ({
-  ...{ v: 1, name: 'g' },
+  v: 1,
+  name: 'g',
   derivations: [derivation],
   wanted: [derivation.name],
 })
 const PLAIN: RequestWire = {
-  ...{ id: 'r-23456789abcd', user: 'ann', entry: { peerId: OWNER.peerId, name: 'laptop' } },
-  ...{ graph: graphOf(), priority: 50, keepGoing: false, noWait: false, submittedAtWall: 1 },
+  id: 'r-23456789abcd',
+  user: 'ann',
+  entry: { peerId: OWNER.peerId, name: 'laptop' },
+  graph: graphOf(),
+  priority: 50,
+  keepGoing: false,
+  noWait: false,
+  submittedAtWall: 1,
 }
 /** Each has a field that is not in the proof's subject. */
 const MEANINGS: readonly Partial<RequestWire>[] = [

@@ -52,7 +52,11 @@ async function devicesOf({ nixStore, offersKvm, features = [] }: Case): Promise<
   const started: BuildSpec[] = []
   const worker = new Worker(
     {
-      ...{ ...base, store, trees, signer: BUILDER, onChange() {} },
+      ...base,
+      store,
+      trees,
+      signer: BUILDER,
+      onChange() {},
       executor: {
         start(spec) {
           started.push(spec)
@@ -70,8 +74,18 @@ async function devicesOf({ nixStore, offersKvm, features = [] }: Case): Promise<
   )
   await worker.start()
   const lease: Lease = {
-    ...{ attempt: 'a-222222', job: 'j-222222', name: 'probe', jobKey: jobKey(resolved), epoch: 1 },
-    ...{ cpus: 1, memoryBytes: 0, diskBytes: 0, hints: [], peers: [], urls: [], features },
+    attempt: 'a-222222',
+    job: 'j-222222',
+    name: 'probe',
+    jobKey: jobKey(resolved),
+    epoch: 1,
+    cpus: 1,
+    memoryBytes: 0,
+    diskBytes: 0,
+    hints: [],
+    peers: [],
+    urls: [],
+    features,
     action: encodeAction(makeAction(resolved, { system: LINUX }, sha256('userland'))),
     isolation: nixStore === undefined ? 'namespace' : 'image',
     userland: null,

@@ -28,7 +28,9 @@ import { makeRoot } from '../probe/roots.ts'
 /** Parent PIDs. 13 is a probe started by the daemon and 14 its child; 6 and 7 are an unrelated shell and its child. */
 const PARENTS: Readonly<Record<number, number>> = { 14: 13, 13: 11, 12: 11, 11: 1, 7: 6, 6: 1 }
 const OWNER = {
-  ...{ self: 12, daemon: 11, name: 'mesh-x' },
+  self: 12,
+  daemon: 11,
+  name: 'mesh-x',
   parentOf: (pid: number) => PARENTS[pid],
 }
 const ALL = ['memory', 'processes', 'cpu', 'freeze', 'kill']

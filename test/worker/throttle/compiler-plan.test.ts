@@ -17,14 +17,14 @@ const build = (
   count: number,
   more: Partial<PlannedBuild> = {},
 ): PlannedBuild => ({
-  ...{
-    allotted,
-    isHard: false,
-    otherCpus: 0,
-    memoryBytes: 10 * count,
-    memoryLimitBytes: undefined,
-  },
-  ...{ compilerBytes: 0, compilers: compilers(count), ...more },
+  allotted,
+  isHard: false,
+  otherCpus: 0,
+  memoryBytes: 10 * count,
+  memoryLimitBytes: undefined,
+  compilerBytes: 0,
+  compilers: compilers(count),
+  ...more,
 })
 
 const plan = (cpus: number, builds: PlannedBuild[], freeBytes = Infinity): string =>

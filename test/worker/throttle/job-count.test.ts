@@ -24,8 +24,14 @@ const loadOf = (
     builds.map(([otherCpus, neededGib, reservedGib = 0]) => ({
       reservedBytes: reservedGib * GIB,
       load: {
-        ...{ cpus: 0, cpuMs: 0, wantedCpus: 0, running: 0, paused: 0, memoryBytes: 0 },
-        ...{ otherCpus, neededBytes: neededGib * GIB },
+        cpus: 0,
+        cpuMs: 0,
+        wantedCpus: 0,
+        running: 0,
+        paused: 0,
+        memoryBytes: 0,
+        otherCpus,
+        neededBytes: neededGib * GIB,
       },
     })),
     MACHINE,

@@ -37,7 +37,8 @@ async function openMachine(cpus: number, { memoryBytes = 4 * GIB } = {}) {
     const release = (name?: string): void =>
       writeFileSync(join(directory, 'work', name === undefined ? 'go' : `go-${mark}${name}`), '')
     return {
-      ...{ build, release },
+      build,
+      release,
       /** Waits for a load that was measured after this call, and that satisfies `is`. */
       async untilLoad(is: (load: MeasuredLoad) => boolean): Promise<void> {
         const from = loads.length + 1
@@ -52,7 +53,9 @@ async function openMachine(cpus: number, { memoryBytes = 4 * GIB } = {}) {
     }
   }
   return {
-    ...{ builds, mark, start },
+    builds,
+    mark,
+    start,
     until: (expected: string) => untilCompilers(mark, expected),
     [Symbol.asyncDispose]: () => builds[Symbol.asyncDispose](),
   }

@@ -94,7 +94,14 @@ export function frameOf(index: FileIndex, asked: PlanRequest, toolchain: Toolcha
   ]
   const addsColour = command.colour === 'addable'
   return {
-    ...{ command, toolchain, index, cwdNode, cwd: cwdNode.path, spelledCwd, object, precompiled },
+    command,
+    toolchain,
+    index,
+    cwdNode,
+    cwd: cwdNode.path,
+    spelledCwd,
+    object,
+    precompiled,
     dependencyFile: command.dependencyFile && dependencyFile,
     outputPlaces,
     outputDirectories: [...new Set(outputPlaces.flatMap((path) => realOf(path) ?? []))],

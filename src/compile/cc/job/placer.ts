@@ -94,7 +94,10 @@ export class Placer {
       [check.expected, nativeCpu?.words, basename(toolchain.tracer)],
     ]
     const placed = {
-      ...{ nodes, walks, layer: layerOf(entries), tracer: place(tracerNode) },
+      nodes,
+      walks,
+      layer: layerOf(entries),
+      tracer: place(tracerNode),
       placed: new Map([...nodes, tracerNode].map((node) => [node, place(node)])),
       identity: sha256(JSON.stringify(identity)),
       style: JSON.stringify([program, layerOf(locale).text, env['PATH']]),

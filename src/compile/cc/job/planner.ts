@@ -254,7 +254,9 @@ export class Planner {
             }
           : answer,
       privateFiles: new PrivateFiles(this.#index, {
-        ...{ env: context.env, source: nodeAt(command.source), cwd: scanned.cwd },
+        env: context.env,
+        source: nodeAt(command.source),
+        cwd: scanned.cwd,
         outputDirectory: nodeAt(dirname(object)),
         builtInDirectories: toolchain.searchDirectories,
         // The preprocessor's answer gives each machine the same key, whatever its build has uploaded.

@@ -68,13 +68,15 @@ export function recordOf(plan: Plan, result: Result, proof: Proof): RecordedResu
   }
   const hasEqualFiles = new Set(used.values().map(({ digest }) => digest)).size < used.size
   return {
-    ...{ fixed: plan.fixed, key: plan.key, files, hasEqualFiles, removed: trace.removed },
-    ...{
-      relocation: plan.relocation,
-      tie: plan.tie?.text,
-      tieId: plan.tie?.id,
-      secret: plan.secret,
-    },
+    fixed: plan.fixed,
+    key: plan.key,
+    files,
+    hasEqualFiles,
+    removed: trace.removed,
+    relocation: plan.relocation,
+    tie: plan.tie?.text,
+    tieId: plan.tie?.id,
+    secret: plan.secret,
     variables: cacheKeyVariables(trace),
     marksOthersOnce: inputs.marksOthersOnce,
     style: showsStyle(plan, result) ? styleOf(tools, styles) : undefined,
@@ -102,8 +104,15 @@ export function recall(
     (path) => toRelocatedPath(path, relocation) || '/',
   )
   const recalled = {
-    ...{ ...frame, entry, files, relocation, styles, times: new Map() },
-    ...{ placed: tools.placed, inputs: { marksOthersOnce }, job: { outputDirectories } },
+    ...frame,
+    entry,
+    files,
+    relocation,
+    styles,
+    times: new Map(),
+    placed: tools.placed,
+    inputs: { marksOthersOnce },
+    job: { outputDirectories },
   }
   const isAlike = !entry.hasEqualFiles || identityMismatchOf(recalled, files) === undefined
   return isAlike ? recalled : undefined

@@ -92,7 +92,12 @@ export function parseRustCommand([program = '', ...rest]: readonly string[]):
   )
   const isIncremental = codegenValuesOf({ options }, /^incremental$/).length > 0
   return {
-    ...{ program, isClippy, options, source, outDirectory, links },
+    program,
+    isClippy,
+    options,
+    source,
+    outDirectory,
+    links,
     stem: crate + (codegenValuesOf({ options }, /^extra-filename$/).at(-1) ?? ''),
     isPipelined: emit.includes('metadata') && emit.includes('link'),
     uncachedReason:

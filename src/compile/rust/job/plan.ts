@@ -91,7 +91,9 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   )
   const published = isPublished(packageDirectory) ? inputs.find(packageDirectory)?.path : undefined
   const privateFiles = new PrivateFiles(index, {
-    ...{ env, source: inputs.find(command.source), cwd: inputs.find('.') },
+    env,
+    source: inputs.find(command.source),
+    cwd: inputs.find('.'),
     outputDirectory: inputs.find(command.outDirectory),
   })
   const isWanted = (path: string): boolean => {
@@ -210,21 +212,32 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     inheritedSecret ??
     findValueIn(secrets, job.words)
   return {
-    ...{ command, index, inputs, variables, placed, relocation, portable, job, tracer },
-    ...{ tracerEnv, roots, inheritedSecret, stateOfFile, withheld, foreseen },
+    command,
+    index,
+    inputs,
+    variables,
+    placed,
+    relocation,
+    portable,
+    job,
+    tracer,
+    tracerEnv,
+    roots,
+    inheritedSecret,
+    stateOfFile,
+    withheld,
+    foreseen,
     localWords: [tools.program, ...wordsOf(command.options)],
     tie: whyNotShared(command, relocation),
     omitsWidth: options.length < command.options.length,
     // No such file exists. The path identifies the compile, and its last part names the job.
     object: `${command.outDirectory}/${command.stem}/${valuesOf(command, '--crate-name').join()}.crate`,
     checkJob: tracedBy(ownTracer, {
-      ...{
-        script: RUST_SCRIPT,
-        cwd: '/',
-        env: { PATH: SCRIPT_PATH },
-        outputDirectories: [],
-        images,
-      },
+      script: RUST_SCRIPT,
+      cwd: '/',
+      env: { PATH: SCRIPT_PATH },
+      outputDirectories: [],
+      images,
       words: [...searchPaths(compiler), toJob(compiler.program), '--version'],
       layers: [layerOf([]), compilerLayer],
     }),

@@ -85,18 +85,16 @@ export function verify(
         ? undefined
         : {
             first,
-            ...{
-              paths: paths.map(portable.toJob),
-              tested: tested.map(portable.toJob),
-              listed: listed.map(portable.toJob),
-              variables,
-              asked: [
-                ...paths.map((path) => plan.stateOfFile(portable.toJob(path))),
-                ...variables.map((name) => stateOf(name, env[name] ?? '')),
-              ],
-              needsRealPaths,
-              needsWidth,
-            },
+            paths: paths.map(portable.toJob),
+            tested: tested.map(portable.toJob),
+            listed: listed.map(portable.toJob),
+            variables,
+            asked: [
+              ...paths.map((path) => plan.stateOfFile(portable.toJob(path))),
+              ...variables.map((name) => stateOf(name, env[name] ?? '')),
+            ],
+            needsRealPaths,
+            needsWidth,
           },
   }
 }

@@ -74,7 +74,8 @@ export async function openCtest(
   const ownLog = optionValueOf(options, '-O', '--output-log')
   let outputLog: string | undefined
   return {
-    ...{ ...project, tests },
+    ...project,
+    tests,
     jobs: ctestJobsOf({ words: command, env }, cwd),
     launch(how) {
       const { words } = withJobCount({ words: command, env }, how.jobs ?? jobCountFor(0), {
@@ -142,7 +143,10 @@ function testsIn(json: string, directory: string, options: readonly string[]): H
       has(/^(?:PROCESSORS|RESOURCE_GROUPS)$/) && because('needsResources'),
     ]
     return {
-      ...{ name, words, isUnwrappable, ms: costs.get(name) },
+      name,
+      words,
+      isUnwrappable,
+      ms: costs.get(name),
       limitMs: 1000 * Math.max(0, Number(values.get('TIMEOUT') ?? usualSeconds)),
       localReason: reasons.find((one) => one !== false),
       isOrdered: has(/^(?:DEPENDS|RESOURCE_LOCK)$/),

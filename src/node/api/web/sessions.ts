@@ -208,7 +208,9 @@ export class BrowserSessions {
   #write(): void {
     void this.#writing.run(async () => {
       const sessions = [...this.#sessions].map(([cookie, { caller, untilWallMs }]) => ({
-        ...{ cookie, untilWallMs, user: caller.principal?.user },
+        cookie,
+        untilWallMs,
+        user: caller.principal?.user,
         proof: caller.proof && Buffer.from(caller.proof).toString('base64'),
       }))
       const kept = JSON.stringify({ v: 1, cookie: this.#cookie, sessions })

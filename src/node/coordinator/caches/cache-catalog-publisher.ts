@@ -259,7 +259,10 @@ export class CacheCatalogPublisher {
       const isRoot = peerId === signer.peerId
       const hasTag = isRoot || tags.length === 0 || tags.some((tag) => principal.tags.includes(tag))
       candidates.set(peerId, {
-        ...{ record, endpoint, isRoot, sinceWallMs },
+        record,
+        endpoint,
+        isRoot,
+        sinceWallMs,
         mayHold:
           hasTag && record.roles.includes('store') && hasPermission(principal.roles, 'holdCaches'),
         isReachable: record.addresses.some(

@@ -161,7 +161,11 @@ export class CacheTokens {
   #viewOf({ id, name, cache, mayWrite, by, ...token }: StoredCacheToken): CacheTokenView {
     const isExpired = this.#deps.clock.wallMs() > token.notAfterWallMs
     return {
-      ...{ id, name, cache, mayWrite, by },
+      id,
+      name,
+      cache,
+      mayWrite,
+      by,
       createdAt: new Date(token.atWallMs).toISOString(),
       expiresAt: new Date(token.notAfterWallMs).toISOString(),
       state: token.isRevoked ? 'revoked' : isExpired ? 'expired' : 'usable',

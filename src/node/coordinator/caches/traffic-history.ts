@@ -125,7 +125,9 @@ export class TrafficHistory {
         .map(({ name }) => name),
     )
     return {
-      ...{ span, stepMs, from: new Date(first * stepMs).toISOString() },
+      span,
+      stepMs,
+      from: new Date(first * stepMs).toISOString(),
       all:
         seriesOf(
           ({ tools }) => tools,

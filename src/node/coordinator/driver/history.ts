@@ -81,8 +81,13 @@ class Steps {
       looks.reduce((total, { counts }) => total + counts[at], 0)
     this.samples.push({
       at: this.#endMs,
-      ...{ cpus: mean(0), busy: mean(1), running: mean(2), waiting: mean(3) },
-      ...{ built: sum(0), cached: sum(1), failed: sum(2) },
+      cpus: mean(0),
+      busy: mean(1),
+      running: mean(2),
+      waiting: mean(3),
+      built: sum(0),
+      cached: sum(1),
+      failed: sum(2),
     })
     if (this.samples.length > SAMPLES_MAX) this.samples.shift()
   }

@@ -99,7 +99,9 @@ export class TraceExport implements AsyncDisposable {
 
   async #sendAll(): Promise<void> {
     const dispatcher = openRedirectingAgent(this.#url, {
-      ...{ connectMs: TIMEOUT_MS, headersTimeout: TIMEOUT_MS, bodyTimeout: TIMEOUT_MS },
+      connectMs: TIMEOUT_MS,
+      headersTimeout: TIMEOUT_MS,
+      bodyTimeout: TIMEOUT_MS,
       connections: 1,
     })
     try {
@@ -133,7 +135,10 @@ export class TraceExport implements AsyncDisposable {
       try {
         await sleep(clock, pauseMs, this.#ending.signal)
         const answer = await send(this.#url, {
-          ...{ method: 'POST', dispatcher, body, signal: this.#ending.signal },
+          method: 'POST',
+          dispatcher,
+          body,
+          signal: this.#ending.signal,
           headers: { 'content-type': 'application/json' },
         })
         const { message, partialSuccess } = await wordsOf(answer.body)

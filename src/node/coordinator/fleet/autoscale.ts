@@ -149,7 +149,10 @@ export class Autoscaler {
       (known === 'on' ? (this.#dutyOf(node, vias) ?? this.#checked.get(name)?.why) : undefined) ??
       (known === 'off' && !machine.wake && !isOff ? 'it is switched by hand' : undefined)
     return {
-      ...{ name, node, wakeMs, held },
+      name,
+      node,
+      wakeMs,
+      held,
       state: isWaking ? 'waking' : known,
       watts: watts ?? WATTS.all + WATTS.each * node.capacity.cpus,
       comesInMs: Math.max(SOON_MS, (wokenWallMs ?? wallMs) + wakeMs - wallMs),

@@ -255,7 +255,9 @@ export class MachineController {
     if (isThere && (machine.isOn !== true || machine.wokenWallMs !== null)) {
       const wakeMs = machine.wokenWallMs === null ? machine.wakeMs : wallMs - machine.wokenWallMs
       await machineRegistry.change(name, {
-        ...{ isOn: true, wokenWallMs: null, once: null },
+        isOn: true,
+        wokenWallMs: null,
+        once: null,
         wakeMs: wakeMs === null ? null : Math.max(0, wakeMs),
       })
     } else if (!isThere && isLate && machine.once !== null) {

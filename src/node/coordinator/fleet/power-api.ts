@@ -183,7 +183,11 @@ export class PowerApi {
     const { name, power, user, outlet, secret, by, macs, console } = machine
     const { id, action, isForced, start, entry } = command
     const task = {
-      ...{ id, action, isForced, isAgain, machine: { name, macs, power, user, outlet, console } },
+      id,
+      action,
+      isForced,
+      isAgain,
+      machine: { name, macs, power, user, outlet, console },
       ...(start === null ? {} : { start }),
       ...(entry === null ? {} : { entry }),
     }
@@ -202,7 +206,11 @@ export class PowerApi {
   #commandView(command: StoredPowerCommand): PowerView {
     const { id, machine, action, by, state, atWallMs, endedWallMs } = command
     return {
-      ...{ id, machine, action, by, state },
+      id,
+      machine,
+      action,
+      by,
+      state,
       at: new Date(atWallMs).toISOString(),
       endedAt: endedWallMs === null ? null : new Date(endedWallMs).toISOString(),
       note: [command.note || this.#delayOf(command), this.#nextOf(command)]
@@ -240,13 +248,24 @@ export class PowerApi {
     const { wake, sleep, watts, wakeMs, image, console } = machine
     const next = this.#machineRegistry.nextOf(name)
     return {
-      ...{ name, power, user, outlet, secret, macs: [...macs] },
-      ...{ wake, sleep, watts, wakeMs, image, console },
+      name,
+      power,
+      user,
+      outlet,
+      secret,
+      macs: [...macs],
+      wake,
+      sleep,
+      watts,
+      wakeMs,
+      image,
+      console,
       via: this.#machineController.nodeBeside(name),
       state: stateOfMachine(machine, node?.connected === true),
       node: node?.record.name ?? null,
       note: broken ?? (next === undefined ? '' : `${next.action}: ${next.state}`),
-      ...{ by, at: new Date(atWallMs).toISOString() },
+      by,
+      at: new Date(atWallMs).toISOString(),
     }
   }
 }

@@ -15,7 +15,10 @@ interface Known extends Pick<State, 'epoch' | 'comparisons' | 'nodeFacts' | 'ima
 export function compactionFilterOf(state: State): (fact: JournalRecord) => boolean {
   const { epoch, comparisons, nodeFacts, images } = state
   const known: Known = {
-    ...{ epoch, comparisons, nodeFacts, images },
+    epoch,
+    comparisons,
+    nodeFacts,
+    images,
     requests: new Set(state.requests.keys()),
     jobs: new Set(state.jobs.keys()),
     attempts: new Set(state.attempts.keys()),

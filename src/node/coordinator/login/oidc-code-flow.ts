@@ -125,7 +125,10 @@ export class OidcCodeFlow implements AsyncDisposable {
   readonly #fetch: client.CustomFetch = async (url, { method, headers, body, signal = null }) => {
     if (!isIssuerUrl(url)) throw new Error(`${url} is not an https URL`)
     const response = await request(url, {
-      ...{ method, headers, signal, dispatcher: this.#agent },
+      method,
+      headers,
+      signal,
+      dispatcher: this.#agent,
       body: body instanceof URLSearchParams ? body.toString() : null,
     })
     return new Response(await collectBytes(response.body, DOCUMENT_BYTES_MAX), {

@@ -100,7 +100,9 @@ export class OidcGrants {
       ? authenticator.prove({ principal }, { subject: null }, notAfterWallMs - nowWallMs)
       : undefined
     return {
-      ...{ token: digest, user, notAfterWallMs },
+      token: digest,
+      user,
+      notAfterWallMs,
       read: read.slice(0, CACHES_MAX),
       write: write.slice(0, CACHES_MAX),
       pass: proof ? `${BEARER_TOKEN_PREFIX}${Buffer.from(proof).toString('base64url')}` : null,

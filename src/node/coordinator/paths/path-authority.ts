@@ -248,7 +248,8 @@ export class NixPathAuthority {
       const agreement = agreeOn(
         { ...given, atWall: clock.wallMs() },
         {
-          ...{ ...evidence.known, decisionOf },
+          ...evidence.known,
+          decisionOf,
           closureAt: ({ digest }) => fetched.get(digest),
           isPinned: (decision) => this.table.isPinned(decision),
         },

@@ -113,8 +113,11 @@ export class PathPins {
         hints: ['try again when they have ended'],
       })
     const progress: PinProgress = {
-      ...{ step: 'reading', pathCount: 0, narBytes: 0 },
-      ...{ copies: 0, copiesWanted: 0 },
+      step: 'reading',
+      pathCount: 0,
+      narBytes: 0,
+      copies: 0,
+      copiesWanted: 0,
     }
     const making: Making = { label: request.label, isOvertaken: false }
     this.#making.add(making)
@@ -168,8 +171,15 @@ export class PathPins {
         },
       )
     const named: PinnedClosure = {
-      ...{ name, digest, size, pin, by, system: 'any', label: 'pin' },
-      ...{ sizeBytes: progress.narBytes, fileCount: progress.pathCount },
+      name,
+      digest,
+      size,
+      pin,
+      by,
+      system: 'any',
+      label: 'pin',
+      sizeBytes: progress.narBytes,
+      fileCount: progress.pathCount,
       from: { peerId: placed.store.peerId, name: placed.store.name },
       version: (before?.version ?? 0) + 1,
       atWall: clock.wallMs(),
@@ -240,8 +250,16 @@ export class PathPins {
     const problem =
       ofAll ?? replicationGoal.progressOf(digest).failure ?? this.#decisions.problemOf(digest)
     return {
-      ...{ digest, size, kind: 'dir', label: pin.label, atWall: new Date(atWall).toISOString() },
-      ...{ paths: pin.paths, pathCount: fileCount, narBytes: sizeBytes, by, stores: [...stores] },
+      digest,
+      size,
+      kind: 'dir',
+      label: pin.label,
+      atWall: new Date(atWall).toISOString(),
+      paths: pin.paths,
+      pathCount: fileCount,
+      narBytes: sizeBytes,
+      by,
+      stores: [...stores],
       ...(problem !== undefined && { problem }),
     }
   }

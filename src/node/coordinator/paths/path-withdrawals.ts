@@ -169,8 +169,10 @@ export class PathWithdrawals {
     if (written.length > 0) await sleep(clock, DECISION_CACHE_MS, signal)
     const dependents = order.dependents ? [] : made
     return {
-      ...{ dropped: dropped.slice(0, LISTED_PATHS_MAX), droppedCount: dropped.length },
-      ...{ dependents: dependents.slice(0, LISTED_PATHS_MAX), dependentCount: dependents.length },
+      dropped: dropped.slice(0, LISTED_PATHS_MAX),
+      droppedCount: dropped.length,
+      dependents: dependents.slice(0, LISTED_PATHS_MAX),
+      dependentCount: dependents.length,
     }
   }
 }

@@ -132,7 +132,9 @@ export class UploadedNixPathIndex {
     const agreed = await pathAuthority.agree(
       {
         closures: [{ ref: closure, objects: contents, output: path }],
-        ...{ by, isUpload: true, claimsAddress: isFile || isCheckable(claimed) },
+        by,
+        isUpload: true,
+        claimsAddress: isFile || isCheckable(claimed),
       },
       { signed: async () => [{ ...uploaded, signatures }] },
     )

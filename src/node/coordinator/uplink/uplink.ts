@@ -266,7 +266,10 @@ export class Uplink implements AsyncDisposable {
         const { isWhole, added, gone, forgotten = [] } = below
         await session.link.call(
           {
-            ...{ method: 'below', isWhole, added: [...added], gone: [...gone] },
+            method: 'below',
+            isWhole,
+            added: [...added],
+            gone: [...gone],
             ...(forgotten.length === 0 ? {} : { forgotten: [...forgotten] }),
           },
           CallStatus,

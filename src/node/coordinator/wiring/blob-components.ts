@@ -58,23 +58,33 @@ export function createBlobComponents(
     mayBuild: (peerId) => trustChecker.mayBuild(peerId),
   })
   const pathAuthority = new NixPathAuthority({
-    ...{ ...deps, driver, signal, audit, log: log.child({ component: 'store-paths' }) },
+    ...deps,
+    driver,
+    signal,
+    audit,
+    log: log.child({ component: 'store-paths' }),
     provide: (entry) => locator.add(entry, deps.signer.peerId),
     onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
     onRevived: () => pathPins.review(),
   })
   const pathWithdrawals = new PathWithdrawals({
-    ...{ ...deps, audit, signal },
+    ...deps,
+    audit,
+    signal,
     authority: pathAuthority,
     onDropped: () => pathPins.review(),
   })
   const pathPins: PathPins = new PathPins({
-    ...{ ...deps, ...naming, audit, signal },
+    ...deps,
+    ...naming,
+    audit,
+    signal,
     table: pathAuthority.table,
     copier: copying.copier,
   })
   const nixPathIndex = new NixPathIndex({
-    ...{ ...deps, driver },
+    ...deps,
+    driver,
     decisions: pathAuthority.table,
     restorer: pathAuthority.restorer,
   })
@@ -94,7 +104,10 @@ export function createBlobComponents(
     signal,
   })
   const bucket = new BucketUploadDispatcher({
-    ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
+    clock,
+    random,
+    log: log.child({ component: 'bucket' }),
+    ...copying,
     state: driver.scheduler.state,
     isRoot: !deps.hasParents,
     currentStateOf: (peerId) => shutdownTracker.bucketOf(peerId),
@@ -103,7 +116,8 @@ export function createBlobComponents(
     signal,
   })
   const effects = new BlobEffectRunner({
-    ...{ clock, ...copying },
+    clock,
+    ...copying,
     log: log.child({ component: 'replicator' }),
     apply: (event) => driver.apply(event),
     supply: (attempt, entry, limit) => sources.supply(attempt, entry, limit),
@@ -112,7 +126,9 @@ export function createBlobComponents(
   })
   const { state, downloads } = driver.scheduler
   const prefetches = new PrefetchRunner({
-    ...{ signal, copier: copying.copier, log: log.child({ component: 'prefetch' }) },
+    signal,
+    copier: copying.copier,
+    log: log.child({ component: 'prefetch' }),
     move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
     hasEnded: (request) => (state.requests.get(request)?.state ?? 'active') !== 'active',
   })

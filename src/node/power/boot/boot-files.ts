@@ -196,7 +196,9 @@ export const cpioEntryOfFile = (
   { path: from, sizeBytes }: StoredFile,
   mode: number,
 ): CpioEntry => ({
-  ...{ path, mode, sizeBytes },
+  path,
+  mode,
+  sizeBytes,
   // Open the file lazily, when the archive reaches this entry.
   content: (async function* () {
     yield* createReadStream(from)

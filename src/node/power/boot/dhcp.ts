@@ -54,7 +54,9 @@ export function parsePxeRequest(bytes: Uint8Array): PxeRequest | undefined {
     return undefined
   const architecture = options.get(OPTION.architecture)
   return {
-    ...{ mac, packet, options },
+    mac,
+    packet,
+    options,
     isSearch: type === MESSAGE.discover,
     isIpxe: options.get(OPTION.userClass)?.toString('latin1').includes('iPXE') === true,
     architecture: architecture?.byteLength === 2 ? architecture.readUInt16BE() : 0,

@@ -87,7 +87,12 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   )
   const server = await openPublicServer(
     {
-      ...{ clock, log, gate, web, proxied, allowsPlain },
+      clock,
+      log,
+      gate,
+      web,
+      proxied,
+      allowsPlain,
       cas: async (_, response) => response.end('a blob').writableEnded,
       metrics: async () => '',
       failing: () => [],
@@ -103,18 +108,16 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const login = (code: string, base = url): Promise<Answer> =>
     ask(`${base}/login`, { method: 'POST', body: code })
   return {
-    ...{
-      clock,
-      trustState,
-      access,
-      sessions,
-      authenticator,
-      directory,
-      port,
-      url,
-      login,
-      programs,
-    },
+    clock,
+    trustState,
+    access,
+    sessions,
+    authenticator,
+    directory,
+    port,
+    url,
+    login,
+    programs,
     https: `https://127.0.0.1:${port}`,
     ann: principalsOf(MEMBER, 'ann', certify({ name: 'ann', roles: ['client'] })),
     get: (path: string, question: Question = {}) => ask(`${url}${path}`, question),
@@ -276,7 +279,9 @@ test('web-listener: behind a reverse proxy its host and origin are accepted, but
   const host = 'mesh.example'
   const code = await port.sessions.invite({ principal: port.authenticator.local })
   const login = await ask(`${port.url}/login`, {
-    ...{ method: 'POST', body: code, headers: { host, origin: proxied } },
+    method: 'POST',
+    body: code,
+    headers: { host, origin: proxied },
   })
   assert.match(cookieOf(login), /; Secure$/)
   const { headers } = held(login)

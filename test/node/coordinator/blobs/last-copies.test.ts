@@ -14,7 +14,11 @@ import { replicatorOn } from '../../../support/replicator.ts'
 import { never } from '../../hosts.ts'
 
 const record = (name: string): PeerRecord => ({
-  ...{ peerId: peerOf(name), name, roles: ['worker'], addresses: [], http: null },
+  peerId: peerOf(name),
+  name,
+  roles: ['worker'],
+  addresses: [],
+  http: null,
 })
 const sleeper = record('sleeper')
 const other = record('other')

@@ -14,7 +14,8 @@ function openRunner() {
   const ended = new Set<string>()
   const earlierBytes: (number | undefined)[] = []
   const runner = new PrefetchRunner({
-    ...{ log, signal: never },
+    log,
+    signal: never,
     hasEnded: (request) => ended.has(request),
     copier: {
       holdersOf: (_, from) =>

@@ -19,7 +19,11 @@ function candidate(
   const record = { peerId: name, name, addresses: [], http: null }
   return {
     record: { ...record, roles: isWorker ? ['store', 'worker'] : ['store'] },
-    ...{ endpoint: undefined, mayHold: true, isRoot: false, isReachable: true, copiedFrom: [] },
+    endpoint: undefined,
+    mayHold: true,
+    isRoot: false,
+    isReachable: true,
+    copiedFrom: [],
     ...more,
   }
 }

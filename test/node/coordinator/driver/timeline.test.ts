@@ -80,7 +80,8 @@ test('history: samples are averages over their interval, and finished jobs are c
     look(atS, busy, built)
   const rest = { cpus: 4, waiting: 7, cached: 0, failed: 0 }
   assert.deepEqual(history.view(null), {
-    ...{ v: 1, stepMs: 10_000 },
+    v: 1,
+    stepMs: 10_000,
     samples: [
       { at: 10_000, busy: 1.5, running: 1.5, built: 5, ...rest },
       { at: 20_000, busy: 4, running: 4, built: 1, ...rest },

@@ -16,8 +16,15 @@ const outcomeOf = (attempt: string): FinishedAttempt => ({
 /** Returns a worker session that last synced at time 0. */
 function machine(leasesAhead: number) {
   const now: SyncMessage = {
-    ...{ type: 'sync', seq: 0, ackSeq: 0, state: 'ready', note: '', environments: [] },
-    ...{ capacity: { cpus: 1, memoryBytes: 1, diskBytes: 1 }, running: [], finished: [] },
+    type: 'sync',
+    seq: 0,
+    ackSeq: 0,
+    state: 'ready',
+    note: '',
+    environments: [],
+    capacity: { cpus: 1, memoryBytes: 1, diskBytes: 1 },
+    running: [],
+    finished: [],
   }
   const scheduler = new Scheduler({ selfId: 'self', providersOf: () => [], hasParents: true })
   Object.defineProperties(scheduler, {
