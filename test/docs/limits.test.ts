@@ -24,7 +24,7 @@ const UNITS_BYTES: Readonly<Record<string, number>> = {
 /** The definitions of each constant in src, by name. */
 const constants = new Map<string, { path: string; expression: string }[]>()
 for (const entry of readdirSync(join(root, 'src'), { recursive: true, withFileTypes: true })) {
-  if (!entry.isFile() || !/\.(?:tsx?|c)$/.test(entry.name)) continue
+  if (!entry.isFile() || !/\.(?:tsx?|[ch])$/.test(entry.name)) continue
   const path = join(entry.parentPath, entry.name)
   const text = readFileSync(path, 'utf8')
   for (const [, name = '', expression = ''] of text.matchAll(
