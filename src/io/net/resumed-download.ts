@@ -73,7 +73,8 @@ async function* rest(
   }
   // A server may ignore the range, or send it with the status 200.
   const asked = String(response.statusCode === 206 ? progress.atBytes : 0)
-  const [, first = asked] = /^bytes (\d+)-/.exec(String(response.headers['content-range'])) ?? []
+  const range = /^bytes (\d+)-(?:\d+\/(\d+))?/.exec(String(response.headers['content-range']))
+  const [, first = asked, total = 0] = range ?? []
   let skipBytes = progress.atBytes - Number(first)
   if (isDecoded?.(response) === true || skipBytes < 0) progress.mayUseRange = false
   if (!progress.mayUseRange && first !== '0') {
@@ -86,4 +87,6 @@ async function* rest(
     progress.atBytes += fresh.byteLength
     if (fresh.byteLength > 0) yield fresh
   }
+  if (skipBytes > 0 || (progress.mayUseRange && progress.atBytes < Number(total)))
+    throw new Error('the response ended before the end of the file')
 }

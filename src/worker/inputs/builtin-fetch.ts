@@ -127,11 +127,14 @@ async function fetchOne(
   const { protocol } = new URL(url)
   if (protocol !== 'http:' && protocol !== 'https:')
     return { error: `${protocol} is not fetched, only http: and https:` }
-  const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS }, logins)
+  await using agents = new AsyncDisposableStack()
   const silence = (): Error => new Silence(`sent nothing for ${silenceMs / 1000} s`)
   let first: Dispatcher.ResponseData['headers'] | undefined
   const download: Download = {
     send(range) {
+      // An agent with logins serves one request.
+      const dispatcher = openRedirectingAgent(url, { connectMs: CONNECT_MS }, logins)
+      agents.defer(() => dispatcher.destroy())
       const asking = request(url, { dispatcher, signal, headers: { ...HEADERS, ...range } })
       return awaitWithTimeout(clock, asking, silenceMs, silence)
     },
@@ -148,17 +151,14 @@ async function fetchOne(
       // As in curl, a server that cannot be reached at all is not retried.
       if (first === undefined) return error instanceof StatusError
       // Without one of these, the parts of two different files could be joined unnoticed.
-      return (sha256 ?? first['etag'] ?? first['last-modified']) !== undefined
+      const validator = sha256 ?? first['etag'] ?? first['last-modified']
+      return validator !== undefined && !String(validator).startsWith('W/')
     },
   }
-  try {
-    const got = await save(resumedDownload(clock, download, signal), path, signal)
-    const encoding = first?.['content-encoding']
-    if (sha256 === undefined || got === sha256 || typeof encoding !== 'string') return { got }
-    return { got: (await isInside({ sha256, path, signal }, encoding)) ? sha256 : got }
-  } finally {
-    await dispatcher.destroy()
-  }
+  const got = await save(resumedDownload(clock, download, signal), path, signal)
+  const encoding = first?.['content-encoding']
+  if (sha256 === undefined || got === sha256 || typeof encoding !== 'string') return { got }
+  return { got: (await isInside({ sha256, path, signal }, encoding)) ? sha256 : got }
 }
 
 /**

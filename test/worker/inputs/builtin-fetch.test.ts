@@ -181,6 +181,12 @@ for (const [what, { digest, etags, usesRange, isResumed }] of Object.entries({
     usesRange: true,
     isResumed: false,
   },
+  'is not resumed by a weak ETag': {
+    digest: undefined,
+    etags: ['W/"a"', 'W/"a"'],
+    usesRange: true,
+    isResumed: false,
+  },
   'is not resumed if a change would go unnoticed': {
     digest: undefined,
     etags: [],
@@ -207,3 +213,20 @@ for (const [what, { digest, etags, usesRange, isResumed }] of Object.entries({
     )
     assert.deepEqual(new Set(vias), new Set(['1.1 mesh']))
   })
+
+test('builtin-fetch: a server that sends less than the asked range is asked for the rest', async (context) => {
+  const url = await serve(context, ({ headers }, response) => {
+    response.setHeader('etag', '"a"')
+    const from = Number(/\d+/.exec(headers.range ?? '')?.[0] ?? 0)
+    const end = from === 100 ? 200 : text.length
+    if (from === 0)
+      response
+        .writeHead(200, { 'content-length': text.length })
+        .write(text.subarray(0, 100), () => response.socket?.end())
+    else
+      response
+        .writeHead(206, { 'content-range': `bytes ${from}-${end - 1}/${text.length}` })
+        .end(text.subarray(from, end))
+  })
+  assert.equal((await fetchedFrom([url], undefined)).got, text.toString())
+})
