@@ -20,6 +20,7 @@ export function tarOf(files: Iterable<TarFile>): Readable {
       const size = typeof from === 'string' ? (await stat(from)).size : from.byteLength
       const mode = isExecutable ? 0o755 : 0o644
       const entry = archive.entry({ name, size, mode, mtime: new Date(0) })
+      // oxlint-disable-next-line typescript/no-unsafe-type-assertion -- its streams work with Node's, but have other types
       await pipeline(streamFileContents(file), entry as unknown as Writable)
     }
     archive.finalize()

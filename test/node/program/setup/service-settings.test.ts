@@ -36,7 +36,8 @@ function write(path: string, text = ''): void {
 /** Answers `show` for the units of these tests, in the format of systemd 252. */
 const SYSTEMCTL = `#!/bin/sh
 PATH=/usr/bin:/bin
-[ "$2" = show ] || exit 0
+[ "$2" = show -a -f "$UNIT" ] || exit 0
+echo LoadState=loaded; echo NeedDaemonReload=no
 echo DropInPaths=$(ls "$UNIT".d/*.conf 2>/dev/null)
 all=$(cat "$UNIT" "$UNIT".d/*.conf 2>/dev/null | tr -d '\\r')
 echo Environment=$(echo "$all" | sed -n 's/^Environment=//p')
@@ -268,6 +269,19 @@ for (const [name, sectionsOf] of Object.entries(DATA_SETTINGS))
     await succeed('uninstall', '--delete-data')
     assert.deepEqual([existsSync(data), existsSync(otherKey)], [false, true])
   })
+
+test('service: a drop-in counts before the unit exists, and while systemd does not answer', async (t) => {
+  const root = await startNode(t, 'root')
+  const { succeed, path, data, directory, tools, nameNow } = withSystemd(t)
+  write(`${path}.d/override.conf`, `[Service]\nEnvironment=MESH_DATA=${data}\n`)
+  await succeed('join', await tokenFrom(t, root, ['worker']), '--service')
+  assert.notEqual(await nameNow(), undefined)
+  const otherKey = join(directory, '.local/share/mesh/identity/key')
+  write(otherKey, 'k'.repeat(32))
+  write(join(tools, 'systemctl'), '#!/bin/sh\n[ "$2" != show ]\n')
+  await succeed('uninstall', '--delete-data')
+  assert.deepEqual([existsSync(data), existsSync(otherKey)], [false, true])
+})
 
 test('service: a join that the service would not see leaves the token unused', async (t) => {
   const root = await startNode(t, 'root')
