@@ -5,8 +5,8 @@
  * If no server is usable, it execs NODE MAIN ARGUMENT... instead. A server is started on the second command within a
  * minute, so that a single command leaves no process behind, or by a build. See warm-main.ts.
  *
- * A compile survives the loss of its server (docs/compile-path.md). The client kills what is left of that server, and has a new one
- * queue the compile for a local CPU. If that fails too, it execs the compiler.
+ * A compile survives the loss of its server (docs/compile-path.md). The client kills what is left of that server, and
+ * has a new one queue the compile for a local CPU. If that fails too, it execs the compiler.
  *
  * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the
  * server is lost, the build goes on, and NODE MAIN does the rest. If there is none at the start, NODE MAIN runs the
