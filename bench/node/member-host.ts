@@ -95,7 +95,7 @@ export async function child(
       },
     },
     {
-      mesh: '0.1.0',
+      mesh: '0.7.0',
       boot: name,
       epoch: () => 0,
       record: () => ({

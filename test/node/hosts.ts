@@ -35,7 +35,7 @@ export function host(
       admits: ({ peerId }) => admits(peerId),
     },
     {
-      program: '0.1.0',
+      program: '0.7.0',
       name: `host-${identity}`,
       peerId: identityOf(seed).peerId,
       start: { id: 'b-1', place: '' },
@@ -63,7 +63,7 @@ export function hello(peerId: string, name: string): HelloMessage {
   return {
     type: 'hello',
     features: [],
-    mesh: '0.1.0',
+    mesh: '0.7.0',
     protocols: [],
     record: { peerId, name, roles: ['worker'], addresses: [], http: null },
     boot: 'boot',
