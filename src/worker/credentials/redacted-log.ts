@@ -12,7 +12,7 @@ import {
   type LogStream,
 } from '../../wire/logs/log-record.ts'
 import type { LogFileOptions } from '../spawner/spawner.ts'
-import { OutputRedactor } from './output-redactor.ts'
+import { SecretFilter } from './secret-filter.ts'
 import type { SecretPatterns } from './secret-patterns.ts'
 
 export class RedactedLog implements Disposable {
@@ -21,7 +21,7 @@ export class RedactedLog implements Disposable {
   sizeBytesMax: number
   readonly #options: LogFileOptions
   readonly #elapsedMs: () => number
-  readonly #redactors: Readonly<Record<'stdout' | 'stderr', OutputRedactor>>
+  readonly #filters: Readonly<Record<'stdout' | 'stderr', SecretFilter>>
   /** Undefined after a failed write, and after the disposal. */
   #file: number | undefined
   #isFull = false
@@ -35,21 +35,22 @@ export class RedactedLog implements Disposable {
     this.sizeBytesMax = options.sizeBytesMax
     const openedAtMs = deps.clock.nowMs()
     this.#elapsedMs = () => deps.clock.nowMs() - openedAtMs
-    const redactor = (stream: LogStream): OutputRedactor =>
-      new OutputRedactor(deps, (bytes) => this.#append(stream, bytes))
-    this.#redactors = { stdout: redactor('stdout'), stderr: redactor('stderr') }
+    this.#filters = {
+      stdout: new SecretFilter(deps.patterns),
+      stderr: new SecretFilter(deps.patterns),
+    }
     this.#file = openSync(options.path, 'wx', 0o600)
   }
 
   add(stream: LogStream, bytes: Buffer): void {
     if (stream === 'mesh') this.#append(stream, bytes)
-    else if (!this.#isFull) this.#append(stream, this.#redactors[stream].push(bytes))
+    else if (!this.#isFull) this.#append(stream, this.#filters[stream].push(bytes))
   }
 
   /** Writes the bytes that were held back, and closes the file. */
   [Symbol.dispose](): void {
     for (const stream of ['stdout', 'stderr'] as const)
-      this.#append(stream, this.#redactors[stream].end())
+      this.#append(stream, this.#filters[stream].release())
     this.#close()
   }
 

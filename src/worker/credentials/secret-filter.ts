@@ -1,10 +1,11 @@
 /**
  * Masks secrets in a stream, even across chunk boundaries.
  *
- * Only a possible prefix of a secret is held back. A prefix that is released early is remembered, so that the rest of
- * the secret is still masked if it arrives later.
+ * Only a possible prefix of a secret is held back, until more output or the end of the stream decides. A timeout would
+ * show the first part of a secret that a build prints slowly.
  */
-import type { SecretPatterns } from './secret-patterns.ts'
+import type { BuildSpec } from '../executor/executor-protocol.ts'
+import { SecretPatterns } from './secret-patterns.ts'
 
 const MASK = Buffer.from('***')
 
@@ -26,16 +27,13 @@ export class SecretFilter {
     this.#patterns = patterns
   }
 
-  get isHolding(): boolean {
-    return this.#givenBytes < this.#text.byteLength
-  }
-
   /** Adds bytes and returns the masked output, holding back a possible prefix of a secret. */
   push(bytes: Buffer): Buffer {
     this.#text = this.#text.byteLength === 0 ? bytes : Buffer.concat([this.#text, bytes])
     return this.#give({ isAll: false })
   }
 
+  /** Returns the bytes that are still held back. The stream has ended. */
   release(): Buffer {
     return this.#give({ isAll: true })
   }
@@ -85,4 +83,15 @@ export class SecretFilter {
       }
     return { secrets, openAt }
   }
+}
+
+/** Redacts secrets from a message, which may quote file names chosen by the build. Never lengthens `text`. */
+export function withoutSecrets(text: string, credentials: BuildSpec['credentials'] = []): string {
+  if (credentials.length === 0) return text
+  const values = credentials.map(({ value }) => Buffer.from(value, 'base64'))
+  const filter = new SecretFilter(new SecretPatterns(values))
+  return Buffer.concat([filter.push(Buffer.from(text)), filter.release()])
+    .toString()
+    .slice(0, text.length)
+    .toWellFormed()
 }

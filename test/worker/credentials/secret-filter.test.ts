@@ -1,11 +1,14 @@
 /** Redaction of secrets in build output, however the output is chunked. */
 import assert from 'node:assert/strict'
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { OutputRedactor, withoutSecrets } from '../../../src/worker/credentials/output-redactor.ts'
-import { SecretFilter } from '../../../src/worker/credentials/secret-filter.ts'
+import { SecretFilter, withoutSecrets } from '../../../src/worker/credentials/secret-filter.ts'
 import { SecretPatterns } from '../../../src/worker/credentials/secret-patterns.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
+import { RedactedLog } from '../../../src/worker/credentials/redacted-log.ts'
+import { temporaryDirectory } from '../../store/support.ts'
 
 const bytesOf = (text: string): Buffer => Buffer.from(text, 'latin1')
 const tracesOf = (...values: readonly string[]): SecretPatterns =>
@@ -62,9 +65,7 @@ test('secret-filter: output that cannot be part of a secret is not buffered', ()
     ['p', ''],
   ] as const)
     assert.equal(filter.push(bytesOf(piece)).toString(), given, piece)
-  assert(filter.isHolding)
   assert.equal(filter.release().toString(), 'p')
-  assert(!filter.isHolding)
 })
 
 test('secret-filter: overlapping secrets get a single mask', () => {
@@ -145,32 +146,15 @@ test('secret-filter: any chunking hides all secrets and keeps all other output',
   )
 })
 
-test('secret-filter: a slowly printed secret is never shown whole, and other output keeps its order', () => {
-  fc.assert(
-    fc.property(scene, fc.array(fc.nat(1_000)), ({ values, text, cuts }, waits) => {
-      const clock = new ManualClock()
-      let shown = ''
-      const show = (bytes: Buffer): void => {
-        shown += bytes.toString('latin1')
-      }
-      const censor = new OutputRedactor({ clock, patterns: tracesOf(...values) }, show)
-      for (const [at, piece] of cut(text, cuts).entries()) {
-        show(censor.push(bytesOf(piece)))
-        clock.step(waits[at] ?? 0)
-      }
-      show(censor.end())
-      assert.deepEqual(clock.pendingMs(), [])
-      for (const one of values) assert(!isShown(shown, one), JSON.stringify([one, shown]))
-      const kept = shown.replaceAll('***', '')
-      assert(isPartOf(restOf(values, text), kept) && isPartOf(kept, text))
-    }),
-    { numRuns: 1_000 },
-  )
+test('secret-filter: the log has no part of a secret that a build prints slowly', () => {
+  using place = temporaryDirectory()
+  const [clock, path] = [new ManualClock(), join(place.path, 'log')]
+  const options = { path, sizeBytesMax: 1024, onGrowth() {}, onFull() {}, onBroken: assert.fail }
+  {
+    using log = new RedactedLog({ clock, patterns: tracesOf('s3cr3t-value') }, options)
+    log.add('stdout', bytesOf('is s3cr3t-valu'))
+    clock.step(60_000)
+    log.add('stdout', bytesOf('e'))
+  }
+  assert.match(readFileSync(path, 'latin1'), /^(?!.*s3cr).*is .*\*{3}$/s)
 })
-
-/** Returns whether `part` is a subsequence of `text`. */
-function isPartOf(part: string, text: string): boolean {
-  let at = 0
-  for (const letter of text) if (letter === part[at]) at += 1
-  return at === part.length
-}
