@@ -16,7 +16,7 @@ export function drainLines(drain: DrainView, options: ViewOptions): string[] {
   const what = `draining ${selector}${drain.reason === '' ? '' : `: ${printableLine(drain.reason)}`}`
   return [
     drain.nodes.length === 0
-      ? `${what}; no node matches now`
+      ? `${what}; no direct child of the root matches now`
       : `${what}; ${plural(drain.nodes.length, 'node')} ${drain.nodes.length === 1 ? 'matches' : 'match'} now`,
     ...(drain.nodes.length === 0 ? [] : drainedNodeLines(drain, options)),
     'Nodes that match further down the tree, or come later, take no jobs either.',

@@ -18,6 +18,7 @@ export interface Download {
   readonly bodyOf: (response: Dispatcher.ResponseData) => AsyncIterable<Uint8Array>
   /** Can forbid the next try. `needsPause` says that the failed one has brought no new bytes. */
   readonly mayRetry?: (error: unknown, needsPause: boolean) => boolean
+  readonly onPause?: (error: unknown, pauseMs: number) => void
 }
 
 export class StatusError extends Error {
@@ -53,8 +54,9 @@ export async function* resumedDownload(
       if (download.mayRetry?.(error, needsPause) === false) throw error
       if (needsPause) {
         if (pauseCount >= PAUSES_MAX[status?.isBusy === true ? 'busy' : 'failed']) throw error
-        const pauseMs = FIRST_PAUSE_MS * 2 ** pauseCount++
-        await sleep(clock, Math.max(pauseMs, status?.retryAfterMs ?? 0), signal)
+        const pauseMs = Math.max(FIRST_PAUSE_MS * 2 ** pauseCount++, status?.retryAfterMs ?? 0)
+        download.onPause?.(error, pauseMs)
+        await sleep(clock, pauseMs, signal)
       } else pauseCount = 0
     }
   }

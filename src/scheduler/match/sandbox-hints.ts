@@ -10,14 +10,14 @@ const SENTENCE_END = /\. (?=[A-Z])/
 
 /** Returns the reason and the remedies, one per line. `want` and `have` are those of the failed isolation check. */
 export function sandboxHints(
-  { record: { name }, facts = [] }: NodeEntry,
+  { record: { name }, facts = [], bundle }: NodeEntry,
   { want, have }: { readonly want: string; readonly have: string },
 ): string[] {
   const why = facts.find((fact) => fact.name === BUILDS_PROPERTY)?.how
   if (have === OWN_USER_ONLY_LABEL)
     return [
       ...(why === undefined ? [] : `${name}: ${why}`.split(SENTENCE_END)),
-      `The owner of ${name} can let all members run jobs with the rights of the node's user: ${HOW_TO_OPEN_HOST}`,
+      `The owner of ${bundle === undefined ? name : `a worker at or below ${name}`} can let all members run jobs with the rights of the node's user: ${HOW_TO_OPEN_HOST}`,
     ]
   if (have !== 'host' && (have !== 'namespace' || why === undefined)) return []
   return [

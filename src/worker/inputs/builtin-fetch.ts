@@ -76,7 +76,9 @@ export async function fetchSource(
     say(`fetching ${shown}`)
     let outcome: { readonly got: Digest } | { readonly error: string }
     try {
-      outcome = await fetchOne(url, { ...options, clock, silenceMs, isLast })
+      const onPause = (error: unknown, pauseMs: number): void =>
+        say(`${shown}: ${messageOf(error)}; retrying in ${pauseMs / 1000} s`)
+      outcome = await fetchOne(url, { ...options, clock, silenceMs, isLast, onPause })
     } catch (error) {
       options.signal.throwIfAborted()
       outcome = { error: messageOf(error) }
@@ -118,11 +120,12 @@ interface Try extends Wanted {
   readonly clock: Clock
   readonly silenceMs: number
   readonly isLast: boolean
+  readonly onPause: NonNullable<Download['onPause']>
 }
 
 async function fetchOne(
   url: string,
-  { sha256, path, signal, clock, silenceMs, isLast, logins }: Try,
+  { sha256, path, signal, clock, silenceMs, isLast, logins, onPause }: Try,
 ): Promise<{ readonly got: Digest } | { readonly error: string }> {
   const { protocol } = new URL(url)
   if (protocol !== 'http:' && protocol !== 'https:')
@@ -145,6 +148,7 @@ async function fetchOne(
       void body.dump()
       throw new Changed('the file changed during the download')
     },
+    onPause,
     mayRetry(error, needsPause) {
       if (error instanceof Silence || error instanceof Changed || (needsPause && !isLast))
         return false

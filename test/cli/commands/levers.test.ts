@@ -143,7 +143,7 @@ test('drain: a drain with no matching nodes, deadline or reason is printed with 
   const nowWallMs = Date.parse(drain.at)
   const style = { colour: false, unicode: true }
   assert.deepEqual(drainLines(drain, { nowWallMs, style }), [
-    "draining it's; no node matches now",
+    "draining it's; no direct child of the root matches now",
     'Nodes that match further down the tree, or come later, take no jobs either.',
     'Running jobs may finish; --deadline TIME sets a limit.',
     `End it: mesh undrain 'it'\\''s'`,
