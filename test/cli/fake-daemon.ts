@@ -322,6 +322,8 @@ export class FakeDaemon implements AsyncDisposable {
         return json({ stored: this.#storeBatch(await bodyOf(request)) })
       case 'PUT /cas': {
         const bytes = await bodyOf(request)
+        if (request.headers['content-range']?.startsWith('bytes */'))
+          return json({ stored: 0, received: 0 })
         if (sha256(bytes) !== kind) throw new MeshError('MESH0502', 'wrong bytes')
         this.put(bytes)
         this.uploads.singles++
