@@ -350,7 +350,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
     problems: [],
   }
   await client.call('POST /api/bucket-turn', {
-    body: { node, state, isWell: true, wantsBatch: false, hasCacheIndex: false },
+    body: { node, state, isWell: true, wantsBatch: false, hasCacheIndex: false, writtenBytes: 0 },
     error: 403,
   })
   await client.call('POST /api/token-uses', {

@@ -1,7 +1,7 @@
 /** Logs across nodes while a build runs, and `mesh run` as if the command ran here. */
 import assert from 'node:assert/strict'
 import { get } from 'node:http'
-import { writeFileSync } from 'node:fs'
+import { writeFileSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { LogDecoder } from '../../src/wire/logs/log-record.ts'
@@ -142,7 +142,8 @@ test('logs: mesh run uploads inputs and downloads outputs', { timeout: 60_000 },
     ['IN\n', 'list\nmade\nsrc\ntool.sh\n'],
   )
   desk.write('src/b.txt', 'out\n')
-  const isNewer = '[ src/a.txt -nt src/b.txt ] || [ src/b.txt -nt src/a.txt ]'
+  utimesSync(join(desk.directory, 'src/a.txt'), 1e9, 1e9)
+  const isNewer = '[ src/b.txt -nt src/a.txt ]'
   const compared = await desk.mesh('run', '--unsealed', '-i', 'src', '--', 'sh', '-c', isNewer)
-  assert.equal(compared.code, 1, 'make takes none of them for older than another')
+  assert.equal(compared.code, 0, 'files keep the order of their times')
 })

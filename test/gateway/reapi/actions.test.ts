@@ -475,14 +475,14 @@ test('reapi: the status distinguishes retryable failures, final failures and tim
   await using here = await openStore()
   const client = new Client(here)
   const limits = { timeoutMs: 8_000, maxSilentMs: 8_000, maxLogBytes: 1 }
-  const told = (...failures: readonly Pick<Failure, 'code' | 'message'>[]) => {
+  const told = (...failures: readonly Pick<Failure, 'code' | 'message' | 'limit'>[]) => {
     const failure = { job: 'j-1', name: 'action', node: 'worker', logTail: '' }
     const requests = endingWith(failures.map((one) => ({ ...failure, ...one })))
     return statusAfter(client, requests, [set(proto.COMMAND.arguments, ['sleep', '9'])])
   }
   const limited = (limit: Parameters<typeof describeExceededLimit>[0]['limit']) => {
     const { message } = describeExceededLimit({ kind: 'limit', limit, value: 1 }, limits)
-    return told({ code: 'MESH0402', message })
+    return told({ code: 'MESH0402', message, limit })
   }
   const late = await limited('timeout')
   assert.equal(late.code, STATUS.deadlineExceeded)
