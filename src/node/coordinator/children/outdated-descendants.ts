@@ -28,7 +28,7 @@ export class OutdatedDescendants {
     const isRecent = atMs - this.#surveyed.atMs < OUTDATED_MS / 2
     if (belowCount === 0 || (belowCount === this.#surveyed.belowCount && isRecent)) return
     this.#surveyed = { belowCount, atMs }
-    for (const node of await subtreeQueries.nodes({ depth: 0, signal })) {
+    for (const node of await subtreeQueries.nodes({ depth: 0, signal, asksAllRelays: true })) {
       const { peerId, name, state, versions } = node
       if (state === 'lost') continue
       if (!isOutdatedProgram(versions.mesh)) outdated.delete(peerId)

@@ -54,6 +54,8 @@ interface SurveyDeps {
 export interface SubtreeQueryContext {
   readonly depth: number
   readonly signal: AbortSignal
+  /** Also asks the relays that have no worker below them. */
+  readonly asksAllRelays?: boolean
 }
 
 interface SubtreeAnswer<T> {
@@ -152,12 +154,13 @@ export class SubtreeQueries {
   async #ask<T>(
     schema: z.ZodType<T>,
     question: { readonly path: string; readonly requirement?: RequirementWire },
-    { depth, signal }: SubtreeQueryContext,
+    { depth, signal, asksAllRelays = false }: SubtreeQueryContext,
   ): Promise<SubtreeAnswer<T>[]> {
-    const { nodes } = this.#deps.driver.scheduler
+    const { nodes, members } = this.#deps.driver.scheduler
+    const relays = new Set(asksAllRelays ? Array.from(members.all, ({ via }) => via) : [])
     const heads = this.#deps
       .subtrees()
-      .filter(({ peerId }) => nodes.get(peerId)?.bundle !== undefined)
+      .filter(({ peerId }) => nodes.get(peerId)?.bundle !== undefined || relays.has(peerId))
     if (heads.length === 0) return []
     using limit = deadline(
       this.#deps.clock,
