@@ -11,6 +11,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { readSecretInput } from '../terminal/hidden-input.ts'
 import { printList } from '../views/print-list.ts'
 import { formatAge, viewOptions } from '../views/query-views.ts'
+import { decodeText } from '../../base/text.ts'
 
 export async function secret(context: Context, args: Arguments): Promise<number> {
   const [verb, name] = args.operands
@@ -85,8 +86,8 @@ async function list(context: Context, args: Arguments): Promise<number> {
  * the line end of a single line. All other values, such as those with control characters, are unchanged.
  */
 export function normalizeSecretValue(given: Uint8Array): Uint8Array {
-  const text = new TextDecoder().decode(given)
+  const text = decodeText(given)
   // oxlint-disable-next-line no-control-regex
   if (!isUtf8(given) || /[\0-\x08\x0e-\x1f]/.test(text)) return given
-  return Buffer.from(text.replaceAll('\r\n', '\n').replace(/^([^\n]*)\n$/, '$1'))
+  return Buffer.from(text.replace(/^([^\n]*)\n$/, '$1'))
 }

@@ -449,7 +449,7 @@ function parseAnswer<T>(schema: z.ZodType<T>, bytes: Buffer, path: string): T {
 
 /** Parses an event. Returns undefined for an unknown event type from a newer daemon. */
 function parseEvent(line: string): Event | undefined {
-  const value = tryParseJson(Buffer.from(line))
+  const value = tryParseJson(line)
   const parsed = Event.safeParse(value)
   if (parsed.success) return parsed.data
   const type =
