@@ -197,7 +197,7 @@ class DerivationPlan {
       placed,
     )
     const network = this.#network(own, path) ?? this.#network(defaults, ['defaults']) ?? false
-    // What a build reads from the network is not part of its key.
+    // A cache key does not cover the data that a build downloads.
     const cache = run.cache ?? (network ? false : undefined)
     // Spreads come last, because properties after a spread are added one by one, which is ten times slower.
     return {

@@ -72,7 +72,7 @@ export function chmodScript(modes: Modes): string {
     .join('')
 }
 
-/** What the script of run-script.ts has seen after the command. */
+/** The report that the job's script (run-script.ts) writes after the command has ended. */
 export interface RunReport {
   /** The number of bytes of standard input that the command has left. */
   readonly unreadBytes: number | undefined

@@ -75,7 +75,7 @@ export async function downloadRunOutputs(
   files: RunFiles,
   { cwd, outputs }: { readonly cwd: string; readonly outputs: readonly string[] },
 ): Promise<void> {
-  // Nobody else may open a file before it has its mode.
+  // The directory is private, so that no other user opens an output before it has its mode.
   const temporary = join(cwd, temporaryName(deps))
   mkdirSync(temporary, 0o700)
   try {

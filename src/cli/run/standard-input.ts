@@ -37,7 +37,7 @@ const LONG_WAIT_MS = 5_000
 const STDIN_BYTES_MAX = 1024 ** 3
 /** A larger file is uploaded from its path. Smaller ones may be of /proc or /sys, whose sizes are wrong. */
 const LARGE_FILE_BYTES = 1024 * 1024
-/** What an empty pipe takes without blocking. */
+/** The number of bytes that an empty pipe takes without blocking. */
 const PIPE_BYTES = 64 * 1024
 const NO_INPUT_HINT = 'if the command needs no input, add </dev/null'
 

@@ -51,7 +51,7 @@ export async function serveBuild(path: string, { noResident }: Context): Promise
   process.on('unhandledRejection', onUncaught)
   stack.defer(async () => {
     server.close()
-    // What the build has left running in the background continues without this process.
+    // The build's background processes continue without this process.
     for (const socket of sockets) socket.destroy()
     if (isUsed) (await import('../../compile/driver/compile.ts')).endBuilds()
   })

@@ -1,4 +1,4 @@
-/** What git says about the files of one checkout. It is asked again only after its index or an ignore file has changed. */
+/** Asks git about the files of one checkout, and asks again only after its index or an ignore file has changed. */
 import { spawnSync } from 'node:child_process'
 import { resolve } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'

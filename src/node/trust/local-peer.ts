@@ -14,7 +14,7 @@ const READS_MAX = 3
 
 export interface SocketRow {
   readonly uid: number
-  /** It is 0 for a socket that its process has closed, and `uid` then means nothing. */
+  /** The inode is 0 if the socket's process has closed it, and `uid` then means nothing. */
   readonly inode: number
 }
 

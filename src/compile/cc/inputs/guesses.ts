@@ -21,7 +21,7 @@ interface Uses {
 export interface CheckedInputs extends Inputs {
   /** The files that the scan found and that are private or not plainly source, whether they were dropped or not. */
   readonly doubtful: readonly FileNode[]
-  /** Those of them that are plainly source, but private. */
+  /** The files in `doubtful` that are plainly source, but private. */
   readonly privateSources: readonly FileNode[]
   /** A private file that a job needs, although the compile may only test for it, or its assembler may skip it. */
   readonly unconfirmed?: FileNode | undefined
