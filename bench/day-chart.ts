@@ -128,7 +128,7 @@ export function dayChart(rows: readonly ChartRow[]): string {
     note(
       20,
       bottom + 60,
-      'Pale bars are simulated: the dependencies are real, and the durations are invented.',
+      'Pale bars are simulated, with the published durations of real packages.',
     ),
   ]
   const frame = {

@@ -133,7 +133,8 @@ export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<string,
     const spent = used()
     log(messages)
     const isFirst = costs.size === 0 && crashAfterMs === undefined
-    if (isFirst && tool.resident && process.env['BENCH_RECORD'] === '1') recordBuild(trial, tool)
+    if (isFirst && tool.resident && process.env['BENCH_RECORD'] === '1')
+      recordBuild(trial, tool, hosts.speed)
     const peakOf = (pids: Iterable<number> = []): number =>
       Math.max(0, ...[...pids].filter(isAlive).map(peakResidentBytes))
     costs.set(phase, {

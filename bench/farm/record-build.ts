@@ -17,6 +17,7 @@ const Compile = z.object({
 export function recordBuild(
   { project, checkout }: { project: Project; checkout: string },
   { env }: Tool,
+  speed: number,
 ): void {
   const logs = globSync(`${env['MESH_CC_CACHE']}/builds/*`).map((path) =>
     readFileSync(path, 'utf8')
@@ -27,7 +28,7 @@ export function recordBuild(
   const [compiles = []] = logs.toSorted((a, b) => (b[0]?.atWallMs ?? 0) - (a[0]?.atWallMs ?? 0))
   // The span is that of the slowed clock.
   const startOf = ({ atWallMs, spanMs }: z.infer<typeof Compile>): number =>
-    atWallMs - spanMs / Number(env['BENCH_HOST_SPEED'])
+    atWallMs - spanMs / speed
   const stages: Recording = []
   let endMs = -Infinity
   for (const compile of compiles.toSorted((a, b) => startOf(a) - startOf(b))) {

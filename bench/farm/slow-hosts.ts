@@ -3,6 +3,8 @@
  * with a CPU quota. The quotas of a core add up to less than the core. Needs root.
  */
 import { spawn } from 'node:child_process'
+import { join } from 'node:path'
+import { buildSync } from 'esbuild'
 import { openLan, type Lan } from '../../scripts/lan.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 
@@ -17,6 +19,14 @@ export interface SlowHost {
   cpuSeconds(): number
   /** Kills all processes of the host. */
   crash(): void
+}
+
+/** Writes slow-timers.ts for a speed into a directory, and returns the option of Node that preloads it. */
+export function slowTimersOf(speed: number, directory: string): string {
+  const outfile = join(directory, 'slow-timers.cjs')
+  const entryPoints = [join(import.meta.dirname, 'slow-timers.ts')]
+  buildSync({ entryPoints, outfile, format: 'cjs', define: { HOST_SPEED: String(speed) } })
+  return `--require=${outfile}`
 }
 
 export class SlowHosts implements Disposable {

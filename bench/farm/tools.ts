@@ -8,9 +8,7 @@ import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lin
 import { Status } from '../../src/wire/api/api.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
 import { WarmClient } from '../support/warm-client.ts'
-import type { SlowHost, SlowHosts } from './slow-hosts.ts'
-
-const SLOW_TIMERS = import.meta.resolve('./slow-timers.ts')
+import { slowTimersOf, type SlowHost, type SlowHosts } from './slow-hosts.ts'
 
 const COMPILERS = ['cc', 'c++', 'gcc', 'g++']
 
@@ -43,8 +41,7 @@ export const startMesh =
   async ({ hosts, directory, stack, signal }) => {
     const cluster = stack.use(await openCluster('mesh-bench', { signal, programs: PROGRAMS }))
     const slowTimers = {
-      NODE_OPTIONS: `${process.env['NODE_OPTIONS'] ?? ''} --import ${SLOW_TIMERS}`,
-      BENCH_HOST_SPEED: String(hosts.speed),
+      NODE_OPTIONS: `${process.env['NODE_OPTIONS'] ?? ''} ${slowTimersOf(hosts.speed, directory)}`,
     }
     const assignments = Object.entries(slowTimers).map((pair) => pair.join('='))
     const slowed = ({ name, within }: SlowHost): HostOptions => ({

@@ -1,9 +1,10 @@
 /**
- * A simulated rebuild of 667 packages on workers of 4, 16 and 64 CPUs, each with 2 GiB per CPU. The dependencies are
- * real; THE DURATIONS AND THE MEMORY ARE INVENTED (collection/packages.ts). Transfers are free.
+ * Simulated rebuilds of collections on workers of 4, 16 and 64 CPUs, each with 2 GiB per CPU. Transfers are free, and the
+ * memory of compiles is invented. `BENCH_DURATIONS=FILE` adds graphs with measured durations to the built-in one, whose
+ * durations are invented. `BENCH_CASES` chooses among names such as `spack, 8 × 16 CPUs`.
  *
  * The first rebuild has no history. In the second, each package has a new version. The peers are a model of Nix's
- * offloading at its fastest settings within the same memory, the bound, and workers that behave as those of 0.6.
+ * offloading at its fastest settings within the same memory, and the bound for packages that stay on one worker.
  */
 import { Estimates } from '../../src/scheduler/state/estimates.ts'
 import { derivation, GIB } from '../../test/scheduler/samples.ts'
@@ -18,7 +19,14 @@ import {
 } from '../subject.ts'
 import { MeshModel } from './collection/mesh-model.ts'
 import { bestNixOf } from './collection/nix-model.ts'
-import { boundMs, collectionOf, type Worker } from './collection/packages.ts'
+import {
+  boundMs,
+  builtInGraph,
+  readGraphs,
+  versionOf,
+  type PackageGraph,
+  type Worker,
+} from './collection/packages.ts'
 
 const MINUTE_MS = 60_000
 const HISTORY_COUNT = 20_000
@@ -33,27 +41,36 @@ const FARMS = {
   '8 × 4, 2 × 16 and 64 CPUs': [...workersOf(8, 4), ...workersOf(2, 16), ...workersOf(1, 64)],
 }
 
+/** A graph's largest package is also a graph of its own, as when only that one has changed. */
+function graphsOf(file: string | undefined): [string, PackageGraph][] {
+  const measured = [...(file === undefined ? [] : readGraphs(file))]
+  const alone = measured.map(([name, { credit, packages }]): [string, PackageGraph] => {
+    const largest = packages.reduce((a, b) => (b.compileMs > a.compileMs ? b : a))
+    return [`${largest.name} of ${name} alone`, { credit, packages: [{ ...largest, after: [] }] }]
+  })
+  return [...alone, ...measured, ['built-in', builtInGraph()]]
+}
+
 async function runFarm(
-  farm: string,
+  name: string,
+  graph: PackageGraph,
   workers: readonly Worker[],
   { log, signal }: Context,
 ): Promise<[string, Figure][]> {
-  const [mesh, released] = [new MeshModel(workers), new MeshModel(workers, { isReleased: true })]
+  const mesh = new MeshModel(workers)
   const rows: [string, Figure][] = []
   for (const version of [1, 2] as const) {
     await breathe()
     signal.throwIfAborted()
-    const title = `${farm}, ${version === 1 ? 'no history' : 'new versions'}`
-    const packages = collectionOf(version)
+    const title = `${name}, ${version === 1 ? 'no history' : 'new versions'}`
+    const packages = versionOf(graph, version)
     const own = mesh.rebuild(title, packages)
-    const before = released.rebuild(title, packages)
     const nix = bestNixOf(packages, workers)
     log(`${title}: Nix is fastest with ${nix.text}; mesh is limited by ${own.utilization?.limit}`)
     const beside = (ms: number): Figure => compared(own.ms / MINUTE_MS, 'min', ms / MINUTE_MS)
     rows.push(
       [`${title}: beside the model of Nix`, beside(nix.ms)],
       [`${title}: beside the bound`, beside(boundMs(packages, workers))],
-      [`${title}: beside workers of 0.6`, beside(before.ms)],
       [`${title}: jobs out of memory`, figure(own.outOfMemoryCount, 'jobs')],
       [`${title}: most running compilers ÷ (CPUs + builds)`, figure(own.compilersShare, '')],
     )
@@ -83,10 +100,13 @@ function knownInSecondRebuild(): number {
 export const subject: Subject = {
   name: 'collection',
   async run(context) {
-    context.log('the durations and the memory of the packages are invented')
     const rows: [string, Figure][] = []
-    for (const [farm, workers] of Object.entries(FARMS))
-      if (isChosen(farm)) rows.push(...(await runFarm(farm, workers, context)))
+    for (const [name, graph] of graphsOf(process.env['BENCH_DURATIONS'])) {
+      rows.push([`${name}: size`, figure(graph.packages.length, 'packages', graph.credit)])
+      for (const [farm, workers] of Object.entries(FARMS))
+        if (isChosen(`${name}, ${farm}`))
+          rows.push(...(await runFarm(`${name}, ${farm}`, graph, workers, context)))
+    }
     rows.push([
       `estimates in a second rebuild of ${HISTORY_COUNT} new versions`,
       figure(knownInSecondRebuild(), '%'),

@@ -29,8 +29,8 @@ interface Run {
   readonly build: SimulatedBuild
   readonly meter: BuildLoadMeter
   readonly lease: { readonly memoryBytes: number }
-  readonly jobCount: JobCount | undefined
-  readonly fixedJobs: number | undefined
+  readonly jobCount: JobCount
+  readonly fixedJobs: number
   readonly hasJobserver: false
   load: MeasuredLoad | undefined
 }
@@ -47,13 +47,9 @@ export class MeshModel {
   readonly world = new World()
   readonly #workers: SimulatedWorker[]
 
-  /**
-   * Workers that are `isReleased` behave as those of 0.6: a builder gets its first allotment, and nothing is paused.
-   * Their memory has no limit, since some packages would fail there.
-   */
-  constructor(workers: readonly Worker[], { isReleased = false } = {}) {
+  constructor(workers: readonly Worker[]) {
     this.#workers = workers.map(
-      (worker, at) => new SimulatedWorker(this.world.node(`w${at}`, worker), isReleased),
+      (worker, at) => new SimulatedWorker(this.world.node(`w${at}`, worker)),
     )
   }
 
@@ -100,13 +96,11 @@ function derivationOf({ name, after }: Package, packages: readonly Package[]): D
 
 class SimulatedWorker {
   readonly #node: WorldNode
-  readonly #isReleased: boolean
   readonly #runs = new Map<string, Run>()
   readonly #loads = new WorkerLoadReporter()
 
-  constructor(node: WorldNode, isReleased: boolean) {
+  constructor(node: WorldNode) {
     this.#node = node
-    this.#isReleased = isReleased
     this.#loads.setCapacity(node.capacity)
   }
 
@@ -123,9 +117,7 @@ class SimulatedWorker {
       (left, build) => left - build.memoryBytes,
       memoryBytes * MEMORY_FILL,
     )
-    const plans = this.#isReleased
-      ? builds.map(({ compilers }) => ({ runningCount: compilers.length, waitsFor: undefined }))
-      : planCompilers({ cpus, freeBytes }, builds)
+    const plans = planCompilers({ cpus, freeBytes }, builds)
     const parts = builds.map(({ allotted, otherCpus }, at) => ({
       weight: allotted,
       demand: otherCpus + (plans[at]?.runningCount ?? 0),
@@ -134,7 +126,7 @@ class SimulatedWorker {
     for (const [at, [id, run]] of runs.entries()) {
       const [build, plan, width] = [builds[at], plans[at], run.build.processes.length]
       run.build.step(parts[at]?.demand ?? 0, shares[at] ?? 0)
-      if (build === undefined || plan === undefined || this.#isReleased) continue
+      if (build === undefined || plan === undefined) continue
       run.load =
         run.meter.add({ build, plan, width, cpuMs: run.build.cpuMs }, node.world.nowMs) ?? run.load
       if (run.load !== undefined) node.loads.set(id, buildLoadOf(run.load, run))
@@ -149,13 +141,13 @@ class SimulatedWorker {
   #start(id: string, { name, jobs: counts }: Grant, packages: ReadonlyMap<string, Package>): void {
     const [node, each] = [this.#node, packages.get(name)]
     if (each === undefined || counts === undefined) throw new Error(`${name} is no package`)
-    const jobCount = this.#isReleased ? undefined : jobCountOf(counts, node.capacity)
+    const jobCount = jobCountOf(counts, node.capacity)
     this.#runs.set(id, {
-      build: new SimulatedBuild(each, jobCount?.most ?? node.allotments.get(id) ?? 1),
+      build: new SimulatedBuild(each, jobCount.most),
       meter: new BuildLoadMeter(node.world.nowMs - STEP_MS),
       lease: { memoryBytes: node.running.get(id)?.attempt.memoryBytes ?? 0 },
       jobCount,
-      fixedJobs: jobCount?.most,
+      fixedJobs: jobCount.most,
       hasJobserver: false,
       load: undefined,
     })
@@ -180,7 +172,6 @@ class SimulatedWorker {
 
   /** Returns the number of builds that were killed. */
   #killLargest(): number {
-    if (this.#isReleased) return 0
     const sizes = [...this.#runs].map(([id, run]) => ({ id, run, bytes: run.build.memoryBytes }))
     if (sizes.reduce((sum, { bytes }) => sum + bytes, 0) <= this.#node.capacity.memoryBytes)
       return 0

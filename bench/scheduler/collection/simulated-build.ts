@@ -2,8 +2,9 @@
 import { MIB, type Package } from './packages.ts'
 
 export const STEP_MS = 1_000
-/** The CPU time of one compile or test. */
+/** The CPU time of one compile or test. A small package has shorter ones, down to a step, so that it has about this many. */
 const UNIT_MS = 8_000
+const UNIT_COUNT = 200
 /** The memory of a compiler that has just started, with its shell and driver. */
 const STARTED_BYTES = 15 * MIB
 const CONFIGURE_BYTES = 50 * MIB
@@ -41,12 +42,13 @@ export class SimulatedBuild {
 
   constructor({ serialMs, compileMs, testMs, compileBytes }: Package, jobs: number) {
     const half = { leftMs: serialMs / 2, unitMs: Infinity }
+    const unitMs = Math.max(STEP_MS, Math.min(UNIT_MS, (compileMs + testMs) / UNIT_COUNT))
     this.jobs = jobs
     this.#phases = [
       { ...half, isCompiler: false, peakBytes: CONFIGURE_BYTES },
-      { leftMs: compileMs, unitMs: UNIT_MS, isCompiler: true, peakBytes: compileBytes },
+      { leftMs: compileMs, unitMs, isCompiler: true, peakBytes: compileBytes },
       { ...half, isCompiler: true, peakBytes: 3 * compileBytes },
-      { leftMs: testMs, unitMs: UNIT_MS, isCompiler: false, peakBytes: TEST_BYTES },
+      { leftMs: testMs, unitMs, isCompiler: false, peakBytes: TEST_BYTES },
     ]
     this.#fill(0)
   }
@@ -76,10 +78,12 @@ export class SimulatedBuild {
 
   /** Starts processes up to the job count. `spareMs` is the CPU time that ended processes have left of their last step. */
   #fill(spareMs: number): void {
-    if (this.processes.length === 0 && (this.#phases[0]?.leftMs ?? 1) <= 0) this.#phases.shift()
+    while (this.processes.length === 0 && (this.#phases[0]?.leftMs ?? 1) <= 0) this.#phases.shift()
     const [phase] = this.#phases
     if (phase === undefined) return
-    if (phase.leftMs > spareMs + STEP_MS) phase.leftMs -= spareMs
+    // A serial phase cannot use the time that several processes have left.
+    const usedMs = phase.unitMs === Infinity ? Math.min(spareMs, STEP_MS / 2) : spareMs
+    if (phase.leftMs > usedMs + STEP_MS) phase.leftMs -= usedMs
     while (phase.leftMs > 0 && this.processes.length < this.jobs) {
       // Units of 0.5 to 1.5 times the usual length, so that they do not run in lockstep.
       const length = 0.5 + ((this.#startedCount++ * 0.618) % 1)
