@@ -10,6 +10,7 @@ import { AttemptId, NodeName, OutputName, PeerId, System } from '../core/names.t
 import { joinHostFiles, splitHostFiles, Isolation, userlandSchema } from './environment.ts'
 import { Signature, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
+import { LendingReport } from './lending.ts'
 import { checkExtensionsKnown, Extensions } from '../core/extensions.ts'
 
 const usage = {
@@ -47,6 +48,8 @@ export const AttemptMeasurements = z.object({
       memoryWaitMs: z.int().min(0),
     })
     .optional(),
+  /** Set if a compiler of a build with `mayLend` has waited for a CPU. */
+  lending: LendingReport.optional(),
 })
 export type AttemptMeasurements = z.infer<typeof AttemptMeasurements>
 

@@ -1,5 +1,6 @@
 /** The loads that a worker reports for its builds, and the job counts that a lease allows. */
 import * as z from 'zod'
+import { LendingReport } from '../jobs/lending.ts'
 
 const count = z.int().min(0)
 
@@ -25,6 +26,8 @@ export const BuildLoad = z.object({
   running: count,
   paused: count,
   waitsFor: CompilerWait.optional().catch(undefined),
+  /** Set once a compiler of a build with `mayLend` has waited for a CPU. */
+  lending: LendingReport.optional(),
 })
 export type BuildLoad = z.infer<typeof BuildLoad>
 

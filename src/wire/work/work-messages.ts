@@ -47,6 +47,7 @@ import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
+import { LENDERS_MAX } from '../jobs/lending.ts'
 import { SizeClaims } from '../blobs/blob-size.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
@@ -212,6 +213,10 @@ export const Lease = z.object({
   wantsHostFiles: z.boolean().optional(),
   /** Trace context passed to the build, if the user supplied one. */
   traceparent: Traceparent.optional(),
+  /** Other workers may run the compiles of this build. */
+  mayLend: z.literal(true).optional(),
+  /** The worker does not build the action, but runs compiles for its attempt `build` on the worker `home`. */
+  mirror: z.object({ build: AttemptId, home: PeerRecord }).optional(),
 })
 export type Lease = z.infer<typeof Lease>
 
@@ -467,6 +472,11 @@ const Desired = z.object({
   /** New CPU counts for running attempts; unlisted attempts keep theirs. */
   allotments: z
     .array(z.object({ attempt: AttemptId, cpus: z.int().min(1).max(4096) }))
+    .max(RUNNING_ATTEMPTS_MAX)
+    .optional(),
+  /** The workers that may run the compiles of each attempt. An attempt that is not listed has none. */
+  lenders: z
+    .array(z.object({ attempt: AttemptId, nodes: z.array(NodeRef).max(LENDERS_MAX) }))
     .max(RUNNING_ATTEMPTS_MAX)
     .optional(),
   /**

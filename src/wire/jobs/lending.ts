@@ -1,0 +1,58 @@
+/** What a worker reports about the compiles of a build that other workers run for it (ADR 74). */
+import * as z from 'zod'
+import { NodeName, PeerId } from '../core/names.ts'
+
+/** Maximum number of workers that lend CPUs to one build, at a time and in all. */
+export const LENDERS_MAX = 64
+
+const count = z.int().min(0)
+
+/** Why a compile that waited for a CPU ran on the package's own worker. */
+export const STAY_REASONS = [
+  /** No lender had a free CPU while it waited. */
+  'no-lender',
+  /** It is a link, or its compiler is neither gcc nor clang. */
+  'other-program',
+  /** It had written something, or had run for too long, when it was paused. */
+  'under-way',
+  /** An option such as `-march=native` asks for the CPU of the package's worker. */
+  'native',
+  /** It uses something that a lender cannot reproduce, such as a socket, a device or a resource limit. */
+  'unsupported',
+  /** It failed on the lender. */
+  'failed',
+  /** Its files kept changing while it ran on the lender. */
+  'files-changed',
+  /** Its lender was recalled, lost or too slow. */
+  'lender-lost',
+] as const
+export type StayReason = (typeof STAY_REASONS)[number]
+
+export const LenderWork = z.object({
+  peerId: PeerId,
+  name: NodeName,
+  /** The compiles that it runs now. */
+  running: count,
+  /** The compiles whose outputs the build has taken, and their CPU time. */
+  movedCount: count,
+  cpuMs: count,
+  /** When it was sent its first compile and returned its last, in milliseconds since the start of the builder. */
+  fromMs: count,
+  untilMs: count,
+  /** Moving compiles to it does not pay, so the build takes no more of its CPUs. */
+  isTooSlow: z.boolean().optional(),
+})
+export type LenderWork = z.infer<typeof LenderWork>
+
+export const LendingReport = z.object({
+  /** The CPUs that lenders could use now: the compiles that they run, and those that wait and could move. */
+  wantedCpus: count,
+  /** The CPU time of all moved compiles. `Usage.cpuMs` does not include it. */
+  movedCpuMs: count,
+  lenders: z.array(LenderWork).max(LENDERS_MAX),
+  /** Numbers of compiles by `StayReason`. A later version may have further reasons. */
+  stayed: z.record(z.string().max(32), count),
+  /** The particulars of the last compile that stayed as `unsupported`. */
+  detail: z.string().max(256).optional(),
+})
+export type LendingReport = z.infer<typeof LendingReport>
