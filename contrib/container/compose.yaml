@@ -24,7 +24,8 @@ services:
     # The walls of sealed builds are namespaces and mounts. With these rights root in the container, as whom unsealed
     # builds run, can become root of the machine. Where every user may make user namespaces, this avoids it:
     # `user: '1000:1000'`, and `systempaths=unconfined` among the options in the place of `cap_add`.
-    cap_add: [SYS_ADMIN, NET_ADMIN]
+    # SYS_PTRACE lets the worker pause compilers.
+    cap_add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE]
     security_opt: ['seccomp=unconfined', 'apparmor=unconfined']
     init: true
     restart: unless-stopped

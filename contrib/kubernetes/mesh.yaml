@@ -102,9 +102,9 @@ spec:
               valueFrom: { resourceFieldRef: { resource: requests.memory } }
             # Below 15 % Kubernetes ends pods.
             - { name: MESH_KEEP_FREE, value: 20% }
-          # The walls of sealed builds are namespaces and mounts.
+          # The walls of sealed builds are namespaces and mounts. SYS_PTRACE lets the worker pause compilers.
           securityContext:
-            capabilities: { add: [SYS_ADMIN, NET_ADMIN] }
+            capabilities: { add: [SYS_ADMIN, NET_ADMIN, SYS_PTRACE] }
             seccompProfile: { type: Unconfined }
             appArmorProfile: { type: Unconfined }
           # A new version whose workers do not reach the root replaces no others.

@@ -15,7 +15,7 @@ const SETTINGS = [
 const UNCONFINED = '--security-opt seccomp=unconfined --security-opt apparmor=unconfined'
 /** Root needs capabilities. Another user gets them in a user namespace, but cannot mount /proc if parts are masked. */
 const DOCKER_OPTIONS = {
-  root: `--cap-add SYS_ADMIN --cap-add NET_ADMIN ${UNCONFINED}`,
+  root: `--cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE ${UNCONFINED}`,
   user: `${UNCONFINED} --security-opt systempaths=unconfined`,
 }
 /** How the errors of seccomp filters, security modules and missing capabilities read in a trial's output. */
