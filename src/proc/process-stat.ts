@@ -20,8 +20,6 @@ export interface ProcessStat {
   /** CPU time of the process alone. */
   readonly ownTicks: number
   readonly threadCount: number
-  /** A bit for each of the first 31 signals that has a handler; the lowest is for signal 1. */
-  readonly caughtSignals: number
   /** Start time since boot. Together with the pid, it identifies a process despite pid reuse. */
   readonly startTicks: number
   readonly residentPages: number
@@ -98,7 +96,6 @@ function parseStat(pid: number, text: string): ProcessStat {
     cpuTicks: at(14) + at(15) + at(16) + at(17),
     ownTicks: at(14) + at(15),
     threadCount: at(20),
-    caughtSignals: at(34),
     startTicks: at(22),
     residentPages: at(24),
     codeEnd: at(27),

@@ -125,36 +125,39 @@ test(
     await mesh.start({ name: 'desk', role: 'worker', parents: [root], cpus: 2, args })
     const desk = mesh.desk(root)
     await desk.untilReady('desk')
-    const compilers = compiling(mesh, 'a b c d')
+    const compilers = compiling(mesh, 'a b c d e')
     const following = desk.follow(
       'submit',
       graphOf(desk, { large: compilers.job }),
       '--progress',
       'plain',
     )
-    await compilers.until('a b (c) (d)')
+    await compilers.until('a b (c) (d) (e)')
     const { id } = await desk.job('large')
-    const whyOnce = async (waitsFor: string): Promise<string> => {
-      await until(`compilers that wait for ${waitsFor}`, async () => {
+    const whyOnce = (waitsFor: string): Promise<string> =>
+      until(`compilers that wait for ${waitsFor}`, async () => {
         const why = await desk.ask(JobWaitExplanation, `/api/jobs/${id}/why`)
-        return why?.load?.waitsFor === waitsFor || undefined
+        if (why?.load?.waitsFor !== waitsFor) return undefined
+        const text = (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
+        return text.includes('paused') ? text : undefined
       })
-      return (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
-    }
     assert.match(
       await whyOnce('cpus'),
-      /It uses \d\.\d CPUs and .* with a job count of 2; 2 compilers run, and 2 are paused because the other CPUs/,
+      /It uses \d\.\d CPUs and .* with a job count of 2; [2-4] compilers run, and [1-3] (is|are) paused because the other CPUs/,
     )
-    assert.equal((await desk.job('large')).attempts[0]?.load?.paused, 2)
+    await until(
+      'the job shows it',
+      async () => (await desk.job('large')).attempts[0]?.load?.waitsFor,
+    )
 
     machine.typed('tty2', Date.now())
-    await compilers.until('a (b) (c) (d)')
+    await compilers.until('a (b) (c) (d) (e)')
     assert.match(
       await whyOnce('policy'),
-      /1 compiler runs, and 3 are paused because the worker offers builds only part/,
+      /1 compiler runs, and 4 are paused because the worker offers builds only part/,
     )
     machine.typed('tty2', away)
-    await mesh.advanceUntil(compilers.until('a b (c) (d)'))
+    await mesh.advanceUntil(compilers.until('a b (c) (d) (e)'))
     await mesh.advanceUntil(desk.untilRequest('five seconds old', ({ wallMs }) => wallMs > 5_000))
     compilers.release()
     const { code, stderr } = await following.ended

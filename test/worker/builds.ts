@@ -106,7 +106,7 @@ export async function openWalls(
   { allowsSandbox = true, clock = systemClock() } = {},
 ) {
   const directory = await createSandboxDirectory(data)
-  const spawner = await openSpawner(directory, log)
+  const spawner = await openSpawner({ clock, log }, directory)
   const deps = { clock, layout: readHostLayout(directory), spawner: spawner.current }
   const sandbox = await probeSandbox(deps, { directory, allowsSandbox })
   return { ...deps, sandbox, [Symbol.asyncDispose]: () => spawner[Symbol.asyncDispose]() }

@@ -201,7 +201,6 @@ function plannedOf(build: SimulatedBuild, allotted: number): PlannedBuild {
     compilers: compilers.map((process) => ({
       cpus: 1,
       memoryBytes: memoryOf(process),
-      pausedBy: 'any',
     })),
   }
 }

@@ -27,7 +27,9 @@ export async function openExecutor(
   { directory, allowsSandbox = true }: ExecutorOptions,
 ): Promise<Executor> {
   await using stack = new AsyncDisposableStack()
-  const spawner = stack.use(await openSpawner(await createSandboxDirectory(directory), log))
+  const spawner = stack.use(
+    await openSpawner({ clock, log }, await createSandboxDirectory(directory)),
+  )
   const runtime = stack.use(
     await openBuildRuntime(clock, {
       directory,

@@ -31,13 +31,8 @@ export class BuildCpuAllocation {
     return this.#control
   }
 
-  /** The build's CPUs. `hasQuota` means that its cgroup can enforce a hard count. */
-  get share(): { allotted: number; isHard: boolean; hasQuota: boolean } {
-    return {
-      allotted: this.#jobs,
-      isHard: this.#isHard,
-      hasQuota: this.#cgroup?.has('cpu') === true,
-    }
+  get share(): { allotted: number; isHard: boolean } {
+    return { allotted: this.#jobs, isHard: this.#isHard }
   }
 
   /** Creates the build's control directory. Returns a warning if its jobserver could not be opened. */

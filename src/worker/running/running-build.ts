@@ -276,7 +276,7 @@ export class RunningBuild {
       sampledBytes: () => this.#resourceMonitor?.sampledBytes ?? 0,
       share: () => ({ ...allocation.share, isFrozen: this.#isFrozen }),
       onLoad: (load) => this.#onLoad?.(load),
-      onPaused: (hasPaused) => this.#time.excuseSilence(hasPaused),
+      onPaused: (longestCompileMs) => this.#time.excuseSilence(longestCompileMs),
     })
   }
 

@@ -1,6 +1,6 @@
 /**
  * Enforces a build's total timeout and its silence timeout with one timer. Neither advances while it is paused,
- * and silence does not count while one of its compilers is.
+ * and silence does not count while one of its compilers is, unless another one alone has worked for that long.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildEnd, BuildLimits } from '../executor/executor-protocol.ts'
@@ -15,7 +15,9 @@ export class TimeLimits {
   #beganAtMs: number
   #heardAtMs: number
   #stoppedAtMs: number | undefined
-  #excusedAtMs: number | undefined
+  /** The part of the time since the last output in which a compiler was paused, up to `#excuse.atMs`. */
+  #excusedMs = 0
+  #excuse: { atMs: number; readonly longestCompileMs: number } | undefined
   #state: 'before' | 'watched' | 'over' = 'before'
   #timer: Timer | undefined
 
@@ -50,13 +52,15 @@ export class TimeLimits {
   /** Records that the build wrote output. The timer re-arms itself when it fires. */
   heard(): void {
     this.#heardAtMs = this.#clock.nowMs()
+    this.#excusedMs = 0
   }
 
-  excuseSilence(isExcused: boolean): void {
-    const nowMs = this.#clock.nowMs()
-    if (this.#excusedAtMs !== undefined)
-      this.#heardAtMs = Math.min(nowMs, this.#heardAtMs + nowMs - this.#excusedAtMs)
-    this.#excusedAtMs = isExcused ? nowMs : undefined
+  /** Call repeatedly while a compiler is paused, with the longest time that one has worked, and then with undefined. */
+  excuseSilence(longestCompileMs: number | undefined): void {
+    const atMs = this.#stoppedAtMs ?? this.#clock.nowMs()
+    if (this.#excuse !== undefined)
+      this.#excusedMs += Math.max(0, atMs - Math.max(this.#excuse.atMs, this.#heardAtMs))
+    this.#excuse = longestCompileMs === undefined ? undefined : { atMs, longestCompileMs }
     this.#watch()
   }
 
@@ -71,6 +75,7 @@ export class TimeLimits {
     const stoodMs = this.#clock.nowMs() - this.#stoppedAtMs
     this.#beganAtMs += stoodMs
     this.#heardAtMs += stoodMs
+    if (this.#excuse !== undefined) this.#excuse.atMs += stoodMs
     this.#stoppedAtMs = undefined
     this.#watch()
   }
@@ -85,10 +90,14 @@ export class TimeLimits {
     if (this.#state !== 'watched' || this.#stoppedAtMs !== undefined) return
     const nowMs = this.#clock.nowMs()
     const timeoutInMs = this.#beganAtMs + this.#limits.timeoutMs - nowMs
+    const { maxSilentMs } = this.#limits
+    const dueInMs = this.#heardAtMs + maxSilentMs - nowMs
     const silentInMs =
-      this.#excusedAtMs === undefined
-        ? this.#heardAtMs + this.#limits.maxSilentMs - nowMs
-        : Infinity
+      this.#excuse === undefined
+        ? dueInMs + this.#excusedMs
+        : this.#excuse.longestCompileMs >= maxSilentMs
+          ? dueInMs
+          : Infinity
     if (timeoutInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'timeout' })
     if (silentInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'silent' })
     this.#timer = this.#clock.setTimer(Math.min(timeoutInMs, silentInMs), () => this.#watch())

@@ -1,6 +1,6 @@
 /** Starts the spawner of a data directory, and starts it again for the next build after it has died. */
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { ExecutorLog } from '../executor/executor.ts'
+import type { ExecutorDeps } from '../executor/executor.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { Spawner } from './spawner.ts'
 
@@ -9,9 +9,12 @@ export interface OpenSpawner extends AsyncDisposable {
 }
 
 /** `directory` is the sandbox directory. Throws if the program cannot be compiled, or does not run here. */
-export async function openSpawner(directory: string, log: ExecutorLog): Promise<OpenSpawner> {
+export async function openSpawner(
+  { clock, log }: ExecutorDeps,
+  directory: string,
+): Promise<OpenSpawner> {
   const program = await findSandboxHelper(directory)
-  let spawner = new Spawner(program, directory)
+  let spawner = new Spawner(clock, program, directory)
   try {
     // This request does nothing, but only a working spawner answers it.
     await spawner.makeFifos([])
@@ -27,7 +30,7 @@ export async function openSpawner(directory: string, log: ExecutorLog): Promise<
     current() {
       if (spawner.problem === undefined) return spawner
       log.warn({ reason: spawner.problem }, 'the spawner is started again')
-      return (spawner = new Spawner(program, directory))
+      return (spawner = new Spawner(clock, program, directory))
     },
     [Symbol.asyncDispose]: () => spawner[Symbol.asyncDispose](),
   }

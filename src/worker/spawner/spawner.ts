@@ -7,9 +7,11 @@ import { constants } from 'node:os'
 import { basename } from 'node:path'
 import { Duplex } from 'node:stream'
 import { getSystemErrorMessage, getSystemErrorName } from 'node:util'
+import type { Clock } from '../../base/clock.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
-import type { ProcessStat } from '../../proc/process-stat.ts'
+import { statOf, type ProcessStat } from '../../proc/process-stat.ts'
 import type { LogStream } from '../../wire/logs/log-record.ts'
+import { SpawnerWatchdog } from './spawner-watchdog.ts'
 
 const STDERR_CHARS_MAX = 2000
 const STREAMS: readonly LogStream[] = ['stdout', 'stderr', 'mesh']
@@ -163,7 +165,8 @@ export interface PauseListener {
 }
 
 export class Spawner implements AsyncDisposable {
-  readonly #ended: Promise<void>
+  readonly #ended = Promise.withResolvers<void>()
+  readonly #watchdog: SpawnerWatchdog
   /** The command channel to the spawner; undefined if the spawner could not be started. */
   readonly #channel: Duplex | undefined
   readonly #builds = new Map<string, SpawnedBuild>()
@@ -175,7 +178,7 @@ export class Spawner implements AsyncDisposable {
   #problem: string | undefined
 
   /** Starts the helper `program` as a spawner. Its working directory identifies the node that it belongs to. */
-  constructor(program: string, directory: string) {
+  constructor(clock: Clock, program: string, directory: string) {
     const child = spawn(program, [], {
       stdio: ['ignore', 'ignore', 'pipe', 'pipe'],
       // Sandboxed builds can see this name, so omit the host path.
@@ -195,12 +198,27 @@ export class Spawner implements AsyncDisposable {
     child.stderr?.setEncoding('utf8').on('data', (text: string) => {
       stderr = (stderr + text).slice(-STDERR_CHARS_MAX)
     })
-    this.#ended = new Promise((resolve) => {
-      child.once('error', (error) => resolve(this.#end(`starting the spawner: ${error.message}`)))
-      child.once('close', (code, signal) => {
-        const why = [this.#last, stderr.trim()].filter(Boolean).join(': ')
-        resolve(this.#end(`the spawner ended with ${code ?? signal}${why && `: ${why}`}`))
-      })
+    child.once('error', (error) => this.#end(`starting the spawner: ${error.message}`))
+    child.once('close', (code, signal) => {
+      const why = [this.#last, stderr.trim()].filter(Boolean).join(': ')
+      this.#end(`the spawner ended with ${code ?? signal}${why && `: ${why}`}`)
+    })
+    this.#watchdog = new SpawnerWatchdog(clock, {
+      isNeeded: () =>
+        this.#problem === undefined &&
+        (this.#builds.size + this.#fifos.length > 0 || this.#channel?.writableEnded === true),
+      isRunnable: () => child.pid !== undefined && statOf(child.pid)?.state === 'R',
+      ask: () => {
+        this.#fifos.push(() => undefined)
+        this.#send(['fifo', '-'])
+      },
+      wake: () => void child.kill('SIGCONT'),
+      giveUp: (problem) => {
+        child.kill('SIGKILL')
+        // A process that waits for a disk may not even die.
+        this.#channel?.destroy()
+        this.#end(problem)
+      },
     })
   }
 
@@ -243,7 +261,8 @@ export class Spawner implements AsyncDisposable {
   /** Stops the spawner, which kills any remaining builds. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#channel?.end()
-    await this.#ended
+    if (this.#problem === undefined) this.#watchdog.watch()
+    await this.#ended.promise
   }
 
   /** Queues a command. Each write wakes the spawner, so the commands of one tick are sent in a single write. */
@@ -253,6 +272,7 @@ export class Spawner implements AsyncDisposable {
     const head = Buffer.from(new Uint32Array([text.byteLength]).buffer)
     if (this.#orders.length === 0) process.nextTick(() => this.#flush())
     this.#orders.push(head, text)
+    if (this.#problem === undefined) this.#watchdog.watch()
   }
 
   #flush(): void {
@@ -262,6 +282,7 @@ export class Spawner implements AsyncDisposable {
   }
 
   #take(bytes: Buffer): void {
+    this.#watchdog.heard()
     const lines = (this.#rest + bytes.toString('latin1')).split('\n')
     this.#rest = lines.pop() ?? ''
     for (const line of lines) this.#hear(line)
@@ -280,7 +301,9 @@ export class Spawner implements AsyncDisposable {
 
   /** Fails all pending builds and calls after the spawner has exited. */
   #end(problem: string): void {
-    this.#problem = problem
+    this.#problem ??= problem
+    this.#watchdog.stop()
+    this.#ended.resolve()
     for (const resolve of this.#fifos) resolve(constants.errno.EPIPE)
     for (const build of this.#builds.values()) build.lose(problem)
     this.#builds.clear()

@@ -8,7 +8,7 @@ import { fieldIn } from '../../proc/proc-fields.ts'
 import { readShortFile } from '../../proc/process-stat.ts'
 import type { PauseListener, Spawner } from '../spawner/spawner.ts'
 import type { BuildCompiler } from './build-compilers.ts'
-import { MEMORY_FILL, planCompilers, type BuildCapacity } from './compiler-plan.ts'
+import { MEMORY_FILL, planCompilers, runsIn, type BuildCapacity } from './compiler-plan.ts'
 import type { ParallelWork } from './load-meter.ts'
 import { ProcessTable, type BuildProcess } from './process-table.ts'
 import { ThrottledBuild, type ThrottleTarget } from './throttled-build.ts'
@@ -23,6 +23,14 @@ const SCAN_SHARE = 0.1
 const SCAN_GAP_MS_MAX = 2_000
 /** Compilers leave this much of the machine's available memory to other programs. */
 const RESERVE_BYTES = 256 * 2 ** 20
+
+const CAPABILITY = { SYS_PTRACE: 1n << 19n, SYS_ADMIN: 1n << 21n }
+
+/** The sandboxes of a node with SYS_ADMIN run as another user. `status` is the text of /proc/self/status. */
+export function mayTraceSandboxes(status: string | undefined): boolean {
+  const effective = BigInt(`0x${fieldIn(status, 'CapEff') ?? 0}`)
+  return (effective & CAPABILITY.SYS_ADMIN) === 0n || (effective & CAPABILITY.SYS_PTRACE) !== 0n
+}
 
 interface Deps {
   readonly clock: Clock
@@ -64,6 +72,10 @@ export class CompilerThrottle {
 
   /** Nothing is scanned or paused before the first call. */
   setCapacity(capacity: BuildCapacity): void {
+    if (this.#capacity === undefined && !mayTraceSandboxes(readShortFile('/proc/self/status')))
+      this.#giveUp(
+        'this node runs as root without the capability SYS_PTRACE; add it to its container',
+      )
     this.#capacity = capacity
   }
 
@@ -135,12 +147,16 @@ export class CompilerThrottle {
     )
     let takenCpus = 0
     for (const target of this.#unscanned) takenCpus += target.share().allotted
-    const plans = planCompilers({ cpus: cpus - takenCpus, freeBytes }, scanned)
+    const plans = planCompilers({ cpus, takenCpus, freeBytes }, scanned)
     for (const [at, build] of builds.entries()) {
       const [read, plan] = [scanned[at], plans[at]]
       if (read === undefined || plan === undefined) continue
       if (build.target.share().isFrozen) build.meter.skip(nowMs)
-      else this.#pauseOnly(build, read.compilers.slice(plan.runningCount))
+      else
+        this.#pauseOnly(
+          build,
+          read.compilers.filter((_, index) => !runsIn(plan, index)),
+        )
       build.measure(read, plan, nowMs)
     }
   }

@@ -1,5 +1,5 @@
 /** Averages the samples of a build's load, and sums them up for its history. Pure; the simulated workers use it too. */
-import type { CompilerPlan, PlannedBuild } from './compiler-plan.ts'
+import { runsIn, type CompilerPlan, type PlannedBuild } from './compiler-plan.ts'
 import type { CompilerWait } from '../../wire/work/build-load.ts'
 
 /** Interval between the loads that a build reports. */
@@ -31,13 +31,18 @@ export interface ParallelWork {
   /** How much sooner it would have ended if no compiler had waited for a CPU, and for memory. */
   readonly cpuWaitMs: number
   readonly memoryWaitMs: number
+  /** The part of `cpuMs` in which gcc or clang compiled on this machine. */
+  readonly compileCpuMs: number
+  /** The most CPUs that its processes other than compilers wanted for two intervals in a row. */
+  readonly otherCpusMax: number
 }
 
 export interface LoadSample {
   readonly build: PlannedBuild
   readonly plan: CompilerPlan
-  /** The build's CPU time so far. */
+  /** The build's CPU time so far, and the part of it in which gcc or clang compiled. */
   readonly cpuMs: number
+  readonly compileCpuMs?: number
   readonly width: number
 }
 
@@ -45,6 +50,8 @@ export class BuildLoadMeter {
   #sampledAtMs: number
   #window: { atMs: number; cpuMs: number; wantedMs: number; otherMs: number }
   #cpuMs = 0
+  #compileCpuMs = 0
+  #otherCpus = { last: 0, max: 0 }
   #width = 0
   #neededBytes = 0
   #hadTwoCompilers = false
@@ -64,6 +71,8 @@ export class BuildLoadMeter {
       ...(this.#hadTwoCompilers && { neededBytes: Math.round(this.#neededBytes) }),
       cpuWaitMs: Math.round(this.#waitMs.cpu),
       memoryWaitMs: Math.round(this.#waitMs.memory),
+      compileCpuMs: Math.round(this.#compileCpuMs),
+      otherCpusMax: this.#otherCpus.max,
     }
   }
 
@@ -73,26 +82,30 @@ export class BuildLoadMeter {
   }
 
   /** Adds a sample for the time since the last one. Returns the load once per interval. */
-  add({ build, plan, cpuMs, width }: LoadSample, nowMs: number): MeasuredLoad | undefined {
+  add(
+    { build, plan, cpuMs, compileCpuMs = 0, width }: LoadSample,
+    nowMs: number,
+  ): MeasuredLoad | undefined {
     const { compilers, otherCpus, memoryBytes } = build
-    const { runningCount: running, waitsFor } = plan
+    const { waitsFor } = plan
+    const running = plan.runningCount + plan.turns.size
     const forMs = nowMs - this.#sampledAtMs
     const paused = compilers.length - running
-    let [busyCpus, compilerBytes, largestBytes] = [otherCpus, 0, 0]
+    let [busyCpus, compilerBytes, pausedBytes, largestBytes] = [otherCpus, 0, 0, 0]
     for (const [at, compiler] of compilers.entries()) {
-      if (at < running) {
+      if (runsIn(plan, at)) {
         busyCpus += compiler.cpus
         compilerBytes += compiler.memoryBytes
-      }
+      } else pausedBytes += compiler.memoryBytes
       largestBytes = Math.max(largestBytes, compiler.memoryBytes)
     }
-    const pausedBytes = compilers.slice(running).reduce((sum, each) => sum + each.memoryBytes, 0)
     const otherBytes = Math.max(0, memoryBytes - compilerBytes - pausedBytes)
     const lacksMemory = waitsFor === 'memory' || waitsFor === 'memory-limit'
     if (paused > 0)
       this.#waitMs[lacksMemory ? 'memory' : 'cpu'] += (forMs * paused) / (paused + busyCpus)
     this.#sampledAtMs = nowMs
     this.#cpuMs = Math.max(this.#cpuMs, cpuMs)
+    this.#compileCpuMs = compileCpuMs
     this.#width = Math.max(this.#width, width, 1)
     this.#neededBytes = Math.max(this.#neededBytes, otherBytes + largestBytes)
     this.#hadTwoCompilers ||= compilers.length > 1
@@ -103,12 +116,15 @@ export class BuildLoadMeter {
     const windowMs = nowMs - window.atMs
     if (windowMs < WINDOW_MS) return undefined
     this.#window = { atMs: nowMs, cpuMs: this.#cpuMs, wantedMs: 0, otherMs: 0 }
+    const { last, max } = this.#otherCpus
+    const other = window.otherMs / windowMs
+    this.#otherCpus = { last: other, max: Math.max(max, Math.min(last, other)) }
     const oneCompilerBytes = running === 0 ? 0 : Math.max(largestBytes, build.compilerBytes)
     return {
       cpus: (this.#cpuMs - window.cpuMs) / windowMs,
       cpuMs: Math.round(this.#cpuMs),
       wantedCpus: window.wantedMs / windowMs,
-      otherCpus: window.otherMs / windowMs,
+      otherCpus: other,
       memoryBytes: Math.round(memoryBytes),
       neededBytes: Math.round(Math.min(memoryBytes, otherBytes + pausedBytes) + oneCompilerBytes),
       running,

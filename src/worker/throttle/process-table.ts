@@ -16,7 +16,7 @@ import {
   type ProcessStat,
 } from '../../proc/process-stat.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
-import { isEmulator, programKindOf, type ProgramKind } from './programs.ts'
+import { isEmulator, programKindOf, programNameOf, type ProgramKind } from './programs.ts'
 
 /** Longest interval between reads of a sleeping process, and of one that is paused or waits for its children. */
 const SLEEPING_MS_MAX = 1_000
@@ -31,6 +31,8 @@ const THREADS_MAX = 128
 export interface BuildProcess {
   readonly tree: ProcessTree
   stat: ProcessStat
+  /** The file name of its program, as it was before a package collection wrapped it. */
+  program: string
   kind: ProgramKind
   /** Undefined for the build's first process, and for an orphan outside a sandbox. */
   parent: BuildProcess | undefined
@@ -120,7 +122,7 @@ export class ProcessTable {
     const member: BuildProcess = {
       tree,
       stat,
-      kind: kindOf(stat),
+      ...programOf(stat),
       parent: undefined,
       childCount: 0,
       cpus: 0,
@@ -151,7 +153,8 @@ export class ProcessTable {
     const parent = this.#members.get(stat.parent)
     setParent(member, parent?.tree === member.tree ? parent : undefined, nowMs)
     // A wrapper script may have the name of the compiler that replaces it.
-    if (stat.name !== before.name || stat.codeEnd !== before.codeEnd) member.kind = kindOf(stat)
+    if (stat.name !== before.name || stat.codeEnd !== before.codeEnd)
+      Object.assign(member, programOf(stat))
     const usedCpus = ((stat.ownTicks - before.ownTicks) * TICK_MS) / Math.max(1, nowMs - readAtMs)
     member.stat = stat
     member.readAtMs = nowMs
@@ -196,13 +199,11 @@ function setParent(member: BuildProcess, parent: BuildProcess | undefined, nowMs
 }
 
 /** The name of a process is cut after 15 bytes, and may be that of a link or a script, so its program decides. */
-function kindOf({ pid, name }: ProcessStat): ProgramKind {
-  const path = readUnlessExited(() => readlinkSync(`/proc/${pid}/exe`))
-  const program = basename(path ?? name)
-  if (isEmulator(program)) return programKindOf(name)
-  const kind = programKindOf(program)
-  // Busybox and some builds of coreutils are one program with many names.
-  return kind === 'other' && /^(?:busybox|coreutils)$/.test(program) ? programKindOf(name) : kind
+function programOf({ pid, name }: ProcessStat): Pick<BuildProcess, 'program' | 'kind'> {
+  const file = readUnlessExited(() => readlinkSync(`/proc/${pid}/exe`))
+  const path =
+    file === undefined || isEmulator(basename(file)) ? name : file.replace(/ \(deleted\)$/, '')
+  return { program: programNameOf(path), kind: programKindOf(path) }
 }
 
 const isRunnable = (state: string | undefined): boolean => state === 'R' || state === 'D'

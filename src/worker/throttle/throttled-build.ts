@@ -4,6 +4,7 @@ import { BuildCompilers, type BuildCompiler } from './build-compilers.ts'
 import type { CompilerPlan, PlannedBuild } from './compiler-plan.ts'
 import { BuildLoadMeter, type MeasuredLoad } from './load-meter.ts'
 import { ProcessTree, type BuildProcess } from './process-table.ts'
+import { isCCompiler } from './programs.ts'
 
 /** Time over which the CPU use of other processes is averaged, since most of them live for only milliseconds. */
 const AVERAGE_MS = 200
@@ -17,21 +18,24 @@ export interface ThrottleTarget {
   readonly memoryLimitBytes: number | undefined
   /** The last sample of its memory, in which shared pages count once. */
   sampledBytes(): number
-  /** Its current CPUs. `hasQuota` means that the kernel enforces a hard allotment. */
+  /** Its current CPUs. */
   share(): {
     readonly allotted: number
     readonly isHard: boolean
-    readonly hasQuota: boolean
     readonly isFrozen: boolean
   }
   onLoad(load: MeasuredLoad): void
-  /** Called when the build gets its first paused compiler, and when it has none any more. */
-  onPaused(hasPaused: boolean): void
+  /**
+   * Called after each scan while a compiler is paused, with the longest time for which one of the present compilers has
+   * worked, and with undefined once none is paused.
+   */
+  onPaused(longestCompileMs: number | undefined): void
 }
 
 export interface ScannedBuild extends PlannedBuild {
   readonly compilers: readonly BuildCompiler[]
   readonly cpuMs: number
+  readonly compileCpuMs: number
   readonly width: number
 }
 
@@ -41,6 +45,7 @@ export class ThrottledBuild {
   readonly compilers: BuildCompilers
   readonly meter: BuildLoadMeter
   #compilerBytes = 0
+  #endedCompileTicks = 0
   #otherCpus = 0
   #scannedAtMs: number
   #hasPaused = false
@@ -62,10 +67,9 @@ export class ThrottledBuild {
 
   /** Call once after each scan. */
   read(nowMs: number): ScannedBuild {
-    const { allotted, isHard, hasQuota, isFrozen } = this.target.share()
-    // The user of a workstation comes before the timeouts of a build.
-    const ignoresTimeouts = isHard && !hasQuota
-    const compilers = isFrozen ? [] : this.compilers.list(nowMs, { ignoresTimeouts })
+    const { allotted, isHard, isFrozen } = this.target.share()
+    const compilers = isFrozen ? [] : this.compilers.list(nowMs)
+    let compileTicks = this.#endedCompileTicks
     let [cpus, allBytes, forkedBytes, cpuTicks, width] = [0, 0, 0, 0, 0]
     for (const process of this.tree.processes) {
       if (process.kind !== 'compiler' && !isFrozen) cpus += process.cpus
@@ -73,6 +77,7 @@ export class ThrottledBuild {
       allBytes += process.memoryBytes
       if (process.stat.codeEnd === process.parent?.stat.codeEnd) forkedBytes += process.memoryBytes
       cpuTicks += process.stat.cpuTicks
+      compileTicks += compileTicksOf(process)
     }
     // A fork shares pages with its parent. Only the sample knows how many, but it is older than this scan.
     const sampledBytes = Math.min(allBytes, this.target.sampledBytes())
@@ -90,24 +95,35 @@ export class ThrottledBuild {
       memoryLimitBytes: this.target.memoryLimitBytes,
       compilerBytes: this.#compilerBytes,
       cpuMs: cpuTicks * TICK_MS,
+      compileCpuMs: compileTicks * TICK_MS,
     }
   }
 
   /** Reports the plan that was carried out for the result of `read`. */
   measure(build: ScannedBuild, plan: CompilerPlan, nowMs: number): void {
-    const load = this.meter.add({ build, plan, cpuMs: build.cpuMs, width: build.width }, nowMs)
+    const { cpuMs, compileCpuMs, width } = build
+    const load = this.meter.add({ build, plan, cpuMs, compileCpuMs, width }, nowMs)
     if (load !== undefined) this.target.onLoad(load)
   }
 
   /** Tells the build whether one of its processes is paused, which a plan does not guarantee. */
   reportPauses(): void {
-    const hasPaused = this.tree.processes.values().some(({ isPaused }) => isPaused)
-    if (hasPaused !== this.#hasPaused) this.target.onPaused(hasPaused)
+    let [hasPaused, longestMs] = [false, 0]
+    for (const { kind, isPaused, stat, cpus } of this.tree.processes) {
+      hasPaused ||= isPaused
+      if (kind === 'compiler')
+        longestMs = Math.max(longestMs, (stat.ownTicks * TICK_MS) / Math.max(1, cpus))
+    }
+    if (hasPaused || this.#hasPaused) this.target.onPaused(hasPaused ? longestMs : undefined)
     this.#hasPaused = hasPaused
   }
 
-  #exited({ kind, peakBytes }: BuildProcess): void {
-    if (kind === 'compiler')
-      this.#compilerBytes = Math.max(peakBytes, this.#compilerBytes * PEAK_DECAY)
+  #exited(process: BuildProcess): void {
+    this.#endedCompileTicks += compileTicksOf(process)
+    if (process.kind === 'compiler')
+      this.#compilerBytes = Math.max(process.peakBytes, this.#compilerBytes * PEAK_DECAY)
   }
 }
+
+const compileTicksOf = ({ kind, program, stat }: BuildProcess): number =>
+  kind === 'compiler' && isCCompiler(program) ? stat.ownTicks : 0

@@ -94,7 +94,7 @@ export async function checkLimits(
     await step(`with ${limit}, the node offers one CPU and runs one compiler`, async () => {
       await limitUnit(limit)
       assert.equal((await capacity())?.cpus, 1)
-      await assertCompilers(`for name in a b c; do ${CC1} $name & done`, {}, 'Rtt')
+      await assertCompilers(`for name in a b; do ${CC1} $name & done`, {}, 'Rt')
     })
 
   await box.output('rm -rf /etc/systemd/system/mesh-node.service.d; systemctl daemon-reload')

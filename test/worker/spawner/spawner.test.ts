@@ -3,9 +3,12 @@ import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { setImmediate } from 'node:timers/promises'
+import { systemClock } from '../../../src/base/clock.ts'
 import { statOf } from '../../../src/proc/process-stat.ts'
 import { findSandboxHelper } from '../../../src/worker/sandbox/helper-program.ts'
 import { Spawner } from '../../../src/worker/spawner/spawner.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { compileNoNamespaces } from '../../support/namespaces.ts'
 import { placeHelper } from '../../support/programs.ts'
@@ -27,7 +30,7 @@ const plain = (directory: string, ...argv: string[]): string[] => [
 
 test('spawner: a pause does not match a later process with the same PID', async () => {
   const { directory, program } = await place()
-  await using spawner = new Spawner(program, directory)
+  await using spawner = new Spawner(systemClock(), program, directory)
   const build = spawner.open('a', { onOutput() {} })
   const pid = (await build.start(plain(directory, '/bin/sleep', '1000'))) ?? assert.fail()
   const { startTicks } = statOf(pid) ?? assert.fail()
@@ -51,7 +54,7 @@ test('spawner: on a kernel that is too old for the sandbox, a build runs and inh
   const wrapper = join(directory, 'on-old-kernel')
   const script = `#!/bin/sh\nexec ${compileNoNamespaces(directory)} linux-5.4 ${program} 9</dev/null\n`
   writeFileSync(wrapper, script, { mode: 0o755 })
-  await using spawner = new Spawner(wrapper, directory)
+  await using spawner = new Spawner(systemClock(), wrapper, directory)
   let output = ''
   const build = spawner.open('a', { onOutput: (_stream, bytes) => (output += String(bytes)) })
   await build.start(plain(directory, '/bin/ls', '/proc/self/fd'))
@@ -59,4 +62,21 @@ test('spawner: on a kernel that is too old for the sandbox, a build runs and inh
   assert.equal((await build.over).code, 0)
   // The last one is the directory that `ls` reads.
   assert.equal(output, '0\n1\n2\n3\n')
+})
+
+test('spawner: the builds of one that hangs fail after a minute', async () => {
+  const directory = directoryWith({})
+  const program = join(directory, 'hanging')
+  writeFileSync(program, '#!/bin/sh\nexec sleep 1000\n', { mode: 0o755 })
+  const clock = new ManualClock()
+  await using spawner = new Spawner(clock, program, directory)
+  const build = spawner.open('a', { onOutput() {} })
+  const started = build.start(plain(directory, '/bin/true'))
+  while (spawner.problem === undefined) {
+    clock.step(1_000)
+    await setImmediate()
+  }
+  assert.equal(await started, undefined)
+  assert.equal((await build.over).problem, 'the spawner did not answer for 60 s')
+  assert(clock.nowMs() > 60_000)
 })

@@ -1,11 +1,13 @@
 /*
  * A program to be named cc1. `cc1 NAME [MIB [THREADS]]` takes that much memory, and keeps its CPU busy until a file
- * `go` or `go-NAME` exists. With THREADS, its main thread sleeps meanwhile, as that of rustc does.
+ * `go` or `go-NAME` exists. With THREADS, its main thread sleeps meanwhile, as that of rustc does. With the variable
+ * CPU_MS, it also ends once it has had that much CPU time.
  */
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 static char file[256];
@@ -13,7 +15,9 @@ char *memory;
 
 static void *spin(void *unused)
 {
-	while (access("go", F_OK) != 0 && access(file, F_OK) != 0) continue;
+	const char *cpu_ms = getenv("CPU_MS");
+	while (access("go", F_OK) != 0 && access(file, F_OK) != 0)
+		if (cpu_ms != NULL && clock() / (CLOCKS_PER_SEC / 1000) >= atol(cpu_ms)) break;
 	return unused;
 }
 

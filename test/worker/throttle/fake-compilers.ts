@@ -36,9 +36,22 @@ export function compilersOf(mark: string): string {
     .join(' ')
 }
 
+/**
+ * Waits until the compilers without parentheses run, and each of the others has been seen paused meanwhile. Those take
+ * turns, and so may never be paused all at once.
+ */
 export async function untilCompilers(mark: string, expected: string): Promise<void> {
+  const words = expected.split(' ')
+  const seen = new Set<string>()
   try {
-    await until(`the compilers are "${expected}"`, () => compilersOf(mark) === expected)
+    await until(`the compilers are "${expected}"`, () => {
+      const now = compilersOf(mark).split(' ')
+      const fits = (word: string, at: number): boolean =>
+        [word, `(${word})`].includes(words[at] ?? '?')
+      if (now.length !== words.length || !now.every(fits)) seen.clear()
+      else for (const word of now) seen.add(word)
+      return words.every((word) => seen.has(word))
+    })
   } catch (error) {
     throw new Error(`the compilers are "${compilersOf(mark)}", not "${expected}"`, { cause: error })
   }

@@ -7,7 +7,10 @@ import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { statOf, TICK_MS } from '../../../src/proc/process-stat.ts'
 import type { PauseListener } from '../../../src/worker/spawner/spawner.ts'
-import { CompilerThrottle } from '../../../src/worker/throttle/compiler-throttle.ts'
+import {
+  CompilerThrottle,
+  mayTraceSandboxes,
+} from '../../../src/worker/throttle/compiler-throttle.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { until } from '../builds.ts'
 
@@ -32,14 +35,14 @@ function throttled(t: TestContext, script: string, clock: Clock) {
     Infinity,
   )
   throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 30 })
-  const share = { allotted: 1, isHard: false, hasQuota: false, isFrozen: false }
+  const share = { allotted: 1, isHard: false, isFrozen: false }
   const remove = throttle.add({
     pid,
     memoryLimitBytes: undefined,
     sampledBytes: () => 0,
     share: () => (scene.isBroken ? assert.fail('the scan fails') : share),
     onLoad: () => undefined,
-    onPaused: (hasPaused) => (scene.isExcused = hasPaused),
+    onPaused: (longestCompileMs) => (scene.isExcused = longestCompileMs !== undefined),
   })
   t.after(() => {
     remove()
@@ -107,4 +110,14 @@ test('throttle: a compiler that ran on until a late pause is resumed when its tu
   await until('the second has run on', () => cpuMs() > before + 200)
   pass(1_000)
   assert.deepEqual([...paused], [])
+})
+
+test('throttle: root in a container cannot pause without SYS_PTRACE', () => {
+  const may = (mask: string): boolean => mayTraceSandboxes(`Name:\tmesh-node\nCapEff:\t${mask}\n`)
+  // Docker's default with SYS_ADMIN and NET_ADMIN, the same with SYS_PTRACE, and an ordinary user.
+  assert.deepEqual(['00000000a82435fb', '00000000a82c35fb', '0000000000000000'].map(may), [
+    false,
+    true,
+    true,
+  ])
 })

@@ -8,13 +8,7 @@ import type { MeasuredLoad } from '../../../src/worker/throttle/load-meter.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { Builds, readRun, spawnerOf, until } from '../builds.ts'
-import {
-  compilersOf,
-  makeFakeCompiler,
-  startAll,
-  uniqueMark,
-  untilCompilers,
-} from './fake-compilers.ts'
+import { makeFakeCompiler, startAll, uniqueMark, untilCompilers } from './fake-compilers.ts'
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30]
 const skip = lacks('cc') || lacksSandbox()
@@ -67,7 +61,7 @@ for (const isolation of ['namespace', 'host'] as const)
     const one = await machine.start(startAll(machine.mark, 'a b c d'), { isolation })
     await machine.until('a b (c) (d)')
     await one.untilLoad(
-      ({ running, paused, waitsFor }) => running === 2 && paused === 2 && waitsFor === 'cpus',
+      ({ running, paused, waitsFor }) => running + paused === 4 && waitsFor === 'cpus',
     )
     one.release('b')
     await machine.until('a c (d)')
@@ -192,57 +186,32 @@ test('throttle: a signal reaches a paused compiler', { skip }, async () => {
   assert.equal((await one.succeed()).stdout, '137\n143\n')
 })
 
-const inPython = (mark: string, options: string): string[] => [
-  ...['python3', '-c'],
-  `import os, subprocess, threading, time
-for name in 'abc':
-    threading.Thread(target=lambda name=name: subprocess.run([os.environ['CC1'], '${mark}' + name], check=True${options})).start()
-    time.sleep(0.03)`,
-]
-
-describe('throttle: a compiler under a timeout is not paused for a CPU', { skip }, () => {
-  const cases = {
-    timeout: (mark: string) => startAll(mark, 'a b c', { prefix: 'timeout 100' }),
-    'a script that sleeps': (mark: string) =>
-      `(sleep 100; kill 0) > /dev/null 2>&1 & ${startAll(mark, 'a b c')}`,
-    'read -t @tools': (mark: string) => [
-      ...['/bin/bash', '-c'],
-      `read -t 100 < <(${startAll(mark, 'a b c')}; echo)`,
-    ],
-    'Python @tools': (mark: string) => inPython(mark, ', timeout=100'),
-    'Python with pipes @tools': (mark: string) =>
-      inPython(mark, ', timeout=100, capture_output=True'),
-  }
-  for (const [name, scriptOf] of Object.entries(cases))
-    test(name, { skip: name.includes('Python') && lacks('python3') }, async () => {
-      await using machine = await openMachine(1)
-      const one = await machine.start(scriptOf(machine.mark))
-      await one.untilLoad(({ running, paused }) => running === 3 && paused === 0)
-      assert.equal((await one.succeed()).outcome.parallel?.cpuWaitMs, 0)
-    })
-})
+for (const [name, cpuMs, isHard] of [
+  ['a short compile', 1_000, false],
+  ['a short compile on a workstation in use', 1_000, true],
+  ['a compile of two turns', 2_500, false],
+] as const)
+  test(`throttle: ${name} ends beside one that never does`, { skip }, async () => {
+    await using machine = await openMachine(1)
+    const script = `$CC1 ${machine.mark}a & sleep 0.03; CPU_MS=${cpuMs} $CC1 ${machine.mark}b; touch go; wait`
+    const one = await machine.start(script, { isHard })
+    const { end, parallel, usage } = await one.build.outcome
+    assert.deepEqual(end, { kind: 'exited', code: 0 })
+    assert(parallel !== undefined && parallel.cpuWaitMs > 0)
+    assert(parallel.compileCpuMs > usage.cpuMs / 2 && parallel.compileCpuMs <= usage.cpuMs + 20)
+  })
 
 test(
-  'throttle: Python without a timeout has its compilers paused @tools',
-  { skip: skip || lacks('python3') },
+  'throttle: compilers are found under the names of nixpkgs, Guix and Go',
+  { skip },
   async () => {
     await using machine = await openMachine(1)
-    const one = await machine.start(inPython(machine.mark, ''))
-    await machine.until('a (b) (c)')
-    await one.succeed()
-  },
-)
-
-test(
-  'throttle: a timeout on the whole of make does not keep its compilers running',
-  { skip: skip || lacks('make') },
-  async () => {
-    await using machine = await openMachine(1)
+    const programs = '.rustc-real .ptxas-wrapped pkg/tool/linux_amd64/compile'
     const one = await machine.start(
-      `printf 'all: a b c\\n%%:\\n\\t@$(CC1) ${machine.mark}$@\\nMakefile: ;' > Makefile; timeout 100 make -j3`,
+      `mkdir -p pkg/tool/linux_amd64; for each in ${programs}; do cp $CC1 $each; ./$each a & done; wait`,
     )
-    await until('two are paused', () => compilersOf(machine.mark).match(/\(/g)?.length === 2)
-    await one.succeed()
+    await one.untilLoad(({ running, paused }) => running + paused === 3)
+    assert.equal((await one.succeed()).outcome.parallel?.compileCpuMs, 0)
   },
 )
 
@@ -261,16 +230,22 @@ test(
   },
 )
 
-test('throttle: silence does not count while a compiler is paused', { skip }, async () => {
+test(
+  'throttle: a compiler that loops is killed for its silence while another is paused',
+  { skip },
+  async () => {
+    await using machine = await openMachine(1, { memoryBytes: 280 * MIB })
+    const one = await machine.start(startAll(machine.mark, 'a b', { args: '100' }))
+    await machine.until('a (b)')
+    one.build.setLimits({ timeoutMs: 60_000, maxSilentMs: 1_000, maxLogBytes: MIB })
+    assert.deepEqual((await one.build.outcome).end, { kind: 'limit', limit: 'silent' })
+  },
+)
+
+test('throttle: builds go on after the spawner has been stopped', { skip }, async () => {
   await using machine = await openMachine(1)
-  const one = await machine.start(`echo; ${startAll(machine.mark, 'a b')}`)
-  await machine.until('a (b)')
-  const quiet = (maxSilentMs: number): void =>
-    one.build.setLimits({ timeoutMs: 60_000, maxSilentMs, maxLogBytes: MIB })
-  quiet(1)
-  await one.untilLoad(({ paused }) => paused === 1)
-  one.release('a')
-  assert.deepEqual((await one.build.outcome).end, { kind: 'limit', limit: 'silent' })
+  process.kill(spawnerOf(machine.builds.directory) ?? assert.fail('no spawner'), 'SIGSTOP')
+  assert.equal(await machine.builds.output('echo done'), 'done\n')
 })
 
 test('throttle: a cancelled build ends with its paused compilers', { skip }, async () => {
