@@ -83,6 +83,8 @@ import { PathQuestions } from './queue/path-questions.ts'
 import { PathAnswers } from './work/path-answers.ts'
 import { KnownFailures } from './work/known-failures.ts'
 import { GraphAssembler } from './work/graph-assembler.ts'
+import { MirrorPlanner } from './plan/mirrors.ts'
+import { RelayedLending } from './tree/relayed-lending.ts'
 import { FarmMeter } from './nodes/farm-meter.ts'
 
 export interface SchedulerOptions {
@@ -136,7 +138,9 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   const parent = new ParentLinkState(context)
   const relayTable = new RelayTable(context, parent)
   const leasesAhead = new LeasePrefetch(context)
+  const relayedLending = new RelayedLending(context)
   const leaseForwarder = new LeaseForwarder(context, {
+    relayedLending,
     relayTable,
     parent,
     drains,
@@ -145,7 +149,13 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     leasesAhead,
   })
   const relayOrders = new RelayDesiredState(relayTable, parent)
-  const report = new ParentReporter(context, { parent, relayTable, drains, leasesAhead })
+  const report = new ParentReporter(context, {
+    parent,
+    relayTable,
+    drains,
+    leasesAhead,
+    relayedLending,
+  })
   const waitingClasses = new JobClassAnnouncer(context, { queues, parent })
 
   const programSearch = new ProgramSearch(context)
@@ -401,6 +411,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     queues,
     resourceTracker,
   })
+  const mirrors = new MirrorPlanner(context)
   const sweep = new PeriodicSweep(context, {
     farmMeter,
     reach,
@@ -440,6 +451,8 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     outputReplication,
   })
   const desired = new DesiredStates(context, {
+    mirrors,
+    relayedLending,
     parent,
     queues,
     allotments,
@@ -528,6 +541,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     holders,
     contenders,
     allotments,
+    mirrors,
     sweep,
     matchCache,
     order,

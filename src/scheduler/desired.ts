@@ -12,8 +12,9 @@ import type { RelayDesiredState } from './tree/relay-desired-state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { JobClassAnnouncer } from './tree/job-class-announcer.ts'
 import { cpuRangeOf } from './state/cpu-range.ts'
-import type { DesiredNodeState, Grant } from './state/events.ts'
+import type { DesiredLending, DesiredNodeState, Grant, MirrorGrant } from './state/events.ts'
 import {
+  executingNodeOf,
   isAttemptLive,
   isGrantedBeforeRestart,
   priorityOf,
@@ -27,6 +28,9 @@ import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
 import { exactSandboxFeatures } from '../wire/jobs/sandbox-revision.ts'
 import { sandboxOfAttempt } from './match/sandboxes.ts'
+import { mayLend } from './match/lending-rules.ts'
+import type { MirrorPlanner } from './plan/mirrors.ts'
+import type { RelayedLending } from './tree/relayed-lending.ts'
 import { jobCountsOf } from './work/job-counts.ts'
 
 /** Maximum number of nodes in a lease's `avoid` list. */
@@ -41,6 +45,8 @@ interface Deps {
   readonly parent: ParentLinkState
   readonly programSearch: ProgramSearch
   readonly waitingClasses: JobClassAnnouncer
+  readonly mirrors: MirrorPlanner
+  readonly relayedLending: RelayedLending
 }
 
 export class DesiredStates {
@@ -88,6 +94,7 @@ export class DesiredStates {
         terms: node.bundle === undefined ? undefined : this.#termsOf(attempt, action),
         features: this.#featuresOf(attempt),
         cpusMax: cpusMaxOf(attempt),
+        mayLend: node.lending !== undefined && mayLend(attempt),
         jobs: jobCountsOf(attempt.job, this.#context.state.estimates),
       })
     }
@@ -103,8 +110,8 @@ export class DesiredStates {
           for (const tool of Object.keys(bound.tools)) want(environment, tool)
       }
     const { state } = this.#context
-    const { relayOrders, parent, programSearch } = this.#deps
-    for (const tool of [...parent.tools, ...programSearch.asked])
+    const { relayOrders, parent, programSearch, mirrors } = this.#deps
+    for (const tool of [...parent.tools, ...programSearch.asked, ...mirrors.tools])
       for (const environment of withTools) want(environment, tool)
     const isOver = (id: string): boolean | undefined => {
       const attempt = state.attempts.get(id)
@@ -138,6 +145,31 @@ export class DesiredStates {
       drains: this.#deps.drains.toldTo(node, syncedSeq),
       slots: this.#deps.cpuOverrides.toldTo(node, syncedSeq),
       claims: this.#deps.allotments.claimsBelow(node),
+      lending: this.#lendingOf(node),
+    }
+  }
+
+  #lendingOf(node: NodeEntry): DesiredLending | undefined {
+    const { mirrors, relayedLending } = this.#deps
+    if (!mirrors.seeksLenders && !relayedLending.seeksLenders) return undefined
+    if (node.lending === undefined) return undefined
+    return {
+      mirrors: mirrors.mirrorsVia(node).flatMap((mirror): MirrorGrant[] => {
+        const { id, build: attempt, lender, cpus, isConfirmed } = mirror
+        const home = this.#context.recordOf(executingNodeOf(attempt).peerId)
+        if (home === undefined) return []
+        const build = isConfirmed
+          ? undefined
+          : {
+              attempt,
+              limits: limitsOf(attempt.job),
+              name: nameOf(attempt.job),
+              ...toEncodedAction(actionOf(attempt)),
+            }
+        return [{ attempt: id, lender: lender.peerId, cpus, build, home }]
+      }),
+      relayed: relayedLending.mirrorsFor(node),
+      lenders: [...mirrors.lendersFor(node), ...relayedLending.lendersFor(node)],
     }
   }
 

@@ -253,6 +253,7 @@ export class Scheduler {
     components.outputReplication.plan()
     components.prefetch.plan()
     reconciler.settle()
+    components.mirrors.plan()
     // With a single user no scores are computed, so apply pending CPU charges here or they would accumulate.
     components.shares.catchUp()
     components.waitingClasses.announce()

@@ -5,6 +5,7 @@ import {
   parentCycleReasonOf,
   UplinkSession,
 } from '../../src/node/coordinator/uplink/uplink-session.ts'
+import { WorkerMirrors } from '../../src/node/machine/worker-mirrors.ts'
 import type { Event } from '../../src/scheduler/state/events.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import type { RelayedLease } from '../../src/scheduler/state/node-entry.ts'
@@ -14,7 +15,8 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
-import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import type { LendingReport } from '../../src/wire/jobs/lending.ts'
+import { lendersField, type ActionResult } from '../../src/wire/jobs/result.ts'
 import {
   HEARTBEAT_MS,
   type AttemptOutcome,
@@ -36,6 +38,7 @@ import {
 } from './samples.ts'
 
 const ASKING_MS = 200
+const SOME_LOAD = { cpus: 1, cpuMs: 0, memoryBytes: 0, running: 1, paused: 0 }
 /** Maximum number of messages in one exchange; more indicates a livelock. */
 const MESSAGES_MAX = 2_000
 
@@ -84,6 +87,9 @@ export interface TreeNodeOptions {
   /** Undefined for a node without a worker. */
   readonly cpus?: number
   readonly environment?: Environment
+  readonly speed?: number
+  /** The node drops the fields of lending from its messages, as one of 0.7 does. */
+  readonly isOld?: boolean
 }
 
 interface Link {
@@ -106,6 +112,11 @@ export class TreeNode {
   readonly finished = new Map<string, FinishedAttempt>()
   /** Programs that the worker was asked to check. */
   readonly tools = new Set<string>()
+  readonly mirrors = new WorkerMirrors(true)
+  /** What the worker reports for each of its builds that may lend. */
+  lending: LendingReport | undefined
+  /** The names of the lenders that the worker would accept. */
+  lenders: string[] = []
   readonly #options: TreeNodeOptions
   #syncedSeq = 0
   #boot = 0
@@ -301,19 +312,31 @@ export class TreeNode {
       note: '',
       environments: cpus === 0 ? [] : [own],
       capacity: { cpus, memoryBytes: 16 * GIB, diskBytes: 100 * GIB },
-      running: [...this.running.keys()].map((attempt) => ({
-        attempt,
-        phase: 'building',
-        phases: {},
-      })),
-      finished: [...this.finished.values()],
+      ...(this.#options.speed !== undefined && { speed: this.#options.speed }),
+      ...this.mirrors.reportOf({
+        running: [...this.running.values()].map(({ attempt, mayLend }) => ({
+          attempt,
+          phase: 'building',
+          phases: {},
+          ...(mayLend && this.lending && { load: { ...SOME_LOAD, lending: this.lending } }),
+        })),
+        finished: [...this.finished.values()],
+      }),
     })
+  }
+
+  /** Reports that the worker's builds could use so many CPUs of lenders. */
+  want(wantedCpus: number, more: Partial<LendingReport> = {}): void {
+    this.lending = { wantedCpus, movedCpuMs: 0, lenders: [], stayed: {}, ...more }
+    this.#isOwnChanged = true
+    this.world.settle()
   }
 
   #sayUp(): void {
     const up = this.#up
     const message = up?.session.sync(this.world.nowMs)
     if (up === undefined || message === undefined) return
+    if (this.#options.isOld === true) delete message.lending
     if (!this.isSilent && !up.parent.isSilent) up.parent.#hear(this.peerId, message)
     const below = up.session.below()
     if (below === undefined) return
@@ -336,7 +359,7 @@ export class TreeNode {
     if (desired === undefined) return
     this.#told.set(peerId, seq)
     const message = desiredStateMessage(desired, seq, this, () => ({ hints: [], peers: [] }))
-    if (peerId === this.peerId) this.#build(message)
+    if (peerId === this.peerId) this.#build(this.mirrors.commandsOf(message))
     else {
       const child = this.world.nodes.find((node) => node.peerId === peerId)
       if (child === undefined || this.isSilent || child.isSilent) return
@@ -345,7 +368,9 @@ export class TreeNode {
   }
 
   #obey(message: DesiredStateMessage): void {
-    const heard = this.#up?.session.take(message, this.world.nowMs)
+    const { mirrors: _mirrors, lenders: _lenders, seeksLenders: _seeks, ...old } = message
+    const known = this.#options.isOld === true ? old : message
+    const heard = this.#up?.session.take(known, this.world.nowMs)
     if (heard?.kind === 'orders') this.apply(heard.event)
   }
 
@@ -358,6 +383,11 @@ export class TreeNode {
       this.running.set(lease.attempt, lease)
       hasChanged = true
     }
+    for (const { attempt, cpus } of message.allotments ?? []) {
+      const lease = this.running.get(attempt)
+      if (lease?.mirror !== undefined) this.running.set(attempt, { ...lease, cpus })
+    }
+    this.lenders = message.lenders?.flatMap(({ nodes }) => nodes.map(({ name }) => name)) ?? []
     for (const attempt of message.cancel)
       if (this.running.has(attempt)) this.#end(attempt, { kind: 'cancelled' })
     for (const attempt of message.ack) hasChanged = this.finished.delete(attempt) || hasChanged
@@ -379,12 +409,19 @@ export class TreeNode {
 
   /** Names of the running derivations. */
   get names(): string[] {
-    return [...this.running.values()].map(({ name }) => name)
+    return [...this.running.values()].flatMap(({ name, mirror }) => (mirror ? [] : name))
   }
 
-  /** Finishes all running attempts. */
-  finish(outcome?: AttemptOutcome): void {
+  /** The CPUs of the worker's mirrors, by the names of their builds. */
+  get lent(): Record<string, number> {
+    const mirrors = [...this.running.values()].filter(({ mirror }) => mirror !== undefined)
+    return Object.fromEntries(mirrors.map(({ name, cpus }) => [name, cpus]))
+  }
+
+  /** Finishes all running attempts, or those of one derivation. */
+  finish(outcome?: AttemptOutcome, name?: string): void {
     for (const [attempt, lease] of [...this.running]) {
+      if (name !== undefined && lease.name !== name) continue
       const result = this.#resultOf(lease)
       this.world.results.set(attempt, result)
       this.#end(attempt, outcome ?? { kind: 'built', result: unsigned(result) })
@@ -414,6 +451,7 @@ export class TreeNode {
         isolation: lease.isolation,
       },
       endedAtWallMs: 1_000_000,
+      ...lendersField(this.lending?.lenders.map(({ peerId }) => peerId) ?? []),
     }
   }
 }

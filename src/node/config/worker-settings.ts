@@ -75,6 +75,16 @@ export const WorkerSettings = z.strictObject({
     meaning: 'directories with the kernels of guests, in `boot` and `lib/modules`',
     defaultText: 'none: `/`',
   }),
+  lending: setting({
+    flag: '--lending',
+    env: 'MESH_LENDING',
+    schema: Switch.default(true),
+    help: "run other workers' compiles on idle CPUs, and they its own",
+    meaning:
+      "run the waiting compiles of other workers' packages on idle CPUs, and let them run this worker's",
+    isLive: true,
+    toConfig: (isLending) => ({ isLending }),
+  }),
   checks: setting({
     flag: '--check PATH',
     env: 'MESH_CHECK',

@@ -53,6 +53,7 @@ import { PolicyController } from './policy-controller.ts'
 import { openSensors } from './sensors/sensors.ts'
 import { WorkerCpuDivider } from './cpu-divider.ts'
 import { VirtualMachines } from './virtual-machines.ts'
+import { WorkerMirrors } from './worker-mirrors.ts'
 import { HostFilesMonitor } from './host-files.ts'
 import { startFileWatcher } from '../../worker/running/file-watcher.ts'
 import { buildUserIds } from '../../worker/sandbox/sandbox-layout.ts'
@@ -150,6 +151,7 @@ export class NodeWorker implements AsyncDisposable {
   readonly #cpuPool: LocalBuildCpuPool
   readonly #policy: PolicyController
   readonly #cpuDivider: WorkerCpuDivider
+  readonly #mirrors: WorkerMirrors
   readonly #environmentsOf = memoizeLast(withToolsAndImages)
   /** Single-CPU speed relative to the reference machine; undefined until measured. */
   #speed: number | undefined
@@ -181,6 +183,7 @@ export class NodeWorker implements AsyncDisposable {
     this.#log = log
     this.#executor = executor
     this.#machine = machine
+    this.#mirrors = new WorkerMirrors(config.isLending)
     const vms = new VirtualMachines({ clock, log, executor, machine }, config)
     this.#vms = vms
     const onChange = (): void => this.#onChange()
@@ -308,15 +311,22 @@ export class NodeWorker implements AsyncDisposable {
   /** The worker's part of a sync message. */
   get report(): Pick<
     SyncMessage,
-    'environments' | 'capacity' | 'running' | 'finished' | 'speed' | 'policy' | 'hostFiles' | 'load'
+    | 'environments'
+    | 'capacity'
+    | 'running'
+    | 'finished'
+    | 'speed'
+    | 'policy'
+    | 'hostFiles'
+    | 'load'
+    | 'lending'
   > {
-    const { running, finished, load } = this.builds
+    const { load } = this.builds
     const hostFiles = this.#hostFiles.report
     return {
       environments: this.environments,
       capacity: this.#cpuDivider.offered,
-      running,
-      finished,
+      ...this.#mirrors.reportOf(this.builds),
       ...(this.#speed === undefined ? {} : { speed: this.#speed }),
       ...(load === undefined ? {} : { load }),
       policy: this.#cpuDivider.note,
@@ -350,13 +360,14 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   take(message: DesiredStateMessage): void {
-    this.builds.take(message)
+    this.builds.take(this.#mirrors.commandsOf(message))
     this.#policy.setCpuOverride(message.slots)
     if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
   }
 
   /** Applies changed settings and probes the machine again. */
   async reload(config: Config): Promise<void> {
+    this.#mirrors.isEnabled = config.isLending
     this.#policy.setPolicy(config.policy)
     this.#hostFiles.scan()
     await this.#machine.declare(machineOptions(config))

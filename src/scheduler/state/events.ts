@@ -18,10 +18,12 @@ import type { DrainRequest } from '../../wire/api/api.ts'
 import type { NodeCpuOverrideRequest } from '../../wire/machines/cpu-overrides.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type {
+  AttemptLenders,
   DesiredStateMessage,
   DrainWire,
   Lease,
   Limits,
+  MirrorOrder,
   RequirementWire,
   SyncMessage,
 } from '../../wire/work/work-messages.ts'
@@ -255,6 +257,14 @@ export interface Grant extends EncodedAction {
   /** Maximum CPUs that the job can use; undefined if it has no waiters any more. */
   readonly cpusMax?: number | undefined
   readonly jobs?: Lease['jobs']
+  readonly mayLend?: boolean
+}
+
+/** A mirror of one of this node's own attempts. */
+export interface MirrorGrant extends Omit<MirrorOrder, 'lease'> {
+  /** What its lease is made of; undefined once the lender has reported the mirror. */
+  readonly build: (EncodedAction & Pick<Grant, 'attempt' | 'limits' | 'name'>) | undefined
+  readonly home: PeerRecord
 }
 
 export interface AnnouncedJobClass {
@@ -287,6 +297,15 @@ export interface DesiredNodeState {
   readonly slots: Pick<DesiredStateMessage, 'slots' | 'slotOrders'>
   /** Attempts in the node's subtree that take precedence for their machine's CPUs. */
   readonly claims: NonNullable<DesiredStateMessage['claims']>
+  /** Undefined while no build here or above wants lenders. */
+  readonly lending: DesiredLending | undefined
+}
+
+export interface DesiredLending {
+  readonly mirrors: readonly MirrorGrant[]
+  /** The parent's mirrors on the node or below it. */
+  readonly relayed: readonly MirrorOrder[]
+  readonly lenders: readonly AttemptLenders[]
 }
 
 /** The parent's process identity, sent when a connection opens. */

@@ -3,7 +3,7 @@
  * and update their indexes before any lease is granted.
  */
 import { DirtyQueue } from './dirty-queue.ts'
-import type { Job, Request, Step } from './model.ts'
+import type { Attempt, Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 
 export class DirtyMarks {
@@ -21,6 +21,8 @@ export class DirtyMarks {
   readonly charges = new DirtyQueue<Job>()
   /** Changed jobs that need verification by several nodes. */
   readonly compared = new Set<Job>()
+  /** Attempts whose workers have reported that they want lenders. */
+  readonly borrowers = new DirtyQueue<Attempt>()
   /** Requests that may have finished. */
   readonly requests = new DirtyQueue<Request>()
   /** Steps with dependents that have started, or whose outputs are ready. */

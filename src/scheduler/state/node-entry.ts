@@ -15,6 +15,7 @@ import type {
 } from '../../wire/work/work-messages.ts'
 import type { Attempt } from './model.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
+import type { LendingState } from '../../wire/work/lending-messages.ts'
 import type { WorkerLoad } from '../../wire/work/build-load.ts'
 
 /** A child with its own worker, or the worker of this daemon itself. */
@@ -63,6 +64,8 @@ export interface NodeEntry {
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
   /** The memory and CPUs that the worker's builds use beyond their reservations, if anything. */
   load?: WorkerLoad | undefined
+  /** Set if the node's worker, or one below it, takes part in lending. */
+  lending?: LendingState | undefined
   /** Free CPUs reserved for running attempts that have CPU priority and fewer CPUs than they are entitled to. */
   keptCpus: number
   /** Capacity reserved for a large waiting job. */

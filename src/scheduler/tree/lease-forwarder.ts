@@ -37,6 +37,7 @@ import {
 import { requirementOfLease } from '../match/requirement-wire.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
 import type { ParentLinkState } from './parent.ts'
+import type { RelayedLending } from './relayed-lending.ts'
 import type { RelayTable } from './relay-table.ts'
 
 /** How long a lease may wait for free capacity before it is returned. */
@@ -51,6 +52,7 @@ interface Deps {
   readonly quarantine: Quarantine
   readonly parent: ParentLinkState
   readonly leasesAhead: LeasePrefetch
+  readonly relayedLending: RelayedLending
 }
 
 export class LeaseForwarder {
@@ -70,11 +72,13 @@ export class LeaseForwarder {
 
   up(process: ParentNodeIdentity): void {
     this.#deps.parent.connected(process)
+    this.#deps.relayedLending.take({})
     this.#deps.parent.tell()
   }
 
   down(isRing: boolean): void {
     this.#deps.parent.disconnected()
+    this.#deps.relayedLending.take({})
     // Keep inherited drains and CPU limits after a disconnect, unless they came from this node through a cycle.
     if (isRing) {
       this.#deps.drains.setInherited([])
@@ -99,6 +103,7 @@ export class LeaseForwarder {
       if (relayed !== undefined) this.#table.allot(relayed, cpus)
     }
     this.#claim(message.claims ?? [])
+    this.#deps.relayedLending.take(message)
     for (const id of message.cancel) this.#cancel(id)
     for (const id of message.ack) this.#acknowledge(id)
     this.#isToPlace = true

@@ -13,6 +13,7 @@ import { subtreeCapacityOffer } from './subtree-offer.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RelayedLease } from '../state/node-entry.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
+import type { RelayedLending } from './relayed-lending.ts'
 import type { Drains } from '../nodes/drains.ts'
 
 /** Grace period after a restart for descendants to report their running attempts. */
@@ -25,6 +26,7 @@ interface Deps {
   readonly relayTable: RelayTable
   readonly drains: Drains
   readonly leasesAhead: LeasePrefetch
+  readonly relayedLending: RelayedLending
 }
 
 export class ParentReporter {
@@ -46,7 +48,7 @@ export class ParentReporter {
 
   /** Builds the sync message; undefined if no parent is connected. */
   of(seq: number): SyncMessage | undefined {
-    const { parent, relayTable, drains, leasesAhead } = this.#deps
+    const { parent, relayTable, drains, leasesAhead, relayedLending } = this.#deps
     const { ackSeq } = parent
     if (ackSeq === undefined) return undefined
     const running: RunningAttempt[] = []
@@ -59,17 +61,20 @@ export class ParentReporter {
       } else running.push(this.#running(relayed))
     }
     const leftMs = this.#recoveringMs()
+    const offer = subtreeCapacityOffer(this.#context, drains, {
+      classes: parent.classes,
+      heldCount: relayTable.held.length,
+      leasesAhead,
+    })
+    const lending = relayedLending.report(offer.bundle && offer.environments)
     return {
       type: 'sync',
       seq,
       ackSeq,
       running: running.slice(0, RUNNING_ATTEMPTS_MAX),
       finished: finished.slice(0, RUNNING_ATTEMPTS_MAX),
-      ...subtreeCapacityOffer(this.#context, drains, {
-        classes: parent.classes,
-        heldCount: relayTable.held.length,
-        leasesAhead,
-      }),
+      ...offer,
+      ...(lending && { lending }),
       ...(leftMs > 0 ? { recoveringMs: Math.ceil(leftMs) } : {}),
     }
   }

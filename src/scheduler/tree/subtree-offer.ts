@@ -294,7 +294,7 @@ export function remainingOffersOf(node: NodeEntry, key: string): SubtreeOfferIte
 /** Cached JSON of each environment. Safe because environment objects are immutable. */
 const keys = new WeakMap<Environment, string>()
 
-function keyOf(environment: Environment): string {
+export function keyOfEnvironment(environment: Environment): string {
   const known = keys.get(environment) ?? JSON.stringify(environment)
   keys.set(environment, known)
   return known
@@ -307,7 +307,7 @@ class Places {
 
   /** Returns the environment's index, adding it if new; undefined if the list is full. */
   of(environment: Environment): number | undefined {
-    const key = keyOf(environment)
+    const key = keyOfEnvironment(environment)
     const known = this.#places.get(key)
     if (known !== undefined) return known
     if (this.environments.length >= ENVIRONMENTS_MAX) return undefined

@@ -246,6 +246,7 @@ export class NodeLiveness {
       this.#setHostFiles(node, message.hostFiles)
     node.capacity = message.capacity
     node.load = message.bundle === undefined ? message.load : undefined
+    node.lending = message.lending
     node.policy = message.policy
     node.facts = message.facts ?? node.facts
     node.bundle = message.bundle === undefined ? undefined : offerOf(message, message.bundle)
@@ -369,6 +370,7 @@ export class NodeLiveness {
     if (running.load !== undefined) {
       this.#deps.farmMeter.progressed(attempt, running.load)
       attempt.load = running.load
+      if ((running.load.lending?.wantedCpus ?? 0) > 0) this.#context.marks.borrowers.add(attempt)
     }
     attempt.confirmed = true
     if (isChanged) for (const step of job.waiters) this.#context.show(step)

@@ -262,6 +262,12 @@ export const readsJobCountOnce = ({ builder, needs, extensions }: Derivation): b
   needs.cpus.max > needs.cpus.min &&
   (builder === NIX_STORE_BUILDER || extensions?.optional?.[MAX_JOBS_EXTENSION] === true)
 
+/** The optional extension by which a request keeps all compiles of a job on the job's own worker. */
+export const NO_LENDING_EXTENSION = 'no-lending'
+
+export const forbidsLending = ({ extensions }: Derivation): boolean =>
+  extensions?.optional?.[NO_LENDING_EXTENSION] === true
+
 export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
 
 /** The properties of an environment that select a variant and kernel. */

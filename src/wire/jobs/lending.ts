@@ -5,6 +5,8 @@ import { NodeName, PeerId } from '../core/names.ts'
 /** Maximum number of workers that lend CPUs to one build, at a time and in all. */
 export const LENDERS_MAX = 64
 
+export const LenderIds = z.array(PeerId).max(LENDERS_MAX)
+
 const count = z.int().min(0)
 
 /** Why a compile that waited for a CPU ran on the package's own worker. */

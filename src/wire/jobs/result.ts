@@ -10,7 +10,7 @@ import { AttemptId, NodeName, OutputName, PeerId, System } from '../core/names.t
 import { joinHostFiles, splitHostFiles, Isolation, userlandSchema } from './environment.ts'
 import { Signature, signBytes, verifyBytes, type Signer } from '../core/signature.ts'
 import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
-import { LendingReport } from './lending.ts'
+import { LenderIds, LendingReport } from './lending.ts'
 import { checkExtensionsKnown, Extensions } from '../core/extensions.ts'
 
 const usage = {
@@ -84,6 +84,24 @@ export const ActionResultJson = resultSchema(DigestHex, EntryJson, BlobRefJson)
 export type ActionResult = z.infer<typeof ActionResultWire> & {
   /** Digest of the host files that the build could read, if known. */
   readonly hostFiles?: Digest | undefined
+}
+
+/** The optional extension that has the peer ids of a result's lenders. A node of 0.7 keeps it without knowing it. */
+const LENDERS_EXTENSION = 'lenders'
+const NO_LENDERS: readonly string[] = []
+
+/** Returns the field of a result that names the workers whose compiles the build has used. */
+export const lendersField = (peerIds: readonly string[]): Pick<ActionResult, 'extensions'> =>
+  peerIds.length === 0
+    ? {}
+    : { extensions: { optional: { [LENDERS_EXTENSION]: [...new Set(peerIds)].toSorted() } } }
+
+/** The inverse of `lendersField`. */
+export function lendersOfResult({
+  extensions,
+}: Pick<ActionResult, 'extensions'>): readonly string[] {
+  const lenders = extensions?.optional?.[LENDERS_EXTENSION]
+  return lenders === undefined ? NO_LENDERS : (LenderIds.safeParse(lenders).data ?? NO_LENDERS)
 }
 
 export const SignedResult = z.object({

@@ -48,6 +48,7 @@ import { ToolSearch } from '../jobs/tool-search.ts'
 import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
 import { LENDERS_MAX } from '../jobs/lending.ts'
+import { LendingState, MIRRORS_MAX } from './lending-messages.ts'
 import { SizeClaims } from '../blobs/blob-size.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
@@ -219,6 +220,20 @@ export const Lease = z.object({
   mirror: z.object({ build: AttemptId, home: PeerRecord }).optional(),
 })
 export type Lease = z.infer<typeof Lease>
+
+/** Mirrors are not among the grants, where a node of 0.7 would take them for builds. */
+const MirrorOrder = z.object({
+  attempt: AttemptId,
+  lender: PeerId,
+  /** The lent CPUs; 0 while a job or another mirror has them. */
+  cpus: count.max(4096),
+  /** Sent until the lender has reported the mirror. */
+  lease: Lease.optional(),
+})
+export type MirrorOrder = z.infer<typeof MirrorOrder>
+
+const AttemptLenders = z.object({ attempt: AttemptId, nodes: z.array(NodeRef).max(LENDERS_MAX) })
+export type AttemptLenders = z.infer<typeof AttemptLenders>
 
 /** Maximum duration of a refusal; the node may refuse again afterwards. */
 export const REFUSAL_MS_MAX = 24 * 3600 * 1000
@@ -435,6 +450,8 @@ const Sync = z.object({
   facts: z.array(MachineFact).max(FACTS_MAX).optional(),
   /** Digests of the host files that builds can read; omitted if they cannot be watched. */
   hostFiles: HostFilesWire.optional(),
+  /** Set if the sender's worker, or one below it, takes part in lending. */
+  lending: LendingState.optional(),
 })
 export type SyncMessage = z.infer<typeof Sync>
 
@@ -475,10 +492,11 @@ const Desired = z.object({
     .max(RUNNING_ATTEMPTS_MAX)
     .optional(),
   /** The workers that may run the compiles of each attempt. An attempt that is not listed has none. */
-  lenders: z
-    .array(z.object({ attempt: AttemptId, nodes: z.array(NodeRef).max(LENDERS_MAX) }))
-    .max(RUNNING_ATTEMPTS_MAX)
-    .optional(),
+  lenders: z.array(AttemptLenders).max(RUNNING_ATTEMPTS_MAX).optional(),
+  /** All mirrors that the receiver and the nodes below it are to run. Any other ends. */
+  mirrors: z.array(MirrorOrder).max(MIRRORS_MAX).optional(),
+  /** Asks a relay for the idle CPUs of each of its workers. */
+  seeksLenders: z.literal(true).optional(),
   /**
    * Attempts in the subtree that get priority for their machine's CPUs, by manual override or because they hold up
    * their request.

@@ -7,7 +7,7 @@ import { quoteIfInvisible } from '../../base/odd-characters.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BUILD_ROOT, type Action } from '../../wire/jobs/action.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { signResult, type SignedResult, type Usage } from '../../wire/jobs/result.ts'
+import { lendersField, signResult, type SignedResult, type Usage } from '../../wire/jobs/result.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
@@ -67,9 +67,11 @@ export function signedResult(
     readonly usage: Usage
     readonly node: string
     readonly hostFiles: Digest | undefined
+    /** The workers whose compiles the build has used. */
+    readonly lenders?: readonly { readonly peerId: string }[] | undefined
   },
 ): SignedResult {
-  const { action, outputs, log, usage, node, hostFiles } = of
+  const { action, outputs, log, usage, node, hostFiles, lenders = [] } = of
   return signResult(
     {
       v: 1,
@@ -90,6 +92,7 @@ export function signedResult(
         isolation: lease.isolation,
       },
       endedAtWallMs: clock.wallMs(),
+      ...lendersField(lenders.map(({ peerId }) => peerId)),
     },
     signer,
   )

@@ -7,8 +7,15 @@ import {
   ANCESTORS_MAX,
   type DesiredStateMessage,
   type Lease,
+  type MirrorOrder,
 } from '../../../wire/work/work-messages.ts'
-import type { DesiredNodeState, Grant } from '../../../scheduler/state/events.ts'
+import type {
+  DesiredLending,
+  DesiredNodeState,
+  Grant,
+  MirrorGrant,
+} from '../../../scheduler/state/events.ts'
+import { MIRRORS_MAX } from '../../../wire/work/lending-messages.ts'
 import { usersOf } from '../../../scheduler/match/requirements.ts'
 import { memoryLimitOf } from '../../../scheduler/state/run-statistics.ts'
 
@@ -54,14 +61,48 @@ export function desiredStateMessage(
     allotments: [...desired.allotments],
     ...desired.slots,
     ...(desired.claims.length === 0 ? {} : { claims: [...desired.claims] }),
+    ...(desired.lending && lendingOf(desired.lending, desired.epoch, hintsFor)),
   }
 }
 
-function leaseOf(
-  { attempt, action, actionBytes, limits, name, urls, terms, features, cpusMax = 0, jobs }: Grant,
+function lendingOf(
+  { mirrors, relayed, lenders }: DesiredLending,
   epoch: number,
   hintsFor: InputHintsLookup,
-): Lease {
+): Pick<DesiredStateMessage, 'mirrors' | 'lenders' | 'seeksLenders'> {
+  const all = [...relayed, ...mirrors.map((mirror) => mirrorOrderOf(mirror, epoch, hintsFor))]
+  // A lease that does not fit follows in a later message, once the lenders have reported those before it.
+  const leases = all.flatMap(({ lease }) => lease ?? [])
+  const sent = new Set(fitting(leases, () => undefined))
+  return {
+    seeksLenders: true,
+    mirrors: all
+      .slice(0, MIRRORS_MAX)
+      .map(({ lease, ...order }) => (lease && sent.has(lease) ? { ...order, lease } : order)),
+    lenders: [...lenders],
+  }
+}
+
+function mirrorOrderOf(
+  { build, home, ...order }: MirrorGrant,
+  epoch: number,
+  hintsFor: InputHintsLookup,
+): MirrorOrder {
+  if (build === undefined) return order
+  const lease: Lease = {
+    ...leaseOf({ ...build, urls: [], terms: undefined, features: [] }, epoch, hintsFor),
+    attempt: order.attempt,
+    cpus: order.cpus,
+    memoryBytes: 0,
+    diskBytes: 0,
+    mirror: { build: build.attempt.id, home },
+  }
+  return { ...order, lease }
+}
+
+function leaseOf(grant: Grant, epoch: number, hintsFor: InputHintsLookup): Lease {
+  const { attempt, action, actionBytes, limits, name, urls, terms, features } = grant
+  const { cpusMax = 0, jobs, mayLend } = grant
   const { hints, peers } = hintsFor(action)
   return {
     attempt: attempt.id,
@@ -86,6 +127,7 @@ function leaseOf(
     ...(features.length === 0 ? {} : { features: [...features] }),
     ...(cpusMax > attempt.allotted ? { cpusMax } : {}),
     ...(jobs === undefined ? {} : { jobs }),
+    ...(mayLend === true && { mayLend }),
     ...memoryLimitOf(attempt),
     ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
     ...(terms === undefined ? {} : { terms }),

@@ -183,7 +183,9 @@ export class UplinkSession {
     this.#way = way
     // Another node must break this cycle of parents. Forward the ancestor list so that it notices, but accept no work.
     const orders =
-      at === -1 ? message : { ...message, ancestors, grants: [], drains: [], slotOrders: [] }
+      at === -1
+        ? message
+        : { ...message, ancestors, grants: [], mirrors: [], drains: [], slotOrders: [] }
     const sentAtMs = this.#sentAt(message.ackSeq, nowMs)
     return {
       kind: 'orders',
