@@ -6,6 +6,7 @@
  */
 import {
   NIX_STORE_BUILDER,
+  BIG_PARALLEL,
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
   DRV_INPUT_NAME,
@@ -35,7 +36,7 @@ export const NIX_BUILD_TIME_LIMITS: RunLimits = {
 const NAME_CHARS_MAX = 100
 const CPUS_MAX = 64
 /** Nix system features that need no node feature: every node has them, or they map to a CPU count. */
-const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test'])
+const PLAIN_FEATURES = new Set([BIG_PARALLEL, 'benchmark', 'nixos-test'])
 
 /** The empty image that store builds run in, so that they see nothing of the host. This blob must be stored. */
 export const EMPTY_IMAGE_TREE = encodeTree([])
@@ -92,7 +93,7 @@ export function toMeshDerivation(
     ),
     system: system === 'builtin' ? 'any' : (normalizeSystemName(system) ?? system),
     network: fixedOutput(derivation) !== undefined,
-    needs: needsOf(derivation, where),
+    ...needsOf(derivation, where),
     run,
     where,
   }
@@ -152,20 +153,27 @@ export function refusalOf(
 }
 
 /** Throws the error of `refusalOf`. */
-function needsOf(derivation: NixDerivation, where: string): ResourceNeeds {
+function needsOf(
+  derivation: NixDerivation,
+  where: string,
+): Pick<Derivation, 'needs' | 'extensions'> {
   const attributes = new Attributes(derivation)
   const refusal = refusalOf(derivation, where, attributes)
   if (refusal !== undefined) throw refusal
   const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
   // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
   // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
-  const isSerial =
-    attributes.wordsOf('enableParallelBuilding')?.join('') === '' && !asked.includes('big-parallel')
+  const isBig = asked.includes(BIG_PARALLEL)
+  const isSerial = attributes.wordsOf('enableParallelBuilding')?.join('') === '' && !isBig
   const isParallel = !isSerial && !hasBuiltinBuilder(derivation)
-  return {
+  const needs: ResourceNeeds = {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,
     diskBytes: 0,
     features: [NIX_REVISION_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
+  }
+  return {
+    needs,
+    ...(isBig && isParallel && { extensions: { optional: { [BIG_PARALLEL]: true } } }),
   }
 }

@@ -95,7 +95,7 @@ export class DesiredStates {
         features: this.#featuresOf(attempt),
         cpusMax: cpusMaxOf(attempt),
         mayLend: node.lending !== undefined && mayLend(attempt),
-        jobs: jobCountsOf(attempt.job, this.#context.state.estimates),
+        jobs: jobCountsOf(this.#context, attempt),
       })
     }
     const withTools = node.environments.filter(hasTools)

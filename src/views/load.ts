@@ -16,11 +16,19 @@ export function loadText({
   cpus,
   memoryBytes,
   jobs,
+  usualJobs,
+  keepsUsual,
   running,
   paused,
   waitsFor,
 }: BuildLoad): string {
-  const count = jobs === undefined ? '' : ` with a job count of ${jobs}`
+  const origin =
+    usualJobs !== undefined
+      ? ` (raised from ${usualJobs} for other workers)`
+      : keepsUsual === true
+        ? ' (not raised, since the package has failed with a higher one)'
+        : ''
+  const count = jobs === undefined ? '' : ` with a job count of ${jobs}${origin}`
   const uses = `uses ${cpus.toFixed(1)} CPUs and ${formatSize(memoryBytes)}${count}`
   if (running === 0) return uses
   const runs = `${uses}; ${plural(running, 'compiler')} ${running === 1 ? 'runs' : 'run'}`

@@ -587,9 +587,12 @@ export class Worker {
     const { jobs: counts, memoryLimitBytes } = attempt.lease
     if (counts === undefined || this.#whole === undefined) return
     const { cpus, memoryBytes } = this.#whole
-    attempt.jobCount = jobCountOf(counts, { cpus, memoryBytes: memoryLimitBytes ?? memoryBytes })
     // The compilers in a virtual machine cannot be paused, and its CPUs are fixed at its start.
     const canPause = guest === undefined && this.#deps.throttle?.canPause === true
+    attempt.jobCount = jobCountOf(
+      canPause && attempt.lease.mayLend === true ? counts : { ...counts, raise: undefined },
+      { cpus, memoryBytes: memoryLimitBytes ?? memoryBytes },
+    )
     if (counts.readsOnce && canPause) attempt.fixedJobs = attempt.jobCount.most
   }
 

@@ -4,6 +4,9 @@ import { test } from 'node:test'
 import type { NixDerivation } from '../../src/nix/derivation-text.ts'
 import { builtinDownloadOf } from '../../src/nix/download.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../src/nix/mesh-derivation.ts'
+import { isBigParallel } from '../../src/wire/jobs/derivation.ts'
+import { resolveDerivation } from '../../src/wire/jobs/derivation-fields.ts'
+import { withStanding } from '../../src/wire/jobs/path-decisions.ts'
 import { EMPTY_DIGEST } from '../../src/wire/core/digest.ts'
 
 const NIX = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-hello-2.10'
@@ -46,6 +49,23 @@ test('mesh-derivation: a build may have many CPUs unless it is known to be seria
       { min: 1, max },
       JSON.stringify(derivation),
     )
+})
+
+test('mesh-derivation: big-parallel reaches the scheduler, and is no part of the key', () => {
+  const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
+  const given = { name: 'llvm', recipe, inputs: {}, run: NIX_BUILD_TIME_LIMITS, where: '' }
+  const plain = toMeshDerivation(derivationOf(NIX, {}), given)
+  const big = toMeshDerivation(derivationOf(NIX, { requiredSystemFeatures: 'big-parallel' }), given)
+  assert.deepEqual([plain, big, withStanding(big, 'proven')].map(isBigParallel), [
+    false,
+    true,
+    true,
+  ])
+  assert.deepEqual(big.needs, plain.needs)
+  assert.deepEqual(
+    resolveDerivation(big, () => undefined),
+    resolveDerivation(plain, () => undefined) ?? assert.fail(),
+  )
 })
 
 test('download: the fallback URL of a Guix source contains its nix32 hash', () => {

@@ -31,7 +31,11 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/**/{optional-share,keeper-blob-fetcher,copy-routes,blob-transfer,fetcher}.ts': [
     'e2e/optional-writes',
   ],
-  'src/worker/{throttle/*,sandbox/pauses.*}': ['worker/{spawner,throttle}/*', 'e2e/whole-worker'],
+  'src/worker/{throttle/*,sandbox/pauses.*}': [
+    'worker/{spawner,throttle}/*',
+    'e2e/whole-worker',
+    'e2e/raised-counts',
+  ],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [

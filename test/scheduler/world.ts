@@ -271,6 +271,7 @@ export class WorldNode {
   /** The load that is reported for each running attempt. */
   readonly loads = new Map<string, BuildLoad>()
   hostFiles: SyncMessage['hostFiles']
+  lending: SyncMessage['lending']
   /** Last received CPU allotment of each attempt. */
   readonly allotments = new Map<string, number>()
   isConnected = false
@@ -386,6 +387,7 @@ export class WorldNode {
       ...(this.ahead === undefined ? {} : { ahead: this.ahead }),
       load: this.load,
       hostFiles: this.hostFiles,
+      lending: this.lending,
     }
     this.world.apply({
       type: 'sync',

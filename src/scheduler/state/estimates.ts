@@ -12,11 +12,13 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { SortedSlidingWindow } from '../../base/sorted-sliding-window.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import {
+  isBigParallel,
   NIX_STORE_BUILDER,
   readsJobCountOnce,
   type Derivation,
 } from '../../wire/jobs/derivation.ts'
 import { RUNS_PER_ESTIMATE_MAX } from '../../wire/work/journal-records.ts'
+import { NO_COMPILES, type CompileHistory, type CompileRun } from './compile-history.ts'
 import { PackageHistory, packageKeysOf, type PackageKeys } from './package-history.ts'
 import {
   CLAMP_COUNT_MIN,
@@ -89,7 +91,8 @@ export class Estimates {
     const own = this.#learntOf(derivation, isEmulated)
     if (own.sampleCount > 0) return own
     const other = this.#learntOf(derivation, !isEmulated)
-    const known = other.sampleCount > 0 ? other : this.#ofAll()
+    const known =
+      other.sampleCount > 0 ? other : isBigParallel(derivation) ? UNKNOWN_BIG : this.#ofAll()
     const factor =
       other.sampleCount > 0 && !isEmulated ? EMULATION_SPEED : isEmulated ? 1 / EMULATION_SPEED : 1
     // Out-of-memory failures provide a memory estimate even without duration samples.
@@ -104,6 +107,21 @@ export class Estimates {
       durationMs: Math.max(1, known.durationMs * factor),
       durationP90Ms: Math.max(1, known.durationP90Ms * factor),
     }
+  }
+
+  compilesOf(derivation: Derivation, isEmulated: boolean): CompileHistory {
+    const keys = this.#keysOf(derivation, isEmulated).package
+    return keys === undefined ? NO_COMPILES : this.#packages.compilesOf(keys)
+  }
+
+  /** Like `learn`, for the builders that read their job count once. */
+  learnCompiles(derivations: readonly Derivation[], run: CompileRun, isEmulated: boolean): void {
+    const packages = new Map<string, PackageKeys>()
+    for (const derivation of derivations.filter(readsJobCountOnce).slice(0, KEYS_PER_RUN_MAX)) {
+      const keys = this.#keysOf(derivation, isEmulated).package
+      if (keys !== undefined) packages.set(keys.any, keys)
+    }
+    for (const keys of packages.values()) this.#packages.addCompiles(keys, run)
   }
 
   emulationSpeedOf(derivation: Derivation): number {
@@ -275,6 +293,15 @@ const NOTHING_LEARNT: Estimate = {
   diskBytes: 0,
   cpuShare: 1,
   sampleCount: 0,
+}
+
+/** A package that asks for `big-parallel` is assumed to take ten minutes on 16 CPUs, until it has been built. */
+const UNKNOWN_BIG: Estimate = {
+  ...NOTHING_LEARNT,
+  durationMs: 600_000,
+  durationP90Ms: 600_000,
+  cpuShare: 13,
+  scaling: { serialMs: 120_000, parallelMs: 16 * 480_000 },
 }
 
 function keysOf(derivation: Derivation, isEmulated: boolean): Keys {

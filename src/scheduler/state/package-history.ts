@@ -8,6 +8,13 @@ import {
   PACKAGE_RUN_NUMBERS,
   PACKAGE_RUNS_MAX,
 } from '../../wire/work/journal-records.ts'
+import {
+  afterRun,
+  isMostlyCompiles,
+  NO_COMPILES,
+  type CompileHistory,
+  type CompileRun,
+} from './compile-history.ts'
 import { packageNameOf } from './package-name.ts'
 import { sanitised, summarise, type Estimate, type RunMeasurement } from './run-summary.ts'
 
@@ -29,9 +36,13 @@ export function packageKeysOf(name: string, isEmulated: boolean): PackageKeys {
   return { any: `p${place} ${bare}`, version: bare === name ? undefined : `v${place} ${name}` }
 }
 
+const compilesKeyOf = ({ any }: PackageKeys): string => `c${any.slice(1)}`
+
 export class PackageHistory {
   readonly #packages = new BoundedMap<string, Runs>(PACKAGES_MAX)
   readonly #versions = new BoundedMap<string, Runs>(VERSIONS_MAX)
+  /** Only for the packages whose job count this changes. */
+  readonly #compiles = new BoundedMap<string, CompileHistory>(PACKAGES_MAX)
 
   /** Prefers the runs of this version, unless none of them has succeeded. */
   find({ any, version }: PackageKeys): Estimate | undefined {
@@ -53,7 +64,24 @@ export class PackageHistory {
       this.restore(key, (this.#mapOf(key).get(key) ?? []).concat(numbers))
   }
 
+  compilesOf(keys: PackageKeys): CompileHistory {
+    return this.#compiles.get(compilesKeyOf(keys)) ?? NO_COMPILES
+  }
+
+  addCompiles(keys: PackageKeys, run: CompileRun): void {
+    this.#setCompiles(compilesKeyOf(keys), afterRun(this.compilesOf(keys), run))
+  }
+
+  #setCompiles(key: string, history: CompileHistory): void {
+    if (isMostlyCompiles(history) || history.usualBuilds > 0) this.#compiles.setNewest(key, history)
+    else this.#compiles.delete(key)
+  }
+
   restore(key: string, runs: Runs): void {
+    if (key.startsWith('c')) {
+      const [compileMs = 0, compileShare = 0, usualBuilds = 0] = runs
+      return this.#setCompiles(key, { compileMs, compileShare, usualBuilds })
+    }
     const whole = runs.length - (runs.length % PACKAGE_RUN_NUMBERS)
     const from = Math.max(0, whole - PACKAGE_RUNS_MAX * PACKAGE_RUN_NUMBERS)
     this.#mapOf(key).setNewest(key, runs.slice(from, whole))
@@ -63,11 +91,14 @@ export class PackageHistory {
   *snapshot(): Generator<[key: string, runs: Runs]> {
     yield* this.#packages
     yield* this.#versions
+    for (const [key, { compileMs, compileShare, usualBuilds }] of this.#compiles)
+      yield [key, [compileMs, compileShare, usualBuilds]]
   }
 
   clear(): void {
     this.#packages.clear()
     this.#versions.clear()
+    this.#compiles.clear()
   }
 
   #mapOf(key: string): BoundedMap<string, Runs> {

@@ -7,6 +7,7 @@ import {
   type JournalRecord,
 } from '../../wire/work/journal-records.ts'
 import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
+import type { CompileRun } from './compile-history.ts'
 import { cpuRangeOf } from './cpu-range.ts'
 import type { Estimates } from './estimates.ts'
 import { type RunMeasurement } from './run-summary.ts'
@@ -36,11 +37,39 @@ export function recordRunStatistics(
 ): void {
   const { job } = attempt
   usage.charge(usersOf(job), chargeOf(attempt, fact), fact.atWall)
-  const outcome = outcomeOf(attempt, fact)
-  if (outcome === undefined) return
+  const [outcome, compileRun] = [outcomeOf(attempt, fact), compileRunOf(attempt, fact)]
+  if (outcome === undefined && compileRun === undefined) return
   const steps = job.waiters.size > 0 ? job.waiters : job.shownBy
   const derivations = [...steps].map(({ derivation }) => derivation)
-  estimates.learn(derivations, outcome, attempt.machine !== undefined)
+  const isEmulated = attempt.machine !== undefined
+  if (outcome !== undefined) estimates.learn(derivations, outcome, isEmulated)
+  if (compileRun !== undefined) estimates.learnCompiles(derivations, compileRun, isEmulated)
+}
+
+/** Whether a raised job count may have caused an attempt's failure, by overloading its worker or exhausting the memory. */
+export function hasFailedWhenRaised(
+  attempt: Pick<Attempt, 'state' | 'error'> & {
+    readonly measured?: AttemptMeasurements | undefined
+  },
+): boolean {
+  const { usualJobs, isOverloaded } = attempt.measured?.parallel ?? {}
+  if (attempt.state !== 'failed' || usualJobs === undefined) return false
+  return isOverloaded === true || isOutOfMemory(attempt)
+}
+
+function compileRunOf({ job }: Attempt, fact: Ended): CompileRun | undefined {
+  if (hasFailedWhenRaised(fact)) return { kind: 'failed-when-raised' }
+  const { state, usage, measured } = fact
+  if (state !== 'done' || usage === null || measured?.parallel === undefined) return undefined
+  const { compileCpuMs, usualJobs } = measured.parallel
+  const movedMs = measured.lending?.movedCpuMs ?? 0
+  const compileMs = (compileCpuMs ?? 0) + movedMs
+  const compileShare = Math.min(1, compileMs / Math.max(1, usage.cpuMs + movedMs))
+  return {
+    kind: 'done',
+    isRepeat: usualJobs === undefined && job.attempts.some(hasFailedWhenRaised),
+    compiles: compileCpuMs === undefined ? undefined : { compileMs, compileShare },
+  }
 }
 
 /** Returns the CPU ms to charge: actual use, but at least the reserved minimum. Lost attempts are free. */
@@ -70,15 +99,25 @@ function outcomeOf(attempt: Attempt, fact: Ended): RunMeasurement | undefined {
   const isFetch = attempt.job.resolved.builder === BUILTIN_FETCH
   const speed = isFetch ? 1 : clampSpeed(fact.speed ?? 1)
   const peakBytes = measured?.memoryBytes ?? usage.maxRssBytes
-  const { jobs, width = 1, isLowered, neededBytes = peakBytes } = measured?.parallel ?? {}
+  const {
+    jobs,
+    usualJobs = jobs,
+    width = 1,
+    isLowered,
+    neededBytes = peakBytes,
+  } = measured?.parallel ?? {}
   const shortBytes = memoryAtOomBytes(attempt, peakBytes)
   // The next run gets half as many jobs in the same memory. A success adds no margin, which would lower the count again.
   const perJobBytes = kind === 'memory' ? (2 * shortBytes) / width : peakBytes / (jobs ?? width)
   const isPerJob = kind === 'memory' ? width > 1 : isLowered === true
+  // The next run may find no lender, so moved compiles count as if they had waited for the worker's own CPUs.
+  const movedMs = measured?.lending?.movedCpuMs ?? 0
+  const savedMs = movedMs / (usualJobs ?? Math.max(1, attempt.cpus))
+  const wallMs = usage.wallMs + savedMs
   return {
     kind,
-    durationMs: usage.wallMs * speed,
-    waitedMs: waitedMsOf(measured) * speed,
+    durationMs: wallMs * speed,
+    waitedMs: (waitedMsOf(measured) + savedMs) * speed,
     jobs,
     bytesPerJob: isPerJob ? Math.floor(perJobBytes) : undefined,
     // The worker admits further compilers by its free memory, so only that of the largest one is reserved.
@@ -87,7 +126,7 @@ function outcomeOf(attempt: Attempt, fact: Ended): RunMeasurement | undefined {
         ? shortBytes
         : Math.min(peakBytes, Math.max(neededBytes, usage.maxRssBytes)),
     diskBytes: measured?.diskBytes ?? 0,
-    cpuShare: usage.wallMs < SHARE_MS_MIN ? 0 : usage.cpuMs / usage.wallMs,
+    cpuShare: wallMs < SHARE_MS_MIN ? 0 : (usage.cpuMs + movedMs) / wallMs,
   }
 }
 

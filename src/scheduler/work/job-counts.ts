@@ -1,22 +1,45 @@
 /** Computes the job counts that a lease allows its builder. */
+import { isBigParallel, NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import type { JobCounts } from '../../wire/work/build-load.ts'
+import { isMostlyCompiles } from '../state/compile-history.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
-import type { Estimates } from '../state/estimates.ts'
-import type { Job } from '../state/model.ts'
+import type { Attempt, Step } from '../state/model.ts'
+import { hasFailedWhenRaised } from '../state/run-statistics.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
+import { lendableCpusOf } from '../nodes/lenders.ts'
 import { getsWholeWorker } from '../queue/run-time.ts'
 
 /** Returns undefined for a job with a fixed number of CPUs. */
-export function jobCountsOf(job: Job, estimates: Estimates): JobCounts | undefined {
+export function jobCountsOf(context: SchedulerContext, attempt: Attempt): JobCounts | undefined {
+  const { job } = attempt
   const [step] = job.waiters
   const { min, max, asked } = cpuRangeOf(job)
   if (step === undefined || max <= min) return undefined
   // A count that a user has set for this job counts for more than what was learnt from earlier ones.
-  const { bytesPerJob } = asked === undefined ? estimates.of(step.derivation) : {}
+  const { bytesPerJob } = asked === undefined ? context.state.estimates.of(step.derivation) : {}
   return {
     min,
     max,
     readsOnce: getsWholeWorker(job),
     ...(job.jobsMax !== undefined && { limit: job.jobsMax }),
     ...(bytesPerJob !== undefined && { bytesPerJob }),
+    ...(asked === undefined && getsWholeWorker(job) && raiseOf(context, attempt, step)),
   }
+}
+
+/** A raised count also reaches a build's tests, which cannot move, so only builds of mostly compiles get one. */
+function raiseOf(
+  context: SchedulerContext,
+  attempt: Attempt,
+  { derivation }: Step,
+): Pick<JobCounts, 'raise' | 'keepsUsual'> {
+  const { job, machine } = attempt
+  const history = context.state.estimates.compilesOf(derivation, machine !== undefined)
+  if (!isMostlyCompiles(history) && !isBigParallel(derivation)) return {}
+  const lenderCpus = lendableCpusOf(context, attempt)
+  if (lenderCpus === 0) return {}
+  if (history.usualBuilds > 0 || job.attempts.some(hasFailedWhenRaised)) return { keepsUsual: true }
+  // The range of a graph's job is its author's, and that of a store build only bounds what it gets of one worker.
+  const isOfStore = derivation.builder === NIX_STORE_BUILDER
+  return { raise: { lenderCpus, ...(!isOfStore && { max: cpuRangeOf(job).max }) } }
 }

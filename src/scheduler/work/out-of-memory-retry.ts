@@ -99,9 +99,9 @@ function fewerJobsOf(
   { isLastResort }: { readonly isLastResort: boolean },
 ): number | undefined {
   const { min, max } = cpuRangeOf(job)
-  const { width = 0, jobs = 0 } = measured?.parallel ?? {}
-  // A worker's report cannot raise the count, so the retries end.
-  const most = job.jobsMax ?? max
+  const { width = 0, jobs = 0, usualJobs = Infinity } = measured?.parallel ?? {}
+  // A worker's report cannot raise the count, so the retries end. A raised count falls at least to the usual one.
+  const most = Math.min(job.jobsMax ?? max, 2 * usualJobs)
   const had = Math.min(width, most)
   if (had > min) return Math.max(min, Math.floor(had / 2))
   // A program may allocate the buffers of all its jobs before it starts any.

@@ -15,6 +15,7 @@ import type { StepResultAssigner } from './result-assigner.ts'
 import type { AuditCandidates } from './audit-candidates.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { OutOfMemoryRetry } from './out-of-memory-retry.ts'
+import { repeatAfterOverload } from './overload-retry.ts'
 import type { RequestFinisher } from './requests.ts'
 import {
   isAttemptLive,
@@ -245,6 +246,9 @@ export class AttemptOutcomeHandler {
     if (explained === undefined) return
     const outcome = this.#deps.moreMemory.failed(attempt, finished, explained)
     if (outcome === undefined) return
+    const { attempts } = this.#deps
+    if (repeatAfterOverload({ context: this.#context, attempts }, attempt, finished, outcome))
+      return
     if (this.#deps.verify.failed(attempt, finished, outcome)) return
     const { job } = attempt
     const waiters = [...job.waiters]

@@ -257,6 +257,12 @@ export const isDownload = ({ builder, inputs }: Derivation): boolean =>
 /** The optional extension by which a graph asks for the largest job count, as Nix and Guix builders get it. */
 export const MAX_JOBS_EXTENSION = 'max-jobs'
 
+/** The optional extension of a Nix derivation that requires the system feature of this name. */
+export const BIG_PARALLEL = 'big-parallel'
+
+export const isBigParallel = ({ extensions }: Derivation): boolean =>
+  extensions?.optional?.[BIG_PARALLEL] === true
+
 /** Whether the builder is parallel, but reads its job count only at its start. */
 export const readsJobCountOnce = ({ builder, needs, extensions }: Derivation): boolean =>
   needs.cpus.max > needs.cpus.min &&

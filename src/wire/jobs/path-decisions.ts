@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { BlobRefWire, DigestBytes, Size } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 import { EntryWire } from '../core/tree.ts'
-import { OUTPUTS_MAX, type Derivation } from './derivation.ts'
+import { BIG_PARALLEL, isBigParallel, OUTPUTS_MAX, type Derivation } from './derivation.ts'
 
 /** Identifies a path in `madeFrom`. With 50 bits, a million paths are unlikely to have a collision. */
 export const PATH_PREFIX_CHARS = 10
@@ -94,9 +94,12 @@ export function standingOf({ extensions }: Derivation): JobStanding | undefined 
   return standing === 'proven' || standing === 'restricted' ? standing : undefined
 }
 
-/** Replaces whatever the client has claimed. A job of Nix or Guix has no use for other optional extensions. */
+/** Replaces whatever the client has claimed. A job of Nix or Guix has a use for only one other optional extension. */
 export function withStanding(job: Derivation, standing: JobStanding | undefined): Derivation {
   if (standingOf(job) === standing) return job
-  const optional = standing === undefined ? {} : { [STANDING_EXTENSION]: standing }
+  const optional = {
+    ...(isBigParallel(job) && { [BIG_PARALLEL]: true }),
+    ...(standing !== undefined && { [STANDING_EXTENSION]: standing }),
+  }
   return { ...job, extensions: { ...job.extensions, optional } }
 }

@@ -41,6 +41,12 @@ export const AttemptMeasurements = z.object({
       width: z.int().min(1).optional(),
       /** Whether that count was lowered, because the package had run out of memory. */
       isLowered: z.boolean().optional(),
+      /** Set if `jobs` was raised for lenders: the count that it would have had otherwise. */
+      usualJobs: z.int().min(1).optional(),
+      /** Whether, with that raised count, processes that cannot be paused wanted clearly more CPUs than the worker has. */
+      isOverloaded: z.boolean().optional(),
+      /** The CPU time in which gcc or clang compiled on the worker. */
+      compileCpuMs: z.int().min(0).optional(),
       /** Its peak memory, had its compilers run one at a time. */
       neededBytes: z.int().min(0).optional(),
       /** How much sooner it would have ended if no compiler had waited for a CPU, and for memory. */

@@ -20,6 +20,10 @@ export const BuildLoad = z.object({
   memoryBytes: count,
   /** The job count that its builder was given, if that never changes. */
   jobs: count.optional(),
+  /** Set if that count was raised for lenders: the count that it would have had otherwise. */
+  usualJobs: count.optional(),
+  /** Set if that count was not raised because of `JobCounts.keepsUsual`. */
+  keepsUsual: z.boolean().optional(),
   /** The allotment that it could use now, if it has such a count. */
   wantedCpus: count.optional(),
   /** The numbers of its compilers and linkers that run and that are paused. */
@@ -50,5 +54,9 @@ export const JobCounts = z.object({
   limit: z.int().min(1).optional(),
   /** The memory that each of its parallel jobs needs, if the package has run out of memory before. */
   bytesPerJob: z.int().min(1).optional(),
+  /** The count rises by the CPUs of the workers that could run its compiles, up to this maximum instead of the other. */
+  raise: z.object({ lenderCpus: z.int().min(1), max: z.int().min(1).optional() }).optional(),
+  /** It would rise, had the package not failed with a raised count. */
+  keepsUsual: z.boolean().optional(),
 })
 export type JobCounts = z.infer<typeof JobCounts>

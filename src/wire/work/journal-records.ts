@@ -156,7 +156,8 @@ const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.numbe
 export const RUNS_PER_ESTIMATE_MAX = 32
 /**
  * A package's runs are one list of numbers. Each run has those of `OutcomeWire`, with the index of its outcome, and then
- * the ms that its compilers waited, its job count and the memory per job. 0 means unknown.
+ * the ms that its compilers waited, its job count and the memory per job. 0 means unknown. A key that begins with `c`
+ * has the numbers of `CompileHistory` instead, which 0.7 drops.
  */
 export const PACKAGE_RUN_NUMBERS = 8
 export const PACKAGE_RUNS_MAX = 4

@@ -19,7 +19,7 @@ import type { BuildCapacity } from '../throttle/compiler-plan.ts'
 import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 /** The subset of the daemon's pino logger that the executor uses. */
-export interface ExecutorLog {
+interface ExecutorLog {
   info(fields: object, message: string): void
   warn(fields: object, message: string): void
 }

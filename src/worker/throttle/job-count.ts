@@ -9,25 +9,55 @@ const OVERLOAD_FACTOR = 2
 /** Unreserved memory is reported in steps of this size, so that its noise causes no scheduling. */
 const MEMORY_STEP_BYTES = 64 * 2 ** 20
 
+/** A raised count is at most this many times the worker's CPUs. */
+const RAISE_FACTOR_MAX = 8
+/** The memory of a paused compiler with its driver and shell, and the part of a build's memory that such may take. */
+const PAUSED_JOB_BYTES = 32 * 2 ** 20
+const PAUSED_MEMORY_SHARE = 1 / 4
+
 export interface JobCount {
   /** The most parallel jobs that the build may ever have on this machine. */
   readonly most: number
   /** Whether that is less than it would be, had the package not run out of memory. */
   readonly isLowered: boolean
+  /** Set if it was raised for lenders: what it would be otherwise. */
+  readonly usual?: number
+  /** Set if it was not raised because the package has failed with a raised count. */
+  readonly keepsUsual?: true
 }
 
 /** `machine.memoryBytes` is the build's own limit, if it has one. */
 export function jobCountOf(counts: JobCounts, machine: BuildCapacity): JobCount {
-  const { min, max, limit = Infinity, bytesPerJob = 1 } = counts
+  const { min, max, limit = Infinity, bytesPerJob = 1, raise, keepsUsual } = counts
   const usual = Math.max(min, Math.min(max, machine.cpus))
-  const most = Math.max(min, Math.min(usual, limit, Math.floor(machine.memoryBytes / bytesPerJob)))
-  return { most, isLowered: most < usual }
+  const pausedMax = Math.floor((machine.memoryBytes * PAUSED_MEMORY_SHARE) / PAUSED_JOB_BYTES)
+  const raised = Math.min(
+    machine.cpus + Math.min(raise?.lenderCpus ?? 0, pausedMax),
+    RAISE_FACTOR_MAX * machine.cpus,
+    raise === undefined ? usual : (raise.max ?? Infinity),
+  )
+  const wanted = Math.max(usual, raised)
+  const most = Math.max(min, Math.min(wanted, limit, Math.floor(machine.memoryBytes / bytesPerJob)))
+  return {
+    most,
+    isLowered: most < wanted,
+    ...(most > usual && { usual }),
+    ...(keepsUsual === true && { keepsUsual }),
+  }
 }
+
+/** Tests that follow a raised count want nearly all of it. Half of the rise, or half as many again, is beyond doubt. */
+const isOverloadedBy = (otherCpus: number, { most, usual = most }: JobCount): boolean =>
+  most > usual && otherCpus > usual + Math.min(usual, most - usual) / 2
 
 /** `fixedJobs` is the count of a builder that has read it once. */
 export function buildLoadOf(
   load: MeasuredLoad,
-  { fixedJobs, hasJobserver }: { fixedJobs: number | undefined; hasJobserver: boolean },
+  {
+    fixedJobs,
+    hasJobserver,
+    jobCount,
+  }: { fixedJobs: number | undefined; hasJobserver: boolean; jobCount?: JobCount | undefined },
 ): BuildLoad {
   const { cpuMs, memoryBytes, running, paused, waitsFor } = load
   // A make that follows the jobserver never wants more than it has, so such a build must be able to grow.
@@ -39,7 +69,12 @@ export function buildLoadOf(
     running,
     paused,
     ...(waitsFor !== undefined && { waitsFor }),
-    ...(fixedJobs !== undefined && { jobs: fixedJobs, wantedCpus: Math.min(fixedJobs, wanted) }),
+    ...(fixedJobs !== undefined && {
+      jobs: fixedJobs,
+      wantedCpus: Math.min(jobCount?.usual ?? fixedJobs, wanted),
+    }),
+    ...(jobCount?.usual !== undefined && { usualJobs: jobCount.usual }),
+    ...(jobCount?.keepsUsual && { keepsUsual: true }),
   }
 }
 
@@ -57,6 +92,9 @@ export function parallelMeasurementsOf(
       ...(fixedJobs !== undefined && { jobs: fixedJobs }),
       ...(count !== undefined && { width: Math.min(count.most, width) }),
       ...(count?.isLowered === true && { isLowered: true }),
+      ...(count?.usual !== undefined && { usualJobs: count.usual }),
+      ...(count && isOverloadedBy(work?.otherCpusMax ?? 0, count) && { isOverloaded: true }),
+      ...(fixedJobs !== undefined && work && { compileCpuMs: work.compileCpuMs }),
       ...(neededBytes !== undefined && { neededBytes }),
     },
   }
