@@ -1,15 +1,15 @@
 /**
- * `npm run bench -- [--long] [subject...]`: runs the subjects by name, or all. Prints a table for each and,
+ * `npm run bench -- [--long | --smallest] [subject...]`: runs the subjects by name, or all. Prints a table for each and,
  * last, one JSON object per subject; the same is in bench/results/SUBJECT.json. With `--long` a subject
  * that knows more seeds or larger sizes takes them, and its results go to SUBJECT.long.json.
- * With `BENCH_CASES`, the figures of the other cases stay in that file.
+ * With `BENCH_CASES`, the figures of the other cases stay in that file. `--smallest` only checks that subjects work.
  */
 import { globSync } from 'node:fs'
 import { basename } from 'node:path'
 import { messageOf } from '../src/base/errors.ts'
 import { interruptSignal } from '../scripts/cluster.ts'
 import { circumstances, printTable, withEarlier, writeResults } from './report.ts'
-import { CASES, type Subject } from './subject.ts'
+import { CASES, IS_SMALLEST, type Subject } from './subject.ts'
 
 const SUFFIX = '.bench.ts'
 const FILES = new Map(
@@ -27,7 +27,7 @@ async function loadSubject(name: string): Promise<Subject> {
 async function main(): Promise<number> {
   const known = [...FILES.keys()].toSorted()
   const scale = process.argv.includes('--long') ? 'long' : 'quick'
-  const asked = process.argv.slice(2).filter((argument) => argument !== '--long')
+  const asked = process.argv.slice(2).filter((argument) => !['--long', '--smallest'].includes(argument))
   const unknown = asked.filter((name) => !known.includes(name))
   if (unknown.length > 0) {
     console.error(`there is no subject ${unknown.join(', ')}; there are ${known.join(', ')}`)
@@ -42,8 +42,14 @@ async function main(): Promise<number> {
     try {
       const subject = await loadSubject(name)
       const log = (line: string): void => console.error(`${name}: ${line}`)
+      if (IS_SMALLEST && subject.whyNotSmall !== undefined) {
+        log(`only loaded, since ${subject.whyNotSmall}`)
+        continue
+      }
       const figures = await subject.run({ signal, log, scale })
+      if (Object.keys(figures).length === 0) throw new Error(`no case matches "${CASES}"`)
       printTable(name, figures)
+      if (IS_SMALLEST) continue
       const file = scale === 'long' ? `${name}.long` : name
       const all = CASES === '' ? { figures } : withEarlier(file, figures)
       lines.push(writeResults(file, { subject: name, ...measured, ...all }))

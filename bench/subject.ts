@@ -25,12 +25,26 @@ export interface Context {
 
 export interface Subject {
   readonly name: string
+  /** Why the subject has no smallest size, if so. `--smallest` then only loads it, which checks its variables. */
+  readonly whyNotSmall?: string
   run(context: Context): Promise<Figures>
 }
 
 /** `BENCH_CASES` is a regular expression that chooses cases by their names. */
 export const CASES = process.env['BENCH_CASES'] ?? ''
 export const isChosen = (name: string): boolean => new RegExp(CASES).test(name)
+
+/** `--smallest` shows only that a benchmark still works: its figures mean nothing, and are not stored. */
+export const IS_SMALLEST = process.argv.includes('--smallest')
+export const sized = <T>(usual: T, smallest: T): T => (IS_SMALLEST ? smallest : usual)
+
+/** Returns the positive number in an environment variable, or `usual` if it is not set. */
+export function setting(name: string, usual: number): number {
+  const text = process.env[name]
+  if (text === undefined) return usual
+  if (!(Number(text) > 0)) throw new Error(`${name} must be a positive number, and is "${text}"`)
+  return Number(text)
+}
 
 /** Returns a figure with its baseline and their ratio. The ratio is omitted if the baseline is 0. */
 export function compared(value: number, unit: string, peer: number): Figure {

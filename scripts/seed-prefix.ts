@@ -47,11 +47,11 @@ const MULTIARCH = 'x86_64-linux-gnu'
 
 const remove = (path: string): void => rmSync(path, { recursive: true, force: true })
 
-/** `apt` must be that of Debian 12. The directory `seed` appears only when it is complete. */
-export function makeSeed(apt: Apt, seed: string): void {
+/** `apt` must be that of Debian 12. `more` names further packages. The directory `seed` appears only when it is complete. */
+export function makeSeed(apt: Apt, seed: string, more: readonly string[] = []): void {
   const work = `${seed}.partial`
   remove(work)
-  const prefix = unpack(apt, work)
+  const prefix = unpack(apt, work, [...PROGRAMS, ...more])
   for (const path of globSync(UNUSED, { cwd: prefix })) remove(join(prefix, path))
   for (const name of readdirSync(prefix))
     if (!['bin', 'lib', 'include', 'share'].includes(name)) remove(join(prefix, name))
@@ -72,7 +72,7 @@ export function makeSeed(apt: Apt, seed: string): void {
 }
 
 /** Returns the directory that has what the packages install in `/usr`. */
-function unpack(apt: Apt, work: string): string {
+function unpack(apt: Apt, work: string, programs: readonly string[]): string {
   const debs = join(work, 'debs')
   const tree = join(work, 'tree')
   for (const path of ['debs/partial', 'tree/usr/bin', 'tree/usr/lib'])
@@ -81,7 +81,7 @@ function unpack(apt: Apt, work: string): string {
   for (const [name, target] of Object.entries(links)) symlinkSync(target, join(tree, name))
   execFileSync(
     'apt-get',
-    ['-qqyd', '-o', `Dir::Cache::archives=${debs}`, 'install', ...PROGRAMS, ...DATA],
+    ['-qqyd', '-o', `Dir::Cache::archives=${debs}`, 'install', ...programs, ...DATA],
     { env: { ...process.env, APT_CONFIG: apt.configuration }, stdio: 'inherit' },
   )
   const wanted = new Set<string>()
@@ -89,7 +89,7 @@ function unpack(apt: Apt, work: string): string {
   for (const deb of globSync('*.deb', { cwd: debs }).toSorted()) {
     const args = ['-o', 'pipefail', '-c', UNPACK, join(debs, deb), tree]
     const listing = execFileSync('bash', args, { encoding: 'utf8' })
-    if (PROGRAMS.includes(deb.split('_')[0] ?? ''))
+    if (programs.includes(deb.split('_')[0] ?? ''))
       for (const name of listing.match(/(?<=\/s?bin\/)[^/\n]+$/gm) ?? []) wanted.add(name)
   }
   for (const name of readdirSync(join(tree, 'usr/bin')))

@@ -51,7 +51,7 @@ export class SlowHosts implements Disposable {
       // The laptop and the root get the core with fewer hosts, where they wait less for their turn.
       within: [
         ...this.#accounts.within(nameOf(at)),
-        ...['taskset', '-c', at < Math.floor(names.length / CORES) ? '1' : '0'],
+        ...['taskset', '-c', at < Math.max(2, Math.floor(names.length / CORES)) ? '1' : '0'],
         ...lan.at(at),
       ],
       cpuSeconds: () => this.#accounts.seconds(nameOf(at)),
@@ -63,6 +63,10 @@ export class SlowHosts implements Disposable {
     this.first = hostAt(1)
     this.machines = names.slice(1).map((_, at) => hostAt(at + 1))
     this.#stack.defer(() => names.forEach((_, at) => lan.signal(at, 'SIGKILL')))
+  }
+
+  untilIdle(): Promise<void> {
+    return this.#accounts.untilIdle()
   }
 
   /** Applies the quotas until the result is disposed. `factors` scales those of single hosts, by name. */

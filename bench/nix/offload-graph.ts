@@ -90,7 +90,7 @@ export const NIX_SETTINGS = [
   'substituters =',
   'substitute = false',
   'sandbox = true',
-  'sandbox-paths =',
+  'sandbox-paths = /bin/sh=/bin/busybox',
   'build-users-group =',
   'build-poll-interval = 1',
   'cores = 1',

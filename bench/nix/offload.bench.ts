@@ -23,18 +23,16 @@
 import { hash } from 'node:crypto'
 import { existsSync, mkdtempDisposableSync, readFileSync } from 'node:fs'
 import { openLan } from '../../scripts/lan.ts'
-import { compared, figure, isChosen, mean, pairedMediansOf, timed } from '../subject.ts'
+import { compared, figure, isChosen, mean, pairedMediansOf, setting, sized, timed } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
 import { ClientStore, writeSources } from './offload-graph.ts'
 import { pausesFileOf, startMesh, startNix, type Host, type Side } from './offload-sides.ts'
 
-const setting = (name: string, usual: number): number => Number(process.env[name] ?? usual)
-
 const MBIT_PER_S = 200
-const SHAPE = { layers: setting('BENCH_LAYERS', 5), width: setting('BENCH_WORKERS', 6) }
-const GRAPHS = ['new machines', 'the next graph'].slice(0, setting('BENCH_GRAPHS', 2))
+const SHAPE = { layers: setting('BENCH_LAYERS', sized(5, 1)), width: setting('BENCH_WORKERS', sized(6, 1)) }
+const GRAPHS = ['new machines', 'the next graph'].slice(0, setting('BENCH_GRAPHS', sized(2, 1)))
 const SIDES = { mesh: startMesh, nix: startNix }
 
 interface Cost {
@@ -143,7 +141,7 @@ export const subject: Subject = {
   name: 'offload',
   async run(context) {
     using sources = mkdtempDisposableSync('/var/tmp/mesh-offload-')
-    writeSources(sources.path, setting('BENCH_FILES', 1))
+    writeSources(sources.path, setting('BENCH_FILES', sized(1, 0.002)))
     const rounds: Figures[] = []
     while (rounds.length < setting('BENCH_ROUNDS', context.scale === 'long' ? 3 : 1))
       rounds.push(await runRound(rounds.length, sources.path, context))

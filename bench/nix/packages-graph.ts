@@ -1,14 +1,18 @@
-/** The real packages that `packages.bench.ts` builds, as Nix derivations on the seed of `scripts/guix-collection.ts`. */
-import { readFileSync, writeFileSync } from 'node:fs'
+/** The real packages that the benchmarks `packages` and `lending` build, as Nix derivations on the seed of `scripts/guix-collection.ts`. */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { existsSync, globSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { Apt, machineMirror } from '../../examples/debian/apt.ts'
 import { sourcesDirectory } from '../../examples/leveldb/steps.ts'
+import { makeSeed } from '../../scripts/seed-prefix.ts'
 import { COLLECTION } from '../../test/support/needs.ts'
 import type { ClientStore } from './offload-graph.ts'
 
 const RELOCATE = join(import.meta.dirname, '../../test/collections/relocate.sh')
 
 /** `round` is the packages' version, so no round finds the results of another. Each builder ends by printing its CPU time. */
-const GRAPH = `{ round }: with builtins; let
+const GRAPH = `{ round, workers }: with builtins; let
   places = fromJSON (readFile ./places.json);
   add = name: path { path = places.\${name}; inherit name; };
   busybox = "\${add "busybox"}/busybox";
@@ -16,11 +20,15 @@ const GRAPH = `{ round }: with builtins; let
     name = "toolchain";
     system = currentSystem;
     builder = busybox;
-    args = [ "sh" "-e" (add "relocate") ];
+    # No package here needs the large interpreters.
+    args = [ "sh" "-ec" ". \${add "relocate"}; rm -r share/guile share/perl lib/python3* lib/*/guile lib/*/gconv lib/*/perl" ];
     seed = add "seed";
     inherit busybox;
   };
-  package = source: script: name: derivation {
+  package = packageWith { };
+  # As in nixpkgs, a large package asks for this feature.
+  parallel = packageWith { requiredSystemFeatures = [ "big-parallel" ]; };
+  packageWith = more: source: script: name: derivation (more // {
     name = "\${name}-1.\${toString round}";
     system = currentSystem;
     builder = "\${toolchain}/bin/bash";
@@ -35,14 +43,29 @@ const GRAPH = `{ round }: with builtins; let
       \${script}
       times
     '' ];
-  };
+  });
   autotools = source: package source ''
     bash configure --prefix=$out
     make -j$NIX_BUILD_CORES
     make install
   '';
   libaio = package "libaio" "make -j$NIX_BUILD_CORES; make install prefix=$out";
-  tinyxml = package "tinyxml" "make -j$NIX_BUILD_CORES; cp xmltest $out";
+  tinyxmlBy = kind: kind "tinyxml" "make -j$NIX_BUILD_CORES; cp xmltest $out";
+  tinyxml = tinyxmlBy package;
+  cmake = source: flags: parallel source ''
+    cmake -B out -DCMAKE_INSTALL_PREFIX=$out -DCMAKE_BUILD_TYPE=RelWithDebInfo -DBUILD_TESTING=OFF \${flags}
+    cmake --build out -j$NIX_BUILD_CORES
+    cmake --install out
+  '';
+  # A launcher in the place of nixpkgs' cc-wrapper records the CPU time of each compile after the configuration.
+  timedCmake = source: flags: parallel source ''
+    printf '#!%s\\n"$@" && times >>%s\\n' $CONFIG_SHELL $PWD/compiles >launcher; chmod +x launcher
+    cmake -B out -G Ninja -DCMAKE_INSTALL_PREFIX=$out -DCMAKE_BUILD_TYPE=Release -DBUILD_TESTING=OFF \${flags} \\
+      -DCMAKE_C_COMPILER_LAUNCHER=$PWD/launcher -DCMAKE_CXX_COMPILER_LAUNCHER=$PWD/launcher
+    ninja -C out -j$NIX_BUILD_CORES install
+    awk -F '[ms ]' '{ all += 60 * ($1 + $4) + $2 + $5 } END { print "compiles took", all, "s" }' compiles
+  '';
+  numbered = count: make: genList (at: make "n\${toString at}") count;
   leveldb = jobs: goals: package "leveldb" ''
     # In this copy of LevelDB, the C binding does not compile.
     rm db/c.cc
@@ -64,14 +87,62 @@ in {
     ++ map tinyxml [ "tinyxml-a" "tinyxml-b" ];
   wide = map (leveldb "16" sixteen) [ "wide-a" "wide-b" "wide-c" "wide-d" ];
   autotools = autotools "hello" "hello";
+  sleepers = numbered workers (package "libaio" "sleep 2; cc -c src/io_cancel.c -Isrc -o $out/object");
+  tiny = derivation {
+    name = "tiny-1.\${toString round}";
+    system = currentSystem;
+    requiredSystemFeatures = [ "big-parallel" ];
+    builder = busybox;
+    args = [ "sh" "-c" "echo $name >$out" ];
+  };
+  TagLib = cmake "taglib" "-DBUILD_SHARED_LIBS=ON -DWITH_ZLIB=OFF" "taglib";
+  LevelDB = cmake "leveldb-debian" "-G Ninja -DLEVELDB_BUILD_TESTS=OFF -DLEVELDB_BUILD_BENCHMARKS=OFF" "leveldb";
+  CMake = timedCmake "cmake" "-DCMAKE_USE_OPENSSL=OFF -DBUILD_CursesDialog=OFF" "cmake";
+  busy = numbered (2 * workers) (name: tinyxmlBy parallel "tinyxml-\${name}");
+  attr = autotools "attr" "attr";
 }`
 
-export type PackageSet = 'toolchain' | 'warm' | 'mixed' | 'wide' | 'autotools'
+export type PackageSet =
+  | ('toolchain' | 'warm' | 'mixed' | 'wide' | 'autotools' | 'sleepers' | 'tiny')
+  | ('TagLib' | 'LevelDB' | 'CMake' | 'busy' | 'attr')
+
+interface Options {
+  /** The sets `sleepers` and `busy` have one and two packages for each worker. */
+  readonly workerCount?: number
+  /** Further sources, or another seed. */
+  readonly more?: Readonly<Record<string, string>>
+}
+
+/** Downloads once what the packages of cmake need: their sources from Debian, and a seed with cmake and ninja. */
+export function cmakePlaces(): Record<string, string> {
+  const top = join(COLLECTION, 'cmake')
+  const [seed, sources] = [join(top, 'seed'), join(top, 'sources')]
+  if (!existsSync(seed)) {
+    const site = machineMirror('Debian') ?? assert.fail("this machine's apt has no Debian mirror")
+    const apt = new Apt([`${site} bookworm main`], join(COLLECTION, 'apt'))
+    apt.update()
+    mkdirSync(sources, { recursive: true })
+    execFileSync('apt-get', ['-qq', 'source', '--download-only', 'taglib', 'leveldb', 'cmake'], {
+      cwd: sources,
+      env: { ...process.env, APT_CONFIG: apt.configuration },
+    })
+    makeSeed(apt, seed, ['cmake', 'ninja-build'])
+  }
+  const archiveOf = (name: string): string =>
+    globSync(join(sources, `${name}_*.orig.tar.?z`))[0] ?? assert.fail(`${sources} lacks ${name}`)
+  return {
+    seed,
+    taglib: archiveOf('taglib'),
+    'leveldb-debian': archiveOf('leveldb'),
+    cmake: archiveOf('cmake'),
+  }
+}
 
 /** Writes the graph, and returns a function that gives the derivations of a set. */
 export function writeGraph(
   directory: string,
   store: ClientStore,
+  { workerCount = 1, more = {} }: Options = {},
 ): (set: PackageSet, round: number) => Promise<string[]> {
   const archives = readFileSync(join(COLLECTION, 'base.archives'), 'utf8')
     .trim()
@@ -84,10 +155,11 @@ export function writeGraph(
     seed: join(COLLECTION, 'seed'),
     relocate: RELOCATE,
     leveldb: join(sourcesDirectory(), 'leveldb/leveldb-1.20'),
+    ...more,
   }
   const file = join(directory, 'graph.nix')
   writeFileSync(join(directory, 'places.json'), JSON.stringify(places))
   writeFileSync(file, GRAPH)
   return (set, round) =>
-    store.lines(['nix-instantiate', file, '-A', set, '--arg', 'round', `${round}`])
+    store.lines([...['nix-instantiate', file, '-A', set], ...['--arg', 'round', `${round}`, '--arg', 'workers', `${workerCount}`]])
 }

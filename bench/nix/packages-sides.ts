@@ -11,8 +11,6 @@ import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { cpuSeconds } from '../support/processes.ts'
 import type { ClientStore } from './offload-graph.ts'
 
-/** The store's settings leave out the `/bin/sh` that Nix usually has. */
-const SANDBOX_SHELL = ['--option', 'sandbox-paths', '/bin/sh=/bin/busybox']
 const SAMPLE_MS = 200
 const COMPILER = /^Name:\tcc1(plus)?$/m
 
@@ -93,21 +91,18 @@ async function measure<Name extends string>(
   return { elapsedSeconds: elapsedMs / 1000, cpuSeconds: seconds() - before, peakBytes, compilers }
 }
 
-async function hashesOf(store: ClientStore, outputs: readonly string[]): Promise<string> {
+export async function hashesOf(store: ClientStore, outputs: readonly string[]): Promise<string> {
   return (await store.lines(['nix', 'hash', 'path', ...outputs])).toSorted().join(' ')
 }
 
 /** Deletes the outputs afterwards. Otherwise Nix would not build them again, and `mesh submit` would upload them. */
 export async function buildWithNix(
-  { store, signal }: Site,
+  { store, signal }: Pick<Site, 'store' | 'signal'>,
   { maxJobs, cores }: NixSetting,
   derivations: readonly string[],
 ): Promise<Cost> {
   using accounts = new CpuAccounts(['builds'])
-  const command = [
-    ...['nix-store', '--realise', '--max-jobs', `${maxJobs}`, '--cores', `${cores}`],
-    ...SANDBOX_SHELL,
-  ]
+  const command = ['nix-store', '--realise', '--max-jobs', `${maxJobs}`, '--cores', `${cores}`]
   let paths: string[] = []
   const usage = await measure(accounts, [], async () => {
     paths = await store.lines([...accounts.within('builds'), ...command, ...derivations], signal)
