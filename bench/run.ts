@@ -4,30 +4,23 @@
  * that knows more seeds or larger sizes takes them, and its results go to SUBJECT.long.json.
  * With `BENCH_CASES`, the figures of the other cases stay in that file. `--smallest` only checks that subjects work.
  */
-import { globSync } from 'node:fs'
-import { basename } from 'node:path'
 import { messageOf } from '../src/base/errors.ts'
 import { interruptSignal } from '../scripts/cluster.ts'
 import { circumstances, printTable, withEarlier, writeResults } from './report.ts'
 import { CASES, IS_SMALLEST, type Subject } from './subject.ts'
-
-const SUFFIX = '.bench.ts'
-const FILES = new Map(
-  globSync(`*/*${SUFFIX}`, { cwd: import.meta.dirname }).map((file) => [
-    basename(file, SUFFIX),
-    file,
-  ]),
-)
+import { SUBJECT_FILES } from './subjects.ts'
 
 async function loadSubject(name: string): Promise<Subject> {
-  const module: { subject: Subject } = await import(`./${FILES.get(name)}`)
+  const module: { subject: Subject } = await import(`./${SUBJECT_FILES.get(name)}`)
   return module.subject
 }
 
 async function main(): Promise<number> {
-  const known = [...FILES.keys()].toSorted()
+  const known = [...SUBJECT_FILES.keys()]
   const scale = process.argv.includes('--long') ? 'long' : 'quick'
-  const asked = process.argv.slice(2).filter((argument) => !['--long', '--smallest'].includes(argument))
+  const asked = process.argv
+    .slice(2)
+    .filter((argument) => !['--long', '--smallest'].includes(argument))
   const unknown = asked.filter((name) => !known.includes(name))
   if (unknown.length > 0) {
     console.error(`there is no subject ${unknown.join(', ')}; there are ${known.join(', ')}`)

@@ -19,16 +19,18 @@ import {
   compared,
   figure,
   isChosen,
+  IS_SMALLEST,
   median,
   pairedMedianOf,
+  sized,
   timed,
   type Context,
   type Figures,
   type Subject,
 } from '../subject.ts'
 
-const ROUNDS = 3
-const ACTIONS = 200
+const ROUNDS = sized(3, 1)
+const ACTIONS = sized(200, 2)
 
 const RULE = `
 def _many(ctx):
@@ -143,7 +145,7 @@ export const subject: Subject = {
     return {
       ...(isChosen('small actions') &&
         (await onNewMesh((cluster, mesh) => smallActions(cluster, mesh, context)))),
-      ...(isChosen('distant actions') && (await distant())),
+      ...(!IS_SMALLEST && isChosen('distant actions') && (await distant())),
     }
   },
 }

@@ -25,14 +25,17 @@ import {
   compared,
   figure,
   isChosen,
+  IS_SMALLEST,
   median,
   mediansOf,
+  sized,
   timed,
   type Figures,
   type Subject,
 } from '../subject.ts'
 
 const ACTIONS = 1_000
+const TARGETS = sized(10_000, 10)
 const WARM_UP_ROUNDS = 1
 const ROUNDS = 7
 
@@ -97,16 +100,16 @@ async function record(node: Daemon, count: number): Promise<{ id: string; peakMi
 }
 
 async function manyTargets(node: Daemon): Promise<Figures> {
-  const small = await record(node, 10_000)
-  const large = await record(node, 100_000)
+  const small = await record(node, TARGETS)
+  const large = await record(node, 10 * TARGETS)
   const { code } = z.object({ code: z.string() }).parse(await order(node, 'sessions', {}))
   await using tab = await openTab(`${node.file.http}/login#${code}`)
   const show = async (): Promise<void> => {
     await tab.page.goto(`${node.file.http}/requests/${small.id}`)
-    await tab.page.getByText('10000 built').waitFor()
+    await tab.page.getByText(`${TARGETS} built`).waitFor()
   }
   const samples: number[] = []
-  while (samples.length < 5) samples.push(await timed(show))
+  while (samples.length < sized(5, 1)) samples.push(await timed(show))
   return {
     'page of 10,000 targets': figure(median(samples), 'ms'),
     'peak memory at 100,000 targets (peer: 10,000)': compared(large.peakMib, 'MiB', small.peakMib),
@@ -120,7 +123,9 @@ export const subject: Subject = {
     const node = await cluster.start({ name: 'root', role: 'root,store' })
     return {
       ...(isChosen('many targets') && (await manyTargets(node))),
-      ...(isChosen('cached build') && (await cachedBuild(join(cluster.directory, 'bazel'), node))),
+      ...(!IS_SMALLEST &&
+        isChosen('cached build') &&
+        (await cachedBuild(join(cluster.directory, 'bazel'), node))),
     }
   },
 }

@@ -17,14 +17,15 @@ import {
   compared,
   figure,
   isChosen,
+  sized,
   type Context,
   type Figure,
   type Figures,
   type Subject,
 } from '../subject.ts'
 
-const FILE_COUNTS = [200, 20_000, 200_000]
-const WARM_ACTIONS = 10
+const FILE_COUNTS = sized([200, 20_000, 200_000], [200])
+const WARM_ACTIONS = sized(10, 1)
 const MIB = 2 ** 20
 
 /** Includes the daemon's helpers, sandboxes and commands. */

@@ -173,6 +173,7 @@ async function compareWithCcache(place: Place, { log }: Context): Promise<Figure
 
 export const subject: Subject = {
   name: 'cc-options',
+  whyNotSmall: 'it builds the sources of ninja many times',
   async run(context) {
     using project = projectDirectory()
     await using cluster = await openCluster('mesh-bench', {

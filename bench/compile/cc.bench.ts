@@ -15,10 +15,10 @@ import { make, meshFarm, NO_FARM, startDistcc, type Farm } from './compile-farms
 import { luaFrom, oneLiners, type Project } from './compile-projects.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { openSlowLink } from '../support/slow-link.ts'
-import { compared, figure, isChosen, pairedMedianOf, timedFromNow } from '../subject.ts'
+import { compared, figure, isChosen, pairedMedianOf, sized, timedFromNow } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 
-const TINY_SOURCES = 500
+const TINY_SOURCES = sized(500, 2)
 const EDITS = 7
 /** After this pause, the request of the previous build is closed. */
 const EDIT_PAUSE_MS = 700
@@ -187,7 +187,8 @@ export const subject: Subject = {
     }
     const figures = {}
     for (const [name, measure] of Object.entries(cases))
-      if (isChosen(name)) Object.assign(figures, await measure())
+      if (isChosen(name) && sized(true, name === 'one line'))
+        Object.assign(figures, await measure())
     return figures
   },
 }

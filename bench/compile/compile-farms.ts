@@ -4,6 +4,7 @@ import { chmod, mkdir, mkdtemp, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { run, until, type Cluster, type Daemon } from '../../scripts/cluster.ts'
+import { freePort } from '../../scripts/free-port.ts'
 import type { Layout } from '../../scripts/small-mesh.ts'
 import { openStar } from '../../test/support/netns.ts'
 import { MESH } from '../../test/support/programs.ts'
@@ -22,7 +23,6 @@ export interface Farm {
 export const NO_FARM: Farm = { launcher: '', jobs: 2, env: {}, within: [] }
 /** A second job for each server is prepared while the first one runs. */
 const JOBS = 4
-const DISTCC_PORTS = [37_632, 37_633] as const
 
 /** Runs make on the farm. Throws if the build fails. */
 export async function make(
@@ -92,7 +92,8 @@ export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promi
   const servers = stack.use(await Servers.open())
   const { within = [], address = '127.0.0.1' } = link?.farm ?? {}
   const client = link?.developer.address ?? address
-  for (const port of DISTCC_PORTS)
+  const ports = [await freePort(), await freePort()]
+  for (const port of ports)
     servers.start([
       ...within,
       ...['distccd', '--no-detach', '--daemon', '--allow', client, '--listen', address],
@@ -105,7 +106,7 @@ export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promi
       ],
       ...['--log-file', join(servers.directory, `${port}.log`)],
     ])
-  const hosts = DISTCC_PORTS.map((port) => `${address}:${port}`)
+  const hosts = ports.map((port) => `${address}:${port}`)
   await until('distcc to listen', async () => {
     const { stdout } = await run('env', [...within, 'ss', '-ltnH'])
     return hosts.every((host) => stdout.includes(`${host} `)) || undefined

@@ -7,12 +7,13 @@
  * another checkout, a new node and an empty local cache, in paired rounds. Every build must give the compiler's objects.
  */
 import { mkdtempDisposableSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { openCluster, run, type Daemon } from '../../scripts/cluster.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { joinHost } from '../../scripts/printed-lines.ts'
 import { startSmallMesh, type Host, type Hosts } from '../../scripts/small-mesh.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
+import { TINY } from '../farm/projects.ts'
 import { startDistcc } from './compile-farms.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
@@ -21,6 +22,7 @@ import {
   figure,
   isChosen,
   pairedMediansOf,
+  sized,
   timed,
   type Context,
   type Figure,
@@ -37,7 +39,7 @@ type Cost = Readonly<Record<'elapsed' | 'laptop' | 'root' | 'objectCount', numbe
 type Env = Readonly<Record<string, string>>
 
 interface Project {
-  readonly sources: 'linux' | 'llvm'
+  readonly sources: string
   /** The laptops are 30 ms away with 20 Mbit/s. Otherwise, all hosts have 1 Gbit/s. */
   readonly isFar?: true
   /** The arguments of make, for a shell. */
@@ -70,7 +72,7 @@ const PROJECTS: Readonly<Record<string, Project>> = {
   },
 }
 
-const ROUNDS = 3
+const ROUNDS = sized(3, 1)
 const MANY_COUNT = 1_740
 /** Linux's sources inside `#if 0`. mesh reads and sends all their headers, but the workers' compiles take no time. */
 const MANY_COMPILES = String.raw`cd laptop; mkdir many; count=0
@@ -97,7 +99,10 @@ async function measure(
   { sources, isFar, goals, outputs, peer }: Project,
   { signal, log }: Context,
 ): Promise<Figures> {
-  const [projects, program] = [process.env['MESH_LARGE_PROJECTS'], await findNginx()]
+  const [projects, program] = [
+    sized(process.env['MESH_LARGE_PROJECTS'], dirname(TINY.sources)),
+    await findNginx(),
+  ]
   if (projects === undefined)
     throw new Error('run bench/compile/large-projects.sh DIR, and set MESH_LARGE_PROJECTS=DIR')
   // A job copies the inputs that it has below /tmp.
@@ -265,11 +270,15 @@ async function measure(
   }
 }
 
+const SMALLEST: typeof PROJECTS = {
+  tiny: { sources: basename(TINY.sources), goals: '', outputs: '.', peer: 'distcc' },
+}
+
 export const subject: Subject = {
   name: 'large',
   async run(context) {
     const figures = {}
-    for (const [name, project] of Object.entries(PROJECTS))
+    for (const [name, project] of Object.entries(sized(PROJECTS, SMALLEST)))
       if (isChosen(name)) Object.assign(figures, await measure(name, project, context))
     return figures
   },

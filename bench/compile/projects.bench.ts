@@ -4,7 +4,7 @@
  * directory, path and locale. Needs real-projects.sh. BENCH_CASES chooses by the way of building, such as `meson`.
  */
 import { mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { z } from 'zod'
 import { lastJson, openCluster, run, type Cluster, type Daemon } from '../../scripts/cluster.ts'
 import { startSmallMesh } from '../../scripts/small-mesh.ts'
@@ -15,6 +15,7 @@ import {
   compared,
   figure,
   isChosen,
+  sized,
   timed,
   type Context,
   type Figure,
@@ -23,6 +24,7 @@ import {
 } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { WarmClient } from '../support/warm-client.ts'
+import { TINY } from '../farm/projects.ts'
 import { REAL_PROJECTS, type RealProject } from './real-projects.ts'
 
 const Summary = z.object({ build: BuildReport })
@@ -119,7 +121,7 @@ function mostAtOnceIn(lines: string): number {
 }
 
 function sourcesDirectory(): string {
-  const directory = process.env['MESH_REAL_PROJECTS']
+  const directory = sized(process.env['MESH_REAL_PROJECTS'], dirname(TINY.sources))
   if (directory === undefined)
     throw new Error('run bench/compile/real-projects.sh DIR, and set MESH_REAL_PROJECTS=DIR')
   return directory
@@ -158,6 +160,15 @@ async function measure(site: Site, project: RealProject): Promise<Figures> {
   return figures
 }
 
+const SMALLEST = {
+  cmake: {
+    sources: basename(TINY.sources),
+    configure: 'cmake -B out',
+    build: 'cmake --build out',
+    jobs: '-j2',
+  },
+}
+
 export const subject: Subject = {
   name: 'projects',
   async run(context) {
@@ -167,7 +178,9 @@ export const subject: Subject = {
     const { dev } = await startSmallMesh(cluster, { workerCount: 1, cpus: 2 })
     const site = { ...context, cluster, node: dev, top: top.path }
     const figures: Record<string, Figure> = {}
-    for (const [name, project] of Object.entries(REAL_PROJECTS).filter(([one]) => isChosen(one)))
+    for (const [name, project] of Object.entries(sized(REAL_PROJECTS, SMALLEST)).filter(([one]) =>
+      isChosen(one),
+    ))
       for (const [what, value] of Object.entries(await measure(site, project)))
         figures[`${name}: ${what}`] = value
     return figures

@@ -46,6 +46,7 @@ const peakMiB = (pid: number): number =>
 
 export const subject: Subject = {
   name: 'rust',
+  whyNotSmall: 'it needs crates from outside Debian',
   async run({ signal, log }) {
     const lacking = lacks('a newer Rust', 'Rust projects')
     if (lacking)

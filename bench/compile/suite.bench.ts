@@ -8,11 +8,11 @@ import * as z from 'zod'
 import { openCluster, run } from '../../scripts/cluster.ts'
 import { startSmallMesh } from '../../scripts/small-mesh.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
-import { figure, type Subject } from '../subject.ts'
+import { figure, sized, type Subject } from '../subject.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
 import { WarmClient } from '../support/warm-client.ts'
 
-const COUNT = 10_000
+const COUNT = sized(10_000, 4)
 const CMAKE_LISTS = `cmake_minimum_required(VERSION 3.18)
 project(suite C)
 enable_testing()

@@ -10,7 +10,15 @@ import { openCluster, run, until, type Daemon } from '../../scripts/cluster.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
 import { WITHOUT_COMPILER } from '../../test/support/without-compiler.ts'
-import { figure, timed, type Context, type Figures, type Subject } from '../subject.ts'
+import {
+  figure,
+  IS_SMALLEST,
+  sized,
+  timed,
+  type Context,
+  type Figures,
+  type Subject,
+} from '../subject.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 
 const [ROOT, STORE, LAPTOP, ...WORKERS] = [0, 1, 2, 3, 4] as const
@@ -26,7 +34,7 @@ async function measure(
   around: readonly string[],
   { signal, log }: Context,
 ): Promise<Figures> {
-  using lan = openLan({ hosts: 3 + WORKERS.length, mbitPerS: 20 })
+  using lan = openLan({ hosts: 3 + WORKERS.length, mbitPerS: sized(20, 1000) })
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { directory: cwd } = cluster
   lan.hide(LAPTOP)
@@ -38,12 +46,12 @@ async function measure(
       within: [...lan.at(host), ...(role === 'worker' ? around : [])],
     })
   await start(STORE, 'store')
-  for (const host of WORKERS) await start(host, 'worker')
+  for (const host of WORKERS.slice(0, sized(2, 1))) await start(host, 'worker')
   const laptop = await start(LAPTOP, 'client')
   const sentWhenQuiet = (): Promise<number> =>
     until('the link of the laptop to be quiet', async () => {
       const bytes = lan.sentBytes(LAPTOP)
-      await delay(3_000)
+      await delay(sized(3_000, 100))
       return lan.sentBytes(LAPTOP) - bytes < 20_000 ? bytes : undefined
     })
   writeFileSync(join(cwd, 'a.c'), SOURCE)
@@ -75,6 +83,6 @@ export const subject: Subject = {
   name: 'toolchain',
   run: async (context) => ({
     ...(await measure('workers with the same compiler', [], context)),
-    ...(await measure('workers without a compiler', WITHOUT_COMPILER, context)),
+    ...(!IS_SMALLEST && (await measure('workers without a compiler', WITHOUT_COMPILER, context))),
   }),
 }

@@ -160,6 +160,7 @@ async function measure(
 
 export const subject: Subject = {
   name: 'debian',
+  whyNotSmall: 'it bootstraps Debian for each case',
   async run(context) {
     const program = (await findNginx()) ?? assert.fail('install nginx')
     mkdirSync(DEBIAN_MIRROR, { recursive: true })

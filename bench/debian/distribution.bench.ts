@@ -137,6 +137,7 @@ async function schedule(
 
 export const subject: Subject = {
   name: 'distribution',
+  whyNotSmall: 'it plans all of Debian',
   async run(context) {
     const names = sourcePackages().map(({ name }) => name)
     const figures: Record<string, Figure> = {}

@@ -41,6 +41,7 @@ function checkRepository(cwd: string, packageCount: number): void {
 
 export const subject: Subject = {
   name: 'repository',
+  whyNotSmall: "it makes a package for each of Debian's",
   async run({ signal }) {
     await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
     const cwd = cluster.directory

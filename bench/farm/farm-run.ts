@@ -3,21 +3,21 @@ import { chmodSync, existsSync, mkdtempDisposableSync } from 'node:fs'
 import { setTimeout as delay } from 'node:timers/promises'
 import { run } from '../../scripts/cluster.ts'
 import { recordBuild } from './record-build.ts'
-import { mean, timed, type Context } from '../subject.ts'
+import { mean, sized, timed, type Context } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
 import { sourcesOf, type Project, type Step, type Task } from './projects.ts'
 import { SlowHosts } from './slow-hosts.ts'
 import type { StartTool, Tool } from './tools.ts'
 
-const IDLE_SAMPLE_MS = 3_000
+const IDLE_SAMPLE_MS = sized(3_000, 100)
 /** Neither mesh nor ccache trusts the times of a file that has only just changed. */
-const THINK_MS = 2_500
+const THINK_MS = sized(2_500, 0)
 /** A worker with less than this share of the workers' mean CPU time has been left out of a clean build. */
 const IDLE_SHARE = 0.1
 /** Gives each worker the compiler, by compiles that include no header. */
 const WARM_UP = `mkdir warm; cd warm
-  for at in $(seq 24); do echo "int a$at;" >c$at.c; echo "int a$at;" >x$at.cc; echo "all: c$at.o x$at.o"; done >Makefile`
+  for at in $(seq ${sized(24, 1)}); do echo "int a$at;" >c$at.c; echo "int a$at;" >x$at.cc; echo "all: c$at.o x$at.o"; done >Makefile`
 
 /** CPU seconds of a host, and the part that mesh's daemon has used. */
 interface HostCost {

@@ -5,10 +5,18 @@
  * `a day` is a series of builds of TagLib beside ccache with icecream. `--long` gives three rounds, in which the tools'
  * order alternates, and the median and range of their ratios. A round is repeated if a peer fails or leaves a worker idle.
  */
-import { mkdtempDisposableSync } from 'node:fs'
-import { compared, figure, isChosen, type Figure, type Figures, type Subject } from '../subject.ts'
+import { existsSync, mkdtempDisposableSync } from 'node:fs'
+import {
+  compared,
+  figure,
+  isChosen,
+  sized,
+  type Figure,
+  type Figures,
+  type Subject,
+} from '../subject.ts'
 import { buildAlone, type Alone, type BuildCost, type Farm, type Trial } from './farm-run.ts'
-import { DAY, edit, PROJECTS } from './projects.ts'
+import { DAY, edit, PROJECTS, TINY, type Project } from './projects.ts'
 import { inRounds, runRound } from './rounds.ts'
 import {
   startCcacheWithIcecream,
@@ -16,9 +24,10 @@ import {
   startIcecream,
   startMesh,
   startPump,
+  type StartTool,
 } from './tools.ts'
 
-const MACHINE_COUNTS = [8, 4, 2]
+const MACHINE_COUNTS = sized([8, 4, 2], [1])
 const FAULTY = 'mesh with a slow and a killed worker'
 const TOOLS = {
   icecream: startIcecream,
@@ -27,6 +36,12 @@ const TOOLS = {
   mesh: startMesh(''),
   'mesh without local compiles': startMesh('0'),
   [FAULTY]: startMesh(''),
+}
+/** CI does not install icecream, whose package starts a daemon that broadcasts. */
+const SMALLEST = {
+  ...(existsSync('/usr/bin/icecc') && { icecream: startCcacheWithIcecream }),
+  distcc: startDistcc,
+  mesh: TOOLS['mesh without local compiles'],
 }
 
 function figuresOf(
@@ -73,7 +88,7 @@ async function measureFarm(
     { name: 'edited header', prepare: edit(trial.project.header) },
   ]
   const farms = new Map<string, Farm>()
-  for (const [tool, start] of Object.entries(TOOLS)) {
+  for (const [tool, start] of Object.entries(sized<Record<string, StartTool>>(TOOLS, SMALLEST))) {
     const offered = tool !== FAULTY ? all : all.slice(0, machineCount > 2 ? 1 : 0)
     // An edit needs the build before it.
     const steps = offered.slice(
@@ -125,7 +140,9 @@ export const subject: Subject = {
     const figures = {}
     const add = async (measure: (round: number) => Promise<Figures>): Promise<void> =>
       void Object.assign(figures, await inRounds(context, measure))
-    for (const [name, project] of Object.entries(PROJECTS)) {
+    for (const [name, project] of Object.entries(
+      sized<Record<string, Project>>(PROJECTS, { tiny: TINY }),
+    )) {
       const trial = { ...context, project, checkout: checkout.path }
       let alone: Promise<Alone> | undefined
       const getAlone = (): Promise<Alone> => (alone ??= buildAlone(trial))

@@ -43,6 +43,7 @@ const mainThreadSeconds = (pid: number): number =>
 
 export const subject: Subject = {
   name: 'feed',
+  whyNotSmall: 'it replays the compiles of Linux',
   async run({ signal, log }) {
     using top = mkdtempDisposableSync('/var/tmp/mesh-feed-')
     await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })

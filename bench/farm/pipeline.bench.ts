@@ -10,17 +10,19 @@ import { MESH } from '../../test/support/programs.ts'
 import {
   compared,
   isChosen,
+  IS_SMALLEST,
+  sized,
   type Context,
   type Figure,
   type Figures,
   type Subject,
 } from '../subject.ts'
 import { buildAlone, runAlone, shell, type Alone, type BuildCost, type Trial } from './farm-run.ts'
-import { CMAKE, PROJECTS, type Project, type Step, type Task } from './projects.ts'
+import { CMAKE, PROJECTS, TINY, type Project, type Step, type Task } from './projects.ts'
 import { inRounds, runRound } from './rounds.ts'
 import { startCcacheWithIcecream, startMesh } from './tools.ts'
 
-const MACHINE_COUNT = 8
+const MACHINE_COUNT = sized(8, 1)
 
 const NINJA: Project = {
   ...PROJECTS['long C++'],
@@ -28,7 +30,7 @@ const NINJA: Project = {
 }
 const LIBJPEG: Project = {
   ...CMAKE,
-  sources: 'libjpeg-turbo',
+  sources: sized('libjpeg-turbo', TINY.sources),
   configure: 'cmake -G Ninja -B out -DCMAKE_BUILD_TYPE=Debug -DWITH_SIMD=OFF',
   header: 'jpeglib.h',
 }
@@ -105,7 +107,9 @@ async function measureLibjpeg(sources: Trial): Promise<Figures> {
   const suites = { long: ctest(''), tiny: ctest("-E '^tj(unittest|bench)'") }
   // At a first run, neither ctest nor mesh knows the time of any test.
   const forget = `rm -rf out/Testing; ${MESH} cc --clear`
-  const chosen = Object.entries(suites).filter(([name]) => isChosen(`libjpeg-turbo, ${name} tests`))
+  const chosen = Object.entries(suites)
+    .slice(0, sized(2, 1))
+    .filter(([name]) => isChosen(`libjpeg-turbo, ${name} tests`))
   if (chosen.length === 0) return {}
   const steps = chosen.flatMap(([name, task]) => [
     { name: `${name} tests, first run`, task, prepare: forget },
@@ -135,7 +139,7 @@ export const subject: Subject = {
     const trialOf = (project: Project): Trial => ({ ...context, project, checkout: checkout.path })
     return {
       ...(await measureLibjpeg(trialOf(LIBJPEG))),
-      ...(isChosen('ninja') && (await measureNinja(trialOf(NINJA)))),
+      ...(!IS_SMALLEST && isChosen('ninja') && (await measureNinja(trialOf(NINJA)))),
     }
   },
 }

@@ -1,5 +1,5 @@
 /** The builds of the farm, from the sources of large-projects.sh. */
-import { resolve } from 'node:path'
+import { isAbsolute, resolve } from 'node:path'
 
 export interface Project {
   readonly sources: string
@@ -31,7 +31,17 @@ export const PROJECTS = {
   'short C++': { ...CMAKE, sources: 'taglib', header: 'taglib/toolkit/taglib.h' },
 } as const satisfies Record<string, Project>
 
+/** Stands in for the others under `--smallest`. */
+export const TINY: Project = {
+  sources: resolve(import.meta.dirname, '../support/tiny-project'),
+  configure: 'true',
+  build: 'make -s',
+  outputs: '.',
+  header: 'twice.h',
+}
+
 export function sourcesOf({ sources }: Project): string {
+  if (isAbsolute(sources)) return sources
   const directory = process.env['MESH_LARGE_PROJECTS']
   if (directory === undefined)
     throw new Error('run bench/compile/large-projects.sh DIR, and set MESH_LARGE_PROJECTS=DIR')

@@ -1,5 +1,5 @@
 /** Paired rounds on the farm, in which the order of the tools alternates. */
-import { pairedMediansOf, type Context, type Figures } from '../subject.ts'
+import { IS_SMALLEST, pairedMediansOf, type Context, type Figures } from '../subject.ts'
 import { buildOnFarm, type Alone, type BuildCost, type Farm, type Trial } from './farm-run.ts'
 
 const VOID_ROUNDS_MAX = 2
@@ -32,7 +32,8 @@ export async function runRound(
           throw new Error(`${tool}, ${step} gave another result than a run without it`)
       }
     }
-    if (fault === undefined) return all
+    // A peer may well keep a tiny build local.
+    if (fault === undefined || IS_SMALLEST) return all
     if (voidCount === VOID_ROUNDS_MAX) throw new Error(fault)
     trial.log(`the round is void: ${fault}`)
   }

@@ -27,18 +27,19 @@ import {
   compared,
   figure,
   median,
+  sized,
   timed,
   type Context,
   type Figure,
   type Subject,
 } from '../subject.ts'
 
-const ROUNDS = 40
-const INPUT_COUNTS = [50, 300, 1500]
-const INPUT_ROUNDS = 5
-const FILES = 10_000
-const DIRECTORIES = 100
-const NIX_DERIVATIONS = 40
+const ROUNDS = sized(40, 1)
+const INPUT_COUNTS = sized([50, 300, 1500], [5])
+const INPUT_ROUNDS = sized(5, 1)
+const FILES = sized(10_000, 10)
+const DIRECTORIES = sized(100, 2)
+const NIX_DERIVATIONS = sized(40, 1)
 
 /** Runs a program to its end; throws unless it exits with `code`. */
 async function runToEnd(program: string, args: readonly string[], code = 0): Promise<void> {

@@ -5,13 +5,21 @@ import { startSmallMesh, submit, type SmallMesh } from '../../scripts/small-mesh
 import { JobView } from '../../src/wire/api/api.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { cpuSecondsBelow, ownCpuSeconds } from '../support/processes.ts'
-import { compared, figure, median, timedFromNow, type Context, type Figures } from '../subject.ts'
+import {
+  compared,
+  figure,
+  median,
+  sized,
+  timedFromNow,
+  type Context,
+  type Figures,
+} from '../subject.ts'
 import { WarmClient } from '../support/warm-client.ts'
 
-const ROUNDS = 4
-const WARM_ROUNDS = 7
+const ROUNDS = sized(4, 1)
+const WARM_ROUNDS = sized(7, 1)
 /** The second command starts the warm process, and it has loaded its code a few commands later. */
-const WARMING_COMMANDS = 4
+const WARMING_COMMANDS = sized(4, 1)
 
 export interface Workload {
   readonly jobCount: number

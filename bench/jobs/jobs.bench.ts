@@ -17,7 +17,9 @@ import {
   breathe,
   compared,
   figure,
+  IS_SMALLEST,
   median,
+  sized,
   timed,
   type Context,
   type Figures,
@@ -27,10 +29,10 @@ import {
 const JOB_SECONDS = 0.2
 const FEW = 2
 const MANY = 8
-const ROUNDS = 3
+const ROUNDS = sized(3, 1)
 /** Number of jobs that must start at a concurrency of at most FEW before shrinking counts as complete. */
 const SETTLED_JOBS = 10
-const TRIVIAL_BUILDS = 30
+const TRIVIAL_BUILDS = sized(30, 1)
 /** Timeout for a tool to reach the target concurrency. */
 const PATIENCE_MS = 30_000
 
@@ -86,7 +88,7 @@ async function fairness(builds: Builds, { signal }: Context) {
   const half = { jobs: MANY / 2, jobsMost: MANY }
   const pair = [await builds.start(script, half), await builds.start(script, half)]
   const works = pair.map(({ directory }) => new WorkEvents(directory))
-  await when('both run', signal, () => works.every((work) => work.started >= 100))
+  await when('both run', signal, () => works.every((work) => work.started >= sized(100, 4)))
   const [a = 1, b = 1] = works.map((work) => work.started)
   for (const { build } of pair) build.cancel()
   await Promise.all(pair.map(({ build }) => build.outcome))
@@ -118,7 +120,9 @@ export const subject: Subject = {
   async run(context) {
     await using builds = await Builds.open()
     const tools: WorkTool[] =
-      lacks('a newer make and ninja') !== false ? ['make'] : ['make', 'newer make', 'newer ninja']
+      IS_SMALLEST || lacks('a newer make and ninja') !== false
+        ? ['make']
+        : ['make', 'newer make', 'newer ninja']
     let figures: Figures = {}
     for (const tool of tools) {
       const { growMs, shrinkMs } = await latencies(builds, tool, context)

@@ -11,13 +11,14 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
 import { openCluster, until, type Cluster, type Daemon } from '../../scripts/cluster.ts'
 import { JobView } from '../../src/wire/api/api.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { askDaemon } from '../support/daemon-api.ts'
 import { cpuSeconds, ownCpuSeconds } from '../support/processes.ts'
-import { figure, timed, type Context, type Figures, type Subject } from '../subject.ts'
+import { figure, sized, timed, type Context, type Figures, type Subject } from '../subject.ts'
 
-const BUILDS = 8
+const BUILDS = sized(8, 1)
 const READERS = 3
-const WINDOW_MS = 5_000
+const WINDOW_MS = sized(5_000, 100)
 /** Printing time of each build, enough for startup and two measurement windows. */
 const PRINT_S = 40
 
@@ -143,7 +144,10 @@ async function measure(cluster: Cluster, { signal, log }: Context): Promise<Figu
 export const subject: Subject = {
   name: 'logs',
   async run(context) {
-    await using cluster = await openCluster('mesh-bench', { signal: context.signal })
+    await using cluster = await openCluster('mesh-bench', {
+      signal: context.signal,
+      programs: PROGRAMS,
+    })
     return await measure(cluster, context)
   },
 }

@@ -6,10 +6,10 @@ import { startSmallMesh, submit } from '../../scripts/small-mesh.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { independentGraph } from './independent-graph.ts'
 import { startDelayMs } from './start-delay.ts'
-import { figure, quantile, timed, type Subject } from '../subject.ts'
+import { figure, quantile, sized, timed, type Subject } from '../subject.ts'
 
-const JOBS = 1000
-const SINGLE_SUBMITS = 100
+const JOBS = sized(1000, 2)
+const SINGLE_SUBMITS = sized(100, 1)
 const COMMAND = ': > "$out"'
 
 export const subject: Subject = {

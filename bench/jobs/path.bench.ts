@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { independentGraph } from './independent-graph.ts'
 import { jobCosts } from './job-costs.ts'
 import { openSandboxLoop } from './sandbox-loop.ts'
-import type { Subject } from '../subject.ts'
+import { sized, type Subject } from '../subject.ts'
 
 /** In the quick run, most daemon code is not yet JIT-optimized, and client startup is significant. */
 const JOBS = { quick: 150, long: 1_500 }
@@ -13,7 +13,7 @@ const COMMAND = ': > "$out"'
 export const subject: Subject = {
   name: 'path',
   async run(context) {
-    const jobCount = JOBS[context.scale]
+    const jobCount = sized(JOBS[context.scale], 2)
     const write = async (directory: string, round: number): Promise<string> => {
       const file = join(directory, 'graph.json')
       await writeFile(file, independentGraph(jobCount, COMMAND, `round ${round}`))

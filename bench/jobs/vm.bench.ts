@@ -75,6 +75,7 @@ const WITH_DATA = {
 
 export const subject: Subject = {
   name: 'vm',
+  whyNotSmall: 'it boots virtual machines, by emulation where there is no KVM',
   async run({ log }) {
     if (lacksGuests !== false) throw new Error(lacksGuests)
     await using mesh = await openMesh()

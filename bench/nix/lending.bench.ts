@@ -210,10 +210,11 @@ export const subject: Subject = {
     const store = new ClientStore(top.path)
     const more = IS_SMALLEST ? {} : cmakePlaces()
     const instantiate = writeGraph(top.path, store, { workerCount: WORKER_COUNT, more })
-    if (!IS_SMALLEST) await store.lines(
-      ['nix-store', '--realise', ...(await instantiate('toolchain', 0))],
-      context.signal,
-    )
+    if (!IS_SMALLEST)
+      await store.lines(
+        ['nix-store', '--realise', ...(await instantiate('toolchain', 0))],
+        context.signal,
+      )
     const bench = { ...context, directory: top.path, store, instantiate }
     return {
       ...(cases.length > 0 && (await inSlowMotion(bench, cases))),

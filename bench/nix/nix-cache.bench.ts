@@ -30,17 +30,19 @@ import {
   isChosen,
   median,
   pairedMediansOf,
+  setting,
+  sized,
   timed,
   type Figures,
   type Subject,
 } from '../subject.ts'
 
-const ROUNDS = Number(process.env['BENCH_ROUNDS'] ?? 3)
+const ROUNDS = setting('BENCH_ROUNDS', sized(3, 1))
 const PROFILES = process.env['BENCH_PROFILES']
 const SEED = join(COLLECTION, 'seed')
 const FILE_COUNT = 12_500
 const ADDED_FILE_BYTES_MAX = 16 * 1024
-const REPEATS = 5
+const REPEATS = sized(5, 1)
 const PAUSE_TICK_MS = 20
 
 interface Site {
@@ -115,7 +117,7 @@ const filesIn = (directory: string): string[] =>
 async function prepare(cluster: Cluster, nginx: string): Promise<Site> {
   const { directory } = cluster
   const sources = join(directory, 'sources')
-  for (const top of readdirSync(SEED))
+  for (const top of sized(readdirSync(SEED), []))
     for (const name of ['lib', 'share'].includes(top) ? readdirSync(join(SEED, top)) : [''])
       cpSync(join(SEED, top, name), join(sources, `${top}-${name}`), {
         recursive: true,
@@ -125,7 +127,7 @@ async function prepare(cluster: Cluster, nginx: string): Promise<Site> {
   const small = filesIn(modules)
     .toSorted()
     .filter((file) => statSync(file).size <= ADDED_FILE_BYTES_MAX)
-  for (const file of small.slice(0, FILE_COUNT - filesIn(SEED).length)) {
+  for (const file of small.slice(0, sized(FILE_COUNT - filesIn(SEED).length, 10))) {
     const copy = join(sources, 'modules', relative(modules, file))
     mkdirSync(dirname(copy), { recursive: true })
     copyFileSync(file, copy)

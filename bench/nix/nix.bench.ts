@@ -17,25 +17,27 @@ import {
   compared,
   figure,
   isChosen,
+  IS_SMALLEST,
   median,
   pairedMedianOf,
   quantile,
+  sized,
   timed,
   type Context,
   type Subject,
 } from '../subject.ts'
 
-const ROUNDS = 3
-const STORE_ROUNDS = 7
-const DERIVATIONS = 100
-const SLEEPING = 40
-const SINGLES = 40
-const READ = 50_000
-const BIG_MIB = 256
-const SMALL = 500
-const HITS = 5_000
+const ROUNDS = sized(3, 1)
+const STORE_ROUNDS = sized(7, 1)
+const DERIVATIONS = sized(100, 1)
+const SLEEPING = sized(40, 1)
+const SINGLES = sized(40, 1)
+const READ = sized(50_000, 10)
+const BIG_MIB = sized(256, 1)
+const SMALL = sized(500, 1)
+const HITS = sized(5_000, 4)
 const HITS_AT_ONCE = 64
-const SCANNED_MIB = 32
+const SCANNED_MIB = sized(32, 1)
 
 /** Derivations that do nothing, or sleep. */
 const MANY = `{ n, tag, sleep }:
@@ -58,8 +60,8 @@ export const subject: Subject = {
     if (nginx === undefined || !hasNix) throw new Error('needs nginx and Nix (nix-bin)')
     return {
       ...(isChosen('builds') && (await building(context))),
-      ...(isChosen('remote store') && (await remoteStore(context))),
-      ...(isChosen('dispatch') && (await dispatching(context))),
+      ...(!IS_SMALLEST && isChosen('remote store') && (await remoteStore(context))),
+      ...(!IS_SMALLEST && isChosen('dispatch') && (await dispatching(context))),
       ...(isChosen('reading') && (await reading(context))),
       ...(isChosen('binary cache') && (await serving(nginx, context))),
       ...(isChosen('scanning') && scanning()),
@@ -69,7 +71,7 @@ export const subject: Subject = {
 
 async function building(context: Context) {
   const one = await costs(1, context)
-  const two = await costs(2, context)
+  const two = IS_SMALLEST ? one : await costs(2, context)
   const medianOf = (rounds: typeof one, name: keyof (typeof one)[number]): number =>
     median(rounds.map((round) => round[name]))
   return {

@@ -143,7 +143,9 @@ export async function startNix(site: Site): Promise<Side> {
   await Promise.all(workers.map((host) => startBuilder(site, host)))
   const program = join(NEWER_NIX, BUILDER.startsWith('ssh-ng:') ? 'nix%20daemon' : 'nix-store')
   const url = `${BUILDER}${BUILDER.includes('?') ? '&' : '?'}remote-program=${program}`
-  const builders = workers.map(({ address }) => `${url.replace('HOST', address)} - - 1 1 big-parallel`).join(';')
+  const builders = workers
+    .map(({ address }) => `${url.replace('HOST', address)} - - 1 1 big-parallel`)
+    .join(';')
   return {
     daemons: [],
     async build(derivations) {

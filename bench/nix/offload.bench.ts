@@ -23,7 +23,16 @@
 import { hash } from 'node:crypto'
 import { existsSync, mkdtempDisposableSync, readFileSync } from 'node:fs'
 import { openLan } from '../../scripts/lan.ts'
-import { compared, figure, isChosen, mean, pairedMediansOf, setting, sized, timed } from '../subject.ts'
+import {
+  compared,
+  figure,
+  isChosen,
+  mean,
+  pairedMediansOf,
+  setting,
+  sized,
+  timed,
+} from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 import { CpuAccounts } from '../support/cpu-accounts.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
@@ -31,7 +40,10 @@ import { ClientStore, writeSources } from './offload-graph.ts'
 import { pausesFileOf, startMesh, startNix, type Host, type Side } from './offload-sides.ts'
 
 const MBIT_PER_S = 200
-const SHAPE = { layers: setting('BENCH_LAYERS', sized(5, 1)), width: setting('BENCH_WORKERS', sized(6, 1)) }
+const SHAPE = {
+  layers: setting('BENCH_LAYERS', sized(5, 1)),
+  width: setting('BENCH_WORKERS', sized(6, 1)),
+}
 const GRAPHS = ['new machines', 'the next graph'].slice(0, setting('BENCH_GRAPHS', sized(2, 1)))
 const SIDES = { mesh: startMesh, nix: startNix }
 

@@ -161,5 +161,8 @@ export function writeGraph(
   writeFileSync(join(directory, 'places.json'), JSON.stringify(places))
   writeFileSync(file, GRAPH)
   return (set, round) =>
-    store.lines([...['nix-instantiate', file, '-A', set], ...['--arg', 'round', `${round}`, '--arg', 'workers', `${workerCount}`]])
+    store.lines([
+      ...['nix-instantiate', file, '-A', set],
+      ...['--arg', 'round', `${round}`, '--arg', 'workers', `${workerCount}`],
+    ])
 }

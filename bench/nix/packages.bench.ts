@@ -24,7 +24,7 @@ import { openLan } from '../../scripts/lan.ts'
 import { releasedPrograms } from '../../test/compat/released.ts'
 import { installCommand, lacks } from '../../test/support/needs.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
-import { compared, isChosen, median, pairedMediansOf } from '../subject.ts'
+import { compared, isChosen, median, pairedMediansOf, setting, sized } from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 import { ClientStore } from './offload-graph.ts'
 import { writeGraph, type PackageSet } from './packages-graph.ts'
@@ -92,9 +92,9 @@ async function besideNix(
   const sides: Sides<Cost> = {
     mesh: (derivations) => bench.mesh.build(derivations),
     ...Object.fromEntries(
-      settings.map((setting) => [
-        nameOf(setting),
-        (derivations: readonly string[]) => buildWithNix(bench, setting, derivations),
+      settings.map((one) => [
+        nameOf(one),
+        (derivations: readonly string[]) => buildWithNix(bench, one, derivations),
       ]),
     ),
   }
@@ -151,6 +151,8 @@ const CASES: Readonly<Record<string, (bench: Bench) => Promise<Figures>>> = {
   autotools: besideRelease,
 }
 
+const SMALLEST: typeof CASES = { 'one small': (bench) => besideNix(bench, 'warm', [ALL_CPUS]) }
+
 export const subject: Subject = {
   name: 'packages',
   async run({ signal, log, scale }) {
@@ -161,12 +163,20 @@ export const subject: Subject = {
     const store = new ClientStore(directory)
     const instantiate = writeGraph(directory, store)
     const lan = stack.use(openLan({ hosts: 2 }))
-    const site = { store, lan, stack, signal, warmUp: await instantiate('warm', 0) }
+    const site = {
+      store,
+      lan,
+      stack,
+      signal,
+      warmUp: await instantiate(sized('warm', 'sleepers'), 0),
+    }
     await store.lines(['nix-store', '--realise', ...(await instantiate('toolchain', 0))], signal)
     const mesh = await startMesh(site, 0, process.env['BENCH_PROGRAMS'] ?? PROGRAMS)
-    const rounds = Number(process.env['BENCH_ROUNDS'] ?? (scale === 'long' ? 3 : 1))
+    const rounds = setting('BENCH_ROUNDS', scale === 'long' ? 3 : 1)
     const figures: Record<string, Figure> = {}
-    for (const [name, run] of Object.entries(CASES).filter(([one]) => isChosen(one)))
+    for (const [name, run] of Object.entries(sized(CASES, SMALLEST)).filter(([one]) =>
+      isChosen(one),
+    ))
       for (const [what, value] of Object.entries(
         await run({ ...site, instantiate, mesh, rounds, log }),
       ))

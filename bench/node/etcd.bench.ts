@@ -77,6 +77,7 @@ async function redisSeconds(mesh: Mesh, root: Daemon, round: number): Promise<nu
 
 export const subject: Subject = {
   name: 'etcd',
+  whyNotSmall: 'it builds all of Redis four times, and waits for the lease of a lost root',
   async run({ log }) {
     await using mesh = await openMesh()
     const fetched = await run(join(import.meta.dirname, '../redis/fetch.sh'), [mesh.directory])

@@ -92,6 +92,7 @@ async function load(desk: Desk, name: string, signal: AbortSignal): Promise<numb
 
 export const subject: Subject = {
   name: 'failover',
+  whyNotSmall: 'it waits for the leases of lost roots',
   async run({ log, signal }) {
     const dice = new Dice(Number(process.env['MESH_STORM_SEED'] ?? 1))
     await using mesh = await openMesh()

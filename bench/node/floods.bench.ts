@@ -13,16 +13,17 @@ import { startSmallMesh } from '../../scripts/small-mesh.ts'
 import { RequestView } from '../../src/wire/api/api.ts'
 import { FLOODS } from '../../test/hostile/floods.ts'
 import { askDaemon } from '../support/daemon-api.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { independentGraph } from '../jobs/independent-graph.ts'
 import { ownCpuSeconds, residentBytes } from '../support/processes.ts'
-import { figure, median, type Figures, type Subject } from '../subject.ts'
+import { figure, median, sized, type Figures, type Subject } from '../subject.ts'
 
 /** More jobs than can finish during one measurement. */
-const JOBS = 5_000
-const TURN_MS = 4_000
+const JOBS = sized(5_000, 20)
+const TURN_MS = sized(4_000, 100)
 const TURNS = { quick: 3, long: 15 }
 /** Delay before each measurement, in which the flood uses up its burst allowance. */
-const SETTLE_MS = 3_000
+const SETTLE_MS = sized(3_000, 0)
 
 /** Throughput per second. */
 interface Rates {
@@ -130,7 +131,7 @@ class Neighbours {
 export const subject: Subject = {
   name: 'floods',
   async run({ signal, log, scale }) {
-    await using cluster = await openCluster('mesh-bench', { signal })
+    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
     const mesh = await startSmallMesh(cluster)
     bind(mesh.root.pid, 0)
     const order = ['token', 'create', '--role', 'worker,client', '--uses', '1000', '--json']
@@ -139,12 +140,12 @@ export const subject: Subject = {
     const good = new Good(cluster, mesh)
     using neighbours = new Neighbours(token)
     let figures: Figures = {}
-    for (const name of Object.keys(FLOODS)) {
+    for (const name of Object.keys(FLOODS).slice(0, sized(Infinity, 1))) {
       signal.throwIfAborted()
       await good.begin(name)
       await neighbours.begin(name)
       const turns: (readonly [Rates, Rates])[] = []
-      for (let at = 0; at < TURNS[scale]; at++)
+      for (let at = 0; at < sized(TURNS[scale], 1); at++)
         turns.push(await neighbours.beside(() => good.rates()))
       await good.end()
       const of = (what: keyof Rates, at: 0 | 1): number =>

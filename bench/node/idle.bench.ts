@@ -3,11 +3,11 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster } from '../../scripts/cluster.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { cpuSeconds, residentBytes, wakeUps } from '../support/processes.ts'
-import { figure, timed, type Subject } from '../subject.ts'
+import { figure, sized, timed, type Subject } from '../subject.ts'
 
 /** Time for cleanup after startup to finish. */
-const SETTLE_MS = 45_000
-const IDLE_MS = 30_000
+const SETTLE_MS = sized(45_000, 0)
+const IDLE_MS = sized(30_000, 100)
 
 export const subject: Subject = {
   name: 'idle',

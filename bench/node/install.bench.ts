@@ -18,6 +18,7 @@ const MIB = 2 ** 20
 
 export const subject: Subject = {
   name: 'install',
+  whyNotSmall: 'it makes the packages of a release',
   async run({ signal, log }) {
     if (lacks('a bare userland') !== false)
       throw new Error('needs MESH_TEST_BARE, see scripts/bare-userland.sh')

@@ -3,14 +3,13 @@
  * the time for 500 children to reconnect after `kill -9` of the root. The root is a real daemon; the children are bare
  * links.
  */
-import { createServer } from 'node:net'
-import { once } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import { noise } from '@chainsafe/libp2p-noise'
 import { tcp } from '@libp2p/tcp'
 import { yamux } from '@libp2p/yamux'
 import { createLibp2p } from 'libp2p'
 import { openCluster, type Cluster, type Daemon } from '../../scripts/cluster.ts'
+import { freePort } from '../../scripts/free-port.ts'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
 import { WORK_PROTOCOL } from '../../src/wire/work/work-messages.ts'
 import { child, hostOf, joined, type Member } from './member-host.ts'
@@ -20,14 +19,15 @@ import {
   figure,
   median,
   quantile,
+  sized,
   timed,
   type Context,
   type Subject,
 } from '../subject.ts'
 
-const CHILDREN = 500
+const CHILDREN = sized(500, 8)
 const AT_ONCE = 8
-const DIALS = 100
+const DIALS = sized(100, 2)
 const LOOPBACK = '/ip4/127.0.0.1/tcp/0'
 
 async function until(is: () => boolean | Promise<boolean>, signal: AbortSignal): Promise<void> {
@@ -92,14 +92,7 @@ async function startRoot(cluster: Cluster, listen: string): Promise<Daemon> {
   return cluster.start({ name: 'root', role: 'root,store,client,operator', listen })
 }
 
-async function freeAddress(): Promise<string> {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const address = server.address()
-  server.close()
-  if (address === null || typeof address === 'string') throw new Error('no port was given')
-  return `/ip4/127.0.0.1/tcp/${address.port}`
-}
+const freeAddress = async (): Promise<string> => `/ip4/127.0.0.1/tcp/${await freePort()}`
 
 async function measure({ signal, log: say }: Context) {
   await using cluster = await openCluster('mesh-bench', { signal })

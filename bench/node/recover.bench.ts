@@ -3,14 +3,14 @@
  * daemons, and restarts a killed node immediately if recovery needs it.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
-import { createServer } from 'node:net'
-import { once } from 'node:events'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
 import { openCluster, type Cluster, type Daemon } from '../../scripts/cluster.ts'
+import { freePort } from '../../scripts/free-port.ts'
 import { JobView, NodeView } from '../../src/wire/api/api.ts'
 import { askDaemon } from '../support/daemon-api.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { figure, type Context, type Subject } from '../subject.ts'
 
 const POLL_MS = 20
@@ -40,14 +40,7 @@ async function until<T>(
   throw new Error(`waited ${WAIT_MS_MAX / 1000} s in vain for ${what}: ${last}`)
 }
 
-async function freeAddress(): Promise<string> {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const address = server.address()
-  server.close()
-  if (address === null || typeof address === 'string') throw new Error('no port was given')
-  return `/ip4/127.0.0.1/tcp/${address.port}`
-}
+const freeAddress = async (): Promise<string> => `/ip4/127.0.0.1/tcp/${await freePort()}`
 
 class Bench {
   readonly #cluster: Cluster
@@ -118,7 +111,7 @@ async function sinceKill(daemon: Daemon, healed: () => Promise<unknown>): Promis
 }
 
 async function measure({ signal, log }: Context) {
-  await using cluster = await openCluster('mesh-bench', { signal })
+  await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const bench = new Bench(cluster, signal)
   const at = { root: await freeAddress(), middle: await freeAddress() }
   const startRoot = (): Promise<Daemon> =>

@@ -5,9 +5,9 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, until, type DaemonOptions } from '../../scripts/cluster.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { startDelayMs } from '../jobs/start-delay.ts'
-import { figure, median, type Subject } from '../subject.ts'
+import { figure, median, sized, type Subject } from '../subject.ts'
 
-const ROUNDS = 5
+const ROUNDS = sized(5, 1)
 const QUIET_MS = 6_000
 
 export const subject: Subject = {

@@ -8,6 +8,7 @@ import { z } from 'zod'
 import { lastJson, openCluster } from '../../scripts/cluster.ts'
 import { loadAssets } from '../../src/node/api/web/assets.ts'
 import { derivation } from '../../test/scheduler/samples.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { openBigMesh, type BigMesh } from '../../test/web/big-mesh.ts'
 import { PullingNode } from '../scheduler/farm/pulling-nodes.ts'
 import { ownCpuSeconds } from '../support/processes.ts'
@@ -15,24 +16,25 @@ import {
   figure,
   median,
   quantile,
+  sized,
   timed,
   type Context,
   type Figures,
   type Subject,
 } from '../subject.ts'
 
-const BARS = 20_000
-const REQUEST_JOBS = 10_000
+const BARS = sized(20_000, 10)
+const REQUEST_JOBS = sized(10_000, 10)
 /** Few enough machines that all their bars are visible. */
 const NODES = 4
 const CPUS = 4
 const FRAMES_MS = 10_000
-const WATCHERS = 5
-const WATCH_MS = 10_000
+const WATCHERS = sized(5, 2)
+const WATCH_MS = sized(10_000, 100)
 /** A daemon reserves disk space a minute after its start. */
-const SETTLED_MS = 70_000
-const WARM_MS = 10_000
-const LOADS = 9
+const SETTLED_MS = sized(70_000, 0)
+const WARM_MS = sized(10_000, 0)
+const LOADS = sized(9, 1)
 
 /** A script that times each animation frame callback. */
 const TIMING = `window.frames_ = []
@@ -82,7 +84,7 @@ async function ofStream(browser: Browser, context: Context): Promise<Figures> {
       }),
     )
   await page.getByRole('button', { name: '5 min', exact: true }).click()
-  await delay(2_000)
+  await delay(sized(2_000, 0))
   await page.evaluate('window.frames_ = []')
   await delay(FRAMES_MS, undefined, { signal: context.signal })
   const frames = z.array(z.number()).parse(await page.evaluate('window.frames_'))
@@ -95,7 +97,7 @@ async function ofStream(browser: Browser, context: Context): Promise<Figures> {
 }
 
 async function ofWatchers(browser: Browser, { signal }: Context): Promise<Figures> {
-  await using cluster = await openCluster('mesh-bench-web', { signal })
+  await using cluster = await openCluster('mesh-bench-web', { signal, programs: PROGRAMS })
   const root = await cluster.start({ name: 'root', role: 'root,store' })
   const used = async (): Promise<number> => {
     const before = ownCpuSeconds(root.pid)

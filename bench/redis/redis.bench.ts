@@ -17,6 +17,7 @@ const GRAPH = join(import.meta.dirname, 'graph.ts')
 
 export const subject: Subject = {
   name: 'redis',
+  whyNotSmall: 'it builds all of Redis several times',
   async run({ signal, log, scale }) {
     await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
     const fetched = await run(

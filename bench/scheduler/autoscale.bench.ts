@@ -8,23 +8,31 @@ import type { MeshFarm } from './farm/mesh-farm.ts'
 import type { Machine } from './farm/site.ts'
 import { SleepingFarm, type Rule } from './farm/sleeping-farm.ts'
 import { lognormal } from './farm/task-graph.ts'
-import { breathe, compared, figure, quantile, type Context, type Subject } from '../subject.ts'
+import {
+  breathe,
+  compared,
+  figure,
+  quantile,
+  sized,
+  type Context,
+  type Subject,
+} from '../subject.ts'
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
 const DAY_MS = 24 * HOUR_MS
-const MACHINES: readonly Machine[] = Array.from({ length: 50 }, (_, at) => ({
+const MACHINES: readonly Machine[] = Array.from({ length: sized(50, 5) }, (_, at) => ({
   cpus: [8, 8, 16, 16, 32][at % 5] ?? 8,
   speed: [1, 1.2, 1, 1.5, 1.3][at % 5] ?? 1,
 }))
-const DAYS = 7
+const DAYS = sized(7, 1)
 const SEED = 1
 
 /** Mean number of builds in each hour of a weekday. */
 const BY_HOUR = [1, 1, 1, 1, 1, 1, 2, 5, 12, 20, 24, 20, 12, 18, 24, 24, 20, 12, 6, 4, 3, 2, 2, 1]
 const WEEKEND = 0.1
 const NIGHTLY_HOUR = 2
-const NIGHTLY_JOBS = 600
+const NIGHTLY_JOBS = sized(600, 5)
 
 interface Week {
   readonly kwh: number
@@ -38,7 +46,7 @@ async function live(rule: Rule, signal: AbortSignal): Promise<Week> {
   const waitsMs: number[] = []
   sleeping.farm.onStart = ({ waitMs }) => waitsMs.push(waitMs)
   for (let day = 0; day < DAYS; day += 1) submitDay(sleeping.farm, day)
-  await sleeping.live(DAYS * DAY_MS, async () => {
+  await sleeping.live(sized(DAYS * DAY_MS, 3 * HOUR_MS), async () => {
     await breathe()
     signal.throwIfAborted()
   })

@@ -8,11 +8,11 @@ import { Dice } from '../../test/sim/dice.ts'
 import { waitsByBestFit, type Arrival } from './farm/fit-anchor.ts'
 import { exponential, independentTasks, submitAt } from './farm/job-stream.ts'
 import { MeshFarm } from './farm/mesh-farm.ts'
-import { breathe, compared, quantile, type Figure, type Subject } from '../subject.ts'
+import { breathe, compared, quantile, sized, type Figure, type Subject } from '../subject.ts'
 
 const MACHINES = 8
 const CPUS = 16
-const LOADS = [0.6, 0.8, 0.9] as const
+const LOADS = sized([0.6, 0.8, 0.9], [0.6])
 const SMALL_MEAN_MS = 60_000
 const BIG_MS = 300_000
 const BIG_EVERY_MS = 600_000
@@ -58,7 +58,7 @@ function waitsByMesh(arrivals: readonly Arrival[], endMs: number): readonly (num
 export const subject: Subject = {
   name: 'bigjob',
   async run({ log, scale, signal }) {
-    const endMs = HOURS[scale] * HOUR_MS
+    const endMs = sized(HOURS[scale], 0.5) * HOUR_MS
     log(
       `seed ${SEED}, ${HOURS[scale]} hours of virtual time; the peer is best fit without reservations`,
     )

@@ -13,6 +13,7 @@ import {
   compared,
   figure,
   isChosen,
+  sized,
   type Context,
   type Figure,
   type Subject,
@@ -29,7 +30,7 @@ import {
 } from './collection/packages.ts'
 
 const MINUTE_MS = 60_000
-const HISTORY_COUNT = 20_000
+const HISTORY_COUNT = sized(20_000, 10)
 
 const workersOf = (count: number, cpus: number): Worker[] =>
   Array.from({ length: count }, () => ({ cpus, memoryBytes: 2 * GIB * cpus }))
@@ -48,7 +49,12 @@ function graphsOf(file: string | undefined): [string, PackageGraph][] {
     const largest = packages.reduce((a, b) => (b.compileMs > a.compileMs ? b : a))
     return [`${largest.name} of ${name} alone`, { credit, packages: [{ ...largest, after: [] }] }]
   })
-  return [...alone, ...measured, ['built-in', builtInGraph()]]
+  const { credit, packages } = builtInGraph()
+  return [
+    ...alone,
+    ...measured,
+    ['built-in', { credit, packages: sized(packages, packages.slice(0, 10)) }],
+  ]
 }
 
 async function runFarm(

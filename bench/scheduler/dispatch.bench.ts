@@ -12,6 +12,7 @@ import {
   figure,
   median,
   quantile,
+  sized,
   type Context,
   type Figure,
   type Subject,
@@ -40,11 +41,11 @@ const CONNECT_MS = { quick: 4_000, long: 60_000 }
 const OCCUPY_MS = { quick: 4_000, long: 60_000 }
 const ENQUEUE_MS = 1_000
 const MEASURE_MS = { quick: 2_000, long: 10_000 }
-const WARM_UP = 300
-const DECISIONS_MAX = 20_000
+const WARM_UP = sized(300, 10)
+const DECISIONS_MAX = sized(20_000, 10)
 const SEED = 1
 
-const ENQUEUES = 2_000
+const ENQUEUES = sized(2_000, 10)
 
 interface Outcome {
   readonly queued: number
@@ -119,7 +120,7 @@ export const subject: Subject = {
     let smallest: Outcome | undefined
     // Warm up the JIT, or the smallest size would be the slowest.
     measure({ nodes: 100, queued: 1_000 }, scale)
-    for (const size of SIZES[scale]) {
+    for (const size of sized(SIZES[scale], SIZES.quick.slice(0, 1))) {
       await breathe()
       signal.throwIfAborted()
       const outcome = measure(size, scale)

@@ -12,13 +12,14 @@ import {
   compared,
   figure,
   quantile,
+  sized,
   type Context,
   type Figure,
   type Subject,
 } from '../subject.ts'
 
 const MACHINES = Array.from({ length: 16 }, () => ({ cpus: 4, speed: 1 }))
-const FLOOD = 10_000
+const FLOOD = sized(10_000, 300)
 const MEDIAN_MS = 60_000
 const SPREAD = 0.5
 const MINUTE_MS = 60_000

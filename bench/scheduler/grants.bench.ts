@@ -23,6 +23,7 @@ import {
   figure,
   median,
   mediansOf,
+  sized,
   timed,
   type Context,
   type Figure,
@@ -37,9 +38,9 @@ const JOBS = { quick: 6_000, long: 60_000 }
 /** A quick measurement takes a second, and the speed of shared cores changes within seconds. */
 const ROUNDS = { quick: 3, long: 1 }
 /** Number of derivations per request. */
-const BATCH = 2_000
+const BATCH = sized(2_000, 50)
 const NODE_COUNTS = { quick: [1, 16, 256], long: [1, 4, 16, 64, 256, 1_024] }
-const RAW_MS = 1_500
+const RAW_MS = sized(1_500, 50)
 const RAW_BATCH = 100
 
 /** Breakdown of the elapsed time. */
@@ -240,11 +241,17 @@ async function round({ log, scale, signal }: Context): Promise<Figures> {
   const figures: Record<string, Figure> = {}
   try {
     for (const mode of MODES) {
-      for (const nodeCount of NODE_COUNTS[scale]) {
+      for (const nodeCount of sized(NODE_COUNTS[scale], NODE_COUNTS[scale].slice(-1))) {
         signal.throwIfAborted()
         const directory = await mkdtemp(join(root, 'owner-'))
         const journal = await openJournal({ directory: join(directory, 'journal') })
-        const outcome = await measure(directory, journal, JOBS[scale], nodeCount, mode)
+        const outcome = await measure(
+          directory,
+          journal,
+          sized(JOBS[scale], BATCH),
+          nodeCount,
+          mode,
+        )
         const ownMs = outcome.wallMs - outcome.nodesMs
         const perSecond = (outcome.grants / ownMs) * 1_000
         const name = `${mode.name}, ${nodeCount} nodes`
@@ -292,7 +299,7 @@ export const subject: Subject = {
   name: 'grants',
   async run(context) {
     const rounds: Figures[] = []
-    while (rounds.length < ROUNDS[context.scale]) rounds.push(await round(context))
+    while (rounds.length < sized(ROUNDS[context.scale], 1)) rounds.push(await round(context))
     return mediansOf(rounds)
   },
 }

@@ -20,6 +20,7 @@ import {
   breathe,
   figure,
   mean,
+  sized,
   type Context,
   type Figure,
   type Figures,
@@ -30,7 +31,7 @@ import {
 const SPEEDS = [1, 1, 1, 2, 2, 4]
 /** Sigma of the lognormal variation in durations between runs. */
 const SIGMA = 0.4
-const RANDOM_TASKS = 2000
+const RANDOM_TASKS = sized(2000, 20)
 const RECORDED = ['leveldb', 'git', 'packages', 'nix']
 const RUNS = ['first run', 'learnt'] as const
 type Run = (typeof RUNS)[number]
@@ -54,14 +55,14 @@ function scenarios(scale: Context['scale']): Scenario[] {
       name: `random ${RANDOM_TASKS}`,
       machineCounts: [6, 12, 24, 48],
       cpus: 1,
-      seeds: seedsTo(isLong ? 12 : 4),
+      seeds: seedsTo(isLong ? 12 : sized(4, 1)),
       graph: (dice) => randomGraph(dice, RANDOM_TASKS),
     },
     ...RECORDED.map((name) => ({
       name,
       machineCounts: isLong ? [6, 12, 24] : [6, 24],
       cpus: 2,
-      seeds: seedsTo(isLong ? 12 : 4),
+      seeds: seedsTo(isLong ? 12 : sized(4, 1)),
       graph: () => loadGraph(name),
     })),
   ]
@@ -113,7 +114,7 @@ export const subject: Subject = {
   name: 'makespan',
   async run({ signal, log, scale }) {
     const figures: Record<string, Figure> = {}
-    for (const scenario of scenarios(scale)) {
+    for (const scenario of scenarios(scale).slice(0, sized(Infinity, 2))) {
       log(`${scenario.name}: seeds ${scenario.seeds.join(' ')}`)
       for (const machineCount of scenario.machineCounts) {
         const machines = Array.from({ length: machineCount }, (_, at) => ({

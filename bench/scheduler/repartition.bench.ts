@@ -8,13 +8,13 @@
 import { MalleableWorld } from '../../test/scheduler/malleable-world.ts'
 import { derivation } from '../../test/scheduler/samples.ts'
 import { Dice } from '../../test/sim/dice.ts'
-import { breathe, compared, type Figure, type Subject } from '../subject.ts'
+import { breathe, compared, sized, type Figure, type Subject } from '../subject.ts'
 
 const MACHINES = 4
 const CPUS = 8
 const MINUTE_MS = 60_000
 const WIDE_MINUTES = 40
-const SMALL_COUNT = 500
+const SMALL_COUNT = sized(500, 20)
 const SEED = 1
 const WITHIN_MS = 300 * MINUTE_MS
 

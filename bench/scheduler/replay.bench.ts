@@ -3,9 +3,9 @@
  * is the bound from total work and the longest compile. `BENCH_RECORD=1 npm run bench -- farm` records the builds.
  */
 import { boundOf, readRecordings, replay } from '../../test/sim/build-replay.ts'
-import { compared, type Figure, type Subject } from '../subject.ts'
+import { compared, sized, type Figure, type Subject } from '../subject.ts'
 
-const MESH_CPUS = [1, 2, 4, 8, 16, 32, 64, 128, 256]
+const MESH_CPUS = sized([1, 2, 4, 8, 16, 32, 64, 128, 256], [4])
 
 export const subject: Subject = {
   name: 'replay',

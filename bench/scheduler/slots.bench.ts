@@ -16,7 +16,7 @@ import { schedulerTotals } from '../../src/scheduler/explain/views.ts'
 import { SimClock } from '../../test/sim/sim-clock.ts'
 import { newSigner } from './farm/pulling-nodes.ts'
 import { Build, CPUS, JOB_MS, SlotFarm, SlotWorker } from './farm/slot-farm.ts'
-import { breathe, figure, type Figures, type Subject } from '../subject.ts'
+import { breathe, figure, sized, type Figures, type Subject } from '../subject.ts'
 import { loneDriver } from './lone-driver.ts'
 
 /** Machines, and the simulated time that is measured. */
@@ -103,7 +103,9 @@ export const subject: Subject = {
   name: 'slots',
   async run({ signal }) {
     const figures = {}
-    for (const [machines, ms] of SIZES) {
+    for (const [machines, ms] of sized<readonly (readonly [number, number])[]>(SIZES, [
+      [MACHINES_PER_BUILD, 2_000],
+    ])) {
       signal.throwIfAborted()
       const data = await mkdtemp(join(tmpdir(), 'mesh-bench-'))
       try {

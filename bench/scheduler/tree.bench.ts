@@ -3,14 +3,14 @@
  * Uses production schedulers and messages in virtual time. Byte counts are before encryption.
  */
 import { NodeTree } from './farm/node-tree.ts'
-import { breathe, figure, type Context, type Figure, type Subject } from '../subject.ts'
+import { breathe, figure, sized, type Context, type Figure, type Subject } from '../subject.ts'
 
 const LEAVES: Readonly<Record<Context['scale'], number>> = { quick: 1_000, long: 10_000 }
 /** Time until every machine has work. */
 const SETTLE_MS = 40_000
 const MEASURE_MS = 20_000
 /** Number of jobs per request. */
-const BATCH = 10_000
+const BATCH = sized(10_000, 500)
 const SEED = 1
 
 /** Returns roughly equal fan-outs for all levels. */
@@ -32,7 +32,7 @@ export const subject: Subject = {
     for (const height of [2, 3, 4]) {
       await breathe()
       signal.throwIfAborted()
-      const fanouts = fanoutsOf(LEAVES[scale], height)
+      const fanouts = fanoutsOf(sized(LEAVES[scale], 27), height)
       const startedAt = performance.now()
       const tree = new NodeTree({ fanouts, seed: SEED })
       // Submit more jobs than the machines can start during the run.

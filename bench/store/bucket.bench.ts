@@ -11,11 +11,12 @@ import { Storage } from '../../src/wire/blobs/storage.ts'
 import type { BucketState } from '../../src/wire/blobs/bucket.ts'
 import { installCommand, lacks } from '../../test/support/needs.ts'
 import { isPresigned, startS3Server } from '../../test/support/s3-server.ts'
-import { figure, timed, type Context, type Figure, type Subject } from '../subject.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
+import { figure, sized, timed, type Context, type Figure, type Subject } from '../subject.ts'
 
-const FILES = 10_000
+const FILES = sized(10_000, 100)
 const FILE_BYTES = 4096
-const DIRECTORIES = 100
+const DIRECTORIES = sized(100, 2)
 const GRAPH = `mesh = 1
 [derivation.files]
 builder = "/bin/sh"
@@ -54,7 +55,7 @@ export const subject: Subject = {
     if (lacking !== false) throw new Error(`${lacking}; run ${installCommand([lacking])}`)
     await using server = await startS3Server()
     await using bucket = await server.createBucket('bench')
-    await using cluster = await openCluster('mesh-bench', { signal })
+    await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
     const counted = async (work: () => Promise<unknown>): Promise<Figure> => {
       bucket.front.requests.length = 0
       await work()

@@ -18,14 +18,22 @@ import { PROGRAMS } from '../../test/support/programs.ts'
 import { make, NO_FARM } from '../compile/compile-farms.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
 import { residentBytes } from '../support/processes.ts'
-import { compared, figure, isChosen, pairedMedianOf, timed } from '../subject.ts'
+import {
+  compared,
+  figure,
+  isChosen,
+  IS_SMALLEST,
+  pairedMedianOf,
+  sized,
+  timed,
+} from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
 
 const MIB = 1024 ** 2
-const ROUNDS = 3
-const SMALL = { count: 10_000, sizeBytes: 20_000 }
+const ROUNDS = sized(3, 1)
+const SMALL = { count: sized(10_000, 10), sizeBytes: 20_000 }
 /** A number of values that fits in a node's in-memory cache. */
-const HOT_COUNT = 1_000
+const HOT_COUNT = sized(1_000, 5)
 const LARGE_BYTES = 256 * MIB
 const MANY = 1_000_000
 const NODE = { name: 'root', role: 'root,store', args: ['--endpoint'] }
@@ -70,7 +78,7 @@ async function hitsPerSecond(
   const text = await printed('wrk', [
     '-t1',
     '-c64',
-    '-d5s',
+    sized('-d5s', '-d1s'),
     '-s',
     script,
     '-H',
@@ -204,7 +212,7 @@ export const subject: Subject = {
         hitsPerSecond(server, HOT_COUNT, directory),
       ),
     }
-    if (!isChosen('all')) return hits
+    if (IS_SMALLEST || !isChosen('all')) return hits
     const figures = {
       ...hits,
       ...(await transfers(servers, directory)),

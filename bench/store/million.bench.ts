@@ -14,16 +14,26 @@ import { openLan } from '../../scripts/lan.ts'
 import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lines.ts'
 import { NOT_HANDED_OVER_MESSAGE } from '../../src/views/node-check.ts'
 import { Status } from '../../src/wire/api/api.ts'
-import { compared, figure, isChosen, mediansOf, timed } from '../subject.ts'
+import {
+  compared,
+  figure,
+  isChosen,
+  IS_SMALLEST,
+  mediansOf,
+  setting,
+  sized,
+  timed,
+} from '../subject.ts'
 import type { Context, Figure, Figures, Subject } from '../subject.ts'
+import { PROGRAMS } from '../../test/support/programs.ts'
 import { askDaemon } from '../support/daemon-api.ts'
 import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
 import { ensureStore } from './generated-store.ts'
 
-const [SMALL, LARGE] = [100_000, 1_000_000]
-const ROUNDS = Number(process.env['BENCH_ROUNDS'] ?? 3)
+const [SMALL, LARGE] = [sized(100_000, 100), sized(1_000_000, 200)]
+const ROUNDS = setting('BENCH_ROUNDS', sized(3, 1))
 /** Time for the announcements that follow a start. */
-const SETTLE_MS = 20_000
+const SETTLE_MS = sized(20_000, 0)
 /** Eviction has ended when the number of blobs has not changed for this long. */
 const QUIET_MS = 5_000
 const EVICTION_MS_MAX = 600_000
@@ -118,7 +128,7 @@ async function restart(
 async function measureRestarts(small: Pair, large: Pair, context: Context): Promise<Figures> {
   const figures: Record<string, Figure> = {}
   await delay(SETTLE_MS, undefined, context)
-  for (const [name, host, signal] of RESTARTS) {
+  for (const [name, host, signal] of RESTARTS.slice(0, sized(Infinity, 1))) {
     const rounds: Figures[] = []
     for (let round = 0; round < ROUNDS; round++) {
       const [few, many] = [await restart(small, host, signal), await restart(large, host, signal)]
@@ -204,9 +214,9 @@ export const subject: Subject = {
   name: 'million',
   async run(context) {
     const { signal, log, scale } = context
-    const programs = process.env['BENCH_PROGRAMS']
+    const programs = process.env['BENCH_PROGRAMS'] ?? PROGRAMS
     using lan = openLan({ hosts: 4 })
-    await using cluster = await openCluster('mesh-bench', { signal, ...(programs && { programs }) })
+    await using cluster = await openCluster('mesh-bench', { signal, programs })
     const open = (count: number, at: number): Promise<Pair> =>
       openPair(cluster, { count, within: { root: lan.at(at), node: lan.at(at + 1) } }, signal)
     log('preparing the stores, which takes minutes the first time')
@@ -214,7 +224,7 @@ export const subject: Subject = {
     return {
       ...(isChosen('restart') && (await measureRestarts(await open(SMALL, 2), large, context))),
       ...(isChosen('check') && scale === 'long' && (await measureCheck(large))),
-      ...(isChosen('eviction') && (await measureEviction(large, context))),
+      ...(!IS_SMALLEST && isChosen('eviction') && (await measureEviction(large, context))),
     }
   },
 }

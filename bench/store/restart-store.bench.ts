@@ -5,12 +5,12 @@ import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { FsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { figure, timed, type Subject } from '../subject.ts'
+import { figure, sized, timed, type Subject } from '../subject.ts'
 import { openStore, writeBlobFiles } from './generated-store.ts'
 
-const BLOBS = 1_000_000
+const BLOBS = sized(1_000_000, 100)
 /** Number of blobs stored just before the kill. */
-const UNSYNCED = 1_000
+const UNSYNCED = sized(1_000, 10)
 
 /** Opens the store, puts some blobs, and dies. */
 const KILLED = `

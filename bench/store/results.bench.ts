@@ -21,12 +21,12 @@ import { signerOfSeed } from '../../src/wire/core/signature.ts'
 import { CACHE_PROTOCOL } from '../../src/wire/work/work-messages.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { hostOf, joined } from '../node/member-host.ts'
-import { compared, figure, timed, type Subject } from '../subject.ts'
+import { compared, figure, sized, timed, type Subject } from '../subject.ts'
 
-const [FEW, MANY] = [10_000, 1_000_000]
+const [FEW, MANY] = [sized(10_000, 500), sized(1_000_000, 1_000)]
 const BATCH = 500
-const READERS = 8
-const LOOKUPS = 100_000
+const READERS = sized(8, 1)
+const LOOKUPS = sized(100_000, 500)
 const NODE = { name: 'root', role: 'root,store' }
 const BUILDER = signerOfSeed(randomBytes(32))
 const clock = systemClock()

@@ -10,11 +10,11 @@ import { dirname, join } from 'node:path'
 import { run, type Cluster } from '../../scripts/cluster.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { startNginx } from '../support/nginx.ts'
-import { compared, pairedMediansOf, timed, type Context, type Figures } from '../subject.ts'
+import { compared, pairedMediansOf, sized, timed, type Context, type Figures } from '../subject.ts'
 
-const ROUNDS = 3
-const SMALL = { count: 3_000, hotCount: 1_000, sizeBytes: 20_000 }
-const LARGE_MIB = 256
+const ROUNDS = sized(3, 1)
+const SMALL = { count: sized(3_000, 4), hotCount: sized(1_000, 2), sizeBytes: 20_000 }
+const LARGE_MIB = sized(256, 1)
 const LARGE_READERS = 4
 const ON_SERVER_CPU = ['taskset', '-c', '0']
 const ON_CLIENT_CPU = ['taskset', '-c', String(availableParallelism() - 1)]
@@ -66,7 +66,7 @@ async function hitsPerSecond(
     init = function() for at, path in ipairs(all) do all[at] = wrk.format(nil, path) end end
     request = function() return all[math.random(#all)] end`,
   )
-  const text = await client('wrk', '-t1', '-c64', '-d3s', '-s', script, url)
+  const text = await client('wrk', '-t1', '-c64', sized('-d3s', '-d1s'), '-s', script, url)
   if (text.includes('Non-2xx')) throw new Error(`not all requests were hits:\n${text}`)
   return Number(/Requests\/sec:\s*([\d.]+)/.exec(text)?.[1])
 }

@@ -13,14 +13,14 @@ import type { Entry } from '../../src/wire/core/tree.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'
 import { fetchInto, metric } from '../support/daemon-api.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
-import { figure, isChosen, median, timed } from '../subject.ts'
+import { figure, isChosen, median, sized, timed } from '../subject.ts'
 import type { Context, Figures, Subject } from '../subject.ts'
 import { besideNginx } from './mirror-beside-nginx.ts'
 
-const BLOBS = 24
+const BLOBS = sized(24, 2)
 const BLOB_BYTES = 20_000
-const READERS = 16
-const BIG_BYTES = 64 * 2 ** 20
+const READERS = sized(16, 2)
+const BIG_BYTES = sized(64 * 2 ** 20, 2 ** 20)
 
 /** Writes a blob into a static mirror's directory. */
 async function addBlob(directory: string): Promise<Entry> {

@@ -10,12 +10,12 @@ import { parseCid } from '../../src/wire/core/digest.ts'
 import { OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
 import { fetchInto, metric } from '../support/daemon-api.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
-import { compared, figure, median, timed, type Context, type Subject } from '../subject.ts'
+import { compared, figure, median, sized, timed, type Context, type Subject } from '../subject.ts'
 
-const FILES = 10_000
+const FILES = sized(10_000, 10)
 const FILE_BYTES = 4096
-const DIRECTORIES = 100
-const ROUNDS = 3
+const DIRECTORIES = sized(100, 2)
+const ROUNDS = sized(3, 1)
 
 /** Creates the files, and returns their paths relative to `directory`. */
 async function makeTree(directory: string): Promise<string[]> {

@@ -1,8 +1,8 @@
 /** Several nodes that want one blob at once, beside nginx. transfer-farm.ts has the method. */
-import type { Subject } from '../subject.ts'
+import { sized, type Subject } from '../subject.ts'
 import { measureAll, type Case } from './transfer-farm.ts'
 
-const LAN = { mbitPerS: 1000, mib: 96, rounds: 3 }
+const LAN = { mbitPerS: 1000, mib: sized(96, 4), rounds: sized(3, 1) }
 const SLOW = { mbitPerS: 20, mib: 16, rounds: 1, readers: 16 }
 
 const CASES: readonly Case[] = [
@@ -14,4 +14,7 @@ const CASES: readonly Case[] = [
   { name: '4 of 16 killed', ...SLOW, killed: 4 },
 ]
 
-export const subject: Subject = { name: 'swarm', run: (context) => measureAll(CASES, context) }
+export const subject: Subject = {
+  name: 'swarm',
+  run: (context) => measureAll(sized(CASES, CASES.slice(0, 1)), context),
+}

@@ -1,8 +1,8 @@
 /** One blob from one node to another, beside nginx. transfer-farm.ts has the method. */
-import type { Subject } from '../subject.ts'
+import { sized, type Subject } from '../subject.ts'
 import { measureAll, type Case } from './transfer-farm.ts'
 
-const LAN = { mbitPerS: 1000, mib: 96, rounds: 3, readers: 1 }
+const LAN = { mbitPerS: 1000, mib: sized(96, 4), rounds: sized(3, 1), readers: 1 }
 const PROGRAM = { mib: 24, rounds: 1, readers: 1, isProgram: true } as const
 
 const CASES: readonly Case[] = [
@@ -17,4 +17,7 @@ const CASES: readonly Case[] = [
   { name: 'a program at 20 Mbit/s', ...PROGRAM, mbitPerS: 20 },
 ]
 
-export const subject: Subject = { name: 'transfer', run: (context) => measureAll(CASES, context) }
+export const subject: Subject = {
+  name: 'transfer',
+  run: (context) => measureAll(sized(CASES, CASES.slice(1, 2)), context),
+}

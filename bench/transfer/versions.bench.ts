@@ -54,6 +54,7 @@ const total = (sizes: Iterable<number>): number => [...sizes].reduce((sum, size)
 
 export const subject: Subject = {
   name: 'versions',
+  whyNotSmall: 'it downloads two releases of TypeScript',
   async run({ signal, log }: Context) {
     await using cluster = await openCluster('mesh-bench', { signal })
     const [older, newer] = [await unpack(cluster, VERSIONS[0]), await unpack(cluster, VERSIONS[1])]

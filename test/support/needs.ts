@@ -37,6 +37,7 @@ const PACKAGES = {
   'clang-tidy': 'clang-tidy',
   cmake: 'cmake',
   curl: 'curl',
+  distcc: 'distcc',
   'docker-registry': 'docker-registry',
   dpkg: 'dpkg',
   'dpkg-checkbuilddeps': 'dpkg-dev',
@@ -91,6 +92,7 @@ const PACKAGES = {
   strace: 'strace',
   unshare: 'util-linux',
   virsh: 'libvirt-clients',
+  wrk: 'wrk',
   xz: 'xz-utils',
   zsh: 'zsh',
 } as const

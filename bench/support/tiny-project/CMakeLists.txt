@@ -1,0 +1,5 @@
+cmake_minimum_required(VERSION 3.18)
+project(tiny C)
+enable_testing()
+add_executable(tiny main.c twice.c)
+add_test(NAME tiny COMMAND tiny)
