@@ -30,6 +30,7 @@ import type { MetricsSource } from './api/metrics.ts'
 import { HandOver } from './departure/hand-over.ts'
 import { PlannedStop } from './departure/planned-stop.ts'
 import { ClientAccess } from './direct/client-access.ts'
+import { openLendingStreams } from './direct/lending-streams.ts'
 import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { BuildLogService } from './logs/logs.ts'
@@ -273,7 +274,9 @@ async function openApi(
     slots: worker?.builds.leased,
     isRevoked: (peerId: string) => members.trust.trustState?.revocationOf(peerId) !== undefined,
   }
-  const direct = await openDirectJobs(ofDirect, { isStore: config.roles.includes('store') })
+  const isStore = config.roles.includes('store')
+  const direct = await openDirectJobs(ofDirect, { isStore })
+  await openLendingStreams(ofDirect, { isStore, lending: worker?.builds.lending })
   await components.listeners.open(
     {
       clock,

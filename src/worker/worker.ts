@@ -59,6 +59,8 @@ import type { BuildEnd, BuildSpec, IsolationBackend, ThrottleControl } from './e
 import { withoutSecrets } from './credentials/secret-filter.ts'
 import { diskLimitOf, LIMIT_NAMES, type BuildDiskSpace } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/divide-cpus.ts'
+import { Lending, type LenderLists } from './lending/lending.ts'
+import { runMirror } from './lending/mirror-job.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
 import { slotLeaseOf, type SlotLease } from './slots/job-lease.ts'
@@ -146,12 +148,14 @@ export interface WorkerCommands {
   readonly ack: readonly string[]
   /** New CPU counts of running attempts. Unlisted attempts keep theirs. */
   readonly allotments?: readonly { readonly attempt: string; readonly cpus: number }[] | undefined
+  readonly lenders?: LenderLists | undefined
 }
 
 type OnFinished = (finished: FinishedAttempt) => void
 
 export class Worker {
   readonly leased: LeasedSlots
+  readonly lending: Lending
   #diskFullAtMs = Number.NEGATIVE_INFINITY
   readonly #deps: WorkerDeps
   readonly #options: WorkerOptions
@@ -171,12 +175,14 @@ export class Worker {
   readonly #loads = new WorkerLoadReporter()
   /** The machine's resources without the limits of its policy. */
   #whole: BuildCapacity | undefined
+  #offeredCpus = 0
   #cpuLimit: number | undefined
   #telling: Timer | undefined
 
   constructor(deps: WorkerDeps, options: WorkerOptions) {
     this.#deps = deps
     this.#options = options
+    this.lending = new Lending(deps)
     this.#keptLogs = new LogArchiver(deps)
     this.#closures = new ClosureCache(deps.store)
     this.#prefetcher = new InputPrefetcher({ ...deps, closures: this.#closures })
@@ -219,6 +225,8 @@ export class Worker {
   /** Sets the machine's resources, and the part of them that builds may use now. */
   setCapacity(whole: BuildCapacity, offered: BuildCapacity): void {
     this.#whole = whole
+    this.#offeredCpus = offered.cpus
+    this.lending.trim()
     if (this.#loads.setCapacity(offered)) this.#deps.throttle?.setCapacity(offered)
   }
 
@@ -259,6 +267,17 @@ export class Worker {
       build?.setJobs(jobs, { isHard: this.#cpuLimit !== undefined })
       build?.freeze(isPaused)
     }
+    this.lending.trim()
+  }
+
+  /** Jobs come before mirrors, and older mirrors before newer ones. */
+  #spareCpusFor(mirror: Attempt): number {
+    let [cpus, isOlder] = [Math.min(this.#offeredCpus, this.#cpuLimit ?? Infinity), true]
+    for (const other of this.#running.values()) {
+      isOlder &&= other !== mirror
+      if (other.lease.mirror === undefined ? !this.#inSlots.has(other) : isOlder) cpus -= other.cpus
+    }
+    return Math.max(0, Math.min(mirror.cpus, Math.floor(cpus)))
   }
 
   get running(): RunningAttempt[] {
@@ -284,6 +303,7 @@ export class Worker {
       const attempt = this.#running.get(id)
       if (attempt !== undefined) attempt.cpus = cpus
     }
+    this.lending.allow(orders.lenders ?? [])
     this.#cancel(orders.cancel)
     this.#trimLeased()
     this.#share()
@@ -415,7 +435,7 @@ export class Worker {
     }
     if ('message' in outcome && outcome.message !== undefined)
       outcome = { ...outcome, message: withoutSecrets(outcome.message, attempt.credentials) }
-    outcome = await this.#keptLogs.conclude(attempt, outcome)
+    if (lease.mirror === undefined) outcome = await this.#keptLogs.conclude(attempt, outcome)
     onFinished(this.#finish(attempt, outcome, usage))
     // Clean up only after the outcome has been reported.
     try {
@@ -455,7 +475,11 @@ export class Worker {
       fetchCredentials,
       runBuilder: (builder) => this.#build(attempt, builder, { fetchCredentials, repairInputs }),
     }
-    return await produceOutputs(context, attempt, action)
+    if (lease.mirror === undefined) return await produceOutputs(context, attempt, action)
+    const cpus = (): number => this.#spareCpusFor(attempt)
+    const deps = { ...this.#deps, ...context, lending: this.lending, cpus }
+    await runMirror(deps, attempt, { action, terms: lease.mirror })
+    return attemptEndWithoutOutputs({ kind: 'cancelled' })
   }
 
   async #fetchInputs(attempt: Attempt, action: Action): Promise<void> {
@@ -506,7 +530,9 @@ export class Worker {
     const given = { inputs, image, overlay, guest, credentials }
     watches.use(watchEarlyOutput(attempt, this.#deps.log))
     const { usage, ...done } = await this.#execute(attempt, builder, given)
+    const lending = attempt.mover?.report
     attempt.measured = {
+      ...(lending && { lending }),
       ...resourceUsageOf(done, usage, speed?.()),
       ...parallelMeasurementsOf(done.parallel, attempt),
     }
@@ -578,9 +604,19 @@ export class Worker {
       attempt.load = load
       if (this.#loads.isNews(this.#running.values(), attempt)) this.#changedSoon()
     })
+    const offer =
+      lease.mayLend &&
+      build.movable &&
+      this.lending.offer({ attempt: attempt.id, store: command.store }, build.movable, () =>
+        this.#changedSoon(),
+      )
+    attempt.mover = offer?.mover
     const onAbort = (): void => build.cancel()
     signal.addEventListener('abort', onAbort, { once: true })
-    return build.outcome.finally(() => signal.removeEventListener('abort', onAbort))
+    return build.outcome.finally(() => {
+      signal.removeEventListener('abort', onAbort)
+      offer?.[Symbol.dispose]()
+    })
   }
 
   #chooseJobCount(attempt: Attempt, { guest }: Pick<BuildSpec, 'guest'>): void {
@@ -627,7 +663,15 @@ export class Worker {
     if (this.#made.length > MADE_MAX) this.#made.shift()
     const { clock, hostFilesSince } = this.#deps
     const hostFiles = hostFilesSince?.(clock.wallMs() - (clock.nowMs() - attempt.beganAtMs))
-    const of = { action, outputs, log, usage, node: this.#options.name, hostFiles }
+    const of = {
+      action,
+      outputs,
+      log,
+      usage,
+      node: this.#options.name,
+      hostFiles,
+      lenders: attempt.mover?.usedLenders,
+    }
     return { kind: 'built', result: signedResult(this.#deps, attempt.lease, of) }
   }
 }

@@ -19,7 +19,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import { EARLY_OUTPUT_BYTES_MAX, type EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { InlineBlobs, SentBlobTracker, storeInlineBlobs, type JobBlobs } from './inline-blobs.ts'
-import { MessageStream, type StreamLog } from './message-stream.ts'
+import { MessageStream, type StreamLog } from '../../formats/message-stream.ts'
 import { outcomeFromWorkerResponse } from './outcomes.ts'
 
 /** Time that an idle stream stays open for the next build. */

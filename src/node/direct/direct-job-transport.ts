@@ -1,4 +1,4 @@
-/** Opens and accepts the streams that carry direct jobs: dialed by either node, or tunneled through a store node. */
+/** Opens and accepts the streams that carry direct jobs or moved compiles: dialed by either node, or tunneled through a store node. */
 import type { Logger } from 'pino'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
@@ -18,10 +18,24 @@ import type { DataPlane } from '../blobs/data-plane.ts'
 
 const HANDSHAKE_MS_MAX = 5_000
 const STORES_TRIED_MAX = 4
-/** Maximum number of job streams per peer. A peer needs only one, but its broken streams may linger. */
-const STREAMS_MAX = 4
 const TUNNELS_MAX = 64
 const FRAMES = { frameBytesMax: JOB_FRAME_BYTES_MAX }
+
+/** The protocols of a kind of stream, and the maximum number of direct ones per peer. */
+export interface StreamKind {
+  readonly direct: string
+  readonly forward: string
+  readonly tunnel: string
+  readonly streamsMax: number
+}
+
+const JOB_STREAMS: StreamKind = {
+  direct: JOB_PROTOCOL,
+  forward: JOB_FORWARD_PROTOCOL,
+  tunnel: JOB_TUNNEL_PROTOCOL,
+  // A peer needs only one, but its broken streams may linger.
+  streamsMax: 4,
+}
 
 export interface DirectJobTransportDeps {
   readonly clock: Clock
@@ -35,8 +49,10 @@ export interface DirectJobTransportDeps {
 
 export class DirectJobTransport {
   readonly #deps: DirectJobTransportDeps
+  readonly #kind: StreamKind
 
-  constructor(deps: DirectJobTransportDeps) {
+  constructor(deps: DirectJobTransportDeps, kind = JOB_STREAMS) {
+    this.#kind = kind
     this.#deps = deps
   }
 
@@ -46,7 +62,7 @@ export class DirectJobTransport {
     const note = (err: unknown): void =>
       log.debug({ err, peer: worker.name }, 'route of a job stream failed')
     try {
-      return await blobs.openChannel(worker, { protocol: JOB_PROTOCOL, ...FRAMES })
+      return await blobs.openChannel(worker, { protocol: this.#kind.direct, ...FRAMES })
     } catch (error) {
       note(error)
     }
@@ -56,7 +72,7 @@ export class DirectJobTransport {
     for (const store of stores.slice(0, STORES_TRIED_MAX))
       try {
         const channel = await blobs.openChannel(store, {
-          protocol: JOB_FORWARD_PROTOCOL,
+          protocol: this.#kind.forward,
           ...FRAMES,
         })
         return await this.#handshake(channel, async () => {
@@ -71,8 +87,10 @@ export class DirectJobTransport {
 
   /** Accepts job streams on a worker. `neighbour` is the connected peer: the client's node, or a store node. */
   async accept(serve: (channel: FrameChannel, neighbour: string) => Promise<void>): Promise<void> {
-    await this.#handle(JOB_PROTOCOL, STREAMS_MAX, (channel) => serve(channel, channel.remotePeer))
-    await this.#handle(JOB_TUNNEL_PROTOCOL, TUNNELS_MAX, async (channel) =>
+    await this.#handle(this.#kind.direct, this.#kind.streamsMax, (channel) =>
+      serve(channel, channel.remotePeer),
+    )
+    await this.#handle(this.#kind.tunnel, TUNNELS_MAX, async (channel) =>
       serve(
         await this.#handshake(channel, () => acceptTunnel(channel, this.#deps.plane.tls)),
         channel.remotePeer,
@@ -82,7 +100,7 @@ export class DirectJobTransport {
 
   /** Forwards tunneled job streams on a store node. */
   forward(): Promise<void> {
-    return this.#handle(JOB_FORWARD_PROTOCOL, TUNNELS_MAX, async (holder) => {
+    return this.#handle(this.#kind.forward, TUNNELS_MAX, async (holder) => {
       const worker = await this.#handshake(holder, async () => {
         const record = decodeObject(
           PeerRecord,
@@ -90,7 +108,7 @@ export class DirectJobTransport {
           'record of a worker',
         )
         return await this.#deps.blobs.openChannel(record, {
-          protocol: JOB_TUNNEL_PROTOCOL,
+          protocol: this.#kind.tunnel,
           ...FRAMES,
         })
       })

@@ -25,6 +25,8 @@ export const STAY_REASONS = [
   'failed',
   /** Its files kept changing while it ran on the lender. */
   'files-changed',
+  /** The build's recent compiles were too short to be worth moving, or came back without a result. */
+  'no-gain',
   /** Its lender was recalled, lost or too slow. */
   'lender-lost',
 ] as const

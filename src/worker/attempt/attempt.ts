@@ -11,6 +11,7 @@ import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputDownloadMeter } from './input-meter.ts'
 import type { ClientInputs } from './inputs.ts'
 import { buildLoadOf, type JobCount } from '../throttle/job-count.ts'
+import type { CompileMover } from '../lending/compile-mover.ts'
 import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 /** A live log: the spool file and how much of it is written. */
@@ -53,6 +54,8 @@ export class Attempt {
   fixedJobs: number | undefined
   hasJobserver = false
   load: MeasuredLoad | undefined
+  /** Set for a build whose compiles may move. */
+  mover: CompileMover | undefined
   measured: AttemptMeasurements | undefined
   /** Start time of the build. Log timestamps are relative to it. */
   startedAtMs: number | undefined
@@ -106,7 +109,10 @@ export class Attempt {
     const waits = this.#waitsFor === undefined ? {} : { waitsFor: this.#waitsFor }
     const fetched = this.inputMeter?.told
     const inputs = fetched === undefined ? {} : { fetched }
-    const load = this.load === undefined ? {} : { load: buildLoadOf(this.load, this) }
+    const lending = this.mover?.report
+    const load = this.load && {
+      load: { ...buildLoadOf(this.load, this), ...(lending && { lending }) },
+    }
     return { attempt, phase: this.#phase, phases: this.#phases, held, ...waits, ...inputs, ...load }
   }
 

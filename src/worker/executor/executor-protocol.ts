@@ -122,6 +122,8 @@ export interface BuildSpec {
   readonly isLauncher?: boolean | undefined
   /** Host directory with the initial content of /build/out, mounted copy-on-write. Requires image support. */
   readonly overlay?: string | undefined
+  /** Makes the build a runner (sandbox/runner.c), whose root is this host directory. It has no builder. */
+  readonly mirror?: string | undefined
   /** With image layers, sends all writes outside /build/out to a tmpfs, which counts as the build's memory. */
   readonly isInMemory?: boolean | undefined
   /** Absolute paths of the host devices that the build may use. */
@@ -243,6 +245,7 @@ const Spec: z.ZodType<BuildSpec> = z
       })
       .optional(),
     overlay: HostPath.optional(),
+    mirror: HostPath.optional(),
     isLauncher: z.boolean().optional(),
     isInMemory: z.boolean().optional(),
     mayRunMake: z.boolean().optional(),

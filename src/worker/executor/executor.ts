@@ -16,6 +16,8 @@ export type {
   SandboxChoice,
 } from './executor-protocol.ts'
 import type { BuildCapacity } from '../throttle/compiler-plan.ts'
+import type { BuildProcess } from '../throttle/process-table.ts'
+import type { Spawner } from '../spawner/spawner.ts'
 import type { MeasuredLoad } from '../throttle/load-meter.ts'
 
 /** The subset of the daemon's pino logger that the executor uses. */
@@ -42,6 +44,17 @@ export interface Build {
   onLog(listener: (sizeBytes: number) => void): void
   /** Sets the listener that gets the build's load each second. A build in a virtual machine has none. */
   onLoad?(listener: (load: MeasuredLoad) => void): void
+  /** Absent for a build in a virtual machine. */
+  readonly movable?: MovableBuild
+}
+
+/** What it takes to move the compiles of a running build to other workers. */
+export interface MovableBuild {
+  /** Sets the listener that gets the paused compilers after each scan, oldest first, without those that are away. */
+  onWaiting(listener: (paused: readonly BuildProcess[]) => void): void
+  spawner(): Pick<Spawner, 'take' | 'release' | 'tidy' | 'replace' | 'resume'>
+  /** Kills the build for a fault of this machine, so that it is repeated. */
+  fail(message: string): void
 }
 
 /** Isolates builds in one way or several: as plain processes, in a sandbox, or in virtual machines. */

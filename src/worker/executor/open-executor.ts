@@ -83,6 +83,7 @@ class SpawnerExecutor implements Executor {
       freeze: (isFrozen) => running.freeze(isFrozen),
       onLog: (listener) => void listeners.push(listener),
       onLoad: (listener) => running.onLoad(listener),
+      movable: running,
     }
   }
 

@@ -207,8 +207,10 @@ function sealedWords(
 }
 
 /** Returns true if the build has the default mounts, which the spawner can prepare once and share. */
-const hasUsualRoot = ({ store, image, network, extensions, devices = [] }: BuildSpec): boolean =>
-  (store ?? image ?? extensions) === undefined && !network && devices.length === 0
+const hasUsualRoot = (spec: BuildSpec): boolean =>
+  (spec.store ?? spec.image ?? spec.extensions ?? spec.mirror) === undefined &&
+  !spec.network &&
+  (spec.devices ?? []).length === 0
 
 /** Cache of the default mounts, encoded for the spawner. */
 const usualRoots = new WeakMap<HostLayout, string>()

@@ -34,6 +34,8 @@ import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { ReusableResourcePool } from '../executor/reusable-resource-pool.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
+import type { MovableBuild } from '../executor/executor.ts'
+import type { BuildProcess as ScannedProcess } from '../throttle/process-table.ts'
 import type { CompilerThrottle } from '../throttle/compiler-throttle.ts'
 import type { MeasuredLoad, ParallelWork } from '../throttle/load-meter.ts'
 
@@ -58,7 +60,7 @@ export interface BuildDeps {
   readonly dataDirectory?: string
 }
 
-export class RunningBuild {
+export class RunningBuild implements MovableBuild {
   /** Resolves when the build has ended. Never rejects. */
   readonly outcome: Promise<BuildOutcome>
   readonly #deps: BuildDeps
@@ -79,6 +81,7 @@ export class RunningBuild {
   #stopping: Timer | undefined
   #isOver = false
   #onLoad: ((load: MeasuredLoad) => void) | undefined
+  #onWaiting: ((paused: readonly ScannedProcess[]) => void) | undefined
   #leaveThrottle: (() => ParallelWork | undefined) | undefined
   #parallel: ParallelWork | undefined
 
@@ -118,6 +121,18 @@ export class RunningBuild {
 
   onLoad(listener: (load: MeasuredLoad) => void): void {
     this.#onLoad = listener
+  }
+
+  onWaiting(listener: (paused: readonly ScannedProcess[]) => void): void {
+    this.#onWaiting = listener
+  }
+
+  spawner(): Spawner {
+    return this.#deps.spawner()
+  }
+
+  fail(message: string): void {
+    if (!this.#isOver) this.#kill({ kind: 'infrastructure', message })
   }
 
   /** Pauses or resumes the build, together with its timeouts. */
@@ -276,6 +291,7 @@ export class RunningBuild {
       sampledBytes: () => this.#resourceMonitor?.sampledBytes ?? 0,
       share: () => ({ ...allocation.share, isFrozen: this.#isFrozen }),
       onLoad: (load) => this.#onLoad?.(load),
+      onWaiting: (paused) => this.#onWaiting?.(paused),
       onPaused: (longestCompileMs) => this.#time.excuseSilence(longestCompileMs),
     })
   }

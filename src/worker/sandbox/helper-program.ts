@@ -22,7 +22,12 @@ const OWN_PARTS = [
   'pauses',
   'orders',
   'answers',
+  'takeover',
   'spawner',
+  'runner-channel',
+  'runner-paths',
+  'runner-calls',
+  'runner',
   'file-watcher',
 ].map((name) => `sandbox/${name}`)
 

@@ -29,6 +29,7 @@
 #include "build-start.h"
 #include "new-root.h"
 #include "report.h"
+#include "runner.h"
 #include "spare-namespaces.h"
 #include "spec.h"
 #include "sweeper.h"
@@ -115,6 +116,7 @@ static void run_init(const struct spec *spec, int as_root, struct taken_mounts *
 	if (poll(parent, 2, 0) != 0) _exit(125);
 	close(lifeline);
 
+	if (spec->runner != NULL) run_compiles(spec);
 	run_and_reap(spec, 1);
 }
 
@@ -146,6 +148,7 @@ int wall_in(struct spec *spec)
 	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS)
 		fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
+	if (spec->runner != NULL) spec->runner_socket = connect_runner(spec);
 	int as_root = spec->uid != geteuid();
 	struct taken_mounts taken = {0};
 	if (spec->shared_size > 0 && !take_places(spec, &taken)) spec->shared_size = 0;

@@ -15,6 +15,8 @@
  *   overlay DIR           lower directory of an overlay at /build/out
  *   upper DIR             that overlay's upper directory
  *   scratch DIR           that overlay's work directory: empty, on the file system of `upper`
+ *   mirror DIR            a writable directory to see as the root
+ *   runner DIR            with `mirror`: run the compiles that arrive on the socket in DIR (runner.c), and no builder
  *   terminal              interactive: stay in the user's session, and deliver ^C to the build
  *   linux32               use the 32-bit personality
  *   nix, guix             filter, limits and output as under that daemon (docs/nix-sandbox.md)

@@ -127,11 +127,6 @@ int take_places(const struct spec *spec, struct taken_mounts *taken)
 	return 0;
 }
 
-static unsigned digit_of(char letter)
-{
-	return (unsigned)(letter <= '9' ? letter - '0' : letter - 'a' + 10);
-}
-
 /* `text` is NAME=HEX. */
 static void write_credential(int directory, const char *text, uid_t uid, gid_t gid)
 {
@@ -147,8 +142,7 @@ static void write_credential(int directory, const char *text, uid_t uid, gid_t g
 	check(fd, "make the credential %s", name);
 	while (*hex != 0) {
 		size_t count = 0;
-		for (; count < sizeof bytes && *hex != 0; hex += 2)
-			bytes[count++] = (char)(digit_of(hex[0]) << 4 | digit_of(hex[1]));
+		for (; count < sizeof bytes && *hex != 0; hex += 2) bytes[count++] = byte_of_hex(hex);
 		if (write(fd, bytes, count) != (ssize_t)count) fail_errno("write the credential %s", name);
 	}
 	check(fchown(fd, uid, gid), "chown the credential %s", name);
@@ -212,10 +206,11 @@ int open_id_map(const struct spec *spec)
 	return fd;
 }
 
-/* In an image, the build owns all files. */
+/* In an image or a mirror, the build owns all files. */
 static struct owner owner_of(const struct spec *spec, int as_root)
 {
-	return as_root && spec->layer_count > 0 ? (struct owner){spec->uid, spec->gid} : UNCHANGED_OWNER;
+	return as_root && (spec->layer_count > 0 || spec->mirror != NULL) ? (struct owner){spec->uid, spec->gid}
+																	  : UNCHANGED_OWNER;
 }
 
 /* Mounts the layers as an overlay at `./merged`. The build owns all their files, and its writes go to `changes`. */
@@ -259,6 +254,21 @@ static void mount_layers(const struct spec *spec, int as_root)
 	check(chdir("merged"), "chdir to the image");
 }
 
+/*
+ * The compiles of other runners can change the mirror meanwhile. They cannot replace its /dev and /proc by links,
+ * since both are mount points for each of them.
+ */
+static void mount_mirror(const struct spec *spec)
+{
+	check(mount(spec->mirror, spec->root, NULL, MS_BIND, NULL), "mount %s", spec->mirror);
+	struct attributes attributes = {.set = ATTR_NOSUID | ATTR_NODEV};
+	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, spec->root, 0u, &attributes, sizeof attributes), "mount_setattr %s",
+		spec->mirror);
+	check(chdir(spec->root), "chdir %s", spec->root);
+	make_directory("dev", 0755);
+	check(mount("dev", "dev", "tmpfs", MS_NOSUID | MS_NODEV, ROOT_OPTIONS), "mount /dev");
+}
+
 static void make_read_only(const char *path)
 {
 	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV};
@@ -275,6 +285,7 @@ static void begin_root(const struct spec *spec, int as_root)
 		"mount a tmpfs at %s", spec->root);
 	check(chdir(spec->root), "chdir %s", spec->root);
 	if (spec->layer_count > 0) mount_layers(spec, as_root);
+	if (spec->mirror != NULL) mount_mirror(spec);
 	/* The daemons give the root to the builder's group, for which the tests of coreutils skip one. */
 	if (as_root && spec->daemon) check(chown(".", (uid_t)-1, spec->gid), "chown the root");
 	struct root root;
@@ -336,6 +347,6 @@ void make_root(const struct spec *spec, int as_root, struct taken_mounts *taken)
 		fail_errno("mount /dev/pts");
 	place_links(spec, spec->shared_size, &root);
 	if (!is_shared) leave_host();
-	if (spec->layer_count > 0) return; /* an image stays writable; its changes are discarded */
+	if (spec->layer_count > 0 || spec->mirror != NULL) return; /* these stay writable, and are discarded */
 	make_read_only(is_shared ? "/build" : "/");
 }

@@ -3,7 +3,7 @@
 
 #include <sys/types.h>
 
-#define ORDER_ARGUMENTS_MAX 2
+#define ORDER_ARGUMENTS_MAX 4
 
 /* A command as it has arrived. Its strings are valid until the handler returns. */
 struct order {

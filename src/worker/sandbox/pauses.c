@@ -127,6 +127,23 @@ int pause_process(struct pauses *pauses, pid_t process, uint64_t start_ticks)
 	return found >= 0;
 }
 
+int has_stopped(const struct pauses *pauses, pid_t process)
+{
+	int result = -1;
+	for (const struct paused_thread *thread = pauses->threads; thread < pauses->threads + pauses->count; thread++) {
+		if (thread->process != process || thread->is_resumed) continue;
+		if (!thread->is_stopped) return 0;
+		if (thread->id == process) result = 1;
+	}
+	return result;
+}
+
+void forget_thread_of(struct pauses *pauses, pid_t id)
+{
+	struct paused_thread *thread = paused_thread_of(pauses, id);
+	if (thread != NULL) forget_thread(pauses, thread);
+}
+
 int hear_of_thread(struct pauses *pauses, pid_t id, int status)
 {
 	struct paused_thread *thread = paused_thread_of(pauses, id);

@@ -26,6 +26,12 @@ void resume_process(struct pauses *pauses, pid_t process);
  */
 int pause_process(struct pauses *pauses, pid_t process, uint64_t start_ticks);
 
+/* Returns 1 if all threads of a paused process have stopped, 0 if not yet, and -1 if the process is not paused. */
+int has_stopped(const struct pauses *pauses, pid_t process);
+
+/* Forgets a thread that is traced until its exit. */
+void forget_thread_of(struct pauses *pauses, pid_t id);
+
 /* Handles a status from wait4. Returns 1 if it only says that a thread has stopped. */
 int hear_of_thread(struct pauses *pauses, pid_t id, int status);
 

@@ -230,6 +230,7 @@ export function sandboxMountsOf(
 
 /** Returns the mounts that a build shares with other builds of its kind, in order. */
 export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
+  if (spec.mirror !== undefined) return [...layout.devices]
   let places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.nixEtc[spec.store.directory], deviceAt('/dev/tty'))
@@ -270,7 +271,7 @@ export function perBuildMountsOf(
   spec: BuildSpec,
   control: string | undefined,
 ): SandboxMount[] {
-  const places = writablePlaces(layout, spec)
+  const places = spec.mirror === undefined ? writablePlaces(layout, spec) : []
   if (spec.jobs !== undefined && spec.store === undefined)
     places.push({
       kind: 'dir',

@@ -17,6 +17,10 @@
  *   pause - PID START          pauses a process of a build (pauses.c). START is its start time in /proc/PID/stat, so
  *                              that a later process with that PID does not match
  *   resume - PID               resumes it
+ *   take - PID START 0|1       begins to replace a compiler (takeover.c); 1 if it will have messages
+ *   release - PID              undoes that, and leaves it paused
+ *   tidy - PID                 lets it delete its temporary files
+ *   replace - PID UID GID HEX  prints its messages as that user, and makes it exit with 0
  *
  * A response is a line:
  *
@@ -31,6 +35,7 @@
  *   made ERRNO                 the result of `fifo`
  *   unpaused PID               `pause` has failed, and the process still runs
  *   exited PID                 a process that was resumed has exited
+ *   taken|tidied|replaced PID 0|1   the result of `take`, `tidy` or `replace`
  *
  * The spawner is a subreaper, so it adopts the orphaned processes of builds.
  */
@@ -67,6 +72,7 @@
 #include "spec.h"
 #include "sweeper.h"
 #include "system-calls.h"
+#include "takeover.h"
 
 #define NAME_BYTES_MAX 65
 #define EVENTS_MAX 64
@@ -119,6 +125,7 @@ struct spawner {
 	struct resumed resumed[RESUMED_MAX];
 	struct answers answers;
 	struct pauses pauses;
+	struct takeovers takeovers;
 };
 
 /* Adds a descriptor of a build to epoll. Returns 0 on failure. */
@@ -263,6 +270,7 @@ static void start(struct spawner *spawner, struct build *build, char *words, siz
 /* Resumes a process, and reports its exit, so that the daemon can give its CPU to another one at once. */
 static void resume_and_watch(struct spawner *spawner, pid_t pid)
 {
+	if (!release_process(&spawner->takeovers, pid)) return;
 	resume_process(&spawner->pauses, pid);
 	struct resumed *entry = NULL;
 	for (int i = 0; i < RESUMED_MAX; i++) {
@@ -360,6 +368,33 @@ static void obey_resume(void *spawner, const struct order *order)
 	resume_and_watch(spawner, (pid_t)strtol(order->arguments[0], NULL, 10));
 }
 
+static void obey_take(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	take_process(&spawner->takeovers, (pid_t)strtol(order->arguments[0], NULL, 10),
+		strtoull(order->arguments[1], NULL, 10), !strcmp(order->arguments[2], "1"));
+}
+
+static void obey_release(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	release_process(&spawner->takeovers, (pid_t)strtol(order->arguments[0], NULL, 10));
+}
+
+static void obey_tidy(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	tidy_process(&spawner->takeovers, (pid_t)strtol(order->arguments[0], NULL, 10));
+}
+
+static void obey_replace(void *context, const struct order *order)
+{
+	struct spawner *spawner = context;
+	const char *const *words = order->arguments;
+	end_process(&spawner->takeovers, (pid_t)strtol(words[0], NULL, 10), (uid_t)strtoul(words[1], NULL, 10),
+		(gid_t)strtoul(words[2], NULL, 10), words[3]);
+}
+
 static const struct command COMMANDS[] = {
 	{"log", 2, obey_log},
 	{"note", 1, obey_note},
@@ -370,6 +405,10 @@ static const struct command COMMANDS[] = {
 	{"fifo", 0, obey_fifo},
 	{"pause", 2, obey_pause},
 	{"resume", 1, obey_resume},
+	{"take", 3, obey_take},
+	{"release", 1, obey_release},
+	{"tidy", 1, obey_tidy},
+	{"replace", 4, obey_replace},
 	{NULL, 0, NULL},
 };
 
@@ -382,7 +421,9 @@ static void wait_for_children(struct spawner *spawner)
 	int status;
 	struct rusage usage;
 	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG | __WALL, &usage)) > 0;) {
-		if (hear_of_thread(&spawner->pauses, pid, status)) continue;
+		int is_stop = hear_of_thread(&spawner->pauses, pid, status);
+		hear_of_takeover(&spawner->takeovers, pid, status);
+		if (is_stop) continue;
 		for (struct build *build = spawner->builds; build != NULL; build = build->next)
 			if (build->pid == pid) {
 				if (build->is_init)
@@ -546,6 +587,8 @@ void serve(void)
 	struct spawner *spawner = &state;
 	spawner->orders = (struct orders){.fd = STATUS_FD, .commands = COMMANDS};
 	spawner->spares.root = -1;
+	spawner->takeovers.pauses = &spawner->pauses;
+	spawner->takeovers.answers = &spawner->answers;
 	static struct source orders = {NULL, ORDERS}, children = {NULL, CHILDREN}, writes = {NULL, WRITES};
 	sigset_t child;
 	sigemptyset(&child);

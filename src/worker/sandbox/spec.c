@@ -129,6 +129,8 @@ void parse_spec(struct spec *spec)
 		else if (!strcmp(key, "layer")) add_layer(spec, value);
 		else if (!strcmp(key, "changes")) spec->changes = path_of(value);
 		else if (!strcmp(key, "overlay")) spec->overlay = path_of(value);
+		else if (!strcmp(key, "mirror")) spec->mirror = path_of(value);
+		else if (!strcmp(key, "runner")) spec->runner = path_of(value);
 		else if (!strcmp(key, "upper")) spec->upper = path_of(value);
 		else if (!strcmp(key, "scratch")) spec->scratch = path_of(value);
 		else if (!strcmp(key, "emulator")) spec->emulator = path_of(value);
@@ -148,7 +150,8 @@ void parse_spec(struct spec *spec)
 		fail("the specification is not complete");
 	if ((spec->layer_count > 0) != (spec->changes != NULL || spec->in_memory) ||
 		(spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
-		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL))
+		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL) ||
+		(spec->mirror == NULL) != (spec->runner == NULL))
 		fail("the specification has only some of the words that belong together");
 	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */
 	if (spec->uid == geteuid() || !spec->is_init || own_mounts > TAKEN_MAX) spec->shared_size = 0;

@@ -30,6 +30,8 @@ struct spec {
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
 	int layer_count, in_memory;
 	const char *overlay, *upper, *scratch;
+	const char *mirror, *runner;
+	int runner_socket;
 	const char *credentials[CREDENTIALS_MAX];
 	int credential_count;
 	/* Cgroups to join. Only for builds that the spawner starts. */

@@ -19,6 +19,16 @@ int64_t now_ms(void)
 	return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+static unsigned digit_of(char letter)
+{
+	return (unsigned)(letter <= '9' ? letter - '0' : letter - 'a' + 10);
+}
+
+char byte_of_hex(const char *digits)
+{
+	return (char)(digit_of(digits[0]) << 4 | digit_of(digits[1]));
+}
+
 long long cpu_ms(const struct rusage *usage)
 {
 	return 1000LL * (usage->ru_utime.tv_sec + usage->ru_stime.tv_sec) +

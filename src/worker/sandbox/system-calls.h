@@ -12,6 +12,7 @@
 #define NR_FSMOUNT 432
 #define NR_PIDFD_OPEN 434
 #define NR_CLOSE_RANGE 436
+#define NR_PIDFD_GETFD 438
 #define NR_MOUNT_SETATTR 442
 #define TREE_CLONE 1u
 #define TREE_CLOEXEC ((unsigned)O_CLOEXEC)
@@ -33,6 +34,9 @@ struct attributes {
 };
 
 int64_t now_ms(void);
+
+/* Returns the byte of two lower-case digits. */
+char byte_of_hex(const char *digits);
 
 long long cpu_ms(const struct rusage *usage);
 

@@ -171,6 +171,8 @@ export class Spawner implements AsyncDisposable {
   readonly #channel: Duplex | undefined
   readonly #builds = new Map<string, SpawnedBuild>()
   readonly #fifos: ((errno: number) => void)[] = []
+  /** The steps of takeovers that wait for their answers, by PID. */
+  readonly #takeovers = new Map<number, (hasWorked: boolean) => void>()
   #pauseListener: PauseListener | undefined
   #orders: Buffer[] = []
   #rest = ''
@@ -258,6 +260,42 @@ export class Spawner implements AsyncDisposable {
     this.#send(['resume', '-', `${pid}`])
   }
 
+  /** Pauses a compiler's driver in order to replace it. Returns false if that cannot work. */
+  take(
+    { pid, startTicks }: Pick<ProcessStat, 'pid' | 'startTicks'>,
+    { hasMessages }: { readonly hasMessages: boolean },
+  ): Promise<boolean> {
+    return this.#stepOfTakeover('take', pid, `${startTicks}`, hasMessages ? '1' : '0')
+  }
+
+  /** Undoes `take`, and leaves the process paused. */
+  release(pid: number): void {
+    this.#send(['release', '-', `${pid}`])
+  }
+
+  /** Lets a taken process delete its temporary files. It cannot be resumed afterwards. */
+  tidy(pid: number): Promise<boolean> {
+    return this.#stepOfTakeover('tidy', pid)
+  }
+
+  /** Writes `messages` to the standard error of a taken process, and makes it exit with 0. */
+  replace(
+    pid: number,
+    { uid, gid }: { uid: number; gid: number },
+    messages: Uint8Array,
+  ): Promise<boolean> {
+    const hex = Buffer.from(messages).toString('hex')
+    return this.#stepOfTakeover('replace', pid, `${uid}`, `${gid}`, hex)
+  }
+
+  async #stepOfTakeover(order: string, pid: number, ...words: string[]): Promise<boolean> {
+    if (this.#problem !== undefined || this.#takeovers.has(pid)) return false
+    this.#send([order, '-', `${pid}`, ...words])
+    const hasWorked = await new Promise<boolean>((resolve) => this.#takeovers.set(pid, resolve))
+    this.#takeovers.delete(pid)
+    return hasWorked
+  }
+
   /** Stops the spawner, which kills any remaining builds. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#channel?.end()
@@ -294,6 +332,8 @@ export class Spawner implements AsyncDisposable {
     if (kind === 'made') this.#fifos.shift()?.(Number(name))
     else if (kind === 'unpaused') this.#pauseListener?.onUnpaused(Number(name))
     else if (kind === 'exited') this.#pauseListener?.onExited()
+    else if (kind === 'taken' || kind === 'tidied' || kind === 'replaced')
+      this.#takeovers.get(Number(name))?.(words[0] === '1')
     // A line that names no build is the spawner's own fatal error.
     else if (build === undefined) this.#last = line
     else if (!build.hear(kind, words)) this.#builds.delete(name)
@@ -305,6 +345,7 @@ export class Spawner implements AsyncDisposable {
     this.#watchdog.stop()
     this.#ended.resolve()
     for (const resolve of this.#fifos) resolve(constants.errno.EPIPE)
+    for (const resolve of this.#takeovers.values()) resolve(false)
     for (const build of this.#builds.values()) build.lose(problem)
     this.#builds.clear()
   }

@@ -40,6 +40,7 @@ export class BuildCompilers {
     const ancestors = new Set(active.flatMap(ancestorsOf))
     return active
       .filter((process) => process.isPaused || !ancestors.has(process))
+      .filter(({ awaySinceMs }) => awaySinceMs === undefined)
       .map((process): BuildCompiler => {
         const { cpus, memoryBytes, isPaused } = process
         const { stat } = ancestorsOf(process).findLast(({ kind }) => kind === 'compiler') ?? process
@@ -63,10 +64,14 @@ export class BuildCompilers {
   #isSignalled(process: BuildProcess, nowMs: number): boolean {
     if (!process.isPaused || nowMs < (this.#signalsDueAtMs.get(process) ?? 0)) return false
     this.#signalsDueAtMs.set(process, nowMs + SIGNALS_MS)
-    const status = readShortFile(`/proc/${process.stat.pid}/status`) ?? ''
-    const maskOf = (name: string): bigint => BigInt(`0x${fieldIn(status, name) ?? 0}`)
-    return ((maskOf('ShdPnd') | maskOf('SigPnd')) & ~maskOf('SigBlk')) !== 0n
+    return hasPendingSignal(process.stat.pid)
   }
+}
+
+export function hasPendingSignal(pid: number): boolean {
+  const status = readShortFile(`/proc/${pid}/status`) ?? ''
+  const maskOf = (name: string): bigint => BigInt(`0x${fieldIn(status, name) ?? 0}`)
+  return ((maskOf('ShdPnd') | maskOf('SigPnd')) & ~maskOf('SigBlk')) !== 0n
 }
 
 /** Maximum depth of a process tree. A reused PID could close a cycle of parents. */

@@ -7,7 +7,6 @@ import { threadCpuMs, type Clock, type Timer } from '../../base/clock.ts'
 import { fieldIn } from '../../proc/proc-fields.ts'
 import { readShortFile } from '../../proc/process-stat.ts'
 import type { PauseListener, Spawner } from '../spawner/spawner.ts'
-import type { BuildCompiler } from './build-compilers.ts'
 import { MEMORY_FILL, planCompilers, runsIn, type BuildCapacity } from './compiler-plan.ts'
 import type { ParallelWork } from './load-meter.ts'
 import { ProcessTable, type BuildProcess } from './process-table.ts'
@@ -151,22 +150,22 @@ export class CompilerThrottle {
     for (const [at, build] of builds.entries()) {
       const [read, plan] = [scanned[at], plans[at]]
       if (read === undefined || plan === undefined) continue
+      const surplus = read.compilers
+        .filter((_, index) => !runsIn(plan, index))
+        .map(({ process }) => process)
       if (build.target.share().isFrozen) build.meter.skip(nowMs)
-      else
-        this.#pauseOnly(
-          build,
-          read.compilers.filter((_, index) => !runsIn(plan, index)),
-        )
+      else this.#pauseOnly(build, surplus)
+      build.target.onWaiting?.(surplus)
       build.measure(read, plan, nowMs)
     }
   }
 
   /** All others are resumed, also a compiler that has become another program just before its pause. */
-  #pauseOnly({ tree }: ThrottledBuild, surplus: readonly BuildCompiler[]): void {
-    const paused = new Set(surplus.map(({ process }) => process))
+  #pauseOnly({ tree }: ThrottledBuild, surplus: readonly BuildProcess[]): void {
+    const paused = new Set(surplus)
     for (const process of tree.processes) {
       this.#hasSeenPause ||= process.isPaused && process.stat.state === 't'
-      this.#setPaused(process, paused.has(process))
+      if (process.awaySinceMs === undefined) this.#setPaused(process, paused.has(process))
     }
   }
 

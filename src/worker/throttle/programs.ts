@@ -10,6 +10,8 @@ const named = (...names: readonly string[]): RegExp =>
 
 const OF_GCC_OR_CLANG = 'cc1|cc1plus|cc1obj|cc1objplus|clang|clang\\+\\+'
 const C_COMPILER = named(OF_GCC_OR_CLANG)
+/** `xgcc` is the compiler that a build of gcc has just made. */
+const GCC_DRIVER = named('x?gcc|x?g\\+\\+|cc|c\\+\\+')
 const COMPILER = named(
   OF_GCC_OR_CLANG,
   'cc1gm2|f951|gnat1|go1|d21|crab1|cobol1|lto1|clang-cl|flang|flang-new',
@@ -31,5 +33,7 @@ export const programKindOf = (path: string): ProgramKind =>
 
 /** Whether it is the program in which gcc or clang compiles C, C++ or Objective-C. */
 export const isCCompiler = (name: string): boolean => C_COMPILER.test(name)
+
+export const isGccDriver = (name: string): boolean => GCC_DRIVER.test(name)
 
 export const isEmulator = (name: string): boolean => /^(?:qemu-|.*-binfmt)/.test(name)

@@ -25,6 +25,8 @@ export interface ThrottleTarget {
     readonly isFrozen: boolean
   }
   onLoad(load: MeasuredLoad): void
+  /** Called after each scan with the compilers that are paused for lack of a CPU or memory. */
+  onWaiting?(paused: readonly BuildProcess[]): void
   /**
    * Called after each scan while a compiler is paused, with the longest time for which one of the present compilers has
    * worked, and with undefined once none is paused.
@@ -109,9 +111,11 @@ export class ThrottledBuild {
   /** Tells the build whether one of its processes is paused, which a plan does not guarantee. */
   reportPauses(): void {
     let [hasPaused, longestMs] = [false, 0]
-    for (const { kind, isPaused, stat, cpus } of this.tree.processes) {
-      hasPaused ||= isPaused
-      if (kind === 'compiler')
+    for (const { kind, isPaused, stat, cpus, awaySinceMs } of this.tree.processes) {
+      hasPaused ||= isPaused && awaySinceMs === undefined
+      if (awaySinceMs !== undefined)
+        longestMs = Math.max(longestMs, this.#scannedAtMs - awaySinceMs)
+      else if (kind === 'compiler')
         longestMs = Math.max(longestMs, (stat.ownTicks * TICK_MS) / Math.max(1, cpus))
     }
     if (hasPaused || this.#hasPaused) this.target.onPaused(hasPaused ? longestMs : undefined)

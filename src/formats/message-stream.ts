@@ -1,12 +1,12 @@
 /**
- * The messages of a job stream on a frame channel. A message is compressed and cut into small frames, so that a slow link
+ * The messages of a stream of jobs or compiles on a frame channel. A message is compressed and cut into small frames, so that a slow link
  * is not mistaken for a silent peer. The first byte of a frame is its kind, and an empty frame is a heartbeat.
  */
-import type { Clock, Timer } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
-import { PieceCompressor, decompressPiece } from '../../formats/transfer-compression.ts'
-import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { JOB_MESSAGE_BYTES_MAX } from '../../wire/work/job-messages.ts'
+import type { Clock, Timer } from '../base/clock.ts'
+import { MeshError } from '../base/errors.ts'
+import { PieceCompressor, decompressPiece } from './transfer-compression.ts'
+import type { FrameChannel } from '../wire/codec/frame-channel.ts'
+import { JOB_MESSAGE_BYTES_MAX } from '../wire/work/job-messages.ts'
 
 const KIND = { more: 0, last: 1, lastCompressed: 2 }
 const PIECE_BYTES = 60 * 1024

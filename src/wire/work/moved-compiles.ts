@@ -1,0 +1,151 @@
+/**
+ * `/mesh/lend/1`: the stream on which a lender runs the compiles of one build of another worker, its home (ADR 74).
+ *
+ * Paths, arguments and variables are bytes, given as Latin-1 strings. A path is absolute in the build's sandbox, and
+ * has no link in it but its last name.
+ */
+import * as z from 'zod'
+import { AttemptId } from '../core/names.ts'
+import { STAY_REASONS } from '../jobs/lending.ts'
+
+export const LEND_PROTOCOL = '/mesh/lend/1'
+/** These two carry the stream through a store node, as those of `/mesh/job/1` do. */
+export const LEND_FORWARD_PROTOCOL = '/mesh/lend-forward/1'
+export const LEND_TUNNEL_PROTOCOL = '/mesh/lend-tunnel/1'
+
+/** Files travel in pieces of this size. */
+export const FILE_PIECE_BYTES = 512 * 1024
+/** Maximum total size of the files that one moved compile writes. */
+export const COMPILE_OUTPUT_BYTES_MAX = 512 * 1024 * 1024
+export const COMPILE_OUTPUTS_MAX = 1_024
+/** Maximum size of the names in one message. */
+export const NAMES_BYTES_MAX = 1024 * 1024
+export const CHANGED_PATHS_MAX = 4_096
+
+const count = z.int().min(0)
+const bytes = z.custom<Uint8Array>((value) => value instanceof Uint8Array)
+// oxlint-disable-next-line no-control-regex
+const Word = z.string().regex(/^[\u0001-\u00ff]*$/)
+const Path = Word.max(4_095)
+/** Names with a slash between them. One string is much faster to decode than a list. */
+const Names = Word
+const Version = z.string().max(8_192)
+
+export const CompileCommand = z.object({
+  program: Path,
+  argv: z.array(Word).min(1),
+  env: z.array(Word),
+  cwd: Path,
+  umask: count.max(0o777),
+  /** Whether its standard error is a terminal, which turns on colours. */
+  isTerminal: z.boolean(),
+})
+export type CompileCommand = z.infer<typeof CompileCommand>
+
+/** What the home has at a path. A `version` changes whenever a compile could notice. */
+export const FoundFile = z.discriminatedUnion('kind', [
+  z.object({ kind: z.literal('absent') }),
+  z.object({ kind: z.literal('directory'), version: Version }),
+  z.object({ kind: z.literal('link'), version: Version, target: Path }),
+  z.object({
+    kind: z.literal('file'),
+    version: Version,
+    size: count,
+    mode: count.max(0o777),
+    modifiedAtSeconds: z.int(),
+    hasOtherNames: z.boolean(),
+    /** The first piece. */
+    bytes,
+  }),
+])
+export type FoundFile = z.infer<typeof FoundFile>
+
+const Stay = z.object({ reason: z.enum(STAY_REASONS).catch('unsupported'), detail: z.string() })
+export type Stay = z.infer<typeof Stay>
+
+/** What a compile has used in one directory. */
+export const UsedDirectory = z.object({
+  path: Path,
+  absent: Names,
+  /** Each name is followed by its version. */
+  present: Names,
+  /** Whether it has read the directory, so that `present` must be complete. */
+  isListed: z.boolean(),
+})
+export type UsedDirectory = z.infer<typeof UsedDirectory>
+
+export const CompileOutput = z.object({
+  path: Path,
+  /** A `rewritten` file keeps its inode. */
+  change: z.enum(['created', 'rewritten', 'removed']),
+  mode: count.max(0o777),
+})
+export type CompileOutput = z.infer<typeof CompileOutput>
+
+export const EndedCompile = z.object({
+  isSuccess: z.boolean(),
+  cpuMs: count,
+  /** Its elapsed time, without that for which it waited for files. */
+  runMs: count,
+  programCount: count,
+  messages: bytes,
+  /** Whether there were messages before its last compiler proper, such as `cc1`, started. */
+  hasEarlyMessages: z.boolean(),
+  used: z.array(UsedDirectory),
+  outputs: z.array(CompileOutput).max(COMPILE_OUTPUTS_MAX),
+})
+export type EndedCompile = z.infer<typeof EndedCompile>
+
+export const FileQuestion = z.discriminatedUnion('wants', [
+  z.object({ wants: z.literal('file'), path: Path }),
+  z.object({ wants: z.literal('names'), path: Path }),
+  z.object({ wants: z.literal('piece'), path: Path, version: Version, at: count }),
+])
+export type FileQuestion = z.infer<typeof FileQuestion>
+
+export const FileAnswer = z.discriminatedUnion('has', [
+  z.object({ has: z.literal('file'), found: FoundFile }),
+  /** A very large directory has no `names`. */
+  z.object({ has: z.literal('names'), names: Names.optional() }),
+  z.object({ has: z.literal('piece'), bytes }),
+  z.object({ has: z.literal('nothing'), stay: Stay }),
+])
+export type FileAnswer = z.infer<typeof FileAnswer>
+
+export const HomeMessage = z.discriminatedUnion('type', [
+  z.object({
+    type: z.literal('run'),
+    id: count,
+    command: CompileCommand,
+    /** Paths that may have changed since the last `run`. They only save second runs. */
+    changed: z.array(Path).max(CHANGED_PATHS_MAX),
+    /** Paths at which a check has found the mirror to be wrong. */
+    stale: z.array(Path).max(CHANGED_PATHS_MAX),
+  }),
+  z.object({ type: z.literal('cancel'), id: count }),
+  z.object({ type: z.literal('answer'), call: count, answer: FileAnswer }),
+])
+export type HomeMessage = z.infer<typeof HomeMessage>
+
+/** The lender's first frame. The home answers with an empty frame, or closes the stream. */
+export const LenderHello = z.object({ build: AttemptId })
+
+export const LenderMessage = z.discriminatedUnion('type', [
+  /** Sent twice a second. `runs` has the ID and the `runMs` of each compile. */
+  z.object({
+    type: z.literal('state'),
+    cpus: count.max(4_096),
+    runs: z.array(z.tuple([count, count])).max(4_096),
+  }),
+  z.object({ type: z.literal('question'), call: count, question: FileQuestion }),
+  /** The next bytes of the file with this index in `outputs`. */
+  z.object({
+    type: z.literal('piece'),
+    id: count,
+    output: count.max(COMPILE_OUTPUTS_MAX - 1),
+    bytes,
+  }),
+  z.object({ type: z.literal('ended'), id: count, compile: EndedCompile }),
+  z.object({ type: z.literal('stopped'), id: count, stay: Stay }),
+])
+export type LenderMessage = z.infer<typeof LenderMessage>

@@ -1,0 +1,179 @@
+/** The files of a running build, for its lenders: answers their questions, and checks what their compiles have used. */
+import { fstatSync, statfsSync, watch, type BigIntStats, type FSWatcher } from 'node:fs'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { sleep, type Clock } from '../../base/clock.ts'
+import {
+  FILE_PIECE_BYTES,
+  NAMES_BYTES_MAX,
+  type FileAnswer,
+  type FileQuestion,
+  type FoundFile,
+  type UsedDirectory,
+} from '../../wire/work/moved-compiles.ts'
+import { joinPath, readPiece, type SandboxDirectory, type SandboxRoot } from './sandbox-files.ts'
+import { StayError, stayOf } from './stay.ts'
+
+/** Two changes can get the same ctime within a tick of the kernel, or within two seconds on a coarse file system. */
+const SETTLE_MS = { fine: 30, coarse: 2_100 }
+const SETTLE_TRIES_MAX = 3
+const WATCHES_MAX = 4_096
+const LISTINGS_MAX = 4_096
+/** The files of procfs, sysfs, cgroupfs and FUSE change without a new ctime. */
+const VIRTUAL_FILE_SYSTEMS = new Set([0x9fa0, 0x62656572, 0x27e0eb, 0x63677270, 0x65735546])
+
+const stampOf = ({ dev, ino, ctimeNs, size }: BigIntStats): string =>
+  `${dev}:${ino}:${ctimeNs}:${size}`
+
+function versionOf(directory: SandboxDirectory, name: string, stats: BigIntStats): string {
+  if (stats.isSymbolicLink()) return `l${encodeURIComponent(directory.readLink(name))}`
+  return stats.isDirectory() ? `d${stats.ino}` : stampOf(stats)
+}
+
+const namesIn = (names: string): string[] => (names === '' ? [] : names.split('/'))
+
+export class BuildFiles implements Disposable {
+  readonly root: SandboxRoot
+  readonly #clock: Clock
+  readonly #onChange: (path: string) => void
+  readonly #watches = new Map<string, { readonly ino: bigint; readonly watcher: FSWatcher }>()
+  /** The names in directories, which are still right while the stamp is. */
+  readonly #listings = new BoundedMap<string, { stamp: string; names: Set<string> }>(LISTINGS_MAX)
+
+  /** `onChange` hears of most changes in the directories that lenders know. */
+  constructor(clock: Clock, root: SandboxRoot, onChange: (path: string) => void) {
+    this.#clock = clock
+    this.root = root
+    this.#onChange = onChange
+  }
+
+  /** Never rejects. */
+  async answer(question: FileQuestion): Promise<FileAnswer> {
+    const { path } = question
+    try {
+      if (question.wants === 'names') return { has: 'names', ...this.#list(path) }
+      if (question.wants === 'piece') return { has: 'piece', bytes: this.#read(question) }
+      for (let count = 0; count < SETTLE_TRIES_MAX; count++) {
+        const found = this.#find(path)
+        if (typeof found !== 'number') return { has: 'file', found }
+        await sleep(this.#clock, found)
+      }
+      throw new StayError('files-changed', `${path} is being written`)
+    } catch (error) {
+      return { has: 'nothing', stay: stayOf(error) }
+    }
+  }
+
+  /** Returns the paths at which the build's files are not as a compile has found them on its lender. */
+  findStale(used: readonly UsedDirectory[]): string[] {
+    using walk = this.root.walk()
+    return used.flatMap((each) => {
+      const directory = walk.find(each.path)
+      return directory === undefined
+        ? each.path
+        : this.#staleNames(directory, each).map((name) => joinPath(each.path, name))
+    })
+  }
+
+  [Symbol.dispose](): void {
+    for (const { watcher } of this.#watches.values()) watcher.close()
+    this.#watches.clear()
+    this.root[Symbol.dispose]()
+  }
+
+  #staleNames(directory: SandboxDirectory, used: UsedDirectory): string[] {
+    const listing = this.#listings.get(directory.path)
+    const names = listing?.stamp === stampOf(directory.stats) ? listing.names : undefined
+    const stale = namesIn(used.absent).filter((name) =>
+      names === undefined ? directory.lstat(name) !== undefined : names.has(name),
+    )
+    const present = namesIn(used.present)
+    for (let at = 0; at < present.length; at += 2) {
+      const name = present[at] ?? ''
+      const stats = directory.lstat(name)
+      if (stats === undefined || versionOf(directory, name, stats) !== present[at + 1])
+        stale.push(name)
+    }
+    if (!used.isListed) return stale
+    const seen = new Set(present.filter((_, at) => at % 2 === 0))
+    return [...stale, ...(directory.names() ?? []).filter((name) => !seen.has(name))]
+  }
+
+  /** Returns how long it takes until a further change would show in the ctime. */
+  #unsettledMs({ ctimeMs, ctimeNs }: BigIntStats): number {
+    const limitMs = ctimeNs % 1_000_000_000n === 0n ? SETTLE_MS.coarse : SETTLE_MS.fine
+    return Math.max(0, limitMs - Math.abs(this.#clock.wallMs() - Number(ctimeMs)))
+  }
+
+  #list(path: string): { names?: string } {
+    using walk = this.root.walk()
+    const directory = walk.find(path)
+    if (directory === undefined) throw new StayError('files-changed', `${path} is gone`)
+    if (VIRTUAL_FILE_SYSTEMS.has(statfsSync(directory.self).type))
+      throw new StayError('unsupported', `it uses ${path}, which is no ordinary directory`)
+    this.#watch(directory)
+    const isSettled = this.#unsettledMs(directory.stats) === 0
+    const all = directory.names()
+    const names = all?.join('/')
+    if (names === undefined || names.length > NAMES_BYTES_MAX) return {}
+    if (isSettled)
+      this.#listings.setNewest(path, { stamp: stampOf(directory.stats), names: new Set(all) })
+    return { names }
+  }
+
+  #watch(directory: SandboxDirectory): void {
+    const { path, stats } = directory
+    const known = this.#watches.get(path)
+    if (known?.ino === stats.ino || !directory.isWritable) return
+    known?.watcher.close()
+    this.#watches.delete(path)
+    if (this.#watches.size >= WATCHES_MAX) return
+    try {
+      const watcher = watch(
+        directory.self,
+        { encoding: 'latin1', persistent: false },
+        (_, name) => {
+          if (name !== null) this.#onChange(joinPath(path, name))
+        },
+      )
+      this.#watches.set(path, { ino: stats.ino, watcher: watcher.on('error', () => undefined) })
+    } catch {
+      // The machine has no watches left. A compile that misses a change then runs a second time.
+    }
+  }
+
+  /** Returns a delay in milliseconds for a file that has just changed. */
+  #find(path: string): FoundFile | number {
+    using walk = this.root.walk()
+    const [directory, name] = walk.parentOf(path)
+    const seen = directory.lstat(name)
+    if (seen === undefined) return { kind: 'absent' }
+    if (seen.isDirectory()) return { kind: 'directory', version: versionOf(directory, name, seen) }
+    if (seen.isSymbolicLink()) {
+      const target = directory.readLink(name)
+      return { kind: 'link', version: `l${encodeURIComponent(target)}`, target }
+    }
+    using file = directory.open(name, 'read')
+    const stats = fstatSync(file.fd, { bigint: true })
+    const delayMs = this.#unsettledMs(stats)
+    if (delayMs > 0) return delayMs
+    const size = Number(stats.size)
+    return {
+      kind: 'file',
+      version: stampOf(stats),
+      size,
+      mode: Number(stats.mode) & 0o777,
+      modifiedAtSeconds: Number(stats.mtimeNs / 1_000_000_000n),
+      hasOtherNames: stats.nlink > 1n,
+      bytes: readPiece(file, 0, Math.min(size, FILE_PIECE_BYTES)),
+    }
+  }
+
+  #read({ path, version, at }: Extract<FileQuestion, { wants: 'piece' }>): Uint8Array {
+    using walk = this.root.walk()
+    const [directory, name] = walk.parentOf(path)
+    using file = directory.open(name, 'read')
+    if (stampOf(fstatSync(file.fd, { bigint: true })) !== version)
+      throw new StayError('files-changed', `${path} has changed`)
+    return readPiece(file, at, FILE_PIECE_BYTES)
+  }
+}

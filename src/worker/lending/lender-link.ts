@@ -1,0 +1,152 @@
+/** The home's end of the stream to one lender: sends compiles, serves files, and notices a lender that lags. */
+import type { Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { MessageStream } from '../../formats/message-stream.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import {
+  CHANGED_PATHS_MAX,
+  COMPILE_OUTPUT_BYTES_MAX,
+  HomeMessage,
+  LenderMessage,
+  type CompileCommand,
+  type FileAnswer,
+  type FileQuestion,
+} from '../../wire/work/moved-compiles.ts'
+import type { MovedResult } from './paused-compile.ts'
+import { StayError } from './stay.ts'
+
+/** A compile is taken back once it has spent this long on anything but running. */
+const DELAY_MS_MAX = 4_000
+/** Maximum size of the answers that wait for a lender that does not read them. */
+const UNSENT_BYTES_MAX = 256 * 1024 * 1024
+
+export interface LenderLinkDeps {
+  readonly clock: Clock
+  readonly stream: Pick<MessageStream, 'send' | 'unsentBytes'>
+  readonly answer: (question: FileQuestion) => Promise<FileAnswer>
+  /** Called when the lender may have a free CPU. */
+  readonly onState: () => void
+}
+
+interface SentCompile extends PromiseWithResolvers<MovedResult> {
+  readonly sentAtMs: number
+  readonly pieces: Uint8Array[][]
+  sizeBytes: number
+  runMs: number
+}
+
+export class LenderLink {
+  /** The CPUs that the lender offers. */
+  cpus = 0
+  readonly #deps: LenderLinkDeps
+  readonly #sent = new Map<number, SentCompile>()
+  readonly #changed = new Set<string>()
+  readonly #stale = new Set<string>()
+  #nextId = 0
+  #isClosed = false
+
+  constructor(deps: LenderLinkDeps) {
+    this.#deps = deps
+  }
+
+  get runningCount(): number {
+    return this.#sent.size
+  }
+
+  noteChange(path: string): void {
+    if (this.#changed.size < CHANGED_PATHS_MAX) this.#changed.add(path)
+  }
+
+  noteStale(paths: readonly string[]): void {
+    for (const path of paths) if (this.#stale.size < CHANGED_PATHS_MAX) this.#stale.add(path)
+  }
+
+  /** Rejects with a `StayError`, or with the signal's reason. */
+  async run(command: CompileCommand, signal: AbortSignal): Promise<MovedResult> {
+    signal.throwIfAborted()
+    if (this.#isClosed) throw new StayError('lender-lost')
+    const id = this.#nextId++
+    const [changed, stale] = [[...this.#changed], [...this.#stale]]
+    this.#changed.clear()
+    this.#stale.clear()
+    this.#send({ type: 'run', id, command, changed, stale })
+    const sentAtMs = this.#deps.clock.nowMs()
+    const ending = Promise.withResolvers<MovedResult>()
+    this.#sent.set(id, { ...ending, sentAtMs, pieces: [], sizeBytes: 0, runMs: 0 })
+    const onAbort = (): void => this.#takeBack(id, signal.reason)
+    signal.addEventListener('abort', onAbort)
+    try {
+      return await ending.promise
+    } finally {
+      signal.removeEventListener('abort', onAbort)
+    }
+  }
+
+  /** Takes back the compiles that are late. Returns whether there was one. */
+  takeBackLate(): boolean {
+    const nowMs = this.#deps.clock.nowMs()
+    const late = [...this.#sent].filter(([, it]) => nowMs - it.sentAtMs - it.runMs > DELAY_MS_MAX)
+    // A frozen lender gets no further compile before its next report.
+    if (late.length > 0) this.cpus = 0
+    for (const [id] of late) this.#takeBack(id, new StayError('lender-lost'))
+    return late.length > 0
+  }
+
+  /** Throws for a message that breaks the protocol. */
+  hear(bytes: Uint8Array): void {
+    const message = decodeObject(LenderMessage, bytes, 'message of a lender')
+    if (message.type === 'question') return this.#answer(message.call, message.question)
+    if (message.type === 'state') {
+      this.cpus = message.cpus
+      for (const [id, runMs] of message.runs) {
+        const compile = this.#sent.get(id)
+        if (compile !== undefined) compile.runMs = runMs
+      }
+      return this.#deps.onState()
+    }
+    const compile = this.#sent.get(message.id)
+    if (compile === undefined) return
+    if (message.type === 'piece') {
+      compile.sizeBytes += message.bytes.byteLength + 1
+      if (compile.sizeBytes > 2 * COMPILE_OUTPUT_BYTES_MAX)
+        throw new MeshError('MESH0211', `a compile has written ${compile.sizeBytes} bytes`)
+      ;(compile.pieces[message.output] ??= []).push(message.bytes)
+      return
+    }
+    this.#sent.delete(message.id)
+    if (message.type === 'stopped')
+      return compile.reject(new StayError(message.stay.reason, message.stay.detail))
+    const outputs = message.compile.outputs.map((output, at) => ({
+      ...output,
+      pieces: compile.pieces[at] ?? [],
+    }))
+    compile.resolve({ ...message.compile, outputs })
+  }
+
+  /** Call when the stream has ended. */
+  close(): void {
+    this.#isClosed = true
+    this.cpus = 0
+    for (const { reject } of this.#sent.values()) reject(new StayError('lender-lost'))
+    this.#sent.clear()
+  }
+
+  #takeBack(id: number, reason: unknown): void {
+    const compile = this.#sent.get(id)
+    if (compile === undefined) return
+    this.#sent.delete(id)
+    this.#send({ type: 'cancel', id })
+    compile.reject(reason)
+  }
+
+  #answer(call: number, question: FileQuestion): void {
+    const { stream, answer } = this.#deps
+    if (stream.unsentBytes > UNSENT_BYTES_MAX)
+      throw new MeshError('MESH0211', `${stream.unsentBytes} bytes wait for a lender`)
+    void answer(question).then((found) => this.#send({ type: 'answer', call, answer: found }))
+  }
+
+  #send(message: HomeMessage): void {
+    if (!this.#isClosed) void this.#deps.stream.send(encodeObject(HomeMessage, message))
+  }
+}

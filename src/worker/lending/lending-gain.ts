@@ -1,0 +1,76 @@
+/** Judges from recent compiles whether moving them pays. Pure. */
+
+/** The number of compiles that are judged together. */
+const WINDOW = 16
+/** The CPU time that the home spends on a moved compile, beside what its compiler has lost. */
+const HOME_COST_MS = 15
+/** What a compile counts against its build if it comes back without a result. */
+const FAILURE_COST_MS = 100
+/** After a loss, a build keeps its compiles for this long. */
+const REST_MS = 20_000
+/** A lender is too slow if its compiles spend this many times their running time on the way. */
+const DELAY_FACTOR_MAX = 2
+/** A lender's first compiles wait for the compiler and the common headers, which later ones do not. */
+const WARM_UP_MS_MAX = 30_000
+
+/** Returns the sum of a full window, which it empties. */
+function addTo(window: number[], value: number): number | undefined {
+  window.push(value)
+  return window.length < WINDOW ? undefined : window.splice(0).reduce((sum, each) => sum + each)
+}
+
+/** Whether the compiles of a build are long enough, and succeed often enough on its lenders. */
+export class BuildGain {
+  readonly #gainsMs: number[] = []
+  #restsUntilMs = -Infinity
+
+  pays(nowMs: number): boolean {
+    return nowMs >= this.#restsUntilMs
+  }
+
+  /** `lostMs` is the CPU time before the pause. The lender has repeated that work, so it counts twice. */
+  moved(
+    { cpuMs, lostMs }: { readonly cpuMs: number; readonly lostMs: number },
+    nowMs: number,
+  ): void {
+    this.#add(cpuMs - 2 * lostMs - HOME_COST_MS, nowMs)
+  }
+
+  failed(nowMs: number): void {
+    this.#add(-FAILURE_COST_MS, nowMs)
+  }
+
+  #add(gainMs: number, nowMs: number): void {
+    if ((addTo(this.#gainsMs, gainMs) ?? 0) < 0) this.#restsUntilMs = nowMs + REST_MS
+  }
+}
+
+/** Whether the link to one lender is fast enough. */
+export class LenderSpeed {
+  isTooSlow = false
+  readonly #marginsMs: number[] = []
+  #warmAtMs: number
+  #lateCount = 0
+
+  constructor(nowMs: number) {
+    this.#warmAtMs = nowMs + WARM_UP_MS_MAX
+  }
+
+  returned(
+    { sentAtMs, runMs }: { readonly sentAtMs: number; readonly runMs: number },
+    nowMs: number,
+  ): void {
+    this.#lateCount = 0
+    if (sentAtMs < this.#warmAtMs) {
+      this.#warmAtMs = Math.min(this.#warmAtMs, nowMs)
+      return
+    }
+    const delayMs = nowMs - sentAtMs - runMs
+    if ((addTo(this.#marginsMs, DELAY_FACTOR_MAX * runMs - delayMs) ?? 0) < 0) this.isTooSlow = true
+  }
+
+  /** Call when compiles were taken back because they were late. */
+  late(nowMs: number): void {
+    if (nowMs >= this.#warmAtMs && ++this.#lateCount >= 3) this.isTooSlow = true
+  }
+}

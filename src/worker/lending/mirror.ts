@@ -1,0 +1,221 @@
+/** A lender's end of the stream to a home: runs the compiles of one build on the CPUs that it has been lent (ADR 74). */
+import { mkdirSync } from 'node:fs'
+import { join } from 'node:path'
+import type { Clock, Timer } from '../../base/clock.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
+import { MessageStream, type StreamLog } from '../../formats/message-stream.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import {
+  FILE_PIECE_BYTES,
+  HomeMessage,
+  LenderMessage,
+  type CompileCommand,
+  type FileAnswer,
+  type FileQuestion,
+} from '../../wire/work/moved-compiles.ts'
+import { makeWritableDirectory } from '../attempt/attempt-directory.ts'
+import type { BuildSpec, IsolationBackend } from '../executor/executor.ts'
+import { buildUserIds } from '../sandbox/sandbox-layout.ts'
+import { CompileRunner, MirroredCompile } from './compile-runner.ts'
+import { MirrorFiles } from './mirror-files.ts'
+import { outputsOf, usedBy } from './mirrored-result.ts'
+import { readPiece, SandboxRoot } from './sandbox-files.ts'
+import { StayError, stayOf } from './stay.ts'
+
+const STATE_MS = 500
+/** Below this much available memory, a lender starts no further compile. Below half of it, it gives one back. */
+const RESERVE_BYTES = 512 * 2 ** 20
+/** The home enforces the limits of its build. */
+const NO_LIMITS = { timeoutMs: 2 ** 40, maxSilentMs: 2 ** 40, maxLogBytes: 64 * 1024 }
+
+export interface MirrorDeps {
+  readonly clock: Clock
+  readonly log: StreamLog
+  readonly executor: IsolationBackend
+  readonly channel: FrameChannel
+  /** The CPUs that the worker can spare now. */
+  readonly cpus: () => number
+}
+
+export interface MirrorOptions extends Pick<
+  BuildSpec,
+  'attempt' | 'directory' | 'inputs' | 'store'
+> {
+  /** Maximum size of the files from the home. */
+  readonly bytesMax: number
+}
+
+export class Mirror {
+  readonly #deps: MirrorDeps
+  readonly #options: MirrorOptions
+  readonly #stream: MessageStream
+  readonly #root: SandboxRoot
+  readonly #files: MirrorFiles
+  readonly #runners = new Set<CompileRunner>()
+  /** The compiles whose processes run, oldest first. */
+  readonly #running = new Map<number, { runner: CompileRunner; compile: MirroredCompile }>()
+  readonly #tasks = new Set<Promise<unknown>>()
+  readonly #calls = new Map<number, PromiseWithResolvers<FileAnswer>>()
+  #nextCall = 0
+  #runnerCount = 0
+  #toldCpus = -1
+  #timer: Timer | undefined
+  #problem: string | undefined
+  #isOver = false
+
+  constructor(deps: MirrorDeps, options: MirrorOptions) {
+    const { clock, log, channel } = deps
+    const [user, scratch] = [buildUserIds(), join(options.directory, 'scratch')]
+    this.#deps = deps
+    this.#options = options
+    this.#stream = new MessageStream({ clock, log, channel, isBusy: () => true })
+    makeWritableDirectory(join(options.directory, 'root'), user)
+    mkdirSync(scratch, { mode: 0o700 })
+    this.#root = new SandboxRoot(user, join(options.directory, 'root'))
+    this.#files = new MirrorFiles({
+      root: this.#root,
+      scratch,
+      inputs: new Set(options.inputs.map(({ path }) => path)),
+      bytesMax: options.bytesMax,
+      ask: (question) => this.#ask(question),
+      onDropped: (path) => this.#runners.forEach((runner) => runner.forget(path)),
+      onBroken: (error) => this.#fail(messageOf(error)),
+    })
+  }
+
+  /** Resolves when the stream has ended and no process is left. Throws MESH0505 if this machine was at fault. */
+  async serve(): Promise<void> {
+    this.#beat()
+    await this.#stream.read((bytes) => this.#hear(bytes))
+    this.#isOver = true
+    this.#timer?.cancel()
+    for (const { reject } of this.#calls.values()) reject(new StayError('lender-lost'))
+    for (const runner of this.#runners) runner.kill()
+    while (this.#tasks.size > 0) await Promise.all(this.#tasks)
+    this.#root[Symbol.dispose]()
+    if (this.#problem !== undefined)
+      throw new MeshError('MESH0505', `running compiles for another worker: ${this.#problem}`)
+  }
+
+  /** Kills the newest compiles if the worker can spare fewer CPUs than before, and tells the home of a change. */
+  trim(): void {
+    const cpus = this.#deps.cpus()
+    const live = [...this.#running.values()].filter(({ runner }) => runner.isUsable)
+    for (const { runner } of live.slice(cpus)) runner.kill()
+    if (cpus !== this.#toldCpus) this.#tell(cpus)
+  }
+
+  #beat(): void {
+    const freeBytes = process.availableMemory()
+    if (freeBytes < RESERVE_BYTES / 2) [...this.#running.values()].at(-1)?.runner.kill()
+    this.#tell(freeBytes < RESERVE_BYTES ? 0 : this.#deps.cpus())
+    this.#timer = this.#deps.clock.setTimer(STATE_MS, () => this.#beat())
+  }
+
+  #tell(cpus: number): void {
+    this.#toldCpus = cpus
+    const runs = Array.from(this.#running, ([id, it]): [number, number] => [id, it.compile.runMs])
+    void this.#send({ type: 'state', cpus, runs })
+  }
+
+  #send(message: LenderMessage): Promise<void> {
+    return this.#stream.send(encodeObject(LenderMessage, message))
+  }
+
+  #fail(problem: string): void {
+    if (!this.#isOver) this.#problem ??= problem
+    this.#deps.channel.close()
+  }
+
+  #track(work: Promise<unknown>): void {
+    const task = work.finally(() => this.#tasks.delete(task))
+    this.#tasks.add(task)
+  }
+
+  async #ask(question: FileQuestion): Promise<FileAnswer> {
+    if (this.#isOver) throw new StayError('lender-lost')
+    const [call, answer] = [this.#nextCall++, Promise.withResolvers<FileAnswer>()]
+    this.#calls.set(call, answer)
+    void this.#send({ type: 'question', call, question })
+    return await answer.promise.finally(() => this.#calls.delete(call))
+  }
+
+  #hear(bytes: Uint8Array): void {
+    const message = decodeObject(HomeMessage, bytes, 'message of a lending stream')
+    if (message.type === 'answer') return this.#calls.get(message.call)?.resolve(message.answer)
+    const { id } = message
+    if (message.type === 'cancel') return this.#running.get(id)?.runner.kill()
+    if (this.#running.has(id)) throw new MeshError('MESH0210', `compile ${id} runs already`)
+    for (const path of message.changed) this.#files.invalidate(path, { isCertain: false })
+    for (const path of message.stale) this.#files.invalidate(path, { isCertain: true })
+    this.#track(
+      this.#run(id, message.command).catch((error: unknown) =>
+        this.#send({ type: 'stopped', id, stay: stayOf(error) }),
+      ),
+    )
+  }
+
+  async #run(id: number, command: CompileCommand): Promise<void> {
+    const runner = this.#freeRunner()
+    const compile = new MirroredCompile(this.#deps.clock)
+    this.#running.set(id, { runner, compile })
+    using opened = new DisposableStack()
+    let exit, used, outputs
+    try {
+      exit = await runner.run(command, compile)
+      used = usedBy(this.#files, compile, exit.factIds)
+      outputs = exit.isSuccess ? outputsOf(this.#root, compile, opened) : []
+    } finally {
+      this.#running.delete(id)
+      for (const path of compile.claims.keys()) this.#files.release(path)
+    }
+    for (const [output, { file, sizeBytes }] of outputs.entries())
+      for (let at = 0; at < sizeBytes; at += FILE_PIECE_BYTES) {
+        const length = Math.min(FILE_PIECE_BYTES, sizeBytes - at)
+        const bytes = file && readPiece(file, at, length)
+        if (bytes?.length !== length) throw new StayError('unsupported', 'an output cannot be read')
+        await this.#send({ type: 'piece', id, output, bytes })
+      }
+    const { factIds: _, ...ended } = exit
+    const { runMs } = compile
+    const written = outputs.map(({ output }) => output)
+    await this.#send({ type: 'ended', id, compile: { ...ended, runMs, used, outputs: written } })
+  }
+
+  #freeRunner(): CompileRunner {
+    const busy = new Set(this.#running.values().map(({ runner }) => runner))
+    if ([...busy].filter(({ isUsable }) => isUsable).length >= this.#deps.cpus())
+      throw new StayError('lender-lost')
+    return this.#runners.values().find((it) => it.isUsable && !busy.has(it)) ?? this.#startRunner()
+  }
+
+  #startRunner(): CompileRunner {
+    const { attempt, inputs, store } = this.#options
+    const name = `runner-${this.#runnerCount++}`
+    const directory = join(this.#options.directory, name)
+    const spec: BuildSpec = {
+      attempt: `${attempt}-${name}`,
+      isolation: 'namespace',
+      directory,
+      mirror: join(this.#options.directory, 'root'),
+      argv: ['runner'],
+      env: {},
+      cwd: '/build/work',
+      store,
+      inputs,
+      network: false,
+      limits: NO_LIMITS,
+    }
+    const start = (): ReturnType<IsolationBackend['start']> => this.#deps.executor.start(spec)
+    const runner = new CompileRunner({ files: this.#files, start }, directory)
+    this.#runners.add(runner)
+    this.#track(
+      runner.ended.then((end) => {
+        this.#runners.delete(runner)
+        if (end.kind !== 'cancelled') this.#fail('message' in end ? end.message : end.kind)
+      }),
+    )
+    return runner
+  }
+}

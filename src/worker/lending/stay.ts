@@ -1,0 +1,20 @@
+/** The error by which any step says that a compile must run on its package's own worker. */
+import { messageOf } from '../../base/errors.ts'
+import type { StayReason } from '../../wire/jobs/lending.ts'
+import type { Stay } from '../../wire/work/moved-compiles.ts'
+
+const DETAIL_CHARS_MAX = 256
+
+export class StayError extends Error {
+  readonly reason: StayReason
+
+  constructor(reason: StayReason, detail = '') {
+    super(detail)
+    this.reason = reason
+  }
+}
+
+export const stayOf = (error: unknown): Stay => ({
+  reason: error instanceof StayError ? error.reason : 'unsupported',
+  detail: messageOf(error).slice(0, DETAIL_CHARS_MAX),
+})

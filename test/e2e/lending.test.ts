@@ -1,0 +1,46 @@
+/** Real daemons: an idle worker runs the waiting compiles of another worker's build. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { lacksSandbox } from '../support/namespaces.ts'
+import { lacks } from '../support/needs.ts'
+import { source } from '../worker/lending/two-workers.ts'
+import { openMesh, type Desk } from './meshes.ts'
+
+const OPTIONS = { timeout: 300_000, skip: lacks('g++', 'make') || lacksSandbox() }
+const NAMES = Array.from({ length: 16 }, (_, at) => `s${at}`)
+
+async function build(desk: Desk, name: string, ...options: readonly string[]) {
+  const script = `${NAMES.map((each) => source(each)).join('\n')}
+    make -s -j3 CXXFLAGS=-g ${NAMES.map((each) => `${each}.o`).join(' ')}; cksum *.o /tmp/* > $out 2>&1 || :`
+  const job = {
+    builder: '/bin/bash',
+    args: ['-ec', script],
+    needs: { cpus: { max: 64, jobs: 'max' } },
+  }
+  const graph = desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { [name]: job } }))
+  const { code, stderr } = await desk.mesh('submit', graph, ...options)
+  assert.equal(code, 0, stderr)
+  const { attempts } = await desk.job(name)
+  assert.equal(attempts.length, 1)
+  return { stderr, lending: attempts[0]?.measured?.lending, sums: desk.read(`result/${name}`) }
+}
+
+test(
+  'lending: two workers behind NAT compile one package, with the same outputs',
+  OPTIONS,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    for (const name of ['one', 'two'])
+      await mesh.start({ name, role: 'worker', parents: [root], cpus: 1, listen: 'none' })
+    const desk = mesh.desk(root)
+    await desk.untilReady('one', 'two')
+
+    const lent = await build(desk, 'lent')
+    t.diagnostic(JSON.stringify(lent))
+    assert((lent.lending?.lenders[0]?.movedCount ?? 0) > 0, JSON.stringify(lent.lending))
+    const alone = await build(desk, 'alone', '--no-lending')
+    assert.equal(alone.lending, undefined)
+    assert.equal(lent.sums, alone.sums)
+  },
+)

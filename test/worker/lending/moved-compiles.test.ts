@@ -1,0 +1,104 @@
+/** Real compiles of gcc and clang run on a lender, or stay, and the builder sees what it sees without mesh. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import type { StayReason } from '../../../src/wire/jobs/lending.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
+import { lacks, NEWER_COMPILERS } from '../../support/needs.ts'
+import { source, TwoWorkers } from './two-workers.ts'
+
+const A = source('a')
+const WARNS = source('a', 'int unused() { int never; return 0; }')
+const WRAPPER = `printf '%s\\n' '#!/bin/bash' 'name=$(echo $CXX)' 'exec $name "$@"' >wrapper; chmod +x wrapper`
+
+type Fate = StayReason | 'moved'
+/** The fate of clang is given if it differs. */
+const CASES: Record<string, readonly [script: string, fate: Fate, ofClang?: Fate]> = {
+  'a plain compile': [`${A}; $CXX -O2 -g -c a.cc`, 'moved'],
+  '-pipe, dependencies and a umask': [
+    `${A}; umask 027; $CXX -pipe -MD -c a.cc -o /build/out/a.o`,
+    'moved',
+  ],
+  'split DWARF and coverage, which deletes old counts': [
+    `${A}; echo old >a.gcda; $CXX -g -gsplit-dwarf --coverage -frandom-seed=1 -c a.cc`,
+    'moved',
+  ],
+  'assembly over an old file, and the time of a source': [
+    `${source('a', 'const char *at = __TIMESTAMP__;')}; seq 99999 >a.s; $CXX -S a.cc`,
+    'moved',
+  ],
+  'links, odd names and one header under two names': [
+    `mkdir -p $'d\\xe4 r/x'; ln -s $'d\\xe4 r/x' link; printf '#pragma once\\nint once;\\n' >one.h; ln one.h link/../two.h
+    ${source('a', '#include "one.h"\n#include "link/../two.h"\nasm(".incbin \\"one.h\\"");')}; $CXX -g -c a.cc`,
+    'moved',
+  ],
+  'a warning, between other output in one file': [
+    `${WARNS}; { echo before >&2; $CXX -Wall -c a.cc; echo after >&2; } 2>log; cat log`,
+    'moved',
+  ],
+  'a warning below a wrapper script': [
+    `${WARNS}; ${WRAPPER}; ./wrapper -Wall -c a.cc`,
+    'moved',
+    'under-way',
+  ],
+  'a response file below a wrapper script': [
+    `${A}; ${WRAPPER}; echo -c a.cc >rsp; ./wrapper @rsp`,
+    'moved',
+  ],
+  'two sources': [`${A}; ${source('b')}; $CXX -c a.cc b.cc`, 'moved', 'unsupported'],
+  'an early warning': [`${A}; $CXX -DX=1 -DX=2 -c a.cc`, 'under-way'],
+  'an error': [`${source('a', 'int wrong = ;')}; $CXX -c a.cc`, 'failed'],
+  'a source on standard input': [`${A}; $CXX -x c++ -c - -o a.o <a.cc`, 'failed'],
+  'standard output': [`${A}; $CXX -S a.cc -o - | cksum`, 'unsupported'],
+  '-march=native': [`${A}; $CXX -march=native -c a.cc`, 'native'],
+  '-march=native in a response file': [
+    `${A}; echo -march=native >rsp; $CXX @rsp -c a.cc`,
+    'native',
+  ],
+  'a limit of memory': [`${A}; ulimit -v 8000000; $CXX -c a.cc`, 'unsupported'],
+  'a file that the build may not read': [
+    `${source('a', '#include "closed.h"')}; echo 'int x;' >closed.h; chmod 0 closed.h; $CXX -c a.cc; rm closed.h`,
+    'unsupported',
+  ],
+  'a directory that the build may not write': [
+    `${A}; mkdir closed; chmod 555 closed; $CXX -c a.cc -o closed/a.o 2>/dev/null`,
+    'unsupported',
+  ],
+}
+
+const COMPILERS = {
+  'g++': { needs: 'g++', cases: Object.keys(CASES) },
+  'clang++': { needs: 'clang', cases: Object.keys(CASES) },
+  [`${NEWER_COMPILERS}/bin/x86_64-conda-linux-gnu-g++`]: {
+    needs: 'newer compilers',
+    cases: Object.keys(CASES),
+  },
+  [`${NEWER_COMPILERS}/bin/clang++`]: { needs: 'newer compilers', cases: Object.keys(CASES) },
+}
+
+for (const [compiler, { needs, cases }] of Object.entries(COMPILERS))
+  test(
+    `moved compiles: ${compiler} @tools`,
+    { timeout: 900_000, skip: lacks(needs) || lacksSandbox() },
+    async (t) => {
+      await using workers = await TwoWorkers.open()
+      const isNewer = compiler.startsWith('/')
+      const at = '/build/newer'
+      const more = {
+        env: { PATH: '/usr/bin:/bin', CXX: compiler.replace(NEWER_COMPILERS, at) },
+        inputs: isNewer
+          ? [{ path: at, source: { kind: 'dir', hostPath: NEWER_COMPILERS } } as const]
+          : [],
+      }
+      for (const name of cases)
+        await t.test(name, async () => {
+          const [script = '', ofGcc, ofClang = ofGcc] = CASES[name] ?? []
+          const fate = compiler.includes('clang') ? ofClang : ofGcc
+          const { seen } = await workers.lentUntil(
+            ({ movedCount, report }) =>
+              fate === 'moved' ? movedCount > 0 : `${fate}` in (report?.stayed ?? {}),
+            ...[script, {}, more],
+          )
+          assert.equal(seen, await workers.plain(script, more))
+        })
+    },
+  )

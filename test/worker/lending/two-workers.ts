@@ -1,0 +1,150 @@
+/** A home and a lender with real sandboxes in one process, on which each compile of a script waits for a CPU. */
+import assert from 'node:assert/strict'
+import { mkdirSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { systemClock } from '../../../src/base/clock.ts'
+import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
+import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
+import type { BuildSpec, MovableBuild } from '../../../src/worker/executor/executor.ts'
+import { CompileMover } from '../../../src/worker/lending/compile-mover.ts'
+import { Mirror } from '../../../src/worker/lending/mirror.ts'
+import { memoryChannels } from '../../support/memory-channel.ts'
+import { Builds, readRun, until } from '../builds.ts'
+import { makeFakeCompiler } from '../throttle/fake-compilers.ts'
+
+const log = { debug() {}, info() {}, warn() {} }
+const LENDER = { peerId: 'lender', name: 'lender' }
+
+/** Lists what a script has left in its directories, with modes and contents. */
+const LISTING = `find . /tmp /build/out -mindepth 1 ! -path './.*' | sort | while read -r path; do
+  stat -c '%n %A %h' "$path"; if [ -f "$path" ]; then cksum <"$path"; fi; done`
+
+export interface Hooks {
+  /** Runs when a lender has returned a success, before the check. It gets the build's directory on the host. */
+  readonly beforeCheck?: (work: string) => void
+  /** Changes the lender's end of the stream. */
+  readonly lenderEnd?: (channel: FrameChannel) => FrameChannel
+}
+
+export interface Compiled {
+  /** All that the builder could see: its output, its status and its files. */
+  readonly seen: string
+  readonly work: string
+  readonly report: LendingReport | undefined
+  readonly movedCount: number
+}
+
+export class TwoWorkers implements AsyncDisposable {
+  readonly #home: Builds
+  readonly #lender: Builds
+  #count = 0
+
+  private constructor(home: Builds, lender: Builds) {
+    this.#home = home
+    this.#lender = lender
+  }
+
+  static async open(): Promise<TwoWorkers> {
+    const [home, lender] = await Promise.all([Builds.open(), Builds.open()])
+    home.executor.throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 33 })
+    makeFakeCompiler(home.directory)
+    return new TwoWorkers(home, lender)
+  }
+
+  /** Runs the script with no lender and no pause. */
+  async plain(script: string, more: Partial<BuildSpec> = {}): Promise<string> {
+    const { stdout, stderr } = await this.#lender.run(
+      ['/bin/bash', '-c', `(${script}\n); echo "status $?"; ${LISTING}`],
+      more,
+    )
+    return stdout + stderr
+  }
+
+  /** An older compiler keeps the only CPU, so that all others are paused. */
+  async lent(script: string, hooks: Hooks = {}, more: Partial<BuildSpec> = {}): Promise<Compiled> {
+    const clock = systemClock()
+    const hostPath = join(this.#home.directory, 'cc1')
+    const { build, directory } = await this.#home.start(
+      [
+        ...['/bin/bash', '-c'],
+        `for at in a b; do CPU_MS=600000 nice -n 19 /build/cc1 .$at >/dev/null & done 2>/dev/null
+        until [ -e .go ]; do sleep 0.02; done; kill $!; wait $! 2>/dev/null
+        (${script}\n); echo "status $?"; ${LISTING}`,
+      ],
+      {
+        jobs: 1,
+        ...more,
+        inputs: [
+          { path: '/build/cc1', source: { kind: 'file', hostPath } },
+          ...(more.inputs ?? []),
+        ],
+      },
+    )
+    const work = join(directory, 'work')
+    const movable = hooked(build.movable ?? assert.fail(), () => hooks.beforeCheck?.(work))
+    using mover = new CompileMover({ clock, log, build: movable, onNews() {} }, {})
+    const [near, far] = memoryChannels()
+    const served = mover.serve(LENDER, near, () => undefined)
+    await far.receive()
+    const place = join(this.#lender.directory, `mirror-${this.#count++}`)
+    mkdirSync(place, { mode: 0o700 })
+    const channel = hooks.lenderEnd?.(far) ?? far
+    const mirrored = new Mirror(
+      { clock, log, executor: this.#lender.executor, channel, cpus: () => 2 },
+      {
+        attempt: `m-${process.pid}x${this.#count}`,
+        directory: place,
+        inputs: [],
+        bytesMax: 2 ** 32,
+      },
+    ).serve()
+    await until('the first pause', () => mover.report !== undefined)
+    mkdirSync(join(work, '.go'))
+    const { stdout, stderr, outcome } = await readRun(await build.outcome, directory)
+    near.close()
+    await Promise.all([served, mirrored])
+    assert.deepEqual(outcome.end, { kind: 'exited', code: 0 }, stdout + stderr)
+    const { report } = mover
+    return { seen: stdout + stderr, work, report, movedCount: report?.lenders[0]?.movedCount ?? 0 }
+  }
+
+  /** Repeats `lent` if a busy machine has let a compile run at home that the test needs elsewhere. */
+  async lentUntil(
+    isAsNeeded: (compiled: Compiled) => boolean,
+    ...args: Parameters<TwoWorkers['lent']>
+  ): Promise<Compiled> {
+    for (let count = 1; ; count++) {
+      const compiled = await this.lent(...args)
+      if (isAsNeeded(compiled)) return compiled
+      assert(count < 5, `${JSON.stringify(compiled.report)}\n${compiled.seen}`)
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([this.#home, this.#lender].map((each) => each[Symbol.asyncDispose]()))
+  }
+}
+
+function hooked(build: MovableBuild, beforeCheck: () => void): MovableBuild {
+  const spawner = build.spawner()
+  return {
+    onWaiting: (listener) => build.onWaiting(listener),
+    fail: (message) => build.fail(message),
+    spawner: () => ({
+      take: (...args) => (beforeCheck(), spawner.take(...args)),
+      release: (pid) => spawner.release(pid),
+      resume: (pid) => spawner.resume(pid),
+      tidy: (pid) => spawner.tidy(pid),
+      replace: (...args) => spawner.replace(...args),
+    }),
+  }
+}
+
+export const read = (...path: readonly string[]): string => readFileSync(join(...path), 'latin1')
+
+/** Shell code that writes `NAME.cc`, whose compile takes about a third of a second before it writes anything. */
+export const source = (name: string, text = ''): string =>
+  `printf '%s\\n' '#include <map>' '#include <string>' '#include <vector>' '#include <algorithm>' '#include <iostream>' ${text
+    .split('\n')
+    .map((line) => `'${line}'`)
+    .join(' ')} 'int ${name}() { return 1; }' >${name}.cc; touch -d @1000000000 ${name}.cc`
