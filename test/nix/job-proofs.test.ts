@@ -7,7 +7,9 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   CHECKOUT_INPUT_NAME,
   DRV_INPUT_NAME,
+  forbidsLending,
   NARINFO_INPUT_NAME,
+  withoutLending,
   type Derivation,
   type InputRef,
 } from '../../src/wire/jobs/derivation.ts'
@@ -123,6 +125,15 @@ test('job proofs: a download proves nothing, and may not name a derivation', () 
     [['restricted'], [undefined]],
   )
   assertDoubted({ ...download, where: tool.path }, `is no build of ${tool.path}`)
+})
+
+test('job proofs: a job keeps the option that forbids lending', () => {
+  const graph = withoutLending(graphOf(jobOf(tool)))
+  const admitted = proofsOf(tool).admit(graph, DEVELOPER).derivations
+  assert.deepEqual(
+    admitted.map((job) => [standingOf(job), forbidsLending(job)]),
+    [['restricted', true]],
+  )
 })
 
 test('job proofs: a graph without jobs of Nix stays as it is', () => {

@@ -9,7 +9,7 @@ import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
 import { JournalRecord } from '../../src/wire/work/journal-records.ts'
-import type { ActionResult } from '../../src/wire/jobs/result.ts'
+import { lendersField, type ActionResult } from '../../src/wire/jobs/result.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import type {
   AttemptOutcome,
@@ -468,7 +468,11 @@ export class WorldNode {
   build(attempt = this.#only(), made?: string | Entry, told?: Told): void {
     const grant = this.running.get(attempt)
     assert(grant !== undefined, `${attempt} runs on ${this.name}`)
-    const result = { ...resultOf(grant, made), endedAtWallMs: this.world.eventTime.wallMs }
+    const result = {
+      ...resultOf(grant, made),
+      endedAtWallMs: this.world.eventTime.wallMs,
+      ...lendersField(told?.measured?.lending?.lenders.map(({ peerId }) => peerId) ?? []),
+    }
     this.running.delete(attempt)
     this.#results.set(attempt, result)
     this.#end(attempt, { kind: 'built', result: unsigned(result) }, told)

@@ -11,7 +11,12 @@ import {
 } from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { OutputHold } from '../../client/submit/output-hold.ts'
-import { VERIFICATION_BUILDS_MAX, type Graph, type RunLimits } from '../../wire/jobs/derivation.ts'
+import {
+  VERIFICATION_BUILDS_MAX,
+  withoutLending,
+  type Graph,
+  type RunLimits,
+} from '../../wire/jobs/derivation.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -105,7 +110,7 @@ async function build(
     const upload = new Upload({ outputs: directory })
     const graph = await source.graph(client, upload, early)
     const submission = {
-      graph: withRun(graph, {
+      graph: withRun(args.flag('no-lending') ? withoutLending(graph) : graph, {
         ...limits,
         ...(verify === undefined ? {} : { verify }),
         ...(args.flag('keep-failed') ? { keepFailed: true } : {}),

@@ -26,6 +26,10 @@ const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const PRIORITY_AND_VERIFY = '0-100 (50); build each job on N nodes and compare the outputs'
+const NO_LENDING_OPTION = {
+  name: 'no-lending',
+  text: "run all compiles of a package on the package's own worker",
+}
 const BUILD_LIMITS = 'limits of each build; 0 for none'
 const FOLLOW_OR_DETACH =
   'show progress to the end (default; ^C cancels), or (-d) exit after the upload'
@@ -152,6 +156,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: 'build each job on N different nodes and compare the outputs (default: file)',
         sharedText: PRIORITY_AND_VERIFY,
       },
+      NO_LENDING_OPTION,
       {
         name: 'progress',
         value: 'MODE',
@@ -223,6 +228,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'decline-offline',
         text: 'refuse the connection once the root has been lost for a minute',
       },
+      NO_LENDING_OPTION,
       { name: 'serve', text: 'ignored: Nix passes it' },
       { name: 'write', text: 'ignored: Nix passes it' },
       { name: 'stdio', text: 'ignored: Nix passes it' },

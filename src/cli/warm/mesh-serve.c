@@ -190,7 +190,8 @@ static int pass_output(int daemon)
 /* Sends each occurrence of the options that the node applies as a header, such as `mesh-netrc: VALUE`. */
 static void pass_options(int daemon, char **arguments)
 {
-	static const char *const names[] = {"--netrc", "--impure-env", "--hashed-mirror", "--decline-offline"};
+	static const char *const names[] = {
+		"--netrc", "--impure-env", "--hashed-mirror", "--decline-offline", "--no-lending"};
 	for (; *arguments != NULL; arguments++)
 		for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
 			size_t length = strlen(names[i]);

@@ -15,7 +15,7 @@ import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
 import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import { locateResponseOf } from '../../gateway/nix/locate-response.ts'
 import { DryRun } from '../../wire/api/api.ts'
-import { GraphJson } from '../../wire/jobs/derivation.ts'
+import { GraphJson, withoutLending } from '../../wire/jobs/derivation.ts'
 import { SessionRights } from '../../gateway/nix/session-rights.ts'
 import { ObjectLocations } from '../../wire/jobs/nix-object-messages.ts'
 import type { NixObjects } from '../../gateway/nix/nix-objects.ts'
@@ -120,11 +120,12 @@ export function addNixRoutes(
     const blobs = promised.open()
     const keep = pathKeeperOf(objects, blobs)
     const requests = requestsOf(request)
+    const mayLend = request.headers['mesh-no-lending'] === undefined
     const build: ServeDeps['build'] = async (submission, observer) => {
       const graph = await withSessionDownloads(store, submission.graph, request.headers)
       return followBuild(
         { clock, random, objects, keep, requests },
-        { ...submission, graph },
+        { ...submission, graph: mayLend ? graph : withoutLending(graph) },
         observer,
       )
     }

@@ -18,7 +18,7 @@ export class WorkerMirrors {
 
   /** Returns the message with its mirrors among the grants, allotments, cancellations and acknowledgements. */
   commandsOf(message: DesiredStateMessage): DesiredStateMessage {
-    const own = this.isEnabled ? message : withoutLending(message)
+    const own = this.isEnabled ? message : withLendingOff(message)
     const { mirrors = [], grants, allotments = [], cancel, ack } = own
     if (mirrors.length === 0 && this.#granted.size === 0) return own
     const listed = new Set(mirrors.map(({ attempt }) => attempt))
@@ -54,7 +54,7 @@ export class WorkerMirrors {
   }
 }
 
-const withoutLending = (message: DesiredStateMessage): DesiredStateMessage => ({
+const withLendingOff = (message: DesiredStateMessage): DesiredStateMessage => ({
   ...message,
   grants: message.grants.map((lease) => (lease.mayLend ? { ...lease, mayLend: undefined } : lease)),
   mirrors: undefined,

@@ -129,6 +129,10 @@ export class Registrar {
     })
   }
 
+  certificateOf(holder: string): StoredMember['certificate'] | undefined {
+    return this.#deps.register.members.get(holder)?.certificate
+  }
+
   /** Returns whether the registry lists the holder with the certificate's name, roles and tags. */
   has({ holder, name, roles, tags }: Certificate): boolean {
     const member = this.#deps.register.members.get(holder)

@@ -10,7 +10,7 @@ import {
   distrustedSteps,
   isBuiltOrRunning,
 } from '../state/distrusted-steps.ts'
-import { executingNodeOf, type Request, type Step } from '../state/model.ts'
+import { machinesOfAttempt, type Request, type Step } from '../state/model.ts'
 import type { State } from '../state/state.ts'
 import { requestState } from './request-view.ts'
 
@@ -58,14 +58,14 @@ export function requestsTaintedBy(
   return { distrusted, more: found.length - distrusted.length }
 }
 
-/** Returns the jobs whose attempts on the node were aborted by its revocation. */
+/** Returns the jobs whose attempts on the node, or with its compiles, were aborted by its revocation. */
 export function jobsRestartedByRevocation(
   { attempts }: Pick<State, 'attempts'>,
   peerId: string,
 ): RevokeResponse['restarted'] {
   const restarted = new Map<string, string>()
   for (const attempt of attempts.values()) {
-    if (attempt.cause !== 'revoked' || executingNodeOf(attempt).peerId !== peerId) continue
+    if (attempt.cause !== 'revoked' || !machinesOfAttempt(attempt).includes(peerId)) continue
     const [step] = attempt.job.shownBy
     if (step !== undefined) restarted.set(step.id, step.derivation.name)
   }

@@ -3,7 +3,7 @@ import { acceptsLeases } from './kinds.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Attempt, FarmTime } from '../state/model.ts'
 import type { BuildLoad } from '../../wire/work/build-load.ts'
-import type { Usage } from '../../wire/jobs/result.ts'
+import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 
 /** How long a count of the workers' CPUs is used, unless a node comes or goes. */
 const COUNT_MS = 1_000
@@ -45,15 +45,22 @@ export class FarmMeter {
   }
 
   /** Call before the attempt gets its new load. */
-  progressed(attempt: Attempt, { cpuMs }: BuildLoad): void {
-    this.#usedMs += Math.max(0, cpuMs - (attempt.load?.cpuMs ?? 0))
+  progressed(attempt: Attempt, load: BuildLoad): void {
+    this.#usedMs += Math.max(0, cpuMsOf(load) - cpuMsOf(attempt.load))
   }
 
   /** Call before the attempt's CPUs are released, which are counted here: short jobs can all end between two sweeps. */
-  ended({ load, isolation }: Attempt, { cpuMs, wallMs }: Usage): void {
+  ended(
+    { load, isolation }: Attempt,
+    { cpuMs, wallMs }: Usage,
+    measured?: AttemptMeasurements,
+  ): void {
     this.read()
     // The CPU time of a short build without a sandbox is not measured.
     const usedMs = cpuMs === 0 && isolation === 'host' && load === undefined ? wallMs : cpuMs
-    this.#usedMs += Math.max(0, usedMs - (load?.cpuMs ?? 0))
+    this.#usedMs += Math.max(0, usedMs + (measured?.lending?.movedCpuMs ?? 0) - cpuMsOf(load))
   }
 }
+
+const cpuMsOf = (load: BuildLoad | undefined): number =>
+  (load?.cpuMs ?? 0) + (load?.lending?.movedCpuMs ?? 0)

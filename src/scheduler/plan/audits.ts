@@ -20,6 +20,7 @@ import type { InputReachability } from '../queue/input-reachability.ts'
 import { makeRequest } from '../state/make-request.ts'
 import { canStart, environmentFor } from '../match/match.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
+import { machinesOfVote } from '../state/verification-history.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { requirementOf } from '../match/requirements.ts'
 import { sandboxRevisionOf, dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
@@ -128,11 +129,14 @@ export class AuditPlanner {
       const node = attempt === undefined ? undefined : this.#context.nodes.get(attempt.node.peerId)
       if (attempt === undefined || request.state !== 'active')
         this.#giveUp(request, 'it could not be run')
-      else if (this.#context.state.nodeFacts.revoked.has(vote.node.peerId))
-        this.#giveUp(request, 'who built it first was revoked')
+      else if (this.#isRevoked(vote)) this.#giveUp(request, 'who built it first was revoked')
       else if (node !== undefined && this.#isWanted(node))
         this.#giveUp(request, 'its node has work to do')
     }
+  }
+
+  #isRevoked(vote: VoteWire): boolean {
+    return machinesOfVote(vote).some((peerId) => this.#context.state.nodeFacts.revoked.has(peerId))
   }
 
   /** Ends the audit, and keeps its job as a candidate for a few more tries. */
@@ -159,7 +163,7 @@ export class AuditPlanner {
     const { comparisons } = this.#context.state
     // Skip the candidate if it was pruned, its action was already audited, or its builder was revoked.
     if (user === undefined || comparisons.audited.has(vote.action)) return true
-    if (this.#context.state.nodeFacts.revoked.has(vote.node.peerId)) return true
+    if (this.#isRevoked(vote)) return true
     const copy = standaloneCopy(audited.resolved, user.derivation)
     const derivation = { ...copy, run: { ...copy.run, verify: 2 } }
     const id = derivedId('r', `audit/${audited.id}/${eventTime.wallMs}`)
@@ -219,14 +223,16 @@ export class AuditPlanner {
       (environment.isolation !== 'image' ||
         !dependsOnSandbox(audited.resolved) ||
         sandboxRevisionOf(environment) === sandbox)
+    const machines = machinesOfVote(vote)
     const fitting = idle.filter(
       (node) =>
-        node.peerId !== vote.node.peerId &&
+        !machines.includes(node.peerId) &&
         canStart(requirement, node) &&
         isSame(environmentFor(requirement, node)) &&
         reach.obstacle(audited, node, vote) === undefined,
     )
-    return fitting.find((node) => !builders.areNear(vote.node.peerId, node)) ?? fitting[0]
+    const isNear = (node: NodeEntry): boolean => machines.some((one) => builders.areNear(one, node))
+    return fitting.find((node) => !isNear(node)) ?? fitting[0]
   }
 }
 

@@ -11,7 +11,7 @@ import { environmentFitOf } from '../match/match.ts'
 import { NO_PEER_IDS, type Job, type Step, type WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { IndexedNode } from '../nodes/kinds.ts'
-import { votesWantedBy, buildersOf } from '../state/verification-history.ts'
+import { votesWantedBy, buildersOf, involvedIn } from '../state/verification-history.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { mayHaveUserland, isWorthWaitingFor } from '../match/userlands.ts'
 import { requirementOf, withSandbox } from '../match/requirements.ts'
@@ -42,8 +42,10 @@ export class BuilderAvailability {
     let wanted = 1
     for (const step of waiters) wanted = Math.max(wanted, votesWantedBy(step))
     if (wanted === 1) return this.mayEverRun(requirement)
-    const builders = job === undefined ? new Set<string>() : buildersOf(job)
-    return this.#areThere(waiters, wanted - builders.size, ({ node }) => !builders.has(node.peerId))
+    if (job === undefined) return this.#areThere(waiters, wanted, () => true)
+    const involved = involvedIn(job)
+    const missing = wanted - buildersOf(job).size
+    return this.#areThere(waiters, missing, ({ node }) => !involved.has(node.peerId))
   }
 
   /** Keeps the first build of a verification from an older sandbox that too few workers have, since no more will come. */
@@ -144,7 +146,7 @@ export class BuilderAvailability {
 
   #machinesOf(job: Job): ReadonlySet<string> {
     const machines = new Set<string>()
-    for (const builder of buildersOf(job)) {
+    for (const builder of involvedIn(job)) {
       const machine = this.#context.recordOf(builder)?.loopback
       if (machine !== undefined) machines.add(machine)
     }

@@ -6,6 +6,7 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { matchesGlob } from '../../base/glob.ts'
+import { movedNowOf } from '../../wire/jobs/lending.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, usersOf, type Job } from '../state/model.ts'
 
@@ -128,14 +129,15 @@ export class FairShares {
       for (const job of jobs) this.#context.marks.charges.add(job)
   }
 
-  /** Charges the CPUs of the job's live attempts to the users who wait for it. */
+  /** Charges the CPUs of the job's live attempts, and those that lenders use for them, to the users who wait for it. */
   #charge(job: Job): void {
     const before = job.charge
     if (before !== undefined) for (const user of before.users) this.#add(user, -before.portion)
     job.charge = undefined
     let cpus = 0
     for (const attempt of job.attempts)
-      if (isAttemptLive(attempt) && attempt.inSlot === undefined) cpus += attempt.allotted
+      if (isAttemptLive(attempt) && attempt.inSlot === undefined)
+        cpus += attempt.allotted + movedNowOf(attempt.load?.lending)
     if (cpus === 0) return
     const users = usersOf(job)
     const portion = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))

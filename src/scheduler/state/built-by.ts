@@ -1,6 +1,6 @@
 /** Records which nodes built a step's outputs and when, for checking against later revocations. */
 import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
-import type { ActionResult } from '../../wire/jobs/result.ts'
+import { lendersOfResult, type ActionResult } from '../../wire/jobs/result.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import type { Job } from './model.ts'
 
@@ -14,13 +14,17 @@ export const latestBuildTimeWall = ({
   endedAtWallMs,
 }: Pick<ActionResult, 'endedAtWallMs'>): number => endedAtWallMs + CLOCK_SKEW_MS_MAX
 
+/** Returns the field `lenders` of a vote or provenance, which is left out if it is empty. */
+export const lendersIn = (lenders: readonly string[] = []): Pick<BuildProvenance, 'lenders'> =>
+  lenders.length === 0 ? {} : { lenders }
+
 /**
  * Returns the nodes that built a result, with build times: the vote time if verified, the recorded time if cached, and
  * otherwise now.
  */
 export function buildersWithTimes(
   { votes }: Job,
-  result: Pick<ActionResult, 'action'> & {
+  result: Pick<ActionResult, 'action' | 'extensions'> & {
     readonly builder: Pick<ActionResult['builder'], 'peerId'>
     /** When the cached result's build ended; omitted if the result is not from the action cache. */
     readonly endedAtWallMs?: number
@@ -33,11 +37,18 @@ export function buildersWithTimes(
     cached && endedAtWallMs !== undefined
       ? Math.min(wallMs, latestBuildTimeWall({ endedAtWallMs }))
       : wallMs
-  if (votes.length === 0) return { built: { by: peerId, atWall: madeWall } }
+  const own = { by: peerId, atWall: madeWall, ...lendersIn(lendersOfResult(result)) }
+  if (votes.length === 0) return { built: own }
   const voters = votes
     .filter(({ action }) => action === result.action)
-    .map(({ node, atWall = madeWall }): BuildProvenance => ({ by: node.peerId, atWall }))
-  const built = voters.find(({ by }) => by === peerId) ?? { by: peerId, atWall: madeWall }
+    .map(({ node, atWall = madeWall, lenders }): BuildProvenance => ({
+      by: node.peerId,
+      atWall,
+      ...lendersIn(lenders),
+    }))
+  const voter = voters.find(({ by }) => by === peerId)
+  // The builder may have voted with another build than the one that made this result.
+  const built = voter === undefined ? own : { ...voter, ...lendersIn(own.lenders) }
   const others = voters.filter(({ by }) => by !== peerId).slice(0, agreed - 1)
   return others.length === 0 ? { built } : { built, builtToo: others }
 }

@@ -1,5 +1,6 @@
 /** Finds the steps whose results depend on a revoked node, without changing any state. */
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import { withLenders } from '../../wire/jobs/lending.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BuildProvenance } from '../../wire/work/journal-records.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
@@ -12,7 +13,7 @@ export interface RevocationTaint {
   /** Peer id of the revoked node. */
   readonly node: string
   /**
-   * `made`: the revoked node built the step. `derived`: the step was built from such outputs, and may change when they
+   * `made`: the revoked node built the step, or lent to it. `derived`: the step was built from such outputs, and may change when they
    * are rebuilt. `given`: such an output was submitted as a source of the step or of a dependency, so rebuilding would
    * not help.
    */
@@ -28,10 +29,10 @@ export function distrustedSteps(
   for (const { steps } of requests)
     for (const step of steps.values()) {
       if (isAudit(step)) continue
-      const maker = step.builtBy.find((built) => !counts(built))
+      const maker = step.builtBy.flatMap(withLenders).find((built) => !counts(built))
       if (maker !== undefined && !isAsDeclared(step))
         found.set(step, { node: maker.by, how: 'made' })
-      const before = step.replaced.find((built) => !counts(built))
+      const before = step.replaced.flatMap(withLenders).find((built) => !counts(built))
       if (before === undefined) continue
       for (const dependent of staleDependents(step))
         if (!found.has(dependent)) found.set(dependent, { node: before.by, how: 'derived' })

@@ -73,7 +73,7 @@ function compileRunOf({ job }: Attempt, fact: Ended): CompileRun | undefined {
 }
 
 /** Returns the CPU ms to charge: actual use, but at least the reserved minimum. Lost attempts are free. */
-function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): number {
+function chargeOf(attempt: Attempt, { usage, measured, state, phases, atWall }: Ended): number {
   // A slot is charged for all its time, and the jobs in it for none.
   if (attempt.inSlot !== undefined) return 0
   if (attempt.job.slot !== undefined)
@@ -83,7 +83,9 @@ function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): nu
   if (usage !== null) {
     const { min, max } = cpuRangeOf(attempt.job)
     const used = Math.min(usage.cpuMs, Math.max(max, attempt.cpus) * usage.wallMs)
-    return Math.max(used, min * usage.wallMs)
+    const jobs = measured?.parallel?.jobs ?? max
+    const moved = Math.min(measured?.lending?.movedCpuMs ?? 0, jobs * usage.wallMs)
+    return Math.max(used, min * usage.wallMs) + moved
   }
   // An attempt with no phases never started.
   if (state !== 'cancelled' || Object.keys(phases).length === 0) return 0

@@ -45,7 +45,12 @@ import { resolveStep } from './resolved.ts'
 import { setPhase, StateTables } from './tables.ts'
 import { stepsToRetry } from './steps-to-retry.ts'
 import { UsageTable } from './usage.ts'
-import { VerificationHistory, hasVoted, votesWantedBy } from './verification-history.ts'
+import {
+  VerificationHistory,
+  hasVoted,
+  machinesOfVote,
+  votesWantedBy,
+} from './verification-history.ts'
 import { makeSlot } from './make-slot.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
@@ -536,7 +541,7 @@ export class State implements RunStatistics {
   /** Removes a revoked node's votes from unfinished jobs and from the history of verified results. */
   #disown({ node, sinceWall }: Extract<JournalRecord, { type: 'revoked' }>): void {
     const counts = (vote: VoteWire): boolean =>
-      vote.node.peerId !== node.peerId || (vote.atWall ?? Infinity) < sinceWall
+      !machinesOfVote(vote).includes(node.peerId) || (vote.atWall ?? Infinity) < sinceWall
     for (const jobs of this.openJobs.values())
       for (const { votes } of jobs)
         if (votes.length > 0) votes.splice(0, votes.length, ...votes.filter(counts))

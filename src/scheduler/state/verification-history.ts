@@ -6,9 +6,9 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { JournalRecord, NodeRef, VoteWire } from '../../wire/work/journal-records.ts'
-import type { ActionResult } from '../../wire/jobs/result.ts'
+import { lendersOfResult, type ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { latestBuildTimeWall } from './built-by.ts'
+import { latestBuildTimeWall, lendersIn } from './built-by.ts'
 import {
   executingNodeOf,
   sameOutputs,
@@ -73,6 +73,7 @@ export function voteOf({ peerId, name }: NodeRef, result: ActionResult): VoteWir
   return {
     attempt,
     node: { peerId, name },
+    ...lendersIn(lendersOfResult(result)),
     action,
     system: builder.system,
     userland,
@@ -95,8 +96,20 @@ export function voteOfAttempt(
   return endedAtWall === undefined ? vote : { ...vote, atWall: endedAtWall }
 }
 
-export function hasVoted(job: Job, { attempt, node }: Pick<VoteWire, 'attempt' | 'node'>): boolean {
-  return job.votes.some((vote) => vote.attempt === attempt || vote.node.peerId === node.peerId)
+/** Returns the peer ids of the vote's builder and lenders. */
+export const machinesOfVote = ({ node, lenders = [] }: VoteWire): string[] => [
+  node.peerId,
+  ...lenders,
+]
+
+/** Whether a machine of the vote has had a part in an earlier one. */
+export function hasVoted(job: Job, vote: VoteWire): boolean {
+  const machines = machinesOfVote(vote)
+  return job.votes.some(
+    (earlier) =>
+      earlier.attempt === vote.attempt ||
+      machinesOfVote(earlier).some((peerId) => machines.includes(peerId)),
+  )
 }
 
 export class VerificationHistory {
@@ -136,7 +149,7 @@ export class VerificationHistory {
 /** Returns the nodes that the job must not be granted to, regardless of free capacity. */
 export function barredNodesOf(job: Job): ReadonlySet<string> {
   const { cut, refusedBy } = job
-  if (job.votesWanted > 1) return new Set([...cut, ...refusedBy.keys(), ...buildersOf(job)])
+  if (job.votesWanted > 1) return new Set([...cut, ...refusedBy.keys(), ...involvedIn(job)])
   return refusedBy.size === 0 ? cut : new Set([...cut, ...refusedBy.keys()])
 }
 
@@ -147,6 +160,12 @@ export function buildersOf(job: Job): ReadonlySet<string> {
   for (const attempt of job.attempts)
     if (isAttemptLive(attempt)) builders.add(executingNodeOf(attempt).peerId)
   return builders
+}
+
+/** Like `buildersOf`, but with the lenders of the votes, which cannot verify their own compiles. */
+export function involvedIn(job: Job): ReadonlySet<string> {
+  if (job.votesWanted <= 1) return NO_PEER_IDS
+  return new Set([...buildersOf(job), ...job.votes.flatMap(machinesOfVote)])
 }
 
 /** Returns the system of the first build of a job under verification. */

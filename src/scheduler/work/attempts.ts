@@ -1,5 +1,6 @@
 /** Ends attempts and schedules retries of their jobs. */
 import type { BlobRef } from '../../wire/core/digest.ts'
+import type { LendingReport } from '../../wire/jobs/lending.ts'
 import type { JournalRecord, AttemptLossCause } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -15,7 +16,7 @@ import {
   failureOf,
   isAttemptLive,
   isBlamelessLoss,
-  executingNodeOf,
+  machinesOfAttempt,
   type Attempt,
   type Job,
 } from '../state/model.ts'
@@ -79,7 +80,7 @@ export class AttemptFinisher {
     if (cause !== undefined) fact.cause = cause
     if (attempt.inSlot !== undefined && finished !== undefined) fact.lagMs = lagOf(attempt, fact)
     if (job.slot !== undefined) fact.isSlot = true
-    if (fact.usage !== null) this.#deps.farmMeter.ended(attempt, fact.usage)
+    if (fact.usage !== null) this.#deps.farmMeter.ended(attempt, fact.usage, fact.measured)
     this.#context.fact(fact)
     if (job.slot === undefined) this.#deps.poison.ended(attempt, cause)
     this.#deps.quarantine.ended(attempt, cause, finished?.outcome)
@@ -96,9 +97,11 @@ export class AttemptFinisher {
     this.end(attempt, 'cancelled', message, finished)
   }
 
-  /** Ends the attempt if its node is revoked. Returns true in that case, and the caller must ignore the report. */
-  endIfRevoked(attempt: Attempt): boolean {
-    const revoked = this.#context.state.nodeFacts.revoked.get(executingNodeOf(attempt).peerId)
+  /** Ends the attempt if its node or a lender is revoked. Returns true in that case, and the caller must ignore the report. */
+  endIfRevoked(attempt: Attempt, lending?: LendingReport): boolean {
+    const all = this.#context.state.nodeFacts.revoked
+    if (all.size === 0) return false
+    const [revoked] = machinesOfAttempt(attempt, lending).flatMap((peerId) => all.get(peerId) ?? [])
     if (revoked === undefined) return false
     if (isAttemptLive(attempt))
       this.end(attempt, 'lost', revocationMessageOf(revoked), undefined, 'revoked')

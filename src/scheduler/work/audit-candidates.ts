@@ -2,6 +2,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
+import { lendersIn } from '../state/built-by.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/verification-history.ts'
@@ -49,7 +50,7 @@ export class AuditCandidates {
     // Skip actions that were already audited or verified.
     if (audited.has(vote.action) || agreements.has(vote.action)) return
     if (!isDrawn(attempt, this.share)) return
-    this.remember({ job, vote, tries: 0 })
+    this.remember({ job, vote: { ...vote, ...lendersIn(user.builtBy[0]?.lenders) }, tries: 0 })
   }
 
   remember(candidate: AuditCandidate): void {

@@ -1,5 +1,5 @@
 /** Completes waiting steps with results from the action cache or from other coordinators. */
-import type { ActionResult } from '../../wire/jobs/result.ts'
+import { machinesOfResult, type ActionResult } from '../../wire/jobs/result.ts'
 import { latestBuildTimeWall } from '../state/built-by.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
@@ -50,14 +50,15 @@ export class CacheHitHandler {
     this.#deps = deps
   }
 
-  /** Filters out results whose builder was revoked while they were in flight. */
+  /** Filters out results whose builder or lender was revoked while they were in flight. */
   #trusted(results: readonly ActionResult[]): readonly ActionResult[] {
     const { revoked } = this.#context.state.nodeFacts
     if (revoked.size === 0) return results
-    return results.filter((result) => {
-      const since = revoked.get(result.builder.peerId)?.sinceWall
-      return since === undefined || latestBuildTimeWall(result) < since
-    })
+    return results.filter((result) =>
+      machinesOfResult(result).every(
+        (peerId) => latestBuildTimeWall(result) < (revoked.get(peerId)?.sinceWall ?? Infinity),
+      ),
+    )
   }
 
   #hasEnvironmentOf({ resolved, waiters }: Job, result: ActionResult): boolean {

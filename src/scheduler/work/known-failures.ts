@@ -5,6 +5,7 @@ import { isDownload } from '../../wire/jobs/derivation.ts'
 import {
   allJobsOfStep,
   executingNodeOf,
+  machinesOfAttempt,
   type Attempt,
   type Job,
   type Step,
@@ -90,11 +91,12 @@ export class KnownFailures {
     }
   }
 
-  /** A failure is trusted like a result of the same attempt: its node is not revoked, and has the files that it saw. */
+  /** A failure is trusted like a result of the same attempt: no machine of it is revoked, and the files are the same. */
   #stillHolds(attempt: Attempt): boolean {
     const { userland, startedAtWall, endedAtWall = startedAtWall } = attempt
     const builder = executingNodeOf(attempt)
-    if (this.#context.state.nodeFacts.revoked.has(builder.peerId)) return false
+    const { revoked } = this.#context.state.nodeFacts
+    if (machinesOfAttempt(attempt).some((peerId) => revoked.has(peerId))) return false
     const usage = { wallMs: endedAtWall - startedAtWall }
     return (
       this.#freshness.judge({ userland, builder, endedAtWallMs: endedAtWall, usage }) === 'fresh'

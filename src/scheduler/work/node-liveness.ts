@@ -28,7 +28,7 @@ import { sameHostFiles } from '../../wire/jobs/host-files.ts'
 import { bindUserland } from './bind.ts'
 import { classifyLostAttempt } from './poison.ts'
 import type { SubtreeMembersReport } from '../state/descendant-nodes.ts'
-import { buildersOf } from '../state/verification-history.ts'
+import { buildersOf, involvedIn } from '../state/verification-history.ts'
 import type { FarmMeter } from '../nodes/farm-meter.ts'
 
 /** Cap on the restart grace period that a relay may report. */
@@ -330,14 +330,14 @@ export class NodeLiveness {
       attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
     // The attempt uses the node's resources even if the scheduler has already ended it.
     this.#deps.resourceTracker.reserve(node, attempt)
-    const isRefused = this.#deps.attempts.endIfRevoked(attempt)
+    const isRefused = this.#deps.attempts.endIfRevoked(attempt, running.load?.lending)
     if (
       attempt.state === 'lost' &&
       !isRefused &&
       attempt.cause !== 'drained' &&
       job.waiters.size > 0 &&
       userlandFitsWaiters(attempt) &&
-      !buildersOf(job).has(executingNodeOf(attempt).peerId)
+      !involvedIn(job).has(executingNodeOf(attempt).peerId)
     ) {
       // A lost attempt has reappeared. Keep it instead of its replacement, since it started earlier.
       for (const other of job.attempts.toReversed())
@@ -369,6 +369,7 @@ export class NodeLiveness {
     attempt.fetched = running.fetched
     if (running.load !== undefined) {
       this.#deps.farmMeter.progressed(attempt, running.load)
+      if (running.load.lending !== undefined) this.#context.marks.charges.add(job)
       attempt.load = running.load
       if ((running.load.lending?.wantedCpus ?? 0) > 0) this.#context.marks.borrowers.add(attempt)
     }

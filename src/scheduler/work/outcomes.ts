@@ -99,7 +99,7 @@ export class AttemptOutcomeHandler {
     }
     if (finished.runner !== undefined) attempt.runner = finished.runner
     attempt.confirmed = true
-    if (this.#deps.attempts.endIfRevoked(attempt)) return
+    if (this.#deps.attempts.endIfRevoked(attempt, finished.measured?.lending)) return
     const isLate = !isAttemptLive(attempt)
     // Do not trust a build failure from a machine that already sent an invalid result or reported itself broken.
     const isContradicted = outcome.kind === 'failed' && attempt.cause === 'broken'

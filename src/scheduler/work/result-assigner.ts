@@ -13,7 +13,7 @@ import { bindUserland } from './bind.ts'
 /** The fields of a result that are kept with a step. */
 export type AssignableResult = Pick<
   ActionResult,
-  'action' | 'outputs' | 'exitCode' | 'userland'
+  'action' | 'outputs' | 'exitCode' | 'userland' | 'extensions'
 > & {
   readonly log: ActionResult['log'] | null
   readonly builder: Pick<ActionResult['builder'], 'peerId' | 'system'>

@@ -1,6 +1,6 @@
 /**
- * Applies a node revocation. The node gets no more jobs and its reports are ignored. Its attempts are rescheduled
- * without counting as failures. Results that it built since the given time, and their dependents, are rebuilt if a
+ * Applies a node revocation. The node gets no more jobs and its reports are ignored. Its attempts, and those that have
+ * used its compiles, are rescheduled without counting as failures. Results that it built or lent to since the given time, and their dependents, are rebuilt if a
  * request needs them; if the outputs are unchanged, later steps hit the cache.
  */
 import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
@@ -20,7 +20,7 @@ import {
 import type { Event } from '../state/events.ts'
 import type { Job, Request, Step } from '../state/model.ts'
 import type { NodeRevokedRecord } from '../state/durable-node-state.ts'
-import { isAuditJob } from '../state/verification-history.ts'
+import { isAuditJob, machinesOfVote } from '../state/verification-history.ts'
 
 /** Maximum number of derivations named in a notice; the rest are only counted. */
 const NAMED_MAX = 5
@@ -80,7 +80,10 @@ export class RevocationHandler {
     const compared: Job[] = []
     for (const jobs of state.openJobs.values())
       for (const job of jobs)
-        if (job.votes.some((vote) => vote.node.peerId === node.peerId) && !isAuditJob(job))
+        if (
+          job.votes.some((vote) => machinesOfVote(vote).includes(node.peerId)) &&
+          !isAuditJob(job)
+        )
           compared.push(job)
     this.#context.fact({ type: 'revoked', node, sinceWall, by, atWall: eventTime.wallMs })
     for (const job of compared) this.#context.marks.job(job)

@@ -4,6 +4,9 @@
  * Each result is a vote. The first build is granted normally. The others start at once on nodes that no waiting job
  * needs, or else when the job reaches the front of its queue again. With enough equal votes one result is committed;
  * any differing vote fails all steps that requested verification. Steps that did not request it use the first vote.
+ *
+ * Such builds do not lend, but a cached result may have lenders, and so may a build that began before verification was
+ * requested. Its lenders then count as its builders. If that leaves too few other machines, it is no vote.
  */
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
@@ -26,10 +29,12 @@ import {
   type Step,
 } from '../state/model.ts'
 import {
+  buildersOf,
   differingOutputs,
   firstDifferingVote,
   hasVoted,
   isAuditJob,
+  machinesOfVote,
   OWN_FAILURES,
   voteOf,
   votesWantedBy,
@@ -66,7 +71,8 @@ export class BuildVerifier {
     const votes = this.#storedVotes(result)
     // If too few nodes have the cached result's environment, ignore it and verify from scratch in another.
     const isStuck = !this.#couldGoOn(job, result, votes)
-    if (isStuck && this.#deps.builders.areEnough([...job.waiters], undefined)) return
+    const isLent = votes.some(({ lenders }) => lenders !== undefined)
+    if (isStuck && (isLent || this.#deps.builders.areEnough([...job.waiters], undefined))) return
     for (const vote of votes.slice(0, job.votesWanted))
       this.#context.fact({ type: 'voted', job: job.id, vote })
     const enough = [...job.waiters].filter((step) => votesWantedBy(step) <= job.votes.length)
@@ -94,7 +100,13 @@ export class BuildVerifier {
     const missing = job.votesWanted - votes.length
     if (missing <= 0) return true
     if (userland === null && builder.isolation !== 'image') return false
-    const builders = new Set(votes.map(({ node }) => node.peerId))
+    // A lease cannot bar that many nodes, so a relay might give the next build to a lender.
+    const isOwnChild = (peerId: string): boolean => {
+      const node = this.#context.nodes.get(peerId)
+      return node !== undefined && node.bundle === undefined
+    }
+    if (!votes.every(({ lenders = [] }) => lenders.every(isOwnChild))) return false
+    const builders = new Set(votes.flatMap(machinesOfVote))
     const { system } = builder
     const made = { system, userland, builders, sandbox: sandboxOfVote(job, { action, system }) }
     return this.#deps.builders.couldAdd([...job.waiters], missing, made)
@@ -107,6 +119,13 @@ export class BuildVerifier {
     const runner = executingNodeOf(attempt)
     const { wallMs } = this.#context.eventTime
     const vote = { ...voteOf(runner, result), atWall: wallMs }
+    if (vote.lenders !== undefined && !this.#isIndependent(job, vote, result)) {
+      this.#context.ask({ type: 'found', peerId: runner.peerId, result })
+      attempts.end(attempt, 'done', null, finished)
+      const takers = [...job.waiters].filter((step) => votesWantedBy(step) <= 1)
+      this.#deps.resultAssigner.assignAll(job, takers, result, false)
+      return
+    }
     const [first] = job.votes
     if (hasVoted(job, vote) || (first !== undefined && first.action !== vote.action)) {
       if (isAttemptLive(attempt))
@@ -131,6 +150,13 @@ export class BuildVerifier {
         result,
         signed: finished.outcome.result,
       })
+  }
+
+  /** Whether a build with lenders shares no machine with the job's other builds, and leaves enough for the rest. */
+  #isIndependent(job: Job, vote: VoteWire, result: ActionResult): boolean {
+    const builders = buildersOf(job)
+    if (hasVoted(job, vote) || vote.lenders?.some((peerId) => builders.has(peerId))) return false
+    return this.#couldGoOn(job, result, [...job.votes, vote])
   }
 
   /** Handles a build failure that contradicts another node's success. Returns false for any other failure. */

@@ -15,6 +15,7 @@ import {
   decodeSignedResult,
   encodeSignedResult,
   verifySignedResult,
+  machinesOfResult,
   type ActionResult,
   type SignedResult,
 } from '../../wire/jobs/result.ts'
@@ -40,10 +41,12 @@ export interface CachedResult {
 /** Lookup of revoked nodes; undefined on a node without a certificate. */
 export type Revocations = Pick<TrustState, 'revocations' | 'revocationOf'> | undefined
 
-/** Returns false if the result was built after its builder's revocation took effect. */
+/** Returns false if the result was built after the revocation of its builder or of a lender took effect. */
 export function isResultTrusted(trustState: Revocations, result: ActionResult): boolean {
-  const revocation = trustState?.revocationOf(result.builder.peerId)
-  return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
+  return machinesOfResult(result).every(
+    (peerId) =>
+      latestBuildTimeWall(result) < (trustState?.revocationOf(peerId)?.sinceWallMs ?? Infinity),
+  )
 }
 
 /** A result that was replaced by another one of its action. */

@@ -274,6 +274,18 @@ export const NO_LENDING_EXTENSION = 'no-lending'
 export const forbidsLending = ({ extensions }: Derivation): boolean =>
   extensions?.optional?.[NO_LENDING_EXTENSION] === true
 
+/** Returns the graph with lending forbidden for all its derivations. Their keys do not change. */
+export const withoutLending = (graph: Graph): Graph => ({
+  ...graph,
+  derivations: graph.derivations.map(({ extensions, ...derivation }) => ({
+    ...derivation,
+    extensions: {
+      ...extensions,
+      optional: { ...extensions?.optional, [NO_LENDING_EXTENSION]: true },
+    },
+  })),
+})
+
 export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
 
 /** The properties of an environment that select a variant and kernel. */

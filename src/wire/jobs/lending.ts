@@ -5,7 +5,17 @@ import { NodeName, PeerId } from '../core/names.ts'
 /** Maximum number of workers that lend CPUs to one build, at a time and in all. */
 export const LENDERS_MAX = 64
 
-export const LenderIds = z.array(PeerId).max(LENDERS_MAX)
+/** The workers whose compiles a build has used. */
+export const LenderIds = z.array(PeerId).max(LENDERS_MAX).readonly()
+
+/** Returns the builder and each of its lenders, as builders at the same time. */
+export function withLenders(built: {
+  readonly by: string
+  readonly atWall: number
+  readonly lenders?: readonly string[] | undefined
+}): { by: string; atWall: number }[] {
+  return [built.by, ...(built.lenders ?? [])].map((by) => ({ by, atWall: built.atWall }))
+}
 
 const count = z.int().min(0)
 
@@ -60,3 +70,7 @@ export const LendingReport = z.object({
   detail: z.string().max(256).optional(),
 })
 export type LendingReport = z.infer<typeof LendingReport>
+
+/** Returns the number of compiles that lenders run now. */
+export const movedNowOf = (report: LendingReport | undefined): number =>
+  report?.lenders.reduce((sum, { running }) => sum + running, 0) ?? 0

@@ -3,7 +3,15 @@ import * as z from 'zod'
 import { BlobRefWire, DigestBytes, Size } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 import { EntryWire } from '../core/tree.ts'
-import { BIG_PARALLEL, isBigParallel, OUTPUTS_MAX, type Derivation } from './derivation.ts'
+import {
+  BIG_PARALLEL,
+  forbidsLending,
+  isBigParallel,
+  NO_LENDING_EXTENSION,
+  OUTPUTS_MAX,
+  type Derivation,
+} from './derivation.ts'
+import { LenderIds } from './lending.ts'
 
 /** Identifies a path in `madeFrom`. With 50 bits, a million paths are unlikely to have a collision. */
 export const PATH_PREFIX_CHARS = 10
@@ -73,8 +81,8 @@ export const PathDecision = z.object({
   pinnedIn: DigestBytes.optional(),
   /** The other outputs of the job that made it. */
   siblings: z.array(text(512)).max(OUTPUTS_MAX).optional(),
-  /** The node that made it, and when. A revocation of that node drops the path. */
-  built: z.object({ by: PeerId, atWall }).optional(),
+  /** The node that made it, and when. A revocation of that node or of a lender drops the path. */
+  built: z.object({ by: PeerId, atWall, lenders: LenderIds.optional() }).optional(),
   /** Set if the path has no content now. `content` is then the one that was dropped. */
   isDropped: z.literal(true).optional(),
   /** When an operator last dropped the path. Later decisions keep it, since no earlier result may return. */
@@ -94,12 +102,13 @@ export function standingOf({ extensions }: Derivation): JobStanding | undefined 
   return standing === 'proven' || standing === 'restricted' ? standing : undefined
 }
 
-/** Replaces whatever the client has claimed. A job of Nix or Guix has a use for only one other optional extension. */
+/** Replaces whatever the client has claimed. A job of Nix or Guix keeps only the optional extensions that it can use. */
 export function withStanding(job: Derivation, standing: JobStanding | undefined): Derivation {
   if (standingOf(job) === standing) return job
   const optional = {
     ...(isBigParallel(job) && { [BIG_PARALLEL]: true }),
     ...(standing !== undefined && { [STANDING_EXTENSION]: standing }),
+    ...(forbidsLending(job) && { [NO_LENDING_EXTENSION]: true }),
   }
   return { ...job, extensions: { ...job.extensions, optional } }
 }

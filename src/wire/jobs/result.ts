@@ -110,6 +110,12 @@ export function lendersOfResult({
   return lenders === undefined ? NO_LENDERS : (LenderIds.safeParse(lenders).data ?? NO_LENDERS)
 }
 
+/** Returns the peer ids of all nodes on which the result rests: its builder and its lenders. */
+export const machinesOfResult = (result: ActionResult): string[] => [
+  result.builder.peerId,
+  ...lendersOfResult(result),
+]
+
 export const SignedResult = z.object({
   body: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 256 * 1024),
   builder: Signature,

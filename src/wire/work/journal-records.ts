@@ -30,6 +30,7 @@ import {
   System,
   text,
 } from '../core/names.ts'
+import { LenderIds } from '../jobs/lending.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
 import { CPU_OVERRIDE_MAX } from '../machines/cpu-overrides.ts'
 import { SessionId } from '../jobs/direct.ts'
@@ -47,13 +48,18 @@ export const NodeRef = z.object({ peerId: PeerId, name: NodeName })
 export type NodeRef = z.infer<typeof NodeRef>
 
 /** A result's builder and build time, by the coordinator's clock or from the action cache. */
-export const BuildProvenance = z.object({ by: PeerId, atWall: wallMs })
+export const BuildProvenance = z.object({
+  by: PeerId,
+  atWall: wallMs,
+  lenders: LenderIds.optional(),
+})
 export type BuildProvenance = z.infer<typeof BuildProvenance>
 
 /** One build of a job that is compared with others. */
 export const VoteWire = z.object({
   attempt: AttemptId,
   node: NodeRef,
+  lenders: LenderIds.optional(),
   action: DigestBytes,
   system: System,
   userland: UserlandWire.nullable(),

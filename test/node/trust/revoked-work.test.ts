@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { systemClock } from '../../../src/base/clock.ts'
 import { tasksOn } from '../../support/tasks.ts'
 import type { Grant } from '../../../src/scheduler/state/events.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
@@ -9,9 +10,16 @@ import { SchedulerDriver } from '../../../src/node/coordinator/driver/driver.ts'
 import type { UserCall } from '../../../src/node/coordinator/calls/user-call.ts'
 import { followRevocations } from '../../../src/node/coordinator/driver/follow-revocations.ts'
 import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
+import { WorkerTrustChecker } from '../../../src/node/coordinator/routes/worker-trust-checker.ts'
 import type { NodeTrustState } from '../../../src/node/trust/trust.ts'
 import { isResultTrusted } from '../../../src/store/results/action-cache.ts'
-import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
+import {
+  countersignResult,
+  decodeUnverifiedResult,
+  lendersField,
+  signResult,
+  type SignedResult,
+} from '../../../src/wire/jobs/result.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { RevokeResponse, RevokeRequest } from '../../../src/wire/api/members.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
@@ -69,6 +77,12 @@ class Root implements AsyncDisposable {
         { data: path },
       ),
     )
+    const checker = new WorkerTrustChecker({
+      clock: systemClock(),
+      members: { trust, settings: undefined },
+      selfId: OWNER.peerId,
+      recordOf: () => undefined,
+    })
     const owner = new SchedulerDriver({
       tasks: tasksOn(clock),
       clock,
@@ -76,7 +90,7 @@ class Root implements AsyncDisposable {
       journal,
       actions,
       isTrusted: (result) => isResultTrusted(trust.trustState, result),
-      mayBuild: () => true,
+      mayBuild: (peerId) => checker.mayBuild(peerId),
       signer: OWNER,
       ownBlobBytes: () => 0,
       onResult() {},
@@ -95,11 +109,11 @@ class Root implements AsyncDisposable {
     return new Root({ clock, owner, trust, signer }, stack)
   }
 
-  async admit(name: string): Promise<Signer> {
+  async admit(name: string, tags: string[] = []): Promise<Signer> {
     const signer = signerOf(name)
     const { registrar } = this.trust
     assert(registrar !== undefined)
-    const order = { roles: ['worker' as const], tags: [], ttlMs: 60_000, uses: 2 }
+    const order = { roles: ['worker' as const], tags, ttlMs: 60_000, uses: 2 }
     const { secret } = await registrar.createToken(order, 'ann')
     await registrar.join({ secret: new Uint8Array(secret), name }, signer.peerId)
     return signer
@@ -137,7 +151,10 @@ class Root implements AsyncDisposable {
   }
 
   /** Runs the worker's current grants for `afterMs`, then reports results that are backdated by `agoMs`. */
-  async build(name: string, { afterMs = 0, agoMs = 0 } = {}): Promise<SignedResult[]> {
+  async build(
+    name: string,
+    { afterMs = 0, agoMs = 0, lenders = [] as string[] } = {},
+  ): Promise<SignedResult[]> {
     await this.settle()
     const signer = signerOf(name)
     const seq = (this.#seqs.get(name) ?? 0) + 1
@@ -147,7 +164,14 @@ class Root implements AsyncDisposable {
       this.tell(name, [], grants)
     }
     const results = grants.map((grant) =>
-      signResult({ ...resultOf(grant), endedAtWallMs: this.clock.wallMs() - agoMs }, signer),
+      signResult(
+        {
+          ...resultOf(grant),
+          endedAtWallMs: this.clock.wallMs() - agoMs,
+          ...lendersField(lenders.map((one) => signerOf(one).peerId)),
+        },
+        signer,
+      ),
     )
     this.tell(
       name,
@@ -327,4 +351,39 @@ test('revoked-work: a result dated before its attempt started is used but not ca
   assert.deepEqual(root.phases('r'), ['done', 'open'])
   await root.submit('again')
   assert.deepEqual(root.phases('again'), ['open', 'blocked'])
+})
+
+test('revoked-work: a stored result is not used once one of its lenders is revoked', async () => {
+  using directory = temporaryDirectory()
+  await using root = await Root.open(directory.path)
+  await root.admit('home')
+  await root.admit('bad')
+  root.connect('home')
+  await root.submit('old')
+  const [signed] = await root.build('home', { lenders: ['bad'] })
+  assert(signed !== undefined)
+  const isTrusted = (): boolean =>
+    isResultTrusted(root.trust.trustState, decodeUnverifiedResult(signed))
+  assert.equal(isTrusted(), true)
+  await root.revoke('bad')
+  assert.equal(isTrusted(), false)
+  assert.deepEqual(root.phases('old'), ['open', 'blocked'])
+})
+
+test('revoked-work: with trust.builders, each lender of a result needs the tag, and may be offline', async () => {
+  using directory = temporaryDirectory()
+  await using root = await Root.open(directory.path)
+  await root.admit('home', ['farm'])
+  await root.admit('trusted', ['farm'])
+  await root.admit('laptop')
+  await root.trust.registrar?.setPolicy({ builders: ['farm'], agree: 1, openLogs: false })
+  root.connect('home')
+  await root.submit('r')
+  await root.build('home', { lenders: ['trusted'] })
+  assert.deepEqual(root.phases('r'), ['done', 'open'])
+  await root.build('home', { lenders: ['trusted', 'laptop'] })
+  assert.deepEqual(root.phases('r'), ['done', 'open'])
+  const [attempt] =
+    root.owner.scheduler.state.requests.get(requestId('r'))?.steps.get('b')?.job?.attempts ?? []
+  assert.match(attempt?.error ?? '', /sent a result that is not valid/)
 })

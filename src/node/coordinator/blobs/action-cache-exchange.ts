@@ -1,7 +1,7 @@
 /** Shares action cache entries between a coordinator and the nodes above and below it. */
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import type { SignedResult } from '../../../wire/jobs/result.ts'
+import { machinesOfResult, type SignedResult } from '../../../wire/jobs/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
@@ -36,7 +36,10 @@ export class ActionCacheExchange {
       peerId === child || driver.scheduler.members.of(peerId)?.via === child
     return driver.take(
       results,
-      ({ builder: { peerId } }, ownerId) => isBelow(ownerId) && isBelow(peerId) && mayBuild(peerId),
+      (result, ownerId) =>
+        isBelow(ownerId) &&
+        isBelow(result.builder.peerId) &&
+        machinesOfResult(result).every(mayBuild),
     )
   }
 

@@ -15,6 +15,7 @@ import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { JournalRecord, RequestWire } from '../../../wire/work/journal-records.ts'
 import {
+  machinesOfResult,
   verifySignedResult,
   type ActionResult,
   type SignedResult,
@@ -93,7 +94,7 @@ export interface SchedulerDriverDeps {
   readonly actions: ActionCache
   /** Returns whether a result is still trusted; its builder may have been revoked. */
   readonly isTrusted: (result: ActionResult) => boolean
-  /** Returns whether the mesh's policy accepts results from this child or descendant. */
+  /** Returns whether the mesh's policy accepts results from this builder or lender. */
   readonly mayBuild: (peerId: string) => boolean
   readonly signer: Signer
   /** Returns the blob bytes that this node has sent and received since startup. */
@@ -351,7 +352,8 @@ export class SchedulerDriver {
     const { isTrusted, mayBuild, log } = this.#deps
     try {
       const result = verifySignedResult(signed, { countersigned: false, from: peerId })
-      if (result.builder.peerId === runner && isTrusted(result) && mayBuild(runner)) return result
+      const isAllowed = isTrusted(result) && machinesOfResult(result).every(mayBuild)
+      if (result.builder.peerId === runner && isAllowed) return result
     } catch (error) {
       log.warn({ err: error, peer: peerId, attempt }, 'result was refused')
     }

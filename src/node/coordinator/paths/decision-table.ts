@@ -1,4 +1,5 @@
 /** Reads and stores the decisions about Nix store paths: first in the journal, and then in the index that keepers replicate. */
+import { withLenders } from '../../../wire/jobs/lending.ts'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import {
   decisionIn,
@@ -175,7 +176,7 @@ export class PathDecisionTable {
 export function vouchersOf({ built, origin }: PathDecision): NonNullable<PathDecision['built']>[] {
   const { holder } = supplierOf(origin) ?? {}
   return [
-    ...(built === undefined ? [] : [built]),
+    ...(built === undefined ? [] : withLenders(built)),
     ...(origin === undefined || holder === undefined
       ? []
       : [{ by: holder, atWall: origin.atWall }]),

@@ -7,7 +7,7 @@ import { isTrustedBuilder, rootBuilderTags, effectiveTagsOf } from '../../trust/
 
 interface BuilderRulesDeps {
   readonly clock: Clock
-  readonly members: MembershipServices
+  readonly members: Pick<MembershipServices, 'trust' | 'settings'>
   readonly selfId: string
   readonly recordOf: (peerId: string) => PeerRecord | undefined
 }
@@ -29,7 +29,9 @@ export class WorkerTrustChecker {
     const { trustState } = members.trust
     if (trustState === undefined || (this.policy?.builders.length ?? 0) === 0) return true
     if (peerId === selfId) return true
-    const { certificate } = recordOf(peerId) ?? {}
+    // A lender may have gone offline before the build's end.
+    const certificate =
+      recordOf(peerId)?.certificate ?? members.trust.registrar?.certificateOf(peerId)
     if (certificate === undefined) return false
     try {
       const { tags } = trustState.admit(certificate, peerId, clock.wallMs())

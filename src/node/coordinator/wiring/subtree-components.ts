@@ -58,7 +58,8 @@ export function createSubtreeComponents(
     clock,
     members: deps.members,
     selfId: signer.peerId,
-    recordOf: (peerId) => descendantRpc.recordOf(peerId),
+    recordOf: (peerId) =>
+      descendantRpc.recordOf(peerId) ?? driver.scheduler.nodes.get(peerId)?.record,
   })
   const { registrar } = deps.members.trust
   const ephemeral = registrar && new EphemeralMembers({ clock, driver, registrar })
