@@ -441,6 +441,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     placementIndex,
   })
   const explainer = new Explainer(context, {
+    mirrors,
     sessions,
     reasons,
     matchCache,
@@ -542,6 +543,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     contenders,
     allotments,
     mirrors,
+    relayedLending,
     sweep,
     matchCache,
     order,

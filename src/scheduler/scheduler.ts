@@ -386,6 +386,13 @@ export class Scheduler {
     return this.#components.stores.fewestCopiesOf(request)
   }
 
+  /** Returns the CPUs that the node, or a relay's whole subtree, lends to builds of other workers. */
+  lentCpusOf(node: NodeEntry): number {
+    const { mirrors, relayedLending } = this.#components
+    const all = [...mirrors.mirrorsVia(node), ...relayedLending.mirrorsFor(node)]
+    return node.connected ? all.reduce((sum, { cpus }) => sum + cpus, 0) : 0
+  }
+
   placesOf(step: Step): string | undefined {
     return this.#components.outputReplication.describe(step)
   }

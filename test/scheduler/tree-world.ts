@@ -38,7 +38,7 @@ import {
 } from './samples.ts'
 
 const ASKING_MS = 200
-const SOME_LOAD = { cpus: 1, cpuMs: 0, memoryBytes: 0, running: 1, paused: 0 }
+const SOME_LOAD = { cpus: 1, cpuMs: 0, memoryBytes: 0, running: 1, paused: 1 }
 /** Maximum number of messages in one exchange; more indicates a livelock. */
 const MESSAGES_MAX = 2_000
 
@@ -318,7 +318,7 @@ export class TreeNode {
           attempt,
           phase: 'building',
           phases: {},
-          ...(mayLend && this.lending && { load: { ...SOME_LOAD, lending: this.lending } }),
+          ...(this.lending && { load: { ...SOME_LOAD, ...(mayLend && { lending: this.lending }) } }),
         })),
         finished: [...this.finished.values()],
       }),

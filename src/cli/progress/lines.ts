@@ -30,6 +30,7 @@ import {
 import { bar } from '../../client/text/bars.ts'
 import { formatDuration, formatSize, formatTruncatedList, plural } from '../../base/units.ts'
 import type { ProgressState, Transition } from './state.ts'
+import { movedText, stayTexts } from '../../views/lending.ts'
 import { busyText, limitText } from '../../views/load.ts'
 
 const NAME_WIDTH = 24
@@ -292,7 +293,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
   lines.push(...unbuiltLines(style, state, request))
   if (downloads !== undefined) lines.push(`  downloads  ${downloadsText(downloads)}`)
-  lines.push(...builtOnLines(state, request), ...unsandboxedLines(state))
+  lines.push(...builtOnLines(state, request), ...lendingLines(request), ...unsandboxedLines(state))
   const inputs = inputBytesText(bytes)
   if (inputs !== undefined) lines.push(`  inputs     ${inputs}`)
   if (request.state === 'done' && request.replicas !== null && request.replicas < 2)
@@ -310,6 +311,16 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
       `  limited by ${printableLine(limitText(utilization))}`,
     )
   return lines
+}
+
+function lendingLines({ lending }: RequestView): string[] {
+  if (lending === undefined) return []
+  const wayBack = lending.movedCpuMs > 0 ? '; --no-lending turns that off' : ''
+  const stays = stayTexts(lending)
+  return [
+    `  lending    ${printableLine(movedText(lending))}${wayBack}`,
+    ...(stays.length === 0 ? [] : [`  stayed     ${printableLine(stays.join('; '))}`]),
+  ]
 }
 
 function builtOnLines(state: ProgressState, request: RequestView): string[] {

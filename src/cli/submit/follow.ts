@@ -360,6 +360,7 @@ export function resultJson(request: RequestView): Record<string, unknown> {
     bytes,
     wallMs,
     serialMs,
+    ...(request.lending && { lending: request.lending }),
     ...(request.utilization && { utilization: request.utilization }),
     ranLocally,
     failures,

@@ -120,6 +120,7 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
   const isTwice = reason !== undefined && !isLostOrBroken(node) && node.note.includes(reason)
   if (node.note !== '' && !isTwice) phrases.unshift(node.note)
   if (!isLostOrBroken(node)) phrases.push(...cpuRestrictionNote(node.policy))
+  phrases.push(...lentNote(node))
   if (node.forgottenAfterMs !== undefined) phrases.push(ephemeralNote(node, options))
   return phrases.join('; ')
 }
@@ -137,6 +138,9 @@ const policyText = ({ cpus, of, reason }: SharingPolicyView): string =>
 /** Returns a note if the policy offers fewer than all CPUs to builds. */
 export const cpuRestrictionNote = (policy: SharingPolicyView | undefined): string[] =>
   policy === undefined || policy.cpus >= policy.of ? [] : [policyText(policy)]
+
+export const lentNote = ({ lentCpus }: Pick<NodeView, 'lentCpus'>): string[] =>
+  lentCpus === undefined ? [] : [`lends ${plural(lentCpus, 'idle cpu')}`]
 
 function inTime(iso: string, { nowWallMs }: ViewOptions): string {
   const leftMs = Date.parse(iso) - nowWallMs

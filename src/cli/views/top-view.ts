@@ -10,6 +10,7 @@ import { timeOfDay, timeZoneNameAt } from '../../client/options/moment.ts'
 import {
   isLostOrBroken,
   cpuRestrictionNote,
+  lentNote,
   shortPeerId,
   NODE_STATE_SORT_ORDER,
 } from './node-views.ts'
@@ -71,7 +72,9 @@ export function topLines(top: TopSnapshot, options: TopOptions): string[] {
   return [...lines, ...filler, ...footer].slice(0, options.height)
 }
 
-function headLines({ at, name, totals }: TopSnapshot, { style, history }: TopOptions): string[] {
+function headLines(top: TopSnapshot, { style, history }: TopOptions): string[] {
+  const { at, name, totals } = top
+  const lent = top.nodes.reduce((sum, { lentCpus = 0 }) => sum + lentCpus, 0)
   const { cpus, jobs, requests, perSecond } = totals
   const states = Object.entries(totals.nodes).filter(([, count]) => count > 0)
   const nodes = states.reduce((sum, [, count]) => sum + count, 0)
@@ -82,7 +85,7 @@ function headLines({ at, name, totals }: TopSnapshot, { style, history }: TopOpt
   const chart = sparkline(style, history, cpus.total)
   return [
     `mesh top  ${printableLine(name)}  ${timeOfDay(Date.parse(at))} ${timeZoneNameAt(Date.parse(at))}  ${plural(nodes, 'node')}: ${states.map(([state, count]) => `${count} ${state}`).join(', ')}`,
-    `cpus   ${bar(style, cpus.busy, cpus.total, BAR_WIDTH)} ${cpus.busy}/${cpus.total}${chart === '' ? '' : `  ${chart}`}`,
+    `cpus   ${bar(style, cpus.busy, cpus.total, BAR_WIDTH)} ${cpus.busy}/${cpus.total}${lent === 0 ? '' : `, ${lent} more lent`}${chart === '' ? '' : `  ${chart}`}`,
     `queue  ${jobs.running} running, ${jobs.waiting} waiting, ${plural(requests.active, 'active request')}${rate}`,
   ]
 }
@@ -131,10 +134,11 @@ function nodeSection({ nodes }: TopSnapshot, options: TopOptions): string[] {
       { header: 'JOBS', align: 'right', cell: ({ running }) => String(running) },
       {
         header: 'NOTE',
-        cell: ({ state, note, policy }) =>
+        cell: ({ state, note, policy, lentCpus }) =>
           [
             ...(note === '' ? [] : [note]),
             ...(isLostOrBroken({ state }) ? [] : cpuRestrictionNote(policy)),
+            ...lentNote({ lentCpus }),
           ].join('; '),
       },
     ],

@@ -3,6 +3,8 @@
  * concurrent job, and arrows from each dependency to its job.
  */
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
+import { lendingOf, type LenderWork } from '../../wire/jobs/lending.ts'
+import { lenderRunsOf } from '../../views/lending.ts'
 import {
   ATTEMPT_PHASES,
   assignSpanRows,
@@ -30,9 +32,8 @@ interface TraceEvent {
 
 export function traceEvents(traced: TimelineInput): TraceEvent[] {
   const { spans, waits } = spansOf(traced)
-  const groups = [
-    ...new Set([...(waits.length === 0 ? [] : [WAITING_SPAN_GROUP]), ...spans.map(groupOf)]),
-  ]
+  const lent = spans.flatMap(lenderSpansOf)
+  const groups = [...new Set([...waits, ...spans, ...lent].map(groupOf))]
   const events: TraceEvent[] = groups.map((name, at) => ({
     ph: 'M',
     name: 'process_name',
@@ -46,8 +47,8 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
   /** Each job's last and first event, which anchor the dependency arrows. */
   const ends = new Map<string, TraceEvent>()
   const begins = new Map<string, TraceEvent>()
-  for (const [span, row] of assignSpanRows([...waits, ...spans])) {
-    const { job, attempt, fromMs, toMs } = span
+  for (const [span, row] of assignSpanRows<Span & { lender?: LenderWork }>([...waits, ...spans, ...lent])) {
+    const { job, attempt, fromMs, toMs, lender } = span
     const place = { pid: groups.indexOf(span.group) + 1, tid: row + 1 }
     const ts = micros(fromMs)
     const event: TraceEvent = {
@@ -58,6 +59,11 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
       dur: Math.max(1, micros(toMs) - ts),
       cat: attempt === undefined ? WAITING_SPAN_GROUP : attempt.state,
       args: detailsOf(job, attempt),
+    }
+    if (lender !== undefined) {
+      const args = { job: job.id, compiles: lender.movedCount, cpuMs: lender.cpuMs }
+      events.push({ ...event, name: `compiles for ${job.name}`, cat: 'lent', args })
+      continue
     }
     events.push(event, ...phasesOf(attempt, event))
     if (attempt === undefined) continue
@@ -78,6 +84,19 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
   return events
 }
 
+/** Returns a span on each worker that has run compiles for the attempt. */
+function lenderSpansOf(span: Span): (Span & { readonly lender: LenderWork })[] {
+  const { attempt, fromMs, toMs } = span
+  if (attempt === undefined) return []
+  const run = { fromMs, toMs: attempt.endedAt === null ? null : toMs, phases: attempt.phases }
+  return lenderRunsOf(run, lendingOf(attempt)).map((lent) => ({
+    ...span,
+    ...lent,
+    group: lent.lender.name,
+    toMs: lent.toMs ?? toMs,
+  }))
+}
+
 const groupOf = ({ group }: Span): string => group
 
 /** Returns consecutive spans for an attempt's phases, nested in the attempt's span. */
@@ -96,6 +115,7 @@ function phasesOf(attempt: AttemptView | undefined, around: TraceEvent): TraceEv
 
 function detailsOf(job: JobView, attempt: AttemptView | undefined): Record<string, unknown> {
   if (attempt === undefined) return { job: job.id, why: job.why?.text }
+  const lending = lendingOf(attempt)
   const { id, state, environment, cpus, usage, error, exitCode } = attempt
   return {
     job: job.id,
@@ -104,6 +124,8 @@ function detailsOf(job: JobView, attempt: AttemptView | undefined): Record<strin
     environment,
     cpus,
     cpuMs: usage?.cpuMs,
+    movedCpuMs: lending?.movedCpuMs,
+    stayed: lending?.stayed,
     memoryBytes: usage?.maxRssBytes,
     ...(error === null ? {} : { error, exitCode }),
   }

@@ -2,7 +2,8 @@
  * Translates between the scheduler's list of mirrors and the worker, for which a mirror is a lease like any other. It
  * keeps mirrors out of the reported attempts, so that no scheduler reserves CPUs for them or counts their outcomes. Pure.
  */
-import type { DesiredStateMessage, SyncMessage } from '../../wire/work/work-messages.ts'
+import { MIRROR_END_CHARS_MAX } from '../../wire/work/lending-messages.ts'
+import type { AttemptOutcome, DesiredStateMessage, SyncMessage } from '../../wire/work/work-messages.ts'
 
 type Attempts = Pick<SyncMessage, 'running' | 'finished'>
 
@@ -42,8 +43,8 @@ export class WorkerMirrors {
       return { running, finished, ...(this.isEnabled && { lending: {} }) }
     const isMirror = ({ attempt }: { attempt: string }): boolean => this.#granted.has(attempt)
     const mirrors = [
-      ...running.filter(isMirror).map(({ attempt }) => ({ attempt, hasEnded: false })),
-      ...finished.filter(isMirror).map(({ attempt }) => ({ attempt, hasEnded: true })),
+      ...running.filter(isMirror).map(({ attempt }) => ({ attempt })),
+      ...finished.filter(isMirror).map(({ attempt, outcome }) => ({ attempt, ended: endTextOf(outcome) })),
     ]
     this.#granted = new Set(mirrors.map(({ attempt }) => attempt))
     return {
@@ -52,6 +53,11 @@ export class WorkerMirrors {
       ...(this.isEnabled && { lending: { mirrors } }),
     }
   }
+}
+
+function endTextOf(outcome: AttemptOutcome): string {
+  const text = 'message' in outcome ? outcome.message : 'reason' in outcome ? outcome.reason : ''
+  return (text || 'it ended').slice(0, MIRROR_END_CHARS_MAX).toWellFormed()
 }
 
 const withLendingOff = (message: DesiredStateMessage): DesiredStateMessage => ({

@@ -43,6 +43,8 @@ import {
   mergeRelayExplanations,
   type WaitExplanationContext,
 } from './merge.ts'
+import type { MirrorPlanner } from '../plan/mirrors.ts'
+import { lendingView } from './lending-view.ts'
 import { nodeMatchRow } from './node-match-row.ts'
 import { loadView, pauseReasonOf } from './pause.ts'
 import { classBacklogsOf, type ClassBacklog } from './class-backlogs.ts'
@@ -52,6 +54,7 @@ import type { Requirement } from '../state/requirement.ts'
 import type { Sessions } from '../work/sessions.ts'
 
 interface Deps {
+  readonly mirrors: MirrorPlanner
   readonly sessions: Sessions
   readonly reasons: WaitReasons
   readonly matchCache: ClassNodeMatchCache
@@ -184,6 +187,7 @@ export class Explainer {
         nodeCount: rows.length,
         position: place === undefined ? null : { n: place.n, of: place.of },
         ...loadView(step.phase === 'open' ? step.job?.attempts.find(isAttemptLive) : undefined),
+        ...lendingView(this.#context, this.#deps.mirrors, step),
         etaMs: start?.inMs ?? null,
         eta: start?.inMs === undefined ? null : new Date(wallMs + start.inMs).toISOString(),
         etaSamples: start?.sampleCount ?? 0,

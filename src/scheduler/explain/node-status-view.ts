@@ -13,7 +13,7 @@ const RUNNING_NAMED_MAX = 20
 /** Maximum number of nodes listed per selector. */
 const NODES_NAMED_MAX = 1_000
 
-export type NodeStatusView = Pick<NodeView, 'speed' | 'running' | 'drain' | 'quarantine' | 'slots'>
+export type NodeStatusView = Pick<NodeView, 'speed' | 'running' | 'lentCpus' | 'drain' | 'quarantine' | 'slots'>
 
 export function nodeStatusView(
   scheduler: ReadonlyScheduler,
@@ -26,6 +26,7 @@ export function nodeStatusView(
   return {
     speed: node.speed,
     running: runningCountOf(node),
+    ...lentCpusView(scheduler, node),
     ...(slots === undefined ? {} : { slots: nodeCpuOverrideView(slots, eventTime) }),
     ...(drain === undefined
       ? {}
@@ -48,6 +49,11 @@ export function nodeStatusView(
           },
         }),
   }
+}
+
+export function lentCpusView(scheduler: ReadonlyScheduler, node: NodeEntry): Pick<NodeView, 'lentCpus'> {
+  const lentCpus = scheduler.lentCpusOf(node)
+  return lentCpus === 0 ? {} : { lentCpus }
 }
 
 export function drainView(

@@ -18,6 +18,7 @@ export interface ReadonlyScheduler {
   readonly cpuOverrides: NodeCpuOverrides
   readonly shares: FairShares
   readonly explainer: Explainer
+  lentCpusOf(node: NodeEntry): number
   /** Returns the replica count of the requested outputs, or undefined until all are built. */
   replicasOf(request: Request): number | undefined
 }

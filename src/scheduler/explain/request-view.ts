@@ -17,6 +17,7 @@ import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { isoTimestamp } from './cpu-override-view.ts'
 import { readSteps } from '../state/archive.ts'
 import { heldView, isRunning, jobState, waitReasonOf } from './views.ts'
+import { requestLendingOf } from './request-lending.ts'
 import { resultsOf } from './request-results.ts'
 import { stepOutcomeOf } from '../state/tally.ts'
 
@@ -62,6 +63,7 @@ type Progress = Pick<
   | 'outputs'
   | 'serialMs'
   | 'ranLocally'
+  | 'lending'
   | 'failures'
   | 'cancelled'
   | 'incomplete'
@@ -121,7 +123,7 @@ function countedAs(step: Step): Exclude<keyof RequestView['counts'], 'total'> {
 /** Counts the steps of a request that is not open. Also lists the failed and the incomplete ones. */
 function tallyOf(request: Request): Pick<
   Progress,
-  'counts' | 'downloads' | 'serialMs' | 'ranLocally'
+  'counts' | 'downloads' | 'serialMs' | 'ranLocally' | 'lending'
 > & {
   failed: Step[]
   incomplete: string[]
@@ -129,6 +131,7 @@ function tallyOf(request: Request): Pick<
   const [counts, downloads] = [noCounts(), noCounts()]
   /** Attempts whose time is already counted, since equal derivations share one attempt. */
   const timed = new Set<Attempt>()
+  const lent = new Set<Attempt>()
   const failed: Step[] = []
   const incomplete: string[] = []
   let serialMs = 0
@@ -145,16 +148,19 @@ function tallyOf(request: Request): Pick<
       incomplete.push(step.derivation.name)
     const { attempt } = kind === 'built' ? stepOutcomeOf(step) : {}
     if (attempt === undefined) continue
+    if (attempt.measured?.lending !== undefined) lent.add(attempt)
     if (!timed.has(attempt)) serialMs += attempt.usage?.wallMs ?? 0
     if (attempt.job.shownBy.size > 1) timed.add(attempt)
     if (executingNodeOf(attempt).peerId === request.wire.entry.peerId) ranLocally += 1
   }
   counts.total = request.steps.size
+  const lending = requestLendingOf(lent)
   return {
     counts,
     ...(downloads.total > 0 && { downloads }),
     serialMs,
     ranLocally,
+    ...(lending && { lending }),
     failed,
     incomplete,
   }

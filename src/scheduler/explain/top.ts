@@ -12,7 +12,7 @@ import {
   type WaitReason,
 } from '../state/model.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
-import { runningCountOf } from './node-status-view.ts'
+import { lentCpusView, runningCountOf } from './node-status-view.ts'
 import { policyView, isCounted, schedulerTotals, waitReasonOf } from './views.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf } from '../match/requirements.ts'
@@ -68,6 +68,7 @@ function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
       state: node.state,
       cpus: subtreeCpuCounts(node).total,
       busy: Math.min(subtreeCpuCounts(node).total, subtreeCpuCounts(node).busy),
+      ...lentCpusView(scheduler, node),
       running: runningCountOf(node),
       note: node.note,
       ...(node.policy === undefined ? {} : { policy: policyView(node.policy) }),

@@ -38,13 +38,19 @@ export interface Mirror {
   usedAtMs: number
 }
 
+interface Failures {
+  readonly count: number
+  readonly error: string
+  readonly notBeforeMs: number
+}
+
 /** The lending of one attempt. */
 interface Loan {
   readonly build: Attempt
   /** By the lender's peer id. */
   readonly mirrors: Map<string, Mirror>
-  /** Every worker that has had a mirror. */
-  readonly lenders: Map<string, { failureCount: number; notBeforeMs: number }>
+  /** Every worker that has had a mirror, with the failures of its mirrors. */
+  readonly lenders: Map<string, Failures | undefined>
 }
 
 export class MirrorPlanner {
@@ -81,6 +87,22 @@ export class MirrorPlanner {
     return [...(this.#loans.get(build)?.mirrors.values() ?? [])]
   }
 
+  /** Returns the idle workers among `lenders` that may not lend to the build, each with the reason. */
+  objectionsOf(
+    build: Attempt,
+    lenders: ReadonlyMap<string, Lender>,
+  ): { readonly name: string; readonly reason: string }[] {
+    const loan = this.#loans.get(build)
+    const home = lenders.get(executingNodeOf(build).peerId)
+    if (loan === undefined || home === undefined) return []
+    const objectionTo = this.#judgeOf(loan, home)
+    return [...lenders.values()].flatMap((lender) => {
+      const reason = lender !== home && lender.idleCpus ? objectionTo(lender) : undefined
+      const name = this.#context.recordOf(lender.peerId)?.name ?? lender.peerId
+      return reason === undefined ? [] : { name, reason }
+    })
+  }
+
   /** Returns the lenders of the attempts whose leases the node holds. */
   lendersFor({ peerId }: NodeEntry): AttemptLenders[] {
     return [...this.#active]
@@ -113,9 +135,7 @@ export class MirrorPlanner {
     if (known !== undefined) return known
     // After a restart of this node, only the build's worker knows the earlier lenders.
     const earlier = build.load?.lending?.lenders ?? []
-    const lenders = new Map(
-      earlier.map(({ peerId }) => [peerId, { failureCount: 0, notBeforeMs: 0 }]),
-    )
+    const lenders = new Map(earlier.map(({ peerId }) => [peerId, undefined]))
     const loan: Loan = { build, mirrors: new Map(), lenders }
     this.#loans.set(build, loan)
     return loan
@@ -129,12 +149,10 @@ export class MirrorPlanner {
   #divide(): void {
     this.#hearReports()
     const lenders = lendersOf(this.#context)
-    const idle = new Map<string, number>()
-    for (const { peerId, idleCpus = 0 } of lenders.values())
-      if (idleCpus > 0) idle.set(peerId, idleCpus)
+    const idle = [...lenders.values()].filter(({ idleCpus = 0 }) => idleCpus > 0)
     const loans = [...this.#active]
     const demands = loans.map((loan) => this.#demandOf(loan, lenders, idle))
-    const shares = divideIdleCpus(idle, demands)
+    const shares = divideIdleCpus(new Map(idle.map(({ peerId, idleCpus = 0 }) => [peerId, idleCpus])), demands)
     for (const [at, loan] of loans.entries()) {
       for (const [peerId, cpus] of shares[at] ?? []) {
         const lender = lenders.get(peerId)
@@ -148,66 +166,67 @@ export class MirrorPlanner {
   #hearReports(): void {
     const { nowMs } = this.#context.eventTime
     for (const [via, mirrors] of this.#mirrorsVia) {
-      const told = new Map(via.lending?.mirrors?.map((one) => [one.attempt, one.hasEnded]))
+      const told = new Map(via.lending?.mirrors?.map((one) => [one.attempt, one]))
       for (const mirror of mirrors) {
-        const hasEnded = told.get(mirror.id)
-        if (hasEnded === false) mirror.isConfirmed = true
-        else if (
-          hasEnded === true ||
-          mirror.isConfirmed ||
-          nowMs - mirror.grantedAtMs >= CONFIRM_MS
-        )
-          this.#fail(mirror)
+        const report = told.get(mirror.id)
+        if (report?.ended !== undefined) this.#fail(mirror, report.ended)
+        else if (report !== undefined) mirror.isConfirmed = true
+        else if (mirror.isConfirmed || nowMs - mirror.grantedAtMs >= CONFIRM_MS)
+          this.#fail(mirror, 'it did not answer')
       }
     }
   }
 
-  #fail(mirror: Mirror): void {
+  #fail(mirror: Mirror, error: string): void {
     const loan = this.#loanOf(mirror.build)
-    const failureCount = (loan.lenders.get(mirror.lender.peerId)?.failureCount ?? 0) + 1
-    const delayMs = RETRY_MS[Math.min(failureCount, RETRY_MS.length) - 1] ?? 0
+    const count = (loan.lenders.get(mirror.lender.peerId)?.count ?? 0) + 1
+    const delayMs = RETRY_MS[Math.min(count, RETRY_MS.length) - 1] ?? 0
     const notBeforeMs = this.#context.eventTime.nowMs + delayMs
-    loan.lenders.set(mirror.lender.peerId, { failureCount, notBeforeMs })
+    loan.lenders.set(mirror.lender.peerId, { count, error, notBeforeMs })
     this.#end(loan, mirror)
   }
 
-  /** Ends the mirrors on workers that may no longer lend to the build, and describes what it may get. */
-  #demandOf(
-    loan: Loan,
-    lenders: ReadonlyMap<string, Lender>,
-    idle: ReadonlyMap<string, number>,
-  ): CpuDemand {
-    const { build, mirrors } = loan
-    const { nowMs } = this.#context.eventTime
-    const home = lenders.get(executingNodeOf(build).peerId)
-    const report = build.load?.lending
-    const tooSlow = new Set(report?.lenders.flatMap((one) => (one.isTooSlow ? one.peerId : [])))
-    const barred = barredNodesOf(build.job)
+  /** Returns a function that says why a worker may not get or keep a mirror of the build, or else undefined. */
+  #judgeOf({ build, mirrors, lenders }: Loan, home: Lender): (lender: Lender) => string | undefined {
+    const works = build.load?.lending?.lenders ?? []
+    const tooSlow = new Set(works.flatMap(({ peerId, isTooSlow }) => (isTooSlow ? peerId : [])))
+    const barred = new Set([...barredNodesOf(build.job), ...build.job.avoid])
     const fits = lenderTestOf(build)
-    const isAllowed = (lender: Lender | undefined): lender is Lender =>
-      home !== undefined &&
-      lender?.idleCpus !== undefined &&
-      lender !== home &&
-      !tooSlow.has(lender.peerId) &&
-      !barred.has(lender.peerId) &&
-      !build.job.avoid.has(lender.peerId) &&
-      lender.environments.some(fits)
+    return (lender) => {
+      const { peerId, environments } = lender
+      if (!environments.some(fits)) return 'it could not build the package itself'
+      if (barred.has(peerId)) return 'it has failed or refused the package, or cannot get its inputs'
+      if (tooSlow.has(peerId)) return 'moving compiles to it did not pay'
+      if (mirrors.has(peerId)) return undefined
+      if (!isFastEnough(lender, home)) return 'it is less than half as fast'
+      const failures = lenders.get(peerId)
+      if (failures !== undefined && failures.notBeforeMs > this.#context.eventTime.nowMs)
+        return `it is tried again later, because ${failures.error}`
+      const isFull = !lenders.has(peerId) && lenders.size >= LENDERS_MAX
+      return isFull ? `the package has had ${LENDERS_MAX} lenders` : undefined
+    }
+  }
+
+  /** Ends the mirrors on workers that may no longer lend to the build, and describes what it may get. */
+  #demandOf(loan: Loan, lenders: ReadonlyMap<string, Lender>, idle: readonly Lender[]): CpuDemand {
+    const { build, mirrors } = loan
+    const home = lenders.get(executingNodeOf(build).peerId)
+    const objectionTo = home && this.#judgeOf(loan, home)
+    const isAllowed = (lender: Lender): boolean =>
+      objectionTo !== undefined && lender !== home && objectionTo(lender) === undefined
     for (const [peerId, mirror] of mirrors) {
       const lender = lenders.get(peerId)
-      if (!isAllowed(lender) || lender.via !== mirror.via) this.#end(loan, mirror)
+      if (lender?.idleCpus === undefined || lender.via !== mirror.via || !isAllowed(lender))
+        this.#end(loan, mirror)
     }
     const wantedCpus = wantedCpusOf(build)
-    const placeCount = LENDERS_MAX - loan.lenders.size
-    const candidates = [...(wantedCpus > 0 ? idle.keys() : [])].filter((peerId) => {
-      const lender = lenders.get(peerId)
-      const known = loan.lenders.get(peerId)
-      if (mirrors.has(peerId) || !isAllowed(lender) || !isFastEnough(lender, home ?? lender))
-        return false
-      return known === undefined ? placeCount > 0 : known.notBeforeMs <= nowMs
-    })
+    const candidates = (wantedCpus > 0 ? idle : [])
+      .filter((lender) => !mirrors.has(lender.peerId) && isAllowed(lender))
+      .map(({ peerId }) => peerId)
     const hasNewcomer = candidates.some((peerId) => !loan.lenders.has(peerId))
+    const newMirrorsMax = LENDERS_MAX - (hasNewcomer ? loan.lenders.size : 0)
     const held = new Map([...mirrors].map(([peerId, { cpus }]) => [peerId, cpus]))
-    return { wantedCpus, held, candidates, newMirrorsMax: hasNewcomer ? placeCount : LENDERS_MAX }
+    return { wantedCpus, held, candidates, newMirrorsMax }
   }
 
   #allot(loan: Loan, { peerId, via }: Lender, cpus: number): void {
@@ -232,7 +251,7 @@ export class MirrorPlanner {
       usedAtMs: eventTime.nowMs,
     }
     loan.mirrors.set(peerId, mirror)
-    if (!loan.lenders.has(peerId)) loan.lenders.set(peerId, { failureCount: 0, notBeforeMs: 0 })
+    if (!loan.lenders.has(peerId)) loan.lenders.set(peerId, undefined)
     this.#mirrorsVia.set(via, (this.#mirrorsVia.get(via) ?? new Set()).add(mirror))
     this.#changed(mirror)
   }

@@ -24,7 +24,7 @@ import type { InputFetchProgress, FinishedAttempt } from '../../wire/work/work-m
 import type { Estimate } from './run-summary.ts'
 import type { Requirement } from './requirement.ts'
 import type { PagedMap } from './paged-map.ts'
-import type { LendingReport } from '../../wire/jobs/lending.ts'
+import { lendingOf } from '../../wire/jobs/lending.ts'
 import type { BuildLoad } from '../../wire/work/build-load.ts'
 import type { RequestUtilization } from '../../wire/api/utilization.ts'
 
@@ -373,13 +373,6 @@ export const NO_REFUSALS: ReadonlyMap<string, NodeJobRefusal> = new Map()
 export function executingNodeOf(attempt: Attempt): NodeRef {
   return attempt.runner ?? attempt.node
 }
-
-/** Returns the last report about the attempt's lenders, if a compiler of it has waited for one. */
-export const lendingOf = ({
-  measured,
-  load,
-}: Pick<Attempt, 'measured' | 'load'>): LendingReport | undefined =>
-  measured?.lending ?? load?.lending
 
 /** Returns the peer ids of the attempt's machine, and of the lenders whose compiles it is known to have used. */
 export function machinesOfAttempt(attempt: Attempt, lending = lendingOf(attempt)): string[] {

@@ -2,6 +2,7 @@
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import { ephemeralMsOf } from '../../wire/trust/reserved-tags.ts'
+import { movedNowOf, type LendingReport } from '../../wire/jobs/lending.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -362,6 +363,7 @@ export class NodeLiveness {
       attempt.state !== running.phase ||
       attempt.waitsFor !== running.waitsFor ||
       attempt.fetched?.bytes !== running.fetched?.bytes ||
+      hasLendingChanged(attempt.load?.lending, running.load?.lending) ||
       !attempt.confirmed
     attempt.state = running.phase
     attempt.phases = running.phases
@@ -422,6 +424,10 @@ function changesPool(
     runner?.peerId !== slot.runner?.peerId || (node.bundle !== undefined && slot.state !== phase)
   )
 }
+
+const hasLendingChanged = (before: LendingReport | undefined, now: LendingReport | undefined): boolean =>
+  now !== undefined &&
+  (now.movedCpuMs !== before?.movedCpuMs || movedNowOf(now) !== movedNowOf(before))
 
 function offerOf(
   { environments }: SyncMessage,

@@ -1,21 +1,28 @@
 /** A timeline of one request's attempts, grouped by machine. */
 import { useMemo } from 'preact/hooks'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
+import { lendingOf } from '../../wire/jobs/lending.ts'
+import { lenderRunsOf } from '../../views/lending.ts'
 import { Card } from './basics.tsx'
 import type { TimelineRun } from './stream-layout.ts'
 import { TaskTimeline } from './task-timeline.tsx'
 
 const barsOf = ({ id: job, name, attempts }: JobView): TimelineRun[] =>
-  attempts.map(({ id, node, state, phases, startedAt, endedAt }) => ({
-    id,
-    group: node,
-    name,
-    job,
-    state,
-    phases,
-    fromMs: Date.parse(startedAt),
-    toMs: endedAt === null ? null : Date.parse(endedAt),
-  }))
+  attempts.flatMap((attempt) => {
+    const { id, node, state, phases, startedAt, endedAt } = attempt
+    const toMs = endedAt === null ? null : Date.parse(endedAt)
+    const bar = { id, group: node, name, job, state, phases, fromMs: Date.parse(startedAt), toMs }
+    const lent = lenderRunsOf(bar, lendingOf(attempt)).map(({ lender, ...times }) => ({
+      ...bar,
+      ...times,
+      id: `${id}/${lender.peerId}`,
+      group: lender.name,
+      state: 'building',
+      phases: {},
+      lent: lender,
+    }))
+    return [bar, ...lent]
+  })
 
 export function RequestTimeline({
   request: { name, submittedAt, endedAt },

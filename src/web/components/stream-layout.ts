@@ -1,5 +1,6 @@
 /** Lays out the bars of a task timeline, with a group per machine and a row per concurrent job. */
 import { assignSpanRows } from '../../views/spans.ts'
+import type { LenderWork } from '../../wire/jobs/lending.ts'
 import type { PhaseDurations } from '../../wire/work/journal-records.ts'
 
 export interface TimelineRun {
@@ -13,15 +14,18 @@ export interface TimelineRun {
   readonly toMs: number | null
   readonly phases: PhaseDurations
   readonly job: string
+  /** Set if the machine did not run the attempt, but compiles for it. */
+  readonly lent?: LenderWork | undefined
 }
 
-export const TIMELINE_BAR_KINDS = ['fetch', 'build', 'upload', 'failed', 'lost', 'start'] as const
+export const TIMELINE_BAR_KINDS = ['fetch', 'build', 'lent', 'upload', 'failed', 'lost', 'start'] as const
 export type TimelineBarKind = (typeof TIMELINE_BAR_KINDS)[number]
 /** Paint order of the bar kinds. Later kinds cover earlier ones, which matters for jobs shorter than a pixel. */
 export const PAINT_ORDER = [
   'start',
   'upload',
   'fetch',
+  'lent',
   'build',
   'lost',
   'failed',
@@ -80,6 +84,7 @@ export function layOutTimeline(
   const pieces: Record<TimelineBarKind, Piece[]> = {
     fetch: [],
     build: [],
+    lent: [],
     upload: [],
     failed: [],
     lost: [],
@@ -107,6 +112,7 @@ function beganMs({ fromMs, toMs, phases }: TimelineRun): number {
 
 function piecesOf(bar: TimelineRun, fromMs: number): [TimelineBarKind, number, number][] {
   const { state, toMs, phases } = bar
+  if (bar.lent !== undefined) return [['lent', fromMs, toMs ?? Infinity]]
   if (toMs === null) return [[RUNNING[state] ?? 'build', fromMs, Infinity]]
   if (state !== 'done') return [[state === 'failed' ? 'failed' : 'lost', fromMs, toMs]]
   let at = fromMs

@@ -1,6 +1,7 @@
 /** The task timeline, with a row per concurrent job on each machine. Gaps are idle time. */
 import { useContext, useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration } from '../../base/units.ts'
+import { lenderWorkText } from '../../views/lending.ts'
 import { shortName } from '../../views/short-name.ts'
 import { navigate } from '../route.ts'
 import { every, now } from '../time.ts'
@@ -34,6 +35,7 @@ const TABLE_ROWS = 50
 const KIND_TEXTS: Readonly<Record<TimelineBarKind, string>> = {
   fetch: 'downloads inputs',
   build: 'builds',
+  lent: 'compiles for another worker',
   upload: 'stores outputs',
   failed: 'failed',
   lost: 'lost or cancelled',
@@ -146,7 +148,9 @@ export function TaskTimeline({ bars, groups = [], shown, label }: StreamProps) {
         >
           <b>{shortName(tip.bar.name)}</b> on {tip.bar.group}
           <br />
-          {tip.bar.state}, {formatDuration((tip.bar.toMs ?? now()) - tip.bar.fromMs)}
+          {tip.bar.lent === undefined
+            ? `${tip.bar.state}, ${formatDuration((tip.bar.toMs ?? now()) - tip.bar.fromMs)}`
+            : lenderWorkText(tip.bar.lent)}
         </div>
       )}
       <ul class="legend">
@@ -184,7 +188,7 @@ function StreamTable({ bars }: { readonly bars: readonly TimelineRun[] }) {
             </td>
             <td>{bar.group}</td>
             <td>
-              <StateBadge state={bar.state} />
+              {bar.lent === undefined ? <StateBadge state={bar.state} /> : lenderWorkText(bar.lent)}
             </td>
             <td>
               <TimeAgo atMs={bar.fromMs} />

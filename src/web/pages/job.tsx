@@ -23,6 +23,8 @@ import { stateOfJob } from '../components/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { lendingSections } from '../../views/lending.ts'
+import { lendingOf } from '../../wire/jobs/lending.ts'
 import { loadText } from '../../views/load.ts'
 
 /** Renders a job's page. `run` selects the attempt whose log is shown; empty for the one that decided the job. */
@@ -231,6 +233,11 @@ function Attempt({
         </small>
       )}
       {attempt.load !== undefined && <p>It {loadText(attempt.load)}.</p>}
+      {lendingSections(lendingOf(attempt)).map(({ title, items }) => (
+        <p key={title}>
+          {title} {items.join('; ')}.
+        </p>
+      ))}
       {error !== null && <p class="bad">{error}</p>}
       <small class="dim">{facts.filter((fact) => fact !== '').join(', ')}</small>
     </li>

@@ -25,6 +25,7 @@ interface Row {
   readonly node: NodeView
   readonly cpus: number
   readonly busy: number
+  readonly lentCpus: number | undefined
 }
 
 /** Returns whether a node is lost or broken, so that its capacity and load are unknown. */
@@ -44,11 +45,12 @@ const COLUMNS: readonly Column<Row>[] = [
   },
   {
     title: 'CPUs',
-    cell: ({ node, cpus, busy }) =>
+    cell: ({ node, cpus, busy, lentCpus }) =>
       !isGone(node.state) &&
       cpus > 0 && (
         <span class="amount">
           <Meter value={busy} max={cpus} label="Busy CPUs" /> {busy}/{cpus}
+          {lentCpus !== undefined && `, ${lentCpus} lent`}
         </span>
       ),
   },
@@ -104,6 +106,7 @@ export function NodeListPage({ query }: { readonly query: URLSearchParams }) {
       node,
       cpus: now.get(node.peerId)?.cpus ?? node.capacity.cpus,
       busy: now.get(node.peerId)?.busy ?? node.allocated.cpus,
+      lentCpus: (now.get(node.peerId) ?? node).lentCpus,
     }))
     .toSorted(
       (a, b) =>

@@ -51,6 +51,7 @@ import { now } from '../time.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { JobSearch } from '../components/job-search.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { movedText } from '../../views/lending.ts'
 import { busyText, limitText } from '../../views/load.ts'
 
 interface Answers {
@@ -552,7 +553,7 @@ const rank = (job: JobView): number =>
 const groupOf = (job: JobView): string => (job.isDownload ? 'downloads' : stateOfJob(job))
 
 function Totals({
-  request: { bytes, serialMs, wallMs, replicas, utilization },
+  request: { bytes, serialMs, wallMs, replicas, utilization, lending },
 }: {
   readonly request: RequestView
 }) {
@@ -564,6 +565,7 @@ function Totals({
         `One after the other its jobs would have taken ${formatDuration(serialMs)}, ${(serialMs / wallMs).toFixed(1)} times as long. `}
       {utilization !== undefined &&
         `The farm had ${busyText(utilization)}. The request was limited by ${limitText(utilization)}. `}
+      {lending !== undefined && `Lending: ${movedText(lending)}. `}
       {replicas !== null &&
         `Its outputs were sent to ${plural(replicas, 'place')}, counting store nodes and the client.`}
     </p>

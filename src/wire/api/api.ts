@@ -19,7 +19,8 @@ import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
 import { GraphPiece } from '../jobs/graph-pieces.ts'
 import { BuildLoad } from '../work/build-load.ts'
-import { RequestUtilization } from './utilization.ts'
+import { LendingReport } from '../jobs/lending.ts'
+import { RequestLending, RequestUtilization } from './utilization.ts'
 
 /** Media type of a blob batch (../blobs/blob-batch.ts). */
 export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
@@ -269,6 +270,7 @@ export const RequestView = z.object({
   serialMs: count,
   /** Set once a graph has ended that was built for at least five seconds. */
   utilization: RequestUtilization.optional(),
+  lending: RequestLending.optional(),
   /** Number of jobs that ran on the entry node. */
   ranLocally: count,
   /** Failed downloads come last. */
@@ -422,6 +424,8 @@ export const NodeView = z.object({
   hostFiles: z.array(DigestHex).optional(),
   capacity: ResourcesJson,
   allocated: ResourcesJson,
+  /** The idle CPUs that are lent to packages of other workers. `allocated` does not include them. */
+  lentCpus: count.optional(),
   /** Program version and protocol ids. */
   versions: z.object({ mesh: z.string(), protocols: z.array(z.string()) }),
   http: z.string().nullable(),
@@ -577,6 +581,10 @@ export const JobWaitExplanation = z.object({
   position: z.object({ n: count, of: count }).nullable().optional(),
   /** The CPUs and memory that the job uses, if it is running. */
   load: BuildLoad.optional(),
+  /** What other workers compile, or have compiled, for the job. */
+  lending: LendingReport.optional(),
+  /** Why compiles that wait for a CPU now get none of another worker. */
+  whyNotLent: z.string().optional(),
   etaMs: count.nullable(),
   /** Expected start time; null without enough history. */
   eta: iso.nullable().optional(),
@@ -705,6 +713,8 @@ export const TopSnapshot = z.object({
       state: NodeState,
       cpus: count,
       busy: count,
+      /** The idle CPUs that are lent to packages of other workers. `busy` does not include them. */
+      lentCpus: count.optional(),
       running: count,
       /** Why the node is not ready. */
       note: z.string(),

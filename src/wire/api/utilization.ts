@@ -1,5 +1,6 @@
 /** How busy the farm was during a request, and what limited the request. */
 import * as z from 'zod'
+import { LenderWork, LendingReport } from '../jobs/lending.ts'
 
 const count = z.int().min(0)
 
@@ -25,3 +26,16 @@ export const RequestUtilization = z.object({
   }),
 })
 export type RequestUtilization = z.infer<typeof RequestUtilization>
+
+/** What other workers have compiled for the packages that a request has built. */
+export const RequestLending = LendingReport.pick({
+  movedCpuMs: true,
+  stayed: true,
+  detail: true,
+}).extend({
+  /** The CPU time of those packages on their own workers. */
+  ownCpuMs: z.int().min(0),
+  /** Sorted by CPU time, highest first. */
+  lenders: z.array(LenderWork.pick({ name: true, movedCount: true, cpuMs: true })),
+})
+export type RequestLending = z.infer<typeof RequestLending>

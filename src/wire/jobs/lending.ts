@@ -74,3 +74,11 @@ export type LendingReport = z.infer<typeof LendingReport>
 /** Returns the number of compiles that lenders run now. */
 export const movedNowOf = (report: LendingReport | undefined): number =>
   report?.lenders.reduce((sum, { running }) => sum + running, 0) ?? 0
+
+type WithReport = { readonly lending?: LendingReport | undefined } | undefined
+
+/** Returns an attempt's last report, if a compiler of it has waited for a CPU. */
+export const lendingOf = (attempt: {
+  readonly measured?: WithReport
+  readonly load?: WithReport
+}): LendingReport | undefined => attempt.measured?.lending ?? attempt.load?.lending

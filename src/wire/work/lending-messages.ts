@@ -1,9 +1,11 @@
 /** What a child reports about lending: the idle CPUs of its subtree, and the state of its mirrors (ADR 74). */
 import * as z from 'zod'
-import { AttemptId, PeerId } from '../core/names.ts'
+import { AttemptId, PeerId, text } from '../core/names.ts'
 
 /** Maximum number of mirrors, and of offers, in one message. */
 export const MIRRORS_MAX = 4096
+
+export const MIRROR_END_CHARS_MAX = 256
 
 const count = z.int().min(0)
 
@@ -18,7 +20,11 @@ const LenderOffer = z.object({
 })
 export type LenderOffer = z.infer<typeof LenderOffer>
 
-const MirrorReport = z.object({ attempt: AttemptId, hasEnded: z.boolean() })
+const MirrorReport = z.object({
+  attempt: AttemptId,
+  /** Why the mirror has ended; absent while it runs. */
+  ended: text(MIRROR_END_CHARS_MAX).optional(),
+})
 export type MirrorReport = z.infer<typeof MirrorReport>
 
 export const LendingState = z.object({

@@ -4,6 +4,7 @@
  */
 import * as z from 'zod'
 import { AttemptState } from '../api/api.ts'
+import { LenderWork } from '../jobs/lending.ts'
 import { PhaseDurations } from './journal-records.ts'
 
 const count = z.int().min(0)
@@ -20,6 +21,8 @@ export const TimelineBar = z.object({
   /** End time; null while the attempt is running. */
   toMs: count.nullable(),
   phases: PhaseDurations,
+  /** Set if the node did not run the attempt, but compiles for it. */
+  lent: LenderWork.optional(),
 })
 export type TimelineBar = z.infer<typeof TimelineBar>
 

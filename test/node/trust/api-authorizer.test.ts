@@ -4,11 +4,12 @@ import { test } from 'node:test'
 import { z } from 'zod'
 import { HANDLERS } from '../../../src/node/coordinator/routes/handlers.ts'
 import type { Principal } from '../../../src/node/trust/caller-authenticator.ts'
-import { JobView, Problem, RequestView } from '../../../src/wire/api/api.ts'
+import { JobView, JobWaitExplanation, Problem, RequestView } from '../../../src/wire/api/api.ts'
 import { cidOf, sha256 } from '../../../src/wire/core/digest.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 import type { AttemptOutcome } from '../../../src/wire/work/work-messages.ts'
 import { derivation, fileEntry, LINUX, peerOf, requestId } from '../../scheduler/samples.ts'
+import { lentBy, toldWith } from '../../scheduler/lenders.ts'
 import { failed } from '../../scheduler/world.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
 import { permissionDeniedError } from '../../../src/node/trust/denied.ts'
@@ -278,7 +279,8 @@ test("api-authorizer: all users see a request's progress, but not its outputs or
     logTail: 'the password is hunter2',
     kept: KEPT,
   }
-  const told = { usage: null, phases: {}, bytes: { peer: 0, mirror: 0, local: 0 } }
+  const lending = { ...lentBy(), detail: 'it opened /build/hunter2' }
+  const told = { usage: null, phases: {}, bytes: { peer: 0, mirror: 0, local: 0 }, ...toldWith(lending) }
   bench.tell('ci-1', [{ attempt: attempts[0]?.id ?? '', outcome, ...told }])
   for (const user of ['ann', 'bob']) {
     const request = await ask(RequestView, `/api/requests/${requestId('r')}`, user)
@@ -287,6 +289,9 @@ test("api-authorizer: all users see a request's progress, but not its outputs or
     const isHers = user === 'ann'
     assert.deepEqual([request.state, request.failures.length, job.state], ['failed', 1, 'failed'])
     assert.equal(JSON.stringify(request).includes('hunter2'), isHers)
+    const why = await ask(JobWaitExplanation, '/api/jobs/a/why', user)
+    assert.equal(why.lending?.detail, isHers ? lending.detail : undefined)
+    for (const view of [job, why]) assert.equal(JSON.stringify(view).includes('hunter2'), isHers)
     assert.equal(request.failures[0]?.kept, isHers ? cidOf(KEPT.digest, 'object') : undefined)
     for (const view of [job, jobs[0]]) {
       assert.deepEqual(view?.failure, {

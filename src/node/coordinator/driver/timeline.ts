@@ -8,6 +8,8 @@ import {
   type Job,
   type Step,
 } from '../../../scheduler/state/model.ts'
+import { lenderRunsOf } from '../../../views/lending.ts'
+import { lendingOf } from '../../../wire/jobs/lending.ts'
 import type { TimelineBar, Timeline } from '../../../wire/work/timeline.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 
@@ -23,7 +25,7 @@ interface Known {
 
 export class TimelineRecorder {
   readonly #state: State
-  /** Bars by attempt id, most recently changed last. */
+  /** Bars by id, most recently changed last. */
   readonly #bars = new BoundedMap<string, Known>(BARS_MAX)
   #seq = 0
   /** Part of the clients' cursors. Changes whenever recording restarts, so that they reload the whole timeline. */
@@ -69,10 +71,28 @@ export class TimelineRecorder {
 
   #note(attempt: Attempt): void {
     if (attempt.job.slot !== undefined) return
-    if (this.#bars.get(attempt.id)?.bar.state === attempt.state) return
-    this.#bars.delete(attempt.id)
+    const isSame = this.#bars.get(attempt.id)?.bar.state === attempt.state
+    const lending = lendingOf(attempt)
+    if (isSame && (lending === undefined || !isAttemptLive(attempt))) return
+    const bar = barOf(attempt)
+    if (!isSame) this.#put(bar)
+    for (const { lender, fromMs, toMs } of lenderRunsOf(bar, lending))
+      this.#put({
+        ...bar,
+        id: `${bar.id}/${lender.peerId}`,
+        node: lender.name,
+        state: toMs === null ? 'building' : 'done',
+        fromMs,
+        toMs,
+        phases: {},
+        lent: lender,
+      })
+  }
+
+  #put(bar: TimelineBar): void {
+    this.#bars.delete(bar.id)
     this.#seq += 1
-    this.#bars.set(attempt.id, { seq: this.#seq, bar: barOf(attempt) })
+    this.#bars.set(bar.id, { seq: this.#seq, bar })
   }
 }
 

@@ -1,7 +1,7 @@
 /** Authorization for the coordinator's API: who may make a call, and which parts of a response they may see. */
 import assert from 'node:assert/strict'
 import { MeshError } from '../../../base/errors.ts'
-import type { JobView, RequestView } from '../../../wire/api/api.ts'
+import type { JobView, JobWaitExplanation, RequestView } from '../../../wire/api/api.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Route } from '../../../wire/routes/route.ts'
 import { permissionDeniedError, isSubmitter, type Submitter } from '../../trust/denied.ts'
@@ -77,7 +77,7 @@ export class ApiAuthorizer {
       logTail: '',
     }))
     const { build: _build, notes: _notes, ...shown } = view
-    return { ...shown, outputs: {}, failures }
+    return { ...withoutDetail(shown), outputs: {}, failures }
   }
 
   /** Redacts a job's error messages and action digests (which unlock outputs through /ac) for unauthorized readers. */
@@ -86,6 +86,8 @@ export class ApiAuthorizer {
     const attempts = view.attempts.map((attempt) => ({
       ...attempt,
       action: EMPTY_DIGEST,
+      ...(attempt.load && { load: withoutDetail(attempt.load) }),
+      ...(attempt.measured && { measured: withoutDetail(attempt.measured) }),
       error: attempt.error && (/^MESH\d{4}/.exec(attempt.error)?.[0] ?? ''),
     }))
     const { failure, action: _action, ...shown } = view
@@ -94,6 +96,13 @@ export class ApiAuthorizer {
       attempts,
       ...(failure === undefined ? {} : { failure: { code: failure.code, message: '' } }),
     }
+  }
+
+  /** Redacts the failure's message and the build's file names unless the principal may read them. */
+  seenWhy(view: JobWaitExplanation, principal: Principal): JobWaitExplanation {
+    if (this.mayRead(principal, this.#submitterOf('request', view.request) ?? { user: '' })) return view
+    const summary = view.state === 'failed' ? `${view.name} does not wait: it failed` : view.summary
+    return { ...withoutDetail(view), summary, ...(view.load && { load: withoutDetail(view.load) }) }
   }
 
   #submitterOf(kind: 'request' | 'job', id: string): Submitter | undefined {
@@ -106,6 +115,13 @@ export class ApiAuthorizer {
       throw error
     }
   }
+}
+
+/** The detail of a report about lending may name a file of the build. */
+function withoutDetail<View extends { readonly lending?: { detail?: string | undefined } | undefined }>(
+  view: View,
+): View {
+  return view.lending === undefined ? view : { ...view, lending: { ...view.lending, detail: undefined } }
 }
 
 /** Throws MESH0603 unless the principal may control the submitter's requests. */

@@ -405,8 +405,11 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
       call.principal,
     )
   },
-  'GET /api/jobs/{id}/why': ({ subtreeQueries, names, signal }, { id, query }) =>
-    subtreeQueries.why(names.step(id), query.get('node') ?? undefined, { depth: 0, signal }),
+  async 'GET /api/jobs/{id}/why'({ subtreeQueries, names, signal, authorizer }, { id, query, call }) {
+    const node = query.get('node') ?? undefined
+    const why = await subtreeQueries.why(names.step(id), node, { depth: 0, signal })
+    return authorizer.seenWhy(why, call.principal)
+  },
   'GET /api/jobs/{id}/diff'({ driver, names, authorizer }, { id, call }) {
     const diff = jobDiff(driver.scheduler, names, id)
     authorizer.checkRead(diff.request, call.principal)
