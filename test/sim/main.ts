@@ -16,7 +16,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -35,6 +35,7 @@ const { values } = parseArgs({
     without: { type: 'string' },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
+    lending: { type: 'boolean', default: false },
     'keep-going': { type: 'boolean', default: false },
     trace: { type: 'boolean', default: false },
   },
@@ -99,6 +100,7 @@ async function run(number: number, onTrace: (line: string) => void): Promise<voi
         isHasty: values.hasty,
         hasRestores: values.restores,
         hasFailovers: values.failovers,
+        hasLending: values.lending,
         onTrace,
       }).run(),
     )
@@ -120,7 +122,7 @@ for (let number = seed; number < seed + runs; number += 1) {
         ? error.message
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
     const chosen = `${mood ? ` --mood ${mood}` : ''}${without ? ` --without ${without}` : ''}`
-    const flags = (['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers'] as const)
+    const flags = (['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers', 'lending'] as const)
       .map((name) => (values[name] ? ` --${name}` : ''))
       .join('')
     if (!values['keep-going']) process.stderr.write(`${tail.slice(-TRACE_SHOWN).join('\n')}\n`)

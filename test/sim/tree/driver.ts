@@ -8,9 +8,10 @@ import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { SyncMessage } from '../../../src/wire/work/work-messages.ts'
-import type { Effect, Event, EventTime } from '../../../src/scheduler/state/events.ts'
+import type { DesiredNodeState, Effect, Event, EventTime } from '../../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { seenBy } from '../../scheduler/samples.ts'
+import { TwinWithoutMirrors } from './lending-watch.ts'
 import type { Machine } from './machine.ts'
 import type { TreeWorld } from './world.ts'
 
@@ -24,6 +25,7 @@ interface Batch {
 
 export class Driver {
   readonly scheduler: Scheduler
+  readonly #twin: TwinWithoutMirrors | undefined
   readonly #world: TreeWorld
   readonly #machine: Machine
   readonly #onEffect: (effect: Outward) => void
@@ -32,7 +34,7 @@ export class Driver {
   #batch: Batch = { effects: [], waiting: [] }
   #writing: readonly Effect[] = []
   #isFlushing = false
-  syncedSeq = 0
+  #syncedSeq = 0
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
   isAlive = true
@@ -41,15 +43,21 @@ export class Driver {
     this.#world = world
     this.#machine = machine
     this.#onEffect = onEffect
-    this.scheduler = new Scheduler({
-      selfId: machine.peerId,
-      providersOf: (digest) => [...(this.#providers.get(digest) ?? [])],
-      hasParents: machine.spec.parents.length > 0,
-    })
-    for (const fact of machine.disk.facts) this.scheduler.replay(fact)
+    const replayed = (): Scheduler => {
+      const scheduler = new Scheduler({
+        selfId: machine.peerId,
+        providersOf: (digest) => [...(this.#providers.get(digest) ?? [])],
+        hasParents: machine.spec.parents.length > 0,
+      })
+      for (const fact of machine.disk.facts) scheduler.replay(fact)
+      return scheduler
+    }
+    this.scheduler = replayed()
+    this.#twin = world.hasLending ? new TwinWithoutMirrors(world, replayed()) : undefined
   }
 
   start(): void {
+    this.#twin?.scheduler.recover(this.moment())
     this.#take(this.scheduler.recover(this.moment()))
     this.apply({ type: 'remembered', nodes: this.#machine.disk.seen })
   }
@@ -70,8 +78,16 @@ export class Driver {
 
   apply(event: Event): void {
     if (!this.isAlive) return
-    this.#take(this.scheduler.apply(event, this.moment()))
+    const effects = this.scheduler.apply(event, this.moment())
+    this.#twin?.compare(event, this.moment(), effects)
+    this.#take(effects)
     this.#world.afterEvent(this.#machine, this.scheduler)
+  }
+
+  desiredOf(peerId: string, seq: number): DesiredNodeState | undefined {
+    const nowMs = this.#world.clock.nowMs()
+    this.#twin?.scheduler.desiredOf(peerId, this.#syncedSeq, seq, nowMs)
+    return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, nowMs)
   }
 
   /** Applies a child's report, accepting only results from the expected builder. */
@@ -144,7 +160,7 @@ export class Driver {
     this.#commit(batch.effects)
     this.#machine.disk.append(this.#world, facts)
     this.#writing = []
-    this.syncedSeq = seq
+    this.#syncedSeq = seq
     for (const done of batch.waiting) done()
     const desired = new Set<string>()
     let isUplinkAsked = false

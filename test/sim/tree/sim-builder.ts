@@ -3,10 +3,12 @@
  * dies with its daemon.
  */
 import type { Timer } from '../../../src/base/clock.ts'
+import { WorkerMirrors } from '../../../src/node/machine/worker-mirrors.ts'
 import { decodeAction, type Action } from '../../../src/wire/jobs/action.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
-import type { ActionResult } from '../../../src/wire/jobs/result.ts'
+import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
+import { lendersField, type ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
 import type {
   AttemptOutcome,
@@ -17,12 +19,14 @@ import type {
   RunningAttempt,
   SyncMessage,
 } from '../../../src/wire/work/work-messages.ts'
+import { loadWith } from '../../scheduler/lenders.ts'
 import { fileEntry, sha, sourceOf } from '../../scheduler/samples.ts'
 import { behaviourOf, SLOW_MS, type Behaviour } from '../sim-worker.ts'
 import type { Building, Machine } from './machine.ts'
+import { SimLending } from './sim-lending.ts'
 import type { TreeWorld } from './world.ts'
 
-interface Run {
+export interface Run {
   readonly lease: Lease
   readonly action: Action
   readonly digest: Digest
@@ -32,7 +36,12 @@ interface Run {
   cpus: number
   startedAtMs: number
   timers: Timer[]
+  /** Set once a build that may lend has begun. */
+  lending?: LendingReport
 }
+
+/** Maximum further duration of a package. */
+const PACKAGE_MS_MAX = 20_000
 
 export class SimBuilder {
   readonly #world: TreeWorld
@@ -44,6 +53,8 @@ export class SimBuilder {
   /** Acknowledged attempts, which must never be granted again. */
   readonly #acked = new Set<string>()
   readonly #probed = new Set<string>()
+  readonly #mirrors: WorkerMirrors
+  readonly lending: SimLending
   #isDead = false
 
   constructor(world: TreeWorld, machine: Machine, building: Building, onChange: () => void) {
@@ -51,6 +62,13 @@ export class SimBuilder {
     this.#machine = machine
     this.#building = building
     this.#onChange = onChange
+    this.#mirrors = new WorkerMirrors(world.hasLending && world.dice.chance(0.9))
+    this.lending = new SimLending(world, machine, {
+      running: this.running,
+      after: (run, ms, fire) => this.#after(run, ms, fire),
+      end: (attempt, outcome) => this.#end(attempt, outcome),
+      onChange,
+    })
   }
 
   kill(): void {
@@ -70,13 +88,16 @@ export class SimBuilder {
         diskBytes: 2 ** 40,
       },
       speed: isLiar ? 100 : 1 / this.#building.slowness,
-      running: [...this.running.values()].map(({ lease, phase, cpus }) => ({
-        attempt: lease.attempt,
-        phase,
-        phases: {},
-        held: { cpus, memoryBytes: lease.memoryBytes, diskBytes: lease.diskBytes },
-      })),
-      finished: [...this.finished.values()],
+      ...this.#mirrors.reportOf({
+        running: [...this.running.values()].map(({ lease, phase, cpus, lending }) => ({
+          attempt: lease.attempt,
+          phase,
+          phases: {},
+          held: { cpus, memoryBytes: lease.memoryBytes, diskBytes: lease.diskBytes },
+          ...(lending && { load: loadWith(structuredClone(lending)) }),
+        })),
+        finished: [...this.finished.values()],
+      }),
     }
   }
 
@@ -87,7 +108,9 @@ export class SimBuilder {
   }
 
   take(message: DesiredStateMessage): void {
-    const { grants, limits, cancel, ack, tools, allotments } = message
+    const commands = this.#mirrors.commandsOf(message)
+    const { grants, limits, cancel, ack, tools, allotments } = commands
+    this.lending.lenders = commands.lenders ?? []
     let hasChanged = false
     for (const lease of grants) hasChanged = this.#begin(lease) || hasChanged
     for (const { attempt, cpus } of allotments ?? []) {
@@ -165,8 +188,10 @@ export class SimBuilder {
     const { dice, clock, isRough } = this.#world
     run.phase = 'building'
     run.startedAtMs = clock.nowMs()
+    if (lease.mirror !== undefined) return this.lending.mirror(run)
+    if (lease.mayLend === true) this.lending.borrow(run)
     const behaviour = behaviourOf(action)
-    const tookMs = behaviour === 'slow' ? SLOW_MS : this.#durationMs()
+    const tookMs = behaviour === 'slow' ? SLOW_MS : this.#durationMs() + (lease.jobs?.readsOnce ? dice.between(0, PACKAGE_MS_MAX) : 0)
     const breaks = behaviour === 'broken' && isRough && dice.chance(0.5)
     this.#after(run, tookMs, () => {
       if (tookMs > run.limits.timeoutMs) this.#end(lease.attempt, overTime(run.limits.timeoutMs))
@@ -236,6 +261,7 @@ export class SimBuilder {
         isolation: lease.isolation,
       },
       endedAtWallMs: clock.wallMs() + this.#machine.wallSkewMs,
+      ...lendersField(run.lending?.lenders.map(({ peerId }) => peerId) ?? []),
     }
     this.#world.onBuilt(this.#machine, lease, result)
     this.#end(lease.attempt, { kind: 'built', result: this.#world.sign(result) })

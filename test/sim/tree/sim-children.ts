@@ -164,12 +164,7 @@ export class SimChildren {
   }
 
   #message(peerId: string, seq: number): ReturnType<typeof desiredStateMessage> | undefined {
-    const desired = this.#driver.scheduler.desiredOf(
-      peerId,
-      this.#driver.syncedSeq,
-      seq,
-      this.#world.clock.nowMs(),
-    )
+    const desired = this.#driver.desiredOf(peerId, seq)
     if (desired === undefined) return undefined
     const { name } = this.#machine
     const message = desiredStateMessage(

@@ -19,6 +19,8 @@ import { BrokenInvariant } from '../simulation.ts'
 import { SimClock } from '../sim-clock.ts'
 import { PatienceWatch } from '../patience-watch.ts'
 import { makePlans, type Plan } from '../workload.ts'
+import { LendingWatch } from './lending-watch.ts'
+import { asPackage } from './sim-lending.ts'
 import { LIE } from './lies.ts'
 import { checkEnd, checkNode, checkRest, History } from './tree-invariants.ts'
 import { Machine, type MachineSpec } from './machine.ts'
@@ -59,6 +61,8 @@ export interface TreeOptions {
   readonly hasRestores?: boolean
   /** Whether the root fails over three times. Requires the mood `rough`. */
   readonly hasFailovers?: boolean
+  /** Whether most jobs are packages whose compiles other workers run. */
+  readonly hasLending?: boolean
   /** Fixed machines and requests instead of random ones. Invariants are then checked only periodically. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
   readonly onTrace?: (line: string) => void
@@ -81,6 +85,7 @@ export interface TreeReport {
   readonly heads: number
   /** Number of nodes whose requests wait for workers that moved to other parents. */
   readonly stranded: number
+  readonly lending: LendingWatch['counts']
 }
 
 interface Owned {
@@ -105,6 +110,8 @@ export class TreeSimulation implements TreeWorld {
   readonly machines: readonly Machine[]
   readonly clients: readonly Client[]
   readonly history: History
+  readonly hasLending: boolean
+  readonly #lending = new LendingWatch(this)
   isRough: boolean
   crashes = 0
   readonly #options: TreeOptions
@@ -122,6 +129,7 @@ export class TreeSimulation implements TreeWorld {
 
   constructor(options: TreeOptions) {
     this.#options = options
+    this.hasLending = options.hasLending === true
     this.dice = new Dice(options.seed)
     const { dice } = this
     this.random = {
@@ -151,6 +159,7 @@ export class TreeSimulation implements TreeWorld {
         toMs: ROUGH_MS - 10_000,
         isCalm,
         isHasty: options.isHasty === true,
+        ...(this.hasLending && { convert: (one) => asPackage(dice, one) }),
       })
     this.clients = plans.map((plan) => ({
       plan,
@@ -323,10 +332,16 @@ export class TreeSimulation implements TreeWorld {
 
   onDesired(granter: Machine, peerId: string, message: DesiredStateMessage): void {
     this.history.onDesired(granter, peerId, message)
+    this.#lending.onDesired(granter, message)
   }
 
   onBegin(machine: Machine, lease: Lease): void {
     this.history.onBegin(machine, lease)
+    this.#lending.onBegin(machine, lease)
+  }
+
+  onMirror(machine: Machine, lease: Lease, cpus: number): void {
+    this.#lending.onMirror(machine, lease, cpus)
   }
 
   onTaken(machine: Machine): void {
@@ -335,6 +350,7 @@ export class TreeSimulation implements TreeWorld {
 
   onBuilt(machine: Machine, lease: Lease, result: ActionResult): void {
     this.history.onBuilt(machine, lease, result)
+    this.#lending.onBuilt(result)
   }
 
   // ---- clients
@@ -546,6 +562,7 @@ export class TreeSimulation implements TreeWorld {
       rebuilds: this.history.rebuildCount,
       heads,
       stranded: this.#stranded.size,
+      lending: this.#lending.counts,
     }
   }
 }

@@ -161,6 +161,16 @@ test('tree: all invariants hold when another root takes over', () => {
   assert(total(reports, ({ requests }) => requests.done) > 8)
 })
 
+test('tree: all invariants hold when workers lend their CPUs and jobs recall them', () => {
+  const reports = (['none', 'gentle', 'rough'] as const).flatMap((mood) =>
+    runSeeds(7_000, 6, { mood, workerCount: 6, hasLending: true, hasFailovers: true, isEncoded: true }),
+  )
+  if (IS_SAMPLE) return
+  assert(total(reports, ({ lending }) => lending.mirrors) > 50)
+  assert(total(reports, ({ lending }) => lending.recalls) > 10)
+  assert(total(reports, ({ lending }) => lending.lentResults) > 20)
+})
+
 test('tree: all invariants hold for the regression seeds', () => {
   for (const [seed, shape, mood, workerCount] of REGRESSIONS.slice(-sampleOf(REGRESSIONS.length)))
     new TreeSimulation({ seed, shape, mood, workerCount }).run()

@@ -18,6 +18,8 @@ export interface TreeWorld {
   readonly network: Network
   /** Whether faults are currently being injected. */
   readonly isRough: boolean
+  /** Whether workers take part in lending. */
+  readonly hasLending: boolean
   machineOf(name: string): Machine
   /** Returns the machine that has the peer id, or had it before losing its disk. */
   machineBy(peerId: string): Machine | undefined
@@ -42,5 +44,7 @@ export interface TreeWorld {
   onBegin(machine: Machine, lease: Lease): void
   /** Called after a worker has applied a desired state. */
   onTaken(machine: Machine): void
+  /** Called when a worker starts a mirror, and at each of the mirror's steps. */
+  onMirror(machine: Machine, lease: Lease, cpus: number): void
   onBuilt(machine: Machine, lease: Lease, result: ActionResult): void
 }
