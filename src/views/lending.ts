@@ -38,6 +38,9 @@ export const lenderWorkText = ({ movedCount, cpuMs, running, isTooSlow }: Lender
     ...(isTooSlow === true ? ['too slow to get more'] : []),
   ].join(', ')
 
+export const whyNotLentText = (reason: string): string =>
+  `Its waiting compiles stay on its worker: ${reason}.`
+
 export interface LendingSection {
   readonly title: string
   readonly items: readonly string[]

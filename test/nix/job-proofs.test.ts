@@ -131,7 +131,7 @@ test('job proofs: a job keeps the option that forbids lending', () => {
   const graph = withoutLending(graphOf(jobOf(tool)))
   const admitted = proofsOf(tool).admit(graph, DEVELOPER).derivations
   assert.deepEqual(
-    admitted.map((job) => [standingOf(job), forbidsLending(job)]),
+    admitted.map((one) => [standingOf(one), forbidsLending(one)]),
     [['restricted', true]],
   )
 })

@@ -318,7 +318,9 @@ export class TreeNode {
           attempt,
           phase: 'building',
           phases: {},
-          ...(this.lending && { load: { ...SOME_LOAD, ...(mayLend && { lending: this.lending }) } }),
+          ...(this.lending && {
+            load: { ...SOME_LOAD, ...(mayLend && { lending: this.lending }) },
+          }),
         })),
         finished: [...this.finished.values()],
       }),

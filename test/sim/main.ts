@@ -122,7 +122,9 @@ for (let number = seed; number < seed + runs; number += 1) {
         ? error.message
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
     const chosen = `${mood ? ` --mood ${mood}` : ''}${without ? ` --without ${without}` : ''}`
-    const flags = (['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers', 'lending'] as const)
+    const flags = (
+      ['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers', 'lending'] as const
+    )
       .map((name) => (values[name] ? ` --${name}` : ''))
       .join('')
     if (!values['keep-going']) process.stderr.write(`${tail.slice(-TRACE_SHOWN).join('\n')}\n`)

@@ -26,6 +26,7 @@ const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const PRIORITY_AND_VERIFY = '0-100 (50); build each job on N nodes and compare the outputs'
+const FORMATS = 'auto (default), tty, plain, json or quiet; one JSON object on stdout at the end'
 const NO_LENDING_OPTION = {
   name: 'no-lending',
   text: "run all compiles of a package on the package's own worker",
@@ -162,14 +163,15 @@ export const COMMANDS: readonly CommandSpec[] = [
         value: 'MODE',
         completes: 'auto|tty|plain|json|quiet',
         text: 'auto, tty, plain, json; quiet: only failures (default: auto)',
+        sharedText: FORMATS,
       },
+      { name: 'json', text: 'one JSON object on stdout at the end', sharedText: FORMATS },
       {
         name: 'out',
         short: 'o',
         value: 'PATH',
         text: 'put the outputs below PATH (default: ./result)',
       },
-      { name: 'json', text: 'one JSON object on stdout at the end' },
     ],
     exit: '0 built, 1 failed, 2 usage, 3 outputs differ, 4 no node can, 8 cancelled, 69 and 75 try again.',
     load: async () => (await import('../commands/submit.ts')).submit,

@@ -47,7 +47,11 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
   /** Each job's last and first event, which anchor the dependency arrows. */
   const ends = new Map<string, TraceEvent>()
   const begins = new Map<string, TraceEvent>()
-  for (const [span, row] of assignSpanRows<Span & { lender?: LenderWork }>([...waits, ...spans, ...lent])) {
+  for (const [span, row] of assignSpanRows<Span & { lender?: LenderWork }>([
+    ...waits,
+    ...spans,
+    ...lent,
+  ])) {
     const { job, attempt, fromMs, toMs, lender } = span
     const place = { pid: groups.indexOf(span.group) + 1, tid: row + 1 }
     const ts = micros(fromMs)

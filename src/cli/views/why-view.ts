@@ -8,7 +8,7 @@ import { table } from '../../client/text/table.ts'
 import { wrapWords } from '../../base/word-wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
 import { requirementTableLines } from './requirement-table.ts'
-import { lendingSections } from '../../views/lending.ts'
+import { lendingSections, whyNotLentText } from '../../views/lending.ts'
 import { loadText } from '../../views/load.ts'
 
 const BULLET = { first: '  - ', indent: '    ' }
@@ -34,12 +34,14 @@ export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): stri
   const lines = sentence(headline(why))
   if (why.load !== undefined) lines.push(...sentence(`It ${loadText(why.load)}.`))
   if (why.whyNotLent !== undefined)
-    lines.push(...sentence(`Its waiting compiles stay on its worker: ${printableLine(why.whyNotLent)}.`, '  '))
+    lines.push(...sentence(printableLine(whyNotLentText(why.whyNotLent)), '  '))
   for (const { title, items } of lendingSections(why.lending))
     lines.push(
       title,
       ...items.flatMap((item) =>
-        width === undefined ? `${BULLET.first}${printableLine(item)}` : wrapWords(printableLine(item), width, BULLET),
+        width === undefined
+          ? `${BULLET.first}${printableLine(item)}`
+          : wrapWords(printableLine(item), width, BULLET),
       ),
     )
   const isWaiting = why.state === 'waiting'

@@ -3,7 +3,11 @@
  * keeps mirrors out of the reported attempts, so that no scheduler reserves CPUs for them or counts their outcomes. Pure.
  */
 import { MIRROR_END_CHARS_MAX } from '../../wire/work/lending-messages.ts'
-import type { AttemptOutcome, DesiredStateMessage, SyncMessage } from '../../wire/work/work-messages.ts'
+import type {
+  AttemptOutcome,
+  DesiredStateMessage,
+  SyncMessage,
+} from '../../wire/work/work-messages.ts'
 
 type Attempts = Pick<SyncMessage, 'running' | 'finished'>
 
@@ -44,7 +48,9 @@ export class WorkerMirrors {
     const isMirror = ({ attempt }: { attempt: string }): boolean => this.#granted.has(attempt)
     const mirrors = [
       ...running.filter(isMirror).map(({ attempt }) => ({ attempt })),
-      ...finished.filter(isMirror).map(({ attempt, outcome }) => ({ attempt, ended: endTextOf(outcome) })),
+      ...finished
+        .filter(isMirror)
+        .map(({ attempt, outcome }) => ({ attempt, ended: endTextOf(outcome) })),
     ]
     this.#granted = new Set(mirrors.map(({ attempt }) => attempt))
     return {

@@ -13,7 +13,10 @@ const RUNNING_NAMED_MAX = 20
 /** Maximum number of nodes listed per selector. */
 const NODES_NAMED_MAX = 1_000
 
-export type NodeStatusView = Pick<NodeView, 'speed' | 'running' | 'lentCpus' | 'drain' | 'quarantine' | 'slots'>
+export type NodeStatusView = Pick<
+  NodeView,
+  'speed' | 'running' | 'lentCpus' | 'drain' | 'quarantine' | 'slots'
+>
 
 export function nodeStatusView(
   scheduler: ReadonlyScheduler,
@@ -51,7 +54,10 @@ export function nodeStatusView(
   }
 }
 
-export function lentCpusView(scheduler: ReadonlyScheduler, node: NodeEntry): Pick<NodeView, 'lentCpus'> {
+export function lentCpusView(
+  scheduler: ReadonlyScheduler,
+  node: NodeEntry,
+): Pick<NodeView, 'lentCpus'> {
   const lentCpus = scheduler.lentCpusOf(node)
   return lentCpus === 0 ? {} : { lentCpus }
 }

@@ -18,7 +18,11 @@ export function requestLendingOf(attempts: Iterable<Attempt>): RequestLending | 
       stayed.set(reason, (stayed.get(reason) ?? 0) + count)
     for (const { peerId, name, movedCount, cpuMs } of report.lenders) {
       const sum = lenders.get(peerId) ?? { name, movedCount: 0, cpuMs: 0 }
-      lenders.set(peerId, { name, movedCount: sum.movedCount + movedCount, cpuMs: sum.cpuMs + cpuMs })
+      lenders.set(peerId, {
+        name,
+        movedCount: sum.movedCount + movedCount,
+        cpuMs: sum.cpuMs + cpuMs,
+      })
     }
   }
   // A user can remove these two causes, so they are worth a line even if nothing has moved.

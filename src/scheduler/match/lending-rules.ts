@@ -17,7 +17,7 @@ export function isLendingKind({ waiters }: Job): boolean {
 }
 
 /** Returns why the compiles of such a job stay on its worker, or undefined if they may move. */
-export function whyJobStays(job: Job): string | undefined {
+function whyJobStays(job: Job): string | undefined {
   if (job.credentials.length > 0) return 'it has secrets'
   if (job.resolved.network) return 'it has a network'
   if (job.resolved.vm !== undefined) return 'it runs in a virtual machine'

@@ -152,7 +152,10 @@ export class MirrorPlanner {
     const idle = [...lenders.values()].filter(({ idleCpus = 0 }) => idleCpus > 0)
     const loans = [...this.#active]
     const demands = loans.map((loan) => this.#demandOf(loan, lenders, idle))
-    const shares = divideIdleCpus(new Map(idle.map(({ peerId, idleCpus = 0 }) => [peerId, idleCpus])), demands)
+    const shares = divideIdleCpus(
+      new Map(idle.map(({ peerId, idleCpus = 0 }) => [peerId, idleCpus])),
+      demands,
+    )
     for (const [at, loan] of loans.entries()) {
       for (const [peerId, cpus] of shares[at] ?? []) {
         const lender = lenders.get(peerId)
@@ -187,7 +190,10 @@ export class MirrorPlanner {
   }
 
   /** Returns a function that says why a worker may not get or keep a mirror of the build, or else undefined. */
-  #judgeOf({ build, mirrors, lenders }: Loan, home: Lender): (lender: Lender) => string | undefined {
+  #judgeOf(
+    { build, mirrors, lenders }: Loan,
+    home: Lender,
+  ): (lender: Lender) => string | undefined {
     const works = build.load?.lending?.lenders ?? []
     const tooSlow = new Set(works.flatMap(({ peerId, isTooSlow }) => (isTooSlow ? peerId : [])))
     const barred = new Set([...barredNodesOf(build.job), ...build.job.avoid])
@@ -195,7 +201,8 @@ export class MirrorPlanner {
     return (lender) => {
       const { peerId, environments } = lender
       if (!environments.some(fits)) return 'it could not build the package itself'
-      if (barred.has(peerId)) return 'it has failed or refused the package, or cannot get its inputs'
+      if (barred.has(peerId))
+        return 'it has failed or refused the package, or cannot get its inputs'
       if (tooSlow.has(peerId)) return 'moving compiles to it did not pay'
       if (mirrors.has(peerId)) return undefined
       if (!isFastEnough(lender, home)) return 'it is less than half as fast'

@@ -425,7 +425,10 @@ function changesPool(
   )
 }
 
-const hasLendingChanged = (before: LendingReport | undefined, now: LendingReport | undefined): boolean =>
+const hasLendingChanged = (
+  before: LendingReport | undefined,
+  now: LendingReport | undefined,
+): boolean =>
   now !== undefined &&
   (now.movedCpuMs !== before?.movedCpuMs || movedNowOf(now) !== movedNowOf(before))
 

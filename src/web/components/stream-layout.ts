@@ -18,7 +18,15 @@ export interface TimelineRun {
   readonly lent?: LenderWork | undefined
 }
 
-export const TIMELINE_BAR_KINDS = ['fetch', 'build', 'lent', 'upload', 'failed', 'lost', 'start'] as const
+export const TIMELINE_BAR_KINDS = [
+  'fetch',
+  'build',
+  'lent',
+  'upload',
+  'failed',
+  'lost',
+  'start',
+] as const
 export type TimelineBarKind = (typeof TIMELINE_BAR_KINDS)[number]
 /** Paint order of the bar kinds. Later kinds cover earlier ones, which matters for jobs shorter than a pixel. */
 export const PAINT_ORDER = [

@@ -23,7 +23,7 @@ import { stateOfJob } from '../components/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
-import { lendingSections } from '../../views/lending.ts'
+import { lendingSections, whyNotLentText } from '../../views/lending.ts'
 import { lendingOf } from '../../wire/jobs/lending.ts'
 import { loadText } from '../../views/load.ts'
 
@@ -57,6 +57,7 @@ export function JobPage({ id, run }: { readonly id: string; readonly run: string
       )}
       <Note job={job} />
       {job.state === 'waiting' && <WhyCard id={job.id} />}
+      {job.attempts.some(({ load }) => (load?.paused ?? 0) > 0) && <WhyNotLent id={job.id} />}
       {job.attempts.length > 0 && (
         <Card title="Runs">
           <ol class="attempts">
@@ -254,6 +255,14 @@ function Verify({ job: { verify } }: { readonly job: JobView }) {
         : `Machines gave different outputs: ${builders.join(', ')}. See: mesh diff`}
     </p>
   )
+}
+
+function WhyNotLent({ id }: { readonly id: string }) {
+  const { answers } = useLiveResponses<{ readonly why: JobWaitExplanation }>({
+    why: pathOf('GET /api/jobs/{id}/why', { id }),
+  })
+  const reason = answers.why?.whyNotLent
+  return reason === undefined ? null : <p class="notice">{whyNotLentText(reason)}</p>
 }
 
 /** Shows the table of requirements by machine, like `mesh why`. */

@@ -280,7 +280,12 @@ test("api-authorizer: all users see a request's progress, but not its outputs or
     kept: KEPT,
   }
   const lending = { ...lentBy(), detail: 'it opened /build/hunter2' }
-  const told = { usage: null, phases: {}, bytes: { peer: 0, mirror: 0, local: 0 }, ...toldWith(lending) }
+  const told = {
+    usage: null,
+    phases: {},
+    bytes: { peer: 0, mirror: 0, local: 0 },
+    ...toldWith(lending),
+  }
   bench.tell('ci-1', [{ attempt: attempts[0]?.id ?? '', outcome, ...told }])
   for (const user of ['ann', 'bob']) {
     const request = await ask(RequestView, `/api/requests/${requestId('r')}`, user)

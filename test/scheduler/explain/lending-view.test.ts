@@ -19,7 +19,11 @@ import { World } from '../world.ts'
 
 const style = { colour: false, unicode: false }
 const named = (name: string) => ({ name, peerId: peerOf(name) })
-const timeOf = ({ world }: TreeNode) => ({ nowMs: world.nowMs, wallMs: 1_000_000_000 + world.nowMs, ownBlobBytes: 0 })
+const timeOf = ({ world }: TreeNode) => ({
+  nowMs: world.nowMs,
+  wallMs: 1_000_000_000 + world.nowMs,
+  ownBlobBytes: 0,
+})
 
 function running(built: Derivation = wholePackage('llvm')) {
   const world = new TreeWorld()
@@ -28,7 +32,12 @@ function running(built: Derivation = wholePackage('llvm')) {
   root.submit('r', [built])
   const why = (): string[] => {
     world.pass(600)
-    const view = waitExplanationView(root.scheduler, root.step('r', 'llvm'), timeOf(root), undefined)
+    const view = waitExplanationView(
+      root.scheduler,
+      root.step('r', 'llvm'),
+      timeOf(root),
+      undefined,
+    )
     return whyLines(JobWaitExplanation.parse(view), { style }).slice(2)
   }
   return { world, root, home, why }
@@ -53,7 +62,11 @@ test('lending view: mesh why lists what each lender has done, and why compiles s
 test('lending view: mesh why says why each idle worker does not lend', () => {
   const { world, root, home, why } = running()
   world.node('slow', { parent: root, cpus: 4, speed: 0.3 })
-  world.node('arm', { parent: root, cpus: 4, environment: environment({ system: 'aarch64-linux' }) })
+  world.node('arm', {
+    parent: root,
+    cpus: 4,
+    environment: environment({ system: 'aarch64-linux' }),
+  })
   const cut = world.node('cut', { parent: root, cpus: 4 })
   home.want(9)
   world.pass(600)
@@ -122,7 +135,12 @@ test('lending view: both timelines have a bar on each lender', () => {
   const [home, ...lent] = new TimelineRecorder(world.scheduler.state).view('', world.eventTime).bars
   const fromMs = home?.fromMs ?? 0
   assert.deepEqual(
-    lent.map((bar) => [bar.node, bar.fromMs - fromMs, (bar.toMs ?? 0) - fromMs, bar.lent?.movedCount]),
+    lent.map((bar) => [
+      bar.node,
+      bar.fromMs - fromMs,
+      (bar.toMs ?? 0) - fromMs,
+      bar.lent?.movedCount,
+    ]),
     [
       ['a', 1_000, 31_000, 10],
       ['b', 1_000, 31_000, 10],
@@ -132,7 +150,9 @@ test('lending view: both timelines have a bar on each lender', () => {
   const events = traceEvents({ fromMs, nowMs: fromMs, jobs, needs: new Map() })
   const groups = events.filter(({ ph }) => ph === 'M').map(({ args }) => args?.['name'])
   assert.deepEqual(
-    events.filter(({ cat }) => cat === 'lent').map(({ pid, name, ts, dur }) => [groups[pid - 1], name, ts, dur]),
+    events
+      .filter(({ cat }) => cat === 'lent')
+      .map(({ pid, name, ts, dur }) => [groups[pid - 1], name, ts, dur]),
     [
       ['a', 'compiles for llvm', 1e6, 30e6],
       ['b', 'compiles for llvm', 1e6, 30e6],

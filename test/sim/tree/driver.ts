@@ -8,7 +8,12 @@ import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { SyncMessage } from '../../../src/wire/work/work-messages.ts'
-import type { DesiredNodeState, Effect, Event, EventTime } from '../../../src/scheduler/state/events.ts'
+import type {
+  DesiredNodeState,
+  Effect,
+  Event,
+  EventTime,
+} from '../../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { seenBy } from '../../scheduler/samples.ts'
 import { TwinWithoutMirrors } from './lending-watch.ts'

@@ -37,7 +37,8 @@ export class LendingWatch {
       const isForbidden = [...attempt.job.waiters].some((step) => forbidsLending(step.derivation))
       this.#sim.check(
         isAttemptLive(attempt) && !isForbidden,
-        () => `${granter.name} lends to ${id}, which is ${isForbidden ? 'forbidden' : attempt.state}`,
+        () =>
+          `${granter.name} lends to ${id}, which is ${isForbidden ? 'forbidden' : attempt.state}`,
       )
     }
   }
@@ -82,7 +83,8 @@ export class LendingWatch {
     this.#dueSinceMs.set(attempt, sinceMs)
     this.#sim.check(
       this.#sim.mood !== 'none' || nowMs - sinceMs <= ORDER_MS,
-      () => `the mirror ${attempt} on ${machine.name} ${isOver ? 'outlives its build' : 'keeps the CPUs of a job'}`,
+      () =>
+        `the mirror ${attempt} on ${machine.name} ${isOver ? 'outlives its build' : 'keeps the CPUs of a job'}`,
     )
   }
 
@@ -112,7 +114,9 @@ export class TwinWithoutMirrors {
 
   compare(event: Event, eventTime: EventTime, effects: readonly Effect[]): void {
     const own = this.scheduler.apply(withoutDemand(event), eventTime)
-    const [expected, actual] = [own, effects].map((all) => all.filter(({ type }) => type === 'fact'))
+    const [expected, actual] = [own, effects].map((all) =>
+      all.filter(({ type }) => type === 'fact'),
+    )
     this.#world.check(
       isDeepStrictEqual(actual, expected),
       () => `lending has changed ${JSON.stringify(expected)} to ${JSON.stringify(actual)}`,
@@ -121,7 +125,8 @@ export class TwinWithoutMirrors {
 }
 
 function withoutDemand(event: Event): Event {
-  if (event.type === 'orders') return { ...event, message: { ...event.message, mirrors: undefined } }
+  if (event.type === 'orders')
+    return { ...event, message: { ...event.message, mirrors: undefined } }
   if (event.type !== 'sync') return event
   const running = event.message.running.map(({ load, ...attempt }) => ({
     ...attempt,

@@ -191,7 +191,10 @@ export class SimBuilder {
     if (lease.mirror !== undefined) return this.lending.mirror(run)
     if (lease.mayLend === true) this.lending.borrow(run)
     const behaviour = behaviourOf(action)
-    const tookMs = behaviour === 'slow' ? SLOW_MS : this.#durationMs() + (lease.jobs?.readsOnce ? dice.between(0, PACKAGE_MS_MAX) : 0)
+    const tookMs =
+      behaviour === 'slow'
+        ? SLOW_MS
+        : this.#durationMs() + (lease.jobs?.readsOnce ? dice.between(0, PACKAGE_MS_MAX) : 0)
     const breaks = behaviour === 'broken' && isRough && dice.chance(0.5)
     this.#after(run, tookMs, () => {
       if (tookMs > run.limits.timeoutMs) this.#end(lease.attempt, overTime(run.limits.timeoutMs))

@@ -1,5 +1,9 @@
 /** Simulates both workers' sides of lending: builds whose demand changes, and mirrors that run their compiles. */
-import { MAX_JOBS_EXTENSION, NO_LENDING_EXTENSION, type Derivation } from '../../../src/wire/jobs/derivation.ts'
+import {
+  MAX_JOBS_EXTENSION,
+  NO_LENDING_EXTENSION,
+  type Derivation,
+} from '../../../src/wire/jobs/derivation.ts'
 import type { LenderWork } from '../../../src/wire/jobs/lending.ts'
 import type { AttemptLenders, AttemptOutcome } from '../../../src/wire/work/work-messages.ts'
 import type { Dice } from '../dice.ts'
@@ -17,7 +21,11 @@ export function asPackage(dice: Dice, derivation: Derivation): Derivation {
     [MAX_JOBS_EXTENSION]: true,
     ...(dice.chance(0.1) && { [NO_LENDING_EXTENSION]: true }),
   }
-  return { ...derivation, needs: { ...needs, cpus: { ...needs.cpus, max: 64 } }, extensions: { optional } }
+  return {
+    ...derivation,
+    needs: { ...needs, cpus: { ...needs.cpus, max: 64 } },
+    extensions: { optional },
+  }
 }
 
 interface Builder {
@@ -55,7 +63,11 @@ export class SimLending {
     const { attempt, mirror } = run.lease
     this.#world.onMirror(this.#machine, run.lease, run.cpus)
     if (isRough && dice.chance(0.03))
-      return this.#builder.end(attempt, { kind: 'infrastructure', code: 'MESH0505', message: 'cut' })
+      return this.#builder.end(attempt, {
+        kind: 'infrastructure',
+        code: 'MESH0505',
+        message: 'cut',
+      })
     const home = this.#world.machineBy(mirror?.home.peerId ?? '')?.process?.children.builder
     if (run.cpus > 0) home?.lending.takeCompile(mirror?.build ?? '', this.#machine)
     this.#builder.after(run, MIRROR_STEP_MS, () => this.mirror(run))

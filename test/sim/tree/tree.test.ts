@@ -163,7 +163,13 @@ test('tree: all invariants hold when another root takes over', () => {
 
 test('tree: all invariants hold when workers lend their CPUs and jobs recall them', () => {
   const reports = (['none', 'gentle', 'rough'] as const).flatMap((mood) =>
-    runSeeds(7_000, 6, { mood, workerCount: 6, hasLending: true, hasFailovers: true, isEncoded: true }),
+    runSeeds(7_000, 6, {
+      mood,
+      workerCount: 6,
+      hasLending: true,
+      hasFailovers: true,
+      isEncoded: true,
+    }),
   )
   if (IS_SAMPLE) return
   assert(total(reports, ({ lending }) => lending.mirrors) > 50)

@@ -30,7 +30,9 @@ function resultOf(step: Step, { kind, attempt }: StepOutcome): JobResult {
     cached: kind === 'cached',
     node: attempt === undefined ? (failure?.node ?? null) : executingNodeOf(attempt).name,
     buildMs: attempt?.usage?.wallMs ?? 0,
-    ...(attempt?.usage && { cpuMs: attempt.usage.cpuMs + (attempt.measured?.lending?.movedCpuMs ?? 0) }),
+    ...(attempt?.usage && {
+      cpuMs: attempt.usage.cpuMs + (attempt.measured?.lending?.movedCpuMs ?? 0),
+    }),
     ...(kind === 'cached' && cachedMs !== undefined ? { cachedMs } : {}),
     ...(jobState(step) === 'done' && outputs !== undefined ? { outputs } : {}),
     ...(failure === undefined ? {} : { failure }),

@@ -100,7 +100,8 @@ export class ApiAuthorizer {
 
   /** Redacts the failure's message and the build's file names unless the principal may read them. */
   seenWhy(view: JobWaitExplanation, principal: Principal): JobWaitExplanation {
-    if (this.mayRead(principal, this.#submitterOf('request', view.request) ?? { user: '' })) return view
+    if (this.mayRead(principal, this.#submitterOf('request', view.request) ?? { user: '' }))
+      return view
     const summary = view.state === 'failed' ? `${view.name} does not wait: it failed` : view.summary
     return { ...withoutDetail(view), summary, ...(view.load && { load: withoutDetail(view.load) }) }
   }
@@ -118,10 +119,12 @@ export class ApiAuthorizer {
 }
 
 /** The detail of a report about lending may name a file of the build. */
-function withoutDetail<View extends { readonly lending?: { detail?: string | undefined } | undefined }>(
-  view: View,
-): View {
-  return view.lending === undefined ? view : { ...view, lending: { ...view.lending, detail: undefined } }
+function withoutDetail<
+  View extends { readonly lending?: { detail?: string | undefined } | undefined },
+>(view: View): View {
+  return view.lending === undefined
+    ? view
+    : { ...view, lending: { ...view.lending, detail: undefined } }
 }
 
 /** Throws MESH0603 unless the principal may control the submitter's requests. */

@@ -405,7 +405,10 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
       call.principal,
     )
   },
-  async 'GET /api/jobs/{id}/why'({ subtreeQueries, names, signal, authorizer }, { id, query, call }) {
+  async 'GET /api/jobs/{id}/why'(
+    { subtreeQueries, names, signal, authorizer },
+    { id, query, call },
+  ) {
     const node = query.get('node') ?? undefined
     const why = await subtreeQueries.why(names.step(id), node, { depth: 0, signal })
     return authorizer.seenWhy(why, call.principal)
