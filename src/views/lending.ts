@@ -13,6 +13,7 @@ const STAYS: Readonly<Record<StayReason, string>> = {
   unsupported: 'a lender cannot give the compiler all that it uses',
   failed: 'the compile failed on its lender',
   'files-changed': 'the files changed meanwhile',
+  'no-gain': 'moving the recent compiles did not pay',
   'lender-lost': 'the lender was recalled, lost or too slow',
 }
 const LENDERS_NAMED_MAX = 8
