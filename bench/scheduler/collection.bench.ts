@@ -4,7 +4,8 @@
  * durations are invented. `BENCH_CASES` chooses among names such as `spack, 8 × 16 CPUs`.
  *
  * The first rebuild has no history. In the second, each package has a new version. The peers are a model of Nix's
- * offloading at its fastest settings within the same memory, and the bound for packages that stay on one worker.
+ * offloading at its fastest settings within the same memory, and mesh without lending, which is also compared with the bound
+ * for packages that stay on one worker. The variables in `COSTS` replace the costs of lending.
  */
 import { Estimates } from '../../src/scheduler/state/estimates.ts'
 import { derivation, GIB } from '../../test/scheduler/samples.ts'
@@ -13,6 +14,7 @@ import {
   compared,
   figure,
   isChosen,
+  setting,
   sized,
   type Context,
   type Figure,
@@ -23,38 +25,55 @@ import { bestNixOf } from './collection/nix-model.ts'
 import {
   boundMs,
   builtInGraph,
+  copiesOf,
   readGraphs,
   versionOf,
   type PackageGraph,
   type Worker,
 } from './collection/packages.ts'
+import type { LendingCosts } from './collection/simulated-lending.ts'
 
 const MINUTE_MS = 60_000
 const HISTORY_COUNT = sized(20_000, 10)
 
+const COSTS: LendingCosts = {
+  lostMs: setting('BENCH_LOST_MS', 60),
+  overhead: setting('BENCH_OVERHEAD', 0.15),
+  mirrorStartMs: setting('BENCH_MIRROR_START_MS', 15_000),
+  bigCompileShare: setting('BENCH_BIG_COMPILE_SHARE', 0.9),
+  compileShare: setting('BENCH_COMPILE_SHARE', 0.5),
+}
+
 const workersOf = (count: number, cpus: number): Worker[] =>
   Array.from({ length: count }, () => ({ cpus, memoryBytes: 2 * GIB * cpus }))
 
+const MIXED = '8 × 4, 2 × 16 and 64 CPUs'
 const FARMS = {
   '8 × 4 CPUs': workersOf(8, 4),
   '8 × 16 CPUs': workersOf(8, 16),
   '2 × 64 CPUs': workersOf(2, 64),
-  '8 × 4, 2 × 16 and 64 CPUs': [...workersOf(8, 4), ...workersOf(2, 16), ...workersOf(1, 64)],
+  [MIXED]: [...workersOf(8, 4), ...workersOf(2, 16), ...workersOf(1, 64)],
 }
 
-/** A graph's largest package is also a graph of its own, as when only that one has changed. */
-function graphsOf(file: string | undefined): [string, PackageGraph][] {
-  const measured = [...(file === undefined ? [] : readGraphs(file))]
-  const alone = measured.map(([name, { credit, packages }]): [string, PackageGraph] => {
-    const largest = packages.reduce((a, b) => (b.compileMs > a.compileMs ? b : a))
-    return [`${largest.name} of ${name} alone`, { credit, packages: [{ ...largest, after: [] }] }]
-  })
+type Case = readonly [name: string, graph: PackageGraph, farms: readonly (keyof typeof FARMS)[]]
+
+/** A graph's largest package is also built alone, as when only that one has changed. Copies of a graph keep a farm busy. */
+function casesOf(file: string | undefined): Case[] {
+  const measured = [...(file === undefined ? [] : readGraphs(file))].flatMap(
+    ([name, graph]): Case[] => {
+      const { credit, packages } = graph
+      const largest = packages.reduce((a, b) => (b.compileMs > a.compileMs ? b : a))
+      const alone = { credit, packages: [{ ...largest, after: [] }] }
+      return [
+        [`${largest.name} of ${name} alone`, alone, ['8 × 4 CPUs', '8 × 16 CPUs', '2 × 64 CPUs']],
+        [name, graph, ['8 × 4 CPUs', '8 × 16 CPUs', '2 × 64 CPUs', MIXED]],
+        [`eight copies of ${name}`, copiesOf(graph, 8), ['8 × 4 CPUs']],
+      ]
+    },
+  )
   const { credit, packages } = builtInGraph()
-  return [
-    ...alone,
-    ...measured,
-    ['built-in', { credit, packages: sized(packages, packages.slice(0, 10)) }],
-  ]
+  const builtIn = { credit, packages: sized(packages, packages.slice(0, 10)) }
+  return [...measured, ['built-in', builtIn, ['8 × 16 CPUs', MIXED]]]
 }
 
 async function runFarm(
@@ -63,22 +82,30 @@ async function runFarm(
   workers: readonly Worker[],
   { log, signal }: Context,
 ): Promise<[string, Figure][]> {
-  const mesh = new MeshModel(workers)
+  const modelOf = (isLending: boolean): MeshModel =>
+    new MeshModel(workers, { costs: COSTS, isLending })
+  const [mesh, withoutLending] = [modelOf(true), modelOf(false)]
   const rows: [string, Figure][] = []
   for (const version of [1, 2] as const) {
     await breathe()
     signal.throwIfAborted()
     const title = `${name}, ${version === 1 ? 'no history' : 'new versions'}`
     const packages = versionOf(graph, version)
-    const own = mesh.rebuild(title, packages)
+    const [own, kept] = [mesh.rebuild(title, packages), withoutLending.rebuild(title, packages)]
     const nix = bestNixOf(packages, workers)
     log(`${title}: Nix is fastest with ${nix.text}; mesh is limited by ${own.utilization?.limit}`)
-    const beside = (ms: number): Figure => compared(own.ms / MINUTE_MS, 'min', ms / MINUTE_MS)
+    const minutes = (ms: number, peerMs: number): Figure =>
+      compared(ms / MINUTE_MS, 'min', peerMs / MINUTE_MS)
     rows.push(
-      [`${title}: beside the model of Nix`, beside(nix.ms)],
-      [`${title}: beside the bound`, beside(boundMs(packages, workers))],
-      [`${title}: jobs out of memory`, figure(own.outOfMemoryCount, 'jobs')],
-      [`${title}: most running compilers ÷ (CPUs + builds)`, figure(own.compilersShare, '')],
+      [`${title}: beside the model of Nix`, minutes(own.ms, nix.ms)],
+      [`${title}: beside no lending`, minutes(own.ms, kept.ms)],
+      [`${title}: no lending beside the bound`, minutes(kept.ms, boundMs(packages, workers))],
+      [`${title}: CPU time beside no lending`, minutes(own.cpuMs, kept.cpuMs)],
+      [`${title}: CPU time on lenders`, figure((100 * own.movedMs) / own.cpuMs, '%')],
+      [
+        `${title}: jobs out of memory beside no lending`,
+        compared(own.outOfMemoryCount, 'jobs', kept.outOfMemoryCount),
+      ],
     )
   }
   return rows
@@ -107,11 +134,10 @@ export const subject: Subject = {
   name: 'collection',
   async run(context) {
     const rows: [string, Figure][] = []
-    for (const [name, graph] of graphsOf(process.env['BENCH_DURATIONS'])) {
+    for (const [name, graph, farms] of casesOf(process.env['BENCH_DURATIONS'])) {
       rows.push([`${name}: size`, figure(graph.packages.length, 'packages', graph.credit)])
-      for (const [farm, workers] of Object.entries(FARMS))
-        if (isChosen(`${name}, ${farm}`))
-          rows.push(...(await runFarm(`${name}, ${farm}`, graph, workers, context)))
+      for (const farm of farms.filter((one) => isChosen(`${name}, ${one}`)))
+        rows.push(...(await runFarm(`${name}, ${farm}`, graph, FARMS[farm], context)))
     }
     rows.push([
       `estimates in a second rebuild of ${HISTORY_COUNT} new versions`,

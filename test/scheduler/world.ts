@@ -26,6 +26,7 @@ import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import type {
   OutputCopy,
   Prefetch,
+  DesiredLending,
   DesiredNodeState,
   Effect,
   Event,
@@ -272,6 +273,8 @@ export class WorldNode {
   readonly loads = new Map<string, BuildLoad>()
   hostFiles: SyncMessage['hostFiles']
   lending: SyncMessage['lending']
+  /** The mirrors in the last desired state. */
+  mirrors: DesiredLending['mirrors'] = []
   /** Last received CPU allotment of each attempt. */
   readonly allotments = new Map<string, number>()
   isConnected = false
@@ -410,6 +413,7 @@ export class WorldNode {
   take(): void {
     const desired = this.receive()
     if (desired === undefined) return
+    this.mirrors = desired.lending?.mirrors ?? []
     for (const { attempt, cpus } of desired.allotments)
       if (this.running.has(attempt)) this.allotments.set(attempt, cpus)
     let hasChanged = false

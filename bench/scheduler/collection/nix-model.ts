@@ -49,7 +49,7 @@ function runNix(
       const speed = Math.min(1, worker.cpus / processCount)
       let memoryBytes = 0
       for (const [at, build] of builds) {
-        build.step(build.processes.length, speed * build.processes.length)
+        build.step(build.processes, speed * build.processes.length)
         memoryBytes += build.memoryBytes
         if (build.isDone && builds.delete(at)) done.add(at)
       }

@@ -116,6 +116,17 @@ export function builtInGraph(): PackageGraph {
   return { credit: 'invented durations', packages }
 }
 
+export function copiesOf({ credit, packages }: PackageGraph, count: number): PackageGraph {
+  const copies = Array.from({ length: count }, (_, copy) =>
+    packages.map((each) => ({
+      ...each,
+      name: `${each.name}-copy${copy}`,
+      after: each.after.map((at) => copy * packages.length + at),
+    })),
+  )
+  return { credit, packages: copies.flat() }
+}
+
 /** Version 2 of each package has the graph's durations, and version 1 takes about a tenth more or less. */
 export function versionOf({ packages }: PackageGraph, version: 1 | 2): Package[] {
   const [dice, drift] = [new Dice(SEED), new Dice(SEED + 1)]

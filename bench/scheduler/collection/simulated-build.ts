@@ -1,5 +1,6 @@
 /** One run of a simulated package: it configures, compiles, links and tests, with the job count that it got at its start. */
 import { MIB, type Package } from './packages.ts'
+import type { LendingCosts } from './simulated-lending.ts'
 
 export const STEP_MS = 1_000
 /** The CPU time of one compile or test. A small package has shorter ones, down to a step, so that it has about this many. */
@@ -9,13 +10,24 @@ const UNIT_COUNT = 200
 const STARTED_BYTES = 15 * MIB
 const CONFIGURE_BYTES = 50 * MIB
 const TEST_BYTES = 100 * MIB
+/** A compile with more CPU time stays on its worker. */
+const MOVED_MS_MAX = 1_000
 
 export interface SimulatedProcess {
   readonly isCompiler: boolean
+  /** Whether it is a compile of gcc or clang. */
+  readonly isMovable: boolean
   readonly totalMs: number
   readonly peakBytes: number
   doneMs: number
+  /** The time that it still needs on its lender, while it has one. */
+  awayMs?: number | undefined
+  /** Whether a lender has given it back. It then stays. */
+  isBack?: true
 }
+
+export const mayMove = ({ isMovable, isBack, doneMs }: SimulatedProcess): boolean =>
+  isMovable && isBack !== true && doneMs <= MOVED_MS_MAX
 
 /** A process reaches its peak at the middle of its work. */
 export const memoryOf = ({ peakBytes, doneMs, totalMs }: SimulatedProcess): number =>
@@ -26,27 +38,40 @@ interface Phase {
   readonly unitMs: number
   readonly isCompiler: boolean
   readonly peakBytes: number
+  readonly movableShare?: number
 }
 
 export class SimulatedBuild {
   readonly jobs: number
   /** Oldest first. */
   processes: SimulatedProcess[] = []
+  readonly compileBytes: number
+  /** The CPU time on its own worker, the part of it in gcc or clang, and that of the compiles which lenders have ended. */
   cpuMs = 0
+  compileCpuMs = 0
+  movedCpuMs = 0
   wallMs = 0
   peakBytes = 0
   /** The peak memory of the last compiler that has ended. */
   compilerBytes = 0
   readonly #phases: Phase[]
+  readonly #costs: LendingCosts | undefined
   #startedCount = 0
+  /** The CPU time that its worker has yet to spend on moved compiles. */
+  #owedMs = 0
 
-  constructor({ serialMs, compileMs, testMs, compileBytes }: Package, jobs: number) {
+  constructor(each: Package, jobs: number, costs?: LendingCosts) {
+    const { name, serialMs, compileMs, testMs, compileBytes, isBig } = each
+    const share = (isBig ? costs?.bigCompileShare : costs?.compileShare) ?? 0
+    const movableShare = /^(rust|cargo)\b/.test(name) ? 0 : share
     const half = { leftMs: serialMs / 2, unitMs: Infinity }
     const unitMs = Math.max(STEP_MS, Math.min(UNIT_MS, (compileMs + testMs) / UNIT_COUNT))
     this.jobs = jobs
+    this.compileBytes = compileBytes
+    this.#costs = costs
     this.#phases = [
       { ...half, isCompiler: false, peakBytes: CONFIGURE_BYTES },
-      { leftMs: compileMs, unitMs, isCompiler: true, peakBytes: compileBytes },
+      { leftMs: compileMs, unitMs, isCompiler: true, peakBytes: compileBytes, movableShare },
       { ...half, isCompiler: true, peakBytes: 3 * compileBytes },
       { leftMs: testMs, unitMs, isCompiler: false, peakBytes: TEST_BYTES },
     ]
@@ -60,14 +85,41 @@ export class SimulatedBuild {
     return this.processes.reduce((sum, process) => sum + memoryOf(process), 0)
   }
 
-  /** Advances by one step, in which the first `runningCount` processes share `cpus` CPUs. */
-  step(runningCount: number, cpus: number): void {
+  /** The lender starts from the beginning, once the compile's worker has spent its part. */
+  send(compile: SimulatedProcess): void {
+    const { lostMs = 0, overhead = 0 } = this.#costs ?? {}
+    compile.awayMs = lostMs + compile.totalMs * (1 + overhead)
+    this.#owedMs += lostMs
+  }
+
+  takeBack(compile: SimulatedProcess): void {
+    compile.awayMs = undefined
+    compile.isBack = true
+  }
+
+  /** Advances by one step, in which the `running` processes share `cpus` CPUs, and each moved compile has one. */
+  step(running: readonly SimulatedProcess[], cpus: number): void {
+    const paidMs = Math.min(this.#owedMs, STEP_MS * cpus)
+    const eachMs = (STEP_MS * cpus - paidMs) / running.length
+    this.#owedMs -= paidMs
     let spareMs = 0
-    for (const process of this.processes.slice(0, runningCount)) {
-      process.doneMs += (STEP_MS * cpus) / runningCount
+    for (const process of running) {
+      process.doneMs += eachMs
+      if (process.isMovable) this.compileCpuMs += eachMs
       if (process.doneMs < process.totalMs) continue
       spareMs += process.doneMs - process.totalMs
       if (process.isCompiler) this.compilerBytes = process.peakBytes
+    }
+    const slowness = 1 + (this.#costs?.overhead ?? 0)
+    for (const process of this.processes) {
+      if (process.awayMs === undefined || (process.awayMs -= STEP_MS) > 0) continue
+      // The lender's next compile would have begun within this step. It cannot do the work that goes with it at home.
+      const earlyMs = -process.awayMs / slowness
+      spareMs += earlyMs
+      this.#owedMs += earlyMs * (1 - (this.#phases[0]?.movableShare ?? 1))
+      this.movedCpuMs += process.totalMs * slowness - process.awayMs
+      process.awayMs = undefined
+      process.doneMs = process.totalMs
     }
     this.cpuMs += STEP_MS * cpus
     this.wallMs += STEP_MS
@@ -91,6 +143,7 @@ export class SimulatedBuild {
       phase.leftMs -= totalMs
       this.processes.push({
         isCompiler: phase.isCompiler,
+        isMovable: (this.#startedCount * Math.SQRT2) % 1 < (phase.movableShare ?? 0),
         peakBytes: phase.peakBytes,
         totalMs,
         doneMs: 0,
