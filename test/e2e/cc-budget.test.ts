@@ -12,6 +12,8 @@ import { openMesh, startPair } from './meshes.ts'
 const COUNT = 20
 /** All sources include this much text, so hashing it twice breaks any budget. */
 const HEADER_BYTES = 1_000_000
+/** A build repeats and stores the check of its compiler if the lookup of that takes long, as on a busy machine. */
+const MISS_FILES = 3 * COUNT + 1
 
 test(
   'cc: hits and misses keep to their budgets',
@@ -77,7 +79,7 @@ test(
     await t.test('a miss creates its object, its result and its record', async () => {
       const miss = await build(2)
       assert.deepEqual(miss.outcomes, { remote: COUNT })
-      assertWithin(miss, { files: 3 * COUNT, hashedBytes: 40_000 * COUNT, calls: 2 * COUNT + 10 })
+      assertWithin(miss, { files: MISS_FILES, hashedBytes: 40_000 * COUNT, calls: 2 * COUNT + 10 })
       assert.match(
         miss.decisions,
         /^\S+Z r-\w+ s1\.c \+[\d.]+ ms: missed: options changed: -DN=2 added/m,
@@ -102,7 +104,7 @@ test(
 
     await t.test('a miss in that new process hashes a header only to send it', async () => {
       assertWithin(await build(3), {
-        files: 3 * COUNT,
+        files: MISS_FILES,
         hashedBytes: 40_000 * COUNT + HEADER_BYTES,
         calls: 2 * COUNT + 10,
       })
