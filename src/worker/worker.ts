@@ -13,6 +13,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/fi
 import { inputEntriesOfAction, type Action } from '../wire/jobs/action.ts'
 import { NIX_STORE_BUILDER } from '../wire/jobs/derivation.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
+import type { LocalFileCopier } from '../store/fetcher.ts'
 import type { Usage } from '../wire/jobs/result.ts'
 import type { Signer } from '../wire/core/signature.ts'
 import type { Entry } from '../wire/core/tree.ts'
@@ -94,6 +95,8 @@ export interface WorkerDeps extends LogArchiverDeps {
   /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: InputDownloader
+  /** Stores files of this machine's /usr that a mirror would otherwise download. */
+  readonly copyFromHost?: LocalFileCopier | undefined
   /** The systems whose images this machine can run. */
   readonly systems?: readonly RunnableSystem[]
   /** Checks that run before each attempt, and may refuse it. */

@@ -17,6 +17,7 @@ import {
 import { acceptanceChecks } from '../../worker/host/acceptance-checks.ts'
 import type { Executor } from '../../worker/executor/executor.ts'
 import { CGROUP_CONTROLS } from '../../worker/cgroups/parent-cgroups.ts'
+import type { LocalFileCopier } from '../../store/fetcher.ts'
 import { createHostInputCopier } from '../../worker/inputs/host-copies.ts'
 import { openMaterializedTrees, type MaterializedTrees } from '../../worker/inputs/materialized.ts'
 import { measureCpuSpeed } from '../../worker/host/measure-speed.ts'
@@ -163,14 +164,17 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Components) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const copyFromHost = createHostInputCopier({ store, log, chunks: deps.chunks })
+    const hostCopier = createHostInputCopier({ store, log, chunks: deps.chunks })
     const offersHost = (): boolean =>
       machine.environments.some(({ isolation }) => isolation !== 'image')
+    const copyFromHost: LocalFileCopier = async (files, signal) => {
+      if (offersHost()) await hostCopier?.(files, signal)
+    }
     const obtain: DebugShellDeps['obtain'] = (entries, { askClient, ...options }) =>
       blobs.obtain(entries, {
         ...options,
         async copyLocal(files, signal) {
-          if (offersHost()) await copyFromHost?.(files, signal)
+          await copyFromHost(files, signal)
           if (askClient === undefined) return
           await raceWithAbort(askClient(await store.missing(files.map(({ ref }) => ref))), signal)
         },
@@ -228,6 +232,7 @@ export class NodeWorker implements AsyncDisposable {
         executor: vms,
         throttle: executor.throttle,
         obtain,
+        copyFromHost,
         announce: (tree) => deps.blobs.index.announcer.publish([tree]),
         get systems() {
           return machine.systems

@@ -5,6 +5,7 @@
  * has no link in it but its last name.
  */
 import * as z from 'zod'
+import { DigestBytes } from '../core/digest.ts'
 import { AttemptId } from '../core/names.ts'
 import { STAY_REASONS } from '../jobs/lending.ts'
 
@@ -54,8 +55,8 @@ export const FoundFile = z.discriminatedUnion('kind', [
     mode: count.max(0o777),
     modifiedAtSeconds: z.int(),
     hasOtherNames: z.boolean(),
-    /** The first piece. */
-    bytes,
+    /** A small file comes at once. The lender may have a larger one, such as a compiler, and finds it by its digest. */
+    content: z.union([z.object({ bytes }), z.object({ digest: DigestBytes })]),
   }),
 ])
 export type FoundFile = z.infer<typeof FoundFile>

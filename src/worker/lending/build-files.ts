@@ -2,6 +2,8 @@
 import { fstatSync, statfsSync, watch, type BigIntStats, type FSWatcher } from 'node:fs'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
+import { readAt } from '../../io/fs/file-io.ts'
+import { Hasher, type Digest } from '../../wire/core/digest.ts'
 import {
   FILE_PIECE_BYTES,
   NAMES_BYTES_MAX,
@@ -10,7 +12,13 @@ import {
   type FoundFile,
   type UsedDirectory,
 } from '../../wire/work/moved-compiles.ts'
-import { joinPath, readPiece, type SandboxDirectory, type SandboxRoot } from './sandbox-files.ts'
+import {
+  joinPath,
+  readPiece,
+  type OpenFile,
+  type SandboxDirectory,
+  type SandboxRoot,
+} from './sandbox-files.ts'
 import { StayError, stayOf } from './stay.ts'
 
 /** Two changes can get the same ctime within a tick of the kernel, or within two seconds on a coarse file system. */
@@ -18,14 +26,34 @@ const SETTLE_MS = { fine: 30, coarse: 2_100 }
 const SETTLE_TRIES_MAX = 3
 const WATCHES_MAX = 4_096
 const LISTINGS_MAX = 4_096
+const DIGESTS_MAX = 4_096
 /** The files of procfs, sysfs, cgroupfs and FUSE change without a new ctime. */
 const VIRTUAL_FILE_SYSTEMS = new Set([0x9fa0, 0x62656572, 0x27e0eb, 0x63677270, 0x65735546])
 
 const stampOf = ({ dev, ino, ctimeNs, size }: BigIntStats): string =>
   `${dev}:${ino}:${ctimeNs}:${size}`
 
+const linkVersionOf = (target: string): string => `l${encodeURIComponent(target)}`
+
+/** By stamp, for all builds of this process. A file that changes while it is hashed gets another stamp. */
+const digests = new BoundedMap<string, Promise<Digest>>(DIGESTS_MAX)
+
+function digestOf({ fd }: OpenFile, stats: BigIntStats): Promise<Digest> {
+  const hash = async (): Promise<Digest> => {
+    const [hasher, buffer] = [new Hasher(), Buffer.allocUnsafeSlow(FILE_PIECE_BYTES)]
+    for (let at = 0, count = 1; count > 0 && at < stats.size; at += count)
+      hasher.update(buffer.subarray(0, (count = await readAt(fd, buffer, at))))
+    return hasher.digest()
+  }
+  const stamp = stampOf(stats)
+  const digest = digests.get(stamp) ?? hash()
+  digests.setNewest(stamp, digest)
+  digest.catch(() => digests.delete(stamp))
+  return digest
+}
+
 function versionOf(directory: SandboxDirectory, name: string, stats: BigIntStats): string {
-  if (stats.isSymbolicLink()) return `l${encodeURIComponent(directory.readLink(name))}`
+  if (stats.isSymbolicLink()) return linkVersionOf(directory.readLink(name))
   return stats.isDirectory() ? `d${stats.ino}` : stampOf(stats)
 }
 
@@ -53,7 +81,7 @@ export class BuildFiles implements Disposable {
       if (question.wants === 'names') return { has: 'names', ...this.#list(path) }
       if (question.wants === 'piece') return { has: 'piece', bytes: this.#read(question) }
       for (let count = 0; count < SETTLE_TRIES_MAX; count++) {
-        const found = this.#find(path)
+        const found = await this.#find(path)
         if (typeof found !== 'number') return { has: 'file', found }
         await sleep(this.#clock, found)
       }
@@ -142,7 +170,7 @@ export class BuildFiles implements Disposable {
   }
 
   /** Returns a delay in milliseconds for a file that has just changed. */
-  #find(path: string): FoundFile | number {
+  async #find(path: string): Promise<FoundFile | number> {
     using walk = this.root.walk()
     const [directory, name] = walk.parentOf(path)
     const seen = directory.lstat(name)
@@ -150,7 +178,7 @@ export class BuildFiles implements Disposable {
     if (seen.isDirectory()) return { kind: 'directory', version: versionOf(directory, name, seen) }
     if (seen.isSymbolicLink()) {
       const target = directory.readLink(name)
-      return { kind: 'link', version: `l${encodeURIComponent(target)}`, target }
+      return { kind: 'link', version: linkVersionOf(target), target }
     }
     using file = directory.open(name, 'read')
     const stats = fstatSync(file.fd, { bigint: true })
@@ -164,7 +192,10 @@ export class BuildFiles implements Disposable {
       mode: Number(stats.mode) & 0o777,
       modifiedAtSeconds: Number(stats.mtimeNs / 1_000_000_000n),
       hasOtherNames: stats.nlink > 1n,
-      bytes: readPiece(file, 0, Math.min(size, FILE_PIECE_BYTES)),
+      content:
+        size <= FILE_PIECE_BYTES
+          ? { bytes: readPiece(file, 0, size) }
+          : { digest: await digestOf(file, stats) },
     }
   }
 

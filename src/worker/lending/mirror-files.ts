@@ -21,6 +21,7 @@ import {
   type BigIntStats,
 } from 'node:fs'
 import { join } from 'node:path'
+import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import {
   FILE_PIECE_BYTES,
   type FileAnswer,
@@ -54,6 +55,8 @@ export interface MirrorFilesDeps {
   readonly inputs: ReadonlySet<string>
   readonly bytesMax: number
   readonly ask: (question: FileQuestion) => Promise<FileAnswer>
+  /** Returns the verified contents of a file that this machine has too. */
+  readonly readLocal: (file: FileWithPath) => Promise<AsyncIterable<Uint8Array> | undefined>
   readonly onDropped: (path: string) => void
   /** Called if the mirror has become too large or cannot be kept right. */
   readonly onBroken: (error: unknown) => void
@@ -221,20 +224,13 @@ export class MirrorFiles {
 
   /** Returns the path of a complete copy outside the root. */
   async #download(path: string, file: Extract<FoundFile, { kind: 'file' }>): Promise<string> {
-    const { version, size, mode, modifiedAtSeconds } = file
+    const { size, mode, modifiedAtSeconds } = file
     if (this.#sizeBytes + size > this.#deps.bytesMax)
       throw new StayError('unsupported', `its lender has no room for ${path}`)
     const draft = this.#scratchPath()
     const fd = openSync(draft, 'wx', 0o600)
     try {
-      writeFileSync(fd, file.bytes)
-      for (let from = FILE_PIECE_BYTES; from < size; from += PIECES_AHEAD * FILE_PIECE_BYTES) {
-        const starts = Array.from({ length: PIECES_AHEAD }, (_, at) => from + at * FILE_PIECE_BYTES)
-        const pieces = starts
-          .filter((at) => at < size)
-          .map((at) => this.#ask<'piece'>({ wants: 'piece', path, version, at }))
-        for (const { bytes } of await Promise.all(pieces)) writeFileSync(fd, bytes)
-      }
+      for await (const bytes of await this.#piecesOf(path, file)) writeFileSync(fd, bytes)
       if (fstatSync(fd).size !== size) throw new StayError('files-changed', `${path} has changed`)
       // The build could read it at its home, perhaps without being its owner.
       giveTo(this.#deps.root.user, fd, mode | 0o400)
@@ -246,6 +242,27 @@ export class MirrorFiles {
       throw error
     } finally {
       closeSync(fd)
+    }
+  }
+
+  async #piecesOf(
+    path: string,
+    { content, size, version }: Extract<FoundFile, { kind: 'file' }>,
+  ): Promise<Iterable<Uint8Array> | AsyncIterable<Uint8Array>> {
+    if ('bytes' in content) return [content.bytes]
+    const local = await this.#deps.readLocal({ path, ref: { digest: content.digest, size } })
+    return local ?? this.#piecesFromHome(path, { size, version })
+  }
+
+  async *#piecesFromHome(
+    path: string,
+    { size, version }: { readonly size: number; readonly version: string },
+  ): AsyncGenerator<Uint8Array> {
+    for (let from = 0; from < size; from += PIECES_AHEAD * FILE_PIECE_BYTES) {
+      const pieces = Array.from({ length: PIECES_AHEAD }, (_, at) => from + at * FILE_PIECE_BYTES)
+        .filter((at) => at < size)
+        .map((at) => this.#ask<'piece'>({ wants: 'piece', path, version, at }))
+      for (const { bytes } of await Promise.all(pieces)) yield bytes
     }
   }
 

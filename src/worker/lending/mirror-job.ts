@@ -1,4 +1,6 @@
 /** Runs a mirror's lease: gets the store objects of a Nix or Guix build, and then serves that build's compiles. */
+import type { LocalFileCopier } from '../../store/fetcher.ts'
+import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
@@ -13,8 +15,9 @@ import type { Lending } from './lending.ts'
 
 const MIRROR_BYTES_MAX = 8 * 2 ** 30
 
-interface MirrorJobDeps extends Pick<JobContext, 'closures' | 'fetchInputs'> {
+interface MirrorJobDeps extends Pick<JobContext, 'store' | 'closures' | 'fetchInputs'> {
   readonly lending: Lending
+  readonly copyFromHost?: LocalFileCopier | undefined
   readonly trees: MaterializedTrees
   readonly systems?: readonly RunnableSystem[]
   readonly space?: () => BuildDiskSpace
@@ -48,6 +51,10 @@ export async function runMirror(
     inputs: laid?.inputs.filter(({ source }) => source.kind !== 'symlink') ?? [],
     store: build?.kind === 'build' ? { directory: build.nixStore, files: {} } : undefined,
     bytesMax: Math.min(MIRROR_BYTES_MAX, diskLimitOf(0, deps.space?.()) ?? Infinity),
+    readLocal: async (file: FileWithPath) => {
+      await deps.copyFromHost?.([file], signal)
+      return await deps.store.open(file.ref.digest, { isVerified: true })
+    },
   }
   await deps.lending.mirror(terms, options, { cpus, signal })
 }

@@ -18,7 +18,7 @@ import { makeWritableDirectory } from '../attempt/attempt-directory.ts'
 import type { BuildSpec, IsolationBackend } from '../executor/executor.ts'
 import { buildUserIds } from '../sandbox/sandbox-layout.ts'
 import { CompileRunner, MirroredCompile } from './compile-runner.ts'
-import { MirrorFiles } from './mirror-files.ts'
+import { MirrorFiles, type MirrorFilesDeps } from './mirror-files.ts'
 import { outputsOf, usedBy } from './mirrored-result.ts'
 import { readPiece, SandboxRoot } from './sandbox-files.ts'
 import { StayError, stayOf } from './stay.ts'
@@ -44,6 +44,7 @@ export interface MirrorOptions extends Pick<
 > {
   /** Maximum size of the files from the home. */
   readonly bytesMax: number
+  readonly readLocal: MirrorFilesDeps['readLocal']
 }
 
 export class Mirror {
@@ -78,6 +79,7 @@ export class Mirror {
       scratch,
       inputs: new Set(options.inputs.map(({ path }) => path)),
       bytesMax: options.bytesMax,
+      readLocal: options.readLocal,
       ask: (question) => this.#ask(question),
       onDropped: (path) => this.#runners.forEach((runner) => runner.forget(path)),
       onBroken: (error) => this.#fail(messageOf(error)),

@@ -186,7 +186,7 @@ export class SandboxRoot implements Disposable {
     this.#fd = openSync(hostPath, O_PATH | O_DIRECTORY)
   }
 
-  /** Dispose of the result before the next `await`. */
+  /** Use the result only until the next `await`. */
   walk(): SandboxWalk {
     if (this.#fd === undefined) throw new StayError('lender-lost', 'the build has ended')
     return new SandboxWalk(this.user, this.#fd)

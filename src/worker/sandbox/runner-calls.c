@@ -147,7 +147,7 @@ static void change(struct call call, uint64_t directory, uint64_t address, enum 
 static int may_hold_options(const char *name)
 {
 	static const char *const others[] = {
-		"*.h", "*.hh", "*.hpp", "*.hxx", "*.c", "*.cc", "*.cpp", "*.cxx", "*.inc", "*.def", "*.tcc", "specs", NULL};
+		"*.h", "*.hh", "*.hpp", "*.hxx", "*.c", "*.cc", "*.cpp", "*.cxx", "*.inc", "*.def", "*.tcc", "*specs", NULL};
 	for (const char *const *pattern = others; *pattern != NULL; pattern++)
 		if (fnmatch(*pattern, name, 0) == 0) return 0;
 	return 1;

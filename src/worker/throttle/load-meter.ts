@@ -40,6 +40,8 @@ export interface ParallelWork {
 export interface LoadSample {
   readonly build: PlannedBuild
   readonly plan: CompilerPlan
+  /** The number of its compiles that run on other workers. */
+  readonly awayCount?: number
   /** The build's CPU time so far, and the part of it in which gcc or clang compiled. */
   readonly cpuMs: number
   readonly compileCpuMs?: number
@@ -83,7 +85,7 @@ export class BuildLoadMeter {
 
   /** Adds a sample for the time since the last one. Returns the load once per interval. */
   add(
-    { build, plan, cpuMs, compileCpuMs = 0, width }: LoadSample,
+    { build, plan, cpuMs, compileCpuMs = 0, width, awayCount = 0 }: LoadSample,
     nowMs: number,
   ): MeasuredLoad | undefined {
     const { compilers, otherCpus, memoryBytes } = build
@@ -102,7 +104,8 @@ export class BuildLoadMeter {
     const otherBytes = Math.max(0, memoryBytes - compilerBytes - pausedBytes)
     const lacksMemory = waitsFor === 'memory' || waitsFor === 'memory-limit'
     if (paused > 0)
-      this.#waitMs[lacksMemory ? 'memory' : 'cpu'] += (forMs * paused) / (paused + busyCpus)
+      this.#waitMs[lacksMemory ? 'memory' : 'cpu'] +=
+        (forMs * paused) / (paused + busyCpus + awayCount)
     this.#sampledAtMs = nowMs
     this.#cpuMs = Math.max(this.#cpuMs, cpuMs)
     this.#compileCpuMs = compileCpuMs

@@ -104,7 +104,8 @@ export class ThrottledBuild {
   /** Reports the plan that was carried out for the result of `read`. */
   measure(build: ScannedBuild, plan: CompilerPlan, nowMs: number): void {
     const { cpuMs, compileCpuMs, width } = build
-    const load = this.meter.add({ build, plan, cpuMs, compileCpuMs, width }, nowMs)
+    const awayCount = [...this.tree.processes].filter((it) => it.awaySinceMs !== undefined).length
+    const load = this.meter.add({ build, plan, cpuMs, compileCpuMs, width, awayCount }, nowMs)
     if (load !== undefined) this.target.onLoad(load)
   }
 

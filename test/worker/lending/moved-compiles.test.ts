@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import type { StayReason } from '../../../src/wire/jobs/lending.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks, NEWER_COMPILERS } from '../../support/needs.ts'
-import { source, TwoWorkers } from './two-workers.ts'
+import { NEWER_AT, source, TwoWorkers } from './two-workers.ts'
 
 const A = source('a')
 const WARNS = source('a', 'int unused() { int never; return 0; }')
@@ -65,28 +65,31 @@ const CASES: Record<string, readonly [script: string, fate: Fate, ofClang?: Fate
   ],
 }
 
-const COMPILERS = {
-  'g++': { needs: 'g++', cases: Object.keys(CASES) },
-  'clang++': { needs: 'clang', cases: Object.keys(CASES) },
-  [`${NEWER_COMPILERS}/bin/x86_64-conda-linux-gnu-g++`]: {
-    needs: 'newer compilers',
-    cases: Object.keys(CASES),
-  },
-  [`${NEWER_COMPILERS}/bin/clang++`]: { needs: 'newer compilers', cases: Object.keys(CASES) },
-}
+const ALL = Object.keys(CASES)
+/** These show that a compiler's calls are known, and that its driver tidies up. */
+const BASIC = ALL.filter((name) => /^(?:-pipe|split DWARF|a warning, )/.test(name))
+const OF_CLANG = ALL.filter(
+  (name) => CASES[name]?.[2] !== undefined || /input|native in/.test(name),
+)
 
-for (const [compiler, { needs, cases }] of Object.entries(COMPILERS))
+const COMPILERS = [
+  { compiler: 'g++', needs: 'g++', cases: ALL },
+  { compiler: 'clang++', needs: 'clang', cases: [...BASIC, ...OF_CLANG] },
+  { compiler: `${NEWER_AT}/bin/g++`, needs: 'newer compilers', cases: BASIC },
+  { compiler: `${NEWER_AT}/bin/clang++`, needs: 'newer compilers', cases: BASIC.slice(1) },
+] as const
+
+for (const { compiler, needs, cases } of COMPILERS)
   test(
     `moved compiles: ${compiler} @tools`,
     { timeout: 900_000, skip: lacks(needs) || lacksSandbox() },
     async (t) => {
       await using workers = await TwoWorkers.open()
       const isNewer = compiler.startsWith('/')
-      const at = '/build/newer'
       const more = {
-        env: { PATH: '/usr/bin:/bin', CXX: compiler.replace(NEWER_COMPILERS, at) },
+        env: { PATH: '/usr/bin:/bin', CXX: compiler },
         inputs: isNewer
-          ? [{ path: at, source: { kind: 'dir', hostPath: NEWER_COMPILERS } } as const]
+          ? [{ path: NEWER_AT, source: { kind: 'dir', hostPath: NEWER_COMPILERS } } as const]
           : [],
       }
       for (const name of cases)

@@ -1,6 +1,6 @@
 /** A home and a lender with real sandboxes in one process, on which each compile of a script waits for a CPU. */
 import assert from 'node:assert/strict'
-import { mkdirSync, readFileSync } from 'node:fs'
+import { createReadStream, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { systemClock } from '../../../src/base/clock.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
@@ -9,10 +9,13 @@ import type { BuildSpec, MovableBuild } from '../../../src/worker/executor/execu
 import { CompileMover } from '../../../src/worker/lending/compile-mover.ts'
 import { Mirror } from '../../../src/worker/lending/mirror.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
+import { NEWER_COMPILERS } from '../../support/needs.ts'
 import { Builds, readRun, until } from '../builds.ts'
 import { makeFakeCompiler } from '../throttle/fake-compilers.ts'
 
 const log = { debug() {}, info() {}, warn() {} }
+/** Where a build sees the newer compilers. */
+export const NEWER_AT = '/build/newer'
 const LENDER = { peerId: 'lender', name: 'lender' }
 
 /** Lists what a script has left in its directories, with modes and contents. */
@@ -22,6 +25,8 @@ const LISTING = `find . /tmp /build/out -mindepth 1 ! -path './.*' | sort | whil
 export interface Hooks {
   /** Runs when a lender has returned a success, before the check. It gets the build's directory on the host. */
   readonly beforeCheck?: (work: string) => void
+  /** Runs when the outputs of a moved compile are in place. */
+  readonly beforeExit?: (work: string) => void
   /** Changes the lender's end of the stream. */
   readonly lenderEnd?: (channel: FrameChannel) => FrameChannel
 }
@@ -81,7 +86,7 @@ export class TwoWorkers implements AsyncDisposable {
       },
     )
     const work = join(directory, 'work')
-    const movable = hooked(build.movable ?? assert.fail(), () => hooks.beforeCheck?.(work))
+    const movable = hooked(build.movable ?? assert.fail(), hooks, work)
     using mover = new CompileMover({ clock, log, build: movable, onNews() {} }, {})
     const [near, far] = memoryChannels()
     const served = mover.serve(LENDER, near, () => undefined)
@@ -96,6 +101,12 @@ export class TwoWorkers implements AsyncDisposable {
         directory: place,
         inputs: [],
         bytesMax: 2 ** 32,
+        readLocal: async ({ path }) => {
+          const own = path.replace(NEWER_AT, NEWER_COMPILERS)
+          return own.startsWith('/build/')
+            ? undefined
+            : createReadStream(own, { highWaterMark: 2 ** 20 })
+        },
       },
     ).serve()
     await until('the first pause', () => mover.report !== undefined)
@@ -125,17 +136,17 @@ export class TwoWorkers implements AsyncDisposable {
   }
 }
 
-function hooked(build: MovableBuild, beforeCheck: () => void): MovableBuild {
+function hooked(build: MovableBuild, hooks: Hooks, work: string): MovableBuild {
   const spawner = build.spawner()
   return {
     onWaiting: (listener) => build.onWaiting(listener),
     fail: (message) => build.fail(message),
     spawner: () => ({
-      take: (...args) => (beforeCheck(), spawner.take(...args)),
+      take: (...args) => (hooks.beforeCheck?.(work), spawner.take(...args)),
       release: (pid) => spawner.release(pid),
       resume: (pid) => spawner.resume(pid),
       tidy: (pid) => spawner.tidy(pid),
-      replace: (...args) => spawner.replace(...args),
+      replace: (...args) => (hooks.beforeExit?.(work), spawner.replace(...args)),
     }),
   }
 }
