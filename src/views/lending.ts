@@ -40,7 +40,7 @@ export const lenderWorkText = ({ movedCount, cpuMs, running, isTooSlow }: Lender
   ].join(', ')
 
 export const whyNotLentText = (reason: string): string =>
-  `Its waiting compiles stay on its worker: ${reason}.`
+  `Its paused compilers wait for its own worker: ${reason}.`
 
 export interface LendingSection {
   readonly title: string

@@ -28,7 +28,7 @@ import {
   Status,
   type AttemptView,
 } from '../../src/wire/api/api.ts'
-import { RequestUtilization } from '../../src/wire/api/utilization.ts'
+import { RequestLending, RequestUtilization } from '../../src/wire/api/utilization.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
@@ -70,6 +70,7 @@ const Submitted = z.strictObject({
   wallMs: z.number(),
   serialMs: z.number(),
   utilization: RequestUtilization.optional(),
+  lending: RequestLending.optional(),
   ranLocally: z.number(),
   failures: z.array(
     z.looseObject({ name: z.string(), code: z.string(), message: z.string(), logTail: z.string() }),

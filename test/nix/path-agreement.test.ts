@@ -1,6 +1,9 @@
 /** The cases of the rule for store paths that a running mesh rarely meets. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { vouchersOf } from '../../src/node/coordinator/paths/decision-table.ts'
+import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
+import { peerOf } from '../scheduler/samples.ts'
 import {
   decodeClosure,
   encodeClosure,
@@ -12,7 +15,7 @@ import { agreeOn, type Offer } from '../../src/nix/path-agreement.ts'
 import type { Evidence } from '../../src/nix/path-origin.ts'
 import { fixedOutputPath, hashPartOfPath } from '../../src/nix/store-path.ts'
 import { refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
-import type { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
+import { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
 
 const pathOf = (name: string) => `/nix/store/${name.charAt(0).repeat(32)}-${name}`
 const object = (name: string, text: string, ...references: string[]): NixObject => ({
@@ -193,6 +196,20 @@ test('path agreement: no result from before a drop returns, whatever the path ha
   mesh.agree([offered(second)])
   mesh.closures.clear()
   assert.equal(mesh.ask(hit(99)).kind, 'dropped')
+})
+
+test('path agreement: a built path rests on its builder and on each lender', () => {
+  const [by, lender] = [peerOf('worker'), peerOf('lender')]
+  const built = { by, atWall: 7, lenders: [lender] }
+  const agreement = new Mesh().ask({ closures: [offered(object('a', 'built'))], built })
+  assert(agreement.kind === 'agreed')
+  const stored = agreement.decisions.map((one) =>
+    decodeObject(PathDecision, encodeObject(PathDecision, one), 'decision'),
+  )
+  assert.deepEqual(stored.flatMap(vouchersOf), [
+    { by, atWall: 7 },
+    { by: lender, atWall: 7 },
+  ])
 })
 
 test('path agreement: a source is served only if an output refers to it', () => {

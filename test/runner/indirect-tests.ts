@@ -22,6 +22,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
+  'src/**/{worker-mirrors,relayed-lending,lending-messages}.ts': ['compat/lending'],
   'src/**/{sandbox-revision,sandbox-layout}.ts': ['compat/sandboxes'],
   'src/**/{retention/*,use-order.ts,promised-*,invocation-blobs.ts,path-keeper.ts,lacking-copies.ts}':
     ['e2e/eviction', 'e2e/soak/soak'],

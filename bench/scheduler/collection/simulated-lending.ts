@@ -33,7 +33,7 @@ export class SimulatedLender {
   }
 
   get report(): MirrorReport[] {
-    return [...this.#mirrors.keys()].map((attempt) => ({ attempt, hasEnded: false }))
+    return [...this.#mirrors.keys()].map((attempt) => ({ attempt }))
   }
 
   /**

@@ -8,6 +8,7 @@ import { lendersOf } from '../nodes/lenders.ts'
 import type { MirrorPlanner } from '../plan/mirrors.ts'
 import { executingNodeOf, isAttemptLive, type Attempt, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 
 export function lendingView(
   context: SchedulerContext,
@@ -47,6 +48,14 @@ function whyNotLentOf(
   const lentCpus = own.reduce((sum, { cpus }) => sum + cpus, 0)
   if (wantedCpus <= lentCpus) return undefined
   const objections = mirrors.objectionsOf(attempt, lenders)
+  for (const node of context.nodes.values()) {
+    const { total, busy } = subtreeCpuCounts(node)
+    if (node.lending === undefined && node.state === 'ready' && busy < total)
+      objections.push({
+        name: node.record.name,
+        reason: 'it has worker.lending = false, or runs mesh 0.7',
+      })
+  }
   const refused = [...Map.groupBy(objections, ({ reason }) => reason)].map(
     ([reason, all]) => `${formatTruncatedList(all.map(({ name }) => name))}: ${reason}`,
   )

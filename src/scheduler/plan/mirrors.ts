@@ -58,7 +58,11 @@ export class MirrorPlanner {
   readonly #loans = new WeakMap<Attempt, Loan>()
   /** The loans that have a demand or a mirror. */
   readonly #active = new Set<Loan>()
+  /** Those that have a mirror. On a busy farm there are none, so events and messages visit no loan. */
+  readonly #served = new Set<Loan>()
   readonly #mirrorsVia = new Map<NodeEntry, Set<Mirror>>()
+  /** The host programs whose digests decide which workers may lend. */
+  tools: readonly string[] = []
   #grantCount = 0
   #nextMs = 0
 
@@ -72,11 +76,6 @@ export class MirrorPlanner {
 
   get seeksLenders(): boolean {
     return this.#active.size > 0
-  }
-
-  /** The host programs whose digests decide which workers may lend. */
-  get tools(): string[] {
-    return [...this.#active].flatMap(({ build }) => Object.keys(build.userland?.tools ?? {}))
   }
 
   mirrorsVia(node: NodeEntry): Mirror[] {
@@ -105,27 +104,29 @@ export class MirrorPlanner {
 
   /** Returns the lenders of the attempts whose leases the node holds. */
   lendersFor({ peerId }: NodeEntry): AttemptLenders[] {
-    return [...this.#active]
-      .filter(({ build, mirrors }) => build.node.peerId === peerId && mirrors.size > 0)
+    return [...this.#served]
+      .filter(({ build }) => build.node.peerId === peerId)
       .map(({ build, mirrors }) => ({
         attempt: build.id,
         nodes: [...mirrors.values()].map(({ lender }) => lender),
       }))
   }
 
-  /** Runs after all jobs have got their CPUs. O(1) while no build wants lenders. */
+  /** Runs after all jobs have got their CPUs. O(1) between two divisions while there is no mirror. */
   plan(): void {
     const { marks, eventTime, nodes } = this.#context
     if (marks.borrowers.size === 0 && !this.seeksLenders) return
     const didSeek = this.seeksLenders
     for (let build = marks.borrowers.take(); build !== undefined; build = marks.borrowers.take())
       this.#active.add(this.#loanOf(build))
-    for (const loan of this.#active)
+    const isDue = eventTime.nowMs >= this.#nextMs
+    for (const loan of isDue ? this.#active : this.#served)
       if (!isAttemptLive(loan.build) || !mayLend(loan.build)) this.#close(loan)
-    if (this.seeksLenders && eventTime.nowMs >= this.#nextMs) {
+    if (isDue) {
       this.#nextMs = eventTime.nowMs + PLAN_MS
       this.#divide()
     }
+    if (!this.seeksLenders) this.tools = []
     if (didSeek !== this.seeksLenders)
       for (const node of nodes.values()) if (node.bundle !== undefined) this.#context.tell(node)
   }
@@ -150,7 +151,9 @@ export class MirrorPlanner {
     this.#hearReports()
     const lenders = lendersOf(this.#context)
     const idle = [...lenders.values()].filter(({ idleCpus = 0 }) => idleCpus > 0)
-    const loans = [...this.#active]
+    const all = [...this.#active]
+    this.tools = [...new Set(all.flatMap(({ build }) => Object.keys(build.userland?.tools ?? {})))]
+    const loans = idle.length === 0 ? [...this.#served] : all
     const demands = loans.map((loan) => this.#demandOf(loan, lenders, idle))
     const shares = divideIdleCpus(
       new Map(idle.map(({ peerId, idleCpus = 0 }) => [peerId, idleCpus])),
@@ -161,8 +164,8 @@ export class MirrorPlanner {
         const lender = lenders.get(peerId)
         if (lender !== undefined) this.#allot(loan, lender, cpus)
       }
-      this.#endUnused(loan)
     }
+    for (const loan of all) this.#endUnused(loan)
   }
 
   /** Ends the mirrors that have ended on their workers, or have never arrived there. */
@@ -258,6 +261,7 @@ export class MirrorPlanner {
       usedAtMs: eventTime.nowMs,
     }
     loan.mirrors.set(peerId, mirror)
+    this.#served.add(loan)
     if (!loan.lenders.has(peerId)) loan.lenders.set(peerId, undefined)
     this.#mirrorsVia.set(via, (this.#mirrorsVia.get(via) ?? new Set()).add(mirror))
     this.#changed(mirror)
@@ -276,6 +280,7 @@ export class MirrorPlanner {
 
   #end(loan: Loan, mirror: Mirror): void {
     loan.mirrors.delete(mirror.lender.peerId)
+    if (loan.mirrors.size === 0) this.#served.delete(loan)
     const others = this.#mirrorsVia.get(mirror.via)
     others?.delete(mirror)
     if (others?.size === 0) this.#mirrorsVia.delete(mirror.via)

@@ -25,6 +25,7 @@ const MirrorReport = z.object({
   /** Why the mirror has ended; absent while it runs. */
   ended: text(MIRROR_END_CHARS_MAX).optional(),
 })
+export type MirrorReport = z.infer<typeof MirrorReport>
 
 export const LendingState = z.object({
   /** The mirrors of the parent's last message that have reached their workers. */

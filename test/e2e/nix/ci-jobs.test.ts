@@ -5,6 +5,7 @@ import { rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { thisSystem } from '../../../src/client/submit/submission.ts'
+import { forbidsLending, GraphJson } from '../../../src/wire/jobs/derivation.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { advanceBy, openMesh, until } from '../meshes.ts'
@@ -211,6 +212,36 @@ test(
     for (const { code, stderr } of [await waiting, await build('later')]) {
       assert.equal(code, 0, stderr)
       assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
+    }
+  },
+)
+
+test(
+  'nix: mesh-serve --no-lending forbids lending for the builds of Nix',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const nix = openNix(t, join(mesh.directory, 'client'))
+    if (nix === undefined) return
+    const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
+    const desk = mesh.desk(root)
+    await desk.untilReady('farm')
+    for (const [name, option] of [
+      ['lent', ''],
+      ['alone', '%20--no-lending'],
+    ] as const) {
+      const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}${option} ${thisSystem()} - 100`
+      const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
+      const env = { MESH_SOCKET: root.file.socket }
+      const { code, stderr } = await nix.run(
+        'nix-build',
+        ['-E', expression, '--builders', builders],
+        env,
+      )
+      assert.equal(code, 0, stderr)
+      const { request } = (await desk.jobs()).find((job) => job.name.includes(name)) ?? {}
+      const graph = await desk.ask(GraphJson, `/api/requests/${request}/graph`)
+      assert.deepEqual(new Set(graph?.derivations.map(forbidsLending)), new Set([option !== '']))
     }
   },
 )

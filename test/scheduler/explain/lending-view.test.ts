@@ -49,7 +49,7 @@ test('lending view: mesh why lists what each lender has done, and why compiles s
   const stayed = { unsupported: 1, 'no-lender': 12, later: 2 }
   home.want(9, { ...lentBy(lender), wantedCpus: 9, stayed, detail: 'it opened /dev/kvm' })
   assert.deepEqual(why(), [
-    'Its waiting compiles stay on its worker: no further worker has an idle CPU to lend.',
+    'Its paused compilers wait for its own worker: no further worker has an idle CPU to lend.',
     'Compiles on other workers:',
     '  - a: 10 compiles, 1m00s of CPU time, 2 running',
     'Compiles that waited for a CPU, and stayed:',
@@ -67,19 +67,22 @@ test('lending view: mesh why says why each idle worker does not lend', () => {
     cpus: 4,
     environment: environment({ system: 'aarch64-linux' }),
   })
+  world.node('old', { parent: root, cpus: 4, isOld: true })
   const cut = world.node('cut', { parent: root, cpus: 4 })
   home.want(9)
   world.pass(600)
   cut.finish({ kind: 'infrastructure', code: 'MESH0505', message: 'home is out of reach' })
   assert.deepEqual(why(), [
-    'Its waiting compiles stay on its worker: no idle worker can take them (slow: it is less than half as fast; arm: it could not build the package itself; cut: it is tried again later, because home is out of reach).',
+    'Its paused compilers wait for its own worker: no idle worker can take them (slow: it is less than half as fast; arm: it could not build the package itself; cut: it is tried again later, because home is out of reach; old: it has worker.lending = false, or runs mesh 0.7).',
   ])
 })
 
 test('lending view: mesh why says why a build may not lend', () => {
   const online = running({ ...wholePackage('llvm'), network: true })
   online.home.want(0)
-  assert.deepEqual(online.why(), ['Its waiting compiles stay on its worker: it has a network.'])
+  assert.deepEqual(online.why(), [
+    'Its paused compilers wait for its own worker: it has a network.',
+  ])
   const { home, why } = running()
   home.mirrors.isEnabled = false
   home.want(0)
