@@ -63,7 +63,8 @@ static const short UNREPORTED[] = {
 	SYS_getrusage, SYS_getrlimit, SYS_setrlimit, SYS_prlimit64, SYS_fsync, SYS_fdatasync, SYS_ftruncate, SYS_fallocate,
 	SYS_fadvise64, SYS_fstatfs, SYS_sendfile, SYS_copy_file_range, SYS_getcwd, SYS_umask, NR_CLOSE_RANGE, SYS_ppoll,
 	SYS_pselect6, SYS_socket, SYS_getpeername, SYS_set_tid_address, SYS_set_robust_list, SYS_rseq, SYS_restart_syscall,
-	SYS_getrandom, SYS_prctl, SYS_personality, SYS_unshare,
+	SYS_getrandom, SYS_prctl, SYS_personality, SYS_unshare, SYS_setuid, SYS_setgid, SYS_setresuid, SYS_setresgid,
+	SYS_getresuid, SYS_getresgid, SYS_getsid, SYS_getpriority, SYS_getcpu, SYS_mincore,
 	/* clang-format on */
 };
 #define UNREPORTED_COUNT (sizeof UNREPORTED / sizeof *UNREPORTED)
