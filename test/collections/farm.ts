@@ -1,6 +1,6 @@
 /** The mesh that builds a set. Guix's stores exist only in the mount namespaces of its daemons, so no node sees one. */
 import assert from 'node:assert/strict'
-import { chmodSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { run } from '../../scripts/cluster.ts'
 import type { Lan } from '../../scripts/lan.ts'
@@ -8,6 +8,7 @@ import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { hashPartOfPath } from '../../src/nix/store-path.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
 import { until, type Daemon, type Desk, type Mesh } from '../e2e/meshes.ts'
+import { asUser, movedWorkOf, movingWorker, type MovedWork } from '../support/moving-worker.ts'
 import { testCounts, type Registered, type Results } from './results.ts'
 
 export const HOSTS = { desk: 0, root: 1, near: 2, relay: 3, hidden: 4 } as const
@@ -31,18 +32,15 @@ export class Farm {
     this.#desk = mesh.desk(root)
   }
 
-  /** Starts a root, a client and a worker. `isWide` adds a relay, and below it a worker behind NAT. */
+  /** Starts a root, a client and two workers that compile for each other. One is behind NAT, and with `isWide` below a relay. */
   static async start(mesh: Mesh, lan: Lan, isWide: boolean): Promise<Farm> {
     const root = await startRootOn(mesh, lan)
     const ofClient = { name: 'desk', role: 'client', within: lan.at(HOSTS.desk) }
     const farm = new Farm(mesh, lan, root, await joinHost(mesh, root, ofClient, ['--no-supply']))
-    await farm.#startWorker('near')
-    if (isWide) {
-      const within = lan.at(HOSTS.relay)
-      const relay = await joinHost(mesh, root, { name: 'relay', role: 'relay', within })
-      lan.hide(HOSTS.hidden)
-      await farm.#startWorker('hidden', [relay])
-    }
+    const ofRelay = { name: 'relay', role: 'relay', within: lan.at(HOSTS.relay) }
+    const relays = isWide ? [await joinHost(mesh, root, ofRelay)] : []
+    lan.hide(HOSTS.hidden)
+    await Promise.all([farm.#startWorker('near'), farm.#startWorker('hidden', relays)])
     await farm.#desk.untilReady('desk', ...farm.#workers.keys())
     return farm
   }
@@ -53,16 +51,9 @@ export class Farm {
   }
 
   async #startWorker(name: 'near' | 'hidden', parents: readonly Daemon[] = []): Promise<void> {
-    // A login user has further groups, which a node without root cannot drop.
-    const asUser = `chown -R 65534:65534 "$0"/${name}; HOME=$0 exec setpriv --reuid=65534 --regid=65534 --groups=24,100 "$@"`
-    const user = IS_AS_USER ? ['sh', '-c', asUser, this.#mesh.directory] : []
-    if (IS_AS_USER) chmodSync(this.#mesh.directory, 0o777)
-    const options = {
-      name,
-      role: 'worker',
-      parents,
-      within: [...this.#lan.at(HOSTS[name]), ...user],
-    }
+    const { directory } = this.#mesh
+    const within = [...this.#lan.at(HOSTS[name]), ...(IS_AS_USER ? asUser(directory, name) : [])]
+    const options = { ...movingWorker(directory, name, within), role: 'worker', parents }
     this.#workers.set(name, await joinHost(this.#mesh, this.#root, options))
   }
 
@@ -96,6 +87,10 @@ export class Farm {
     await this.#root.kill()
     this.#root = await startRootOn(this.#mesh, this.#lan)
     return [...done, `the root, while ${second.name} was being built`]
+  }
+
+  async movedWork(): Promise<MovedWork> {
+    return movedWorkOf(await this.#desk.jobs())
   }
 
   /** Downloads files of the binary cache, and returns those that exist as one text. */

@@ -124,11 +124,17 @@ test(`guix: the set ${SET} is built as by guix-daemon`, { skip }, async (t) => {
   const farm = await Farm.start(mesh, lan, DRAW !== undefined)
   const { code, killed } = await submit(desk, farm, drvs)
   const ofMesh = await farm.results(paths, join(last, 'logs'))
+  const moved = await farm.movedWork()
   const verdicts = await compare(builder, daemon, ofMesh)
   const wanted = paths.filter((path) => drvs.includes(daemon.derivers.get(path) ?? ''))
 
   report(`${[...daemon.targets.keys()].join(' ')}: mesh submit exited with ${code}`)
   for (const line of killed) report(`killed: ${line}`)
+  report(
+    `moved: ${moved.movedCount} compiles, ${Math.round(100 * moved.movedShare)} % of the CPU time`,
+  )
+  for (const [reason, count] of Object.entries(moved.stayed)) report(`stayed: ${count}, ${reason}`)
+  for (const detail of moved.details) report(`unsupported: ${detail}`)
   for (const [verdict, some] of Map.groupBy(paths, (path) => verdicts.get(path))) {
     const asked = some.filter((path) => wanted.includes(path)).length
     report(`${verdict}: ${some.length} of ${paths.length} outputs, ${asked} of them asked for`)
@@ -149,6 +155,8 @@ test(`guix: the set ${SET} is built as by guix-daemon`, { skip }, async (t) => {
     assert.deepEqual(ofMesh.tests.toSorted(), daemon.tests.toSorted())
     if (!DRAW) assert.match(daemon.tests.join('\n'), /^acl-\S+ 6 PASS, \d+ SKIP/m)
   })
+
+  await t.test('compiles have run on other workers', () => assert(moved.movedCount > 0))
 
   if (DRAW) await t.test('a worker and the root were killed', () => assert.equal(killed.length, 2))
 
