@@ -7,10 +7,13 @@ import { test } from 'node:test'
 import { withRepository, writeSmallPackages } from '../../bench/debian/small-packages.ts'
 import { startNginx } from '../../bench/support/nginx.ts'
 import { breakCycles } from '../../examples/debian/cycles.ts'
-import { lastJson, openCluster } from '../../scripts/cluster.ts'
+import { lastJson, openCluster, until } from '../../scripts/cluster.ts'
 import { Submitted } from '../../scripts/small-mesh.ts'
+import { Desk } from '../e2e/meshes.ts'
+import { movedWorkOf, movingWorker } from '../support/moving-worker.ts'
 import { DEBIAN_MIRROR, lacks } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
+import { source } from '../worker/lending/two-workers.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/debian/graph.ts')
 const LAST_JOBS = join(import.meta.dirname, '../../bench/debian/repository-graph.ts')
@@ -52,7 +55,7 @@ test(
       directory: DEBIAN_MIRROR,
       scratch: join(cwd, 'nginx'),
     })
-    const node = await cluster.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
+    let node = await cluster.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
     const ofExample = { MIRROR: nginx.url, XDG_CACHE_HOME: cwd, PACKAGES: 'tinycdb dbskkd-cdb' }
     const submit = (env: Record<string, string>, ...args: string[]) =>
       cluster.mesh(node, ['submit', GRAPH, '--progress', 'quiet', ...args], {
@@ -156,6 +159,45 @@ test(
       const { code, stderr } = await submit({ PACKAGES: 'sensible-utils' })
       assert.equal(code, 75)
       assert.match(stderr, /MESH0504.*\/pool\/main\/\S+: HTTP status 404/)
+    })
+    await context.test('a lender compiles for a package, and the .deb is the same', async () => {
+      writePackage(join(cwd, 'lent'), 'lent')
+      // The lender must see a header that the job has added to its image.
+      const sources = ['a', 'b', 'c', 'd'].map((name) => source(name, '#include <added.h>'))
+      execSync(sources.join('\n'), { cwd: join(cwd, 'lent') })
+      writeFileSync(
+        join(cwd, 'lent/Makefile'),
+        `all: a.o b.o c.o d.o\na.o b.o c.o d.o: /usr/include/added.h\n/usr/include/added.h:\n\techo 'int added = 1;' >$@
+install:\n\tinstall -D -t $(DESTDIR)/usr/share/lent a.o b.o c.o d.o\n`,
+      )
+      const debOf = async (DEB_BUILD_OPTIONS: string): Promise<Buffer> => {
+        assert((await build({ PACKAGES: './lent', DEB_BUILD_OPTIONS })) > 0)
+        return readFileSync(join(repository, 'pool/l/lent/lent_1~rc1_all.deb'))
+      }
+      const expected = await debOf('first')
+      await node.stop()
+      node = await cluster.start({
+        ...movingWorker(cwd, 'alone'),
+        role: 'root,worker,store',
+        cpus: 2,
+      })
+      using desk = new Desk(node)
+      // The lender starts late, so that it does not get the package itself.
+      const [deb] = await Promise.all([
+        debOf('second'),
+        until(
+          'the build',
+          async () =>
+            (await desk.jobs()).find(
+              ({ name, attempts }) => name === 'lent' && attempts.at(-1)?.state === 'building',
+            ),
+          600_000,
+        ).then(() => cluster.start({ name: 'lender', role: 'worker', parents: [node], cpus: 1 })),
+      ])
+      const work = movedWorkOf([await desk.job('lent')])
+      context.diagnostic(JSON.stringify(work))
+      assert(work.movedCount > 0, JSON.stringify(work))
+      assert.deepEqual(deb, expected)
     })
   },
 )

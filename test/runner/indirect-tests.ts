@@ -37,6 +37,11 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/whole-worker',
     'e2e/raised-counts',
   ],
+  'src/worker/{lending/*,sandbox/{runner*,takeover.*}}': [
+    'worker/lending/*',
+    'e2e/lending*',
+    'e2e/nix/lending',
+  ],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [
