@@ -1,7 +1,7 @@
 /** Gives the waiting compiles of one build to its lenders, and keeps the account of that (ADR 74). */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MessageStream, type StreamLog } from '../../formats/message-stream.ts'
-import { TICK_MS } from '../../proc/process-stat.ts'
+import { liveStatOf, TICK_MS } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
   LENDERS_MAX,
@@ -212,7 +212,9 @@ export class CompileMover implements Disposable {
       isSent = true
       await this.#runOn({ lender, link, files }, compile, back.signal)
     } catch (error) {
-      const { reason, detail } = stayOf(error)
+      // A compiler may end before its pause takes effect, and each step then fails in its own way.
+      const hasEnded = liveStatOf(compiler.stat.pid)?.startTicks !== compiler.stat.startTicks
+      const { reason, detail } = stayOf(hasEnded ? new StayError('under-way') : error)
       compiler.awaySinceMs = undefined
       this.#count(compiler, reason === 'no-lender' ? 'lender-lost' : reason)
       if (reason === 'unsupported') this.#detail = detail

@@ -3,6 +3,8 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
+import { liveStatOf, readShortFile } from '../../../src/proc/process-stat.ts'
+import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { Dice } from '../../sim/dice.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
@@ -124,3 +126,26 @@ test('lending: a signal reaches a compile that is away @tools', OPTIONS, async (
   )
   assert.match(seen, /^ended with 124\nstatus 0\n\.\/a\.cc .*\n\d+ \d+\n$/)
 })
+
+test(
+  'lending: a compile that has ended meanwhile is not called unsupported @tools',
+  OPTIONS,
+  async () => {
+    await using workers = await TwoWorkers.open()
+    let count = 0
+    const beforeCheck = (): void => {
+      const pids = descendantsOf(process.pid).filter((pid) =>
+        readShortFile(`/proc/${pid}/cmdline`)?.includes('\0ended.cc\0'),
+      )
+      for (const pid of pids) process.kill(pid, 'SIGKILL')
+      while (pids.some((pid) => liveStatOf(pid) !== undefined)) continue
+      count += pids.length
+    }
+    const { report } = await workers.lentUntil(
+      () => count > 0,
+      `${source('ended')}; g++ -c ended.cc`,
+      { beforeCheck },
+    )
+    assert.deepEqual([report?.stayed['under-way'], report?.detail], [1, undefined])
+  },
+)
