@@ -15,6 +15,7 @@ import {
 import {
   joinPath,
   readPiece,
+  rightsOf,
   type OpenFile,
   type SandboxDirectory,
   type SandboxRoot,
@@ -189,7 +190,8 @@ export class BuildFiles implements Disposable {
       kind: 'file',
       version: stampOf(stats),
       size,
-      mode: Number(stats.mode) & 0o777,
+      // The build owns the lender's copy.
+      mode: (rightsOf(this.root.user, stats) << 6) | (Number(stats.mode) & 0o77),
       modifiedAtSeconds: Number(stats.mtimeNs / 1_000_000_000n),
       hasOtherNames: stats.nlink > 1n,
       content:

@@ -232,8 +232,7 @@ export class MirrorFiles {
     try {
       for await (const bytes of await this.#piecesOf(path, file)) writeFileSync(fd, bytes)
       if (fstatSync(fd).size !== size) throw new StayError('files-changed', `${path} has changed`)
-      // The build could read it at its home, perhaps without being its owner.
-      giveTo(this.#deps.root.user, fd, mode | 0o400)
+      giveTo(this.#deps.root.user, fd, mode)
       const modifiedAt = new Date(1000 * modifiedAtSeconds)
       futimesSync(fd, modifiedAt, modifiedAt)
       return draft

@@ -19,7 +19,7 @@ import type { BuildSpec, IsolationBackend } from '../executor/executor.ts'
 import { buildUserIds } from '../sandbox/sandbox-layout.ts'
 import { CompileRunner, MirroredCompile } from './compile-runner.ts'
 import { MirrorFiles, type MirrorFilesDeps } from './mirror-files.ts'
-import { outputsOf, usedBy } from './mirrored-result.ts'
+import { outputsOf, usedBy, writesTooMuch } from './mirrored-result.ts'
 import { readPiece, SandboxRoot } from './sandbox-files.ts'
 import { StayError, stayOf } from './stay.ts'
 
@@ -109,6 +109,12 @@ export class Mirror {
   }
 
   #beat(): void {
+    try {
+      for (const { runner, compile } of this.#running.values())
+        if (writesTooMuch(this.#root, compile)) runner.kill()
+    } catch (error) {
+      this.#fail(messageOf(error))
+    }
     const freeBytes = process.availableMemory()
     if (freeBytes < RESERVE_BYTES / 2) [...this.#running.values()].at(-1)?.runner.kill()
     this.#tell(freeBytes < RESERVE_BYTES ? 0 : this.#deps.cpus())

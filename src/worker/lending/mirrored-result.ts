@@ -48,6 +48,16 @@ export function usedBy(
   }))
 }
 
+/** Whether a running compile has written far more than a result may have, temporary files included. */
+export function writesTooMuch(root: SandboxRoot, { claims }: MirroredCompile): boolean {
+  if (claims.size > 4 * COMPILE_OUTPUTS_MAX) return true
+  using walk = root.walk()
+  let sizeBytes = 0
+  for (const { directory, name } of claims.values())
+    sizeBytes += Number(walk.find(directory)?.lstat(name)?.size ?? 0)
+  return sizeBytes > 4 * COMPILE_OUTPUT_BYTES_MAX
+}
+
 /** Opens the files that the compile has changed. `opened` closes them. */
 export function outputsOf(
   root: SandboxRoot,

@@ -44,11 +44,14 @@ export function splitPath(path: string): [directory: string, name: string] {
 export const joinPath = (directory: string, name: string): string =>
   directory === '/' ? `/${name}` : `${directory}/${name}`
 
-/** `rights` is a sum of `R_OK`, `W_OK` and `X_OK`. */
-function permits(user: BuildUser, stats: BigIntStats, rights: number): boolean {
+/** Returns a sum of `R_OK`, `W_OK` and `X_OK`. */
+export function rightsOf(user: BuildUser, stats: BigIntStats): number {
   const shift = Number(stats.uid) === user.uid ? 6 : Number(stats.gid) === user.gid ? 3 : 0
-  return ((Number(stats.mode) >> shift) & rights) === rights
+  return (Number(stats.mode) >> shift) & 7
 }
+
+const permits = (user: BuildUser, stats: BigIntStats, rights: number): boolean =>
+  (rightsOf(user, stats) & rights) === rights
 
 export class SandboxDirectory {
   readonly path: string

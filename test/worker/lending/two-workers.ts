@@ -78,6 +78,7 @@ export class TwoWorkers implements AsyncDisposable {
       ],
       {
         jobs: 1,
+        limits: { timeoutMs: 500_000, maxSilentMs: 500_000, maxLogBytes: 2 ** 20 },
         ...more,
         inputs: [
           { path: '/build/cc1', source: { kind: 'file', hostPath } },
