@@ -5,7 +5,7 @@ import type { SandboxDirectory, SandboxRoot } from './sandbox-files.ts'
 import { StayError } from './stay.ts'
 
 /** With less free space beside its outputs, a compile runs on, and meets the full disk itself. */
-const SPARE_BYTES = 1024 * 1024
+const FREE_BYTES_MIN = 1024 * 1024
 
 export interface ReceivedOutput extends CompileOutput {
   readonly pieces: readonly Uint8Array[]
@@ -18,7 +18,7 @@ export function checkOutputs(root: SandboxRoot, outputs: readonly ReceivedOutput
   for (const { path } of outputs) {
     const [directory, name] = walk.parentOf(path)
     const { bavail, bsize } = statfsSync(directory.self)
-    if (!directory.isWritable || bavail * bsize < sizeBytes + SPARE_BYTES)
+    if (!directory.isWritable || bavail * bsize < sizeBytes + FREE_BYTES_MIN)
       throw new StayError('unsupported', `there is no room or no right to write ${path}`)
     hasOwnFile(directory, name)
   }
