@@ -15,6 +15,8 @@ async function build(desk: Desk, name: string, ...options: readonly string[]) {
   const job = {
     builder: '/bin/bash',
     args: ['-ec', script],
+    // A job's name is no part of its key.
+    env: { NAME: name },
     needs: { cpus: { max: 64, jobs: 'max' } },
   }
   const graph = desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { [name]: job } }))
