@@ -6,6 +6,7 @@ import type { Clock } from '../../base/clock.ts'
 import { derivedId, type Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { TrustState } from '../../wire/trust/trust-state.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import {
@@ -55,6 +56,7 @@ import {
 import type { AuditLog } from './audit-log.ts'
 
 const SECRET_BYTES = 16
+const FORGOTTEN_MAX = 4_096
 /** How far certificates are backdated, for members whose clocks are behind. */
 const BACKDATED_MS = CLOCK_SKEW_MS_MAX
 
@@ -89,6 +91,8 @@ export class Registrar {
   /** How long after its expiry a certificate may be renewed. */
   renewalGraceMs = 0
   readonly #deps: RegistrarDeps
+  /** An ephemeral lender may be gone before the build that names it has ended. */
+  readonly #lastCertificates = new BoundedMap<string, StoredMember['certificate']>(FORGOTTEN_MAX)
   readonly #selfName: () => string
 
   constructor(
@@ -130,7 +134,9 @@ export class Registrar {
   }
 
   certificateOf(holder: string): StoredMember['certificate'] | undefined {
-    return this.#deps.register.members.get(holder)?.certificate
+    return (
+      this.#deps.register.members.get(holder)?.certificate ?? this.#lastCertificates.get(holder)
+    )
   }
 
   /** Returns whether the registry lists the holder with the certificate's name, roles and tags. */
@@ -489,6 +495,8 @@ export class Registrar {
     if (meant.length === 0) return false
     const mayGo = ({ holder, tags }: StoredMember): boolean =>
       trustState.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
+    for (const { holder, certificate } of meant)
+      this.#lastCertificates.setNewest(holder, certificate)
     await register.put({
       removedMembers: meant.filter(mayGo).map(({ holder }) => holder),
       members: meant.flatMap((one) => (mayGo(one) ? [] : { ...one, lateRenewal: 'forgotten' })),

@@ -23,6 +23,13 @@ function whyJobStays(job: Job): string | undefined {
   if (job.resolved.vm !== undefined) return 'it runs in a virtual machine'
   // A first build that used the whole farm would leave no independent machine for the second.
   if (job.votesWanted > 1 || isAuditJob(job)) return 'it is compared with builds on other machines'
+  // The worker may have failed to end a moved compile, and would do so again.
+  if (
+    job.attempts.some(
+      ({ state, measured }) => state === 'lost' && (measured?.lending?.movedCpuMs ?? 0) > 0,
+    )
+  )
+    return 'an earlier attempt with moved compiles was lost'
   for (const { derivation } of job.waiters)
     if (forbidsLending(derivation)) return 'a request for it has turned lending off'
   return undefined

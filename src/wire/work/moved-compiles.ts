@@ -19,6 +19,8 @@ export const FILE_PIECE_BYTES = 512 * 1024
 /** Maximum total size of the files that one moved compile writes. */
 export const COMPILE_OUTPUT_BYTES_MAX = 512 * 1024 * 1024
 export const COMPILE_OUTPUTS_MAX = 1_024
+/** Maximum total size of the files that a lender gets from the home. */
+export const MIRROR_BYTES_MAX = 8 * 2 ** 30
 /** Maximum size of the names in one message. */
 export const NAMES_BYTES_MAX = 1024 * 1024
 export const CHANGED_PATHS_MAX = 4_096
@@ -30,7 +32,7 @@ const Word = z.string().regex(/^[\u0001-\u00ff]*$/)
 const Path = Word.max(4_095)
 /** Names with a slash between them. One string is much faster to decode than a list. */
 const Names = Word
-const Version = z.string().max(8_192)
+const Version = z.string().max(128)
 
 export const CompileCommand = z.object({
   program: Path,
@@ -85,7 +87,7 @@ export type CompileOutput = z.infer<typeof CompileOutput>
 
 export const EndedCompile = z.object({
   isSuccess: z.boolean(),
-  cpuMs: count,
+  cpuMs: count.max(2 ** 32),
   /** Its elapsed time, without that for which it waited for files. */
   runMs: count,
   programCount: count,

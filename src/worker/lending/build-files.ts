@@ -1,11 +1,12 @@
 /** The files of a running build, for its lenders: answers their questions, and checks what their compiles have used. */
-import { fstatSync, statfsSync, watch, type BigIntStats, type FSWatcher } from 'node:fs'
+import { fstatSync, watch, type BigIntStats, type FSWatcher } from 'node:fs'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { readAt } from '../../io/fs/file-io.ts'
-import { Hasher, type Digest } from '../../wire/core/digest.ts'
+import { Hasher, sha256, type Digest } from '../../wire/core/digest.ts'
 import {
   FILE_PIECE_BYTES,
+  MIRROR_BYTES_MAX,
   NAMES_BYTES_MAX,
   type FileAnswer,
   type FileQuestion,
@@ -28,13 +29,11 @@ const SETTLE_TRIES_MAX = 3
 const WATCHES_MAX = 4_096
 const LISTINGS_MAX = 4_096
 const DIGESTS_MAX = 4_096
-/** The files of procfs, sysfs, cgroupfs and FUSE change without a new ctime. */
-const VIRTUAL_FILE_SYSTEMS = new Set([0x9fa0, 0x62656572, 0x27e0eb, 0x63677270, 0x65735546])
 
 const stampOf = ({ dev, ino, ctimeNs, size }: BigIntStats): string =>
   `${dev}:${ino}:${ctimeNs}:${size}`
 
-const linkVersionOf = (target: string): string => `l${encodeURIComponent(target)}`
+const linkVersionOf = (target: string): string => `l${sha256(target)}`
 
 /** By stamp, for all builds of this process. A file that changes while it is hashed gets another stamp. */
 const digests = new BoundedMap<string, Promise<Digest>>(DIGESTS_MAX)
@@ -137,8 +136,6 @@ export class BuildFiles implements Disposable {
     using walk = this.root.walk()
     const directory = walk.find(path)
     if (directory === undefined) throw new StayError('files-changed', `${path} is gone`)
-    if (VIRTUAL_FILE_SYSTEMS.has(statfsSync(directory.self).type))
-      throw new StayError('unsupported', `it uses ${path}, which is no ordinary directory`)
     this.#watch(directory)
     const isSettled = this.#unsettledMs(directory.stats) === 0
     const all = directory.names()
@@ -182,10 +179,12 @@ export class BuildFiles implements Disposable {
       return { kind: 'link', version: linkVersionOf(target), target }
     }
     using file = directory.open(name, 'read')
+    walk[Symbol.dispose]()
     const stats = fstatSync(file.fd, { bigint: true })
     const delayMs = this.#unsettledMs(stats)
     if (delayMs > 0) return delayMs
     const size = Number(stats.size)
+    if (size > MIRROR_BYTES_MAX) throw new StayError('unsupported', `it uses the huge file ${path}`)
     return {
       kind: 'file',
       version: stampOf(stats),

@@ -1,7 +1,7 @@
 /** Gives the waiting compiles of one build to its lenders, and keeps the account of that (ADR 74). */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MessageStream, type StreamLog } from '../../formats/message-stream.ts'
-import { liveStatOf, TICK_MS } from '../../proc/process-stat.ts'
+import { TICK_MS } from '../../proc/process-stat.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
   LENDERS_MAX,
@@ -20,6 +20,7 @@ import { LenderLink } from './lender-link.ts'
 import { BuildGain, LenderSpeed } from './lending-gain.ts'
 import {
   applyResult,
+  isAlive,
   mountsOf,
   pausedCompileOf,
   whyNotMovable,
@@ -120,6 +121,8 @@ export class CompileMover implements Disposable {
       clock,
       stream,
       answer: (question) => this.#answer(question),
+      receivedBytes: () =>
+        this.#lenders.values().reduce((sum, it) => sum + (it.stream?.link.receivedBytes ?? 0), 0),
       onState: () => this.#dispatch(),
     })
     lender.stream = { link, channel }
@@ -213,7 +216,7 @@ export class CompileMover implements Disposable {
       await this.#runOn({ lender, link, files }, compile, back.signal)
     } catch (error) {
       // A compiler may end before its pause takes effect, and each step then fails in its own way.
-      const hasEnded = liveStatOf(compiler.stat.pid)?.startTicks !== compiler.stat.startTicks
+      const hasEnded = unlessUnreadable(() => !isAlive(compiler.stat))
       const { reason, detail } = stayOf(hasEnded ? new StayError('under-way') : error)
       compiler.awaySinceMs = undefined
       this.#count(compiler, reason === 'no-lender' ? 'lender-lost' : reason)
@@ -251,7 +254,7 @@ export class CompileMover implements Disposable {
         this.#dispatch()
       }
       const stale = isSuccess
-        ? await applyResult({ build, files, onCommit }, compile, result)
+        ? await applyResult({ clock, build, files, onCommit }, compile, result)
         : files.findStale(result.used)
       if (stale.length === 0 && isSuccess) return
       if (stale.length === 0) throw new StayError('failed')
@@ -271,24 +274,26 @@ export class CompileMover implements Disposable {
         : mountsOf(compiler.tree.firstPid)
     if (mounts === undefined || mounts !== expected)
       throw new StayError('unsupported', 'it runs in a mount namespace of its own')
-    this.#files ??= {
-      mounts,
-      all: new BuildFiles(
-        this.#deps.clock,
-        new SandboxRoot(buildUserIds(), `/proc/${driver.pid}/root`),
-        (path) => {
-          for (const { stream } of this.#lenders.values()) stream?.link.noteChange(path)
-        },
-      ),
-    }
-    return this.#files.all
+    if (this.#files !== undefined) return this.#files.all
+    const root = new SandboxRoot(buildUserIds(), `/proc/${driver.pid}/root`)
+    using undo = new DisposableStack()
+    undo.use(root)
+    // Otherwise that may be the root of a stranger with the same PID.
+    if (!isAlive(driver)) throw new StayError('under-way')
+    undo.move()
+    const all = new BuildFiles(this.#deps.clock, root, (path) => {
+      for (const { stream } of this.#lenders.values()) stream?.link.noteChange(path)
+    })
+    this.#files = { mounts, all }
+    return all
   }
 
   #watch(): void {
     const { clock, onNews } = this.#deps
     for (const [compiler, back] of this.#away) {
       const isGone = !compiler.isPaused || !compiler.tree.processes.has(compiler)
-      if (isGone || hasPendingSignal(compiler.stat.pid)) back.abort(new StayError('under-way'))
+      if (isGone || unlessUnreadable(() => hasPendingSignal(compiler.stat.pid)))
+        back.abort(new StayError('under-way'))
     }
     for (const { stream, speed } of this.#lenders.values()) {
       if (stream?.link.takeBackLate() === true) speed.late(clock.nowMs())
@@ -297,5 +302,14 @@ export class CompileMover implements Disposable {
       onNews()
     }
     this.#timer = this.#isOver ? undefined : clock.setTimer(WATCH_MS, () => this.#watch())
+  }
+}
+
+/** /proc cannot be read while the daemon is out of descriptors. */
+function unlessUnreadable(test: () => boolean): boolean {
+  try {
+    return test()
+  } catch {
+    return false
   }
 }

@@ -9,7 +9,8 @@ import type { Fact, MirrorFiles } from './mirror-files.ts'
 import { StayError } from './stay.ts'
 
 const MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-const OWN_REASONS = ['native', 'lender-lost'] as const
+/** A compile that takes more than this many times its CPU time counts as delayed by the rest. */
+const SLOWDOWN_MAX = 4
 
 /** One compile on a runner. */
 export class MirroredCompile {
@@ -20,21 +21,31 @@ export class MirroredCompile {
   /** Why the daemon has answered `no`. */
   refusal: unknown
   readonly #clock: Clock
-  #runMs = 0
-  #runningSinceMs: number | undefined
+  /** The time for which it has been seen to work. It stands still while the compile waits for files or for a CPU. */
+  runMs = 0
+  #cpuMs = 0
+  #seenAtMs: number
+  #waitedMs = 0
 
   constructor(clock: Clock) {
     this.#clock = clock
+    this.#seenAtMs = clock.nowMs()
   }
 
-  get runMs(): number {
-    const sinceMs = this.#runningSinceMs
-    return this.#runMs + (sinceMs === undefined ? 0 : this.#clock.nowMs() - sinceMs)
+  /** `cpuMs` is the CPU time of its present processes, and so falls when one exits. */
+  advance(cpuMs: number): void {
+    const nowMs = this.#clock.nowMs()
+    const workedMs = SLOWDOWN_MAX * Math.abs(cpuMs - this.#cpuMs)
+    this.runMs += Math.max(0, Math.min(nowMs - this.#seenAtMs - this.#waitedMs, workedMs))
+    this.#cpuMs = cpuMs
+    this.#seenAtMs = nowMs
+    this.#waitedMs = 0
   }
 
-  setRunning(isRunning: boolean): void {
-    this.#runMs = this.runMs
-    this.#runningSinceMs = isRunning ? this.#clock.nowMs() : undefined
+  /** Leaves out the time until the result is disposed. */
+  wait(): Disposable {
+    const sinceMs = this.#clock.nowMs()
+    return { [Symbol.dispose]: () => void (this.#waitedMs += this.#clock.nowMs() - sinceMs) }
   }
 }
 
@@ -92,11 +103,9 @@ export class CompileRunner {
     const { umask, isTerminal, cwd, program, argv, env } = command
     this.#current = { ...Promise.withResolvers<RunnerExit>(), compile }
     this.#send(['run', umask, Number(isTerminal), cwd, program, argv.length, ...argv, ...env])
-    compile.setRunning(true)
     try {
       return await this.#current.promise
     } finally {
-      compile.setRunning(false)
       this.#current = undefined
     }
   }
@@ -126,14 +135,16 @@ export class CompileRunner {
     else if (this.#socket.writable) this.#socket.write(bytes)
   }
 
-  /** A runner sends its next message only after the answer to the last. */
   #take(bytes: Buffer): void {
-    const all = this.#received.length === 0 ? bytes : Buffer.concat([this.#received, bytes])
-    const [length = Infinity] = all.length < 4 ? [] : numbersIn(all.subarray(0, 4))
-    const isWhole = all.length >= 4 + length
-    this.#received = isWhole ? Buffer.alloc(0) : all
+    let all = this.#received.length === 0 ? bytes : Buffer.concat([this.#received, bytes])
+    for (;;) {
+      const [length = Infinity] = all.length < 4 ? [] : numbersIn(all.subarray(0, 4))
+      if (all.length < 4 + length) break
+      this.#hear(all.subarray(4, 4 + length))
+      all = all.subarray(4 + length)
+    }
+    this.#received = all
     if (all.length > MESSAGE_BYTES_MAX) this.kill()
-    else if (isWhole) this.#hear(all.subarray(4))
   }
 
   #hear(message: Buffer): void {
@@ -144,6 +155,7 @@ export class CompileRunner {
     const kind = next()
     if (kind === 'ended') {
       const [status, cpuMs, programCount, early, idCount] = [next(), next(), next(), next(), next()]
+      compile.advance(Number(cpuMs))
       const idsEnd = at + 4 * Number(idCount)
       return resolve({
         isSuccess: status === '0',
@@ -155,16 +167,17 @@ export class CompileRunner {
       })
     }
     const word = next()
-    if (kind === 'stopped') {
-      const reason = OWN_REASONS.find((each) => each === word) ?? 'unsupported'
-      return reject(compile.refusal ?? new StayError(reason, next()))
-    }
-    compile.setRunning(false)
+    if (kind === 'works') return compile.advance(Number(word))
+    if (kind === 'stopped')
+      return reject(
+        compile.refusal ?? new StayError(word === 'native' ? word : 'unsupported', next()),
+      )
     void this.#answer(compile, kind, word)
   }
 
   async #answer(compile: MirroredCompile, question: string, path: string): Promise<void> {
     const files = this.#files
+    using _ = compile.wait()
     let answer: string | number = 'ok'
     try {
       if (question === 'write') compile.claims.set(path, files.claim(path))
@@ -178,7 +191,6 @@ export class CompileRunner {
     this.#send([answer])
     // The runner must not keep a fact that was dropped before it got it.
     if (typeof answer === 'number' && files.factOf(answer) === undefined) this.forget(path)
-    compile.setRunning(true)
   }
 }
 

@@ -13,17 +13,24 @@ import {
   type FileQuestion,
 } from '../../wire/work/moved-compiles.ts'
 import type { MovedResult } from './paused-compile.ts'
-import { StayError } from './stay.ts'
+import { StayError, stayOf } from './stay.ts'
 
 /** A compile is taken back once it has spent this long on anything but running. */
 const DELAY_MS_MAX = 4_000
 /** Maximum size of the answers that wait for a lender that does not read them. */
 const UNSENT_BYTES_MAX = 256 * 1024 * 1024
+/** What even an empty piece counts, so that their number is bounded too. */
+const PIECE_BYTES_MIN = 4_096
+const QUESTIONS_MAX = 1_024
+/** Maximum size of the outputs that have arrived for the unfinished compiles of one build. */
+const RECEIVED_BYTES_MAX = 2 * COMPILE_OUTPUT_BYTES_MAX
 
 export interface LenderLinkDeps {
   readonly clock: Clock
   readonly stream: Pick<MessageStream, 'send' | 'unsentBytes'>
   readonly answer: (question: FileQuestion) => Promise<FileAnswer>
+  /** The sum of `receivedBytes` of all lenders of the build. */
+  readonly receivedBytes: () => number
   /** Called when the lender may have a free CPU. */
   readonly onState: () => void
 }
@@ -43,6 +50,7 @@ export class LenderLink {
   readonly #changed = new Set<string>()
   readonly #stale = new Set<string>()
   #nextId = 0
+  #openCount = 0
   #isClosed = false
 
   constructor(deps: LenderLinkDeps) {
@@ -51,6 +59,10 @@ export class LenderLink {
 
   get runningCount(): number {
     return this.#sent.size
+  }
+
+  get receivedBytes(): number {
+    return this.#sent.values().reduce((sum, { sizeBytes }) => sum + sizeBytes, 0)
   }
 
   noteChange(path: string): void {
@@ -107,9 +119,12 @@ export class LenderLink {
     const compile = this.#sent.get(message.id)
     if (compile === undefined) return
     if (message.type === 'piece') {
-      compile.sizeBytes += message.bytes.byteLength + 1
-      if (compile.sizeBytes > 2 * COMPILE_OUTPUT_BYTES_MAX)
-        throw new MeshError('MESH0211', `a compile has written ${compile.sizeBytes} bytes`)
+      compile.sizeBytes += Math.max(message.bytes.byteLength, PIECE_BYTES_MIN)
+      if (this.#deps.receivedBytes() > RECEIVED_BYTES_MAX)
+        return this.#takeBack(
+          message.id,
+          new StayError('unsupported', 'its outputs are very large'),
+        )
       ;(compile.pieces[message.output] ??= []).push(message.bytes)
       return
     }
@@ -141,9 +156,19 @@ export class LenderLink {
 
   #answer(call: number, question: FileQuestion): void {
     const { stream, answer } = this.#deps
-    if (stream.unsentBytes > UNSENT_BYTES_MAX)
-      throw new MeshError('MESH0211', `${stream.unsentBytes} bytes wait for a lender`)
-    void answer(question).then((found) => this.#send({ type: 'answer', call, answer: found }))
+    // Each running compile waits for a few answers at most.
+    if (stream.unsentBytes > UNSENT_BYTES_MAX || this.#openCount >= QUESTIONS_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `a lender has ${this.#openCount} open questions, and ${stream.unsentBytes} unread bytes`,
+      )
+    this.#openCount += 1
+    void answer(question)
+      .then((found) => this.#send({ type: 'answer', call, answer: found }))
+      .catch((error: unknown) =>
+        this.#send({ type: 'answer', call, answer: { has: 'nothing', stay: stayOf(error) } }),
+      )
+      .finally(() => (this.#openCount -= 1))
   }
 
   #send(message: HomeMessage): void {

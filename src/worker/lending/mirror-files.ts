@@ -120,6 +120,7 @@ export class MirrorFiles {
     if (fact.copy?.isShared === true)
       throw new StayError('unsupported', `it changes ${path}, which has several names`)
     this.#forget(fact)
+    this.#sizeBytes -= Number(fact.copy?.stats.size ?? 0)
     this.#claimed.add(path)
     return fact
   }
@@ -140,6 +141,8 @@ export class MirrorFiles {
     const fact = this.#byPath.get(path)
     if (fact === undefined || (fact.kind === 'directory' && !isCertain)) return
     this.#forget(fact)
+    // The files of a removed directory still take space.
+    this.#sizeBytes -= Number(fact.copy?.stats.size ?? 0)
     if (fact.kind === 'directory') {
       const isBelow = (other: string): boolean => `${other}/`.startsWith(`${path}/`)
       for (const other of this.#byPath.values()) if (isBelow(other.directory)) this.#forget(other)
@@ -155,7 +158,6 @@ export class MirrorFiles {
     this.#byPath.delete(path)
     this.#byId.delete(fact.id)
     if (this.#byVersion.get(fact.version) === fact) this.#byVersion.delete(fact.version)
-    this.#sizeBytes -= Number(fact.copy?.stats.size ?? 0)
     this.#deps.onDropped(path)
   }
 

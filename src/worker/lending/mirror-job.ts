@@ -3,6 +3,7 @@ import type { LocalFileCopier } from '../../store/fetcher.ts'
 import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
+import { MIRROR_BYTES_MAX } from '../../wire/work/moved-compiles.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
 import { materializeInputs } from '../attempt/inputs.ts'
@@ -12,8 +13,6 @@ import { diskLimitOf, type BuildDiskSpace } from '../executor/limit-failure.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 import type { Lending } from './lending.ts'
-
-const MIRROR_BYTES_MAX = 8 * 2 ** 30
 
 interface MirrorJobDeps extends Pick<JobContext, 'store' | 'closures' | 'fetchInputs'> {
   readonly lending: Lending

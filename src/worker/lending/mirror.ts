@@ -60,7 +60,10 @@ export class Mirror {
   readonly #calls = new Map<number, PromiseWithResolvers<FileAnswer>>()
   #nextCall = 0
   #runnerCount = 0
+  /** The compiles whose outputs are being sent. */
+  readonly #sending = new Set<number>()
   #toldCpus = -1
+  #lacksMemory = false
   #timer: Timer | undefined
   #problem: string | undefined
   #isOver = false
@@ -105,7 +108,7 @@ export class Mirror {
     const cpus = this.#deps.cpus()
     const live = [...this.#running.values()].filter(({ runner }) => runner.isUsable)
     for (const { runner } of live.slice(cpus)) runner.kill()
-    if (cpus !== this.#toldCpus) this.#tell(cpus)
+    if (this.#offeredCpus !== this.#toldCpus) this.#tell()
   }
 
   #beat(): void {
@@ -117,11 +120,17 @@ export class Mirror {
     }
     const freeBytes = process.availableMemory()
     if (freeBytes < RESERVE_BYTES / 2) [...this.#running.values()].at(-1)?.runner.kill()
-    this.#tell(freeBytes < RESERVE_BYTES ? 0 : this.#deps.cpus())
+    this.#lacksMemory = freeBytes < RESERVE_BYTES
+    this.#tell()
     this.#timer = this.#deps.clock.setTimer(STATE_MS, () => this.#beat())
   }
 
-  #tell(cpus: number): void {
+  get #offeredCpus(): number {
+    return this.#lacksMemory ? 0 : this.#deps.cpus()
+  }
+
+  #tell(): void {
+    const cpus = this.#offeredCpus
     this.#toldCpus = cpus
     const runs = Array.from(this.#running, ([id, it]): [number, number] => [id, it.compile.runMs])
     void this.#send({ type: 'state', cpus, runs })
@@ -144,8 +153,9 @@ export class Mirror {
   async #ask(question: FileQuestion): Promise<FileAnswer> {
     if (this.#isOver) throw new StayError('lender-lost')
     const [call, answer] = [this.#nextCall++, Promise.withResolvers<FileAnswer>()]
-    this.#calls.set(call, answer)
+    // This throws for a path that is too long.
     void this.#send({ type: 'question', call, question })
+    this.#calls.set(call, answer)
     return await answer.promise.finally(() => this.#calls.delete(call))
   }
 
@@ -153,7 +163,10 @@ export class Mirror {
     const message = decodeObject(HomeMessage, bytes, 'message of a lending stream')
     if (message.type === 'answer') return this.#calls.get(message.call)?.resolve(message.answer)
     const { id } = message
-    if (message.type === 'cancel') return this.#running.get(id)?.runner.kill()
+    if (message.type === 'cancel') {
+      this.#sending.delete(id)
+      return this.#running.get(id)?.runner.kill()
+    }
     if (this.#running.has(id)) throw new MeshError('MESH0210', `compile ${id} runs already`)
     for (const path of message.changed) this.#files.invalidate(path, { isCertain: false })
     for (const path of message.stale) this.#files.invalidate(path, { isCertain: true })
@@ -178,8 +191,11 @@ export class Mirror {
       this.#running.delete(id)
       for (const path of compile.claims.keys()) this.#files.release(path)
     }
+    this.#sending.add(id)
+    opened.defer(() => void this.#sending.delete(id))
     for (const [output, { file, sizeBytes }] of outputs.entries())
       for (let at = 0; at < sizeBytes; at += FILE_PIECE_BYTES) {
+        if (this.#isOver || !this.#sending.has(id)) return
         const length = Math.min(FILE_PIECE_BYTES, sizeBytes - at)
         const bytes = file && readPiece(file, at, length)
         if (bytes?.length !== length) throw new StayError('unsupported', 'an output cannot be read')
@@ -193,7 +209,7 @@ export class Mirror {
 
   #freeRunner(): CompileRunner {
     const busy = new Set(this.#running.values().map(({ runner }) => runner))
-    if ([...busy].filter(({ isUsable }) => isUsable).length >= this.#deps.cpus())
+    if ([...busy].filter(({ isUsable }) => isUsable).length >= this.#offeredCpus)
       throw new StayError('lender-lost')
     return this.#runners.values().find((it) => it.isUsable && !busy.has(it)) ?? this.#startRunner()
   }

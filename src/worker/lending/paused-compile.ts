@@ -1,7 +1,9 @@
 /** Reads the command of a paused compile from /proc, and ends its processes once another worker has done their work. */
-import { readFileSync, readlinkSync, statSync } from 'node:fs'
+import { readdirSync, readFileSync, readlinkSync, statSync } from 'node:fs'
 import { constants } from 'node:os'
+import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { fieldIn } from '../../proc/proc-fields.ts'
 import { liveStatOf, readShortFile, TICK_MS, type ProcessStat } from '../../proc/process-stat.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
@@ -25,6 +27,7 @@ const LOST_MS_MAX = 1_000
 const LIMIT = /^Max (?:cpu time|file size|data size|address space) +\d/m
 /** The terminal of a Nix builder's log, which a lender has too. */
 const LOG_TERMINAL = '/dev/pts/0'
+const TIDY_MS_MAX = 60_000
 const SIGTERM_BIT = 1n << BigInt(constants.signals.SIGTERM - 1)
 
 export interface PausedCompile {
@@ -51,6 +54,9 @@ export function whyNotMovable(compiler: BuildProcess): StayReason | undefined {
   if (!isCCompiler(compiler.program) || driverOf(compiler) === undefined) return 'other-program'
   return compiler.stat.ownTicks * TICK_MS > LOST_MS_MAX ? 'under-way' : undefined
 }
+
+export const isAlive = ({ pid, startTicks }: ProcessStat): boolean =>
+  liveStatOf(pid)?.startTicks === startTicks
 
 const linkOf = (pid: number, name: string): string => readlinkSync(`/proc/${pid}/${name}`, 'latin1')
 
@@ -86,7 +92,9 @@ export function pausedCompileOf(
     throw new StayError('native')
   const umask = Number.parseInt(fieldIn(readShortFile(`/proc/${pid}/status`), 'Umask') ?? '', 8)
   const [program, cwd] = [linkOf(pid, 'exe'), linkOf(pid, 'cwd')]
-  if (argv.length === 0 || Number.isNaN(umask)) throw new StayError('under-way')
+  // What was read is of a stranger if the PID has been reused.
+  if (argv.length === 0 || Number.isNaN(umask) || !isAlive(driver) || !isAlive(compiler.stat))
+    throw new StayError('under-way')
   return { compiler, driver, command: { program, argv, env, cwd, umask, isTerminal } }
 }
 
@@ -132,6 +140,14 @@ function checkProcesses({ compiler, driver }: PausedCompile, result: MovedResult
   return children
 }
 
+/** clang may have been paused between creating a temporary file and noting that a signal must delete it. */
+function draftsOf(pid: number): ReceivedOutput[] {
+  return readdirSync(`/proc/${pid}/fd`)
+    .map((fd) => linkOf(pid, `fd/${fd}`))
+    .filter((path) => /-[\da-f]{8}(?:\.[^/]*)?\.tmp$/.test(path))
+    .map((path) => ({ path, change: 'removed', mode: 0, pieces: [] }))
+}
+
 /** Returns false for a process that has no temporary files, since it has not got as far as handling SIGTERM. */
 function tidiesUp(pid: number): boolean {
   const status = readShortFile(`/proc/${pid}/status`)
@@ -142,22 +158,27 @@ function tidiesUp(pid: number): boolean {
   return has('SigCgt')
 }
 
+interface TakeoverDeps {
+  readonly clock: Clock
+  readonly build: MovableBuild
+  readonly files: BuildFiles
+  /** Called once the compile can no longer run on. */
+  readonly onCommit: () => void
+}
+
 /**
  * Checks a successful result against the build's files, writes its outputs, and ends the compile. Returns the paths
  * that have changed, in which case the compile is as it was. That is also so if this throws.
  */
 export async function applyResult(
-  {
-    build,
-    files,
-    onCommit,
-  }: { readonly build: MovableBuild; readonly files: BuildFiles; readonly onCommit: () => void },
+  { clock, build, files, onCommit }: TakeoverDeps,
   compile: PausedCompile,
   result: MovedResult,
 ): Promise<string[]> {
   const { driver, compiler } = compile
   const spawner = build.spawner()
   let children: number[]
+  let outputs: ReceivedOutput[]
   let hasTemporaries: boolean
   {
     using undo = new DisposableStack()
@@ -168,7 +189,8 @@ export async function applyResult(
     const stale = files.findStale(result.used)
     if (stale.length > 0) return stale
     checkPlaces(files.root, compile)
-    checkOutputs(files.root, result.outputs)
+    outputs = [...(driver.pid === compiler.stat.pid ? draftsOf(driver.pid) : []), ...result.outputs]
+    checkOutputs(files.root, outputs)
     children = checkProcesses(compile, result)
     hasTemporaries = tidiesUp(driver.pid)
     undo.move()
@@ -179,12 +201,13 @@ export async function applyResult(
     const isLast = (pid: number): number => Number(pid === compiler.stat.pid)
     for (const pid of children.toSorted((a, b) => isLast(a) - isLast(b)))
       process.kill(pid, 'SIGKILL')
-    if (hasTemporaries && !(await spawner.tidy(driver.pid))) throw new Error('its driver has died')
-    writeOutputs(files.root, result.outputs)
+    const limit = { limitMs: TIDY_MS_MAX, late: false }
+    if (hasTemporaries && !(await withTimeoutFallback(clock, spawner.tidy(driver.pid), limit)))
+      throw new Error('its driver did not answer SIGTERM as gcc and clang do')
+    writeOutputs(files.root, outputs)
     // The build may kill a driver that waits to print its messages.
     if (!(await spawner.replace(driver.pid, files.root.user, result.messages)))
-      if (liveStatOf(driver.pid)?.startTicks === driver.startTicks)
-        throw new Error('its driver does not exit')
+      if (isAlive(driver)) throw new Error('its driver does not exit')
   } catch (error) {
     build.fail(`finishing a compile that another worker has run: ${messageOf(error)}`)
   }

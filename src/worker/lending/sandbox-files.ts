@@ -16,6 +16,7 @@ import {
   readdirSync,
   readlinkSync,
   readSync,
+  statfsSync,
   type BigIntStats,
 } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
@@ -24,6 +25,12 @@ import { StayError } from './stay.ts'
 /** Node has no name for it. Such a descriptor opens no device and waits for no FIFO. */
 const O_PATH = 0o10000000
 const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY, O_WRONLY, R_OK, W_OK, X_OK } = constants
+
+/** procfs, sysfs, both cgroupfs and FUSE. Their files change without a new ctime, and root may mean more to them. */
+const VIRTUAL_FILE_SYSTEMS = new Set([0x9fa0, 0x62656572, 0x27e0eb, 0x63677270, 0x65735546])
+
+const isVirtual = (fd: number): boolean =>
+  VIRTUAL_FILE_SYSTEMS.has(statfsSync(`/proc/self/fd/${fd}`).type)
 
 export interface BuildUser {
   readonly uid: number
@@ -100,7 +107,7 @@ export class SandboxDirectory {
       purpose === 'read'
         ? permits(this.#user, stats, R_OK)
         : Number(stats.uid) === this.#user.uid && permits(this.#user, stats, W_OK)
-    if (!stats.isFile() || !isAllowed) throw this.#denied(name)
+    if (!stats.isFile() || !isAllowed || isVirtual(place.fd)) throw this.#denied(name)
     return openFile(openSync(`/proc/self/fd/${place.fd}`, purpose === 'read' ? O_RDONLY : O_WRONLY))
   }
 
@@ -158,6 +165,11 @@ export class SandboxWalk implements Disposable {
       const fd = openSync(parent.at(name), O_PATH | O_DIRECTORY | O_NOFOLLOW)
       const directory = new SandboxDirectory(this.#user, path, fd)
       this.#open.set(path, directory)
+      if (directory.stats.dev !== parent.stats.dev && isVirtual(fd)) {
+        this.#open.delete(path)
+        closeSync(fd)
+        throw new StayError('unsupported', `it uses ${path}, which is no ordinary directory`)
+      }
       return directory
     } catch (error) {
       if (hasCode(error, 'ENOENT', 'ENOTDIR', 'ELOOP')) return undefined

@@ -154,7 +154,7 @@ static int may_hold_options(const char *name)
 	return 1;
 }
 
-/* `-march=native` reads the CPU without a system call, and may come from a response file or a configuration file. */
+/* `-march=native` reads the CPU without a system call, and may come with quotes from a file of options. */
 static void refuse_native(struct runner *runner, struct path *path)
 {
 	static const char word[] = "=native";
@@ -163,10 +163,13 @@ static void refuse_native(struct runner *runner, struct path *path)
 	if (path->is_searched || path->type != S_IFREG || path->written_in == runner->number) return;
 	int fd = may_hold_options(path->name) ? open(text_of(runner, path, text), O_RDONLY | O_CLOEXEC) : -1;
 	int is_found = 0;
-	for (off_t at = 0; fd >= 0 && !is_found && at < SEARCHED_BYTES_MAX; at += (off_t)(sizeof bytes - sizeof word)) {
+	for (off_t at = 0; fd >= 0 && !is_found && at < SEARCHED_BYTES_MAX; at += (off_t)sizeof bytes - 256) {
 		ssize_t count = pread(fd, bytes, sizeof bytes, at);
 		if (count <= 0 || memchr(bytes, 0, (size_t)count) != NULL) break;
-		is_found = memmem(bytes, (size_t)count, word, sizeof word - 1) != NULL;
+		size_t size = 0;
+		for (ssize_t from = 0; from < count; from++)
+			if (strchr("\"'\\", bytes[from]) == NULL) bytes[size++] = bytes[from];
+		is_found = memmem(bytes, size, word, sizeof word - 1) != NULL;
 	}
 	if (fd >= 0) close(fd);
 	if (is_found) stop_compile(runner, "native", "%s", text);
@@ -175,10 +178,11 @@ static void refuse_native(struct runner *runner, struct path *path)
 
 static void observe_open(struct call call, uint64_t directory, uint64_t address, uint64_t flags)
 {
-	int is_new = (flags & O_CREAT) && (flags & O_EXCL);
-	struct path *path = resolve(call, directory, address, is_new || flags & O_NOFOLLOW ? NOT_FOLLOWED : FOLLOWED);
+	int is_read = (flags & (O_ACCMODE | O_CREAT | O_TRUNC)) == O_RDONLY;
+	/* An output that is a link stops the compile, since the driver at the home would delete the link. */
+	struct path *path = resolve(call, directory, address, is_read && !(flags & O_NOFOLLOW) ? FOLLOWED : NOT_FOLLOWED);
 	if (path == NULL) return;
-	if ((flags & (O_ACCMODE | O_CREAT | O_TRUNC)) == O_RDONLY) {
+	if (is_read) {
 		refuse_native(call.runner, path);
 		return;
 	}
@@ -218,6 +222,8 @@ static void observe_exec(struct call call, uint64_t address)
 	for (int depth = 0; *text != 0 && depth < INTERPRETERS_MAX; depth++) {
 		struct path *path = resolve_text(call, AT_FDCWD, text, FOLLOWED);
 		if (path == NULL || path->type != S_IFREG) return;
+		/* It would look for the jobserver of make, whose descriptors are not here. */
+		if (!strcmp(path->name, "lto-wrapper")) stop_compile(call.runner, "unsupported", "it links with LTO");
 		call.runner->program_count += depth == 0;
 		call.runner->is_starting_compiler |= strstr(path->name, "cc1") != NULL;
 		int fd = open(text_of(call.runner, path, text), O_RDONLY | O_CLOEXEC);

@@ -13,6 +13,7 @@
  *   list PATH             the answer is `ok` once the mirror has all entries of this directory
  *   write PATH            the answer is `ok` if the compile may change this file
  *   ended STATUS CPU_MS PROGRAM_COUNT HAS_EARLY_MESSAGES ID_COUNT, then the IDs (u32) and its standard error
+ *   works CPU_MS          the CPU time of the compile's present processes
  *   stopped REASON DETAIL
  */
 #define _GNU_SOURCE
@@ -46,8 +47,8 @@
 #include "system-calls.h"
 
 #define STDERR_BYTES_MAX (1024u * 1024)
-/* A compile that makes no call and gets no CPU time for twice this long is stopped. */
-#define PROGRESS_MS 2000
+/* Interval between the reports of a compile's CPU time. */
+#define PROGRESS_MS 250
 
 struct compile {
 	const struct spec *spec;
@@ -150,11 +151,14 @@ static void observe_until_exit(struct runner *runner, struct compile *compile)
 {
 	struct pollfd events[] = {{.fd = compile->listener, .events = POLLIN}, {.fd = compile->errors[0], .events = POLLIN},
 		{.fd = compile->process, .events = POLLIN}};
-	for (long long cpu_ns = -1; events[2].revents == 0;) {
+	for (int64_t due_ms = now_ms() + PROGRESS_MS; events[2].revents == 0;) {
 		int count = poll(events, 3, PROGRESS_MS);
-		long long before = cpu_ns;
-		if (count == 0 && (cpu_ns = cpu_ns_of_compile()) == before)
-			stop_compile(runner, "lender-lost", "it gets no CPU time");
+		if (now_ms() >= due_ms) {
+			add_word(runner, "works");
+			add_word(runner, "%lld", cpu_ns_of_compile() / 1000000);
+			send_message(runner, NULL, 0);
+			due_ms = now_ms() + PROGRESS_MS;
+		}
 		if (count <= 0) continue;
 		if (events[0].revents & POLLIN) pass_call(runner, compile);
 		else if (events[0].revents != 0) events[0].fd = -1;

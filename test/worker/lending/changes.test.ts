@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
+import { statOf } from '../../../src/proc/process-stat.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { liveStatOf, readShortFile } from '../../../src/proc/process-stat.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
@@ -113,6 +114,38 @@ for (const [what, fail] of Object.entries({
     )
     assert.deepEqual([seen, movedCount], [await workers.plain(script), 0])
   })
+
+test(
+  'lending: a compile runs on if only its processes on the lender are frozen @tools',
+  OPTIONS,
+  async () => {
+    await using workers = await TwoWorkers.open()
+    const script = `${source('a')}; g++ -c a.cc`
+    const freezing = setInterval(() => {
+      for (const pid of workers.lenderPids)
+        if (statOf(pid)?.name === 'cc1plus') process.kill(pid, 'SIGSTOP')
+    }, 10)
+    using _ = { [Symbol.dispose]: () => clearInterval(freezing) }
+    const { seen } = await workers.lentUntil(
+      ({ report }) => report?.stayed['lender-lost'] === 1,
+      script,
+    )
+    clearInterval(freezing)
+    assert.equal(seen, await workers.plain(script))
+  },
+)
+
+test(
+  'lending: clang leaves no file that it was just creating at its pause @tools',
+  { ...OPTIONS, skip: lacks('clang') || lacksSandbox() },
+  async () => {
+    await using workers = await TwoWorkers.open()
+    // To the worker, this looks like a file that clang has opened and not yet noted for deletion.
+    const script = `${source('a')}; clang++ -c a.cc 9>a-0123abcd.o.tmp`
+    const { seen } = await workers.lentUntil(({ movedCount }) => movedCount > 0, script)
+    assert.match(seen, /^status 0\n\.\/a\.cc .*\n.*\n\.\/a\.o .*\n.*\n$/)
+  },
+)
 
 test('lending: a signal reaches a compile that is away @tools', OPTIONS, async () => {
   await using workers = await TwoWorkers.open()

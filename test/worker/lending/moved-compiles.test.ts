@@ -51,8 +51,16 @@ const CASES: Record<string, readonly [script: string, fate: Fate, ofClang?: Fate
   'standard output': [`${A}; $CXX -S a.cc -o - | cksum`, 'unsupported'],
   '-march=native': [`${A}; $CXX -march=native -c a.cc`, 'native'],
   '-march=native in a response file': [
-    `${A}; echo -march=native >rsp; $CXX @rsp -c a.cc`,
+    `${A}; echo '-march="native"' >rsp; $CXX @rsp -c a.cc`,
     'native',
+  ],
+  'an output that is a link': [
+    `${A}; echo old >real.s; ln -s real.s a.s; $CXX -S a.cc`,
+    'unsupported',
+  ],
+  'a link with a very long target': [
+    `mkdir d; echo 'int x;' >d/h.h; ln -s ".$(printf '/%.0s' {1..3000})d" l; ${source('a', '#include "l/h.h"')}; $CXX -c a.cc`,
+    'moved',
   ],
   'a limit of memory': [`${A}; ulimit -v 8000000; $CXX -c a.cc`, 'unsupported'],
   'a file that the build may not read': [
@@ -69,7 +77,7 @@ const ALL = Object.keys(CASES)
 /** These show that a compiler's calls are known, and that its driver tidies up. */
 const BASIC = ALL.filter((name) => /^(?:-pipe|split DWARF|a warning, )/.test(name))
 const OF_CLANG = ALL.filter(
-  (name) => CASES[name]?.[2] !== undefined || /input|native in/.test(name),
+  (name) => CASES[name]?.[2] !== undefined || /input|native in|is a link/.test(name),
 )
 
 const COMPILERS = [

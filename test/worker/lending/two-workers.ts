@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { createReadStream, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { systemClock } from '../../../src/base/clock.ts'
+import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
 import type { BuildSpec, MovableBuild } from '../../../src/worker/executor/executor.ts'
@@ -10,7 +11,7 @@ import { CompileMover } from '../../../src/worker/lending/compile-mover.ts'
 import { Mirror } from '../../../src/worker/lending/mirror.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
 import { NEWER_COMPILERS } from '../../support/needs.ts'
-import { Builds, readRun, until } from '../builds.ts'
+import { Builds, readRun, spawnerOf, until } from '../builds.ts'
 import { makeFakeCompiler } from '../throttle/fake-compilers.ts'
 
 const log = { debug() {}, info() {}, warn() {} }
@@ -54,6 +55,10 @@ export class TwoWorkers implements AsyncDisposable {
     home.executor.throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 33 })
     makeFakeCompiler(home.directory)
     return new TwoWorkers(home, lender)
+  }
+
+  get lenderPids(): number[] {
+    return descendantsOf(spawnerOf(this.#lender.directory) ?? assert.fail())
   }
 
   /** Runs the script with no lender and no pause. */

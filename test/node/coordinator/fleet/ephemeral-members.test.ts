@@ -36,4 +36,5 @@ test('ephemeral members: are forgotten with their nodes, or after being unseen f
   clock.step(HOUR_MS)
   await members.beat()
   assert.deepEqual(names(), ['lasting', 'root'])
+  assert.notEqual(registrar.certificateOf(peerOf('below')), undefined, 'a result may still name it')
 })
