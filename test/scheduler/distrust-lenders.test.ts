@@ -65,6 +65,10 @@ for (const when of ['while it runs', 'with its result'])
       [job?.attempts.map(({ cause }) => cause), job?.infraFailures],
       [['revoked', undefined], 0],
     )
+    assert.match(
+      job?.attempts[0]?.error ?? '',
+      /^it has used compiles of \w+, which was revoked by /,
+    )
     if (when === 'while it runs')
       assert.equal(jobsRestartedByRevocation(world.scheduler.state, lender.peerId).length, 1)
   })

@@ -192,7 +192,7 @@ export function revokedLines(
     ...(tokens.length === 0
       ? []
       : [`  join tokens that it knew no longer work: ${tokens.join(', ')}`]),
-    ...(restarted.length === 0 ? [] : [`  runs elsewhere now: ${jobs(restarted)}`]),
+    ...(restarted.length === 0 ? [] : [`  starts again without it: ${jobs(restarted)}`]),
     ...distrusted.map(
       (one) =>
         `  ${one.request} of ${one.user} depends on it: ${jobs(one.jobs, one.jobCount)}${one.isRebuilt ? '; built again' : ''}`,

@@ -144,6 +144,8 @@ function tallyOf(request: Request): Pick<
       downloads.total += 1
     }
     if (kind === 'failed') failed.push(step)
+    const last = kind === 'failed' ? step.job?.attempts.at(-1) : undefined
+    if (last?.measured?.lending !== undefined) lent.add(last)
     if (step.isIncomplete && step.isWanted && step.phase === 'done')
       incomplete.push(step.derivation.name)
     const { attempt } = kind === 'built' ? stepOutcomeOf(step) : {}

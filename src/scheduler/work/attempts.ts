@@ -14,6 +14,7 @@ import type { RequestFinisher } from './requests.ts'
 import type { NodeRevokedRecord } from '../state/durable-node-state.ts'
 import {
   failureOf,
+  executingNodeOf,
   isAttemptLive,
   isBlamelessLoss,
   machinesOfAttempt,
@@ -103,8 +104,11 @@ export class AttemptFinisher {
     if (all.size === 0) return false
     const [revoked] = machinesOfAttempt(attempt, lending).flatMap((peerId) => all.get(peerId) ?? [])
     if (revoked === undefined) return false
-    if (isAttemptLive(attempt))
-      this.end(attempt, 'lost', revocationMessageOf(revoked), undefined, 'revoked')
+    const message =
+      revoked.node.peerId === executingNodeOf(attempt).peerId
+        ? revocationMessageOf(revoked)
+        : `it has used compiles of ${revoked.node.name}, which was revoked by ${revoked.by}`
+    if (isAttemptLive(attempt)) this.end(attempt, 'lost', message, undefined, 'revoked')
     return true
   }
 

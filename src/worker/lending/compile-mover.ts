@@ -223,7 +223,8 @@ export class CompileMover implements Disposable {
       if (reason === 'unsupported') this.#detail = detail
       if (reason === 'native' || (isSent && reason !== 'lender-lost'))
         this.#gain.failed(clock.nowMs())
-      log.debug({ reason, detail, lender: lender.work.name }, 'a compile stays on its worker')
+      const fields = { reason, detail, lender: lender.work.name }
+      log[reason === 'lender-lost' ? 'info' : 'debug'](fields, 'a compile stays on its worker')
     }
     this.#away.delete(compiler)
     if (isSent) this.#dispatch()

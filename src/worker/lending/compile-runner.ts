@@ -87,7 +87,7 @@ export class CompileRunner {
     this.ended = this.#build.outcome.then(async ({ end }) => {
       this.#isOver = true
       this.#socket?.destroy()
-      this.#current?.reject(new StayError('lender-lost'))
+      this.#current?.reject(new StayError('lender-lost', 'the lender has killed it'))
       await once(server.close(), 'close').catch(() => undefined)
       closeSync(directoryFd)
       return end

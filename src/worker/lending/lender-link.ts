@@ -76,7 +76,7 @@ export class LenderLink {
   /** Rejects with a `StayError`, or with the signal's reason. */
   async run(command: CompileCommand, signal: AbortSignal): Promise<MovedResult> {
     signal.throwIfAborted()
-    if (this.#isClosed) throw new StayError('lender-lost')
+    if (this.#isClosed) throw new StayError('lender-lost', 'the stream has ended')
     const id = this.#nextId++
     const [changed, stale] = [[...this.#changed], [...this.#stale]]
     this.#changed.clear()
@@ -100,7 +100,8 @@ export class LenderLink {
     const late = [...this.#sent].filter(([, it]) => nowMs - it.sentAtMs - it.runMs > DELAY_MS_MAX)
     // A frozen lender gets no further compile before its next report.
     if (late.length > 0) this.cpus = 0
-    for (const [id] of late) this.#takeBack(id, new StayError('lender-lost'))
+    for (const [id] of late)
+      this.#takeBack(id, new StayError('lender-lost', `it was ${DELAY_MS_MAX / 1000} s late`))
     return late.length > 0
   }
 
@@ -142,7 +143,8 @@ export class LenderLink {
   close(): void {
     this.#isClosed = true
     this.cpus = 0
-    for (const { reject } of this.#sent.values()) reject(new StayError('lender-lost'))
+    for (const { reject } of this.#sent.values())
+      reject(new StayError('lender-lost', 'the stream has ended'))
     this.#sent.clear()
   }
 

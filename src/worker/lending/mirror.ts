@@ -210,7 +210,7 @@ export class Mirror {
   #freeRunner(): CompileRunner {
     const busy = new Set(this.#running.values().map(({ runner }) => runner))
     if ([...busy].filter(({ isUsable }) => isUsable).length >= this.#offeredCpus)
-      throw new StayError('lender-lost')
+      throw new StayError('lender-lost', 'the lender has no CPU or memory to spare')
     return this.#runners.values().find((it) => it.isUsable && !busy.has(it)) ?? this.#startRunner()
   }
 

@@ -133,6 +133,24 @@ test('lending view: the summary has the lenders and their share, also after a re
   assert.equal(view.utilization?.busy, 1)
 })
 
+test('lending view: the summary of a failed build has its lenders too', () => {
+  const world = new World()
+  const home = world.node('home')
+  world.submit('r', [wholePackage('llvm')])
+  home.take()
+  const outcome = {
+    kind: 'failed',
+    code: 'MESH0401',
+    message: 'exit 1',
+    exitCode: 1,
+    log: null,
+    logTail: '',
+  } as const
+  home.finish(outcome, undefined, toldWith(lentBy(named('a'))))
+  const view = requestView(world.scheduler, world.request('r'), 'root', world.eventTime)
+  assert.deepEqual([view.state, view.lending?.lenders.map(({ name }) => name)], ['failed', ['a']])
+})
+
 test('lending view: both timelines have a bar on each lender', () => {
   const world = ended()
   const [home, ...lent] = new TimelineRecorder(world.scheduler.state).view('', world.eventTime).bars
