@@ -152,7 +152,7 @@ test('lending: a signal reaches a compile that is away @tools', OPTIONS, async (
   const endless = `constexpr long f() { long s = 0; for (long i = 0; i < 200000; i++) for (long j = 0; j < 200000; j++) s += j; return s; }
     constexpr long x = f();`
   const script = `${source('a', endless)}; timeout 3 g++ -fconstexpr-ops-limit=99999999999 -c a.cc
-    echo "ended with $?"; while pgrep cc1plus >/dev/null; do sleep 0.05; done`
+    echo "ended with $?"; while grep -qs cc1plus /proc/[0-9]*/comm; do sleep 0.05; done`
   const { seen } = await workers.lentUntil(
     ({ report }) => report?.stayed['under-way'] === 1,
     script,
