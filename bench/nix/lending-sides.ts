@@ -10,7 +10,7 @@ import { startNix, type Host, type Site } from './offload-sides.ts'
 
 const LOGS = process.env['BENCH_LOGS']
 
-export interface Turn extends AsyncDisposable {
+interface Turn extends AsyncDisposable {
   /** Builds the derivations, and returns the places of their outputs on the client. */
   build(derivations: readonly string[]): Promise<string[]>
   /** The daemons' pids. */
