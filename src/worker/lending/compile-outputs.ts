@@ -1,5 +1,6 @@
 /** Writes the outputs of a moved compile into its build, as far as the build's user could. */
-import { fchmodSync, ftruncateSync, statfsSync, unlinkSync, writeFileSync } from 'node:fs'
+import { fchmodSync, ftruncateSync, unlinkSync, writeFileSync } from 'node:fs'
+import { diskSpaceSync } from '../../io/fs/disk-space.ts'
 import type { CompileOutput } from '../../wire/work/moved-compiles.ts'
 import type { SandboxDirectory, SandboxRoot } from './sandbox-files.ts'
 import { StayError } from './stay.ts'
@@ -17,8 +18,8 @@ export function checkOutputs(root: SandboxRoot, outputs: readonly ReceivedOutput
   const sizeBytes = outputs.flatMap(({ pieces }) => pieces).reduce((sum, it) => sum + it.length, 0)
   for (const { path } of outputs) {
     const [directory, name] = walk.parentOf(path)
-    const { bavail, bsize } = statfsSync(directory.self)
-    if (!directory.isWritable || bavail * bsize < sizeBytes + FREE_BYTES_MIN)
+    const { freeBytes } = diskSpaceSync(directory.self)
+    if (!directory.isWritable || freeBytes < sizeBytes + FREE_BYTES_MIN)
       throw new StayError('unsupported', `there is no room or no right to write ${path}`)
     hasOwnFile(directory, name)
   }

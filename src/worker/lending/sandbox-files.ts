@@ -16,10 +16,10 @@ import {
   readdirSync,
   readlinkSync,
   readSync,
-  statfsSync,
   type BigIntStats,
 } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
+import { fileSystemTypeOf } from '../../io/fs/disk-space.ts'
 import { StayError } from './stay.ts'
 
 /** Node has no name for it. Such a descriptor opens no device and waits for no FIFO. */
@@ -30,7 +30,7 @@ const { O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY, O_WRONLY, R_OK, W_OK
 const VIRTUAL_FILE_SYSTEMS = new Set([0x9fa0, 0x62656572, 0x27e0eb, 0x63677270, 0x65735546])
 
 const isVirtual = (fd: number): boolean =>
-  VIRTUAL_FILE_SYSTEMS.has(statfsSync(`/proc/self/fd/${fd}`).type)
+  VIRTUAL_FILE_SYSTEMS.has(fileSystemTypeOf(`/proc/self/fd/${fd}`))
 
 export interface BuildUser {
   readonly uid: number
