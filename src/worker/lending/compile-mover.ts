@@ -54,7 +54,7 @@ export class CompileMover implements Disposable {
   readonly #gain = new BuildGain()
   /** All lenders that the build has had, by peer ID. */
   readonly #lenders = new Map<string, Lender>()
-  /** The compiles that may still move, and why the others do not. `no-lender` is counted when a compile has ended. */
+  /** Whether a compile that has waited may still move. */
   readonly #fates = new WeakMap<BuildProcess, 'waiting' | 'decided'>()
   readonly #away = new Map<BuildProcess, AbortController>()
   readonly #stayed: Partial<Record<StayReason, number>> = {}
