@@ -53,7 +53,7 @@ export const LenderWork = z.object({
   /** When it was sent its first compile and returned its last, in milliseconds since the start of the builder. */
   fromMs: count,
   untilMs: count,
-  /** Moving compiles to it does not pay, so the build takes no more of its CPUs. */
+  /** Moving compiles to it does not pay, so the build takes none of its CPUs for now. */
   isTooSlow: z.boolean().optional(),
 })
 export type LenderWork = z.infer<typeof LenderWork>

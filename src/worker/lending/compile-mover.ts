@@ -297,6 +297,7 @@ export class CompileMover implements Disposable {
         back.abort(new StayError('under-way'))
     }
     for (const { stream, speed } of this.#lenders.values()) {
+      speed.review(clock.nowMs())
       if (stream?.link.takeBackLate() === true) speed.late(clock.nowMs())
       if (!speed.isTooSlow || stream?.link.runningCount !== 0) continue
       stream.channel.close()

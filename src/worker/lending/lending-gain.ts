@@ -10,6 +10,7 @@ const FAILURE_COST_MS = 100
 const REST_MS = 20_000
 /** A lender is too slow if its compiles spend this many times their running time on the way. */
 const DELAY_FACTOR_MAX = 2
+const TOO_SLOW_MS = 300_000
 /** A lender's first compiles wait for the compiler and the common headers, which later ones do not. */
 const WARM_UP_MS_MAX = 30_000
 
@@ -47,12 +48,24 @@ export class BuildGain {
 
 /** Whether the link to one lender is fast enough. */
 export class LenderSpeed {
-  isTooSlow = false
+  #tooSlowUntilMs: number | undefined
   readonly #marginsMs: number[] = []
   #warmAtMs: number
   #lateCount = 0
 
   constructor(nowMs: number) {
+    this.#warmAtMs = nowMs + WARM_UP_MS_MAX
+  }
+
+  get isTooSlow(): boolean {
+    return this.#tooSlowUntilMs !== undefined
+  }
+
+  /** Gives a slow lender another try after a while, since its link or machine may only have been busy. */
+  review(nowMs: number): void {
+    if (nowMs < (this.#tooSlowUntilMs ?? Infinity)) return
+    this.#tooSlowUntilMs = undefined
+    this.#lateCount = 0
     this.#warmAtMs = nowMs + WARM_UP_MS_MAX
   }
 
@@ -66,11 +79,13 @@ export class LenderSpeed {
       return
     }
     const delayMs = nowMs - sentAtMs - runMs
-    if ((addTo(this.#marginsMs, DELAY_FACTOR_MAX * runMs - delayMs) ?? 0) < 0) this.isTooSlow = true
+    if ((addTo(this.#marginsMs, DELAY_FACTOR_MAX * runMs - delayMs) ?? 0) < 0)
+      this.#tooSlowUntilMs = nowMs + TOO_SLOW_MS
   }
 
   /** Call when compiles were taken back because they were late. */
   late(nowMs: number): void {
-    if (nowMs >= this.#warmAtMs && ++this.#lateCount >= 3) this.isTooSlow = true
+    if (nowMs >= this.#warmAtMs && ++this.#lateCount >= 3)
+      this.#tooSlowUntilMs = nowMs + TOO_SLOW_MS
   }
 }

@@ -124,4 +124,9 @@ test('lending: it rests after short or failed compiles, and gives up a slow link
     return speed.isTooSlow
   }
   assert.deepEqual([isTooSlow(60), isTooSlow(1_500)], [false, true])
+
+  const speed = new LenderSpeed(0)
+  for (let count = 0; count < 3; count++) speed.late(60_000)
+  const judged = [359_999, 360_000].map((nowMs) => (speed.review(nowMs), speed.isTooSlow))
+  assert.deepEqual(judged, [true, false])
 })
