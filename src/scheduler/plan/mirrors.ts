@@ -32,7 +32,7 @@ export interface Mirror {
   /** The child that is the lender, or leads to it. */
   readonly via: NodeEntry
   readonly grantedAtMs: number
-  /** It may be 0 while the mirror lingers. */
+  /** The number of lent CPUs, which may be 0 while the mirror lingers. */
   cpus: number
   isConfirmed: boolean
   usedAtMs: number
@@ -58,7 +58,7 @@ export class MirrorPlanner {
   readonly #loans = new WeakMap<Attempt, Loan>()
   /** The loans that have a demand or a mirror. */
   readonly #active = new Set<Loan>()
-  /** Those that have a mirror. On a busy farm there are none, so events and messages visit no loan. */
+  /** The loans that have a mirror. A busy farm has none, so events and messages visit no loan. */
   readonly #served = new Set<Loan>()
   readonly #mirrorsVia = new Map<NodeEntry, Set<Mirror>>()
   /** The host programs whose digests decide which workers may lend. */

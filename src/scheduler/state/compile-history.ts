@@ -1,4 +1,4 @@
-/** What the runs of a package say about raising its job count for lenders. Pure. */
+/** Judges from the runs of a package whether to raise its job count for lenders. Pure. */
 
 /** A package is mostly compiles from this share of its CPU time on. */
 const COMPILE_SHARE_MIN = 0.5

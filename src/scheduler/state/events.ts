@@ -262,7 +262,7 @@ export interface Grant extends EncodedAction {
 
 /** A mirror of one of this node's own attempts. */
 export interface MirrorGrant extends Omit<MirrorOrder, 'lease'> {
-  /** What its lease is made of; undefined once the lender has reported the mirror. */
+  /** The parts of the mirror's lease; undefined once the lender has reported the mirror. */
   readonly build: (EncodedAction & Pick<Grant, 'attempt' | 'limits' | 'name'>) | undefined
   readonly home: PeerRecord
 }

@@ -581,7 +581,7 @@ export const JobWaitExplanation = z.object({
   position: z.object({ n: count, of: count }).nullable().optional(),
   /** The CPUs and memory that the job uses, if it is running. */
   load: BuildLoad.optional(),
-  /** What other workers compile, or have compiled, for the job. */
+  /** The compiles that other workers run, or have run, for the job. */
   lending: LendingReport.optional(),
   /** Why compiles that wait for a CPU now get none of another worker. */
   whyNotLent: z.string().optional(),

@@ -27,7 +27,7 @@ export const RequestUtilization = z.object({
 })
 export type RequestUtilization = z.infer<typeof RequestUtilization>
 
-/** What other workers have compiled for the packages that a request has built. */
+/** The compiles that other workers have run for the packages of a request. */
 export const RequestLending = LendingReport.pick({
   movedCpuMs: true,
   stayed: true,

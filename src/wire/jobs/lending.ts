@@ -1,4 +1,4 @@
-/** What a worker reports about the compiles of a build that other workers run for it (ADR 74). */
+/** A worker's report on the compiles of a build that other workers run for it (ADR 74). */
 import * as z from 'zod'
 import { NodeName, PeerId } from '../core/names.ts'
 
@@ -23,7 +23,7 @@ const count = z.int().min(0)
 export const STAY_REASONS = [
   /** No lender had a free CPU while it waited. */
   'no-lender',
-  /** It is a link, or its compiler is neither gcc nor clang. */
+  /** The paused process is a linker, or a compiler other than gcc and clang. */
   'other-program',
   /** It had written something, or had run for too long, when it was paused. */
   'under-way',
