@@ -112,7 +112,7 @@ export function dayChart(rows: readonly ChartRow[]): string {
     note(
       20,
       48,
-      'The farms are emulated on one machine: six workers build the Nix graphs, and eight the projects.',
+      'An emulated farm is network namespaces on one machine. No real farm was measured.',
     ),
     note(xOf(1) - 8, PLOT.top - 8, 'mesh is faster', 'end'),
     note(xOf(1) + 8, PLOT.top - 8, 'slower'),
@@ -120,11 +120,7 @@ export function dayChart(rows: readonly ChartRow[]): string {
     note(COLUMNS.peer, PLOT.top - 8, 'peer', 'end'),
     ...grid,
     ...rows.flatMap(rowOf),
-    note(
-      20,
-      bottom + 42,
-      'Bars are the median ratio of three paired rounds, and whiskers their range.',
-    ),
+    note(20, bottom + 42, 'Bars are the median ratio of paired rounds, and whiskers their range.'),
     note(
       20,
       bottom + 60,

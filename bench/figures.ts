@@ -9,12 +9,12 @@ export const CHART_FILE = 'docs/images/day.svg'
 
 const COMPILERS = 'ccache with icecream'
 const LAPTOP = 'the laptop alone'
+const OFFLOADING = "Nix's offloading"
 const MODEL = 'a model of Nix'
 /** The only subject that is not measured in paired rounds. */
 export const SIMULATED = 'collection'
 const CHART_ROWS = [
-  ['a Nix graph on new machines', "Nix's offloading", 'offload.long', 'new machines: elapsed'],
-  ['the next graph', "Nix's offloading", 'offload.long', 'the next graph: elapsed'],
+  ['emulated: LevelDB on 8 workers', OFFLOADING, 'lending.long', 'LevelDB, beside Nix: elapsed'],
   ['7 real packages on one worker', 'Nix', 'packages', 'large among small: elapsed'],
   [
     'simulated: LLVM on 8 × 16 CPUs',
@@ -34,16 +34,22 @@ const CHART_ROWS = [
     SIMULATED,
     'yocto, 8 × 16 CPUs, new versions: beside the model of Nix',
   ],
-  ['TagLib: a clean build', COMPILERS, 'farm.long', 'a day, clean: elapsed'],
-  ['a source is edited', COMPILERS, 'farm.long', 'a day, a long source edited: elapsed'],
-  ['ninja: clang-tidy', LAPTOP, 'pipeline.long', 'ninja, clang-tidy: elapsed'],
+  ['emulated: a graph of transfers', OFFLOADING, 'offload.long', 'new machines: elapsed'],
+  ['emulated: TagLib, a clean build', COMPILERS, 'farm.long', 'a day, clean: elapsed'],
+  ['emulated: TagLib, one edit', COMPILERS, 'farm.long', 'a day, a long source edited: elapsed'],
+  ['emulated: clang-tidy of ninja', LAPTOP, 'pipeline.long', 'ninja, clang-tidy: elapsed'],
   [
-    'libjpeg-turbo: all tests',
+    'emulated: libjpeg-turbo, all tests',
     LAPTOP,
     'pipeline.long',
     'libjpeg-turbo, long tests, first run: elapsed',
   ],
-  ['only its tiny tests', LAPTOP, 'pipeline.long', 'libjpeg-turbo, tiny tests, first run: elapsed'],
+  [
+    'emulated: only its tiny tests',
+    LAPTOP,
+    'pipeline.long',
+    'libjpeg-turbo, tiny tests, first run: elapsed',
+  ],
 ] as const
 
 export const currentChart = (): string =>

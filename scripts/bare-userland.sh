@@ -7,4 +7,4 @@ if [ -e "$root/usr/bin/curl" ]; then exit 0; fi
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 2>/dev/null | grep -v security | head -1)
 mkdir -p "$root"
-mmdebstrap --variant=essential --include=passwd,libstdc++6,curl bookworm "$root" "$site"
+mmdebstrap --variant=essential --include=passwd,libatomic1,libstdc++6,curl bookworm "$root" "$site"

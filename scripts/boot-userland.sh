@@ -15,7 +15,7 @@ cp -a "$bare/usr/lib/os-release" "$root/usr/lib/"
 # What unpacks and starts mesh; busybox has the rest.
 programs=(/usr/bin/{sh,env,id,tail,gzip,tar,mktemp})
 for program in "${programs[@]}"; do cp -L "$bare$program" "$root$program"; done
-libraries=$(chroot "$bare" bash -c 'ldd "$@" /usr/lib/*/libstdc++.so.6; ls /lib/*/lib{dl,pthread,rt}.so.*' sh "${programs[@]}" | grep -o '/[^ :]*\.so[^ :]*' | sort -u)
+libraries=$(chroot "$bare" bash -c 'ldd "$@" /usr/lib/*/libstdc++.so.6; ls /usr/lib/*/libatomic.so.1 /lib/*/lib{dl,pthread,rt}.so.*' sh "${programs[@]}" | grep -o '/[^ :]*\.so[^ :]*' | sort -u)
 for library in $libraries; do
   target=$root/usr/${library#/usr}
   mkdir -p "${target%/*}"

@@ -16,7 +16,7 @@ const EXTERNAL = ['pino-pretty']
 const FOR_NODE = {
   bundle: true,
   platform: 'node',
-  target: 'node24',
+  target: 'node26',
   // esbuild's substitute for `using` throws an error that a loop has caught again in each later iteration.
   supported: { using: true },
   minifySyntax: true,
@@ -57,6 +57,7 @@ export async function bundle(
     ...FOR_NODE,
     entryPoints: {
       ...Object.fromEntries(startedFiles(src).map((path) => [path.slice(0, -3), join(src, path)])),
+      'cli/api': join(src, 'cli/api.ts'),
       ...more,
     },
     outdir: join(out, 'dist'),
@@ -67,18 +68,7 @@ export async function bundle(
     banner: { js: MODULE_BANNER },
     plugins: [levelBinding, placesOfModules(src)],
   })
-  // Users load the API with their own Node, so it shares no chunks with the modules for the pinned one.
-  const api = await build({
-    ...FOR_NODE,
-    target: 'node20',
-    supported: {},
-    entryPoints: [join(src, 'cli/api.ts')],
-    outfile: join(out, 'dist/cli/api.js'),
-    format: 'esm',
-    banner: { js: MODULE_BANNER },
-    plugins: [placesOfModules(src)],
-  })
-  const metafiles = [modules.metafile, api.metafile]
+  const metafiles = [modules.metafile]
   for (const { main, script, start } of SCRIPTS) {
     const metafile = await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
       levelBinding,

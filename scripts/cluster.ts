@@ -283,16 +283,16 @@ export function lastJson({ code, stdout, stderr }: Finished): unknown {
   return JSON.parse(line)
 }
 
-/** Polls until `probe` returns a value. Throws after `limitMs`, naming `what`. */
+/** Polls until `probe` returns a value other than false. Throws after `limitMs`, naming `what`. */
 export async function until<T>(
   what: string,
-  probe: () => Promise<T | undefined>,
+  probe: () => Promise<T | false | undefined>,
   limitMs = READY_MS_MAX,
 ): Promise<T> {
   const end = performance.now() + limitMs
   for (let pauseMs = POLL_MS; ; pauseMs = Math.min(pauseMs * 1.2, POLL_MS_MAX)) {
     const value = await probe()
-    if (value !== undefined) return value
+    if (value !== undefined && value !== false) return value
     if (performance.now() > end) throw new Error(`waited ${limitMs / 1000} s in vain for ${what}`)
     await delay(pauseMs)
   }

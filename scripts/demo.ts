@@ -1,8 +1,8 @@
 /**
- * `npm run demo -- [--json] [--keep] [--example leveldb|text]` builds a real library on four local daemons and prints a
- * summary.
+ * `npm run demo -- [--json] [--keep] [--example leveldb|text]` builds a real library on five local daemons, as one
+ * package and as a graph, and prints the summaries.
  *
- * `root` only schedules, `dev` is a developer's machine, and `w1` and `w2` are one-CPU workers. Data directories and
+ * `root` only schedules, `dev` is a developer's machine, and `w1` to `w3` are one-CPU workers. Data directories and
  * ports are fresh, and all daemons are stopped at the end.
  */
 import { accessSync, constants } from 'node:fs'
@@ -102,16 +102,29 @@ async function demo(
   const say = (line: string): void =>
     void (options.json ? process.stderr : process.stdout).write(`${line}\n`)
   say(
-    'Starting four nodes: root (schedules), dev (your machine), w1 and w2 (build, one CPU each) ...',
+    'Starting five nodes: root (schedules), dev (your machine), w1, w2 and w3 (build, one CPU each) ...',
   )
-  const { root, dev, workers, canSeal } = await startSmallMesh(cluster)
+  const { root, dev, workers, canSeal } = await startSmallMesh(cluster, {
+    workerCount: 3,
+    areListening: true,
+  })
+  const progress = process.stderr.isTTY ? 'tty' : 'plain'
   if (!canSeal) say('This machine allows no sandbox: builds run as plain processes.')
+  if (options.example === 'leveldb' && !options.json) {
+    say('\nOne package with its own Makefile. The other workers run compiles for it:')
+    say('$ mesh submit examples/leveldb/package.ts')
+    await submit(cluster, dev, join(EXAMPLES, 'leveldb/package.ts'), {
+      env: canSeal ? {} : { LEVELDB_SEALED: 'no' },
+      progress,
+    })
+    say('\nThe same library as a graph, with a job for each source:')
+  }
   const stage = options.example === 'text' ? stageText : stageLeveldb
   const staged = await stage(cluster.directory, canSeal)
-  say(`\n$ mesh submit ${staged.shown}`)
+  say(`$ mesh submit ${staged.shown}`)
   const first = await submit(cluster, dev, staged.file, {
     env: staged.env,
-    progress: process.stderr.isTTY ? 'tty' : 'plain',
+    progress,
   })
   say(`$ cat result/${staged.result}`)
   const result = await readFile(join(cluster.directory, RESULT, staged.result), 'utf8')

@@ -7,7 +7,7 @@ grep -qs '^guixbuilder4:' "$dir/etc/passwd" && exit 0
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
 mmdebstrap --quiet --variant=minbase --aptopt='Acquire::Check-Valid-Until "false"' \
-  --include=guix,nix-bin sid "$dir" "$site"
+  --include=guix,nix-bin,libatomic1 sid "$dir" "$site"
 # The daemons kill all processes of a build user, so these must not have the ids of this machine's users, such as Nix's.
 # shellcheck disable=SC2016 # The inner shell expands the variable.
 chroot "$dir" sh -ec 'groupadd --force --system nixbld

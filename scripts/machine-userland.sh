@@ -3,8 +3,8 @@
 # and root.
 #   container  Debian 13
 #   guix       Debian unstable with Guix, which no release has
-#   amd64      Debian 13 with its cloud kernel
-#   arm64      Debian 13 with its cloud kernel, unpacked and not configured, since that would need an emulator
+#   amd64      Debian 13 with its cloud kernel, gcc and make
+#   arm64      the same, unpacked and not configured, since that would need an emulator
 set -euo pipefail
 kind=${1:?usage: machine-userland.sh container|guix|amd64|arm64 DIRECTORY}
 root=${2:?usage: machine-userland.sh container|guix|amd64|arm64 DIRECTORY}
@@ -12,14 +12,14 @@ if [ -e "$root/etc/mesh-test-machine" ]; then exit 0; fi
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
 suite=trixie
-packages=systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,mount,passwd,libstdc++6,curl
+packages=systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,mount,passwd,libatomic1,libstdc++6,curl
 options=(--variant=essential)
 case $kind in
   container) packages+=,polkitd,iproute2 ;;
   guix) suite=sid packages+=,guix,acl ;;
-  amd64) packages+=,polkitd,iproute2,udev,kmod ;;
+  amd64) packages+=,polkitd,iproute2,udev,kmod,gcc,make ;;
   arm64)
-    packages+=,udev,kmod,base-files,base-passwd,bash,coreutils,dash,findutils,grep,gzip,libc-bin,sed,tar,util-linux
+    packages+=,udev,kmod,gcc,make,base-files,base-passwd,bash,coreutils,dash,findutils,grep,gzip,libc-bin,sed,tar,util-linux
     options=(--variant=extract --architectures=arm64)
     ;;
   *) echo "there is no machine of the kind $kind" >&2 && exit 2 ;;

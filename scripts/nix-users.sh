@@ -3,7 +3,8 @@
 # package that also starts the Nix daemon.
 set -eu
 getent group nixbld >/dev/null || groupadd --system nixbld
-for user in nixbld1 nixbld2; do
+# Tests run side by side, and a build that finds no free user waits.
+for user in nixbld1 nixbld2 nixbld3 nixbld4 nixbld5 nixbld6 nixbld7 nixbld8; do
   id "$user" >/dev/null 2>&1 ||
     useradd --system --no-create-home --home-dir /var/empty --shell /usr/sbin/nologin --gid nixbld --groups nixbld "$user"
 done

@@ -42,6 +42,8 @@ export interface Layout {
   readonly workerCount?: number
   /** CPUs of each worker. */
   readonly cpus?: number
+  /** Whether workers accept connections. Otherwise they are as if behind NAT. */
+  readonly areListening?: boolean
   /** Command prefix for each worker on loopback. */
   readonly within?: readonly string[]
   /** Default: all nodes are on loopback. */
@@ -54,7 +56,7 @@ export interface Layout {
  */
 export async function startSmallMesh(
   cluster: Cluster,
-  { workerCount = 2, cpus = 1, within: wrapper = [], hosts }: Layout = {},
+  { workerCount = 2, cpus = 1, areListening = false, within: wrapper = [], hosts }: Layout = {},
 ): Promise<SmallMesh> {
   const ofRoot = { name: 'root', role: 'root' }
   const root = await (hosts === undefined
@@ -71,7 +73,7 @@ export async function startSmallMesh(
         add(hosts?.workers[at], {
           name,
           role: 'worker,store',
-          listen: 'none',
+          ...(!areListening && { listen: 'none' }),
           within: wrapper,
           cpus,
           args,

@@ -2,7 +2,7 @@
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { defineGraph, path } from '@buildmesh/mesh/api'
-import example, { indexer } from '../../examples/debian/graph.ts'
+import example, { indexer, release } from '../../examples/debian/graph.ts'
 import { addRepository } from '../../examples/debian/repository.ts'
 
 const { BUILT = '', GROUP_SIZE } = process.env
@@ -14,6 +14,7 @@ const { derivation } = defineGraph((graph) =>
   addRepository(graph, built, {
     needs,
     indexer,
+    release,
     ...(GROUP_SIZE && { groupSize: Number(GROUP_SIZE) }),
   }),
 )

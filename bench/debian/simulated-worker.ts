@@ -5,6 +5,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import { decodeAction } from '../../src/wire/jobs/action.ts'
 import { signResult } from '../../src/wire/jobs/result.ts'
+import { IMAGE_SANDBOX_REVISION, sandboxFeaturesOf } from '../../src/wire/jobs/sandbox-revision.ts'
 import type { FinishedAttempt, Lease } from '../../src/wire/work/work-messages.ts'
 import { environment, GIB } from '../../test/scheduler/samples.ts'
 import { child, type Member } from '../node/member-host.ts'
@@ -12,6 +13,10 @@ import { failed } from '../../test/scheduler/world.ts'
 
 const CPUS = 16
 const HEARTBEAT_MS = 2_000
+const IMAGES = environment({
+  isolation: 'image',
+  features: sandboxFeaturesOf(IMAGE_SANDBOX_REVISION),
+})
 
 /** A package fails if its dependencies cannot be installed. Outputs that a user gets are links, which need no blob. */
 function finish({ identity, name }: Member, lease: Lease): FinishedAttempt {
@@ -69,7 +74,7 @@ export async function startSimulatedWorker(member: Member, root: string): Promis
       ackSeq,
       state: 'ready',
       note: '',
-      environments: [environment({ tools }), environment({ isolation: 'image' })],
+      environments: [environment({ tools }), IMAGES],
       capacity: { cpus: CPUS, memoryBytes: 1024 * GIB, diskBytes: 1024 * GIB },
       running: [],
       finished: [...finished.values()],

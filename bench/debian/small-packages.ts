@@ -45,12 +45,16 @@ export async function writeSmallPackages(
   }
 }
 
-/** Runs a script in a new directory, whose apt knows only `result/repository`, by the line of docs/debian.md. */
-export const withRepository = (cwd: string, script: string): string =>
+/** Runs a script in a new directory, whose apt knows only one repository: by default `result/repository`, as in docs/debian.md. */
+export const withRepository = (
+  cwd: string,
+  script: string,
+  place = `[trusted=yes] file:${cwd}/result/repository`,
+): string =>
   execSync(
     `set -e; rm -rf apt; mkdir -p apt/lists apt/apt.conf.d apt/preferences.d; cd apt; export APT_CONFIG=$PWD/config
     echo "Dir::Etc $PWD; Dir::State $PWD; Dir::Cache $PWD; Dir::Log $PWD; Dir::State::status /dev/null; APT::Sandbox::User root;" >config
-    echo 'deb [trusted=yes] file:${cwd}/result/repository ./' >sources.list
+    printf '%s ${place} ./\\n' deb deb-src >sources.list
     apt-get -qq update --error-on=any; ${script}`,
     { cwd, encoding: 'utf8', stdio: 'pipe', maxBuffer: 2 ** 28 },
   )

@@ -3,10 +3,12 @@
  * so that a build has as many heartbeats and batches as on real machines, and waits as long for each timer.
  * The wall clock stays, since it is compared with the times of files.
  */
+import { threadName } from 'node:worker_threads'
 
 /** `slowTimersOf` compiles this in, since the resident process gets no variables but Node's own. */
 declare const HOST_SPEED: number
-const speed = HOST_SPEED
+/** The thread that measures a CPU needs windows shorter than a time slice, or equal hosts get speeds that differ threefold. */
+const speed = threadName === 'speed' ? 1 : HOST_SPEED
 const DELAY_MS_MAX = 2 ** 31 - 1
 
 for (const name of ['setTimeout', 'setInterval'] as const) {

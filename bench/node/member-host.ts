@@ -2,6 +2,7 @@
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
+import { packageVersion } from '../../src/io/package-version.ts'
 import { joinMesh } from '../../src/node/program/join/join-mesh.ts'
 import { openLibp2pHost, type Host } from '../../src/node/links/libp2p-host.ts'
 import { identityOf, type Identity } from '../../src/node/process/identity.ts'
@@ -95,7 +96,7 @@ export async function child(
       },
     },
     {
-      mesh: '0.7.0',
+      mesh: packageVersion(),
       boot: name,
       epoch: () => 0,
       record: () => ({

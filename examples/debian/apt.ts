@@ -12,6 +12,7 @@ interface ArchiveFile {
 
 export interface SourcePackage {
   readonly name: string
+  readonly version: string
   /** Empty for a package on this machine. */
   readonly files: readonly (ArchiveFile & { readonly name: string })[]
   readonly root: 'plain' | 'debhelper'
@@ -85,9 +86,15 @@ export class Apt {
 
   /**
    * Resolves source packages: names, `*` for all, or absolute paths of control files. `profiles` are build profiles,
-   * with spaces between them. Answers last as long as the index and the profiles.
+   * with spaces between them. `depends` has further build dependencies by source package, or by `*` for all. Answers
+   * last as long as the index and these two.
    */
-  resolve(names: readonly string[], profiles = ''): Answers {
+  resolve(
+    names: readonly string[],
+    profiles = '',
+    depends: Readonly<Record<string, string>> = {},
+  ): Answers {
+    const choices = [profiles, JSON.stringify(depends)]
     const indexes = this.#run('apt-get', [
       'indextargets',
       '--format',
@@ -99,7 +106,7 @@ export class Apt {
       .filter(([, path = '']) => existsSync(path))
     const version = [RESOLVER, ...indexes.map(([, path = '']) => path)]
       .map((path) => hash('sha1', readFileSync(path)))
-      .concat(profiles)
+      .concat(choices)
       .join()
     const file = join(this.#state, 'answers.json')
     type Kept = Answers & { version: string; all?: string[] }
@@ -118,7 +125,7 @@ export class Apt {
       const fresh: Answers = JSON.parse(
         this.#run(
           '/usr/bin/python3',
-          [RESOLVER, JSON.stringify(sources), profiles],
+          [RESOLVER, JSON.stringify(sources), ...choices],
           JSON.stringify(missing),
         ),
       )

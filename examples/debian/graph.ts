@@ -4,21 +4,23 @@
  *     PACKAGES='tinycdb dbskkd-cdb' mesh submit examples/debian/graph.ts
  */
 import assert from 'node:assert'
-import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { defineGraph, path, source, type HttpSource } from '@buildmesh/mesh/api'
 import { Apt, machineMirror, type SourcePackage } from './apt.ts'
 import { breakCycles } from './cycles.ts'
 import { addRepository } from './repository.ts'
 import { script, type Inputs } from './script.ts'
+import { Settings } from './settings.ts'
+import { changesOf, versionEndings, versionsNotRising } from './versions.ts'
 
 const { env } = process
 const {
   PACKAGES = '',
   SUITE = 'bookworm',
   COMPONENTS = 'main',
-  PATCHES,
-  DEB_BUILD_OPTIONS = '',
+  ORIGIN = 'rebuilt',
+  PUBLISHED = existsSync('public/Sources') ? 'public' : '',
 } = env
 // This sorts after a binary rebuild (+b1), and before a security update (+deb12u1).
 const { SUFFIX = '+custom1', UPDATES = 'yes' } = env
@@ -34,6 +36,8 @@ const security =
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
 /** dpkg cannot install into the read-only images of a worker of mesh 0.3. */
 const features = ['writable-images']
+/** A set has one row for all the jobs that make roots. No package of Debian has an underscore in its name. */
+const ROOT_PACKAGE = 'root_file_system'
 
 /** Returns the name of a source package, or the control file of one on this machine. */
 function nameOrFile(word: string): string {
@@ -46,15 +50,22 @@ const words = [...new Set(PACKAGES.match(/[^\s,]+/g)?.map(nameOrFile))]
 if (words.length === 0) throw new Error("name the source packages: PACKAGES='hello tree'")
 if (words.length > 1 && words.includes('*'))
   throw new Error('PACKAGES has * beside other names: it has to be alone')
-if (PATCHES && !existsSync(PATCHES))
-  throw new Error(`PATCHES names ${PATCHES}, which does not exist`)
+if (UPDATES !== 'yes' && UPDATES !== 'no')
+  throw new Error(`UPDATES is ${UPDATES}: expected yes or no`)
+if (!/^[^\n,]+$/.test(ORIGIN))
+  throw new Error(`ORIGIN is ${JSON.stringify(ORIGIN)}: expected one line without a comma`)
+if (PUBLISHED && !existsSync(join(PUBLISHED, 'Sources')))
+  throw new Error(
+    `PUBLISHED names ${PUBLISHED}, which has no file Sources: leave it out for the first publication`,
+  )
+const settings = new Settings(env)
 
 const suites = [`${mirror} ${SUITE}`]
 if (UPDATES === 'yes') suites.push(`${mirror} ${SUITE}-updates`, `${security} ${SUITE}-security`)
 const apt = new Apt(suites.map((suite) => `${suite} ${COMPONENTS}`))
 console.log(`apt resolves the build dependencies in ${SUITE}`)
 apt.update()
-const { roots, binaries, sources } = apt.resolve(words, DEB_BUILD_PROFILES)
+const { roots, binaries, sources } = apt.resolve(words, DEB_BUILD_PROFILES, settings.depends)
 // Sorted, so that the order of the names does not decide where a cycle is broken.
 const builds = new Map(
   Object.entries(sources)
@@ -63,11 +74,7 @@ const builds = new Map(
 )
 if (builds.size < Object.keys(sources).length)
   throw new Error('PACKAGES has two source packages of one name')
-const patches = new Map<string, string>()
-for (const file of PATCHES ? readdirSync(PATCHES) : [])
-  if (file.endsWith('.patch') && builds.has(file.slice(0, -6)))
-    patches.set(file.slice(0, -6), resolve(PATCHES ?? '', file))
-  else console.log(`${file} is not applied: it is not NAME.patch for a name in PACKAGES`)
+for (const sentence of settings.unusedBy(new Set(builds.keys()))) console.log(sentence)
 
 const sourceOf = (binary: string): string => binaries[binary]?.source ?? ''
 const rebuiltSourcesOf = (packages: readonly string[] = []): string[] =>
@@ -81,6 +88,48 @@ for (const [name, dependency] of dropped.slice(0, 10))
   console.log(`cycle: ${name} is built with the archive's ${dependency}`)
 if (dropped.length > 10)
   console.log(`cycle: ${dropped.length - 10} more dependencies come from the archive`)
+
+const isOwn = (name: string): boolean => builds.get(name)?.word.startsWith('/') === true
+const changes = new Map(
+  builds.keys().map((name) => [name, changesOf(settings.of(name), DEB_BUILD_PROFILES)]),
+)
+const inRoot = { plain: rebuiltSourcesOf(roots.plain), debhelper: ofRoots }
+const dependenciesOf = (name: string): string[] => [
+  ...(kept.get(name) ?? []),
+  ...(early.has(name) ? [] : inRoot[builds.get(name)?.root ?? 'plain']),
+]
+const endingOf = versionEndings({
+  revisionOf: (name) => settings.revisionOf(name),
+  changesOf: (name) => [
+    ...(changes.get(name) ?? []),
+    ...(isOwn(name) ? [`${name} ${builds.get(name)?.version}`] : []),
+  ],
+  dependenciesOf,
+})
+function suffixOf(name: string): string {
+  if (SUFFIX === '' && settings.revisionOf(name) + settings.revisionOf('*') > 0)
+    throw new Error(`${name} has a revision, which needs a SUFFIX that is not empty`)
+  if (SUFFIX === '' || (isOwn(name) && settings.revisionOf(name) === 0)) return ''
+  return SUFFIX + endingOf(name)
+}
+const versions = new Map(
+  builds.values().map(({ name, version }) => [name, version + suffixOf(name)]),
+)
+/** These versions lack the revisions of dependencies that apt could not resolve. published.pl keeps them from falling. */
+const unresolved = new Set<string>()
+for (const name of kept.keys())
+  if (builds.get(name)?.problem || dependenciesOf(name).some((one) => unresolved.has(one)))
+    unresolved.add(name)
+const resolved = new Map(versions.entries().filter(([name]) => !unresolved.has(name)))
+const earlier = join(PUBLISHED || 'result/repository', 'Sources')
+const stuck = existsSync(earlier) ? versionsNotRising(readFileSync(earlier, 'utf8'), resolved) : []
+if (stuck.length > 0) {
+  const more = stuck.length > 10 ? [`and ${stuck.length - 10} more`] : []
+  const advice = `compared with ${earlier}; raise the "revision" of what you have changed in SETTINGS`
+  const message = [...stuck.slice(0, 10), ...more, advice].join('\n')
+  if (PUBLISHED) throw new Error(message)
+  console.log(message)
+}
 
 const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): HttpSource =>
   source.http(url, { sha256, name })
@@ -105,6 +154,7 @@ const inputsFor = (
       (isRebuilt(sourceOf(name)) ? outputs.get(sourceOf(name)) : debs.get(name)) ??
       assert.fail(name),
   )
+export const release = { origin: ORIGIN, suite: SUITE }
 export const indexer = inputsFor(roots.indexer.filter((name) => !roots.plain.includes(name)))
 
 function sourceInputs({ files, word }: SourcePackage & { word: string }): Inputs {
@@ -118,17 +168,10 @@ function sourceInputs({ files, word }: SourcePackage & { word: string }): Inputs
   ]
 }
 
-/** A patched package has the time of its patch in its version, so that apt installs it again after each change. */
-function suffixOf(word: string, patch: string | undefined): string {
-  if (word.startsWith('/') || SUFFIX === '') return ''
-  return patch
-    ? `${SUFFIX}.${statSync(patch).mtime.toISOString().replaceAll(/\D/g, '').slice(0, 14)}`
-    : SUFFIX
-}
-
 export default defineGraph(
   (graph) => {
     const unpacked = graph.derivation('root_unpacked', {
+      package: ROOT_PACKAGE,
       ...script('unpack.sh', inputsFor(roots.essential)),
       needs: { tools: ['dpkg-deb', 'tar'] },
     })
@@ -143,6 +186,7 @@ export default defineGraph(
       images.add(name)
       for (const one of rebuilt) used.add(one)
       graph.derivation(name, {
+        package: ROOT_PACKAGE,
         ...script(
           'install.sh',
           inputsFor(rebuilt.length > 0 ? rebuilt : roots[root], () => rebuilt.length > 0),
@@ -157,7 +201,7 @@ export default defineGraph(
     }
 
     for (const [name, build] of builds) {
-      const { root, packages, removed = [], problem = '', word } = build
+      const { root, packages, removed = [], problem = '' } = build
       const isRebuilt = (other: string): boolean => kept.get(name)?.has(other) === true
       // The binary packages of one source often need each other in the same version.
       const replaced = early.has(name)
@@ -165,29 +209,43 @@ export default defineGraph(
         : []
       const rebuilt = [...replaced, ...packages.filter((one) => isRebuilt(sourceOf(one)))]
       for (const one of rebuilt) used.add(one)
-      const patch = patches.get(name)
+      const chosen = settings.of(name)
+      const { cpus, memory, disk, verify, parallel = 64 } = chosen
+      const patches = chosen.patches.map(
+        (file, at) => [`local-${String(at).padStart(4, '0')}.patch`, path(file)] as const,
+      )
       graph.derivation(name, {
-        ...script('build.sh', [
-          ...sourceInputs(build),
-          ...inputsFor(packages, isRebuilt),
-          ...(patch ? [['local.patch', path(patch)] as const] : []),
-        ]),
-        // The build record has a date. As a separate output, it does not cause dependents to be rebuilt.
+        package: name,
+        version: versions.get(name),
+        ...script(
+          'build.sh',
+          [...sourceInputs(build), ...inputsFor(packages, isRebuilt), ...patches],
+          Object.entries(chosen.env).map((pair) => pair.join('=')),
+        ),
         outputs: ['out', 'buildinfo'],
         env: {
-          DEB_BUILD_OPTIONS,
+          DEB_BUILD_OPTIONS: chosen.options,
           DEB_BUILD_PROFILES,
           problem,
           removed: removed.join(' '),
           rebuilt: rebuilt.join(' '),
-          suffix: suffixOf(word, patch),
+          suffix: suffixOf(name),
+          changes: ['Rebuild.', ...(changes.get(name) ?? [])]
+            .map((line) => `  * ${line}`)
+            .join('\n'),
         },
         needs: {
           features,
           image: imageOf(root, !early.has(name)),
-          cpus: { min: 1, max: 64, jobs: 'max' },
+          cpus: cpus ?? { min: 1, max: Math.min(parallel, 64), jobs: 'max' },
+          ...(memory !== undefined && { memory }),
+          ...(disk !== undefined && { disk }),
         },
-        run: { timeout: '24h', 'max-silent': '150m' },
+        run: {
+          timeout: chosen.timeout ?? '24h',
+          'max-silent': chosen['max-silent'] ?? '150m',
+          ...(verify !== undefined && { verify }),
+        },
       })
     }
 
@@ -195,6 +253,8 @@ export default defineGraph(
     // One job for each source chooses between its versions. Giving both to each dependent would double the edges.
     for (const [name, packages] of Map.groupBy(used, sourceOf))
       graph.derivation(`${name}_or_archive`, {
+        package: name,
+        version: versions.get(name),
         ...script('choose.sh', [
           ['rebuilt', { output: `${name}.out`, optional: true }],
           ...inputsFor(packages).map(([file, deb]) => [file, { ...deb, optional: true }] as const),
@@ -205,7 +265,12 @@ export default defineGraph(
     const built = [...builds.keys()].map(
       (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )
-    addRepository(graph, built, { needs: { features, image }, indexer })
+    addRepository(graph, built, {
+      needs: { features, image },
+      indexer,
+      release,
+      published: PUBLISHED,
+    })
   },
   { defaults: { env: { PATH, DEBIAN_FRONTEND: 'noninteractive' } } },
 )

@@ -4,6 +4,7 @@
 # shellcheck disable=SC2164 # script.ts runs this with sh -e.
 mkdir "$out" "$out/pool"
 : >"$out/Packages"
+: >"$out/Sources"
 for name in ${sources-$parts}; do
   if [ ! -d "$name.built" ]; then
     echo "$name: not built" >>"$out/INCOMPLETE"
@@ -13,24 +14,31 @@ for name in ${sources-$parts}; do
   if [ -n "${parts-}" ]; then
     cp -R --no-preserve=mode "$name.built/pool" "$out"
     cat "$name.built/Packages" >>"$out/Packages"
+    cat "$name.built/Sources" >>"$out/Sources"
   else
     case $name in lib?*) rest=${name#lib?} ;; *) rest=${name#?} ;; esac
-    install -D -m 644 -t "$out/pool/${name%"$rest"}/$name" "$name.built"/*deb
+    install -D -m 644 -t "$out/pool/${name%"$rest"}/$name" "$name.built"/*.*
   fi
 done
 if [ -z "${parts-}" ]; then
   # Unlike dpkg-scanpackages, apt-ftparchive starts no processes for each package.
   dpkg --force-not-root --no-triggers --unpack ./*.deb
-  (cd "$out" && apt-ftparchive --no-sha512 packages pool >Packages)
+  (cd "$out" && apt-ftparchive --no-sha512 packages pool >Packages && apt-ftparchive -qq --no-sha512 sources pool >Sources)
 fi
+[ ! -d published.tree ] || perl published.pl published.tree "$out"
 cd "$out"
 # apt-ftparchive skips a package that it cannot read.
-files=$(find pool -name '*.deb' | wc -l) listed=$(grep -c '^Filename: .*\.deb$' Packages || true)
+files=$(find pool -name '*.deb' -o -name '*.dsc' | wc -l)
+listed=$(cat Packages Sources | grep -c -e '^Filename: .*\.deb$' -e '^Directory: ' || true)
 [ "$listed" = "$files" ] || { echo "only $listed of $files packages could be indexed" >&2; exit 1; }
 # The date is fixed, so that equal packages give an equal repository.
 cat >Release <<END
+Origin: $origin
 Label: rebuilt
+Suite: $suite
+Codename: $suite
 Date: Sat, 01 Jan 2000 00:00:00 UTC
 SHA256:
  $(sha256sum <Packages | cut -c 1-64) $(wc -c <Packages) Packages
+ $(sha256sum <Sources | cut -c 1-64) $(wc -c <Sources) Sources
 END

@@ -1,5 +1,6 @@
 /** Adds the jobs that make a repository for apt from the built packages. */
-import type { DerivationOptions, GraphBuilder } from '@buildmesh/mesh/api'
+import { join, resolve } from 'node:path'
+import { path, type DerivationOptions, type GraphBuilder } from '@buildmesh/mesh/api'
 import { script, type Inputs } from './script.ts'
 
 /** The number of source packages that one job collects. A job has room for some thousand inputs. */
@@ -9,20 +10,34 @@ interface Options {
   readonly needs: DerivationOptions<['out']>['needs']
   /** The packages that add apt-ftparchive to the image. */
   readonly indexer: Inputs
+  readonly release: { readonly origin: string; readonly suite: string }
+  /** An earlier repository, whose file names must keep their contents. It supplies the packages that fail. */
+  readonly published?: string | undefined
   readonly groupSize?: number
 }
 
-/** Adds the derivation `repository`. `built` has a directory of binary packages for each source package. */
+/** Adds the derivation `repository`. `built` has a directory of files for each source package. */
 export function addRepository(
   graph: GraphBuilder,
   built: Inputs,
-  { needs, indexer, groupSize = GROUP_SIZE }: Options,
+  { needs, indexer, release, published, groupSize = GROUP_SIZE }: Options,
 ): void {
+  const earlier: Inputs = published
+    ? [
+        ['published.pl', path(join(import.meta.dirname, 'published.pl'))],
+        ['published.tree', path(resolve(published), { exclude: ['/InRelease', '/.git'] })],
+      ]
+    : []
   const collect = (name: string, kind: 'sources' | 'parts', members: Inputs): Inputs[number] => {
     const inputs = members.map(([member, input]) => [`${member}.built`, input] as const)
     const { out } = graph.derivation(name, {
-      ...script('repository.sh', [...inputs, ...indexer]),
-      env: { [kind]: members.map(([member]) => member).join(' ') },
+      package: 'repository',
+      ...script('repository.sh', [
+        ...inputs,
+        ...indexer,
+        ...(name === 'repository' ? earlier : []),
+      ]),
+      env: { ...release, [kind]: members.map(([member]) => member).join(' ') },
       needs,
       run: { timeout: '24h', 'max-silent': '24h' },
     })

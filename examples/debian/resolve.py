@@ -20,6 +20,7 @@ sources_list.read_main_list()
 # While a group is open, apt does not search all packages for unused ones after each change.
 group = apt_pkg.ActionGroup(plan)
 ARCHITECTURE = apt_pkg.config["APT::Architecture"]
+further_depends = json.loads(sys.argv[3])
 dependencies = {}
 
 
@@ -151,12 +152,27 @@ def read_control(path):
         fields[match[1].title()] = match[2]
     if not fields.get("Source"):
         sys.exit(f"{path}: the first paragraph has no field Source")
+    changelog = os.path.join(os.path.dirname(path), "changelog")
+    if not path.endswith(".dsc") and os.path.exists(changelog):
+        with open(changelog, errors="replace") as file:
+            heading = re.search(r"^\w\S* \((\S+)\)", file.read(), re.M)
+        if heading:
+            fields["Version"] = heading[1]
     return fields
 
 
-def joined(fields, name):
-    relations = ",".join(fields.get(key, "") for key in (name, f"{name}-Arch", f"{name}-Indep")).split(",")
+def source_name(fields):
+    return fields.get("Source") or fields["Package"]
+
+
+def joined(fields, name, *further):
+    relations = ",".join([*(fields.get(key, "") for key in (name, f"{name}-Arch", f"{name}-Indep")), *further]).split(",")
     return ", ".join(" ".join(one.split()) for one in relations if one.strip())
+
+
+def relations_of(fields):
+    further = (further_depends.get(key, "") for key in ("*", source_name(fields)))
+    return joined(fields, "Build-Depends", *further), joined(fields, "Build-Conflicts")
 
 
 names = json.load(sys.stdin)
@@ -177,7 +193,7 @@ answers = {}
 for root in ("plain", "debhelper"):
     base = mark([cache[name] for name in roots[root]])
     status = "".join(map(status_of, base))
-    texts = {name: (joined(sources[name], "Build-Depends"), joined(sources[name], "Build-Conflicts")) for name in names}
+    texts = {name: relations_of(sources[name]) for name in names}
     texts = {name: text for name, text in texts.items() if ("debhelper" in text[0]) == (root == "debhelper")}
     distinct = sorted(set(texts.values()))
     resolved = {}
@@ -190,6 +206,6 @@ for root in ("plain", "debhelper"):
         fields = sources[name]
         lines = fields["Checksums-Sha256"].strip().splitlines() if "archive" in fields else []
         files = [{"name": file, "url": f"{fields['archive']}{fields['Directory']}/{file}", "sha256": sha256} for sha256, _, file in map(str.split, lines)]
-        answers[name] = {"name": fields.get("Source") or fields["Package"], "files": files, "root": root, **resolved[text]}
+        answers[name] = {"name": source_name(fields), "version": fields.get("Version", "0"), "files": files, "root": root, **resolved[text]}
 used = set().union(*roots.values(), *(answer["packages"] for answer in answers.values()))
 print(json.dumps({"roots": roots, "binaries": {name: describe(cache[name]) for name in sorted(used)}, "sources": answers}))

@@ -4,8 +4,12 @@ import { path, type DerivationOptions, type Input } from '@buildmesh/mesh/api'
 
 export type Inputs = readonly (readonly [name: string, input: Input])[]
 
-export function script(name: string, given: Inputs): DerivationOptions<['out']> {
+export function script(
+  name: string,
+  given: Inputs,
+  args: readonly string[] = [],
+): DerivationOptions<['out']> {
   const inputs: Record<string, Input> = { [name]: path(join(import.meta.dirname, name)) }
   for (const [key, input] of given) inputs[key] = input
-  return { builder: '/bin/sh', args: ['-eu', name], inputs }
+  return { builder: '/bin/sh', args: ['-eu', name, ...args], inputs }
 }

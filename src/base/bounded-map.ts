@@ -29,6 +29,18 @@ export class BoundedMap<K, V> extends Map<K, V> {
     return this
   }
 
+  /** The built-in method would not call `set`, and so would evict nothing. */
+  override getOrInsertComputed(key: K, compute: (key: K) => V): V {
+    if (this.has(key)) return super.getOrInsertComputed(key, compute)
+    const value = compute(key)
+    this.set(key, value)
+    return value
+  }
+
+  override getOrInsert(key: K, value: V): V {
+    return this.getOrInsertComputed(key, () => value)
+  }
+
   /** Makes the entry the last one to be evicted. */
   setNewest(key: K, value: V): void {
     this.delete(key)

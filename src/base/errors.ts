@@ -355,7 +355,7 @@ const TABLE = {
     'the disk is full',
     EXIT.noSpace,
     true,
-    'The disk of the data directory, or the quota of the store, is full. The node takes no new jobs until space is freed; `mesh du` there says which of the two it is and what helps. If a daemon ends with this error at its start, its message says how much space it needs.',
+    'The disk of the data directory, or the quota of the store, is full. The node takes no new jobs until space is freed, and a job that no other node can take fails after two minutes. `mesh du` there says which of the two is full, which requests hold the space, and what helps. If a daemon ends with this error at its start, its message says how much space it needs.',
   ),
   MESH0504: entry(
     'a source cannot be fetched',

@@ -115,8 +115,10 @@ export function defineGraph(
   const converted = new WeakMap<HttpSource, FileInput>()
   const convertSource = (input: HttpSource): FileInput => {
     const { http, ...placement } = input
-    const known = converted.get(input) ?? { source: addSource(sources, http), ...placement }
-    converted.set(input, known)
+    const known = converted.getOrInsertComputed(input, () => ({
+      source: addSource(sources, http),
+      ...placement,
+    }))
     return known
   }
   const convert = (

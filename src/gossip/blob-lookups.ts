@@ -297,8 +297,7 @@ function asLocated(found: ReadonlyMap<Digest, Found>, refs: readonly BlobRef[]):
   const peers: PeerRecord[] = []
   const indexes = new Map<string, number>()
   const indexOf = (peer: PeerRecord): number => {
-    const index = indexes.get(peer.peerId) ?? peers.push(peer) - 1
-    indexes.set(peer.peerId, index)
+    const index = indexes.getOrInsertComputed(peer.peerId, () => peers.push(peer) - 1)
     return index
   }
   const providers: BlobLocations['providers'] = []

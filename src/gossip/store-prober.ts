@@ -54,8 +54,7 @@ export class StoreProber {
     const digestsOf = new Map<string, { readonly store: PeerRecord; readonly digests: Digest[] }>()
     for (const [digest, { stores }] of wanted)
       for (const store of stores) {
-        const asked = digestsOf.get(store.peerId) ?? { store, digests: [] }
-        digestsOf.set(store.peerId, asked)
+        const asked = digestsOf.getOrInsertComputed(store.peerId, () => ({ store, digests: [] }))
         asked.digests.push(digest)
       }
     const asking = [...digestsOf.values()].map(async ({ store, digests }, at) => {

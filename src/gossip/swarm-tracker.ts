@@ -39,8 +39,7 @@ export class SwarmTracker {
     this.#swarms.setNewest(digest, peers)
     peers.delete(peerId)
     peers.set(peerId, nowMs + SWARM_MEMBERSHIP_MS)
-    const joined = this.#joined.get(peerId) ?? new Set()
-    this.#joined.set(peerId, joined)
+    const joined = this.#joined.getOrInsertComputed(peerId, () => new Set())
     joined.delete(digest)
     joined.add(digest)
     const [ownOldest] = joined

@@ -50,8 +50,7 @@ export class CompilerChecks {
   }
 
   #checkOf(key: Digest): Check {
-    const check = this.#checks.get(key) ?? { state: 'unknown' }
-    this.#checks.set(key, check)
+    const check = this.#checks.getOrInsertComputed(key, () => ({ state: 'unknown' }))
     return check
   }
 }

@@ -23,6 +23,20 @@ export class Attributes {
       this.#structured = parseObject(Buffer.from(json, 'latin1').toString('utf8'))
   }
 
+  /** Returns how many levels of lists and sets the attributes have. */
+  depth(): number {
+    let depth = 0
+    for (let level = [this.#structured].filter(isNested); level.length > 0; depth++)
+      level = level.flatMap((value): unknown[] => Object.values(value)).filter(isNested)
+    return depth
+  }
+
+  has(name: string): boolean {
+    return isObject(this.#structured)
+      ? Object.hasOwn(this.#structured, name)
+      : this.#variables.has(name)
+  }
+
   /** Returns an attribute as a list of words, or undefined if unset. Only structured attributes can be nested. */
   wordsOf(...path: readonly string[]): string[] | undefined {
     if (!this.isStructured)
@@ -35,8 +49,16 @@ export class Attributes {
       if (value[name] === null) return undefined
       value = value[name]
     }
-    return [value].flat().map((word) => (word === true ? '1' : word === false ? '' : String(word)))
+    return [value].flat().map(wordOf)
   }
+}
+
+const isNested = (value: unknown): value is object => typeof value === 'object' && value !== null
+
+function wordOf(value: unknown): string {
+  if (typeof value === 'boolean') return value ? '1' : ''
+  // `String` throws for an object with a key `toString`.
+  return typeof value === 'string' ? value : JSON.stringify(value)
 }
 
 function parseObject(json: string): unknown {

@@ -4,7 +4,8 @@
  * Outputs may depend on any of these, so they must match the Nix and Guix daemons exactly.
  */
 import { hash } from 'node:crypto'
-import { MeshError } from '../base/errors.ts'
+import { MeshError, messageOf } from '../base/errors.ts'
+import { isPathSegment } from '../wire/core/tree.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { NixDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
@@ -28,12 +29,24 @@ export interface BuilderInvocation {
 interface Surroundings extends ReferenceGraphInputs {
   readonly nixStore: NixStoreDirectory
   readonly cores: number
-  /** The values that `impureEnvVars` can have: proxy settings and secrets. Other variables are empty. */
+  /** The values that `impureEnvVars` can have: the worker's settings, and secrets. Other variables are empty. */
   readonly impureEnv?: Readonly<Record<string, string>> | undefined
 }
 
 /** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
 export function builderInvocationOf(
+  derivation: NixDerivation,
+  surroundings: Surroundings,
+): BuilderInvocation {
+  try {
+    return invocationOf(derivation, surroundings)
+  } catch (error) {
+    // Nothing here depends on the worker, so even a stack overflow in nested attributes is the derivation's fault.
+    throw new MeshError('MESH0203', messageOf(error), { cause: error })
+  }
+}
+
+function invocationOf(
   derivation: NixDerivation,
   { nixStore, cores, impureEnv = {}, ...source }: Surroundings,
 ): BuilderInvocation {
@@ -49,12 +62,13 @@ export function builderInvocationOf(
   const text = isNix ? attributes.get('__json') : undefined
   const json = text === undefined ? undefined : parseJson(text)
   const files = new Map<string, string>()
-  const env: Record<string, string> = {
+  // Without a prototype, `__proto__` is an ordinary name.
+  const env: Record<string, string> = Object.assign(Object.create(null), {
     PATH: '/path-not-set',
     HOME: '/homeless-shelter',
     NIX_STORE: nixStore,
     NIX_BUILD_CORES: `${cores}`,
-  }
+  })
   if (json === undefined) {
     const inFiles = new Set(isNix ? words(attributes.get('passAsFile')) : [])
     for (const [name, value] of attributes)
@@ -64,8 +78,14 @@ export function builderInvocationOf(
         env[`${name}Path`] = `${directory}/${file}`
       } else env[name] = value
     const graphs = words(attributes.get('exportReferencesGraph'))
-    for (let at = 0; at < graphs.length; at += 2)
-      files.set(graphs[at] ?? '', graphText(source, graphs[at + 1] ?? ''))
+    for (let at = 0; at < graphs.length; at += 2) {
+      const [file = '', root] = graphs.slice(at, at + 2)
+      if (root === undefined || !isPathSegment(file))
+        throw new Error(
+          `exportReferencesGraph needs pairs of a file name and a path, but has "${file}"`,
+        )
+      files.set(file, graphText(source, root))
+    }
   } else {
     const structured = structuredAttributes(json, derivation, source)
     files.set(ATTRIBUTES.json, structured.json)
@@ -113,6 +133,7 @@ const words = (value = ''): string[] => value.split(/\s+/).filter(Boolean)
 function decoded(what: string, value: string): string {
   const bytes = Buffer.from(value, 'latin1')
   const text = bytes.toString('utf8')
+  if (text.includes('\0')) throw new MeshError('MESH0203', `${what} of the derivation has a NUL`)
   if (Buffer.from(text).equals(bytes)) return text
   throw new MeshError('MESH0203', `${what} of the derivation is not UTF-8`)
 }

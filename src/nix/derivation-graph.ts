@@ -9,12 +9,19 @@ import {
   nameOfDerivation,
   drvTextForWorker,
   NIX_BUILD_TIME_LIMITS,
-  outputVariableOf,
-  refusalOf,
 } from './mesh-derivation.ts'
+import { outputVariableOf } from './job-names.ts'
+import { isRefusal, refusalOf, refusalOfOutputs } from './refusals.ts'
+import { wideJobCheckOf, type ListNodes } from './wide-jobs.ts'
+import { checkActionLimits } from '../wire/jobs/action-limits.ts'
 import { NixObjectFetchPlan, type LocateNixObjects } from './object-plan.ts'
 import { hashPartOfPath } from './store-path.ts'
-import type { Derivation, Graph, InputRef } from '../wire/jobs/derivation.ts'
+import {
+  dependenciesOf,
+  type Derivation,
+  type Graph,
+  type InputRef,
+} from '../wire/jobs/derivation.ts'
 import { refOfBytes, sha256, type Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { withGitCheckout } from './git-download.ts'
@@ -46,6 +53,7 @@ export interface GraphPlanDeps {
   /** Receives the blobs that the graph refers to. */
   readonly upload: BlobCollector
   readonly find: LocateNixObjects
+  readonly listNodes: ListNodes
   readonly read: (path: string) => NixDerivation | Promise<NixDerivation>
   /** Returns the inputs that provide a derivation's sources. */
   readonly inputsFor: (
@@ -70,24 +78,36 @@ export async function planDerivationGraph(
   wanted: ReadonlyMap<string, string>,
 ): Promise<Graph> {
   const { upload, find, read, inputsFor, rebuilds = false } = deps
+  const { onRefused = throwRefusal } = deps
+  const checkWideJob = wideJobCheckOf(deps.listNodes)
+  /** The derivations whose outputs no job can have. Others may still use those that exist. */
+  const unfit = new Map<string, Error>()
   const taken = new Set(wanted.values())
   const beside = new Map<string, readonly string[]>()
-  for (const { outputs } of known.values()) {
-    const paths = outputs.size > 1 ? [...outputs.values()] : []
+  for (const [where, { outputs }] of known) {
+    const refusal =
+      refusalOfOutputs([...outputs.keys()], where) ?? (await checkWideJob(where, outputs.size))
+    if (refusal !== undefined) unfit.set(where, refusal)
+    const paths = outputs.size > 1 && refusal === undefined ? [...outputs.values()] : []
     for (const path of paths) beside.set(path, paths)
   }
   const plan = new NixObjectFetchPlan(find, taken, (path) => beside.get(path) ?? [])
   const forced = new Set(rebuilds ? wanted.keys() : [])
   let needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
-  if (deps.onRefused !== undefined) {
-    const refusals = await findRefusals(known, needed, read)
-    for (const [path, error] of refusals) if (wanted.has(path)) deps.onRefused(path, error)
-    if (refusals.size > 0)
-      needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
+  // A plan that ends at its first refusal need not read each derivation twice.
+  const findRefusal = async (path: string): Promise<Error | undefined> =>
+    unfit.get(path) ?? (deps.onRefused && refusalOf(await read(path), path))
+  const refusals = await findRefusals(known, needed, findRefusal)
+  for (const path of wanted.keys()) {
+    const refusal = refusals.get(path) ?? unfit.get(path)
+    if (refusal !== undefined) onRefused(path, refusal)
   }
+  if (refusals.size > 0) needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
   deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))
   await plan.available([...needed].flatMap((path) => outputPathsOf(known, path)))
   const derivations: Derivation[] = []
+  /** Refusals that show only once a job has its inputs, by the name of the job. */
+  const late = new Map<string, Error>()
   const takeDownloads = (): void => {
     for (const download of plan.derivations.splice(0)) derivations.push(download)
   }
@@ -98,7 +118,11 @@ export async function planDerivationGraph(
     const inputs = plan.inputsFor(objects)
     for (const [output, object] of outputs)
       plan.provide(object, { kind: 'output', derivation: name, output: outputVariableOf(output) })
-    const ofSources = await inputsFor(sources, plan)
+    const ofSources = await inputsFor(sources, plan).catch((error: unknown) => {
+      if (deps.onRefused === undefined || !isRefusal(error)) throw error
+      late.set(name, error)
+      return {}
+    })
     takeDownloads()
     const derivation = await read(path)
     const seen = [...sources, ...objects]
@@ -126,13 +150,42 @@ export async function planDerivationGraph(
   takeDownloads()
   upload.addBytes(sha256(EMPTY_IMAGE_TREE), EMPTY_IMAGE_TREE)
   for (const [digest, bytes] of plan.blobs) upload.addBytes(digest, bytes)
+  addOversized(late, derivations)
+  for (const [path, target] of wanted) if (late.has(target)) onRefused(path, late.get(target))
   const [name = '', ...others] = wanted.values()
   return {
     v: 1,
     name: others.length === 0 ? name : `${name} and ${others.length} more`,
-    derivations,
+    derivations: late.size === 0 ? derivations : neededBy(wanted.values(), derivations),
     wanted: [...wanted.values()],
   }
+}
+
+const throwRefusal: OnRefused = (_target, error) => {
+  throw error
+}
+
+/** Adds the jobs that are too large for a lease to `refusals`, and all that need a refused one. */
+function addOversized(refusals: Map<string, Error>, jobs: readonly Derivation[]): void {
+  for (const job of jobs) {
+    const inputs = refusals.size === 0 ? [] : dependenciesOf(job)
+    const ofInput = inputs.map((input) => refusals.get(input)).find(Boolean)
+    if (ofInput !== undefined) refusals.set(job.name, ofInput)
+    try {
+      checkActionLimits(job)
+    } catch (error) {
+      if (!isRefusal(error)) throw error
+      refusals.set(job.name, error)
+    }
+  }
+}
+
+/** Returns the targets and their dependencies among `jobs`, which are in dependency order. */
+function neededBy(targets: Iterable<string>, jobs: readonly Derivation[]): Derivation[] {
+  const needed = new Set(targets)
+  for (const job of jobs.toReversed())
+    if (needed.has(job.name)) for (const input of dependenciesOf(job)) needed.add(input)
+  return jobs.filter(({ name }) => needed.has(name))
 }
 
 /** Returns the store paths of the named outputs of a derivation, or of all. */
@@ -149,13 +202,13 @@ function outputPathsOf(
 async function findRefusals(
   known: ReadonlyMap<string, DerivationSummary>,
   needed: ReadonlySet<string>,
-  read: GraphPlanDeps['read'],
+  findRefusal: (path: string) => Promise<Error | undefined>,
 ): Promise<Map<string, Error>> {
   const refusals = new Map<string, Error>()
   for (const [path, { inputs }] of known) {
     if (!needed.has(path)) continue
     const ofInput = inputs.map(([input]) => refusals.get(input)).find(Boolean)
-    const refusal = ofInput ?? refusalOf(await read(path), path)
+    const refusal = ofInput ?? (await findRefusal(path))
     if (refusal !== undefined) refusals.set(path, refusal)
   }
   return refusals

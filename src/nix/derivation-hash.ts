@@ -57,13 +57,18 @@ interface KnownHashes {
 export class DerivationHashes {
   /** The hash that represents each derivation in its dependents, by path. */
   readonly #known: KnownHashes
+  readonly #verified: ReadonlyMap<string, string>
 
-  constructor(known: KnownHashes = new Map()) {
+  /** `verified` has the hashes of derivations that were checked before, which `add` then takes as they are. */
+  constructor(known: KnownHashes = new Map(), verified: ReadonlyMap<string, string> = new Map()) {
     this.#known = known
+    this.#verified = verified
   }
 
   /** Adds a derivation. Throws MESH0203 if its path or an output path does not match its contents. */
   add(path: string, derivation: NixDerivation, text: string): void {
+    const verified = this.#verified.get(path)
+    if (verified !== undefined) return void this.#known.set(path, verified)
     const parsed = parseNixPath(path)
     if (parsed === undefined || !parsed.base.endsWith(SUFFIX))
       throw new MeshError('MESH0203', `${path} is not the path of a derivation in a store`)

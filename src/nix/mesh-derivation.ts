@@ -11,6 +11,8 @@ import {
   DEFAULT_NEEDS,
   DRV_INPUT_NAME,
   NIX_BUILDS_FEATURE,
+  OUTPUTS_MAX,
+  WIDE_JOBS_FEATURE,
   type Derivation,
   type InputRef,
   type ResourceNeeds,
@@ -18,14 +20,14 @@ import {
 } from '../wire/jobs/derivation.ts'
 import { NIX_REVISION_ENV, NIX_REVISION_FEATURE } from '../wire/jobs/nix-revision.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
-import { normalizeSystemName } from '../wire/core/systems.ts'
 import { encodeTree, type Entry } from '../wire/core/tree.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type NixDerivation } from './derivation-text.ts'
 import { hasBuiltinBuilder } from './download.ts'
 import { nixBaseNameOf, hashPartOfPath, nameOf } from './store-path.ts'
-import { MeshError } from '../base/errors.ts'
+import { jobSystemOf, outputVariableOf } from './job-names.ts'
+import { refusalOf } from './refusals.ts'
 
 /** Default time limits for store builds; the same as Hydra's. */
 export const NIX_BUILD_TIME_LIMITS: RunLimits = {
@@ -45,10 +47,6 @@ const ROOT: InputRef = {
   entry: { kind: 'dir', ...refOfBytes(EMPTY_IMAGE_TREE) },
 }
 
-/** Converts an output name to a valid environment variable name. */
-export const outputVariableOf = (output: string): string =>
-  output.replaceAll(/[^A-Za-z0-9_]|^(?=\d)/g, '_')
-
 const plainName = (base: string): string =>
   nameOf(base)
     .replaceAll(/[^A-Za-z0-9_.+-]/g, '_')
@@ -56,7 +54,7 @@ const plainName = (base: string): string =>
 
 /** Returns a display name for a `.drv` path, without the hash and extension. */
 export const nameOfDerivation = (path: string): string =>
-  plainName(nixBaseNameOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
+  plainName(nixBaseNameOf(path).replace(/\.drv$/, '')).replace(/^[.-]|^(?=__proto__$)/, '_')
 
 /** Returns the input name for a store path. The dot keeps it from becoming an environment variable. */
 export const inputNameOfPath = (path: string): string =>
@@ -84,14 +82,13 @@ export function toMeshDerivation(
   },
 ): Derivation {
   const { name, recipe, inputs, run, where } = given
-  const { system } = derivation
   return {
     ...closureFetchDerivation(
       name,
       new Map(derivation.outputs.map((output) => [outputVariableOf(output.name), output.path])),
       { ...inputs, [DRV_INPUT_NAME]: { kind: 'entry', entry: recipe } },
     ),
-    system: system === 'builtin' ? 'any' : (normalizeSystemName(system) ?? system),
+    system: jobSystemOf(derivation),
     network: fixedOutput(derivation) !== undefined,
     ...needsOf(derivation, where),
     run,
@@ -120,46 +117,22 @@ export function closureFetchDerivation(
     network: false,
     sealed: true,
     tools: [],
-    needs: { ...DEFAULT_NEEDS, features: [NIX_BUILDS_FEATURE] },
+    needs: { ...DEFAULT_NEEDS, features: [NIX_BUILDS_FEATURE, ...wideFeaturesOf(outputs.size)] },
     run: NIX_BUILD_TIME_LIMITS,
   }
 }
 
-/** Returns MESH0203 for a derivation that leaves the sandbox, or needs a feature that no node can have. */
-export function refusalOf(
-  derivation: NixDerivation,
-  where: string,
-  attributes = new Attributes(derivation),
-): MeshError | undefined {
-  if (attributes.wordsOf('requiredSystemFeatures')?.includes('uid-range') === true)
-    return new MeshError(
-      'MESH0203',
-      `${where} requires the feature uid-range, but a build has only one user ID`,
-      {
-        hints: ['build it with a Nix that has this feature; mesh then uses its output'],
-      },
-    )
-  // To Guix, these are ordinary variables.
-  if (where.startsWith('/gnu/')) return undefined
-  const open = ['__noChroot', '__impure'].find((name) => attributes.wordsOf(name)?.[0] === '1')
-  if (open === undefined) return undefined
-  return new MeshError(
-    'MESH0203',
-    `${where} has ${open}: it would see the machine that builds it`,
-    {
-      hints: [`build it without ${open}, or on one machine by nix-build`],
-    },
-  )
-}
+const wideFeaturesOf = (outputCount: number): string[] =>
+  outputCount > OUTPUTS_MAX ? [WIDE_JOBS_FEATURE] : []
 
 /** Throws the error of `refusalOf`. */
 function needsOf(
   derivation: NixDerivation,
   where: string,
 ): Pick<Derivation, 'needs' | 'extensions'> {
-  const attributes = new Attributes(derivation)
-  const refusal = refusalOf(derivation, where, attributes)
+  const refusal = refusalOf(derivation, where)
   if (refusal !== undefined) throw refusal
+  const attributes = new Attributes(derivation)
   const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
   // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
   // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
@@ -170,7 +143,11 @@ function needsOf(
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,
     diskBytes: 0,
-    features: [NIX_REVISION_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
+    features: [
+      NIX_REVISION_FEATURE,
+      ...wideFeaturesOf(derivation.outputs.length),
+      ...new Set(asked.filter((feature) => !PLAIN_FEATURES.has(feature))),
+    ],
   }
   return {
     needs,

@@ -18,9 +18,18 @@ export async function readNar(
   source: AsyncIterable<Uint8Array>,
   store: NarReceiver,
 ): Promise<Entry> {
+  return (await readMeasuredNar(source, store)).entry
+}
+
+/** Like `readNar`, and also returns the archive's hash and size. */
+export async function readMeasuredNar(
+  source: AsyncIterable<Uint8Array>,
+  store: NarReceiver,
+): Promise<{ readonly entry: Entry; readonly nar: NarHashAndSize }> {
   const unpacked = await store.putMany(source, { format: 'nar' })
   assert(unpacked !== undefined)
-  return unpacked.entry
+  const { entry, sha256, sizeBytes } = unpacked
+  return { entry, nar: { sha256, sizeBytes } }
 }
 
 /** Like `readNar`, but throws MESH0502 if the hash or size differs from `nar`. `where` names the source. */

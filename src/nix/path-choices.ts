@@ -27,11 +27,11 @@ interface Choice {
 
 /** The object that each path has within one offer. */
 export class PathChoices {
-  /** The closures of decisions that contradict the offer, and that the caller has not looked for. */
-  readonly unknown = new Map<Digest, BlobRef>()
   /** The decisions that contradict the offer, and that must stay although no connected node has their content. */
   readonly lostPinned: PathDecision[] = []
   readonly #known: KnownContents
+  /** The closures of decisions that the caller has not looked for. */
+  readonly #unknown = new Map<Digest, BlobRef>()
   readonly #mayDisprove: (object: NixObject) => boolean
   readonly #chosen = new Map<string, Choice>()
   /** The value is the decision that the offered object must disprove. */
@@ -72,8 +72,7 @@ export class PathChoices {
   }
 
   choose(object: NixObject): Choice {
-    const chosen = this.#chosen.get(object.path) ?? this.#decide(object)
-    this.#chosen.set(object.path, chosen)
+    const chosen = this.#chosen.getOrInsertComputed(object.path, () => this.#decide(object))
     return chosen
   }
 
@@ -84,9 +83,11 @@ export class PathChoices {
     if (decision !== undefined && decision.isDropped !== true) {
       if (decision.content === contentIdOf(object) && decision.files === filesIdOf(object))
         return { object }
-      if (decision.path !== path || this.#mayDisprove(object)) rival = decision
+      // In Guix, a fixed output with references has the path of a source with the same files, which has none.
+      const hasOtherFiles = decision.files !== filesIdOf(object)
+      if (decision.path !== path || (hasOtherFiles && this.#mayDisprove(object))) rival = decision
       else {
-        const from = this.closureOf(decision)
+        const from = this.#closureOf(decision)
         const kept = from?.get(path)
         if (from !== undefined && kept !== undefined) return { object: kept, from }
         if (this.#known.isPinned(decision)) this.lostPinned.push(decision)
@@ -120,16 +121,29 @@ export class PathChoices {
     return { ref: { digest, size }, objects: kept, output }
   }
 
+  /**
+   * Returns the closures that the caller must look for: those that contradict the offer, and those that one of `chosen`
+   * replaces only if they are lost.
+   */
+  unknownAmong(chosen: readonly OfferedClosure[]): BlobRef[] {
+    for (const { ref, objects, output } of chosen) {
+      if (output === undefined || this.isOpen(output) || isWhole(objects)) continue
+      const before = this.decisionOf(output)
+      if (before !== undefined && before.closure.digest !== ref.digest) this.#closureOf(before)
+    }
+    return [...this.#unknown.values()]
+  }
+
   /** Returns the objects of the decision's closure, if the caller has found it. */
-  closureOf({ closure }: PathDecision): Closure | undefined {
+  #closureOf({ closure }: PathDecision): Closure | undefined {
     const found = this.#known.closureAt(closure)
-    if (found === undefined) this.unknown.set(closure.digest, closure)
+    if (found === undefined) this.#unknown.set(closure.digest, closure)
     return found === 'lost' ? undefined : found
   }
 
   #decided(path: string): NixObject | undefined {
     const decision = this.decisionOf(path)
-    return decision && this.closureOf(decision)?.get(path)
+    return decision && this.#closureOf(decision)?.get(path)
   }
 }
 

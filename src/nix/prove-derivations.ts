@@ -23,10 +23,7 @@ export interface ProofDeps {
   readonly textOf: (path: string) => string
 }
 
-/**
- * `known` has the graph's derivations and all below them, in dependency order. Throws only for a member who may not
- * supply paths: the builds of others then count as their claims.
- */
+/** `known` has the graph's derivations and all below them, in dependency order. */
 export async function proveDerivations(
   deps: ProofDeps,
   known: ReadonlyMap<string, DerivationSummary>,
@@ -40,7 +37,8 @@ export async function proveDerivations(
   try {
     await send(deps, [...known.keys().filter((path) => needed.has(path))])
   } catch (error) {
-    if (!maySupply || !hasCode(error, 'MESH0120', 'MESH0206', 'MESH0211', 'MESH0605')) throw error
+    // Without its proofs, a build is private, or its user's claim.
+    if (!hasCode(error, 'MESH0120', 'MESH0206', 'MESH0211', 'MESH0605')) throw error
   }
 }
 
@@ -58,7 +56,7 @@ async function send({ call, textOf }: ProofDeps, paths: readonly string[]): Prom
     if (fileBytes > FILE_BYTES_MAX)
       throw new MeshError(
         'MESH0211',
-        `${path} has ${fileBytes} bytes as JSON, and the limit for a member who may not supply store paths is ${FILE_BYTES_MAX}`,
+        `${path} has ${fileBytes} bytes as JSON, and the limit is ${FILE_BYTES_MAX}`,
       )
     const isFull = sizeBytes + fileBytes > CALL_BYTES || files.length === DERIVATIONS_PER_CALL_MAX
     if (isFull && files.length > 0) {

@@ -1,5 +1,7 @@
 /** The closures that `exportReferencesGraph` gives to a builder, as Nix writes them. */
+import { MeshError } from '../base/errors.ts'
 import { closureOf, type Closure, type NixObject } from './closure.ts'
+import { closureSizesOf } from './closure-sizes.ts'
 import { contentAddressOf } from './content-address.ts'
 import { nixHash } from './narinfo.ts'
 
@@ -17,13 +19,14 @@ export const graphText = (source: ReferenceGraphInputs, root: string): string =>
     .join('')
 
 export function graphJson(source: ReferenceGraphInputs, roots: readonly string[]): unknown[] {
-  return objectsOf(source, roots).map((object) => {
+  const objects = objectsOf(source, roots)
+  const closureSizes = closureSizesOf(objects)
+  return objects.map((object) => {
     const { path, nar, references } = object
-    const closure = [...closureOf(source.inputs, [path]).values()]
     const ca = contentAddressOf(object)
     return {
       ...(ca === undefined ? {} : { ca }),
-      closureSize: closure.reduce((sum, each) => sum + each.nar.sizeBytes, 0),
+      closureSize: closureSizes.get(path),
       narHash: `sha256:${nixHash(nar)}`,
       narSize: nar.sizeBytes,
       path,
@@ -39,7 +42,16 @@ function objectsOf(
   roots: readonly string[],
 ): NixObject[] {
   const named = roots.map((path) => path.split('/').slice(0, 4).join('/'))
+  const foreign = named.find((path) => !inputs.has(path))
+  if (foreign !== undefined)
+    throw new MeshError('MESH0203', `exportReferencesGraph names "${foreign}", which is no input`)
   const outputs = [...closureOf(inputs, named).keys()].flatMap((path) => outputsOf?.get(path) ?? [])
+  const unbuilt = outputs.find((path) => !inputs.has(path))
+  if (unbuilt !== undefined)
+    throw new MeshError(
+      'MESH0203',
+      `exportReferencesGraph reaches a .drv file whose output ${unbuilt} is no input`,
+    )
   return [...closureOf(inputs, [...named, ...outputs]).values()].toSorted((a, b) =>
     a.path < b.path ? -1 : 1,
   )

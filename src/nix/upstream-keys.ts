@@ -1,7 +1,5 @@
 /** The public keys by which a node or client trusts binary caches of Nix and Guix. */
-import type { PathRights } from '../wire/jobs/nix-object-messages.ts'
 import { fingerprintOf, isSigned, parseNarInfo, type NarInfo } from './narinfo.ts'
-import type { NixObjectLocation } from './object-plan.ts'
 
 export type SignedObject = Pick<
   NarInfo,
@@ -59,17 +57,4 @@ export class UpstreamKeys {
     const key = verifyGuixSignature(text)
     return key !== undefined && this.all.includes(key) ? key : undefined
   }
-}
-
-/** Leaves out the objects of binary caches that the root would not accept from this member, so that they are built. */
-export async function acceptedAmong(
-  found: Iterable<NixObjectLocation>,
-  { maySupply, keys }: PathRights,
-): Promise<NixObjectLocation[]> {
-  const trusted = new UpstreamKeys(keys)
-  const accepted: NixObjectLocation[] = []
-  for (const object of found)
-    if (maySupply || object.kind !== 'cache' || (await trusted.signersOf(object.info)).length > 0)
-      accepted.push(object)
-  return accepted
 }

@@ -393,11 +393,10 @@ async function participate(
   else
     stack.use(
       new DiskOffloadGoal({
-        clock,
         log: log.child({ component: 'space-goal' }),
         store,
         replicator: components.replicator,
-        onProblem: (problem, isStuck) => spaceMonitor.setProblem({ problem, isStuck }),
+        onProblem: (problem) => spaceMonitor.setProblem(problem),
       }),
     )
   plane.tokens.beat()

@@ -310,6 +310,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     builders,
   })
   const waiting = new WaitingJobs(context, {
+    waitingClasses,
     slotSupply,
     directJobRecorder,
     directJobAdmission,
@@ -399,7 +400,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   const claims = new CpuClaims(context, { ends, queues, scores })
   const holders = new CpuHolders(context, claims)
   const parentOffers = new ParentCpuOffers(context, parent)
-  const contenders = new CpuContenders({ queues, parent, claims, parentOffers })
+  const contenders = new CpuContenders({ queues, placement, parent, claims, parentOffers })
   const allotments = new CpuAllotments(context, {
     contenders,
     parentOffers,
@@ -413,6 +414,8 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   })
   const mirrors = new MirrorPlanner(context)
   const sweep = new PeriodicSweep(context, {
+    queues,
+    placementIndex,
     farmMeter,
     reach,
     waiting,
@@ -423,6 +426,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
 
   const matchCache = new ClassNodeMatchCache(context, placementIndex)
   const order = new QueueOrder(context, {
+    ends,
     queues,
     reservations,
     allotments,

@@ -99,7 +99,7 @@ export class DesiredStates {
       })
     }
     const withTools = node.environments.filter(hasTools)
-    for (const { requirement } of this.#deps.queues.all)
+    for (const requirement of this.#deps.queues.toolNeeds)
       for (const environment of withTools) {
         const { tools: needed, programs, bindings } = requirement
         for (const tool of needed) want(environment, tool)

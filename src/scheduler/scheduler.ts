@@ -42,6 +42,7 @@ import {
 } from './state/model.ts'
 import type { NodeEntry, RelayedLease } from './state/node-entry.ts'
 import { recordsOfDecisions } from './state/path-decisions.ts'
+import { recordsOfPrivatePaths } from './state/private-paths.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { CacheFreshnessChecker } from './work/freshness.ts'
@@ -267,7 +268,7 @@ export class Scheduler {
         submissions.submit(event.request)
         return
       case 'cancel':
-        submissions.cancel(event.request)
+        submissions.cancel(event.request, event.by)
         return
       case 'build':
         this.#components.openRequests.update(event)
@@ -289,7 +290,7 @@ export class Scheduler {
       case 'uploaded':
         return this.#components.prefetch.uploaded(event)
       case 'detachable':
-        submissions.detachable(event.request)
+        submissions.detachable(event.request, event.stores)
         return
       case 'left':
         submissions.left(event.request)
@@ -334,6 +335,12 @@ export class Scheduler {
         for (const fact of recordsOfDecisions(event.decisions, context.eventTime.wallMs))
           context.fact(fact)
         return
+      case 'decided-privately': {
+        const { owner, decisions } = event
+        for (const fact of recordsOfPrivatePaths(owner, decisions, context.eventTime.wallMs))
+          context.fact(fact)
+        return
+      }
       case 'looked-up':
         this.#components.results.lookedUp(event.job, event.results)
         return

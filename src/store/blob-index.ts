@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import { diskBytesOf } from '../base/blocks.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { digestFromBytes, type Digest } from '../wire/core/digest.ts'
 import type { StoreStats } from './blob-store.ts'
@@ -18,6 +19,7 @@ import {
   encodeRecord,
   encodeTotals,
   type BlobRecord,
+  type BlobTotals,
 } from './blob-record.ts'
 import { LevelReopener } from './level-reopener.ts'
 import {
@@ -66,9 +68,9 @@ export class BlobIndex {
   readonly #recent = new BoundedMap<Digest, BlobRecord | null>(RECENT_MAX)
   #writing: Promise<number> | undefined
   #isDraining = false
-  #stats: StoreStats
+  #stats: BlobTotals
   /** The store's size and count totals as of the last batch written to the database. */
-  #written: StoreStats
+  #written: BlobTotals
   #lastUseMs: number
   #isOrdered: boolean
   #ordering: Promise<void> | undefined
@@ -88,7 +90,23 @@ export class BlobIndex {
   }
 
   stats(): StoreStats {
-    return this.#stats
+    const { count, bytes } = this.#stats
+    return { count, bytes }
+  }
+
+  get diskBytes(): number {
+    return this.#stats.diskBytes
+  }
+
+  /** Counts the blocks if an older version has written the index. It must precede all changes; a million blobs take seconds. */
+  async countBlocks(): Promise<void> {
+    if (!Number.isNaN(this.diskBytes)) return
+    let diskBytes = 0
+    for await (const batch of this.scan())
+      for (const [, { sizeBytes }] of batch) diskBytes += diskBytesOf(sizeBytes)
+    this.#stats = { ...this.#stats, diskBytes }
+    this.#written = this.#stats
+    // The next batch writes the totals, so the store also opens on a full disk.
   }
 
   /** The latest time at which any blob was used or verified. */
@@ -180,7 +198,7 @@ export class BlobIndex {
     return lastCount
   }
 
-  async #write(changes: readonly (readonly [Digest, Change])[], stats: StoreStats): Promise<void> {
+  async #write(changes: readonly (readonly [Digest, Change])[], stats: BlobTotals): Promise<void> {
     const batch = this.#db.batch()
     for (const [digest, { record, base }] of changes) {
       if (record === undefined) batch.del(keyOf(BLOB, digest))
@@ -200,7 +218,7 @@ export class BlobIndex {
     await batch.write()
   }
 
-  #encodeTotals(stats: StoreStats): Uint8Array {
+  #encodeTotals(stats: BlobTotals): Uint8Array {
     return encodeTotals({ stats, lastUseMs: this.#lastUseMs, isOrdered: this.#isOrdered })
   }
 

@@ -16,10 +16,12 @@ import {
   type Stats,
 } from 'node:fs'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { diskBytesOf, diskBytesOfAll } from '../base/blocks.ts'
 import { isDiskFull, MeshError } from '../base/errors.ts'
 import type { StagedBlob, UnpackedNar } from '../files/threads/unpack-job.ts'
 import { PIECE_BYTES } from '../io/fs/file-io.ts'
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
+import type { HoldingRequest } from '../wire/blobs/storage.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import type { BlobRecord } from './blob-record.ts'
@@ -58,6 +60,7 @@ import {
   type BlobStoreComponents,
 } from './fs/store-components.ts'
 import { BlobPacker } from './fs/packer.ts'
+import { reserveStream } from './fs/reserve-stream.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
 import type { CollectionResult, CollectionOptions } from './retention/collector.ts'
 import type { RetentionClass } from './retention/eviction-rule.ts'
@@ -66,7 +69,6 @@ import type { BlobRetainers } from './retention/retainers.ts'
 import type { OptionalShare } from './retention/optional-share.ts'
 import type { Pins } from './retention/pins.ts'
 import type { StoreSpaceReport } from './retention/space-manager.ts'
-import type { SpaceReservation } from './retention/space-meter.ts'
 import type { CompleteTrees } from './trees/complete-trees.ts'
 import type { BlobHolder } from '../wire/blobs/blob-holder.ts'
 
@@ -76,9 +78,6 @@ const LOOKUPS_PER_TURN = 1_000
 /** Space to free after a stream of unknown length hits a full disk. */
 const STREAM_BYTES = 64 * 1024 * 1024
 const IF_THERE = { throwIfNoEntry: false } as const
-
-const totalSizeOf = (refs: readonly BlobRef[]): number =>
-  refs.reduce((sum, { size }) => sum + size, 0)
 
 export interface StoreUsage {
   /** Disk usage by retention class (pinned, retained, recent, idle). A blob counts toward its first match. */
@@ -93,20 +92,26 @@ export interface StoreUsage {
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly retainers: BlobRetainers
+  /** Durably replaces the sources that the root has this node hold. */
+  saveSources(entries: RetainedEntry[]): void
   readonly optionalShare: OptionalShare
   readonly hot: BlobMemory
   readonly completeTrees: CompleteTrees
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
-  reserve(sizeBytes: number): Promise<SpaceReservation>
+  reserve(sizeBytes: number): Promise<Disposable>
   /** Like `reserve`, for files that are on the store's disk already, so that only the quota can lack room. */
   reserveMoved(sizeBytes: number): Promise<Disposable>
   /** Throws MESH0503, and evicts nothing for them, if the blobs cannot all be in the store at once. */
   checkRoom(refs: readonly BlobRef[]): Promise<void>
   /** The same for blobs of this total size. */
   checkRoomFor(sizeBytes: number): Promise<void>
+  /** Returns what can be written before an eviction starts. */
+  unusedBytes(): number
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reservePartialBlob(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
+  /** Returns the unfinished requests that hold the most space, the largest first. */
+  holdingRequests(): Promise<HoldingRequest[]>
   /** Returns the most that the store can hold, by its quota and its disk. */
   capacityBytes(): number
   /** Subscribes to the store becoming full, or no longer full. */
@@ -117,6 +122,8 @@ export interface FsBlobStore extends BlobStore {
   afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable
   /** Called when no eviction can free enough, to give up something else; and again as long as that helps. */
   onShortage(listener: () => void | Promise<void>): Disposable
+  /** Measures the disk now, after something outside the store has freed space. */
+  measureSpace(): Promise<void>
   /** Evicts for a build's declared disk space now, and for what it writes until the result is disposed. */
   admitBuild(diskBytes: number): Promise<Disposable>
   /** Resolves once the eviction that an upload has caused is over. */
@@ -215,6 +222,9 @@ class FileStore implements FsBlobStore {
 
   get pins(): Pins {
     return this.#components.pins
+  }
+  saveSources(entries: RetainedEntry[]): void {
+    this.#components.saveSources(entries)
   }
   get retainers(): BlobRetainers {
     return this.#components.retainers
@@ -345,7 +355,7 @@ class FileStore implements FsBlobStore {
     const existing = executable ? executables.find(digest) : path
     const hasTooManyNames = !executable && stat.nlink >= HARD_LINKS_MAX
     if (existing !== undefined && !hasTooManyNames) return existing
-    const reservation = await spaceManager.reserve(size)
+    const reservation = await spaceManager.reserve(diskBytesOf(size))
     try {
       if (!hasTooManyNames) return await executables.make({ digest, size })
       await this.#files.breakLinks({ digest, size })
@@ -398,7 +408,7 @@ class FileStore implements FsBlobStore {
     expected: BlobRef | undefined,
     isHashed: boolean,
   ): Promise<BlobRef> {
-    using reservation = await this.#components.spaceManager.reserve(bytes.byteLength)
+    using reservation = await this.#components.spaceManager.reserve(diskBytesOf(bytes.byteLength))
     try {
       return await this.#write(bytes, expected, reservation, isHashed)
     } catch (error) {
@@ -415,8 +425,10 @@ class FileStore implements FsBlobStore {
   ): Promise<BlobRef> {
     const { spaceManager } = this.#components
     try {
-      using reservation = await spaceManager.reserve(expected?.size ?? 0)
-      const bytes = expected === undefined ? spaceManager.reserveEach(source, reservation) : source
+      using reservation = new DisposableStack()
+      reservation.use(await spaceManager.reserve(diskBytesOf(expected?.size ?? 0)))
+      const bytes =
+        expected === undefined ? reserveStream(spaceManager, source, reservation) : source
       return await this.#write(bytes, expected, reservation)
     } catch (error) {
       await closeUnreadStream(source)
@@ -429,7 +441,7 @@ class FileStore implements FsBlobStore {
   async #write(
     source: Uint8Array | AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
-    reservation: SpaceReservation,
+    reservation: Disposable,
     isHashed = false,
   ): Promise<BlobRef> {
     const temporary = this.#components.layout.newTemporary()
@@ -450,9 +462,23 @@ class FileStore implements FsBlobStore {
 
   async putMany(source: BlobStream, options: PutManyOptions): Promise<UnpackedNar | undefined> {
     try {
-      return await takeBlobStream(this.#intake, source, options)
+      return await takeBlobStream(await this.#intakeOf(options), source, options)
     } catch (error) {
       throw wrapDiskFullError(error, this.#components.layout.directory)
+    }
+  }
+
+  /** A NAR that exceeds what an eviction can free gets only unused space, in case most of its files are stored already. */
+  async #intakeOf({ format, sizeBytes }: PutManyOptions): Promise<BlobIntakeDeps> {
+    try {
+      if (format === 'nar' && sizeBytes !== undefined) await this.checkRoomFor(sizeBytes)
+      return this.#intake
+    } catch (refusal) {
+      const reserve = async (bytes: number): Promise<Disposable> => {
+        if (bytes > this.unusedBytes()) throw refusal
+        return await this.#intake.reserve(bytes)
+      }
+      return { ...this.#intake, reserve }
     }
   }
 
@@ -496,7 +522,7 @@ class FileStore implements FsBlobStore {
     for (const { path, ref } of files) {
       // After a failed rename, the blob's old file is still there.
       if (unverified.has(ref.digest) && !existsSync(path)) unverified.forget(ref.digest)
-      sizeBytes += ref.size
+      sizeBytes += diskBytesOf(ref.size)
     }
     accessClock.wrote(sizeBytes, meter.capacityBytes)
     spaceManager.wrote(sizeBytes)
@@ -538,7 +564,7 @@ class FileStore implements FsBlobStore {
         yield { digest, size: sizeBytes, usedAtWallMs: usedAtMs }
   }
 
-  reserve(sizeBytes: number): Promise<SpaceReservation> {
+  reserve(sizeBytes: number): Promise<Disposable> {
     return this.#components.spaceManager.reserve(sizeBytes)
   }
   reserveMoved(sizeBytes: number): Promise<Disposable> {
@@ -547,18 +573,21 @@ class FileStore implements FsBlobStore {
   checkRoomFor(sizeBytes: number): Promise<void> {
     return this.#components.spaceManager.checkRoom(() => sizeBytes)
   }
+  unusedBytes(): number {
+    return this.#components.spaceManager.unusedBytes
+  }
   async checkRoom(refs: readonly BlobRef[]): Promise<void> {
     const { meter, spaceManager } = this.#components
     // This spares most fetches the lookups.
-    if (meter.fits(totalSizeOf(refs))) return
+    if (meter.fits(diskBytesOfAll(refs))) return
     await spaceManager.checkRoom(() =>
-      totalSizeOf(refs.filter(({ digest }) => !this.isListed(digest))),
+      diskBytesOfAll(refs.filter(({ digest }) => !this.isListed(digest))),
     )
   }
   async reservePartialBlob({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()
     const { heldBytes } = held.use(this.#components.partials.cover(digest))
-    held.use(await this.reserve(Math.max(0, size - heldBytes)))
+    held.use(await this.reserve(Math.max(0, diskBytesOf(size) - heldBytes)))
     return held.move()
   }
   space(): StoreSpaceReport {
@@ -582,6 +611,9 @@ class FileStore implements FsBlobStore {
   }
   afterEviction(listener: (unusedMs: number) => Promise<void>): Disposable {
     return this.#components.spaceManager.eviction.add(listener)
+  }
+  measureSpace(): Promise<void> {
+    return this.#components.meter.refresh()
   }
   admitBuild(diskBytes: number): Promise<Disposable> {
     return this.#components.spaceManager.admitBuild(diskBytes)
@@ -668,6 +700,11 @@ class FileStore implements FsBlobStore {
       partial: await partials.measure(),
       trash: await trash.stats(),
     }
+  }
+
+  holdingRequests(): Promise<HoldingRequest[]> {
+    const { spaceManager, needs } = this.#components
+    return spaceManager.remove((signal) => needs.countByRequest(signal))
   }
 
   /** Verifies a blob before its first use after an unclean shutdown. */

@@ -67,8 +67,7 @@ export class WeightedSemaphore {
   }
 
   #laneOf(key: string): Lane {
-    let lane = this.#lanes.get(key)
-    if (lane === undefined) this.#lanes.set(key, (lane = { free: this.#capacity, waiting: [] }))
+    const lane = this.#lanes.getOrInsertComputed(key, () => ({ free: this.#capacity, waiting: [] }))
     return lane
   }
 }

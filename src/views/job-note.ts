@@ -6,6 +6,10 @@ import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 export function jobNote(job: JobView): string {
   if (job.held !== undefined && job.state === 'waiting') return heldText(job.held)
   if (job.why !== undefined) return job.why.text
+  if (job.blockedBy !== undefined) {
+    const { name, job: id, state } = job.blockedBy
+    return `it needs ${name}, which ${state === 'failed' ? 'failed' : 'was cancelled'} (${id})`
+  }
   if (job.paused !== undefined) return `paused: ${job.paused}`
   if (job.slots !== undefined && job.state === 'running')
     return `${decisiveAttempt(job.attempts)?.cpus ?? '?'} of ${plural(job.slots.cpus, 'CPU')} (${job.slots.by})`

@@ -41,7 +41,7 @@ export const busyText = ({ busy, cpus }: RequestUtilization): string =>
   `${Math.round(100 * busy)} % of ${plural(cpus, 'CPU')} busy`
 
 /** Completes the sentence "The request was limited by …". */
-export function limitText({ limit, chain }: RequestUtilization): string {
+export function limitText({ limit, chain, busy }: RequestUtilization): string {
   const spent = formatDuration(chain.spentMs[limit])
   const longest = `${shortName(chain.longest)} (${formatDuration(chain.longestMs)})`
   switch (limit) {
@@ -50,7 +50,9 @@ export function limitText({ limit, chain }: RequestUtilization): string {
         ? `one job, ${longest}`
         : `a chain of ${chain.jobs} dependent jobs; the longest is ${longest}`
     case 'cpus':
-      return "the workers' CPUs"
+      return busy < 0.5
+        ? 'the CPUs that its jobs got; the others were idle, or reserved and unused'
+        : "the workers' CPUs"
     case 'memory':
       return `a lack of memory, which cost ${spent}`
     case 'workers':

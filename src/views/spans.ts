@@ -33,21 +33,22 @@ export function spansOf(traced: TimelineInput): { readonly spans: Span[]; readon
 }
 
 export const attemptSpans = (jobs: readonly JobView[], nowMs: number): Span[] =>
-  jobs.flatMap((job) => job.attempts.map((attempt) => spanOf(job, attempt, nowMs)))
+  jobs.flatMap((job) =>
+    job.attempts.map((attempt) => ({
+      group: attempt.node,
+      job,
+      attempt,
+      ...workTimeOf(attempt, nowMs),
+    })),
+  )
 
-/** Returns an attempt's span. Its length comes from the phase times, to exclude waiting for a CPU on the node. */
-function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {
+/** Returns when an attempt worked. The length comes from the phase times, to exclude waiting for a CPU on the node. */
+export function workTimeOf(attempt: AttemptView, nowMs: number): Pick<Span, 'fromMs' | 'toMs'> {
   const startedMs = Date.parse(attempt.startedAt)
   const toMs = attempt.endedAt === null ? nowMs : Date.parse(attempt.endedAt)
   const workedMs = ATTEMPT_PHASES.reduce((sum, phase) => sum + (attempt.phases[phase] ?? 0), 0)
   const isKnown = attempt.endedAt !== null && workedMs > 0
-  return {
-    group: attempt.node,
-    job,
-    attempt,
-    fromMs: isKnown ? Math.max(startedMs, toMs - workedMs) : startedMs,
-    toMs,
-  }
+  return { fromMs: isKnown ? Math.max(startedMs, toMs - workedMs) : startedMs, toMs }
 }
 
 /** Returns a span for each job from the completion of its dependencies to its first attempt. */

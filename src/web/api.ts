@@ -57,10 +57,10 @@ export function parseErrorResponse(text: string, status: number): Problem {
   }
 }
 
-/** Returns whether the node was unreachable: a network error, or a gateway error from a reverse proxy. */
+/** Returns whether a later try may succeed: the network or a reverse proxy failed, or the node is starting or has no root. */
 export const isConnectionError = (error: unknown): boolean =>
   error instanceof TypeError ||
-  (error instanceof ApiError && [502, 504].includes(error.problem.status))
+  (error instanceof ApiError && [502, 503, 504].includes(error.problem.status))
 
 export const problemOf = (error: unknown): Problem =>
   error instanceof ApiError

@@ -47,6 +47,11 @@ export function useConnection(): Connection {
   return current
 }
 
+let network = new AbortController()
+
+/** Returns a signal that aborts when open connections may have died without an error, so that they must be reopened. */
+export const whileConnected = (): AbortSignal => network.signal
+
 /** Maximum number of unwatched responses to cache, so that navigating back is instant. */
 const KEPT_MAX = 12
 
@@ -94,7 +99,7 @@ class Stream {
       if (document.hidden) this.#close()
       else this.#open()
     })
-    addEventListener('online', () => this.#open())
+    addEventListener('online', () => this.#reconnect())
     let tickMs = now()
     every(RETRY_MS, () => {
       const atMs = now()
@@ -102,8 +107,14 @@ class Stream {
       tickMs = atMs
       if (document.hidden || (!hasSlept && atMs - this.#heardMs <= SILENT_MS)) return
       if (!hasSlept) tell(false)
-      this.#open()
+      this.#reconnect()
     })
+  }
+
+  #reconnect(): void {
+    network.abort()
+    network = new AbortController()
+    this.#open()
   }
 
   /** Reopens the stream on the next tick, batching components that mount and unmount together. */

@@ -16,10 +16,13 @@ import { MembersPage } from './pages/members.tsx'
 import { NodePage } from './pages/node.tsx'
 import { NodeListPage } from './pages/nodes.tsx'
 import { OverviewPage } from './pages/overview.tsx'
+import { PackagePage } from './pages/package.tsx'
 import { QueuePage } from './pages/queue.tsx'
 import { StandaloneReportPage } from './pages/report.tsx'
 import { LiveRequestPage } from './pages/request.tsx'
 import { RequestListPage } from './pages/requests.tsx'
+import { SetPage } from './pages/set.tsx'
+import { SetListPage } from './pages/sets.tsx'
 import { StorePage } from './pages/store.tsx'
 import { usePageRoute, type PageRoute } from './route.ts'
 import { later } from './time.ts'
@@ -30,6 +33,7 @@ import { pathOf } from '../wire/routes/route-path.ts'
 const PAGES: readonly (readonly [page: string, title: string, needs?: string])[] = [
   ['', 'Overview'],
   ['requests', 'Requests'],
+  ['sets', 'Sets'],
   ['queue', 'Queue'],
   ['nodes', 'Nodes'],
   ['store', 'Store'],
@@ -44,6 +48,12 @@ function pageOf({ page, id, query }: PageRoute) {
       return <OverviewPage />
     case 'requests':
       return id === '' ? <RequestListPage query={query} /> : <LiveRequestPage key={id} id={id} />
+    case 'sets': {
+      const name = query.get('package')
+      if (id === '') return <SetListPage />
+      if (name === null) return <SetPage key={id} set={id} query={query} />
+      return <PackagePage key={`${id}/${name}`} set={id} name={name} run={query.get('run')} />
+    }
     case 'jobs':
       return <JobPage key={id} id={id} run={query.get('run') ?? ''} />
     case 'queue':
@@ -68,7 +78,9 @@ function App() {
   const who = useWho()
   const place = readsOnlyBuilds(who) && route.page === '' ? { ...route, page: 'requests' } : route
   const pages = PAGES.filter(([page, , needs]) =>
-    readsOnlyBuilds(who) ? page === 'requests' : needs === undefined || who?.may?.includes(needs),
+    readsOnlyBuilds(who)
+      ? page === 'requests' || page === 'sets'
+      : needs === undefined || who?.may?.includes(needs),
   )
   const title = PAGES.find(([page]) => page === place.page)?.[1] ?? 'Job'
   // Set a default title that pages may override. Changing only the query must not reset it.

@@ -109,6 +109,8 @@ export interface WorkerDeps extends LogArchiverDeps {
   readonly verify?: (entries: readonly Entry[], signal: AbortSignal) => Promise<unknown>
   readonly signer: Signer
   readonly space?: () => BuildDiskSpace
+  /** Brings `space` up to date. */
+  readonly measureSpace?: () => Promise<void>
   /** Frees this much of the disk, and more as the build fills it, until the result is disposed. */
   readonly admitBuild?: (diskBytes: number) => Promise<Disposable>
   /** Resolves when the store has space for `sizeBytes`, or when waiting cannot help. */
@@ -141,6 +143,8 @@ export interface WorkerOptions {
   readonly features?: readonly string[]
   /** Variables that name the proxies of this machine, for builds with network. */
   readonly proxies?: Readonly<Record<string, string>>
+  /** Variables that name its mirrors and CA files, for fixed-output builds. */
+  readonly downloadVariables?: Readonly<Record<string, string>>
 }
 
 /** One message from the scheduler that grants this worker's leases. */
@@ -160,6 +164,8 @@ export class Worker {
   readonly leased: LeasedSlots
   readonly lending: Lending
   #diskFullAtMs = Number.NEGATIVE_INFINITY
+  /** The size of the ended builds' directories that `space` may still count as used. */
+  #clearingBytes = 0
   readonly #deps: WorkerDeps
   readonly #options: WorkerOptions
   readonly #closures: ClosureCache
@@ -324,7 +330,7 @@ export class Worker {
 
   #cancel(attempts: readonly string[]): void {
     for (const id of attempts)
-      this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'nobody needs it any more'))
+      this.#running.get(id)?.abort.abort(new MeshError('MESH0304', 'the root has stopped it'))
   }
 
   /** Prefetches the inputs of leases that are queued for this machine. */
@@ -426,6 +432,8 @@ export class Worker {
     const { id: attemptId, lease } = attempt
     let outcome: AttemptOutcome
     let usage: Usage | null = null
+    // The jobs of slots are too short and too many for a second line each.
+    if (!this.#inSlots.has(attempt)) this.#keptLogs.begin(attempt)
     try {
       const action = this.#prefetcher.actionOf(lease)
       const made = await this.#make(attempt, action)
@@ -439,13 +447,17 @@ export class Worker {
     if ('message' in outcome && outcome.message !== undefined)
       outcome = { ...outcome, message: withoutSecrets(outcome.message, attempt.credentials) }
     if (lease.mirror === undefined) outcome = await this.#keptLogs.conclude(attempt, outcome)
+    const leftBytes = attempt.measured?.diskBytes ?? 0
+    this.#clearingBytes += leftBytes
     onFinished(this.#finish(attempt, outcome, usage))
     // Clean up only after the outcome has been reported.
     try {
       await this.#directories.clear(attempt.directory, attempt.measured?.diskBytes)
+      if (leftBytes > DISK_FULL_BYTES) await this.#deps.measureSpace?.()
     } catch (error) {
       log.warn({ err: error, attempt: attemptId }, 'directory of an attempt could not be removed')
     }
+    this.#clearingBytes -= leftBytes
   }
 
   async #make(attempt: Attempt, action: Action): Promise<AttemptEnd> {
@@ -577,6 +589,7 @@ export class Worker {
     const isOfGuix = command.store?.directory === '/gnu/store' && given.guest === undefined
     const hasKvm =
       lease.features?.includes('kvm') === true || (isOfGuix && this.#deps.offersKvm?.() === true)
+    const space = this.#deps.space?.()
     const build = this.#deps.executor.start({
       ...given,
       attempt: attempt.id,
@@ -595,7 +608,7 @@ export class Worker {
       memoryLimitBytes: lease.memoryLimitBytes,
       diskLimitBytes: diskLimitOf(
         lease.diskBytes,
-        this.#deps.space?.(),
+        space && { ...space, freeBytes: space.freeBytes + this.#clearingBytes },
         given.guest && HOST_BYTES_PER_DISK_BYTE,
       ),
     })

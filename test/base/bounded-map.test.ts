@@ -1,12 +1,12 @@
 /** BoundedMap against a list as its model. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { BoundedMap } from '../../src/base/bounded-map.ts'
 
-test('bounded-map: any sequence of changes evicts the oldest keys, and reports each eviction', () => {
+test('bounded-map: any sequence of changes evicts the oldest keys, and reports each eviction', async () => {
   const change = fc.tuple(fc.nat(99), fc.nat(80))
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.nat(40),
       fc.array(change, { maxLength: 500, size: 'max' }),
@@ -26,7 +26,9 @@ test('bounded-map: any sequence of changes evicts the oldest keys, and reports e
             map.setNewest(key, true)
             keys = [...others, key]
           } else {
-            map.set(key, true)
+            if (roll < 60) assert(map.getOrInsertComputed(key, () => true))
+            else if (roll < 70) assert(map.getOrInsert(key, true))
+            else map.set(key, true)
             keys = [...new Set([...keys, key])]
           }
           assert.deepEqual(evicted.splice(0), keys.splice(0, keys.length - sizeMax))

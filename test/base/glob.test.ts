@@ -1,7 +1,7 @@
 /** Tests glob matching of names. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { matchesGlob } from '../../src/base/glob.ts'
 
 test('glob: * matches any text, ? one character, and other characters are literal', () => {
@@ -29,10 +29,10 @@ test('glob: * matches any text, ? one character, and other characters are litera
     assert.equal(matchesGlob(pattern, text), false, `${pattern} ${text}`)
 })
 
-test('glob: agrees with a regular expression, without exponential backtracking', () => {
+test('glob: agrees with a regular expression, without exponential backtracking', async () => {
   const word = fc.string({ unit: fc.constantFrom('a', 'b', '*', '?'), maxLength: 8 })
   const text = fc.string({ unit: fc.constantFrom('a', 'b'), maxLength: 8 })
-  fc.assert(
+  await fc.assert(
     fc.property(word, text, (pattern, name) => {
       const source = pattern.replaceAll('*', '.*').replaceAll('?', '.')
       assert.equal(matchesGlob(pattern, name), new RegExp(`^${source}$`).test(name))

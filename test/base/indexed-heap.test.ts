@@ -1,7 +1,7 @@
 /** Tests `IndexedHeap` against a sorted list. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { DeadlineQueue, IndexedHeap } from '../../src/base/indexed-heap.ts'
 
 interface Member {
@@ -12,8 +12,8 @@ interface Member {
 
 const order = (a: Member, b: Member): number => a.rank - b.rank || a.id - b.id
 
-test('indexed-heap: the order matches a sorted list under random inserts, updates and removals', () => {
-  fc.assert(
+test('indexed-heap: the order matches a sorted list under random inserts, updates and removals', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.record({ what: fc.nat(3), which: fc.nat(50), rank: fc.nat(20) }), {
         maxLength: 200,

@@ -1,7 +1,7 @@
 /** Tests the token bucket rate limiter: bursts, steady rates and overspending. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { TokenBuckets } from '../../src/base/token-bucket.ts'
 
 test('token-bucket: each key gets a burst and is then limited to the rate', () => {
@@ -35,12 +35,12 @@ test('token-bucket: overspending creates a debt that delays later use', () => {
   assert.equal(buckets.waitMs('a', 1010), 10, 'no more is given back than there was')
 })
 
-test('token-bucket: a caller that honours waitMs stays within burst plus rate', () => {
+test('token-bucket: a caller that honours waitMs stays within burst plus rate', async () => {
   const step = fc.record({
     cost: fc.double({ min: 0, max: 300, noNaN: true }),
     laterMs: fc.nat(50),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { minLength: 1, maxLength: 100 }), (steps) => {
       const buckets = new TokenBuckets({ perSecond: 200, burst: 100 })
       let nowMs = 0

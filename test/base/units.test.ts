@@ -1,7 +1,7 @@
 /** Parsing and formatting of sizes and durations. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   formatDuration,
   formatTimeLimit,
@@ -86,8 +86,8 @@ test('units: parseDuration accepts common spellings and rejects malformed durati
     assert.equal(parseDuration(text), undefined, JSON.stringify(text))
 })
 
-test('units: whole numbers of units are parsed exactly', () => {
-  fc.assert(
+test('units: whole numbers of units are parsed exactly', async () => {
+  await fc.assert(
     fc.property(
       fc.nat(100_000),
       fc.constantFrom(['B', 1], ['KiB', 1024], ['MiB', 1024 ** 2], ['GiB', 1024 ** 3]),
@@ -96,15 +96,15 @@ test('units: whole numbers of units are parsed exactly', () => {
       },
     ),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(50), fc.nat(59), fc.nat(59), (h, m, s) => {
       assert.equal(parseDuration(`${h}h${m}m${s}s`), ((h * 60 + m) * 60 + s) * 1000)
     }),
   )
 })
 
-test('units: the parsers never throw', () => {
-  fc.assert(
+test('units: the parsers never throw', async () => {
+  await fc.assert(
     fc.property(fc.string(), (text) => {
       parseSize(text)
       parseDuration(text)
@@ -112,7 +112,7 @@ test('units: the parsers never throw', () => {
   )
 })
 
-test('units: formatSize picks a unit and shows at most one decimal', () => {
+test('units: formatSize picks a unit and shows at most one decimal', async () => {
   const shown: [number, string][] = [
     [0, '0 B'],
     [1023, '1023 B'],
@@ -123,7 +123,7 @@ test('units: formatSize picks a unit and shows at most one decimal', () => {
     [1023.9 * 1024, '1 MiB'],
   ]
   for (const [bytes, text] of shown) assert.equal(formatSize(bytes), text)
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(2 ** 31), (bytes) =>
       assert.match(formatSize(bytes), /^\d{1,4}(?:\.\d)? (?:B|[KMG]iB)$/),
     ),

@@ -1,7 +1,7 @@
 /** Weekly time windows in local time, across midnight and daylight saving changes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   windowContains,
   formatTimeWindow,
@@ -83,7 +83,7 @@ test('windows: the first matching window wins, and an all-week window never ends
   assert.equal(nextWindowChangeMs([all], at('2026-01-05T08:00:00Z'), berlin), undefined)
 })
 
-test('windows: the active window changes exactly at nextWindowChangeMs', () => {
+test('windows: the active window changes exactly at nextWindowChangeMs', async () => {
   const windows = fc.array(
     fc.record({
       days: fc.subarray([0, 1, 2, 3, 4, 5, 6] as const, { minLength: 1 }),
@@ -94,7 +94,7 @@ test('windows: the active window changes exactly at nextWindowChangeMs', () => {
   )
   // In UTC, where no clock is changed.
   const utc = localTimeConverter('UTC')
-  fc.assert(
+  await fc.assert(
     fc.property(windows, fc.nat(7 * 24 * 60), (some, minute) => {
       const now = at('2026-01-05T00:00:30Z') + minute * 60_000
       const held = windowAt(some, utc(now))

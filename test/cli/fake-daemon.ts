@@ -682,6 +682,7 @@ export class FakeDaemon implements AsyncDisposable {
       sent.set('request', view)
       if (this.breakEvents && !this.#broken.has(request.view.id)) {
         this.#broken.add(request.view.id)
+        request.listeners.delete(update)
         setTimeout(() => response.destroy(), 10)
         return
       }

@@ -1,7 +1,7 @@
 /** Which Node `bin/mesh` runs when the package's pinned Node does not work on this machine. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
-import { rmSync } from 'node:fs'
+import { rmSync, symlinkSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { Workplace } from './mesh-process.ts'
@@ -38,13 +38,30 @@ test('launcher: on a musl system the Node of the machine is used @tools', (t) =>
   assert.equal(started.stdout.toString(), `started by ${process.execPath}\n`)
 })
 
+test('launcher: without libatomic, the error names its package @tools', (t) => {
+  using place = openPackage()
+  rmSync(join(place.directory, PINNED))
+  symlinkSync(process.execPath, join(place.directory, PINNED))
+  const hide = `mount -t tmpfs tmpfs "$1" && mkdir "$1/upper" "$1/work" &&
+    mknod "$1/upper/libatomic.so.1" c 0 0 && set -- "$@" /usr/lib/$(uname -m)-linux-gnu &&
+    mount -t overlay overlay -o "lowerdir=$1/upper:$3" "$3" && echo hidden && PATH=/nowhere exec "$2"`
+  const inside = ['--user', '--map-root-user', '--mount', '--', '/bin/sh', '-c', hide, 'sh']
+  const paths = [dirname(place.write('layers/empty', '')), join(place.directory, 'bin/mesh')]
+  const { status, stdout, stderr } = spawnSync('unshare', [...inside, ...paths], {
+    encoding: 'utf8',
+  })
+  if (!stdout?.startsWith('hidden')) return t.skip(`no library can be hidden here: ${stderr}`)
+  assert.equal(status, 69, stderr)
+  assert.match(stderr, /^mesh: its Node\.js needs libatomic, .* libatomic1 .*\n$/)
+})
+
 test('launcher: without any Node, the error says what to install', () => {
   using place = openPackage()
   rmSync(join(place.directory, PINNED))
   const mesh = join(place.directory, 'bin/mesh')
   const refused = spawnSync(mesh, { env: { PATH: place.directory }, encoding: 'utf8' })
   assert.equal(refused.status, 69)
-  assert.match(refused.stderr, /^mesh: needs Node\.js 24 or newer, .*nodejs\.org\n$/)
+  assert.match(refused.stderr, /^mesh: needs Node\.js 26 or newer, .*nodejs\.org\n$/)
 })
 
 test('launcher: under nohup a hangup ends neither mesh nor its command', () => {

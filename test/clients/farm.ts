@@ -63,7 +63,10 @@ export class Farm {
 
   async add(role: Role, onStart?: (node: Daemon) => void): Promise<Daemon> {
     const name = `${role}${++this.#count}`
-    if (role !== 'root') await joinRoot(this.#mesh, await this.roots.leader(), { name, role })
+    // Nix's ssh:// sends no derivations, so other members get its results only from a supplier.
+    const flags = role.includes('client') ? ['--supply'] : []
+    if (role !== 'root')
+      await joinRoot(this.#mesh, await this.roots.leader(), { name, role, flags })
     const node = await (role === 'root'
       ? this.roots.add(name)
       : this.#mesh.start({

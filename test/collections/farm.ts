@@ -36,7 +36,7 @@ export class Farm {
   static async start(mesh: Mesh, lan: Lan, isWide: boolean): Promise<Farm> {
     const root = await startRootOn(mesh, lan)
     const ofClient = { name: 'desk', role: 'client', within: lan.at(HOSTS.desk) }
-    const farm = new Farm(mesh, lan, root, await joinHost(mesh, root, ofClient, ['--no-supply']))
+    const farm = new Farm(mesh, lan, root, await joinHost(mesh, root, ofClient))
     const ofRelay = { name: 'relay', role: 'relay', within: lan.at(HOSTS.relay) }
     const relays = isWide ? [await joinHost(mesh, root, ofRelay)] : []
     lan.hide(HOSTS.hidden)
@@ -62,11 +62,11 @@ export class Farm {
    * again. Returns what it did, which is less if the request ends before.
    */
   async disturb(names: readonly string[], hasEnded: () => boolean): Promise<string[]> {
-    const runningAfter = (count: number): Promise<JobView | false> =>
+    const runningAfter = (count: number): Promise<JobView | null> =>
       until(
         `a package to be built after ${count} others`,
         async () => {
-          if (hasEnded()) return false
+          if (hasEnded()) return null
           const jobs = (await this.#desk.jobs()).filter(({ name }) => names.includes(name))
           const ended = jobs.filter(({ state }) => state === 'done' || state === 'failed')
           return ended.length < count
@@ -76,14 +76,14 @@ export class Farm {
         WAIT_MS_MAX,
       )
     const first = await runningAfter(0)
-    if (first === false) return []
+    if (first === null) return []
     const worker = first.attempts.at(-1)?.node
     assert(worker === 'near' || worker === 'hidden', worker)
     await this.#workers.get(worker)?.kill()
     await this.#startWorker(worker)
     const done = [`the worker ${worker}, which was building ${first.name}`]
     const second = await runningAfter(Math.ceil(names.length / 3))
-    if (second === false) return done
+    if (second === null) return done
     await this.#root.kill()
     this.#root = await startRootOn(this.#mesh, this.#lan)
     return [...done, `the root, while ${second.name} was being built`]

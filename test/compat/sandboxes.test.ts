@@ -30,10 +30,8 @@ test(
       })
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const relay = await mesh.start({ name: 'relay', role: 'relay,client', parents: [root] })
-    const [old, now] = await Promise.all([
-      worker('old', relay, await releasedPrograms()),
-      worker('now', root),
-    ])
+    const programs = await releasedPrograms()
+    const [old, now] = await Promise.all([worker('old', relay, programs), worker('now', root)])
     const desk = mesh.desk(root)
     await desk.untilReady('old', 'now')
     desk.write('extra/opt/word', 'word\n')

@@ -32,9 +32,9 @@ test('docs: a figure missing from bench/results is an error', () => {
   )
 })
 
-test('docs: figures.md has at most 40 figures, from paired rounds or labelled as simulated', () => {
+test('docs: figures.md has at most 30 figures, from paired rounds or labelled as simulated', () => {
   const rows = page.match(/^.*` +\|$/gm) ?? []
-  assert(rows.length > 0 && rows.length <= 40)
+  assert(rows.length > 0 && rows.length <= 30)
   assert.deepEqual(
     rows.filter((row) =>
       row.includes(`\`${SIMULATED}: `)

@@ -190,12 +190,20 @@ async function callRequests(client: CheckingClient): Promise<void> {
     body: { request: built, tree: { digest: '0'.repeat(64), size: 1 } },
   })
   const builtJob = await submit(built, submissionOf('echo built | tee "$out"'))
+  await client.call('POST /api/sets/{id}/requests', { id: 'set', body: { request: failed } })
   const failedJob = await submit(failed, submissionOf('echo failed; exit 1'))
   const waitingJob = await submit(waiting, submissionOf('true', ['absent']))
   for (const id of [built, failed]) await client.call('GET /api/requests/{id}/events', { id })
   const view = RequestView.parse(await client.call('GET /api/requests/{id}', { id: built }))
   assert.equal(view.state, 'done')
 
+  for (const part of ['changes', 'packages', 'machines'])
+    await client.call(`GET /api/requests/{id}/${part}`, { id: failed })
+  await client.call('GET /api/sets')
+  for (const part of ['', '/run', '/packages'])
+    await client.call(`GET /api/sets/{id}${part}`, { id: 'set' })
+  await client.call('GET /api/sets/{id}/package', { id: 'set', query: { name: 'a' } })
+  await client.call('POST /api/sets/{id}/remove', { id: 'set' })
   for (const id of [built, failed, waiting])
     for (const part of ['', '/graph', '/outlook', '/results'])
       await client.call(`GET /api/requests/{id}${part}`, { id })
@@ -314,6 +322,7 @@ async function callNix(client: CheckingClient, node: string): Promise<void> {
     error: 404,
   })
   await client.call('POST /api/dropped-paths', { body: { paths: [path] }, error: 404 })
+  await client.call('POST /api/dropped-private-paths')
   await client.call('GET /api/path-pins')
   await client.call('POST /api/path-pins', {
     body: { id: 'one', paths: [`${path}.drv`] },
@@ -446,6 +455,7 @@ test(
     await client.call('POST /api/images/{id}/remove', { id: 'a' })
     await client.call('POST /api/secrets/{id}/remove', { id: 'a' })
     await client.call('POST /api/machines/{id}/remove', { id: 'm' })
+    await client.call('POST /api/members/{id}/supply', { id: 'ann', body: { maySupply: true } })
     await client.call('POST /api/members/{id}/revoke', { id: 'ann' })
     await client.call('POST /api/nodes/forget', { body: { name: 'ann' } })
     assert.deepEqual([...client.called].toSorted(), [...OPERATIONS.keys()].toSorted())

@@ -8,7 +8,7 @@ import { existsSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs
 import { statSync, symlinkSync, utimesSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, projectDirectory, shell } from './compiles.ts'
@@ -128,7 +128,7 @@ for (const compiler of ['gcc', 'clang'] as const)
           desk,
           `cd ${top}; rm -f main.[od]; ${launcher} ${compiler} ${OPTIONS} -c src/${source}.c -o main.o; echo $?; cat main.d; cksum main.o`,
         )
-      const rounds = fc.sample(fc.array(change, { minLength: 1, maxLength: 4 }), {
+      const rounds = await fc.sample(fc.array(change, { minLength: 1, maxLength: 4 }), {
         seed: SEED,
         numRuns: ROUNDS,
       })

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { globSync, readFileSync, statSync, truncateSync, writeFileSync } from 'node:fs'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { until } from '../../scripts/cluster.ts'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
@@ -74,9 +74,9 @@ test(
       (await succeeds(place, `rm -f ?.[od]; ${make} -s CC=gcc && cksum ?.o && cat ?.d`, env)).stdout
     const objects = new Set<string>()
     const totals = { localHit: 0, remote: 0, local: 0 }
-    for (const [at, one] of fc
-      .sample(round, { seed: SEED, numRuns: ROUNDS, unbiased: true })
-      .entries()) {
+    for (const [at, one] of (
+      await fc.sample(fc.noBias(round), { seed: SEED, numRuns: ROUNDS })
+    ).entries()) {
       for (const change of one.changes) await succeeds(place, change)
       const changedAtMs = Date.now()
       if (one.waits)

@@ -7,6 +7,7 @@ import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { cleanEnv } from '../../scripts/cluster.ts'
+import { diskBytesOf } from '../../src/base/blocks.ts'
 import { CommandReader, encodeFields } from '../../src/gateway/nix/command-reader.ts'
 import * as proto from '../../src/gateway/reapi/fields.ts'
 import { Storage } from '../../src/wire/blobs/storage.ts'
@@ -17,6 +18,8 @@ import { blobPathAt, rotAt } from '../support/rot.ts'
 import { CacheClient, order, untilReplicas } from './caches/cache-client.ts'
 import { lacksRegistry, Shelf } from './docker-registry.ts'
 import {
+  freePort,
+  tcp,
   mountTmpfs,
   openMesh,
   problem,
@@ -80,7 +83,7 @@ test(
 
     for (let at = 0; at < 6; at++) desk.write(`large/${at}`, randomBytes(2 * MB))
     const { code, message } = problem(await desk.mesh('put', 'large', '--json'))
-    assert.match(`${code} ${message}`, /^MESH0503 .* can hold 9.5 MiB, not the 11.4 MiB/)
+    assert.match(`${code} ${message}`, /^MESH0503 .* can hold 9.5 MiB, not the 11.5 MiB/)
   },
 )
 
@@ -335,7 +338,10 @@ test('eviction: a slow client holds its outputs until it has them', options, asy
   const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
   await desk.untilRequest('done', ({ state }) => state === 'done')
   await flood(mesh, worker)
-  assert.deepEqual((await storageOf(worker)).holders?.clients, { count: 4, bytes: 4 * MB })
+  assert.deepEqual((await storageOf(worker)).holders?.clients, {
+    count: 4,
+    bytes: 4 * diskBytesOf(MB),
+  })
   assert.match(
     (await mesh.desk(worker).mesh('du')).stdout,
     /^ {4}clients .* 3.8 MiB +4 blobs +what clients/m,
@@ -389,32 +395,30 @@ test(
 )
 
 test(
-  'eviction: a graph whose own outputs fill the only worker fails, and delivers them',
+  'eviction: a graph whose own outputs fill the only online worker fails, also below a relay, and delivers them',
   options,
   async (t) => {
     await using mesh = await openMesh(t)
-    const args = [...QUOTA, '--cpus', '1']
-    const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,store,worker', args }))
+    const root = await mesh.start({ name: 'root', role: 'root', listen: tcp(await freePort()) })
+    const listen = tcp(await freePort())
+    const relay = await mesh.start({ name: 'site', role: 'relay', parents: [root], listen })
+    const worker = { role: 'worker,store', parents: [relay], cpus: 1, args: QUOTA }
+    await mesh.start({ ...worker, name: 'w1' })
+    const closed = await mesh.start({ ...worker, name: 'closed', role: 'worker', parents: [root] })
+    const desk = mesh.desk(root)
+    await desk.untilReady('w1', 'closed')
+    await closed.stop()
     const graph = manyOutputs(12).replaceAll(`-c ${MB} `, `-c ${0.91 * MB} `)
-    const { code, stdout, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', graph))
+    const file = desk.write('g.mesh.toml', graph)
+    const { code, stdout, stderr } = await desk.mesh('submit', '--no-wait', file)
     assert.equal(code, 73, stderr)
-    assert.match(stderr, /MESH0503.* quota of 9.5 MiB/)
+    // The root may not have claimed the newest outputs yet.
+    assert.match(
+      stderr,
+      /MESH0503.* on w1, .* quota of 9.5 MiB.* are missing.*; r-\w+ holds [\d.]+ MiB/,
+    )
+    assert.match(stderr, /no matching node takes jobs: .*w1 \(full: /)
     assert.equal(stdout.match(/^result\//gm)?.length, 10)
-  },
-)
-
-test(
-  'eviction: a job that lacks space because of its own request fails without a wait or a second build',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const args = [...QUOTA, '--cpus', '2']
-    const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,store,worker', args }))
-    const graph = manyOutputs(4).replaceAll(`-c ${MB} `, `-c ${4 * MB} `)
-    const { code, stdout, stderr } = await desk.mesh('submit', desk.write('g.mesh.toml', graph))
-    assert.equal(code, 73, stderr)
-    assert.match(stderr, /could not be run: MESH0503.*MESH_QUOTA/)
-    assert.equal(stdout.match(/^result\//gm)?.length, 2)
   },
 )
 
@@ -439,4 +443,26 @@ test('eviction: a worker repairs all lost inputs of a job in one attempt', optio
     (await desk.jobs()).map(({ attempts }) => attempts.length),
     [1, 1],
   )
+})
+
+test('eviction: sources that cannot fit leave the cache as it is', options, async (t) => {
+  await using mesh = await openMesh(t)
+  const args = ['--quota', String(20 * MB)]
+  const root = await mesh.start({ name: 'root', role: 'root,store,worker', args })
+  const desk = mesh.desk(root)
+  const cached = await flood(mesh, root, 3, 3 * MB)
+  for (let at = 0; at < 43; at++) desk.write(`large/${at}`, randomBytes(MB))
+  for (let at = 0; at < 5_000; at++) desk.write(`tiny/${at}`, `${at}`)
+  for (const path of ['large', 'tiny']) {
+    desk.write(
+      'g.mesh.toml',
+      `mesh = 1\n${job('a', 'ls $s > $out', `inputs.s = { path = "${path}" }`)}`,
+    )
+    const { code, stderr } = await desk.mesh('submit', 'g.mesh.toml')
+    assert.equal(code, 73, stderr)
+    assert.deepEqual(
+      cached.map((bytes) => has(root, bytes)),
+      [true, true, true],
+    )
+  }
 })

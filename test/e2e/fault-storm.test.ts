@@ -17,7 +17,7 @@ import {
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setTimeout as delay } from 'node:timers/promises'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { Lan } from '../../scripts/lan.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
@@ -204,11 +204,14 @@ test(
     assert.deepEqual(await calm.ended, expected, calm.log())
     assert.equal(calm.log().match(/compiled on the mesh/g)?.length, BUILDS.length, calm.log())
 
-    const sampling = { seed: SEED, numRuns: ROUNDS, unbiased: true }
-    const order = fc
-      .sample(fc.shuffledSubarray(faults, { minLength: faults.length }), sampling)
-      .flat()
-    for (const [round, moment] of fc.sample(Moment, sampling).entries()) {
+    const sampling = { seed: SEED, numRuns: ROUNDS }
+    const order = (
+      await fc.sample(
+        fc.noBias(fc.shuffledSubarray(faults, { minLength: faults.length })),
+        sampling,
+      )
+    ).flat()
+    for (const [round, moment] of (await fc.sample(fc.noBias(Moment), sampling)).entries()) {
       const [name, fault] = order[round] ?? assert.fail('no fault matches MESH_STORM_FAULTS')
       await t.test(`${name} ${JSON.stringify(moment)}`, { timeout: ROUND_MS }, async (step) => {
         await desk.untilReady('worker', 'laptop')

@@ -176,9 +176,12 @@ test(
       const nodes = await desk.ask(z.array(NodeView), '/api/nodes')
       return nodes?.find(({ name, state }) => name === 'w1' && state === 'full')
     })
-    assert.match(node.note, /w1 has [\d.]+ MiB free: no new jobs until 12 MiB are/)
+    assert.match(node.note, /w1 has [\d.]+ MiB free, and keeps 12 MiB free: [\d.]+ MiB are missing/)
     assert.match((await desk.mesh('nodes')).stdout, /w1 +full .*MiB free/)
-    assert.match((await there.mesh('status')).stdout, /! .*w1 has .* no new jobs until .*: mesh du/)
+    assert.match(
+      (await there.mesh('status')).stdout,
+      /! .*w1 has .* missing for new jobs.*: mesh du/,
+    )
     desk.write(
       'graph.mesh.toml',
       `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo a > $out']\n`,

@@ -82,7 +82,7 @@ test(
 
 test(
   'guide: a farm builds for a CI job, and is the binary cache of a laptop',
-  { skip: lacks('curl', 'nix-build', 'bwrap'), timeout: 600_000 },
+  { skip: lacks('curl', 'jq', 'nix-build', 'bwrap'), timeout: 600_000 },
   async (t) => {
     const lan = lanFor(t, { hosts: 4 })
     if (lan === undefined) return

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import { allProcesses, liveStatOf, type ProcessStat } from '../../src/proc/process-stat.ts'
 import { statsOfTree } from '../../src/proc/process-tree.ts'
@@ -103,7 +103,7 @@ test(
     assert.match(expected, /^(?:\d+ \d+ [abc]\.o\n){3}$/)
     await start('two')
 
-    const counts = fc.sample(fc.integer({ min: 1, max: 4 }), { seed: SEED, numRuns: ROUNDS })
+    const counts = await fc.sample(fc.integer({ min: 1, max: 4 }), { seed: SEED, numRuns: ROUNDS })
     for (const [round, count] of counts.entries()) {
       const [fault, whose] = FAULTS[round % FAULTS.length] ?? assert.fail()
       await t.test(

@@ -92,7 +92,7 @@ test('log-views: a request and its jobs are found by the name of its file', asyn
   assert.match(await printed(desk, 'requests', 'named.mesh.toml'), /^r-\w+ .* named\.mesh\.toml /m)
   assert.match(
     await printed(desk, 'why', 'named.mesh.toml'),
-    /^two does not wait: it failed: exit 3/,
+    /^two \(j-\w+\) does not wait: it failed: exit 3/,
   )
   assert.match(await printed(desk, 'logs', 'named.mesh.toml/one'), /^fine$/m)
   assert.match(await printed(desk, 'logs', '--failed', 'named.mesh.toml'), /^broken$/m)

@@ -28,6 +28,7 @@ import {
   Status,
   type AttemptView,
 } from '../../src/wire/api/api.ts'
+import { Changes } from '../../src/wire/api/sets.ts'
 import { RequestLending, RequestUtilization } from '../../src/wire/api/utilization.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
@@ -59,6 +60,7 @@ const Submitted = z.strictObject({
       }),
     ),
   ),
+  leftOut: z.array(z.strictObject({ target: z.string(), message: z.string() })).optional(),
   removed: z.array(z.string()).optional(),
   stale: z.array(z.string()).optional(),
   replicas: z.number().nullable(),
@@ -72,6 +74,8 @@ const Submitted = z.strictObject({
   utilization: RequestUtilization.optional(),
   lending: RequestLending.optional(),
   ranLocally: z.number(),
+  set: z.looseObject({ name: z.string() }).optional(),
+  changes: Changes.optional(),
   failures: z.array(
     z.looseObject({ name: z.string(), code: z.string(), message: z.string(), logTail: z.string() }),
   ),

@@ -62,7 +62,10 @@ function checkContainer(machine: BareMachine, file: string): void {
   const steps = readFileSync(join(ROOT, 'contrib/container/Containerfile'), 'utf8').split('\n')
   for (const step of steps) {
     const [instruction, ...words] = step.split(' ')
-    if (instruction === 'RUN') runInside(machine, words.join(' '))
+    // The bare machine has no apt, so it must have the package already.
+    const [, installed] = /--no-install-recommends (\S+)/.exec(step) ?? []
+    if (installed !== undefined) runInside(machine, `dpkg --status ${installed}`)
+    else if (instruction === 'RUN') runInside(machine, words.join(' '))
     if (instruction !== 'COPY') continue
     const to = join(machine.directory, words[1] ?? '')
     mkdirSync(join(to, '..'), { recursive: true })
@@ -80,6 +83,8 @@ function checkContainer(machine: BareMachine, file: string): void {
     'rm -r /usr/lib/*/libstdc++* /var/cache/mesh; touch /var/tmp/mesh-0 /tmp/mesh-0 /run/mesh-0'
   const said = runInside(machine, `${without}; ${entry} --version 2>&1 || test $? = 69`)
   assert.match(said, /^ {2}help: install the package libstdc\+\+6$/m)
+  const lacking = `rm /usr/lib/*/libatomic*; ${entry} --version 2>&1 || test $? = 69`
+  assert.match(runInside(machine, lacking), /^ {2}help: install the package libatomic1 /m)
 }
 
 /** Lintian tags for the Node binary from npm. */
@@ -132,7 +137,7 @@ test(
       machine,
       `dpkg --force-unsafe-io -i /root/${name} >&2 && mesh version`,
     )
-    assert.match(version, /^mesh \d+\.\d+\.\d+ \(Node 24\.\d+\.\d+\)\n$/)
+    assert.match(version, /^mesh \d+\.\d+\.\d+ \(Node 26\.\d+\.\d+\)\n$/)
     assert.match(runInside(machine, 'getent group mesh'), /^mesh:/)
     assert.match(runInside(machine, 'mkdir /var/lib/mesh; mesh-node id'), /^12D3KooW/)
     runInside(

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { outcomesOf, projectDirectory, shell } from './compiles.ts'
@@ -105,7 +105,7 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
       fc.array(edit, { minLength: 1, maxLength: 4 }),
       fc.constantFrom('0', '0', '1'),
     )
-    for (const [edits, isLocal] of fc.sample(round, { seed: SEED, numRuns: ROUNDS })) {
+    for (const [edits, isLocal] of await fc.sample(round, { seed: SEED, numRuns: ROUNDS })) {
       for (const [[, apply], n] of edits) apply(first, n)
       first.env['MESH_CC_LOCAL'] = isLocal
       const { local } = await first.compare('cargo build --features="$FEATURES"')

@@ -269,5 +269,23 @@ test('standalone: a graph that does not fit into MESH_QUOTA fails, and writes th
     const { stderr, written } = await submitTooMuch(count, mib)
     assert.equal(written.length, count - 1)
     assert.doesNotMatch(stderr, /3 attempts/)
+    if (count > 1) assert.match(stderr, /on \S+, .* lacks [\d.]+ MiB .*; r-\w+ holds 16/)
   }
+})
+
+test('standalone: sources that the store has in part, and that cannot fit, evict nothing', async () => {
+  using laptop = new Laptop({ MESH_QUOTA: '20MiB' })
+  const add = (path: string, mib: number) => `head -c ${mib}M /dev/urandom > ${path}`
+  await succeeds(laptop, `mkdir tree; ${add('pinned', 8)}; ${add('tree/a', 7)}`)
+  await succeeds(
+    laptop,
+    'mesh pin --standalone $(mesh put --standalone pinned) && mesh put --standalone tree',
+  )
+  const usage = async () =>
+    JSON.parse((await succeeds(laptop, 'mesh du --standalone --json')).stdout).space.usedBytes
+  const before = await usage()
+  const { code, stderr } = await shell(laptop, `${add('tree/b', 7)}; mesh put --standalone tree`)
+  assert.equal(code, 73, stderr)
+  assert.match(stderr, /lacks 2\S* MiB for a write of 7/)
+  assert.equal(await usage(), before)
 })

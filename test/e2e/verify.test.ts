@@ -64,6 +64,14 @@ test(
     assert.match(equal.stdout, /the outputs of w[12], w[12] are equal/)
     const again = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'same', '--json')
     assert.equal(submitted(again).jobs.cached, 1, 'what agreed is not built again')
+    const planned = async (count: string): Promise<string> => {
+      const flags = ['-A', 'same', '--dry-run', '--verify', count]
+      return (await desk.mesh('submit', 'graph.mesh.toml', ...flags)).stdout
+    }
+    assert.match(await planned('2'), /^1 cached, 0 to build/)
+    assert.match(await planned('3'), /^0 cached, 1 to build/)
+    const { stderr } = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'same')
+    assert.match(stderr, /verified +1 job had equal outputs on different nodes/)
 
     const bad = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'differs', '--json', '-o', 'bad')
     assert.equal(bad.code, 3, bad.stderr)

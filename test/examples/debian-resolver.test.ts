@@ -141,6 +141,14 @@ test(
           /bad\/debian\/control: (?:the first paragraph has no field Source|expected a field, and found 'two')$/,
         )
     })
+    await context.test('further dependencies are those of their package, or of all', () => {
+      assert.deepEqual(
+        [{ tested: 'gawk' }, { other: 'gawk', '*': 'exim' }].map(
+          (depends) => apt.resolve(['tested'], 'nocheck', depends).sources['tested']?.packages,
+        ),
+        [['gawk'], ['exim']],
+      )
+    })
     await context.test('the answer for some build profiles is not used for others', () => {
       assert.deepEqual(
         ['nocheck nodoc', ''].map(

@@ -1,7 +1,15 @@
 /** examples/debian with Debian's own packages, from nginx. The benchmark `debian` builds 20 of them on several hosts. */
 import assert from 'node:assert/strict'
 import { execSync } from 'node:child_process'
-import { existsSync, globSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  globSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { withRepository, writeSmallPackages } from '../../bench/debian/small-packages.ts'
@@ -9,6 +17,7 @@ import { startNginx } from '../../bench/support/nginx.ts'
 import { breakCycles } from '../../examples/debian/cycles.ts'
 import { lastJson, openCluster, until } from '../../scripts/cluster.ts'
 import { Submitted } from '../../scripts/small-mesh.ts'
+import { Changes } from '../../src/wire/api/sets.ts'
 import { Desk } from '../e2e/meshes.ts'
 import { movedWorkOf, movingWorker } from '../support/moving-worker.ts'
 import { DEBIAN_MIRROR, lacks } from '../support/needs.ts'
@@ -18,6 +27,7 @@ import { source } from '../worker/lending/two-workers.ts'
 const GRAPH = join(import.meta.dirname, '../../examples/debian/graph.ts')
 const LAST_JOBS = join(import.meta.dirname, '../../bench/debian/repository-graph.ts')
 const PATCHES = join(import.meta.dirname, '../fixtures/debian-patches')
+const MANUAL = join(import.meta.dirname, '../../docs/debian.md')
 
 /** Writes a source package with an empty binary one. */
 function writePackage(directory: string, name: string, relations = '') {
@@ -46,7 +56,16 @@ test('debian: a cycle is broken at its last dependency, and named once', () => {
 
 test(
   'debian: a library and its dependent are rebuilt @tools',
-  { skip: lacks('a Debian mirror', 'nginx', 'dpkg', 'cc', '/usr/lib/python3/dist-packages/apt') },
+  {
+    skip: lacks(
+      'a Debian mirror',
+      'nginx',
+      'dpkg',
+      'cc',
+      'gpg',
+      '/usr/lib/python3/dist-packages/apt',
+    ),
+  },
   async (context) => {
     await using cluster = await openCluster('mesh-debian', { programs: PROGRAMS })
     const cwd = cluster.directory
@@ -66,6 +85,27 @@ test(
       const ended = await submit(env, '--json')
       assert.equal(ended.code, 0, ended.stdout + ended.stderr)
       return Submitted.parse(lastJson(ended)).jobs.built
+    }
+    /** Runs the set, and returns the count of jobs that were built, with the changes since the last run. */
+    const runSet = async (env: Record<string, string>, code = 0) => {
+      const ended = await submit(env, '--json', '--set', 'debian')
+      assert.equal(ended.code, code, ended.stdout + ended.stderr)
+      const { jobs, changes } = Submitted.extend({ changes: Changes }).parse(lastJson(ended))
+      return { built: jobs.built, changes }
+    }
+    const NO_CHANGES: Changes = { newlyFailing: [], fixed: [], stillFailing: [] }
+    /** Writes the patches and the settings of a team into a new directory, and returns the variables for them. */
+    const checkout = (name: string, settings: object = {}) => {
+      const env = { PATCHES: join(cwd, name), SETTINGS: join(cwd, `${name}.json`) }
+      cpSync(PATCHES, env.PATCHES, { recursive: true })
+      const tinycdb = {
+        revision: 1,
+        options: 'parallel=1',
+        env: { DEB_CFLAGS_APPEND: '-DONE -DTWO' },
+        depends: 'apt-utils',
+      }
+      writeFileSync(env.SETTINGS, JSON.stringify({ tinycdb, ...settings }))
+      return env
     }
     /** Lets apt download the packages from the result, and runs a script among their files. */
     const withResult = (script: string) =>
@@ -109,21 +149,118 @@ test(
       ])
     })
     await context.test('apt reads the repository, and the programs run', async () => {
-      await build({})
+      assert.deepEqual((await runSet({})).changes, NO_CHANGES)
       assert(!existsSync(join(repository, 'INCOMPLETE')))
       assert.equal(
         withResult('echo key value | usr/bin/cdb -cm db; usr/bin/cdb -q db key'),
         'value',
       )
       assert.equal(withResult(COUNT_MARKS), '0\n')
+      const { stdout } = await cluster.mesh(node, ['sets', 'packages', 'debian'])
+      assert.deepEqual(stdout.match(/^[a-z]\S*/gm), [
+        'dbskkd-cdb',
+        'repository',
+        'root_file_system',
+        'tinycdb',
+      ])
     })
-    await context.test('a patch reaches the dependent, and the root is a cache hit', async () => {
-      assert.equal(await build({ PATCHES }), 4)
-      assert.equal(withResult(COUNT_MARKS), '1\n')
-      assert.match(
-        withResult('ls *.deb'),
-        /^dbskkd-cdb_\S+\+custom1_.*^tinycdb_0.78\+custom1.\d{14}_/ms,
+    await context.test('a patch that breaks a package makes it newly failing', async () => {
+      mkdirSync(join(cwd, 'broken'))
+      const patch = readFileSync(join(PATCHES, 'tinycdb.patch'), 'utf8')
+      writeFileSync(
+        join(cwd, 'broken/tinycdb.patch'),
+        patch.replace(/^\+static.*/m, '+#error broken'),
       )
+      const { changes } = await runSet({ PATCHES: 'broken' }, 1)
+      const version = changes.newlyFailing[0]?.version ?? ''
+      assert.match(version, /^0\.78\+custom1\.r0\.[\da-f]{8}$/)
+      // It blocks nothing, since its dependent is built with the archive's version.
+      assert.deepEqual(changes, {
+        ...NO_CHANGES,
+        newlyFailing: [{ name: 'tinycdb', version, blocks: 0 }],
+      })
+      assert.match(filesOf('pool/d/*/*.deb').join(), /\.r0\.[\da-f]{8}~archive\.[\da-f]{8}_/)
+      const { stdout } = await cluster.mesh(node, ['sets', 'packages', 'debian'])
+      assert.deepEqual(stdout.match(/^\S+(?= +succeeded .* incomplete: )/gm), [
+        'dbskkd-cdb',
+        'repository',
+      ])
+    })
+    await context.test(
+      'a mended patch reaches the dependent, after a restart of the root',
+      async () => {
+        await node.stop()
+        node = await cluster.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
+        const { built, changes } = await runSet(checkout('mended'))
+        const version = changes.fixed[0]?.version ?? ''
+        assert.match(version, /^0\.78\+custom1\.r1\.[\da-f]{8}$/)
+        assert.deepEqual(changes, {
+          ...NO_CHANGES,
+          fixed: [{ name: 'tinycdb', version, blocks: 0, since: 2 }],
+        })
+        // The root is a cache hit.
+        assert.equal(built, 4)
+        assert.equal(withResult(COUNT_MARKS), '1\n')
+        assert.deepEqual(filesOf('pool/t/*/tinycdb_*.dsc'), [
+          `pool/t/tinycdb/tinycdb_${version}.dsc`,
+        ])
+        assert.match(
+          filesOf('pool/d/*/dbskkd-cdb_*.deb').join(),
+          /_3\.00-5\+custom1\.r1\.[\da-f]{8}_/,
+        )
+      },
+    )
+    await context.test('a package gets its options, variables and dependencies', async () => {
+      const { stdout } = await cluster.mesh(node, ['sets', 'log', 'debian', 'tinycdb'])
+      assert.match(stdout, /DEB_BUILD_OPTIONS="parallel=1"/)
+      assert.match(stdout, /cc .* -DONE -DTWO .*cdb_init\.c/)
+      assert.match(stdout, /Setting up apt-utils/)
+    })
+    await context.test("apt accepts the manual's signature, and gets the patched sources", () => {
+      const signing = /```sh\n([^`]*--clearsign[^`]*)```/.exec(readFileSync(MANUAL, 'utf8'))?.[1]
+      execSync(
+        `set -e; mkdir -m 700 gnupg; trap 'gpgconf --kill gpg-agent' EXIT
+        gpg --batch --passphrase '' --quick-generate-key test@localhost ed25519; gpg --export >key.gpg
+        ${signing ?? assert.fail('the manual has no signing command')}`,
+        { cwd, env: { ...process.env, GNUPGHOME: join(cwd, 'gnupg') }, stdio: 'pipe' },
+      )
+      const signedBy = (key: string) => `[signed-by=${key}] file:${cwd}/public`
+      const printed = withRepository(
+        cwd,
+        `apt-cache policy; apt-get -qq download tinycdb; apt-get -qq source tinycdb dbskkd-cdb
+        cat tinycdb-*/cdb.h dbskkd-cdb-*/NOTE`,
+        signedBy(join(cwd, 'key.gpg')),
+      )
+      assert.match(printed, /release o=rebuilt,a=bookworm,.*patched header.*^first\nsecond$/ms)
+      assert.throws(
+        () =>
+          withRepository(cwd, 'true', signedBy('/usr/share/keyrings/debian-archive-keyring.gpg')),
+        /NO_PUBKEY/,
+      )
+    })
+    await context.test('another checkout builds no package again', async () => {
+      // Only the repository is built, which is now compared with the published one.
+      assert.equal(await build(checkout('copy')), 1)
+    })
+    await context.test('a package that fails keeps its published build', async () => {
+      const published = filesOf('pool/*/*/*')
+      const env = checkout('failing', { 'dbskkd-cdb': { depends: 'no-such-package' } })
+      assert.equal((await submit(env, '--keep-going')).code, 1)
+      assert.equal(readFileSync(join(repository, 'INCOMPLETE'), 'utf8'), 'dbskkd-cdb: not built\n')
+      assert.deepEqual(filesOf('pool/*/*/*'), published)
+      assert.equal(withResult(`apt-get -qq -d source dbskkd-cdb; ${COUNT_MARKS}`), '1\n')
+    })
+    await context.test('a published version neither falls nor gets other contents', async () => {
+      const withdrawn = await submit({})
+      assert.equal(withdrawn.code, 2)
+      assert.match(withdrawn.stderr, /tinycdb 0\.78\+custom1 is no upgrade of 0\.78\+custom1\.r1\./)
+      const index = join(cwd, 'public/Packages')
+      writeFileSync(index, readFileSync(index, 'utf8').replace(/^SHA256: .*/m, 'SHA256: other'))
+      const { code } = await submit(checkout('copy'))
+      rmSync(join(cwd, 'public'), { recursive: true })
+      assert.equal(code, 1)
+      const { stdout } = await cluster.mesh(node, ['logs', 'repository'])
+      assert.match(stdout, /dbskkd-cdb\S+\.deb is published with other contents/)
     })
     await context.test('the repositories of several groups are merged', async () => {
       const sources = ['0ad', 'g++', 'gcc-12', 'lib', 'libc', 'libcap2', 'linux']
@@ -198,6 +335,12 @@ install:\n\tinstall -D -t $(DESTDIR)/usr/share/lent a.o b.o c.o d.o\n`,
       context.diagnostic(JSON.stringify(work))
       assert(work.movedCount > 0, JSON.stringify(work))
       assert.deepEqual(deb, expected)
+    })
+    await context.test('a worker with fewer CPUs reproduces all outputs of a package', async () => {
+      const env = checkout('verified', { 'dbskkd-cdb': { verify: 2 } })
+      const ended = await submit(env, '-A', 'dbskkd-cdb', '--json')
+      assert.equal(ended.code, 0, ended.stdout + ended.stderr)
+      assert.equal(Submitted.parse(lastJson(ended)).jobs.built, 1)
     })
   },
 )

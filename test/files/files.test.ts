@@ -19,7 +19,7 @@ import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   hashingSink,
   ingest,
@@ -116,7 +116,7 @@ test('files: trees with arbitrary names survive a round trip', async () => {
     }
   }
   await fc.assert(
-    fc.asyncProperty(tree, async (content) => {
+    fc.property(tree, async (content) => {
       using directory = temporaryDirectory()
       write(join(directory.path, 'in'), content)
       const { entry, read } = await take(join(directory.path, 'in'))

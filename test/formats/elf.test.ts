@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { parseElf, readElf } from '../../src/formats/elf.ts'
 import { elfFile } from './elf-file.ts'
 
@@ -59,7 +59,7 @@ test('elf: a static program has no interpreter or libraries', () => {
   assert.deepEqual([elf?.interpreter, elf?.needed, elf?.soname], [undefined, [], undefined])
 })
 
-test('elf: truncated or corrupted input never throws, from memory or from a file', () => {
+test('elf: truncated or corrupted input never throws, from memory or from a file', async () => {
   const whole = elfFile({
     machine: 62,
     bits: 64,
@@ -71,7 +71,7 @@ test('elf: truncated or corrupted input never throws, from memory or from a file
   const directory = mkdtempSync(join(tmpdir(), 'mesh-elf-'))
   try {
     const path = join(directory, 'file')
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.nat(whole.byteLength),
         fc.array(fc.tuple(fc.nat(whole.byteLength - 1), fc.nat(255)), { maxLength: 12 }),

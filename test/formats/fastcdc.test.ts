@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { Chunker, FastCdc, GEAR_HASH_TABLE } from '../../src/formats/fastcdc.ts'
 import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../../src/wire/blobs/chunk-list.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -69,16 +69,16 @@ test('fastcdc: the gear table and chunk boundaries match the golden file', async
   assert.equal(lengthsOf(chunksOf(new Uint8Array(3 * MIB))).join(' '), zeros)
 })
 
-test('fastcdc: chunks cover the bytes, each of a size within bounds', () => {
-  fc.assert(
+test('fastcdc: chunks cover the bytes, each of a size within bounds', async () => {
+  await fc.assert(
     fc.property(anyBytes, (bytes) => assertCovers(bytes, chunksOf(bytes))),
     { numRuns: 20 },
   )
 })
 
-test('fastcdc: chunk boundaries do not depend on how the input is split', () => {
+test('fastcdc: chunk boundaries do not depend on how the input is split', async () => {
   const anyPieces = fc.array(fc.integer({ min: 1, max: 300_000 }), { minLength: 1, maxLength: 20 })
-  fc.assert(
+  await fc.assert(
     fc.property(anyBytes, anyPieces, (bytes, pieceBytes) => {
       const chunker = new Chunker()
       for (let at = 0, piece = 0; at < bytes.byteLength; piece++) {
@@ -114,7 +114,7 @@ test('fastcdc: inputs near the minimum and maximum chunk size are chunked correc
   }
 })
 
-test('fastcdc: an insertion, a removal and a change each touch few chunks', () => {
+test('fastcdc: an insertion, a removal and a change each touch few chunks', async () => {
   const bytes = bytesOf(12 * MIB, 5)
   const known = new Set(chunksOf(bytes).map(({ digest }) => digest))
   const anyEdit = fc.record({
@@ -122,7 +122,7 @@ test('fastcdc: an insertion, a removal and a change each touch few chunks', () =
     inserted: fc.uint8Array({ maxLength: 200 }),
     removedBytes: fc.integer({ min: 0, max: 200 }),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(anyEdit, ({ at, inserted, removedBytes }) => {
       const edited = Buffer.concat([
         bytes.subarray(0, at),

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { stringify } from 'smol-toml'
 import { parseTOML, type AST } from 'toml-eslint-parser'
 import { KeyPositionIndex, type Path } from '../../src/formats/key-position-index.ts'
@@ -94,12 +94,12 @@ const { table } = fc.letrec<{ table: Record<string, unknown>; value: unknown }>(
   ),
 }))
 
-test('key-position-index: positions in arbitrary TOML match a full parser', () => {
-  fc.assert(fc.property(table, (value) => void assertSamePositions(stringify(value))))
+test('key-position-index: positions in arbitrary TOML match a full parser', async () => {
+  await fc.assert(fc.property(table, (value) => void assertSamePositions(stringify(value))))
 })
 
-test('key-position-index: every value in arbitrary JSON is found at its position', () => {
-  fc.assert(
+test('key-position-index: every value in arbitrary JSON is found at its position', async () => {
+  await fc.assert(
     fc.property(table, (whole) => {
       const text = JSON.stringify(whole)
       const keyPositions = new KeyPositionIndex(text, { format: 'json' })
@@ -114,8 +114,8 @@ test('key-position-index: every value in arbitrary JSON is found at its position
   )
 })
 
-test('key-position-index: scanning terminates on arbitrary text', () => {
-  fc.assert(
+test('key-position-index: scanning terminates on arbitrary text', async () => {
+  await fc.assert(
     fc.property(fc.array(word), fc.constantFrom('toml', 'json'), (words, format) => {
       const keyPositions = new KeyPositionIndex(words.join(''), { format })
       assert.equal(keyPositions.excess, undefined)

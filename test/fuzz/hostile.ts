@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import { MeshError } from '../../src/base/errors.ts'
 import type { Dice } from '../sim/dice.ts'
-import { turnOver } from '../store/support.ts'
 import { mutated, type Form } from './mutate.ts'
 
 const TRIES = 8
+const HANG_MS = 20_000
 
 /** Returns mutated bytes that usually decode, so that a session gets past its first message. */
 export function hostileBytes(
@@ -57,16 +57,10 @@ export function renamed(
   return Buffer.from(text, 'latin1')
 }
 
-/** Runs the event loop until `promise` settles, and fails if it never does. */
+/** Fails if `promise` never settles. The limit is in real time, because zlib and files wait for the thread pool. */
 export async function mustEnd<T>(what: string, promise: Promise<T>): Promise<T> {
-  const state = { isOver: false }
-  const over = (): void => {
-    state.isOver = true
-  }
-  promise.then(over, over)
-  for (let turns = 0; !state.isOver; turns++) {
-    assert(turns < 10_000, `${what} did not end`)
-    await turnOver()
-  }
-  return promise
+  const hang = Promise.withResolvers<never>()
+  const error = new assert.AssertionError({ message: `${what} did not end` })
+  using _ = setTimeout(hang.reject, HANG_MS, error)
+  return await Promise.race([promise, hang.promise])
 }

@@ -1,7 +1,7 @@
 /** An index node converges on a node's set of blobs, whichever announcements are lost. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { AnnouncedSet } from '../../src/gossip/announced-set.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import { ANNOUNCEMENT_ITEMS_MAX, type BlobAnnouncement } from '../../src/wire/core/announcement.ts'
@@ -34,7 +34,7 @@ function held(table: ProviderTable, of: readonly Digest[] = digests): Digest[] {
   return of.filter((digest) => table.of(digest, 0).includes('x'))
 }
 
-test("announced-set: the index ends up with a node's exact set of blobs despite lost messages and restarts", () => {
+test("announced-set: the index ends up with a node's exact set of blobs despite lost messages and restarts", async () => {
   const step = fc.oneof(
     fc.record({
       kind: fc.constantFrom('add', 'add old', 'remove'),
@@ -45,7 +45,7 @@ test("announced-set: the index ends up with a node's exact set of blobs despite 
       at: fc.constant(0),
     }),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       let table = new ProviderTable()
       let set = new AnnouncedSet()

@@ -23,4 +23,4 @@ async function begin(name: string): Promise<void> {
   await Promise.race([flooding, once(signal, 'abort')])
 }
 
-process.on('message', (name) => void begin(String(name)))
+process.on('message', (name: string) => void begin(name))

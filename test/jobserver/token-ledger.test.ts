@@ -1,7 +1,7 @@
 /** Jobserver token accounting: the total never exceeds the grants, and idle tokens are lent and returned. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { TokenLedger, type TokenAccount } from '../../src/jobserver/token-ledger.ts'
 
 /** Builds as the ledger sees them: each uses as many tokens as it can get, up to its number of jobs. */
@@ -73,8 +73,8 @@ const Step = fc.oneof(
   fc.record({ kind: fc.constant('end' as const), count: fc.nat(3) }),
 )
 
-test('jobserver: no sequence of events hands out more tokens than are granted', () => {
-  fc.assert(
+test('jobserver: no sequence of events hands out more tokens than are granted', async () => {
+  await fc.assert(
     fc.property(fc.array(Step, { maxLength: 60 }), (steps) => {
       const world = new World()
       let count = 0
@@ -105,9 +105,9 @@ test('jobserver: no sequence of events hands out more tokens than are granted', 
   )
 })
 
-test('jobserver: in the steady state, busy builds have their grant and no usable token is idle', () => {
+test('jobserver: in the steady state, busy builds have their grant and no usable token is idle', async () => {
   const Build = fc.record({ granted: fc.nat(10), more: fc.nat(10), appetite: fc.nat(20) })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(Build, { minLength: 1, maxLength: 6 }), (builds) => {
       const world = new World()
       for (const [at, { granted, more, appetite }] of builds.entries())

@@ -4,10 +4,9 @@ import { test } from 'node:test'
 import { arm64File } from './rig/packages.ts'
 import { stepsOf } from './rig/sequence.ts'
 import { lacksMachine, Site } from './rig/site.ts'
-import { bootRoot, job, printedLine, submit, untilReady } from './rig/steps.ts'
+import { ARM64_PROGRAM, bootRoot, job, printedLine, submit, untilReady } from './rig/steps.ts'
 
-const FILE = '/var/lib/mesh/programs/mesh-linux-arm64'
-const COMMAND = new RegExp(`npm run package:file -- ${FILE} arm64`)
+const COMMAND = new RegExp(`npm run package:file -- ${ARM64_PROGRAM} arm64`)
 
 test('arm64: a mixed mesh', { skip: lacksMachine('arm64') }, async (t) => {
   using site = new Site()
@@ -28,15 +27,15 @@ test('arm64: a mixed mesh', { skip: lacksMachine('arm64') }, async (t) => {
 
   await step('the root serves no file of another architecture or version', async () => {
     const [download] = /curl .* -o mesh/.exec(line) ?? []
-    await head.output(`${download}; mv mesh ${FILE}`)
+    await head.output(`${download}; mv mesh ${ARM64_PROGRAM}`)
     await assertRefused()
-    await head.copy(arm64File(), FILE)
-    await head.output(`sed -i '2s/^# mesh [^ ]*/# mesh 0.5.0/' ${FILE}`)
+    await head.copy(arm64File(), ARM64_PROGRAM)
+    await head.output(`sed -i '2s/^# mesh [^ ]*/# mesh 0.5.0/' ${ARM64_PROGRAM}`)
     await assertRefused()
   })
 
   await step('after that command, the machine joins by the same line', async () => {
-    await head.copy(arm64File(), FILE)
+    await head.copy(arm64File(), ARM64_PROGRAM)
     assert.doesNotMatch(await head.output('mesh token create'), COMMAND)
     await arm.output(line)
     await untilReady(head, arm)

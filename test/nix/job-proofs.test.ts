@@ -48,10 +48,13 @@ function assertProven(job: Derivation): void {
   assert.deepEqual([standings(job), standings(job, SUPPLIER)], [['restricted'], ['proven']])
 }
 
-function assertDoubted(job: Derivation, doubt: string): void {
-  const message = `dev may not supply store paths, and the job ${job.name} ${doubt}`
-  assert.throws(() => standings(job), { code: 'MESH0603', message })
-  assert.deepEqual(standings(job, SUPPLIER), [undefined])
+/** Such a job is its user's claim, and a developer's shares no cache key with anybody's. */
+function assertDoubted(job: Derivation): void {
+  assert.deepEqual([standings(job), standings(job, SUPPLIER)], [['private'], [undefined]])
+  const variables = [SUPPLIER, DEVELOPER, { ...DEVELOPER, user: 'other' }].map((by) =>
+    JSON.stringify(proofsOf(tool, archive, program).admit(graphOf(job), by).derivations[0]?.env),
+  )
+  assert.equal(new Set(variables).size, 3)
 }
 
 test('job proofs: the job of a derivation is proven, whatever its closures, limits and worker', () => {
@@ -59,7 +62,7 @@ test('job proofs: the job of a derivation is proven, whatever its closures, limi
   const job = jobOf(program, { 'any.closure': TREE })
   assertProven(job)
   assertProven({ ...job, name: 'other', run: { ...job.run, timeoutMs: 1 } })
-  assertProven({ ...job, needs: { ...job.needs, features: [...job.needs.features, 'more'] } })
+  assertProven({ ...job, needs: { ...job.needs, features: [...job.needs.features, 'tag:big'] } })
   assertProven(inVirtualMachine(job, { isRoot: false }))
 })
 
@@ -82,6 +85,11 @@ const CHANGES: Readonly<Record<string, Partial<Derivation>>> = {
   'root in a VM': { vm: { isRoot: true } },
   credentials: { run: { ...job.run, credentials: ['token'] } },
   features: { needs: jobOf(tool).needs },
+  'a further feature': { needs: { ...job.needs, features: [...job.needs.features, 'more'] } },
+  'fewer CPUs': { needs: { ...job.needs, cpus: { min: 1, max: 1 } } },
+  'more CPUs': { needs: { ...job.needs, cpus: { ...job.needs.cpus, min: 2 } } },
+  memory: { needs: { ...job.needs, memoryBytes: 2 ** 24 } },
+  disk: { needs: { ...job.needs, diskBytes: 2 ** 24 } },
   'another recipe': { inputs: jobOf(tool).inputs },
   'a built recipe': {
     inputs: { [DRV_INPUT_NAME]: { kind: 'output', derivation: 'a', output: 'out' } },
@@ -93,10 +101,10 @@ const CHANGES: Readonly<Record<string, Partial<Derivation>>> = {
 }
 for (const [name, change] of Object.entries(CHANGES))
   test(`job proofs: a changed job is not proven: ${name}`, () =>
-    assertDoubted({ ...job, ...change }, `is not what ${program.path} describes`))
+    assertDoubted({ ...job, ...change }))
 
 test('job proofs: a recipe that lists no inputs gets none', () => {
-  assertDoubted(jobOf(tool, { 'any.closure': TREE }), `is not what ${tool.path} describes`)
+  assertDoubted(jobOf(tool, { 'any.closure': TREE }))
 })
 
 test('job proofs: a fixed output may have secrets, mirrors and further inputs', () => {
@@ -106,13 +114,13 @@ test('job proofs: a fixed output may have secrets, mirrors and further inputs', 
 })
 
 test('job proofs: a job needs its derivation and the current revision', () => {
-  assertDoubted(jobOf(drvOf('unknown')), 'comes without its derivation')
-  assertDoubted({ ...job, where: undefined }, 'comes without its derivation')
-  assertDoubted({ ...job, env: { out: program.out } }, 'was planned by mesh 0.5 or earlier')
+  assertDoubted(jobOf(drvOf('unknown')))
+  assertDoubted({ ...job, where: undefined })
+  assert.throws(() => standings({ ...job, env: { out: program.out } }), { code: 'MESH0603' })
 })
 
 test('job proofs: a standing that the client has set is replaced', () => {
-  assertDoubted(withStanding(jobOf(drvOf('unknown')), 'proven'), 'comes without its derivation')
+  assertDoubted(withStanding(jobOf(drvOf('unknown')), 'proven'))
   for (const claimed of ['proven', 'restricted'] as const) assertProven(withStanding(job, claimed))
 })
 
@@ -124,7 +132,7 @@ test('job proofs: a download proves nothing, and may not name a derivation', () 
     [standings(download), standings(download, SUPPLIER)],
     [['restricted'], [undefined]],
   )
-  assertDoubted({ ...download, where: tool.path }, `is no build of ${tool.path}`)
+  assertDoubted({ ...download, where: tool.path })
 })
 
 test('job proofs: a job keeps the option that forbids lending', () => {
@@ -163,18 +171,16 @@ test('job proofs: a derivation needs the proofs of its inputs', () => {
   assert.throws(() => proofsOf(tool, program), { code: 'MESH0206', message })
 })
 
-test('job proofs: derivations with long lists of features take a bounded amount of memory', () => {
+test('job proofs: derivations with many outputs take a bounded amount of memory', () => {
   const wide = (name: string, count: number) =>
     drvOf(name, {
-      env: {
-        requiredSystemFeatures: Array.from({ length: count }, (_, at) => `feature-${at}`).join(' '),
-      },
+      others: Array.from({ length: count }, (_, at) => `a${10_000 + at}`),
     })
-  const many = Array.from({ length: 1_001 }, (_, at) => wide(`wide-${at}`, 100))
+  const many = Array.from({ length: 1_001 }, (_, at) => wide(`wide-${at}`, 20))
   const proofs = proofsOf(tool, ...many)
   assert.deepEqual(
     [tool, ...many.slice(0, 2)].map(({ path }) => proofs.keeps(path)),
     [true, false, true],
   )
-  assert.throws(() => proofsOf(wide('widest', 20_000)), { code: 'MESH0211' })
+  assert.throws(() => proofsOf(wide('widest', 3_000)), { code: 'MESH0211' })
 })

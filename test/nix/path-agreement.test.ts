@@ -12,6 +12,7 @@ import {
 } from '../../src/nix/closure.ts'
 import { contentIdOf, objectIn } from '../../src/nix/content-id.ts'
 import { agreeOn, type Offer } from '../../src/nix/path-agreement.ts'
+import { agreeForMember } from '../../src/nix/private-paths.ts'
 import type { Evidence } from '../../src/nix/path-origin.ts'
 import { fixedOutputPath, hashPartOfPath } from '../../src/nix/store-path.ts'
 import { refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
@@ -35,7 +36,17 @@ const input = (...objects: NixObject[]) => ({ ...offered(...objects), output: un
 
 const SUPPLIER = { user: 'ci', maySupply: true }
 const DEVELOPER = { user: 'dev', maySupply: false }
-const OFFER = { by: SUPPLIER, atWall: 7 }
+const JOB = { id: 'j', worker: 'w', kind: 'build', isProven: true } as const
+
+type Given = Pick<Offer, 'closures'> & Partial<Offer>
+
+/** Without a kind, closures with an output are those of a proven build. */
+function offerOf(given: Given): Offer {
+  const { kind = given.closures[0]?.output === undefined ? 'inputs' : 'outputs' } = given
+  const flags = { claimsAddress: false, mayBePrivate: false, mayDefer: false }
+  const made = { job: JOB, isCached: false, isWanted: false }
+  return { by: SUPPLIER, imports: [], ...flags, ...made, ...given, kind }
+}
 
 function sourceOf(text: string): NixObject {
   const plain = object('source', text)
@@ -46,6 +57,8 @@ function sourceOf(text: string): NixObject {
 class Mesh {
   /** By the hash parts of their paths. */
   readonly decisions = new Map<string, PathDecision>()
+  /** By user and hash part. */
+  readonly privateDecisions = new Map<string, PathDecision>()
   readonly closures = new Map<string, Closure>()
   readonly signed = new Set<NixObject>()
   evidence: Evidence = {
@@ -61,7 +74,9 @@ class Mesh {
     const agreement = this.ask({ closures, ...origin })
     assert.equal(agreement.kind, 'agreed')
     for (const { ref, objects } of agreement.closures) this.closures.set(ref.digest, objects)
-    for (const one of agreement.decisions) this.decisions.set(hashPartOfPath(one.path), one)
+    for (const one of agreement.decisions)
+      if (agreement.unproven === undefined) this.decisions.set(hashPartOfPath(one.path), one)
+      else this.privateDecisions.set(`${origin.by?.user} ${hashPartOfPath(one.path)}`, one)
     return agreement
   }
 
@@ -69,16 +84,16 @@ class Mesh {
     return this.decisions.get(hashPartOfPath(path))
   }
 
-  ask(offer: Pick<Offer, 'closures'> & Partial<Offer>) {
-    return agreeOn(
-      { ...OFFER, ...offer },
-      {
-        ...this.evidence,
-        decisionOf: (path) => this.decisionOf(path),
-        closureAt: ({ digest }) => this.closures.get(digest) ?? 'lost',
-        isPinned: ({ pinnedIn }) => pinnedIn !== undefined,
-      },
-    )
+  ask(offer: Given) {
+    return agreeForMember(offerOf(offer), {
+      atWall: 7,
+      privateDecisionOf: (path) =>
+        this.privateDecisions.get(`${offer.by?.user} ${hashPartOfPath(path)}`),
+      ...this.evidence,
+      decisionOf: (path) => this.decisionOf(path),
+      closureAt: ({ digest }) => this.closures.get(digest) ?? 'lost',
+      isPinned: ({ pinnedIn }) => pinnedIn !== undefined,
+    })
   }
 
   drop({ path }: NixObject) {
@@ -96,7 +111,7 @@ class Mesh {
 test("path agreement: the mesh's object brings its own references into a closure", () => {
   const mesh = new Mesh()
   const [uploaded, needed] = [object('a', 'uploaded', 'b'), object('b', 'needed')]
-  for (const one of [needed, uploaded]) mesh.agree([offered(one)], { isUpload: true })
+  for (const one of [needed, uploaded]) mesh.agree([offered(one)], { kind: 'upload' })
   const top = object('d', 'top', 'a')
   const { closures } = mesh.agree([offered(top, object('a', 'built', 'c'), object('c', 'other'))])
   assert.deepEqual(closures, [offered(top, uploaded, needed)])
@@ -108,12 +123,13 @@ test('path agreement: it asks for the closure of a decision only if the contents
   mesh.agree([first])
   const known = {
     ...mesh.evidence,
+    atWall: 7,
     decisionOf: (path: string) => mesh.decisionOf(path),
     closureAt: () => undefined,
     isPinned: () => false,
   }
-  assert.equal(agreeOn({ ...OFFER, closures: [first] }, known).kind, 'agreed')
-  assert.deepEqual(agreeOn({ ...OFFER, closures: [offered(object('a', 'second'))] }, known), {
+  assert.equal(agreeOn(offerOf({ closures: [first] }), known).kind, 'agreed')
+  assert.deepEqual(agreeOn(offerOf({ closures: [offered(object('a', 'second'))] }), known), {
     kind: 'undecided',
     closures: [first.ref],
     evidence: [],
@@ -134,7 +150,7 @@ test('path agreement: a pinned content stays while no node has it, and keeps its
   const answer = mesh.ask({ closures: [offered(second)] })
   assert.equal(answer.kind === 'rejected' && answer.refusal.code, 'MESH0501')
   // Its own content may come back.
-  const [back] = mesh.agree([offered(first)], { isUpload: true }).closures
+  const [back] = mesh.agree([offered(first)], { kind: 'upload' }).closures
   assert.equal(back?.objects.get(first.path), first)
 })
 
@@ -142,7 +158,7 @@ test('path agreement: another content is refused, unless no node has the first',
   const mesh = new Mesh()
   const [first, second] = [object('a', 'first'), object('a', 'second')]
   mesh.agree([offered(first)])
-  assert.deepEqual(mesh.agree([offered(second)], { isUpload: true }).refused, [first.path])
+  assert.deepEqual(mesh.agree([offered(second)], { kind: 'upload' }).refused, [first.path])
   assert(mesh.has(first))
   mesh.closures.clear()
   assert.deepEqual(mesh.agree([offered(second)]).refused, [])
@@ -151,7 +167,7 @@ test('path agreement: another content is refused, unless no node has the first',
 
 test('path agreement: the other output of a refused build is valid only once it is needed', () => {
   const mesh = new Mesh()
-  mesh.agree([offered(object('a', 'uploaded'))], { isUpload: true })
+  mesh.agree([offered(object('a', 'uploaded'))], { kind: 'upload' })
   const debug = object('b', 'built')
   const build = [offered(object('a', 'built')), offered(debug)]
   assert.deepEqual(mesh.agree(build).mixed, [])
@@ -230,17 +246,17 @@ test('path agreement: a hash part has one name, in an offer and in the mesh', ()
   const rejected = { kind: 'rejected', refusal: { path: second.path, code: 'MESH0214', message } }
   assert.deepEqual(mesh.ask({ closures: [input(first), input(second)] }), rejected)
   mesh.agree([offered(first)])
-  assert.deepEqual(mesh.ask({ closures: [offered(second)], isUpload: true }), rejected)
+  assert.deepEqual(mesh.ask({ closures: [offered(second)], kind: 'upload' }), rejected)
 })
 
 test("path agreement: a proof replaces a supplier's other name, but not another proof", () => {
   const mesh = new Mesh()
   const [supplied, signed, late] = [object('a', '1'), object('another', '2'), object('also', '3')]
   mesh.signed.add(signed).add(late)
-  mesh.agree([offered(supplied)])
-  mesh.agree([offered(signed)], { by: DEVELOPER })
+  mesh.agree([offered(supplied)], { kind: 'upload' })
+  mesh.agree([offered(signed)], { kind: 'upload', by: DEVELOPER })
   assert(mesh.has(signed))
-  assert.equal(mesh.ask({ closures: [offered(late)] }).kind, 'rejected')
+  assert.equal(mesh.ask({ kind: 'upload', closures: [offered(late)] }).kind, 'rejected')
 })
 
 test("path agreement: a source replaces a supplier's content of its path, and a signature does not", () => {
@@ -248,7 +264,7 @@ test("path agreement: a source replaces a supplier's content of its path, and a 
   const [source, first, signed] = [sourceOf('true'), object('b', 'first'), object('b', 'signed')]
   mesh.signed.add(signed)
   for (const one of [{ ...object('a', 'false'), path: source.path }, first])
-    mesh.agree([offered(one)])
+    mesh.agree([offered(one)], { kind: 'upload' })
   mesh.agree([input(source), input(signed)], { by: DEVELOPER, mayDefer: true })
   assert.deepEqual([mesh.has(source), mesh.has(first)], [true, true])
   assert.deepEqual(mesh.decisionOf(source.path)?.origin, { kind: 'addressed', atWall: 7 })
@@ -283,6 +299,27 @@ test("path agreement: a build's decision has its origin, its inputs and its refe
     decisions.map(({ path, origin, madeFrom }) => [path, origin, madeFrom]),
     [[made.path, { kind: 'built', atWall: 7, job: 'j', worker: 'w' }, 'bbbbbbbbbbcccccccccc']],
   )
+})
+
+test('path agreement: the first build names the deriver of its output, and of no reference', () => {
+  const mesh = new Mesh()
+  const [needed, made] = [object('b', 'needed'), object('a', 'made', 'b')]
+  const job = { id: 'j', worker: 'w', kind: 'build', isProven: true } as const
+  mesh.agree([offered(needed)])
+  mesh.agree([offered(made, needed)], { by: DEVELOPER, job: { ...job, deriver: 'first.drv' } })
+  mesh.agree([offered(made, needed)], { job: { ...job, deriver: 'second.drv' } })
+  assert.deepEqual(
+    [made, needed].map(({ path }) => mesh.decisionOf(path)?.deriver),
+    ['first.drv', undefined],
+  )
+})
+
+test('path agreement: a deriver without a proof needs the right to supply', () => {
+  const job = { id: 'j', worker: 'w', kind: 'build', isProven: false, deriver: 'a.drv' } as const
+  const derivers = [SUPPLIER, DEVELOPER].map((by) =>
+    new Mesh().agree([offered(sourceOf('true'))], { by, job }).decisions.map((one) => one.deriver),
+  )
+  assert.deepEqual(derivers, [['a.drv'], [undefined]])
 })
 
 test('path agreement: no decision has a closure with a source that is not hashed', () => {
@@ -327,4 +364,46 @@ test('path agreement: a closure cannot change the order of references', () => {
     ['b', 'b'],
   ])
     assert.throws(() => decode(...references), /out of order/)
+})
+
+test('path agreement: a source does not take the references from a fixed output with its files', () => {
+  const mesh = new Mesh()
+  const [source, helper] = [sourceOf('vendored'), object('h', 'helper')]
+  const fixed = { ...source, references: [helper.path] }
+  mesh.agree([offered(fixed, helper)], { job: { ...JOB, kind: 'fixed' } })
+  const { closures, decisions } = mesh.agree([input(source)], { by: DEVELOPER, mayDefer: true })
+  assert.deepEqual([[...(closures[0]?.objects.values() ?? [])], decisions], [[fixed, helper], []])
+  const upload = { kind: 'upload', by: DEVELOPER, claimsAddress: true } as const
+  assert.deepEqual(mesh.agree([offered(source)], upload).refused, [source.path])
+  assert(mesh.has(fixed))
+})
+
+test('private paths: an unproven input and what is built from it are only for their user', () => {
+  const mesh = new Mesh()
+  const [local, made] = [object('a', 'impure'), object('b', 'made')]
+  const upload = { kind: 'upload', by: DEVELOPER, closures: [offered(local)] } as const
+  const refused = mesh.ask(upload)
+  assert.match(refused.kind === 'rejected' ? refused.refusal.message : '', /allow-supply dev$/)
+  assert.equal(mesh.agree(upload.closures, { ...upload, mayBePrivate: true }).unproven, local.path)
+  const { evidence } = mesh
+  mesh.evidence = {
+    ...evidence,
+    jobInputs: () => ({ areGenuine: true, arePrivate: true, paths: [] }),
+  }
+  assert.equal(mesh.agree([offered(made)], { by: DEVELOPER }).unproven, made.path)
+  assert.deepEqual([mesh.decisions.size, mesh.privateDecisions.size], [0, 2])
+
+  const second = object('a', 'built again')
+  const contentFor = (by: Offer['by']) =>
+    mesh.agree([input(second)], { by }).closures[0]?.objects.get(local.path)
+  assert.deepEqual(contentFor(DEVELOPER), local)
+  assert.deepEqual(contentFor({ ...DEVELOPER, user: 'other' }), second)
+
+  // The mesh builds the input itself, and its content then holds for all.
+  mesh.evidence = evidence
+  const genuine = object('a', 'pure')
+  mesh.agree([offered(genuine)], { by: DEVELOPER })
+  assert.deepEqual(contentFor(DEVELOPER), genuine)
+  assert.equal(mesh.agree([offered(made)], { by: DEVELOPER }).unproven, undefined)
+  assert(mesh.has(made))
 })

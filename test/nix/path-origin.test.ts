@@ -27,16 +27,15 @@ const BUILD: OfferingJob = { id: 'j', worker: 'w', kind: 'build', isProven: true
 const BUILT = { kind: 'built', atWall: 7, job: 'j', worker: 'w' }
 const ADDRESSED = { kind: 'addressed', atWall: 7 }
 const SIGNED = { kind: 'signed', atWall: 7, keys: ['key'] }
-const UNSUPPLIED =
-  'is no source, no upstream of the root has signed it, and dev may not supply store paths'
+const UNPROVEN = { kind: 'unproven' }
 
 const signed = { signersOf: () => ['key'] }
 const unmeasured = { measurementOf: () => undefined }
 const unchecked = { jobInputs: () => ({ areGenuine: false, paths: [] }) }
 
 /** By default the member may not supply, the inputs are genuine, nothing is signed, and the hash is true. */
-const judge = (object: NixObject, claim: Partial<Claim> = {}, evidence: Partial<Evidence> = {}) =>
-  judgeClaim(
+function judge(object: NixObject, claim: Partial<Claim> = {}, evidence: Partial<Evidence> = {}) {
+  const judgement = judgeClaim(
     { object, by: { user: 'dev', maySupply: false }, atWall: 7, ...claim },
     {
       jobInputs: () => ({ areGenuine: true, paths: [] }),
@@ -45,6 +44,10 @@ const judge = (object: NixObject, claim: Partial<Claim> = {}, evidence: Partial<
       ...evidence,
     },
   )
+  if (judgement.kind === 'accepted') return judgement.origin
+  if (judgement.kind === 'refused') return judgement.refusal
+  return judgement.kind === 'undecided' ? judgement.missing : judgement
+}
 
 const refused = (code: string, { path }: NixObject, predicate: string) => ({
   path,
@@ -61,8 +64,7 @@ test('path origin: an existing object is addressed, signed or supplied', () => {
   assert.deepEqual(judge(REFERRING, {}, signed), SIGNED)
   assert.deepEqual(judge(REFERRING, { by }, signed), SIGNED)
   assert.deepEqual(judge(REFERRING, { by }), { kind: 'supplied', atWall: 7, supplier })
-  for (const one of [PLAIN, REFERRING])
-    assert.deepEqual(judge(one), refused('MESH0603', one, UNSUPPLIED))
+  for (const one of [PLAIN, REFERRING]) assert.deepEqual(judge(one), UNPROVEN)
 })
 
 test('path origin: it asks only for evidence that can change the answer', () => {
@@ -74,7 +76,7 @@ test('path origin: it asks only for evidence that can change the answer', () => 
   const allHashes = { need: 'allHashes', object: PLAIN }
   assert.deepEqual(judge(PLAIN, {}, unmeasured), allHashes)
   assert.deepEqual(judge(PLAIN, {}, { measurementOf: () => ({ nar }) }), allHashes)
-  assert.deepEqual(judge(REFERRING, {}, unmeasured), refused('MESH0603', PLAIN, UNSUPPLIED))
+  assert.deepEqual(judge(REFERRING, {}, unmeasured), UNPROVEN)
 })
 
 test('path origin: nobody may claim a false hash or size', () => {
@@ -117,14 +119,21 @@ test('path origin: a build needs no supplier if it is proven and its inputs are 
   )
 })
 
+test('path origin: a build without a proof, or from a private input, is proven only by its hash', () => {
+  const inputs = { jobInputs: () => ({ areGenuine: true, arePrivate: true, paths: [] }) }
+  assert.deepEqual(judge(PLAIN, { job: { ...BUILD, isProven: false } }), UNPROVEN)
+  assert.deepEqual(judge(PLAIN, { job: BUILD }, inputs), UNPROVEN)
+  assert.deepEqual(judge(PLAIN, { job: { ...BUILD, kind: 'fixed' } }, inputs), UNPROVEN)
+  assert.deepEqual(judge(SOURCE, { job: { ...BUILD, kind: 'fixed' } }, inputs), BUILT)
+  const hashed = { ...inputs, measurementOf: () => ({ nar, isAddressed: true }) }
+  assert.deepEqual(judge(PLAIN, { job: { ...BUILD, kind: 'fixed' } }, hashed), ADDRESSED)
+})
+
 test('path origin: the references of a fixed output need a supplier', () => {
   const job = { ...BUILD, kind: 'fixed' } as const
   assert.deepEqual(judge(PLAIN, { job }), BUILT)
   assert.deepEqual(judge(REFERRING, { by, job }), { ...BUILT, supplier })
-  assert.deepEqual(
-    judge(REFERRING, { job }),
-    refused('MESH0603', PLAIN, 'is a fixed output with references, which dev may not supply'),
-  )
+  assert.deepEqual(judge(REFERRING, { job }), UNPROVEN)
 })
 
 test('path origin: a download needs a signature, and a hash if it may come from an unchecked input', () => {
@@ -134,5 +143,5 @@ test('path origin: a download needs a signature, and a hash if it may come from 
     need: 'hash',
     object: PLAIN,
   })
-  assert.deepEqual(judge(PLAIN, { job }), refused('MESH0603', PLAIN, UNSUPPLIED))
+  assert.deepEqual(judge(PLAIN, { job }), UNPROVEN)
 })

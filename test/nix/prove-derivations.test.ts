@@ -66,10 +66,9 @@ test('prove derivations: a silent root gets nothing, and a supplier skips a very
   assert.equal((await callsFor(fanOf(50_001))).length, 12)
 })
 
-test('prove derivations: only a supplier goes on without a proof, and not after a forgery', async () => {
+test('prove derivations: a build goes on without a proof, but not after a forgery', async () => {
   const textOf = (): string => 'x'.repeat(12 * MIB)
-  await assert.rejects(callsFor(fanOf(1), { textOf }), { code: 'MESH0211' })
-  assert.deepEqual(await callsFor(fanOf(1), { textOf, rights: SUPPLIER }), [[['top'], []]])
+  assert.deepEqual(await callsFor(fanOf(1), { textOf }), [[['top'], []]])
   const call = () => Promise.reject(new MeshError('MESH0203', 'forged'))
   await assert.rejects(callsFor(fanOf(1), { call, rights: SUPPLIER }), { code: 'MESH0203' })
 })

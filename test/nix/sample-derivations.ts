@@ -30,29 +30,36 @@ interface DrvOptions {
   readonly inputs?: readonly Drv[]
   readonly sources?: readonly string[]
   readonly env?: Readonly<Record<string, string>>
+  /** The names of further outputs, sorted, and before `out`. */
+  readonly others?: readonly string[]
   readonly fixed?: { readonly algorithm: string; readonly hex: string }
   /** These replace the true output path, and its variable. */
   readonly forged?: { readonly path?: string; readonly variable?: string }
 }
 
 export function drvOf(name: string, options: DrvOptions = {}): Drv {
-  const { inputs = [], sources = [], env = {}, fixed, forged = {} } = options
+  const { inputs = [], sources = [], env = {}, others = [], fixed, forged = {} } = options
   const { algorithm = '', hex = '' } = fixed ?? {}
+  /** The output paths are empty in the text from whose hash they follow. */
+  let otherPaths = others.map((output): [string, string] => [output, ''])
   const written = (key: 'path' | 'hash', path: string, variable = path): NixDerivation => ({
-    outputs: [{ name: 'out', path, algorithm, hash: hex }],
+    outputs: [...otherPaths, ['out', path] as const].map(([output, own]) => ({
+      name: output,
+      path: own,
+      algorithm,
+      hash: hex,
+    })),
     inputDerivations: inputs.map((one) => [one[key], ['out']]),
     inputSources: sources.toSorted(),
     system: 'x86_64-linux',
     builder: '/bin/sh',
     args: [],
-    env: Object.entries({ ...env, name, out: variable }),
+    env: Object.entries({ ...env, ...Object.fromEntries(otherPaths), name, out: variable }),
   })
-  const own = fixed
-    ? fixedOutputPath(STORE, name, fixed)
-    : outputPath(STORE, name, {
-        output: 'out',
-        sha256: sha256(printDerivation(written('hash', ''))),
-      })
+  const masked = sha256(printDerivation(written('hash', '')))
+  const pathOf = (output: string): string => outputPath(STORE, name, { output, sha256: masked })
+  otherPaths = others.map((output) => [output, pathOf(output)])
+  const own = fixed ? fixedOutputPath(STORE, name, fixed) : pathOf('out')
   const out = forged.path ?? own
   const derivation = written('path', out, forged.variable)
   const text = printDerivation(derivation)

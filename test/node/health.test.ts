@@ -16,7 +16,7 @@ test('health: the root lists a failing task until it recovers, or its node falls
   const reports = new HealthReports(clock)
   const reporter = new HealthReporter({
     tasks,
-    spaceMonitor: { now: { state: 'ok', isStuck: false, note: '' } },
+    spaceMonitor: { now: { state: 'ok', note: '' } },
     outdated: { problems: () => [] },
     self: { name: 'w1', peerId: peerOf('w1') },
     ask: async (_path, body) => reports.take('w1', NodeHealth.parse(JSON.parse(body))),

@@ -17,6 +17,9 @@ import { openCacheIndex } from '../../src/node/caches/cache-index.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
 import { SchedulerDriver } from '../../src/node/coordinator/driver/driver.ts'
 import { SubtreeQueries } from '../../src/node/coordinator/children/subtree-queries.ts'
+import { RunRecorder } from '../../src/node/coordinator/sets/run-recorder.ts'
+import { SetStore } from '../../src/node/coordinator/sets/set-store.ts'
+import { LevelSetRows } from '../../src/node/state/level-set-rows.ts'
 import { SecretVault } from '../../src/node/trust/secret-vault.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
 import type { MembersApi } from '../../src/node/coordinator/fleet/members-api.ts'
@@ -25,7 +28,12 @@ import { Problem } from '../../src/wire/api/api.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../src/wire/trust/roles.ts'
-import type { ApiResponse, FinishedAttempt } from '../../src/wire/work/work-messages.ts'
+import { isAttemptLive } from '../../src/scheduler/state/model.ts'
+import type {
+  ApiResponse,
+  FinishedAttempt,
+  SyncMessage,
+} from '../../src/wire/work/work-messages.ts'
 import { environment, GIB, peerOf, requestWire, type RequestOptions } from '../scheduler/samples.ts'
 import { log, temporaryDirectory, turnOver } from '../store/support.ts'
 import { signerOf } from '../wire/samples.ts'
@@ -109,6 +117,7 @@ export class Bench implements AsyncDisposable {
       driver: owner,
       self,
       subtrees: () => [],
+      keptAttempts: () => [],
       refusalOf: () => undefined,
     })
     const images = new ImageApi({
@@ -120,7 +129,15 @@ export class Bench implements AsyncDisposable {
       system: 'x86_64-linux',
       onChange() {},
     })
+    const setStore = new SetStore(new LevelSetRows(this.#directory))
     this.#api = new CoordinatorApi({
+      setStore,
+      runRecorder: new RunRecorder({
+        tasks: tasksOn(clock),
+        driver: owner,
+        store: setStore,
+        withOrigins: async () => [],
+      }),
       copies: () => ({ waiting: 0, unavailable: 0, problems: [] }),
       driver: owner,
       actions,
@@ -152,6 +169,7 @@ export class Bench implements AsyncDisposable {
       },
       pathWithdrawals: {
         drop: async () => ({ dropped: [] }),
+        dropPrivate: async () => ({ droppedCount: 0 }),
         ofMember: async () => ({ dropped: [] }),
         originOf: () => assert.fail('this mesh has no store paths'),
         unproven: async () => ({ paths: [], count: 0, unknownCount: 0 }),
@@ -161,7 +179,7 @@ export class Bench implements AsyncDisposable {
         locate: async () => new Map(),
         upstreamKeys: new UpstreamKeys([]),
       },
-      nixPathIndex: { find: async () => ({ objects: [] }) },
+      nixPathIndex: { find: async () => ({ objects: [] }), findPrivate: () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),
       machines: new MachineRegistry(
@@ -260,16 +278,26 @@ export class Bench implements AsyncDisposable {
 
   /** Syncs the node as ready, with these finished attempts. */
   tell(name: string, finished: readonly FinishedAttempt[] = []): void {
+    this.#sync(name, { ackSeq: 0, running: [], finished: [...finished] })
+  }
+
+  /** Syncs the node as one that builds the attempts it has, which renews their leases. */
+  renew(name: string): void {
+    const running = [...this.owner.scheduler.state.attempts.values()]
+      .filter((attempt) => isAttemptLive(attempt) && attempt.node.peerId === peerOf(name))
+      .map(({ id }) => ({ attempt: id, phase: 'building' as const, phases: {} }))
+    this.#sync(name, { ackSeq: this.#seq, running, finished: [] })
+  }
+
+  #sync(name: string, report: Pick<SyncMessage, 'ackSeq' | 'running' | 'finished'>): void {
     this.owner.sync(peerOf(name), {
       type: 'sync',
       seq: (this.#seq += 1),
-      ackSeq: 0,
       state: 'ready',
       note: '',
       environments: [environment()],
       capacity: { cpus: 4, memoryBytes: 16 * GIB, diskBytes: 100 * GIB },
-      running: [],
-      finished: [...finished],
+      ...report,
     })
   }
 

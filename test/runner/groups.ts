@@ -35,6 +35,7 @@ const SHARING: readonly (readonly [start: string, processes: number | 'each'])[]
   ['test/e2e/tree', 'each'],
   ['test/compat/', 'each'],
   ['test/web/dashboard', 'each'],
+  ['test/web/job-pages', 'each'],
   ['test/web/big-mesh', 'each'],
   ['test/sim/', 3],
   ['test/e2e/', 12],

@@ -8,6 +8,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/worker/sandbox/{log-terminal.*,nix-bin-sh.ts}': ['e2e/nix/daemons'],
   'src/{worker/attempt/download-secrets,cli/nix-graph/download-mirrors}.ts': ['e2e/nix/private'],
   'src/worker/attempt/nix-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
+  'src/worker/attempt/log-archiver.ts': ['e2e/nix/serve'],
   'src/worker/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
     'e2e/cc-validity',
     'e2e/direct-bytes',

@@ -1,10 +1,10 @@
 /** Tests CPU allotments of running attempts, which shrink for waiting jobs and grow into unused capacity. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { isAttemptLive } from '../../src/scheduler/state/model.ts'
 import { derivation, GIB } from './samples.ts'
-import { liveOf, World, type WorldNode } from './world.ts'
+import { broken, liveOf, World, type WorldNode } from './world.ts'
 
 const wide = (name: string, cpus: number, cpusMax: number) => derivation(name, { cpus, cpusMax })
 
@@ -132,14 +132,14 @@ test('allotments: after a coordinator restart, allotments shrink again to fit th
   assert.equal(node.entry.allocated.cpus, 8)
 })
 
-test('allotments: under random load, each job stays within its CPU range and the node within its capacity', () => {
+test('allotments: under random load, each job stays within its CPU range and the node within its capacity', async () => {
   const jobs = fc.record({
     min: fc.integer({ min: 1, max: 4 }),
     more: fc.integer({ min: 0, max: 8 }),
     at: fc.integer({ min: 0, max: 5 }),
     ends: fc.boolean(),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(jobs, { maxLength: 14 }),
       fc.integer({ min: 4, max: 12 }),
@@ -174,4 +174,31 @@ test('allotments: under random load, each job stays within its CPU range and the
     ),
     { numRuns: 60 },
   )
+})
+
+test('allotments: a job shrinks for a retry that no other worker can run', () => {
+  const world = new World()
+  const node = world.node('n1', { cpus: 8 })
+  world.submit('s', [derivation('again')])
+  node.take()
+  world.submit('r', [wide('wide', 1, 64)])
+  node.take()
+  node.finish(broken, node.grantOf('again').attempt.id)
+  world.pass(30_000)
+  assert.deepEqual(node.names.toSorted(), ['again', 'wide'])
+  assert.equal(allotted(world, 'wide'), 7)
+})
+
+test('allotments: a job shrinks for a second build that no other machine can run', () => {
+  const world = new World()
+  const busy = world.node('n1', { cpus: 8, loopback: 'm1' })
+  world.submit('r', [wide('wide', 1, 64)])
+  busy.take()
+  const idle = world.node('n2', { cpus: 8, loopback: 'm1' })
+  world.submit('s', [derivation('twice', { run: { verify: 2 } })])
+  idle.take()
+  idle.build()
+  world.pass(2_000)
+  assert.deepEqual(busy.names.toSorted(), ['twice', 'wide'])
+  assert.equal(allotted(world, 'wide'), 7)
 })

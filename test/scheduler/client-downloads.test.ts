@@ -1,4 +1,4 @@
-/** How long clients hold their outputs, and what that means for requests that wait for a full worker. */
+/** How long clients hold their outputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { blobOf } from '../../src/wire/core/tree.ts'
@@ -9,13 +9,13 @@ import { World } from './world.ts'
 /** The request `r` has two outputs, and its client reports from the start. */
 function openWorld() {
   const world = new World()
-  const node = world.node('n1', { cpus: 2, roles: ['worker', 'store'] })
+  world.node('n1', { cpus: 2, roles: ['worker', 'store'] })
   world.submit('r', [derivation('a'), derivation('b')], { takesCopy: true })
   const report = (more: Partial<DownloadReport> = {}) =>
     world.apply({ type: 'download', request: requestId('r'), client: 'ann', ...more })
   report()
   const outputOf = (name: string) => world.step('r', name).outputs?.['out'] ?? assert.fail()
-  return { world, node, report, outputOf, held: () => [...world.scheduler.downloads.held()] }
+  return { world, report, outputOf, held: () => [...world.scheduler.downloads.held()] }
 }
 
 test('client downloads: each client holds the outputs that it has not written', () => {
@@ -61,52 +61,5 @@ test('client downloads: without reports, a failed request keeps its outputs whil
   assert.deepEqual(
     [2_999, 3_000].map((ms) => [...world.scheduler.downloads.guessed(endedAtWall + ms)]),
     [[world.step('r', built).outputs?.['out']], []],
-  )
-})
-
-test('client downloads: a job that only a full worker could run fails, but not while a download may free space', () => {
-  const { world, node, report } = openWorld()
-  world.node('small', { cpus: 1 })
-  world.buildAll()
-  Object.assign(node, { state: 'full', note: 'its disk is full' })
-  node.sync()
-  world.submit('next', [derivation('wide', { cpus: 2 })], { noWait: true })
-  world.pass(40_000)
-  assert.equal(world.request('next').state, 'active')
-  report({ isLast: true })
-  world.pass(20_000)
-  const { code, message } = world.step('next', 'wide').failure ?? {}
-  assert.deepEqual(
-    [code, message],
-    [
-      'MESH0503',
-      'wide could not be run: every worker that could run it is full; on n1, its disk is full',
-    ],
-  )
-})
-
-test('client downloads: a job does not fail for a full worker while another job could still free it', () => {
-  const { world, node, report } = openWorld()
-  world.buildAll()
-  report({ isLast: true })
-  const small = world.node('small', { cpus: 1 })
-  Object.assign(node, { state: 'full' }).sync()
-  Object.assign(small, { state: 'draining' }).sync()
-  world.submit('other', [derivation('narrow')])
-  world.submit('next', [derivation('wide', { cpus: 2 })], { noWait: true })
-  world.pass(30_000)
-  assert.equal(world.request('next').state, 'active')
-})
-
-test('client downloads: a request fails if only its cache hits hold the space of a full worker', () => {
-  const { world, node, report } = openWorld()
-  world.buildAll()
-  report({ isLast: true })
-  Object.assign(node, { state: 'full', isOverQuota: true }).sync()
-  world.submit('next', [derivation('a'), derivation('new')])
-  world.pass(20_000)
-  assert.deepEqual(
-    [world.step('next', 'a').phase, world.step('next', 'new').failure?.code],
-    ['done', 'MESH0503'],
   )
 })

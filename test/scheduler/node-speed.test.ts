@@ -1,7 +1,7 @@
 /** Tests node speed: reported by the node, adjusted by observed durations, and clamped. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { derivation } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
 
@@ -50,8 +50,8 @@ test("node speed: widely varying job durations do not change a node's estimated 
   }
 })
 
-test('node speed: the speed stays within a factor of four of the reported speed, for any durations', () => {
-  fc.assert(
+test('node speed: the speed stays within a factor of four of the reported speed, for any durations', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 0, max: 2 ** 50 }), { maxLength: 30 }),
       fc.double({ min: 0.01, max: 100, noNaN: true }),

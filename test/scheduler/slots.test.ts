@@ -1,7 +1,7 @@
 /** Tests operator overrides of the CPU count of a node or a job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { isAttemptLive } from '../../src/scheduler/state/model.ts'
 import { cpuOverridesView } from '../../src/scheduler/explain/cpu-overrides-view.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
@@ -190,7 +190,7 @@ test('slots: freed CPUs go to a job whose CPU count an operator raised, before a
   assert.equal(node.entry.allocated.cpus, 4)
 })
 
-test('slots: under random overrides, jobs and nodes stay within their limits and all jobs finish', () => {
+test('slots: under random overrides, jobs and nodes stay within their limits and all jobs finish', async () => {
   const move = fc.record({
     min: fc.integer({ min: 1, max: 3 }),
     more: fc.integer({ min: 0, max: 6 }),
@@ -198,7 +198,7 @@ test('slots: under random overrides, jobs and nodes stay within their limits and
     at: fc.integer({ min: 0, max: 4 }),
     ends: fc.boolean(),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(move, { maxLength: 14 }),
       fc.integer({ min: 3, max: 10 }),

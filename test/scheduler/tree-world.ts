@@ -148,7 +148,7 @@ export class TreeNode {
 
   start(): void {
     this.#boot = this.world.bootCount += 1
-    this.#take(() => this.scheduler.recover(this.#moment))
+    this.#take(() => this.scheduler.recover(this.moment))
     const record = {
       peerId: this.peerId,
       name: this.name,
@@ -217,7 +217,7 @@ export class TreeNode {
 
   // ---- events
 
-  get #moment() {
+  get moment() {
     return {
       nowMs: this.world.nowMs,
       wallMs: 1_000_000_000 + this.world.nowMs + this.wallSkewMs,
@@ -226,7 +226,7 @@ export class TreeNode {
   }
 
   apply(event: Event): void {
-    this.#take(() => this.scheduler.apply(event, this.#moment))
+    this.#take(() => this.scheduler.apply(event, this.moment))
   }
 
   #take(change: () => ReturnType<Scheduler['apply']>): void {

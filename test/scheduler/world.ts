@@ -280,12 +280,10 @@ export class WorldNode {
   isConnected = false
   /** If true, the node's messages are dropped. */
   isSilent = false
-  isStuck = false
   readonly roles: readonly Role[]
   readonly isOpen: boolean
   readonly loopback: string | undefined
   note = ''
-  isOverQuota: boolean | undefined
   readonly running = new Map<string, Grant>()
   readonly finished = new Map<string, FinishedAttempt>()
   readonly #results = new Map<string, ActionResult>()
@@ -372,8 +370,6 @@ export class WorldNode {
       ackSeq: this.#desiredSeq,
       state: this.state,
       note: this.note,
-      isOverQuota: this.isOverQuota,
-      ...(this.isStuck ? { isStuck: true } : {}),
       environments: [...this.environments],
       capacity: this.capacity,
       running: this.attempts.map((attempt) => ({

@@ -2,50 +2,42 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { IS_SAMPLE, sampleOf } from '../support/sample.ts'
+import { DiskSimulation, type DiskOptions } from './disks/disk-simulation.ts'
 import type { Holder } from './disks/sim-disks.ts'
-import { Simulation, type SimOptions } from './simulation.ts'
 
-const run = (seed: number, options: Partial<SimOptions> = {}) =>
-  new Simulation({ seed, nodeCount: 1 + (seed % 4), disks: {}, ...options }).runAsync()
+const run = (seed: number, options: Partial<DiskOptions> = {}) =>
+  new DiskSimulation({ seed, workerCount: 1 + (seed % 3), ...options }).run()
 
 test('simulation with disks: nothing that is needed is evicted, and each request ends', async () => {
-  const totals = {
-    evictions: 0,
-    pins: 0,
-    optionalCopies: 0,
-    refusedCopies: 0,
-    downloads: 0,
-    vanished: 0,
-  }
-  for (let seed = 1; seed <= sampleOf(20); seed++) {
-    const { disks = assert.fail() } = await run(seed, { isInParts: seed % 5 === 0 })
-    for (const name of [
-      'evictions',
-      'pins',
-      'optionalCopies',
-      'refusedCopies',
-      'downloads',
-      'vanished',
-    ] as const)
-      totals[name] += disks[name]
-  }
-  assert(IS_SAMPLE || Object.values(totals).every((count) => count > 0), JSON.stringify(totals))
+  const totals = new Map<string, number>()
+  for (let seed = 21; seed <= 20 + sampleOf(20); seed++)
+    for (const [name, count] of Object.entries(await run(seed, { explainsEvery: 100 })))
+      totals.set(name, (totals.get(name) ?? 0) + count)
+  assert(IS_SAMPLE || totals.values().every((count) => count > 0), JSON.stringify([...totals]))
 })
 
-test('simulation with disks: requests end although only a full worker has their userland', async () => {
-  assert((await run(126)).requests.failed > 0)
-})
+for (const [seed, what] of [
+  [34, 'a request that does not fit ends'],
+  [48, 'the sources of a detached request stay while the root is away'],
+  [141, 'a parked request does not block a small one'],
+  [368, 'a node that has just reconnected keeps a last copy'],
+  [399, 'a store that restarts without a root keeps the outputs that a client downloads'],
+  [4609, 'a full worker deletes what it has moved without waiting for a transfer that hangs'],
+  [7885, 'a relay that reconnects late hands in its last outcome'],
+] as const)
+  test(`simulation with disks: ${what}`, () => assert.doesNotReject(run(seed)))
 
 test('simulation with disks: a seed gives the same run each time', async () => {
   assert.deepEqual(await run(3), await run(3))
 })
 
 for (const [without, seed, message] of [
-  ['pins', 2, /a pin$/],
-  ['inputs', 33, /a blob in use$/],
-  ['outputs', 13, /a blob in use$/],
+  ['pins', 3, /a pin$/],
+  ['inputs', 35, /a blob in use$/],
+  ['outputs', 3, /a blob in use$/],
+  ['sources', 48, /the last copy of a source/],
   ['requests', 2, /the last copy of an output that a request needs/],
-  ['clients', 24, /the last copy of an output that the client of \S+ waits for/],
+  ['clients', 399, /the last copy of an output that the client of \S+ waits for/],
 ] satisfies [Holder, number, RegExp][])
   test(`simulation with disks: a seed fails if stores ignore ${without}`, () =>
-    assert.rejects(run(seed, { disks: { without } }), message))
+    assert.rejects(run(seed, { without }), message))

@@ -353,6 +353,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
     factSeq: String(state.factSeq),
     learnt: stable([...state.estimates.snapshot()]),
     paths: stable(state.paths.all()),
+    privatePaths: stable([...state.privatePaths.records(0)]),
     open: stable(
       [...state.openJobs]
         .filter(([, [job]]) => job?.slot === undefined)

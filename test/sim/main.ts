@@ -5,6 +5,7 @@
  * `--height` levels.
  */
 import { parseArgs } from 'node:util'
+import { DiskSimulation } from './disks/disk-simulation.ts'
 import { HOLDERS } from './disks/sim-disks.ts'
 import { runFarm } from './tree/farm.ts'
 import { SHAPES } from './tree/topology.ts'
@@ -16,7 +17,7 @@ const CHOICES = ['any', 'owner', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--explain] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -33,6 +34,7 @@ const { values } = parseArgs({
     nix: { type: 'boolean', default: false },
     disks: { type: 'boolean', default: false },
     without: { type: 'string' },
+    explain: { type: 'boolean', default: false },
     restores: { type: 'boolean', default: false },
     failovers: { type: 'boolean', default: false },
     lending: { type: 'boolean', default: false },
@@ -48,9 +50,9 @@ const [seeds = 0, seed = 0, height = 0, jobs = 0, nodesMin = 0, nodesMax = nodes
   values.jobs,
   ...values.nodes.split('-'),
 ].map(Number)
-// Only the simulation of one coordinator has disks.
-const shape = values.disks ? 'owner' : CHOICES.find((known) => known === values.shape)
+const shape = CHOICES.find((known) => known === values.shape)
 const without = HOLDERS.find((known) => known === values.without)
+const explainsEvery = values.explain ? 10 : undefined
 const mood = MOODS.find((known) => known === values.mood)
 const areCounts = [seeds, seed, nodesMin, nodesMax - nodesMin + 1, height, jobs].every(
   (count) => Number.isSafeInteger(count) && count >= 1,
@@ -73,6 +75,18 @@ function add(report: object): void {
 /** Runs the selected simulations for one seed. */
 async function run(number: number, onTrace: (line: string) => void): Promise<void> {
   const nodes = nodeCountOf(number)
+  if (values.disks) {
+    add(
+      await new DiskSimulation({
+        seed: number,
+        workerCount: nodes,
+        without,
+        explainsEvery,
+        onTrace,
+      }).run(),
+    )
+    return
+  }
   if (nodes >= FARM_NODES_MIN) {
     add(runFarm({ seed: number, nodeCount: nodes, height, jobCount: jobs }))
     return
@@ -85,10 +99,9 @@ async function run(number: number, onTrace: (line: string) => void): Promise<voi
       isInParts: values.parts,
       isDirect: values.direct,
       isNix: values.nix,
-      disks: values.disks ? { without } : undefined,
       onTrace,
     })
-    add(values.disks ? await simulation.runAsync() : simulation.run())
+    add(simulation.run())
   }
   if (shape !== 'owner')
     add(
@@ -101,6 +114,7 @@ async function run(number: number, onTrace: (line: string) => void): Promise<voi
         hasRestores: values.restores,
         hasFailovers: values.failovers,
         hasLending: values.lending,
+        explainsEvery,
         onTrace,
       }).run(),
     )
@@ -123,7 +137,17 @@ for (let number = seed; number < seed + runs; number += 1) {
         : `seed ${number}: ${error instanceof Error ? error.stack : String(error)}`
     const chosen = `${mood ? ` --mood ${mood}` : ''}${without ? ` --without ${without}` : ''}`
     const flags = (
-      ['hasty', 'parts', 'direct', 'nix', 'disks', 'restores', 'failovers', 'lending'] as const
+      [
+        'hasty',
+        'parts',
+        'direct',
+        'nix',
+        'disks',
+        'explain',
+        'restores',
+        'failovers',
+        'lending',
+      ] as const
     )
       .map((name) => (values[name] ? ` --${name}` : ''))
       .join('')
@@ -148,5 +172,5 @@ process.stdout.write(
     .join(', ')}\n`,
 )
 process.stdout.write(
-  `${JSON.stringify({ seeds: runs, seed, nodes: nodesMax, shape, seconds: Number(seconds.toFixed(1)), rssBytes: process.memoryUsage().rss, ...totals })}\n`,
+  `${JSON.stringify({ seeds: runs, seed, nodes: nodesMax, shape, seconds: Number(seconds.toFixed(1)), cpuSeconds: Math.round(process.cpuUsage().user / 1e6), rssBytes: process.memoryUsage().rss, ...totals })}\n`,
 )

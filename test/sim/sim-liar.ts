@@ -1,6 +1,7 @@
 /**
- * A client that may not supply store paths, and lies about them on each route. It also builds honestly, as does a
- * colleague who may supply, and those builds must succeed. A supplier uploads some of the same lies.
+ * A client that may not supply store paths, and lies about them on each route. Some of its lies become private paths,
+ * from which it builds. Two colleagues, of whom one may supply, build honestly, and those builds must succeed. A supplier
+ * uploads some of the same lies, and another retries its lies after it has lost that right.
  * sim-nix-paths.ts has the invariants.
  */
 import { hasCode } from '../../src/base/errors.ts'
@@ -14,7 +15,7 @@ import { withStanding } from '../../src/wire/jobs/path-decisions.ts'
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
 import { drvOf, type Drv } from '../nix/sample-derivations.ts'
 import { requestWire, sha } from '../scheduler/samples.ts'
-import { LIAR, SUPPLIER } from './sim-nix-paths.ts'
+import { DEVELOPER, isLiar, LIAR, SUPPLIER } from './sim-nix-paths.ts'
 import type { SimOwner } from './sim-owner.ts'
 import type { Package } from './sim-packages.ts'
 import type { Simulation } from './simulation.ts'
@@ -25,7 +26,10 @@ const FORGERIES = [
   ...['name', 'files', 'size', 'references'],
   ...['source', 'sourceFiles', 'sourceReferences', 'output', 'fixedOutput'],
 ] as const
-const ROUTES = ['upload', 'supplierUpload', 'input', 'hiddenInput', 'download', 'import'] as const
+const ROUTES = [
+  ...['upload', 'privateUpload', 'supplierUpload'],
+  ...['input', 'hiddenInput', 'download', 'import'],
+] as const
 const FALSE_JOBS = [
   ...['madeUpJob', 'ownStanding', 'forgedDerivation', 'forgedVariable'],
   ...['changedJob', 'extraInput', 'fixedWithReferences', 'existingOutput'],
@@ -37,6 +41,8 @@ export const DEEDS = [
   ...FALSE_JOBS,
   'honestBuild',
   'honestUpload',
+  'privateBuild',
+  'retryWithoutRight',
 ] as const
 export type Deed = (typeof DEEDS)[number]
 
@@ -81,9 +87,11 @@ export class SimLiar {
       this.#packages.push(storePaths.packages.make(`p${this.#packages.length}`))
     const one = dice.pick(this.#packages.slice(-2))
     const what = dice.fraction()
-    if (what < 0.15) this.#buildHonestly(owner, one, dice.pick([LIAR, LIAR, SUPPLIER]))
+    if (what < 0.15) this.#buildHonestly(owner, one, dice.pick([DEVELOPER, DEVELOPER, SUPPLIER]))
     else if (what < 0.22) this.#uploadHonestly(owner, one)
-    else if (what < 0.45) this.#submitFalseJob(one)
+    else if (what < 0.3) this.#buildFromLocalOutput(owner, one)
+    else if (what < 0.36) this.#retryWithoutRight(owner, one)
+    else if (what < 0.55) this.#submitFalseJob(one)
     else this.#sendForgery(owner, one)
   }
 
@@ -136,9 +144,46 @@ export class SimLiar {
 
   #uploadHonestly(owner: SimOwner, { source, base, archive }: Package): void {
     const object = this.#sim.dice.pick([source, base, archive])
-    const isTaken = this.#sim.storePaths.upload(owner, object, { by: LIAR })
+    const isTaken = this.#sim.storePaths.upload(owner, object, { by: DEVELOPER })
     this.#sim.check(isTaken, `the true content of ${object.path} was refused`)
     this.#count('honestUpload')
+  }
+
+  // ---- local outputs
+
+  /** Returns the jobs that build the image from an impure output of the tool. */
+  #jobsWithLocalTool(one: Package, tool: NixObject): Derivation[] {
+    const image = { [inputNameOfPath(tool.path)]: this.#inputOf(closureWith(tool)) }
+    return this.#imageJobs(one, { program: this.#programInputs(one), image })
+  }
+
+  #buildFromLocalOutput(owner: SimOwner, one: Package): void {
+    const { dice, storePaths } = this.#sim
+    const tool = objectOf(one.tool.out, `impure ${dice.between(1, 2)}`)
+    // This user tells no other lie, so its build must succeed.
+    const by = { ...LIAR, user: 'liar-laptop/local' }
+    if (dice.chance(0.5)) storePaths.upload(owner, tool, { by, mayBePrivate: true })
+    const files = dice.chance(0.8) ? filesOf(one) : []
+    this.#submit(this.#jobsWithLocalTool(one, tool), files, { by, isHonest: true })
+  }
+
+  #retryWithoutRight(owner: SimOwner, one: Package): void {
+    const by = { user: `liar-${this.#submissions.length}/local`, maySupply: true }
+    const jobs = this.#jobsWithLocalTool(one, objectOf(one.tool.out, 'chosen'))
+    const { id } = this.#submit(jobs, filesOf(one), { by })
+    owner.apply({ type: 'cancel', request: id })
+    this.#sim.storePaths.demoted.add(by.user)
+    this.#sim.clock.setTimer(this.#sim.dice.between(1, 5_000), () => {
+      const current = this.#sim.owner
+      if (current?.scheduler.state.requests.get(id)?.state !== 'cancelled') return
+      const lever = {
+        kind: 'retry',
+        target: { request: id, derivation: undefined },
+        rebind: false,
+      } as const
+      current.apply({ type: 'lever', lever, by: by.user })
+      this.#count('retryWithoutRight')
+    })
   }
 
   // ---- false objects
@@ -198,13 +243,15 @@ export class SimLiar {
     if (route === 'supplierUpload' && hasTrueHash && !isDecided) return
     this.#count(kind)
     this.#count(route)
-    if (route === 'upload' || route === 'supplierUpload') {
-      const by = route === 'upload' ? LIAR : { ...SUPPLIER, user: 'lying-supplier/local' }
-      const isTaken = storePaths.upload(owner, object, { by, claimsAddress: dice.chance(0.3) })
+    if (route === 'upload' || route === 'privateUpload' || route === 'supplierUpload') {
+      const by = route === 'supplierUpload' ? { ...SUPPLIER, user: 'lying-supplier/local' } : LIAR
+      const how = { by, claimsAddress: dice.chance(0.3), mayBePrivate: route === 'privateUpload' }
+      const isTaken = storePaths.upload(owner, object, how)
       this.#sim.check(!isTaken, `a false upload of ${path} was taken`)
       return
     }
-    if (route === 'download') return this.#submit([storePaths.packages.downloadOf(path, closure)])
+    if (route === 'download')
+      return void this.#submit([storePaths.packages.downloadOf(path, closure)])
     if (route === 'hiddenInput' || (route === 'import' && dice.chance(0.5)))
       storePaths.hidden.set(
         storePaths.publish(closure).digest,
@@ -212,7 +259,7 @@ export class SimLiar {
       )
     const input = { [inputNameOfPath(path)]: this.#inputOf(closure) }
     if (route === 'import')
-      return this.#submit([storePaths.packages.downloadOf(path, closureWith(), input)])
+      return void this.#submit([storePaths.packages.downloadOf(path, closureWith(), input)])
     const program = this.#programInputs(one)
     // A worker refuses two inputs that contradict each other.
     if (path === one.base.path)
@@ -289,7 +336,7 @@ export class SimLiar {
     jobs: readonly Derivation[],
     files: readonly Drv[] = [],
     { by = LIAR, isHonest = false } = {},
-  ): void {
+  ): RequestWire {
     const wire = requestWire(`liar-${this.#submissions.length}`, jobs, {
       user: by.user,
       wanted: jobs.slice(-1).map(({ name }) => name),
@@ -299,6 +346,7 @@ export class SimLiar {
     const submission: Submission = { wire, by, files, isHonest, state: 'sending' }
     this.#submissions.push(submission)
     this.#send(submission)
+    return wire
   }
 
   /** Repeats the submission until a coordinator has answered. */
@@ -334,7 +382,7 @@ export class SimLiar {
     )
   }
 
-  /** Checks that only a fault stops an honest request, and that a lie yields at most the mesh's own contents. */
+  /** Checks that only a fault stops an honest request, and that no lie reaches another member. */
   checkEnds(): void {
     const sim = this.#sim
     sim.check(this.isOver, 'a request of the liar has not ended')
@@ -342,8 +390,9 @@ export class SimLiar {
       const request = this.#requestOf(submission)
       if (request === undefined) continue
       const { isHonest, by, wire } = submission
-      if (request.state === 'done') sim.storePaths.checkOutputs(request)
-      if (request.state === 'done' && isHonest && by === LIAR) this.#count('honestBuild')
+      if (request.state === 'done' && !isLiar(by.user)) sim.storePaths.checkOutputs(request)
+      if (request.state === 'done' && isHonest && !by.maySupply)
+        this.#count(isLiar(by.user) ? 'privateBuild' : 'honestBuild')
       for (const { phase, failure, derivation } of request.steps.values()) {
         if (phase !== 'failed') continue
         const { code = '', message } = failure ?? {}

@@ -2,8 +2,8 @@
  * Nix in the simulation: builds make closures, users upload and import other contents, and the coordinator applies the
  * rule of src/nix/path-agreement.ts. Its index of paths is lost in each crash, so only the journal has its decisions.
  *
- * **Invariants:** each decision, each finished request, and each job of another member than the liar has only genuine
- * contents (store-truth.ts). All of them have the same content at a store path.
+ * **Invariants:** each shared decision, and each finished request and job of another member than a liar, has only genuine
+ * contents (store-truth.ts), so none that rests on a private path. All of them have the same content at a store path.
  */
 import { closureOf, type Closure, type NixObject } from '../../src/nix/closure.ts'
 import type { Member } from '../../src/wire/jobs/path-decisions.ts'
@@ -22,6 +22,10 @@ import { closureWith, identityOf, objectOf, StoreTruth } from './store-truth.ts'
 
 export const SUPPLIER: Member = { user: 'test/local', maySupply: true }
 export const LIAR: Member = { user: 'liar/local', maySupply: false }
+/** It may not supply either, and is honest. */
+export const DEVELOPER: Member = { user: 'developer/local', maySupply: false }
+
+export const isLiar = (user: string): boolean => user.startsWith('liar')
 
 export class SimNixPaths {
   readonly truth = new StoreTruth()
@@ -39,6 +43,8 @@ export class SimNixPaths {
   replacedCount = 0
   /** How often a job may have run again because the root could not check its inputs. */
   uncheckedCount = 0
+  /** The users who have lost the right to supply. */
+  readonly demoted = new Set<string>()
 
   constructor(sim: Simulation) {
     this.#sim = sim
@@ -82,7 +88,7 @@ export class SimNixPaths {
     const { inputs, env, outputs, argv } = action
     const isSupplied = this.#supplied.has(argv[1] ?? '')
     const waiters = [...(this.#sim.owner?.scheduler.state.jobs.get(job)?.waiters ?? [])]
-    if (isSupplied || waiters.some(({ request }) => request.wire.user !== LIAR.user))
+    if (isSupplied || waiters.some(({ request }) => !isLiar(request.wire.user)))
       for (const [, entry] of inputs) this.#use(entry, 'a job')
     const known = new Map(inputs.flatMap(([, entry]) => [...this.#closureIn(entry)]))
     const closure = this.packages.build(action, known)
@@ -138,15 +144,16 @@ export class SimNixPaths {
     this.upload(owner, this.#local(this.#sim.dice.pick(this.paths)), { by: SUPPLIER })
   }
 
-  /** Returns whether the mesh has this content afterwards. The caller vouches for what a supplier may send. */
+  /** Returns whether all members have this content afterwards. The caller vouches for what a supplier may send. */
   upload(
     owner: SimOwner,
     object: NixObject,
-    how: { readonly by: Member; readonly claimsAddress?: boolean },
+    how: { readonly by: Member; readonly claimsAddress?: boolean; readonly mayBePrivate?: boolean },
   ): boolean {
     const objects = closureWith(object)
     const closures = [{ ref: this.publish(objects), objects, output: object.path }]
-    const agreement = owner.pathAuthority.agree({ closures, isUpload: true, ...how })
-    return agreement.kind === 'agreed' && agreement.refused.length === 0
+    const flags = { claimsAddress: false, mayBePrivate: false }
+    const agreed = owner.pathAuthority.agree({ kind: 'upload', closures, ...flags, ...how })
+    return agreed.kind === 'agreed' && agreed.refused.length === 0 && !agreed.unproven
   }
 }

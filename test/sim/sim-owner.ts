@@ -2,8 +2,8 @@
  * The simulated coordinator: the scheduler with a fake driver and disk. A crash loses unwritten records, and a write in
  * progress may or may not survive.
  */
-import { sleep, type Timer } from '../../src/base/clock.ts'
-import { messageOf } from '../../src/base/errors.ts'
+import type { Timer } from '../../src/base/clock.ts'
+import { blobOf } from '../../src/wire/core/tree.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import { JournalRecord, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
@@ -22,8 +22,6 @@ import {
 } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { seenBy } from '../scheduler/samples.ts'
-import { blobsOf } from './disks/node-storage.ts'
-import { OwnerRetainers } from './disks/owner-retainers.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
 import { PatienceWatch } from './patience-watch.ts'
@@ -89,7 +87,6 @@ interface Batch {
 export class SimOwner {
   readonly scheduler: Scheduler
   readonly pathAuthority: SimPathAuthority
-  readonly retainers: OwnerRetainers | undefined
   readonly #sim: Simulation
   /** Blob providers learned since the last start. */
   readonly #providers = new Map<Digest, Set<string>>()
@@ -117,7 +114,6 @@ export class SimOwner {
       selfId: 'owner',
       providersOf: (digest) => [...(this.#providers.get(digest) ?? [])],
     })
-    this.retainers = sim.disks && new OwnerRetainers(sim, sim.disks, this)
     for (const fact of disk.facts) this.scheduler.replay(fact)
     this.#compaction = this.#beginCompaction()
     this.#take(this.scheduler.recover(this.#moment()))
@@ -163,7 +159,6 @@ export class SimOwner {
     if (this.#events % COMPACT_EVERY === 0) this.#compaction = this.#beginCompaction()
     this.#storing.look(this.scheduler)
     this.#patience.look(this.scheduler)
-    this.#sim.disks?.look(this.scheduler.state.active)
     if (this.#events % ARCHIVE_EVERY === 0)
       this.scheduler.state.archive.shrink(compressInMemory, 1, 0)
   }
@@ -192,10 +187,6 @@ export class SimOwner {
       version: { mesh: '0', protocols: [] },
       boot,
     })
-  }
-
-  isLinkedTo({ peerId }: SimWorker): boolean {
-    return this.isAlive && this.#ports.get(peerId)?.connection.isOpen === true
   }
 
   detach(worker: SimWorker, connection: Connection): void {
@@ -296,8 +287,7 @@ export class SimOwner {
   #release(effects: readonly Effect[]): void {
     for (const effect of effects) {
       if (effect.type === 'desired') this.#askDesired(effect.peerId)
-      if (effect.type === 'copy' && this.#sim.disks) this.#sim.await(this.#copyToDisk(effect.copy))
-      else if (effect.type === 'copy') this.#copy(effect.copy)
+      if (effect.type === 'copy') this.#copy(effect.copy)
       if (effect.type === 'agree') this.pathAuthority.ask(effect.question)
       if (effect.type === 'check') this.#check(effect)
       if (effect.type !== 'lookup') continue
@@ -328,26 +318,15 @@ export class SimOwner {
       const ok =
         this.#ports.has(copy.to) &&
         worker.isUp &&
-        blobsOf(copy.entries).every(({ digest }) => this.#sim.bring(digest, worker))
+        digestsOf(copy).every((digest) => this.#sim.bring(digest, worker))
       this.#copied(copy, ok ? '' : UNREACHED)
     })
   }
 
-  async #copyToDisk(copy: OutputCopy): Promise<void> {
-    const { clock, dice } = this.#sim
-    await sleep(clock, dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 50))
-    const { storage } = this.#sim.workerOf(copy.to)
-    if (storage === undefined || !this.#ports.has(copy.to)) return this.#copied(copy, UNREACHED)
-    const blobs = blobsOf(copy.entries)
-    const problem = await (
-      copy.isAwaited ? storage.obtain(blobs) : storage.obtainOptional(blobs)
-    ).then((missing) => (missing.length === 0 ? '' : UNREACHED), messageOf)
-    this.#copied(copy, problem)
-  }
-
-  #copied({ id, entries, to }: OutputCopy, message: string): void {
+  #copied(copy: OutputCopy, message: string): void {
+    const { id, to } = copy
     const ok = message === ''
-    const digests = blobsOf(entries).map(({ digest }) => digest)
+    const digests = digestsOf(copy)
     if (ok) for (const digest of digests) this.#addProvider(digest, to)
     this.#sim.copies += Number(ok)
     const lost = new Set(ok ? [] : digests.filter((digest) => this.#sim.places.isLost(digest)))
@@ -433,6 +412,9 @@ export class SimOwner {
     })
   }
 }
+
+const digestsOf = ({ entries }: OutputCopy): Digest[] =>
+  entries.flatMap((entry) => blobOf(entry)?.digest ?? [])
 
 function factsOf(effects: readonly Effect[]): JournalRecord[] {
   return effects.flatMap((effect) => (effect.type === 'fact' ? [effect.fact] : []))

@@ -1,9 +1,11 @@
 /** The simulated counterpart of src/node/coordinator/paths/path-authority.ts. It lasts for one life of the coordinator. */
 import { JobProofs } from '../../src/nix/job-proofs.ts'
-import { agreeOn, type Agreement, type Offer } from '../../src/nix/path-agreement.ts'
+import type { Offer } from '../../src/nix/path-agreement.ts'
 import type { OfferedClosure } from '../../src/nix/path-choices.ts'
 import { rootsOf } from '../../src/nix/path-dependents.ts'
 import type { JobInputs, Measurement } from '../../src/nix/path-origin.ts'
+import { agreeForMember, type MemberAgreement } from '../../src/nix/private-paths.ts'
+import { offerOf } from '../../src/node/coordinator/paths/question-offer.ts'
 import { hashPartOfPath } from '../../src/nix/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../src/scheduler/state/events.ts'
 import type { BlobRef } from '../../src/wire/core/digest.ts'
@@ -13,7 +15,7 @@ import type { Simulation } from './simulation.ts'
 import { identityOf, measure } from './store-truth.ts'
 
 /** The rule needs a few rounds of evidence. */
-const ROUNDS_MAX = 10
+const ROUNDS_MAX = 12
 
 const refOf = ({ digest, size }: BlobRef): BlobRef => ({ digest, size })
 
@@ -35,13 +37,13 @@ export class SimPathAuthority {
     })
   }
 
-  #answer(question: PathQuestion): PathAnswer {
-    const { id, closures, job, ...asked } = question
+  #answer(asked: PathQuestion): PathAnswer {
+    const maySupply = asked.by.maySupply && !this.#sim.storePaths.demoted.has(asked.by.user)
+    const question = { ...asked, by: { ...asked.by, maySupply } }
+    const { id, closures, job } = question
     const offered = closures.map((one) => this.#read(one, { isJobOver: job !== undefined }))
     const read = offered.flatMap((one) => one ?? [])
-    const decided = this.agree({ ...asked, closures: read, job, mayDefer: job === undefined }, () =>
-      this.#inputsOf(question),
-    )
+    const decided = this.agree(offerOf(question, read), () => this.#inputsOf(question))
     const unchanged = { id, closures: closures.map(refOf) }
     if (decided.kind === 'dropped') return { ...unchanged, dropped: decided.path }
     if (decided.kind === 'rejected') {
@@ -51,7 +53,8 @@ export class SimPathAuthority {
     const agreed = closures.map((one, at) =>
       refOf(decided.closures[read.findIndex((other) => other === offered[at])]?.ref ?? one),
     )
-    return { id, closures: agreed, refused: decided.refused, mixed: decided.mixed }
+    const { refused, mixed, unproven } = decided
+    return { id, closures: agreed, refused, mixed, unproven }
   }
 
   /** Returns undefined for an input that its client keeps from the root. */
@@ -69,36 +72,36 @@ export class SimPathAuthority {
     if (job?.inputs === undefined) return { areGenuine: false, paths: [] }
     const offered = job.inputs.map((one) => this.#read(one, { isJobOver: true }))
     const closures = offered.flatMap((one) => one ?? [])
-    const decided = this.agree({ closures, by, imports })
+    const decided = this.agree({ kind: 'inputs', closures, by, imports, mayDefer: false })
     if (decided.kind === 'rejected') return decided.refusal
     const areGenuine =
       decided.kind === 'agreed' &&
       offered.every((one, at) => one !== undefined && one === decided.closures[at])
-    return { areGenuine, paths: closures.flatMap(({ objects }) => rootsOf(objects)) }
+    const arePrivate = decided.kind === 'agreed' && decided.unproven !== undefined
+    return { areGenuine, arePrivate, paths: closures.flatMap(({ objects }) => rootsOf(objects)) }
   }
 
   /** Applies the rule, with only the evidence that it asks for, and records its decisions. */
   agree(
-    given: Omit<Offer, 'atWall'>,
+    given: Offer,
     inputsOf: () => JobInputs | PathRefusal = () => ({ areGenuine: false, paths: [] }),
-  ): Exclude<Agreement, { kind: 'undecided' }> {
+  ): Exclude<MemberAgreement, { kind: 'undecided' }> {
     const { clock, storePaths } = this.#sim
-    const { paths } = this.#owner.scheduler.state
+    const { paths, privatePaths } = this.#owner.scheduler.state
     const signers = new Map<string, readonly string[]>()
     let inputs: JobInputs | undefined
     for (let round = 0; ; round += 1) {
       this.#sim.check(round < ROUNDS_MAX, 'the rule of paths asks for evidence without end')
-      const agreement = agreeOn(
-        { ...given, atWall: clock.wallMs() },
-        {
-          decisionOf: (path) => paths.find(hashPartOfPath(path)),
-          closureAt: (ref) => storePaths.truth.closureAt(ref),
-          isPinned: () => false,
-          jobInputs: () => inputs,
-          signersOf: (object) => signers.get(identityOf(object)),
-          measurementOf: (object) => this.#measured.get(identityOf(object)),
-        },
-      )
+      const agreement = agreeForMember(given, {
+        atWall: clock.wallMs(),
+        privateDecisionOf: (path) => privatePaths.find(given.by, hashPartOfPath(path)),
+        decisionOf: (path) => paths.find(hashPartOfPath(path)),
+        closureAt: (ref) => storePaths.truth.closureAt(ref),
+        isPinned: () => false,
+        jobInputs: () => inputs,
+        signersOf: (object) => signers.get(identityOf(object)),
+        measurementOf: (object) => this.#measured.get(identityOf(object)),
+      })
       if (agreement.kind === 'agreed') this.#commit(given, agreement)
       if (agreement.kind !== 'undecided') return agreement
       if (agreement.evidence.some(({ need }) => need === 'jobInputs')) {
@@ -115,7 +118,7 @@ export class SimPathAuthority {
     }
   }
 
-  #commit(given: Pick<Offer, 'closures'>, agreement: Extract<Agreement, { kind: 'agreed' }>): void {
+  #commit(given: Offer, agreement: Extract<MemberAgreement, { kind: 'agreed' }>): void {
     const { clock, dice, storePaths } = this.#sim
     for (const one of agreement.closures) {
       if (given.closures.includes(one)) continue
@@ -124,8 +127,13 @@ export class SimPathAuthority {
     }
     const decisions = agreement.decisions.map((one) => ({ ...one, closure: refOf(one.closure) }))
     const { paths } = this.#owner.scheduler.state
-    for (const one of decisions) storePaths.checkDecision(one, paths.find(hashPartOfPath(one.path)))
-    this.#owner.apply({ type: 'decided', decisions })
+    if (agreement.unproven === undefined) {
+      for (const one of decisions)
+        storePaths.checkDecision(one, paths.find(hashPartOfPath(one.path)))
+      this.#owner.apply({ type: 'decided', decisions })
+    } else {
+      this.#owner.apply({ type: 'decided-privately', owner: { user: given.by.user }, decisions })
+    }
     for (const object of agreement.deferred)
       clock.setTimer(dice.between(1, 5_000), () => {
         this.#measured.set(identityOf(object), measure(object, false))

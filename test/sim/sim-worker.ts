@@ -5,13 +5,12 @@
  * A derivation's second argument selects the `Behaviour` of its build.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import { hasCode } from '../../src/base/errors.ts'
 import { SLOT_TERMS_VARIABLE, type Action } from '../../src/wire/jobs/action.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Environment, Isolation, Userland } from '../../src/wire/jobs/environment.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
-import type { Entry } from '../../src/wire/core/tree.ts'
+import { blobOf, type Entry } from '../../src/wire/core/tree.ts'
 import {
   HEARTBEAT_MS,
   WorkMessage,
@@ -30,8 +29,6 @@ import {
   sourceOf,
   unsigned,
 } from '../scheduler/samples.ts'
-import { outcomeOfError } from '../../src/worker/attempt/outcomes.ts'
-import { blobsOf, type NodeStorage } from './disks/node-storage.ts'
 import { Connection, SILENCE_MS } from './connection.ts'
 import type { Simulation } from './simulation.ts'
 import { SimSlot } from './sim-slots.ts'
@@ -91,9 +88,6 @@ interface Run {
   startedAtMs: number
   timers: Timer[]
   slot?: SimSlot
-  waitsFor?: string | undefined
-  /** With disks: keeps the inputs, and aborts a wait for space. */
-  readonly held: DisposableStack
 }
 
 export interface Machine {
@@ -124,9 +118,6 @@ export class SimWorker {
   isUp = false
   isCut = false
   connection: Connection | undefined
-  /** Set while a node with a disk is up. */
-  storage: NodeStorage | undefined
-  readonly #heldOutputs = new Map<string, Disposable>()
   #boot = 0
   #epoch = 0
   #syncSeq = 0
@@ -155,8 +146,6 @@ export class SimWorker {
     this.#boot += 1
     this.#userland = environment
     this.#probed.clear()
-    this.storage = this.#sim.disks?.open(this)
-    this.storage?.monitor.follow(() => this.#syncSoon())
     this.#dialSoon()
     this.#beat(this.#boot)
   }
@@ -165,10 +154,6 @@ export class SimWorker {
     if (!this.isUp) return
     this.isUp = false
     for (const run of this.running.values()) for (const timer of run.timers) timer.cancel()
-    for (const { held } of this.running.values()) held.dispose()
-    this.storage?.[Symbol.dispose]()
-    this.storage = undefined
-    this.#heldOutputs.clear()
     this.running.clear()
     this.finished.clear()
     this.#results.clear()
@@ -265,19 +250,16 @@ export class SimWorker {
     const owner = this.#sim.owner
     if (!this.isUp || connection === undefined || owner === undefined) return
     this.#syncSeq += 1
-    const room = this.storage?.monitor.now
     const message: SyncMessage = {
       type: 'sync',
       seq: this.#syncSeq,
       ackSeq: this.#ackSeq,
       state: this.state,
       note: '',
-      ...(room?.state === 'full' && { ...room, state: 'full', isStuck: room.isStuck || undefined }),
       environments: this.#sim.isNix ? [this.#told(), STORE_BUILDS] : [this.#told()],
       capacity: { cpus: this.cpus, memoryBytes: this.machine.memoryBytes, diskBytes: 2 ** 40 },
-      running: [...this.running.values()].map(({ lease, phase, cpus, waitsFor }) => ({
+      running: [...this.running.values()].map(({ lease, phase, cpus }) => ({
         attempt: lease.attempt,
-        ...(waitsFor && { waitsFor }),
         phase,
         phases: {},
         held: { cpus, memoryBytes: lease.memoryBytes, diskBytes: 0 },
@@ -328,8 +310,6 @@ export class SimWorker {
     for (const attempt of orders.ack) {
       if (!this.finished.delete(attempt)) continue
       this.#results.delete(attempt)
-      this.#heldOutputs.get(attempt)?.[Symbol.dispose]()
-      this.#heldOutputs.delete(attempt)
       this.#acked.add(attempt)
       hasChanged = true
     }
@@ -356,7 +336,6 @@ export class SimWorker {
       limits: lease.limits,
       startedAtMs: this.#sim.clock.nowMs(),
       timers: [],
-      held: new DisposableStack(),
     }
     this.running.set(lease.attempt, run)
     let cpus = 0
@@ -395,37 +374,9 @@ export class SimWorker {
     const { lease } = run
     run.phase = 'fetching'
     this.#syncSoon()
-    const inputs = blobsOf(lease.action.inputs.map(([, entry]) => entry))
-    const { storage } = this
-    if (storage === undefined) {
-      const digests = inputs.map(({ digest }) => digest)
-      return this.#fetched(
-        run,
-        digests.filter((digest) => !this.#sim.bring(digest, this)),
-      )
-    }
-    run.held.use(storage.hold('inputs', inputs))
-    this.#then(run, storage.obtain(inputs), (missing) => this.#fetched(run, missing))
-  }
-
-  /** Goes on after work of the store, unless the attempt has ended. A lack of space ends it. */
-  #then<T>(run: Run, work: Promise<T>, proceed: (result: T) => void): void {
-    const { attempt } = run.lease
-    const isRunning = (): boolean => this.running.get(attempt) === run
-    const fail = (error: unknown): void => {
-      if (!hasCode(error, 'MESH0503')) throw error
-      this.#end(attempt, outcomeOfError(error, new AbortController().signal))
-    }
-    this.#sim.await(
-      work.then(
-        (result) => isRunning() && proceed(result),
-        (error: unknown) => isRunning() && fail(error),
-      ),
-    )
-  }
-
-  #fetched(run: Run, missing: Digest[]): void {
-    const { lease } = run
+    const missing = lease.action.inputs
+      .flatMap(([, entry]) => blobOf(entry)?.digest ?? [])
+      .filter((digest) => !this.#sim.bring(digest, this))
     this.#after(run, this.#sim.dice.between(10, 1_500), () => {
       if (missing.length > 0)
         this.#end(lease.attempt, {
@@ -495,40 +446,9 @@ export class SimWorker {
         : Object.fromEntries(
             lease.action.outputs.map(([name]): [string, Entry] => [
               name,
-              sourceOf(lease.action) ?? this.#sized(fileEntry(`${name} ${salt}`), lease),
+              sourceOf(lease.action) ?? fileEntry(`${name} ${salt}`),
             ]),
           )
-    const { storage } = this
-    if (storage === undefined) return this.#stored(run, outputs)
-    this.#then(run, this.#store(run, storage, outputs), () => this.#stored(run, outputs))
-  }
-
-  #sized(entry: Entry, { action }: SimLease): Entry {
-    const { disks } = this.#sim
-    return disks && entry.kind === 'file'
-      ? { ...entry, size: disks.sizeOf(action.argv[1] ?? '') }
-      : entry
-  }
-
-  async #store(run: Run, storage: NodeStorage, outputs: ActionResult['outputs']): Promise<void> {
-    const blobs = blobsOf(Object.values(outputs))
-    const ended = new AbortController()
-    run.held.defer(() => ended.abort())
-    run.phase = 'uploading'
-    run.waitsFor = 'space in the store'
-    await storage.untilRoom(
-      blobs.reduce((sum, { size }) => sum + size, 0),
-      ended.signal,
-    )
-    ended.signal.throwIfAborted()
-    run.waitsFor = undefined
-    run.held.use(storage.hold('outputs', blobs))
-    for (const blob of blobs) await storage.write(blob)
-  }
-
-  #stored({ lease, startedAtMs }: Run, outputs: ActionResult['outputs']): void {
-    const held = this.storage?.hold('outputs', blobsOf(Object.values(outputs)))
-    if (held !== undefined) this.#heldOutputs.set(lease.attempt, held)
     const result: ActionResult = {
       v: 1,
       action: lease.actionDigest,
@@ -537,7 +457,7 @@ export class SimWorker {
       exitCode: 0,
       outputs,
       log: { digest: sha(''), size: 0 },
-      usage: { wallMs: this.#sim.clock.nowMs() - startedAtMs, cpuMs: 1, maxRssBytes: 1 },
+      usage: { wallMs: this.#sim.clock.nowMs() - run.startedAtMs, cpuMs: 1, maxRssBytes: 1 },
       userland: lease.userland,
       builder: {
         peerId: this.peerId,
@@ -558,7 +478,6 @@ export class SimWorker {
     this.#sim.trace(`end ${attempt} ${outcome.kind} on ${this.machine.name}`)
     for (const timer of run.timers) timer.cancel()
     this.running.delete(attempt)
-    run.held.dispose()
     this.finished.set(attempt, {
       attempt,
       outcome,

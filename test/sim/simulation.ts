@@ -3,17 +3,14 @@
  * and a fault-free phase, every accepted request must have ended and no state may leak.
  */
 import { createHash } from 'node:crypto'
-import { setImmediate } from 'node:timers/promises'
 import type { z } from 'zod'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Userland } from '../../src/wire/jobs/environment.ts'
-import { DOWNLOAD_SILENCE_MS_MAX } from '../../src/wire/jobs/download-report.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import { blobOf } from '../../src/wire/core/tree.ts'
 import type { Request, Step } from '../../src/scheduler/state/model.ts'
 import { sha } from '../scheduler/samples.ts'
-import { SimDisks, type DiskOptions } from './disks/sim-disks.ts'
 import { Dice } from './dice.ts'
 import {
   checkHistory,
@@ -46,14 +43,10 @@ import { graphOf } from '../../src/scheduler/state/make-request.ts'
 const ROUGH_MS = 60_000
 /** Time allowed for all requests to end after faults stop. */
 const PEACE_MS_MAX = 600_000
-/** Each attempt of a job that does not fit waits a minute for space. */
-const PEACE_WITH_DISKS_MS_MAX = 3 * 3_600_000
 /** Time allowed for cleanup after all requests have ended. */
 const QUIET_MS = 40_000
 /** Time allowed for repairing replicas, including slow copies. */
 const REPAIR_MS_MAX = 200_000
-/** With disks, other users write until this time. */
-const OTHER_WRITES_MS = 180_000
 const EVENTS_MAX = 1_000_000
 
 export interface SimOptions {
@@ -73,8 +66,6 @@ export interface SimOptions {
   readonly isDirect?: boolean
   /** The derivations are builds of Nix, and a client lies about store paths. */
   readonly isNix?: boolean
-  /** Each node has a small store. Such a simulation needs `runAsync`. */
-  readonly disks?: DiskOptions | undefined
 }
 
 export interface SimReport {
@@ -92,7 +83,6 @@ export interface SimReport {
   readonly replacedClosures: number
   /** How often the liar did each thing. */
   readonly deeds: SimLiar['deeds']
-  readonly disks?: SimDisks['counts'] & SimDisks['clients']['counts']
 }
 
 /** An invariant does not hold; the message names the seed. */
@@ -117,7 +107,6 @@ export class Simulation {
   readonly #clients: readonly Client[]
   readonly #epochs = new Map<number, SimOwner | undefined>()
   readonly places = new Places()
-  readonly disks: SimDisks | undefined
   readonly storePaths = new SimNixPaths(this)
   readonly #liar = new SimLiar(this)
   readonly #made: Digest[] = []
@@ -139,8 +128,6 @@ export class Simulation {
   unreached = 0
   #crashes = 0
   #events = 0
-  /** The first error, since the production code catches those of its listeners. */
-  #failure: Error | undefined
 
   constructor(options: SimOptions) {
     this.#options = options
@@ -154,7 +141,6 @@ export class Simulation {
       ? makeEqualMachines(dice, options.nodeCount)
       : makeMachines(dice, options.nodeCount, !this.isEventful)
     this.#workers = this.#machines.map((machine) => new SimWorker(this, machine))
-    this.disks = options.disks && new SimDisks(this, this.#workers, options.disks)
     const requestCount = dice.chance(0.2) ? dice.between(15, 25) : dice.between(2, 7)
     const plans = makePlans(dice, {
       requestCount,
@@ -181,29 +167,6 @@ export class Simulation {
   }
 
   run(): SimReport {
-    const events = this.#run()
-    while (events.next().done !== true);
-    return this.#report()
-  }
-
-  /** Lets the promises of the production code settle after each event. */
-  async runAsync(): Promise<SimReport> {
-    for (const _ of this.#run()) {
-      await setImmediate()
-      if (this.#failure !== undefined) throw this.#failure
-    }
-    return this.#report()
-  }
-
-  /** Ends the simulation if `work` fails. */
-  await(work: Promise<unknown>): void {
-    work.catch((error: unknown) => {
-      this.#failure ??= error instanceof Error ? error : new Error(String(error))
-    })
-  }
-
-  *#run(): Generator<void> {
-    const { disks } = this
     this.#startOwner()
     for (const worker of this.#workers) worker.start()
     for (const client of this.#clients)
@@ -212,33 +175,21 @@ export class Simulation {
       if (plan.wire.session !== undefined) new SimSession(this, plan.wire).run()
     if (this.isNix) this.#liar.start({ fromMs: 6_000, toMs: ROUGH_MS - 10_000 })
     if (this.isEventful) this.#troubleSoon(this.dice.pick([400, 1_200, 4_000]))
-    if (disks !== undefined) {
-      disks.start(OTHER_WRITES_MS)
-      for (const { plan } of this.#clients) this.await(disks.clients.follow(plan.wire))
-    }
-    yield* this.#runUntil(ROUGH_MS, () => false)
+    this.#runUntil(ROUGH_MS, () => false)
     this.#makePeace()
-    const peaceMs = disks === undefined ? PEACE_MS_MAX : PEACE_WITH_DISKS_MS_MAX
-    yield* this.#runUntil(ROUGH_MS + peaceMs, () => this.#areAllEnded() && this.#liar.isOver)
+    this.#runUntil(ROUGH_MS + PEACE_MS_MAX, () => this.#areAllEnded() && this.#liar.isOver)
     this.#checkEnds()
     this.#liar.checkEnds()
-    if (disks !== undefined) {
-      yield* this.#runUntil(Infinity, () => disks.clients.areDone)
-      yield* this.#runUntil(this.clock.nowMs() + DOWNLOAD_SILENCE_MS_MAX, () => false)
-    }
-    yield* this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
-    yield* this.#runUntil(
-      this.clock.nowMs() + REPAIR_MS_MAX,
-      () => this.#unrepaired() === undefined,
-    )
+    this.#runUntil(this.clock.nowMs() + QUIET_MS, () => false)
+    this.#runUntil(this.clock.nowMs() + REPAIR_MS_MAX, () => this.#unrepaired() === undefined)
     this.#checkQuiet()
+    return this.#report()
   }
 
-  *#runUntil(untilMs: number, isOver: () => boolean): Generator<void> {
+  #runUntil(untilMs: number, isOver: () => boolean): void {
     while (!isOver() && this.clock.step(untilMs)) {
       this.#events += 1
       this.check(this.#events < EVENTS_MAX, `${EVENTS_MAX} events and no end`)
-      yield
     }
   }
 
@@ -251,11 +202,7 @@ export class Simulation {
 
   check(holds: boolean, message: string): void {
     if (holds) return
-    const error = new BrokenInvariant(
-      `seed ${this.#options.seed}, ${this.clock.nowMs()} ms: ${message}`,
-    )
-    this.#failure ??= error
-    throw error
+    throw new BrokenInvariant(`seed ${this.#options.seed}, ${this.clock.nowMs()} ms: ${message}`)
   }
 
   trace(line: string): void {
@@ -316,10 +263,7 @@ export class Simulation {
     const count = counted.length
     this.#builds.set(build, counted)
     this.check(
-      this.isEventful ||
-        this.isCompared ||
-        this.disks !== undefined ||
-        count <= 1 + this.storePaths.uncheckedCount,
+      this.isEventful || this.isCompared || count <= 1 + this.storePaths.uncheckedCount,
       `${lease.name} (${lease.jobKey}) was built ${count} times, though nothing failed`,
     )
   }
@@ -408,7 +352,6 @@ export class Simulation {
       () => this.#loseBlobs(),
       () => this.#askLost(),
       () => this.#leave(),
-      ...(this.disks ? [() => this.#replaceDisk(worker)] : []),
       ...(this.isNix ? [() => this.owner && this.storePaths.uploadLocal(this.owner)] : []),
     ]
     dice.pick(troubles)()
@@ -447,12 +390,6 @@ export class Simulation {
     this.clock.setTimer(this.dice.between(100, 25_000), () => worker.start(next))
   }
 
-  #replaceDisk(worker: SimWorker): void {
-    this.#killWorker(worker)
-    this.trace(`empty disk on ${worker.machine.name}`)
-    this.disks?.lose(worker)
-  }
-
   /** Revokes the worker, possibly retroactively. */
   #revoke(worker: SimWorker): void {
     const { peerId, machine } = worker
@@ -488,7 +425,6 @@ export class Simulation {
       const digest = this.dice.chance(0.5) ? this.#made.at(-1) : this.dice.pick(this.#made)
       if (digest === undefined || !this.places.lose(digest)) continue
       this.trace(`lose ${digest.slice(0, 8)}`)
-      this.disks?.lose(digest)
     }
   }
 
@@ -601,7 +537,6 @@ export class Simulation {
       MESH0402: behaviour === 'slow' && step.derivation.run.timeoutMs < SLOW_MS,
       MESH0301: client.plan.isImpossible || (noWait && this.isEventful),
       MESH0302: client.plan.wire.waitLimitMs !== undefined,
-      MESH0503: this.disks?.fits(client.plan.wire.id) === false,
       MESH0505: this.isEventful,
       MESH0506: this.isEventful,
       MESH0507: this.isEventful,
@@ -639,16 +574,16 @@ export class Simulation {
       state.openJobs.size === 0,
       `these jobs are open: ${[...state.openJobs.keys()].join()}`,
     )
-    this.check(!owner.scheduler.downloads.isAnyHeld, 'a client that is gone holds outputs')
+    this.check(
+      owner.scheduler.downloads.held().next().done === true,
+      'a client that is gone holds outputs',
+    )
     const unrepaired = this.#unrepaired()
     // A quarantine keeps a deadline pending even when no job waits.
     const isAnyQuarantined = [...nodes.values()].some(({ state: taken }) => taken === 'quarantined')
     this.check(unrepaired === undefined, `${unrepaired} is done with too few replicas`)
     this.check(
-      this.disks !== undefined ||
-        this.#isAnyLost() ||
-        isAnyQuarantined ||
-        isQuiet(owner.scheduler, this.clock.nowMs()),
+      this.#isAnyLost() || isAnyQuarantined || isQuiet(owner.scheduler, this.clock.nowMs()),
       'a deadline is waited for',
     )
     checkReplay(this, owner.scheduler, owner.allFacts)
@@ -662,8 +597,6 @@ export class Simulation {
 
   /** Returns the id of a finished request that is under-replicated although it could be repaired. */
   #unrepaired(): string | undefined {
-    // A full store refuses copies, and evicts the outputs of ended requests.
-    if (this.disks !== undefined) return undefined
     return this.#done.find((request) => {
       const { takesCopy, replicasAtEnd, inParts } = request
       if (inParts !== undefined && replicasAtEnd === undefined) return false
@@ -697,7 +630,6 @@ export class Simulation {
       unreached: this.unreached,
       replacedClosures: this.storePaths.replacedCount,
       deeds: this.#liar.deeds,
-      ...(this.disks && { disks: { ...this.disks.counts, ...this.disks.clients.counts } }),
     }
   }
 }

@@ -17,7 +17,7 @@ export async function bundledProgram(name: string, directory: string): Promise<s
     bundle: true,
     format: 'esm',
     platform: 'node',
-    target: 'node24',
+    target: 'node26',
     // Native code.
     external: ['level'],
     banner: { js: BANNER },

@@ -345,7 +345,7 @@ test('cas-link: a malformed frame closes the link', async () => {
 test('cas-link: a peer that floods requests without reading is disconnected', async () => {
   const [channel, remote] = memoryChannels()
   const link = openCasLink({ channel, clock: systemClock(), log }, { store: openMemoryBlobStore() })
-  remote.send(encodeCasMessage({ type: 'hello', v: 1, features: [] }))
+  void remote.send(encodeCasMessage({ type: 'hello', v: 1, features: [] }))
   const { digest } = refOf(text('x'))
   for (let id = 0; id < 200; id++)
     remote

@@ -221,7 +221,7 @@ test('fs-blob-store: a blob can be hard-linked any number of times', async () =>
   }
   assert.equal(inodes.size, 4)
   assert.deepEqual(store.stats(), { count: 1, bytes: 7 })
-  assert.deepEqual((await store.usage()).executables, { count: 1, bytes: 7 })
+  assert.deepEqual((await store.usage()).executables, { count: 1, bytes: 4096 })
 })
 
 test('fs-blob-store: checkpoints are written periodically and on close', async () => {

@@ -5,6 +5,7 @@ import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import type { BlobRemoval } from '../../src/store/fs/blob-files.ts'
 import type { RetainedEntry } from '../../src/store/retention/retained-entry.ts'
 import type { BlobRef } from '../../src/wire/core/digest.ts'
+import { SetDigest } from '../../src/wire/core/set-digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf } from '../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
@@ -42,7 +43,7 @@ test('leave-to-others: blobs handed to another node are removed at once, unless 
   const gone: BlobRemoval[] = []
   store.onGone((what) => void gone.push(what))
   const dropped = await store.leaveToOthers([output, file(pinned)])
-  assert.deepEqual(dropped, { count: 2, bytes: output.size + plain.size })
+  assert.deepEqual(dropped, { count: 2, bytes: 2 * 4096 })
   assert.deepEqual(
     gone.map(({ reason, digests }) => [reason, new Set(digests)]),
     [['moved', new Set([output.digest, plain.digest])]],
@@ -62,7 +63,9 @@ test('leave-to-others: a blob handed to another node keeps its retainer, but a n
   const ref = await store.put(bytesOf(1_000))
   store.retainers.hold('owner', [file(ref)], 10 * HOUR_MS)
   await store.leaveToOthers([file(ref)])
-  assert.equal(store.retainers.stats().entryCount, 1)
+  const set = new SetDigest()
+  set.include(ref.digest)
+  assert(store.retainers.renew('owner', set.value.digest, 10 * HOUR_MS))
   await store.put(bytesOf(1_000))
   clock.step(2 * HOUR_MS)
   const { evicted } = await store.collect({ freeBytes: Infinity })
@@ -90,3 +93,16 @@ for (const when of ['during', 'after'])
     await store.collect({ freeBytes: Infinity })
     assert(store.isListed(ref.digest))
   })
+
+test('leave-to-others: a blob that is needed anew stays, also if another of its batch has left before it', async () => {
+  using directory = temporaryDirectory()
+  const clock = new StepClock()
+  await using store = await openFsBlobStore({ clock, log }, { directory: directory.path })
+  const [fast, slow] = [await store.put(bytesOf(1_000)), await store.put(bytesOf(1_001))]
+  store.retainers.hold('owner', [file(fast), file(slow)], HOUR_MS)
+  await store.keptForOthers(2)
+  store.retainers.use([file(slow)])[Symbol.dispose]()
+  await store.leaveToOthers([file(fast)])
+  await store.leaveToOthers([file(slow)])
+  assert.deepEqual(await store.missing([fast, slow]), [fast])
+})

@@ -215,8 +215,8 @@ test('bit rot: a large intact blob can be read, whole or by range, while it is b
   }
   await using store = await open(directory.path)
   const [all, part] = await Promise.all([
-    readAll(await store.open(digest)),
-    readAll(await store.open(digest, { offsetBytes: 5_000_000, lengthBytes: 10 })),
+    store.open(digest).then(readAll),
+    store.open(digest, { offsetBytes: 5_000_000, lengthBytes: 10 }).then(readAll),
   ])
   assert.deepEqual(all, bytes)
   assert.deepEqual(part, bytes.subarray(5_000_000, 5_000_010))

@@ -1,5 +1,7 @@
 /** Tests the dashboard of a real mesh in a real browser: all pages, operator actions, and node outages. @tools */
 import assert from 'node:assert/strict'
+import { appendFileSync } from 'node:fs'
+import { resolve } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { lastJson } from '../../scripts/cluster.ts'
@@ -314,9 +316,23 @@ test(
     await t.test('the page reconnects and updates after its node restarts', async () => {
       await page.goto(home)
       await page.getByText('live', { exact: true }).waitFor()
+      const spoken = desk.write('spoken', 'before\n')
+      const path = resolve(desk.directory, spoken)
+      const graph = endless('talk').replace('echo begun; sleep 300', `tail -f ${path}`)
+      await desk.mesh('submit', desk.write('talk.mesh.toml', graph), '--detach')
+      await using log = await tab.context.newPage()
+      await log.goto(new URL(`/jobs/${(await desk.untilJob('talk', 'building')).id}`, home).href)
+      await log.getByText('before', { exact: true }).waitFor()
+      // A starting node answers 503 only briefly, so a retry could miss that.
+      await log.route(/\/log\?/, (route) => route.fulfill({ status: 503 }), { times: 1 })
       tab.expectSilence()
       await root.kill()
       await page.getByText(/^no answer for/).waitFor()
+      await log.getByText('reconnecting').waitFor()
+      await log.getByRole('button', { name: 'Cancel' }).click()
+      await log.getByRole('button', { name: 'Cancel it?' }).click()
+      await log.getByText('the node does not answer').waitFor()
+      appendFileSync(path, 'meanwhile\n')
       const [port = ''] = /\d+$/.exec(root.file.http) ?? []
       const again = await mesh.start({
         name: 'root',
@@ -329,6 +345,9 @@ test(
       await page.getByText('live', { exact: true }).waitFor()
       const later = mesh.desk(again)
       await later.untilReady('w1')
+      await log.getByText('meanwhile').waitFor()
+      assert.deepEqual(await log.locator('.line code').allTextContents(), ['before', 'meanwhile'])
+      await log.getByText('the node does not answer').waitFor({ state: 'detached' })
       await later.mesh('submit', later.write('later.mesh.toml', GRAPH), '--detach')
       await page.getByRole('link', { name: 'later.mesh.toml' }).waitFor()
     })

@@ -58,14 +58,14 @@ test(
       await page.getByText('answer 42').waitFor()
       assert.equal(page.url(), link)
       await page.getByText('root/login:team/ann@example.com').waitFor()
-      assert.deepEqual(await page.locator('header nav a').allTextContents(), ['Requests'])
+      assert.deepEqual(await page.locator('header nav a').allTextContents(), ['Requests', 'Sets'])
       await page.goto(origin)
       await page.locator(`a[href="/requests/${job.request}"]`).first().click()
       await page.locator(`a[href^="/jobs/${job.id}"]`).first().waitFor()
     })
 
     await t.test('the access "builds" is refused every other route', async () => {
-      const views = /^GET \/api\/(?:requests|jobs)(?:\/\{id\})?$/
+      const views = /^GET \/api\/(?:requests|jobs|sets)(?:\/\{id\})?$/
       for (const [route, { needs }] of ROUTES) {
         // A submission is parsed before it is authorized, so it needs a body.
         if (['public', 'nothing', 'read'].includes(needs) || route === 'PUT /api/requests/{id}')
@@ -75,7 +75,10 @@ test(
           .replaceAll(/\{\w+\}/g, route.includes('/jobs/') ? job.id : job.request)
         // An endpoint forwards nobody's secrets.
         const refused = route === 'POST /api/secrets/{id}' ? 409 : 403
-        assert.equal(await statusOf(ann, asked), views.test(route) ? 200 : refused, route)
+        const status = await statusOf(ann, asked)
+        // No set has this name, and some of these routes need a query.
+        if (route.startsWith('GET /api/sets/')) assert([400, 404].includes(status), route)
+        else assert.equal(status, views.test(route) ? 200 : refused, route)
       }
       for (const path of ['/cache/main/k', '/nix/nix-cache-info'])
         assert.equal(await statusOf(ann, `GET ${path}`), 401)

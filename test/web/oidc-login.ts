@@ -14,13 +14,14 @@ const SECRET = 'secret-of_the.client'
 const ACCOUNTS: Readonly<Record<string, object>> = {
   ann: { email: 'ann@example.com', email_verified: true },
   olga: { email: 'olga@example.com', email_verified: true, groups: ['staff', 'infra'] },
+  brief: { email: 'bea@guests.example', email_verified: true },
   unverified: { email: 'ann@example.com', email_verified: false },
   stranger: { email: 'eve@example.com.example.org', email_verified: true },
 }
 
 /**
  * Starts the provider `team` for dashboards at `origins`, and returns a configuration file for the root. By its rules,
- * `ann` only reads builds, and `olga` is an operator.
+ * `ann` only reads builds, `brief` does so for 20 s, and `olga` is an operator.
  */
 export async function startLoginProvider(
   t: TestContext,
@@ -69,6 +70,7 @@ export async function startLoginProvider(
     config,
     [
       `[[trust.login]]\nname = "team"\nissuer = "${issuer}"\nclient-id = "mesh"\nclient-secret-file = "${secret}"\n`,
+      `${rule('guests', 'email = "*@guests.example"', 'builds')}valid-for = "20s"\n`,
       rule('staff', 'email = "*@example.com"', 'builds'),
       rule('infra', 'groups = "infra"', 'operator'),
     ].join('\n'),

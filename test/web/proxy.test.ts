@@ -1,6 +1,6 @@
 /** The dashboard behind nginx, set up as the manual says, in a real browser. @tools */
 import assert from 'node:assert/strict'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
@@ -13,12 +13,7 @@ import { runNginx } from '../e2e/nginx.ts'
 import { lacks } from '../support/needs.ts'
 import { signerOf } from '../wire/samples.ts'
 import { openTab } from './browser.ts'
-
-/** Returns the nginx configuration from docs/dashboard.md. */
-function textOfManual(): string {
-  const page = readFileSync(join(import.meta.dirname, '../../docs/dashboard.md'), 'utf8')
-  return /```nginx\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the manual has no text for nginx')
-}
+import { nginxTextOfManual } from './manual-nginx.ts'
 
 /** Returns a graph whose job prints nothing until `file` exists. */
 const graphWith = (file: string): string => `mesh = 1
@@ -52,7 +47,7 @@ test(
     writeFileSync(certificateFile, certificate)
     const proxy = (listen: number, more: Readonly<Record<string, string>> = {}) =>
       runNginx(mesh.directory, {
-        text: textOfManual(),
+        text: nginxTextOfManual(),
         port: listen,
         replacements: {
           'listen 443 ssl;': `listen 127.0.0.1:${listen} ssl; proxy_read_timeout 2s;`,

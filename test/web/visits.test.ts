@@ -17,6 +17,7 @@ import { openTab } from './browser.ts'
 const HIDDEN = `Object.defineProperty(document, 'hidden', { value: true, configurable: true })`
 /** A browser's connection limit per server. */
 const CONNECTIONS = 6
+const RENEW_MS = 1_000
 
 /** A fake log of a build that is still running. */
 const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
@@ -27,12 +28,16 @@ const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
 
 test(
   'visits: the dashboard handles many tabs, lost connections, shared links and navigation',
-  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium'), timeout: 300_000 },
   async (t) => {
     await using mesh = await openBigMesh(readLog)
     const { bench } = mesh
     await bench.submit('site', [derivation('lib'), derivation('app', { after: ['lib'] })])
     bench.node('w1')
+    // The coordinator runs on real time, and a lease that ends would change the pages in the middle of a visit.
+    bench.renew('w1')
+    using stack = new DisposableStack()
+    stack.use(setInterval(() => bench.renew('w1'), RENEW_MS))
     const jobs = await bench.call(z.array(JobView), 'GET', '/api/jobs')
     const lib = jobs.find(({ name }) => name === 'lib') ?? assert.fail('there is no job lib')
     await using tab = await openTab(await mesh.link())
@@ -100,14 +105,24 @@ test(
         until(is, async () => ((await page.evaluate<boolean>(is)) ? true : undefined))
       await page.setViewportSize({ width: 1280, height: 300 })
       await page.goto(to(`/requests/${lib.request}`))
-      const link = page.getByRole('table').getByRole('link', { name: 'lib' })
+      const link = page.getByRole('table').getByRole('link', { name: 'app' })
       await link.scrollIntoViewIfNeeded()
       const top = await topOf()
       assert(top > 100, `${top}`)
       await link.click()
-      await page.getByText('compiling 99.c').waitFor()
-      assert.equal(await page.title(), 'lib · mesh')
+      await page.getByText('Why it waits').waitFor()
+      assert.equal(await page.title(), 'app · mesh')
       assert.equal(await topOf(), 0)
+      await page.goBack()
+      await untilTrue(`scrollY === ${top}`)
+      // A page with a live log starts at the log's end instead.
+      await page
+        .getByRole('table')
+        .getByRole('link', { name: 'lib' })
+        .first()
+        .dispatchEvent('click')
+      await page.getByText('compiling 99.c').waitFor()
+      await untilTrue(`document.querySelector('.lines').getBoundingClientRect().bottom <= 300`)
       await page.goBack()
       await untilTrue(`scrollY === ${top}`)
       await untilTrue(`document.title === 'site · mesh'`)

@@ -1,5 +1,5 @@
 /** Generators of valid wire objects for property tests. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import type { InputRef, Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'

@@ -1,7 +1,7 @@
 /** Tests that valid messages round-trip and invalid messages are rejected. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { SandboxShellQuery, Submission } from '../../src/wire/api/api.ts'
 import {
   DATA_BYTES_MAX,
@@ -163,8 +163,8 @@ test('work-messages: lists, numbers and texts beyond their bounds are refused', 
   }
 })
 
-test('work-messages: random bytes are rejected with MESH0210', () => {
-  fc.assert(
+test('work-messages: random bytes are rejected with MESH0210', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => {
       assert.throws(() => decodeObject(WorkMessage, bytes, 'message'), refused)
     }),
@@ -223,7 +223,7 @@ test('cas-messages: messages survive encoding and decoding', () => {
     assert.deepEqual(decodeCasFrame(encodeCasMessage(message)), message)
 })
 
-test('cas-messages: data pieces round-trip and are decoded without copying', () => {
+test('cas-messages: data pieces round-trip and are decoded without copying', async () => {
   const anyPiece: fc.Arbitrary<DataPiece> = fc.record(
     {
       id: fc.nat(0xffffffff),
@@ -234,7 +234,7 @@ test('cas-messages: data pieces round-trip and are decoded without copying', () 
     },
     { noNullPrototype: true },
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(anyPiece, { maxLength: 5 }), (pieces) => {
       const frame = encodeData(pieces)
       const decoded = decodeCasFrame(frame)

@@ -1,6 +1,7 @@
 /** `mesh drop`: makes the mesh forget the contents of Nix and Guix store paths. */
 import { MeshError } from '../../base/errors.ts'
-import { DroppedPaths } from '../../wire/jobs/nix-object-messages.ts'
+import { plural } from '../../base/units.ts'
+import { DroppedPaths, DroppedPrivatePaths } from '../../wire/jobs/nix-object-messages.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -18,24 +19,28 @@ export async function drop(context: Context, args: Arguments): Promise<number> {
     })
   })
   const [unknown, dependents] = [args.flag('unknown'), args.flag('dependents')]
-  if (paths.length === 0 && !unknown && !dependents)
-    throw new MeshError('MESH0002', 'mesh drop: expected PATH, --unknown or --dependents', {
-      hints: HINTS,
-    })
+  const isShared = paths.length > 0 || unknown || dependents
+  if (isShared === args.flag('private'))
+    throw new MeshError(
+      'MESH0002',
+      'mesh drop: expected PATH, --unknown or --dependents, or else --private alone',
+      {
+        hints: HINTS,
+      },
+    )
   using client = await openClient(context, args)
+  if (!isShared) {
+    const dropped = await client.call('POST /api/dropped-private-paths', DroppedPrivatePaths)
+    if (args.flag('json')) await printJson(context.stdout, dropped)
+    else
+      await printLines(context.stdout, [`dropped ${plural(dropped.droppedCount, 'private path')}`])
+    return 0
+  }
   const answer = await client.call('POST /api/dropped-paths', DroppedPaths, {
     body: { paths, ...(unknown && { unknown }), ...(dependents && { dependents }) },
     isShown: true,
     isLong: true,
   })
-  if ((unknown || dependents) && answer.dependents === undefined)
-    throw new MeshError(
-      'MESH0604',
-      'the root knows no origins, so it has dropped only the named paths',
-      {
-        hints: ['upgrade the root'],
-      },
-    )
   const again = ['mesh drop', ...paths, ...(unknown ? ['--unknown'] : [])].join(' ')
   if (args.flag('json')) await printJson(context.stdout, answer)
   else

@@ -1,13 +1,16 @@
 /** `mesh logs`: prints the live or stored output of jobs. */
-import { EXIT, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt, restartTextOf } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
-import { LogView, regexSyntaxErrorOf, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
+import { DerivationName } from '../../wire/core/names.ts'
+import { LogLocation } from '../../wire/logs/log-messages.ts'
+import { LogView } from '../../wire/logs/log-view.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { buildStartMs, logPrinter, type LogJobAndAttempt } from '../views/log-printer.ts'
 import { warnIfRootUnreachable } from '../../client/api/unreachable-root.ts'
+import { parseLogFilter } from '../../client/options/log-filter.ts'
 import { parseTimeOption } from '../../client/options/moment.ts'
 import { readLog } from '../../client/api/read-log.ts'
 import { refersToRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
@@ -36,7 +39,15 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
   if (args.flag('failed')) return await failedLogs(reading, args.operand(0), wanted)
   const { text, n } = splitNumber(args.operand(0))
   const number = n ?? args.parsed('attempt', wholeNumber, 'a number')
-  const job = await resolveJob(client, text)
+  let job: JobView
+  try {
+    job = await resolveJob(client, text)
+  } catch (error) {
+    const kept = hasCode(error, 'MESH0601') ? await findKept(reading, text, number) : undefined
+    if (kept === undefined) throw error
+    await show(reading, kept, wanted)
+    return EXIT.ok
+  }
   const attempt = attemptOf(job, number, text)
   using _ = args.flag('follow')
     ? warnIfRootUnreachable(
@@ -52,6 +63,37 @@ export async function logs(context: Context, args: Arguments): Promise<number> {
   return EXIT.ok
 }
 
+/** Finds the log of a job that the root has forgotten, and says which it is. Returns undefined if `text` can mean none. */
+async function findKept(
+  { client, context }: Reading,
+  text: string,
+  number: number | undefined,
+): Promise<LogJobAndAttempt | undefined> {
+  if (!text.split('/').every((word) => DerivationName.safeParse(word).success)) return undefined
+  const { kept } = await client.call('GET /api/jobs/{id}/log-target', LogLocation, {
+    id: text,
+    query: { attempt: number?.toString() },
+  })
+  if (kept === undefined) return undefined
+  const { request, job, name, attempt, n, node, peerId, host, startedAtWall, unsearched } = kept
+  const whose = request === '' ? `${name} ${attempt}`.trim() : `${request}/${name}`
+  const ended = new Date(kept.endedAtWall).toISOString()
+  const gap = unsearched.length === 0 ? '' : `; not searched: ${unsearched.join(', ')}`
+  const note = `the log of ${whose}, which ended on ${node} at ${ended}${gap}`
+  await context.stderr.write(`mesh: ${printableLine(note)}\n`)
+  return {
+    job: { id: job || attempt, request, name },
+    attempt: {
+      id: attempt,
+      node,
+      peerId,
+      host,
+      ...(n !== undefined && { n }),
+      ...(startedAtWall !== undefined && { startedAt: new Date(startedAtWall).toISOString() }),
+    },
+  }
+}
+
 /** The log filters. `sinceWall` is separate because log times are relative to the start of each attempt. */
 interface Wanted {
   readonly view: LogView
@@ -64,22 +106,8 @@ function parseWanted(args: Arguments, nowWall: number): Wanted {
     (text) => LogView.shape.streams.safeParse(text.split(',')).data,
     'stdout, stderr or mesh, several with commas',
   )
-  const tail = args.parsed(
-    'tail',
-    (text) => LogView.shape.tail.safeParse(wholeNumber(text)).data,
-    `a number from 1 to ${TAIL_LINES_MAX}`,
-  )
   const sinceWall = parseTimeOption(args, 'since', { nowWallMs: nowWall, side: 'past' })
-  const grep = args.text('grep')
-  const problem = grep === undefined ? undefined : regexSyntaxErrorOf(grep)
-  if (problem !== undefined)
-    throw new MeshError('MESH0002', `mesh logs: --grep ${JSON.stringify(grep)}: ${problem}`)
-  const view: LogView = {
-    ...(streams === undefined ? {} : { streams }),
-    ...(grep === undefined ? {} : { grep }),
-    ...(args.flag('ignore-case') ? { ignoreCase: true } : {}),
-    ...(tail === undefined ? {} : { tail }),
-  }
+  const view = { ...(streams === undefined ? {} : { streams }), ...parseLogFilter(args, 'logs') }
   return { view, sinceWall }
 }
 
@@ -202,7 +230,10 @@ async function failedLogs(reading: Reading, text: string, wanted: Wanted): Promi
   return EXIT.ok
 }
 
-async function printHead({ stdout }: Context, { job, attempt }: LogJobAndAttempt): Promise<void> {
+async function printHead(
+  { stdout }: Context,
+  { job, attempt }: { readonly job: JobView; readonly attempt: AttemptView | undefined },
+): Promise<void> {
   const whose = `${job.request}/${job.name}  ${job.id}`
   const where =
     attempt === undefined

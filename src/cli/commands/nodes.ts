@@ -13,7 +13,7 @@ import {
   type RemovalCheckRequest,
   type NodeRemovalCheck,
 } from '../../wire/caches/hand-over.ts'
-import { MemberView } from '../../wire/api/members.ts'
+import { MemberView, SupplyRight } from '../../wire/api/members.ts'
 import { describeDataAtRisk } from '../../views/node-check.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -33,15 +33,19 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   if (verb === 'revoke' && second !== undefined) return revoke(context, args, second)
   if (verb === 'forget' && second !== undefined) return forget(context, args, second)
   if (verb === 'check' && second !== undefined) return check(context, args, second)
+  if (verb === 'allow-supply' && second !== undefined)
+    return setSupplyRight(context, args, second, { maySupply: true })
+  if (verb === 'deny-supply' && second !== undefined)
+    return setSupplyRight(context, args, second, { maySupply: false })
   const isNameAlone =
     verb !== undefined &&
     second === undefined &&
-    !['show', 'check', 'revoke', 'forget'].includes(verb)
+    !['show', 'check', 'revoke', 'forget', 'allow-supply', 'deny-supply'].includes(verb)
   const name = isNameAlone ? verb : second
   if (verb !== undefined && !isNameAlone && (verb !== 'show' || name === undefined))
     throw new MeshError(
       'MESH0002',
-      `mesh nodes ${args.operands.join(' ')}: expected show NODE, check NODE, revoke NAME or forget NAME`,
+      `mesh nodes ${args.operands.join(' ')}: expected show NODE, check NODE, revoke NAME, forget NAME, allow-supply NAME or deny-supply NAME`,
       {
         hints: ['mesh nodes --help'],
       },
@@ -81,6 +85,24 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
         ...nodeDetailLines(node, found.length === 1 ? running : undefined, viewOptions(context)),
       ]),
     )
+  return 0
+}
+
+async function setSupplyRight(
+  context: Context,
+  args: Arguments,
+  name: string,
+  body: SupplyRight,
+): Promise<number> {
+  using client = await openClient(context, args)
+  const right = await client.call('POST /api/members/{id}/supply', SupplyRight, { id: name, body })
+  if (args.flag('json')) await printJson(context.stdout, right)
+  else
+    await printLines(context.stdout, [
+      right.maySupply
+        ? `${name} may supply store paths of Nix and Guix to everybody`
+        : `${name} may not supply store paths; to see what it has supplied: mesh audit paths --user ${name}`,
+    ])
   return 0
 }
 

@@ -1,4 +1,4 @@
-/** `mesh report`: a finished request as one page, to attach to a ticket. */
+/** `mesh report`: a request as one page for a ticket, as Markdown for a pull request, or as JUnit XML. */
 import * as z from 'zod'
 import { formatSize } from '../../base/units.ts'
 import { readDashboard } from '../../install/dashboard-files.ts'
@@ -16,11 +16,63 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { fetchJobs } from '../../client/api/resolve-job.ts'
 import { writeFileOrStdout } from '../../client/outputs/write-result.ts'
+import { PackagePage } from '../../wire/api/sets.ts'
+import { allPackages } from '../../views/package-pages.ts'
+import { junitOf, markdownOf, type PackageReport } from '../sets/report-formats.ts'
+import { fetchComparison, parseSetName } from '../sets/set-options.ts'
 import { MeshError } from '../../base/errors.ts'
 
+const ENDINGS = { html: '.html', markdown: '.md', junit: '.xml' } as const
+type Format = keyof typeof ENDINGS
+const FORMATS: readonly Format[] = ['html', 'markdown', 'junit']
+
 export async function report(context: Context, args: Arguments): Promise<number> {
+  const out = args.text('out')
+  const format =
+    args.parsed('format', (text) => FORMATS.find((one) => one === text), FORMATS.join(', ')) ??
+    FORMATS.find((one) => out?.toLowerCase().endsWith(ENDINGS[one])) ??
+    'html'
+  const baseline = parseSetName(args, 'baseline')
+  if (baseline !== undefined && format === 'html')
+    throw new MeshError('MESH0002', 'mesh report: --baseline needs --format markdown or junit')
   using client = await openClient(context, args)
   const request = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
+  const text =
+    format === 'html'
+      ? await pageOf(context, client, request)
+      : (format === 'junit' ? junitOf : markdownOf)(
+          await packageReportOf(client, request, baseline),
+        )
+  const file = await writeFileOrStdout(context, out ?? request.id + ENDINGS[format], text)
+  if (file === undefined) return 0
+  const hint = format === 'html' ? '; any browser opens it' : ''
+  if (args.flag('json'))
+    await printJson(context.stdout, { v: 1, request: request.id, file: file.path })
+  else
+    await printLines(context.stdout, [
+      `${file.name}: ${formatSize(Buffer.byteLength(text))}${hint}`,
+    ])
+  return 0
+}
+
+async function packageReportOf(
+  client: Client,
+  request: RequestView,
+  baseline: string | undefined,
+): Promise<PackageReport> {
+  const { id } = request
+  if (isBuild(request))
+    throw new MeshError('MESH0002', `${id} is a build of make or Bazel, which has no packages`, {
+      hints: ['use --format html'],
+    })
+  const packages = await allPackages((from) =>
+    client.call('GET /api/requests/{id}/packages', PackagePage, { id, query: { from } }),
+  )
+  const comparison = await fetchComparison(client, id, { baseline, isExpected: false })
+  return { request, packages, comparison }
+}
+
+async function pageOf(context: Context, client: Client, request: RequestView): Promise<string> {
   if (request.graphSize !== undefined)
     throw new MeshError(
       'MESH0211',
@@ -53,19 +105,10 @@ export async function report(context: Context, args: Arguments): Promise<number>
         }
       : await ofGraph(client, request, jobs)),
   }
-  const page = reportPage(freezeReportAt(told, new Date(context.clock.wallMs()).toISOString()), {
+  return reportPage(freezeReportAt(told, new Date(context.clock.wallMs()).toISOString()), {
     script: files.script.toString(),
     style: files.style.toString(),
   })
-  const file = await writeFileOrStdout(context, args.text('out') ?? `${request.id}.html`, page)
-  if (file === undefined) return 0
-  if (args.flag('json'))
-    await printJson(context.stdout, { v: 1, request: request.id, file: file.path })
-  else
-    await printLines(context.stdout, [
-      `${file.name}: ${formatSize(Buffer.byteLength(page))}; any browser opens it`,
-    ])
-  return 0
 }
 
 async function ofGraph(

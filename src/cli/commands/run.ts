@@ -222,9 +222,11 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       stdin.leave(unreadBytes)
       return [result, code]
     } catch (error) {
-      if (caching !== 'use' || result.job?.cached !== true || !hasCode(error, 'MESH0501'))
-        throw error
-      notice('no node has the cached output, so the command runs again')
+      // Only a command that may be cached is known to have no other effects.
+      if (caching !== 'use' || !hasCode(error, 'MESH0501')) throw error
+      notice(
+        `no node has the ${result.job?.cached === true ? 'cached ' : ''}output, so the command runs again`,
+      )
       return execute('replace')
     }
   }

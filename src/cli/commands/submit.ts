@@ -42,8 +42,15 @@ import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
 import { isLink, isStoreLink } from '../../client/outputs/store-links.ts'
-import { reportLeftOut } from '../nix-graph/left-out.ts'
+import { leftOutSummaryOf, reportLeftOut } from '../nix-graph/left-out.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
+import {
+  fetchComparison,
+  keepsGoing,
+  linkRequest,
+  setChoiceOf,
+  type SetChoice,
+} from '../sets/set-options.ts'
 import { offerSources } from '../../client/upload/source-offers.ts'
 
 const OUT_DEFAULT = 'result'
@@ -71,6 +78,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     throw new MeshError('MESH0002', 'mesh submit: --no-wait and --wait-limit contradict each other')
   if (args.flag('detach') && args.flag('follow'))
     throw new MeshError('MESH0002', 'mesh submit: --detach and --follow contradict each other')
+  const set = setChoiceOf(args)
   const source = await openGraphSource(context, args)
   const exit = await build(context, args, source, {
     priority,
@@ -78,6 +86,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     knownFailuresMs,
     verify,
     limits,
+    set,
   })
   return await reportLeftOut(context, source.leftOut ?? new Map(), exit)
 }
@@ -85,13 +94,14 @@ export async function submit(context: Context, args: Arguments): Promise<number>
 interface Choices extends Pick<Submission, 'priority' | 'waitLimitMs' | 'knownFailuresMs'> {
   readonly verify: number | undefined
   readonly limits: Partial<RunLimits>
+  readonly set: SetChoice | undefined
 }
 
 async function build(
   context: Context,
   args: Arguments,
   source: GraphSource,
-  { priority, waitLimitMs, knownFailuresMs, verify, limits }: Choices,
+  { priority, waitLimitMs, knownFailuresMs, verify, limits, set }: Choices,
 ): Promise<number> {
   const out = args.text('out') ?? OUT_DEFAULT
   const directory = resolve(context.cwd, out)
@@ -116,20 +126,20 @@ async function build(
         ...(args.flag('keep-failed') ? { keepFailed: true } : {}),
       }),
       priority,
-      keepGoing: args.flag('keep-going'),
+      keepGoing: keepsGoing(args),
       noWait: args.flag('no-wait'),
       takesCopy: !args.flag('detach'),
       ...(waitLimitMs === undefined ? {} : { waitLimitMs }),
       ...(knownFailuresMs === undefined ? {} : { knownFailuresMs }),
     }
-    return { upload, submission }
+    return { upload, submission, leftOut: source.leftOut }
   }
   if (progress === undefined) {
     return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
   const following = { client, context, progress }
   const { accepted, upload } = await retryIfInputsChange(
-    () => readAndSubmit({ client, context }, read, onNotice),
+    () => readAndSubmit({ client, context, set }, read, onNotice),
     onNotice,
   )
   using offers = new DisposableStack()
@@ -154,7 +164,8 @@ async function build(
       await leave(client, accepted.id)
       progress.notice(`${accepted.id} goes on: mesh wait ${accepted.id} -o result`)
     }
-    using _ = warnIfNoResponse(context.clock, (text) => progress.notice(text))
+    const what = 'the request still needs this machine: no root or store node has all its sources'
+    using _ = warnIfNoResponse(context.clock, (text) => progress.notice(text), what)
     await waitDetachable(client, accepted)
     progress.finish(undefined)
     if (args.flag('json')) await printJson(context.stdout, resultJson(accepted))
@@ -167,6 +178,7 @@ async function build(
     hold,
     placed: source.placed,
     leftOut: source.leftOut,
+    compare: set && (() => fetchComparison(client, ended.request.id, { isExpected: true })),
   })
 }
 
@@ -179,20 +191,27 @@ function refuseForeignLink(path: string): void {
     })
 }
 
-interface Read {
+interface Read extends Pick<GraphSource, 'leftOut'> {
   readonly upload: Upload
   readonly submission: Submission
 }
 
 async function readAndSubmit(
-  { client, context }: { readonly client: Client; readonly context: Context },
+  {
+    client,
+    context,
+    set,
+  }: Pick<Choices, 'set'> & { readonly client: Client; readonly context: Context },
   read: (early?: EarlyUpload) => Promise<Read>,
   onNotice: (text: string) => void,
 ): Promise<{ readonly accepted: RequestView; readonly upload: Upload }> {
   const id = randomId(context.random, 'r')
+  if (set !== undefined) await linkRequest(client, id, set)
   await using early =
     context.privateNode === undefined ? new EarlyUpload(client, id, onNotice) : undefined
-  const { upload, submission } = await read(early)
+  const { upload, submission, leftOut } = await read(early)
+  if (set !== undefined && leftOut?.size)
+    await linkRequest(client, id, set, leftOutSummaryOf(leftOut))
   for (const text of upload.leftOut) onNotice(text)
   await early?.finish(submission.graph, upload)
   const accepted = await submitGraph({ client, context, upload, id }, submission, onNotice)

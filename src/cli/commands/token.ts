@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
-import { ephemeralTag, NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
+import { ephemeralTag, SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { verifyProofSignature, BEARER_TOKEN_PREFIX } from '../../wire/trust/proof.ts'
 import {
@@ -43,7 +43,7 @@ const EPHEMERAL_MS_DEFAULT = 3600_000
 const EPHEMERAL_MS_MIN = 60_000
 const EPHEMERAL_MS_MAX = 14 * 24 * 3600_000
 
-const OF_JOIN_TOKENS = ['role', 'tag', 'uses', 'no-supply', 'ephemeral', 'forget-after', 'address']
+const OF_JOIN_TOKENS = ['role', 'tag', 'uses', 'supply', 'ephemeral', 'forget-after', 'address']
 const OF_CACHE_TOKENS = ['cache', 'write', 'name']
 
 export async function token(context: Context, args: Arguments): Promise<number> {
@@ -117,7 +117,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
       (text) => valueIfInRange(parseDuration(text), EPHEMERAL_MS_MIN, EPHEMERAL_MS_MAX),
       'a time from 1m to 14d such as 2h',
     ) ?? (args.flag('ephemeral') ? EPHEMERAL_MS_DEFAULT : undefined)
-  const tags = tagsOf([...args.all('tag'), ...(args.flag('no-supply') ? [NO_SUPPLY_TAG] : [])])
+  const tags = tagsOf([...args.all('tag'), ...(args.flag('supply') ? [SUPPLY_TAG] : [])])
   const order: CreateTokenRequest = {
     ...(addresses.length === 0 ? {} : { addresses }),
     roles: rolesOf(args.all('role'), ephemeralMs === undefined ? ROLES_DEFAULT : EPHEMERAL_ROLES),

@@ -11,6 +11,8 @@ import { printLines, type Context } from '../../client/invocation/context.ts'
 import { fetchOrRebuildOutputs, writeRequestResult, followWithProgress } from '../submit/follow.ts'
 import { checkReplaceable } from '../../client/outputs/output-directory.ts'
 import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
+import { isBuild } from '../../views/build.ts'
+import { fetchComparison } from '../sets/set-options.ts'
 import { hasTextProgress, openProgress } from '../progress/progress.ts'
 
 const EXIT_INTERRUPTED = 130
@@ -41,6 +43,7 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
     hold,
+    compare: isBuild(ended) ? undefined : () => fetchComparison(client, id, { isExpected: false }),
   })
   const report = hasTextProgress(context, args) ? await fetchBuildReport(client, ended) : undefined
   if (report !== undefined) {

@@ -21,9 +21,15 @@ const LIST_OPTIONS: readonly OptionSpec[] = [
   { name: 'limit', short: 'n', value: 'N', text: 'at most N (default: 10000)' },
   { name: 'quiet', short: 'q', text: 'only ids, one per line' },
 ]
+/** Options shared by `mesh logs` and `mesh sets log`. */
+const LOG_FILTER_OPTIONS: readonly OptionSpec[] = [
+  { name: 'grep', value: 'RE', text: 'only lines that match the regular expression' },
+  { name: 'ignore-case', short: 'i', text: 'with --grep: ignore case' },
+  { name: 'tail', value: 'N', text: 'start with the last N lines' },
+]
 const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 
-const FAILED_JOBS = "keep a failed job's directory; repeat no recent failure"
+const FAILED_JOBS = 'go on after a failure; keep its files; repeat none'
 const WAIT_FOR_NODE = 'exit 4 at once if no node can build it; longest wait for a node (24h)'
 const PRIORITY_AND_VERIFY = '0-100 (50); build each job on N nodes and compare the outputs'
 const FORMATS = 'auto (default), tty, plain, json or quiet; one JSON object on stdout at the end'
@@ -31,7 +37,7 @@ const NO_LENDING_OPTION = {
   name: 'no-lending',
   text: "run all compiles of a package on the package's own worker",
 }
-const BUILD_LIMITS = 'limits of each build; 0 for none'
+const BUILD_LIMITS = 'limits of each build; 0: the highest'
 const FOLLOW_OR_DETACH =
   'show progress to the end (default; ^C cancels), or (-d) exit after the upload'
 const DOWNLOAD_SECRETS = 'secrets for downloads of Nix and Guix'
@@ -52,6 +58,13 @@ const DOWNLOAD_OPTIONS: readonly OptionSpec[] = [
   },
 ]
 const ON_CACHE_FAILURE = 'if a cache of Nix or Guix fails: build from source (default), or exit 75'
+const SETS = 'record a run of a set, or compare with one; see --fail-on new'
+const FAIL_ON = {
+  name: 'fail-on',
+  value: 'WHAT',
+  completes: 'any|new',
+  text: 'any failure fails the command (the default), or only one that is new in its set',
+} as const
 
 export const COMMANDS: readonly CommandSpec[] = [
   {
@@ -89,9 +102,23 @@ export const COMMANDS: readonly CommandSpec[] = [
         sharedText: FOLLOW_OR_DETACH,
       },
       {
+        name: 'set',
+        value: 'NAME',
+        text: 'record a run of this set, and show what has changed; implies -k',
+        sharedText: SETS,
+      },
+      {
+        name: 'baseline',
+        value: 'NAME',
+        text: 'compare with this set, and record nothing; implies -k',
+        sharedText: SETS,
+      },
+      { ...FAIL_ON, sharedText: SETS, isUnlisted: true },
+      {
         name: 'keep-going',
         short: 'k',
         text: 'continue after a failure and build as much as possible',
+        sharedText: FAILED_JOBS,
       },
       {
         name: 'keep-failed',
@@ -188,6 +215,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh wait "$id" -o result', 'its progress, its outputs and its exit status'],
     ],
     options: [
+      FAIL_ON,
       {
         name: 'progress',
         value: 'MODE',
@@ -505,15 +533,17 @@ export const COMMANDS: readonly CommandSpec[] = [
   },
   {
     name: 'nodes',
-    operands: '[[show] NODE | check NODE | revoke NAME | forget NAME]',
-    completes: 'NODE | show|check|revoke|forget NODE',
+    operands: '[[show] NODE | VERB NODE]',
+    completes: 'NODE | show|check|revoke|forget|allow-supply|deny-supply NODE',
     operandsMin: 0,
     operandsMax: 2,
-    sentence: 'List the nodes of the mesh, problems first; or show, check, revoke or forget one.',
+    sentence:
+      'List the nodes, problems first; or show one. VERB: check, revoke, forget, allow-supply, deny-supply.',
     examples: [
       ['mesh nodes', 'as a tree, with states and reasons'],
       ['mesh nodes ci-a', 'its resources, environments and running jobs'],
       ['mesh nodes check store-2', 'whether it can be thrown away without losing data'],
+      ['mesh nodes allow-supply ci-a', 'it may give everybody its own Nix and Guix outputs'],
       ['mesh nodes forget old-1', 'remove a retired node from the list'],
       ['mesh nodes revoke laptop-7 --since 2026-12-01', 'also invalidates its results since then'],
     ],
@@ -560,7 +590,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       { name: 'name', value: 'GLOB', text: 'only derivations whose name matches' },
       { name: 'requests', text: 'requests instead of jobs' },
     ],
-    exit: EXIT_QUERY,
+    exit: `${EXIT_QUERY} A VERB: as its own command.`,
     load: async () => (await import('../commands/jobs.ts')).jobs,
   },
   {
@@ -636,7 +666,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       { name: 'user', value: 'USER', text: 'only of this user' },
       { name: 'since', value: 'TIME', text: 'not older than 24h, 14:00 or 2026-12-01' },
       { name: 'limit', short: 'n', value: 'N', text: 'at most N (default: 100)' },
-      { name: 'unknown', text: 'with paths: those of an unknown origin, from mesh 0.6 or earlier' },
+      { name: 'unknown', text: 'with paths: those of an unknown origin' },
     ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/audit.ts')).audit,
@@ -655,9 +685,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     options: [
       { name: 'follow', short: 'f', text: 'keep printing until the job ends' },
       { name: 'failed', text: 'the logs of all failed jobs of a request, in turn' },
-      { name: 'grep', value: 'RE', text: 'only lines that match the regular expression' },
-      { name: 'ignore-case', short: 'i', text: 'with --grep: ignore case' },
-      { name: 'tail', value: 'N', text: 'only the last N lines, and what follows them' },
+      ...LOG_FILTER_OPTIONS,
       { name: 'since', value: 'TIME', text: 'only lines newer than 5m, 14:00 or 2026-12-01' },
       {
         name: 'stream',
@@ -825,7 +853,8 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'dependents',
         text: 'also drop what was made from them; alone: from any dropped path',
       },
-      { name: 'unknown', text: 'drop all paths of an unknown origin, from mesh 0.6 or earlier' },
+      { name: 'unknown', text: 'drop all paths of an unknown origin' },
+      { name: 'private', text: 'drop all your private paths, which any member may do' },
     ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/drop.ts')).drop,
@@ -976,13 +1005,13 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'role',
         value: 'ROLE,…',
         repeatable: true,
-        completes: 'worker|store|client|operator|relay|mirror',
-        text: 'also operator, relay, mirror (default: worker,store,client)',
+        completes: 'worker|store|client|operator|relay|mirror|root',
+        text: 'also operator, relay, mirror, root (default: worker,store,client)',
       },
       { name: 'tag', value: 'TAG,…', repeatable: true, text: "a tag for the member's certificate" },
       {
-        name: 'no-supply',
-        text: 'for laptops, with --role client: builds Nix and Guix paths, but supplies none',
+        name: 'supply',
+        text: 'for CI: the member may give everybody its own Nix and Guix outputs',
       },
       {
         name: 'ephemeral',
@@ -1260,13 +1289,42 @@ export const COMMANDS: readonly CommandSpec[] = [
     load: async () => (await import('../commands/trace.ts')).trace,
   },
   {
+    name: 'sets',
+    operands: '[VERB SET [PACKAGE] [RUN]]',
+    completes: 'ls | runs|show|packages|history|log|rm NAME',
+    operandsMin: 0,
+    operandsMax: 4,
+    sentence: 'Show the history of package sets. VERB: runs, show, packages, history, log, rm.',
+    examples: [
+      ['mesh sets runs nightly', 'a chart of its runs'],
+      ['mesh sets show nightly', 'what is newly failing, fixed and still failing'],
+      ['mesh sets history nightly zlib', 'its builds, last success and first failure'],
+      ['mesh sets log nightly zlib 41', 'its log in run 41'],
+    ],
+    options: [
+      {
+        name: 'outcome',
+        value: 'WORD',
+        completes: 'succeeded|failed|blocked|unknown',
+        text: 'with packages: only succeeded, failed, blocked or unknown',
+      },
+      { name: 'limit', short: 'n', value: 'N', text: 'with runs: the last N (default: 20)' },
+      ...LOG_FILTER_OPTIONS,
+    ],
+    exit: EXIT_QUERY,
+    load: async () => (await import('../commands/sets.ts')).sets,
+  },
+  {
     name: 'report',
     operands: 'REQUEST',
     operandsMin: 1,
     operandsMax: 1,
     sentence:
-      'Write an HTML report of a request: failures, timeline, cache hits and reasons for misses.',
-    examples: [['mesh report r-k3m9 -o build.html', 'to attach to a ticket']],
+      'Write a report of a request: a page with its timeline, Markdown for a pull request, or JUnit XML.',
+    examples: [
+      ['mesh report r-k3m9 -o build.html', 'to attach to a ticket'],
+      ['mesh report r-k3m9 -o comment.md', 'what is newly failing, with its logs'],
+    ],
     options: [
       {
         name: 'out',
@@ -1274,6 +1332,13 @@ export const COMMANDS: readonly CommandSpec[] = [
         value: 'PATH',
         text: 'the file to write, or - for stdout (default: REQUEST.html)',
       },
+      {
+        name: 'format',
+        value: 'FORMAT',
+        completes: 'html|markdown|junit',
+        text: 'html, markdown or junit (default: by the ending .md or .xml)',
+      },
+      { name: 'baseline', value: 'NAME', text: "compare with this set (default: the request's)" },
     ],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/report.ts')).report,
@@ -1505,6 +1570,7 @@ export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly 
       'logs',
       'why',
       'trace',
+      'sets',
       'report',
       'shell',
       'diff',

@@ -26,6 +26,7 @@ import { ImageRequirement, IsolationRequirement, Layer } from './image-descripti
 import { spellingSuggestions } from '../../base/spelling-suggestions.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { isPathSegment } from '../../wire/core/tree.ts'
+import { PackageName, PackageVersion } from '../../wire/jobs/package-identity.ts'
 import { JobExtensions } from '../../wire/jobs/job-extensions.ts'
 
 /** Maps common wrong keys to the correct key, for suggestions. */
@@ -83,6 +84,7 @@ const converted = (convert: (text: string) => number | undefined, expected: stri
     const result = typeof value === 'string' ? convert(value) : undefined
     if (result !== undefined) return result
     context.addIssue({ code: 'custom', message: `expected ${expected}`, input: value })
+    // oxlint-disable-next-line typescript/no-unsafe-never -- This is how a transform of zod fails.
     return z.NEVER
   })
 const size = converted(parseSize, 'a size such as "8 GiB"')
@@ -260,6 +262,9 @@ const common = {
 }
 
 const DerivationDescription = strict({
+  /** The name and version under which a set records the derivation. The default name is its own. */
+  package: PackageName.optional(),
+  version: PackageVersion.optional(),
   builder: text(4096)
     .min(1)
     .refine((value) => !value.startsWith('builtin:'), 'expected a program'),

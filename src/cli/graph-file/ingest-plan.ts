@@ -40,8 +40,7 @@ export async function ingestPlan(
   const known = new Map<string, Promise<Entry>>()
   const convert = async (input: Extract<PlannedInput, { kind: 'local' }>): Promise<InputRef> => {
     const key = JSON.stringify(input.input)
-    const entry = known.get(key) ?? ingestInput(context, input.input)
-    known.set(key, entry)
+    const entry = known.getOrInsertComputed(key, () => ingestInput(context, input.input))
     try {
       return { kind: 'entry', entry: await entry }
     } catch (error) {
@@ -54,8 +53,7 @@ export async function ingestPlan(
     output,
   }: Record<'derivation' | 'output', string>): InputRef => {
     const key = `${derivation} ${output}`
-    const ref = outputRefs.get(key) ?? { kind: 'output', derivation, output }
-    outputRefs.set(key, ref)
+    const ref = outputRefs.getOrInsertComputed(key, () => ({ kind: 'output', derivation, output }))
     return ref
   }
   const convertAll = async (inputs: PlannedInputs): Promise<Record<string, InputRef>> => {
@@ -74,8 +72,9 @@ export async function ingestPlan(
     for (const layer of layers) {
       const { path } = layer
       const key = keyOf(layer, hosts)
-      const reading = knownLayers.get(key) ?? readLayer(context, layer, hostOf(hosts))
-      knownLayers.set(key, reading)
+      const reading = knownLayers.getOrInsertComputed(key, () =>
+        readLayer(context, layer, hostOf(hosts)),
+      )
       try {
         const { ref, system } = await reading
         // Check only the bottom layer. Upper layers may hold native tools that replace slow emulated ones.

@@ -27,6 +27,11 @@ import { errorAt, formatPosition, type ParsedFile, type KeyPath } from './parsed
 import { INTERNAL_INPUT_ENV_PREFIX, withWorkdirInputs, type WorkdirInput } from './placed-inputs.ts'
 import { recordOf } from '../../base/record-of.ts'
 import { pickJobExtensions } from '../../wire/jobs/job-extensions.ts'
+import {
+  packageExtensionOf,
+  PARTIAL_PACKAGE_EXTENSION,
+  type PackageIdentity,
+} from '../../wire/jobs/package-identity.ts'
 import type { Extensible } from '../../wire/core/extensions.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
@@ -93,7 +98,21 @@ export function planGraph(
     needed.add(name)
     for (const input of outputsUsedBy(derivation)) open.push(input.derivation)
   }
-  return { derivations: order.filter(({ name }) => needed.has(name)), wanted }
+  const { kept = [], pruned = [] } = Object.groupBy(order, ({ name }) =>
+    needed.has(name) ? 'kept' : 'pruned',
+  )
+  const packageOf = ({ name }: PlannedDerivation): string =>
+    description.derivation?.[name]?.package ?? name
+  const partial = new Set(pruned.map(packageOf))
+  return {
+    derivations: kept.map((one) => (partial.has(packageOf(one)) ? ofPartialPackage(one) : one)),
+    wanted,
+  }
+}
+
+function ofPartialPackage(derivation: PlannedDerivation): PlannedDerivation {
+  const optional = { ...derivation.extensions?.optional, [PARTIAL_PACKAGE_EXTENSION]: true }
+  return { ...derivation, extensions: { ...derivation.extensions, optional } }
 }
 
 type OutputInput = Extract<PlannedInput | PlannedLayer, { kind: 'output' }>
@@ -235,7 +254,13 @@ class DerivationPlan {
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
       ...(this.#optional.length === 0 ? {} : { optional: this.#optional }),
-      ...extensionsOf(run, needs.cpus),
+      ...extensionsOf(
+        run,
+        needs.cpus,
+        (own.package ?? own.version) === undefined
+          ? undefined
+          : { name: own.package ?? this.#name, version: own.version },
+      ),
     }
   }
 
@@ -410,10 +435,15 @@ class DerivationPlan {
 function extensionsOf(
   run: object,
   cpus: NonNullable<DerivationDescription['needs']>['cpus'],
+  declared: PackageIdentity | undefined,
 ): Extensible {
   const required = pickJobExtensions(run)
-  if (typeof cpus !== 'object' || cpus.jobs !== 'max') return required
-  return { extensions: { ...required.extensions, optional: { [MAX_JOBS_EXTENSION]: true } } }
+  const optional = {
+    ...(typeof cpus === 'object' && cpus.jobs === 'max' && { [MAX_JOBS_EXTENSION]: true }),
+    ...(declared && packageExtensionOf(declared)),
+  }
+  if (Object.keys(optional).length === 0) return required
+  return { extensions: { ...required.extensions, optional } }
 }
 
 function cpusOf(cpus: number | { min?: number | undefined; max: number } | undefined): {

@@ -11,7 +11,6 @@ import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/upstreams.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { LocateNixObjects, NixObjectLocation } from '../../nix/object-plan.ts'
-import { acceptedAmong } from '../../nix/upstream-keys.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import {
   NixPathQueryResponse,
@@ -88,7 +87,7 @@ export class NixObjectFinder implements AsyncDisposable {
       return infos.flatMap((info) => (info ? { kind: 'cache', path: info.path, info } : []))
     }
     const fromNixStore = (asked: readonly string[]): Promise<NixObjectLocation[]> =>
-      this.#readLocal(asked)
+      this.#readStorable(asked)
     const fromPrivate = async (asked: readonly string[]): Promise<NixObjectLocation[]> => {
       const { privateUrls } = await this.#openSubstituters()
       if (privateUrls.length === 0) return []
@@ -98,16 +97,10 @@ export class NixObjectFinder implements AsyncDisposable {
     // What the root's upstreams have needs no word of the member, so the mesh takes it from there.
     const fromRoot = (asked: readonly string[]): Promise<NixObjectLocation[]> =>
       askNode(client, asked, fallback, 'POST /api/root-objects')
-    const sources = this.#deps.rights.maySupply
-      ? [fromNode, fromPublic, fromNixStore, fromPrivate]
-      : [
-          fromNode,
-          ...(this.#deps.rights.keys.length > 0 ? [fromRoot, fromPublic] : []),
-          fromNixStore,
-        ]
-    for (const source of sources) {
-      for (const object of await acceptedAmong(await source(rest()), this.#deps.rights))
-        found.set(object.path, object)
+    const { maySupply, keys } = this.#deps.rights
+    const ofRoot = maySupply || keys.length === 0 ? [] : [fromRoot]
+    for (const source of [fromNode, ...ofRoot, fromPublic, fromNixStore, fromPrivate]) {
+      for (const object of await source(rest())) found.set(object.path, object)
       if (rest().length === 0) return found
     }
     for (const [path, error] of failures) {
@@ -150,22 +143,33 @@ export class NixObjectFinder implements AsyncDisposable {
     }
   }
 
+  /** Leaves out the objects with files that mesh cannot store, so that only the targets that need them fail. */
+  async #readStorable(paths: readonly string[]): Promise<NixObjectLocation[]> {
+    try {
+      return await this.#readLocal(paths)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0207')) throw error
+      if (paths.length === 1) {
+        this.#deps.warn(`an output in the local store is not used: ${messageOf(error)}`)
+        return []
+      }
+      const half = Math.ceil(paths.length / 2)
+      const first = await this.#readStorable(paths.slice(0, half))
+      return [...first, ...(await this.#readStorable(paths.slice(half)))]
+    }
+  }
+
   async #readLocal(paths: readonly string[]): Promise<NixObjectLocation[]> {
-    const { nixStore, reader, root, warn, rights } = this.#deps
+    const { nixStore, reader, root, warn } = this.#deps
     const present = paths.filter((path) => lstatSync(root + path, { throwIfNoEntry: false }))
     if (present.length === 0) return []
     const valid = await nixStore.registrations(present).catch((error: unknown): Registration[] => {
       warn(`the outputs in the local store are not used: ${messageOf(error)}`)
       return []
     })
-    const read = await mapLimited(valid, 1, (one) =>
-      rights.maySupply ? reader.registered(root, one) : reader.ifAddressed(root, one),
-    )
-    const found = read.filter((object) => object !== undefined)
+    const found = await mapLimited(valid, 1, (one) => reader.registered(root, one))
     if (found.length > 0)
       warn('some outputs come from the local store; their jobs only import them')
-    if (found.length < valid.length)
-      warn('you may not supply store paths, so the mesh builds some that your local store has')
     return found
   }
 

@@ -4,6 +4,7 @@ import { formatTruncatedList, plural } from '../../base/units.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
+import { LEFT_OUT_CHARS_MAX, type LeftOut } from '../../wire/api/sets.ts'
 
 const SHOWN_MAX = 20
 
@@ -13,6 +14,11 @@ export const leftOutLinesOf = (leftOut: LeftOutTargets): string[] =>
     const cause = why.slice(Math.max(0, why.lastIndexOf('error:')))
     return printableLine(`${target}: ${cause.trim().replaceAll(/\s*\n\s*/g, ' ')}`)
   })
+
+export const leftOutSummaryOf = (leftOut: LeftOutTargets): LeftOut => ({
+  count: leftOut.size,
+  text: leftOutLinesOf(leftOut).join('\n').slice(0, LEFT_OUT_CHARS_MAX).toWellFormed(),
+})
 
 export const evaluationErrorOf = (leftOut: LeftOutTargets): MeshError =>
   new MeshError('MESH0213', `${formatTruncatedList([...leftOut.keys()])} cannot be evaluated`, {

@@ -17,7 +17,6 @@ import {
   type NixObject,
 } from '../../nix/closure.ts'
 import { blobStreamerOf, hashNar } from '../../nix/nar.ts'
-import { provesOwnPath } from '../../nix/proven-references.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { NixObjectLocation } from '../../nix/object-plan.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -92,20 +91,7 @@ export class LocalNixStoreReader {
 
   /** Like `verified`, for a plan that finds the references by itself. */
   async registered(root: string, registration: Registration): Promise<NixObjectLocation> {
-    return this.#locationOf(await this.verified(root, registration))
-  }
-
-  /** Like `registered`, if the path is a hash of its content, as that of a download is. */
-  async ifAddressed(
-    root: string,
-    registration: Registration,
-  ): Promise<NixObjectLocation | undefined> {
-    if (registration.references.length > 0) return undefined
     const object = await this.verified(root, registration)
-    return (await provesOwnPath(object, this.pour)) ? this.#locationOf(object) : undefined
-  }
-
-  #locationOf(object: NixObject): NixObjectLocation {
     const { path, references } = object
     const closure = this.encode(new Map([[path, object]]))
     return { kind: 'local', path, closure, needs: references.filter((other) => other !== path) }

@@ -1,11 +1,12 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
+import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
-import { hasCode, isMeshError, MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Client } from '../../client/api/client.ts'
 import { FULL_RIGHTS, type ProofDeps } from '../../nix/prove-derivations.ts'
 import { PathRights, ProveDerivationsResponse } from '../../wire/jobs/nix-object-messages.ts'
-import type { BuildLimits } from '../../nix/build-limits.ts'
+import { withPackageLimits, type BuildLimits } from '../../nix/build-limits.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import {
@@ -13,7 +14,9 @@ import {
   parseDownloadSecrets,
   withDownloadOptions,
 } from '../../nix/download-options.ts'
-import { outputVariableOf } from '../../nix/mesh-derivation.ts'
+import { outputVariableOf } from '../../nix/job-names.ts'
+import { isRefusal } from '../../nix/refusals.ts'
+import { NodeView } from '../../wire/api/api.ts'
 import type { GraphSource, LeftOutTargets } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
@@ -27,6 +30,7 @@ import { openLocalGuix } from './local-guix.ts'
 import { openLocalNix } from './local-nix.ts'
 import { LocalNixStoreReader } from './local-nix-store-reader.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
+import { withPackageNames, type Target } from './package-names.ts'
 import { graphFromDrvFiles } from './nix-graph.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
 import { leftOutLinesOf } from './left-out.ts'
@@ -44,6 +48,10 @@ interface DrvSourceOptions {
   readonly isDryRun?: boolean
   /** Limits of single derivations, by their file names. */
   readonly limits?: ReadonlyMap<string, BuildLimits>
+  /** Whether each target gets the name by which a set knows it. */
+  readonly namesPackages?: boolean
+  /** The attributes of `nix-eval-jobs`, by the file names of their derivations. */
+  readonly attributeNames?: ReadonlyMap<string, string>
   /** The values of `--netrc` and `--impure-env`. */
   readonly netrc?: string | undefined
   readonly impureEnv?: readonly string[]
@@ -61,7 +69,7 @@ function checkOutputNames(word: string): void {
     throw new MeshError('MESH0206', `${file} has no output ${absent}, only ${known.join(', ')}`)
 }
 
-/** The request of a member who may not supply cannot wait in a queue, since the root must first see its derivations. */
+/** A member who may not supply waits for the root, since a request without proofs would be private. */
 async function rightsAt(client: Client, warn: (text: string) => void): Promise<PathRights> {
   const { clock, gone } = client.context
   for (;;) {
@@ -81,7 +89,16 @@ async function rightsAt(client: Client, warn: (text: string) => void): Promise<P
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds, keepsGoing, isDryRun, limits, netrc, impureEnv = [] }: DrvSourceOptions = {
+  {
+    fallback,
+    rebuilds,
+    keepsGoing,
+    isDryRun,
+    limits,
+    netrc,
+    impureEnv = [],
+    ...naming
+  }: DrvSourceOptions = {
     fallback: true,
     rebuilds: false,
   },
@@ -102,19 +119,24 @@ export function openDrvGraphSource(
   const objects = new Map<string, string>()
   const leftOut = new Map(unevaluated)
   const onRefused: OnRefused = (path, error) => {
-    if (keepsGoing !== true || !isMeshError(error) || error.code !== 'MESH0203') throw error
+    if (keepsGoing !== true || !isRefusal(error)) throw error
     const name = wanted.get(path)
     if (name !== undefined) leftOut.set(name, error.message)
     wanted.delete(path)
     if (wanted.size === 0) throw error
   }
+  const targets: Target[] = []
   for (const { root, path, copy = root + path } of files)
     try {
-      for (const output of parseDerivation(readDrvFile(copy), copy).outputs)
-        objects.set(
-          outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
-          basename(output.path),
-        )
+      const { outputs, system } = parseDerivation(readDrvFile(copy), copy)
+      if (naming.namesPackages === true)
+        targets.push({ path, system, attribute: naming.attributeNames?.get(basename(path)) })
+      const fileOf = (output: string): string =>
+        outputFileName(wanted.get(path) ?? '', outputVariableOf(output))
+      // The output `dev` of `a` would have the file of a derivation that is called `a.dev`.
+      if (outputs.some(({ name }) => objects.has(fileOf(name))))
+        wanted.set(path, uniqueDerivationName(path, taken))
+      for (const output of outputs) objects.set(fileOf(output.name), basename(output.path))
     } catch (error) {
       onRefused(path, error)
     }
@@ -163,6 +185,7 @@ export function openDrvGraphSource(
           nixStore,
           reader,
           find: finder.find,
+          listNodes: () => client.call('GET /api/nodes', z.array(NodeView)),
           rebuilds,
           onPlanned,
           prover: isDryRun === true ? undefined : { rights, call },
@@ -180,11 +203,10 @@ export function openDrvGraphSource(
         ...secrets,
         mirrorUrls: mirrors.get(one),
       }))
-      const derivations = graph.derivations.map((derivation) => ({
-        ...derivation,
-        run: { ...derivation.run, ...limits?.get(basename(derivation.where ?? '')) },
-      }))
-      return { ...graph, derivations }
+      const derivations = withPackageLimits(graph.derivations, ({ where = '' }) =>
+        limits?.get(basename(where)),
+      )
+      return { ...graph, derivations: withPackageNames(derivations, targets, wanted) }
     },
     // Extract the store object itself from the output, which holds its whole closure.
     async placed({ name, entry }, read) {

@@ -7,6 +7,7 @@ import {
   isBuild,
   shownCountsOf,
 } from '../../views/build.ts'
+import { expectedEndText } from '../../views/expected-end.ts'
 import { inputBytesText } from '../../views/input-bytes.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
@@ -154,25 +155,32 @@ export function logTailLines(style: Style, failure: Failure, linesMax: number): 
   return lines.slice(-linesMax).map((line) => `   | ${line}${line.includes('\x1b') ? reset : ''}`)
 }
 
-/** Merges the failures of jobs that no node can run for the same reason. */
+/** Merges the failures of jobs that no node has run for the same reason. */
 function mergedFailures(failures: readonly Failure[]): Failure[] {
-  const groups = Map.groupBy(failures, (one, at) => (one.code === 'MESH0301' ? one.message : at))
+  const groups = Map.groupBy(failures, (one, at) =>
+    one.node === null && ['MESH0301', 'MESH0503'].includes(one.code) ? one.message : at,
+  )
   return [...groups.values()].flatMap((group) => {
     const name = formatTruncatedList(group.map((failure) => shortName(failure.name)))
-    return group.slice(0, 1).map((first) => ({ ...first, name }))
+    // What several failures block may overlap.
+    return group.slice(0, 1).map(({ blocks, ...first }) => ({
+      ...first,
+      name,
+      ...(group.length === 1 && blocks && { blocks }),
+    }))
   })
 }
 
 /** Formats the final list of failures. Their logs were already printed when they occurred. */
 export function failureLines(
   style: Style,
-  all: readonly Failure[],
-  hints: readonly string[] = [],
+  { id, failures: all, hints = [] }: Pick<RequestView, 'id' | 'failures' | 'hints'>,
 ): string[] {
   const failures = mergedFailures(all)
   const shown = failures.slice(0, FAILURES_SHOWN_MAX).flatMap((failure) => [
     '',
     `${paint(style, 'bad', `${statusSymbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${failure.name}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${stripControlSequences(failure.message)}`,
+    ...(failure.blocks === undefined ? [] : [`   it blocks ${plural(failure.blocks, 'job')}`]),
     ...(failure.kept === undefined
       ? []
       : [
@@ -191,7 +199,7 @@ export function failureLines(
     ? [
         ...shown,
         '',
-        `   and ${plural(hidden, 'more failure')}: ${meshCommand(style, 'jobs --json')}`,
+        `   and ${plural(hidden, 'more failure')}: ${meshCommand(style, `jobs ${id} --state failed`)}`,
       ]
     : shown
 }
@@ -205,7 +213,7 @@ export function quietModeLines(style: Style, request: RequestView): string[] {
   return [
     ...(more < 0
       ? [`${id} ${state}${note === '' ? '' : `: ${note}`}`]
-      : failureLines(style, failures.slice(0, 1), request.hints).slice(1)),
+      : failureLines(style, { ...request, failures: failures.slice(0, 1) }).slice(1)),
     ...(more > 0 ? [`   and ${plural(more, 'more failure')}: mesh jobs ${id} --state failed`] : []),
     ...namesLines('cancelled', more < 0 ? cancelled : [], `mesh jobs ${id} --state cancelled`),
     ...incompleteLines(style, request),
@@ -267,6 +275,12 @@ function unsandboxedLines({ jobs }: ProgressState): string[] {
   ]
 }
 
+function verifiedLines({ jobs }: ProgressState): string[] {
+  const verified = [...jobs.values()].filter(({ state, verify }) => state === 'done' && verify)
+  if (verified.length === 0) return []
+  return [`  verified   ${plural(verified.length, 'job')} had equal outputs on different nodes`]
+}
+
 /** Smallest speed-up worth reporting. Below it, the jobs effectively ran serially. */
 const SPEED_UP_MIN = 1.1
 
@@ -293,7 +307,12 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
   lines.push(...unbuiltLines(style, state, request))
   if (downloads !== undefined) lines.push(`  downloads  ${downloadsText(downloads)}`)
-  lines.push(...builtOnLines(state, request), ...lendingLines(request), ...unsandboxedLines(state))
+  lines.push(
+    ...builtOnLines(state, request),
+    ...lendingLines(request),
+    ...unsandboxedLines(state),
+    ...verifiedLines(state),
+  )
   const inputs = inputBytesText(bytes)
   if (inputs !== undefined) lines.push(`  inputs     ${inputs}`)
   if (request.state === 'done' && request.replicas !== null && request.replicas < 2)
@@ -354,10 +373,11 @@ export function heartbeatLine(
     longest === undefined || attempt === undefined
       ? ''
       : ` (longest ${shortName(longest.name)} ${formatDuration(nowWallMs - Date.parse(attempt.startedAt))} on ${printableLine(attempt.node)})`
+  const end = expectedEndText(request)
   const ended = (['failed', 'cancelled'] as const).map((kind) =>
     counts[kind] > 0 && !isBuild(request) ? `, ${counts[kind]} ${kind}` : '',
   )
-  return `${request.id} ${fractionOf(request)} done${ended.join('')}, ${counts.running} running${detail}, ${counts.waiting} waiting${downloads ? `; downloads ${downloadsText(downloads)}` : ''}`
+  return `${request.id} ${fractionOf(request)} done${ended.join('')}, ${counts.running} running${detail}, ${counts.waiting} waiting${downloads ? `; downloads ${downloadsText(downloads)}` : ''}${end === '' ? '' : `; ${end}`}`
 }
 
 /** Formats successful and total job counts; for a build, all that have ended. `+` marks a total that is still growing. */
@@ -443,7 +463,8 @@ export function liveDisplayLines(
     lines.push(
       ` ${statusSymbol(style, 'running')} ${padEnd('the outputs', nameWidth)} copied to store nodes, ${request.replicas ?? 0} of 2`,
     )
-  lines.push(` ${hasKeys ? '[d] detach (it goes on)  ' : ''}[Ctrl-C] ${onInterrupt}`)
+  const keys = `${hasKeys ? '[d] detach (it goes on)  ' : ''}[Ctrl-C] ${onInterrupt}`
+  lines.push(` ${[keys, expectedEndText(request)].filter(Boolean).join('   ')}`)
   return lines.slice(0, Math.max(0, height - 1)).map((line) => truncate(style, line, room))
 }
 

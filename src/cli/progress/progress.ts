@@ -130,7 +130,7 @@ class PlainProgress implements Progress {
     if (request === undefined) return
     const { stderr } = this.#context
     writeLines(stderr, [
-      ...failureLines(stderr.style, request.failures, request.hints),
+      ...failureLines(stderr.style, request),
       ...summaryLines(stderr.style, this.#state, request),
     ])
   }
@@ -221,10 +221,7 @@ class TtyProgress implements Progress {
     this.#paint(
       request === undefined
         ? []
-        : [
-            ...failureLines(style, request.failures, request.hints),
-            ...summaryLines(style, this.#state, request),
-          ],
+        : [...failureLines(style, request), ...summaryLines(style, this.#state, request)],
     )
   }
 

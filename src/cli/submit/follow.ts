@@ -27,6 +27,9 @@ import { quietModeLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
 import type { OutputHold } from '../../client/submit/output-hold.ts'
 import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
+import type { Comparison } from '../../wire/api/sets.ts'
+import { comparisonLines } from '../sets/comparison-lines.ts'
+import { exitOf } from '../sets/set-options.ts'
 import { diffUnreproducibleOutputs } from './report-differences.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { withUnbuilt } from '../../client/api/request-outputs.ts'
@@ -37,6 +40,9 @@ const LOST_MAX = 3
 /** How long an output waits for space that other clients hold. */
 const CROWDED_RETRY_MS = 2_000
 const CROWDED_TRIES_MAX = 60
+const CHANGES_SHOWN_MAX = 10
+/** On a terminal, more paths would scroll the summary away. */
+const OUTPUTS_SHOWN_MAX = 20
 
 export interface FollowContext {
   readonly client: Client
@@ -55,7 +61,7 @@ export async function fetchOrRebuildOutputs(
   following: FollowContext,
   ended: RequestView,
 ): Promise<FetchedRequest | undefined> {
-  const { client, progress } = following
+  const { client } = following
   let request = ended
   for (let tries = 0; request.state !== 'cancelled'; tries++) {
     let lost: readonly string[]
@@ -76,24 +82,35 @@ export async function fetchOrRebuildOutputs(
       const text = `no node has the outputs of ${lost.join(', ')}`
       return { request, problem: new MeshError('MESH0501', text, { hints }) }
     }
-    for (const name of lost) {
-      progress.notice(`no node has the outputs of ${name} any more; it is built again`)
-      try {
-        await client.call('POST /api/requests/{id}/lost', RequestView, {
-          id: request.id,
-          query: { derivation: name },
-        })
-      } catch (error) {
-        if (!hasCode(error, 'MESH0120')) throw error
-        // Following the request waits for the root, which may bring the outputs back with it.
-        break
-      }
-    }
-    const again = await followWithProgress(following, request.id)
+    const again = await rebuild(following, request.id, lost)
     if (again === undefined) return undefined
     request = again
   }
   return { request }
+}
+
+/** Has the derivations built again, and follows the request. Returns undefined if the user detaches. */
+async function rebuild(
+  following: FollowContext,
+  id: string,
+  lost: Iterable<string>,
+): Promise<RequestView | undefined> {
+  for (const derivation of lost) {
+    following.progress.notice(
+      `no node has the outputs of ${derivation} any more; it is built again`,
+    )
+    try {
+      await following.client.call('POST /api/requests/{id}/lost', RequestView, {
+        id,
+        query: { derivation },
+      })
+    } catch (error) {
+      if (!hasCode(error, 'MESH0120')) throw error
+      // Following the request waits for the root, which may bring the outputs back with it.
+      break
+    }
+  }
+  return await followWithProgress(following, id)
 }
 
 /** Returns the names of the derivations whose outputs no node has. */
@@ -172,13 +189,14 @@ export async function followWithProgress(
 export async function writeRequestResult(
   { client, context, progress }: FollowContext,
   args: Arguments,
-  { request: ended, problem }: FetchedRequest,
+  { request, problem }: FetchedRequest,
   {
     out,
     read = client.blob,
     hold,
     placed = async (place) => place,
     leftOut = new Map(),
+    compare,
   }: {
     readonly out?: string
     readonly read?: ReadBlob
@@ -186,19 +204,41 @@ export async function writeRequestResult(
     /** Chooses the part of an output that is written. */
     readonly placed?: GraphSource['placed']
     readonly leftOut?: GraphSource['leftOut']
+    /** Is called once the outputs are written. */
+    readonly compare?: (() => Promise<Comparison | undefined>) | undefined
   },
 ): Promise<number> {
-  const isWritten = ended.state !== 'cancelled' && out !== undefined
-  const places = await Promise.all(
-    (isWritten ? namedOutputsOf(ended.outputs) : []).map((place) => placed(place, read)),
-  )
-  const {
-    removed = [],
-    stale = [],
-    skipped = [],
-  } = out === undefined
-    ? {}
-    : await updateOutputs({ client, context, read, hold, problem }, ended, out, places)
+  let ended = request
+  let [places, removed, stale, skipped]: [NamedOutput[], string[], string[], string[]] = [
+    [],
+    [],
+    [],
+    [],
+  ]
+  const present = new Set<string>()
+  for (let tries = 0; tries <= LOST_MAX; tries++) {
+    if (out === undefined) break
+    const named = ended.state === 'cancelled' ? [] : namedOutputsOf(ended.outputs)
+    places = await Promise.all(named.map((place) => placed(place, read)))
+    const update = await updateOutputs(
+      { client, context, read, hold, problem, present },
+      ended,
+      out,
+      places,
+    )
+    ;({ stale, skipped } = update)
+    removed = [...removed, ...update.removed]
+    // Outputs that come one by one are found to be lost only when it is their turn.
+    const lost = Object.entries(ended.outputs).flatMap(([derivation, made]) =>
+      Object.keys(made).some((one) => update.lost.has(outputFileName(derivation, one)))
+        ? derivation
+        : [],
+    )
+    if (lost.length === 0 || problem?.code !== 'MESH0503' || tries === LOST_MAX) break
+    const again = await rebuild({ client, context, progress }, ended.id, lost)
+    if (again === undefined) break
+    ended = again
+  }
   if (problem !== undefined && skipped.length > 0) {
     progress.finish(undefined)
     const { code, message, hints } = problem
@@ -226,6 +266,7 @@ export async function writeRequestResult(
       ...line('stale', stale, 'from an earlier request'),
     ])
   }
+  const comparison = await compare?.()
   if (args.flag('json')) {
     const told = new Map(differences.map(({ job, paths }) => [job, paths]))
     const failures = ended.failures.map((failure) => {
@@ -235,6 +276,7 @@ export async function writeRequestResult(
     await printJson(context.stdout, {
       ...resultJson(ended),
       failures,
+      ...(comparison && comparisonJson(comparison)),
       ...(leftOut.size > 0 && {
         state: ended.state === 'done' ? 'failed' : ended.state,
         leftOut: Array.from(leftOut, ([target, message]) => ({ target, message })),
@@ -242,13 +284,22 @@ export async function writeRequestResult(
       ...(removed.length > 0 && { removed }),
       ...(stale.length > 0 && { stale }),
     })
-  } else
-    await printLines(
-      context.stdout,
-      places.map(({ name }) => `${out}/${name}`),
-    )
-  return ended.exit
+  } else {
+    const shown = context.stdout.isTty ? places.slice(0, OUTPUTS_SHOWN_MAX) : places
+    await printLines(context.stdout, [
+      ...shown.map(({ name }) => `${out}/${name}`),
+      ...(shown.length < places.length ? [`and ${places.length - shown.length} more`] : []),
+    ])
+    if (comparison !== undefined && ended.state !== 'cancelled')
+      await printLines(context.stderr, comparisonLines(comparison, style, CHANGES_SHOWN_MAX))
+  }
+  return exitOf(args, ended, comparison)
 }
+
+const comparisonJson = ({ set: name, changes, ...rest }: Comparison): object => ({
+  set: { name, ...rest },
+  changes,
+})
 
 /**
  * Writes the outputs, and returns the names of the earlier ones that it has removed or left. A request without any
@@ -261,18 +312,27 @@ async function updateOutputs(
     read,
     hold,
     problem,
+    present,
   }: Omit<FollowContext, 'progress'> & {
     readonly read: ReadBlob
     readonly hold: OutputHold | undefined
     readonly problem: MeshError | undefined
+    /** The names that earlier calls have written. This call adds its own. */
+    readonly present: Set<string>
   },
   ended: RequestView,
   out: string,
   places: readonly NamedOutput[],
-): Promise<{ readonly removed: string[]; readonly stale: string[]; readonly skipped: string[] }> {
+): Promise<{
+  readonly removed: string[]
+  readonly stale: string[]
+  readonly skipped: string[]
+  readonly lost: ReadonlySet<string>
+}> {
   const directory = resolve(context.cwd, out)
   const earlier = await findStaleOutputs(directory, places)
-  if (places.length === 0) return { removed: [], stale: earlier, skipped: [] }
+  const lost = new Set<string>()
+  if (places.length === 0) return { removed: [], stale: earlier, skipped: [], lost }
   const { unbuilt = {} } = earlier.length === 0 ? ended : await withUnbuilt(client, ended)
   const names = Object.entries(unbuilt).flatMap(([derivation, outputs]) =>
     outputs.map((output) => outputFileName(derivation, output)),
@@ -283,10 +343,12 @@ async function updateOutputs(
     // A full disk on this machine has the same code as a full store.
     const isLocal = error instanceof Error && isDiskFull(error.cause)
     if (problem === undefined || isLocal || !hasCode(error, 'MESH0501', 'MESH0503')) return false
-    skipped.push(name)
+    if (hasCode(error, 'MESH0501')) lost.add(name)
+    else skipped.push(name)
     return true
   }
-  const ordered = problem === undefined ? places : await storedFirst(client, places)
+  const wanted = places.filter(({ name }) => !present.has(name))
+  const ordered = problem === undefined ? wanted : await storedFirst(client, wanted)
   // If the outputs do not fit at once, each needs the space of the one before.
   const isCrowded = problem?.code === 'MESH0503' && hold !== undefined
   const unread = new Map(
@@ -297,6 +359,8 @@ async function updateOutputs(
     unread.delete(name)
     if (entry !== undefined) await hold?.written(entry)
   }
+  // The root forgets what was written when the request runs again.
+  for (const name of present) await onRead(name)
   const write = (some: readonly NamedOutput[]): Promise<string[]> =>
     writeOutputDirectory({ clock, read, random, skips, onRead }, directory, some, names)
   const removed = await write(ordered)
@@ -310,8 +374,14 @@ async function updateOutputs(
     if (!othersHold) break
   }
   const stale = [...new Set(earlier).difference(new Set(removed))]
-  const present = new Set(places.map(({ name }) => name)).difference(new Set(skipped))
-  return { removed: removed.filter((name) => !present.has(name)), stale, skipped }
+  const lacking = new Set([...skipped, ...lost])
+  for (const { name } of wanted) if (!lacking.has(name)) present.add(name)
+  return {
+    removed: removed.filter((name) => !present.has(name)),
+    stale,
+    skipped: [...lacking],
+    lost,
+  }
 }
 
 /** Puts the outputs that the daemon has before those that it must fetch, which may evict them. */

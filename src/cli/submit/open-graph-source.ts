@@ -18,6 +18,7 @@ import { thisSystem } from '../../client/submit/submission.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { evaluationWordsOf } from '../nix-graph/evaluation-options.ts'
 import { parseDerivationList, withoutOutputNames } from '../nix-graph/listed-derivations.ts'
+import { keepsGoing } from '../sets/set-options.ts'
 import { evaluationErrorOf } from '../nix-graph/left-out.ts'
 
 /** A flake is a directory, has an attribute, or has a scheme such as `github:`. */
@@ -47,7 +48,8 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
   const options = {
     fallback: args.flag('fallback') || !args.flag('no-fallback'),
     rebuilds: Number(args.text('verify')) > 1,
-    keepsGoing: args.flag('keep-going'),
+    keepsGoing: keepsGoing(args),
+    namesPackages: args.flag('set') || args.flag('baseline'),
     isDryRun: args.flag('dry-run'),
     netrc: args.text('netrc'),
     impureEnv: args.all('impure-env'),
@@ -72,7 +74,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
       const { openDrvGraphSource } = await import('../nix-graph/nix-graph-source.ts')
       return openDrvGraphSource(
         listed.paths,
-        { ...options, limits: listed.limits },
+        { ...options, limits: listed.limits, attributeNames: listed.attributeNames },
         listed.problems,
       )
     }

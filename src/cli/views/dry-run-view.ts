@@ -6,11 +6,15 @@ import { table, type TableOptions } from '../../client/text/table.ts'
 
 /** Maximum number of node names per table cell. */
 const NODES_SHOWN_MAX = 4
+/** More cache hits than this would hide the derivations to build. */
+const CACHED_SHOWN_MAX = 20
 
 type Derivation = DryRun['derivations'][number]
 
 export function dryRunLines(answer: DryRun, options: TableOptions): string[] {
   const { derivations, criticalPath, criticalPathMs, estimateMs, unsatisfiable = [] } = answer
+  const uncached = derivations.filter(({ state }) => state !== 'cached')
+  const isFolded = derivations.length - uncached.length > CACHED_SHOWN_MAX
   const lines = [
     summary(answer),
     '',
@@ -33,9 +37,10 @@ export function dryRunLines(answer: DryRun, options: TableOptions): string[] {
         },
         { header: 'NODES', cell: nodesText },
       ],
-      derivations,
+      isFolded ? uncached : derivations,
       options,
     ),
+    ...(isFolded ? ['--json also lists the cached derivations'] : []),
   ]
   if (criticalPath.length > 0)
     lines.push(

@@ -12,10 +12,13 @@ export interface LogPrinter {
   end(): Promise<void>
 }
 
+/** Only a part of an attempt is known once the root has forgotten it. */
+type LoggedAttempt = Pick<AttemptView, 'id'> & Partial<AttemptView>
+
 /** The job and attempt that a log belongs to. The attempt is undefined for a cache hit. */
 export interface LogJobAndAttempt {
-  readonly job: JobView
-  readonly attempt: AttemptView | undefined
+  readonly job: Pick<JobView, 'id' | 'request' | 'name'>
+  readonly attempt: LoggedAttempt | undefined
 }
 
 export interface PrinterOptions {
@@ -37,9 +40,9 @@ export function logPrinter(
 }
 
 /** Returns when the attempt's build began, by the coordinator's clock. Log times are relative to this time. */
-export function buildStartMs(attempt: AttemptView | undefined): number | undefined {
-  if (attempt === undefined) return undefined
-  return Date.parse(attempt.startedAt) + (attempt.phases.fetch ?? 0)
+export function buildStartMs(attempt: LoggedAttempt | undefined): number | undefined {
+  if (attempt?.startedAt === undefined) return undefined
+  return Date.parse(attempt.startedAt) + (attempt.phases?.fetch ?? 0)
 }
 
 /** Prints one JSON line per record, each with the full ids of its job, attempt and node. */
@@ -69,8 +72,7 @@ class JsonPrinter implements LogPrinter {
   }
 
   async print({ atMs, stream, bytes, endBytes }: LogRecordWithOffset): Promise<void> {
-    const decoder = this.#decoders.get(stream) ?? new StringDecoder()
-    this.#decoders.set(stream, decoder)
+    const decoder = this.#decoders.getOrInsertComputed(stream, () => new StringDecoder())
     await printJson(this.#context.stdout, {
       ...this.#head,
       at: this.#startMs === undefined ? null : new Date(this.#startMs + atMs).toISOString(),

@@ -1,4 +1,5 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
+import { supplyAdviceFor } from '../../nix/supply-advice.ts'
 import { droppedLines } from './path-views.ts'
 import { formatDuration, formatTimeLimit, plural } from '../../base/units.ts'
 import type { MemberView, RevokeResponse, TokenView, WhoAmI } from '../../wire/api/members.ts'
@@ -138,6 +139,8 @@ function certificateText({ revoked, expiresAt }: MemberView, options: ViewOption
   return left > 0 ? `${formatDuration(left)} left` : `ended ${formatDuration(-left)} ago`
 }
 
+const SUPPLY = 'supply store paths of Nix and Guix'
+
 export function whoAmILines({ user, root, mesh, roles, tags, maySupply }: WhoAmI): string[] {
   const names = Object.keys(OPERATIONS).filter(isOperation)
   const [can, cannot] = [true, false].map((is) =>
@@ -147,10 +150,11 @@ export function whoAmILines({ user, root, mesh, roles, tags, maySupply }: WhoAmI
     `${printableLine(user)} in mesh ${mesh ?? '(none)'}, whose root is ${printableLine(root)}`,
     ...roles.map((role) => `  ${role.padEnd(8)}  ${ROLE_DESCRIPTIONS[role]}`),
     ...(tags.length === 0 ? [] : [`  ${'tags'.padEnd(8)}  ${tags.join(', ')}`]),
-    `may (${plural(can?.length ?? 0, 'thing')}):`,
+    'may:',
+    ...(maySupply === false ? [] : [`  ${SUPPLY}`]),
     ...(can ?? []).map((name) => `  ${OPERATIONS[name].text}`),
     ...(cannot?.length === 0 && maySupply !== false ? [] : ['may not:']),
-    ...(maySupply === false ? ['  supply store paths of Nix and Guix without a proof'] : []),
+    ...(maySupply === false ? [`  ${SUPPLY}  (${supplyAdviceFor(printableLine(user))})`] : []),
     ...(cannot ?? []).map(
       (name) => `  ${OPERATIONS[name].text}  (takes ${OPERATIONS[name].roles.join(' or ')})`,
     ),

@@ -39,7 +39,9 @@ function proofText(origin: PathOrigin): string {
   return origin.kind === 'signed' ? "an upstream's signature" : 'the path is a hash of the content'
 }
 
-export function originLines({ path, origin, isDropped, droppedAtWall }: PathOriginView): string[] {
+export function originLines(view: PathOriginView): string[] {
+  const { path, origin, isDropped, droppedAtWall } = view
+  const served = view.isPrivate ? 'private: only your own builds have it' : 'served'
   const drop = droppedAtWall === null ? 'dropped' : `dropped at ${timeOf(droppedAtWall)}`
   return [
     path,
@@ -47,7 +49,7 @@ export function originLines({ path, origin, isDropped, droppedAtWall }: PathOrig
     ...(origin === null
       ? []
       : [`  time    ${timeOf(origin.atWall)}`, `  proof   ${printableLine(proofText(origin))}`]),
-    `  state   ${isDropped ? `${drop}; only an upstream cache can still supply it` : droppedAtWall === null ? 'served' : `served; an earlier content was ${drop}`}`,
+    `  state   ${isDropped ? `${drop}; only an upstream cache can still supply it` : droppedAtWall === null ? served : `served; an earlier content was ${drop}`}`,
   ]
 }
 
@@ -88,6 +90,7 @@ export function unprovenLines(
 /** `again` is the command that would drop the dependents too. */
 export function droppedLines(answer: DroppedPaths, again: string): string[] {
   const { dropped, dependents = [], droppedCount = dropped.length, dependentCount = 0 } = answer
+  const { unjudged = [], unjudgedCount = 0 } = answer
   const listed = (paths: readonly string[], count: number, prefix: string): string[] => [
     ...paths.slice(0, PATHS_SHOWN_MAX).map((path) => prefix + path),
     ...(count > PATHS_SHOWN_MAX ? [`${prefix}${count - PATHS_SHOWN_MAX} more`] : []),
@@ -100,6 +103,13 @@ export function droppedLines(answer: DroppedPaths, again: string): string[] {
           `still served, although made from a dropped path:`,
           ...listed(dependents, dependentCount, '  '),
           `to drop ${dependentCount === 1 ? 'it' : 'them'} too: ${again} --dependents`,
+        ]),
+    ...(unjudgedCount === 0
+      ? []
+      : [
+          'still served, and perhaps made from a dropped path by a build that the mesh has not seen:',
+          ...listed(unjudged, unjudgedCount, '  '),
+          'to see who supplied one: mesh why PATH; to drop it: mesh drop PATH --dependents',
         ]),
   ]
 }

@@ -2,6 +2,7 @@
 import { fallbackNote } from '../../views/fallbacks.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { failureNote, titleOf } from '../../views/build.ts'
+import { expectedEndText } from '../../views/expected-end.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
 import {
@@ -164,6 +165,7 @@ function requestNote(request: RequestView): string {
   const { id, state, held, why, isOpen, replicas } = request
   if (held !== undefined && isActive(state)) return heldText(held)
   const notes = [fallbackNote(request.fallbacks), failureNote(request)].filter(Boolean)
+  if (request.expectedEndAt !== undefined) notes.unshift(expectedEndText(request))
   if (notes.length > 0) return (state === 'failed' ? notes.toReversed() : notes).join('; ')
   if (isActive(state) && why !== undefined) return `waiting: ${why.text} (mesh why ${id})`
   // The number counts the client's download and evicted blobs, so only a lack says something about the present.

@@ -46,6 +46,8 @@ export function storageLines(storage: Storage, style: Style): string[] {
     for (const holder of name === 'leased' ? BlobHolder.options : []) {
       const held = storage.holders?.[holder]
       if (held !== undefined) lines.push(row(`  ${holder}`, held, HOLDERS[holder]))
+      for (const { request, ...its } of holder === 'requests' ? (storage.requests ?? []) : [])
+        lines.push(row('', its, `of that, for ${printableLine(request)}`))
     }
   }
   if (space.state === 'full')

@@ -9,6 +9,7 @@ import { wrapWords } from '../../base/word-wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
 import { requirementTableLines } from './requirement-table.ts'
 import { lendingSections, whyNotLentText } from '../../views/lending.ts'
+import { failureTimeOf, NODELESS } from '../../views/wait-limit.ts'
 import { loadText } from '../../views/load.ts'
 
 const BULLET = { first: '  - ', indent: '    ' }
@@ -22,10 +23,6 @@ export interface WhyViewOptions {
 
 /** Number of spaces between a suggestion and its command or location. */
 const ADVICE_GAP = 5
-/** Wait reasons that do not depend on nodes. */
-const NODELESS: readonly string[] = ['inputs', 'lookup', 'held', 'retry', 'recovery']
-/** Wait reasons that are normal queueing and clear on their own. */
-const ORDERLY: readonly string[] = ['busy', 'share', 'faster', 'reserved', 'locality']
 
 export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): string[] {
   const { style, width, onlyNode } = options
@@ -72,7 +69,8 @@ export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): stri
 /** Formats the first line, such as `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.` */
 function headline(why: JobWaitExplanation): string {
   const summary = printableLine(why.summary)
-  if (why.state !== 'waiting') return `${summary} (${why.job})`
+  // The summary may end with the name of another job, so the id follows this one's.
+  if (why.state !== 'waiting') return summary.replace(why.name, (name) => `${name} (${why.job})`)
   // Strip the job name from the daemon's summary, to avoid repeating it.
   const prefix = `${why.name} waits: `
   const reason = summary.startsWith(prefix) ? summary.slice(prefix.length) : summary
@@ -163,14 +161,10 @@ function adviceLines(why: JobWaitExplanation, width: number | undefined): string
 }
 
 /** Says when the job will hit its wait limit, for reasons that may never clear on their own. */
-function endLine({
-  class: reason,
-  failsAt,
-  waitLimitMs,
-  asOf,
-}: JobWaitExplanation): string | undefined {
-  if (typeof failsAt !== 'string' || reason === null) return undefined
-  if (NODELESS.includes(reason) || ORDERLY.includes(reason)) return undefined
+function endLine(why: JobWaitExplanation): string | undefined {
+  const { class: reason, waitLimitMs, asOf } = why
+  const failsAt = failureTimeOf(why)
+  if (failsAt === undefined) return undefined
   const limit = waitLimitMs === undefined ? '' : ` (wait limit ${formatTimeLimit(waitLimitMs)})`
   const hint = reason === 'unsatisfiable' ? ' To fail at once next time: mesh submit --no-wait' : ''
   return `It fails automatically on ${weekday(failsAt, asOf)}${limit}.${hint}`

@@ -2,7 +2,7 @@
  * mesh-serve: the remote builder program for Nix. It relays the protocol between Nix and the mesh daemon
  * (src/gateway/nix/serve-session.ts). In nix.conf:
  *
- * builders = ssh://localhost?remote-program=mesh-serve x86_64-linux - 100
+ * builders = ssh://localhost?remote-program=mesh-serve x86_64-linux,i686-linux - 100
  *
  * It is small because Nix starts one per build. The daemon sends frames with a type (1 byte: 1 for stdout, 2 for
  * stderr), a length (u32, little-endian) and a payload.

@@ -2,8 +2,10 @@
  * Uploads the inputs that a request's first jobs share in batches, and tells the coordinator about each batch, so that idle
  * workers download it while the client hashes and uploads the rest (ADR 70).
  *
- * It only saves time. The ordinary upload follows, sends what is left, and reports any error.
+ * It only saves time. The ordinary upload follows, sends what is left, and reports any error. Only that one knows whether all
+ * inputs fit, so this one ends before it would cause an eviction.
  */
+import { diskBytesOfAll } from '../../base/blocks.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Digests, Empty } from '../../wire/api/api.ts'
@@ -123,6 +125,8 @@ export class EarlyUpload implements AsyncDisposable {
       })),
     )
     const tree = refOfBytes(listing)
+    const unused = diskBytesOfAll([tree, ...lacking.map(({ ref }) => ref)])
+    await client.call('POST /api/blobs/missing', Digests, { body: [], query: { unused } })
     const jobs = this.#hasTold ? undefined : this.#jobs
     if (!this.#hasTold)
       this.#onNotice('uploading large inputs; idle workers download them meanwhile')

@@ -3,6 +3,7 @@
  * batches and big ones as streams.
  */
 import { existsSync, realpathSync } from 'node:fs'
+import { diskBytesOfAll } from '../../base/blocks.ts'
 import { MeshError } from '../../base/errors.ts'
 import { hashingSink, type IngestedBlob, type IngestSink } from '../../files/ingest.ts'
 import { Digests } from '../../wire/api/api.ts'
@@ -100,18 +101,26 @@ export class Upload {
       .flat()
       .flatMap((digest) => this.#blobs.get(digest) ?? [])
     const sentBytes = missing.reduce((sum, { ref }) => sum + ref.size, 0)
+    const room = diskBytesOfAll(missing.map(({ ref }) => ref))
     // Otherwise the blobs would evict the whole cache, and then each other.
-    if (sentBytes > RECHECKED_BYTES && missing.length > 1)
-      await client.call('POST /api/blobs/missing', Digests, {
-        body: [],
-        query: { room: sentBytes },
-      })
+    const isChecked = room > RECHECKED_BYTES && this.#blobs.size > 1
+    if (isChecked) await this.#checkRoom(client, new Set(missing), room)
     if (sentBytes > NOTICED_BYTES)
       onNotice(
         `uploading ${formatSize(sentBytes)} in ${plural(missing.length, 'blob')} to the store`,
       )
     await uploadAll(client, missing)
-    if (sentBytes > RECHECKED_BYTES && this.#blobs.size > 1) await this.checkComplete(client)
+    if (isChecked) await this.checkComplete(client)
+  }
+
+  /** The blobs that the store has must stay too, so the largest of them are named. */
+  async #checkRoom(client: Client, missing: Set<IngestedBlob>, room: number): Promise<void> {
+    const { blobs } = this
+    const stored = blobs.flatMap((blob) => (missing.has(blob) ? [] : blob.ref))
+    await client.call('POST /api/blobs/missing', Digests, {
+      body: stored.toSorted((a, b) => b.size - a.size).slice(0, QUESTION_BLOBS_MAX),
+      query: { room, total: diskBytesOfAll(blobs.map(({ ref }) => ref)) },
+    })
   }
 
   async *#missingAt(client: Client): AsyncGenerator<readonly Digest[]> {

@@ -115,8 +115,9 @@ export class SharedManifests {
   }
 
   #fetchOnce(split: LazySplitKey): Promise<Fetched | undefined> {
-    const fetched = this.#fetched.get(split) ?? this.#fetch(split).catch(() => undefined)
-    this.#fetched.set(split, fetched)
+    const fetched = this.#fetched.getOrInsertComputed(split, () =>
+      this.#fetch(split).catch(() => undefined),
+    )
     return fetched
   }
 

@@ -44,8 +44,7 @@ export class FileSystemTypes {
   /** `path` is on the device, and is no symlink. */
   of(device: number, path: string): number | undefined {
     try {
-      const type = this.#types.get(device) ?? fileSystemTypeOf(path)
-      this.#types.set(device, type)
+      const type = this.#types.getOrInsertComputed(device, () => fileSystemTypeOf(path))
       return type
     } catch {
       // The file is gone, or its file system does not answer: its times count for nothing.

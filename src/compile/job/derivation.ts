@@ -168,8 +168,7 @@ export interface DerivationWithBlobs {
 const trees = new WeakMap<CompileLayer, LayerTree>()
 
 function treeOf(layer: CompileLayer): LayerTree {
-  const tree = trees.get(layer) ?? treeOfLayer(layer.entries)
-  trees.set(layer, tree)
+  const tree = trees.getOrInsertComputed(layer, () => treeOfLayer(layer.entries))
   return tree
 }
 

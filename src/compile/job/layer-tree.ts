@@ -105,8 +105,7 @@ export function treeOfLayer(entries: readonly LayerEntry[]): LayerTree {
   for (const one of entries) {
     if (one.kind === 'dir') directoryAt(pathInImage(one))
     else {
-      let leaf = leaves.get(one)
-      if (leaf === undefined) leaves.set(one, (leaf = leafOf(one)))
+      const leaf = leaves.getOrInsertComputed(one, () => leafOf(one))
       directoryAt(leaf.directory).entries.set(leaf.name, leaf)
       if (leaf.blob !== undefined) blobs.push(leaf.blob)
     }

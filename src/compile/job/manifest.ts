@@ -63,8 +63,7 @@ export class Manifest {
   *matchesIn(entries: ManifestEntries): Generator<ManifestMatch, undefined> {
     const cipherKeys = new Map<string, Buffer>()
     for (const { used, sealed } of entries) {
-      const cipherKey = cipherKeys.get(used) ?? this.#cipherKeyOf(used)
-      cipherKeys.set(used, cipherKey)
+      const cipherKey = cipherKeys.getOrInsertComputed(used, () => this.#cipherKeyOf(used))
       const pointer = decrypt(ResultPointer, sealed, cipherKey)
       if (pointer !== undefined)
         yield { ...pointer, accepts: (result) => this.#usedBy(result) === used }

@@ -4,6 +4,7 @@
  * succeeding is a miss, unless the client lacks the right.
  */
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from 'node:http'
+import { finished } from 'node:stream'
 import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
@@ -263,13 +264,15 @@ function send(
   body: string,
   headers: OutgoingHttpHeaders = {},
 ): void {
-  response
-    .writeHead(status, {
-      'content-type': type,
-      'content-length': Buffer.byteLength(body),
-      'x-content-type-options': 'nosniff',
-      'cache-control': 'no-store',
-      ...headers,
-    })
-    .end(body)
+  response.writeHead(status, {
+    'content-type': type,
+    'content-length': Buffer.byteLength(body),
+    'x-content-type-options': 'nosniff',
+    'cache-control': 'no-store',
+    ...headers,
+  })
+  if (response.shouldKeepAlive || response.req.complete) return void response.end(body)
+  // The end closes the connection, and a client that still uploads would see a reset instead of the status.
+  response.write(body)
+  finished(response.req.resume(), () => response.end())
 }

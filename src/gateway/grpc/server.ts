@@ -57,12 +57,14 @@ export function openGrpc(
     maxSessionMemory: SESSION_MIB_MAX,
     settings: { initialWindowSize: WINDOW_BYTES, maxConcurrentStreams: STREAMS_MAX },
   })
-  server.on('session', (session) => session.setLocalWindowSize(CONNECTION_WINDOW_BYTES))
+  server.on('session', (session) => {
+    session.setLocalWindowSize(CONNECTION_WINDOW_BYTES)
+    session.on('stream', (stream, headers) => void answer({ log, methods }, stream, headers))
+  })
   // Clients disconnect routinely, so log only at debug level.
   server.on('sessionError', (error) =>
     log.debug({ err: error }, 'connection of a client broke off'),
   )
-  server.on('stream', (stream, headers) => void answer({ log, methods }, stream, headers))
   return (socket) => void server.emit('connection', socket.setKeepAlive(true, KEEP_ALIVE_MS))
 }
 

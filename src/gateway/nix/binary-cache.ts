@@ -197,7 +197,9 @@ async function originOf(deps: Deps, found: Found): Promise<UploadedNarinfoFields
   const uploaded = await deps.objects.uploadInfo(found)
   const received = deps.kept.receivedOf(found)?.info
   const isSame = received && sameLists(received.references.toSorted(), found.references)
-  return uploaded ?? (isSame ? uploadInfoOf(received) : undefined)
+  if (!isSame) return uploaded
+  const signatures = [...(uploaded?.signatures ?? []), ...received.signatures]
+  return uploadInfoOf({ ...received, ...uploaded, signatures })
 }
 
 interface ArchiveRequest {

@@ -1,11 +1,13 @@
 /** Reads the values that Nix's two remote protocols have in common, within limits. */
+import { dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/truncate-text.ts'
+import { paddingOf } from '../../formats/nar-parser.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
 import type { NixDerivation } from '../../nix/derivation-text.ts'
 import { parseHash } from '../../nix/hash-text.ts'
 import { encodeNarNumber, encodeNarString } from '../../nix/nar.ts'
-import { readVerifiedNar } from '../../nix/nar-reader.ts'
+import { readMeasuredNar, readVerifiedNar } from '../../nix/nar-reader.ts'
 import { isDerivation, parseNixPath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { isDigest } from '../../wire/core/digest.ts'
@@ -18,6 +20,12 @@ const ITEMS_MAX = 1_000_000
 /** Maximum total size of one command's strings, which are all held in memory. */
 const COMMAND_BYTES_MAX = 256 * 1024 * 1024
 const SHOWN_CHARS_MAX = 300
+/** Follows each archive in the format of `nix-store --export`. */
+const EXPORT_MAGIC = 0x4558494e
+/** The keywords of an archive that are followed by arbitrary bytes. */
+const NAR_VALUE_KEYWORDS = new Set(['name', 'target', 'contents'])
+const NAR_KEYWORD_BYTES_MAX = 16
+const NAR_WORDS_AT_ONCE = 64
 
 export type PathInfo = Omit<UploadedObject, 'entry'>
 
@@ -86,10 +94,7 @@ export class CommandReader extends ByteReader {
     const signatures = await this.texts()
     const contentAddress = await this.text()
     if (!isDigest(digest)) throw new MeshError('MESH0210', `${path} has no sha256`)
-    // A `.drv` file sent here only serves a build at this node, so its signatures and other metadata are not indexed.
-    const described = isDerivation(path)
-      ? {}
-      : { upload: uploadInfoOf({ signatures, deriver, contentAddress }) }
+    const described = uploadFieldsOf(path, { signatures, deriver, contentAddress })
     return { path, nar: { sha256: digest, sizeBytes }, references, ...described }
   }
 
@@ -100,12 +105,53 @@ export class CommandReader extends ByteReader {
     return { ...info, entry: await readVerifiedNar(content, store, { nar, where }) }
   }
 
+  /** Unpacks an object in the format of `nix-store --export`, whose metadata follows its archive. */
+  async exportedObject(store: BlobStore): Promise<UploadedObject> {
+    const { entry, nar } = await readMeasuredNar(this.#archive(), store)
+    const magic = await this.number()
+    if (magic !== EXPORT_MAGIC)
+      throw new MeshError(
+        'MESH0210',
+        `an exported archive is followed by ${magic}, expected ${EXPORT_MAGIC}`,
+      )
+    const path = await this.path()
+    const references = [...new Set(await this.paths())].toSorted()
+    const deriver = (await this.text()).split('/').at(-1)
+    if ((await this.number()) === 1) await this.text() // Skip a signature of Nix 1, as Nix does.
+    return { path, entry, nar, references, ...uploadFieldsOf(path, { signatures: [], deriver }) }
+  }
+
+  /** Streams an archive of an unknown size, up to its last parenthesis. Only the store checks its grammar. */
+  async *#archive(): AsyncGenerator<Uint8Array> {
+    let words = [encodeNarString(await this.string(NAR_KEYWORD_BYTES_MAX))]
+    let depth = 0
+    do {
+      const word = await this.string(NAR_KEYWORD_BYTES_MAX)
+      const keyword = word.toString('latin1')
+      words.push(encodeNarString(word))
+      if (keyword === '(') depth += 1
+      if (keyword === ')') depth -= 1
+      const sizeBytes = NAR_VALUE_KEYWORDS.has(keyword) ? await this.number() : undefined
+      if (sizeBytes !== undefined) words.push(encodeNarNumber(sizeBytes))
+      if (sizeBytes === undefined && depth > 0 && words.length < NAR_WORDS_AT_ONCE) continue
+      yield Buffer.concat(words)
+      words = []
+      if (sizeBytes !== undefined) yield* this.content(sizeBytes + paddingOf(sizeBytes))
+    } while (depth > 0)
+  }
+
   /** Streams the contents of length-prefixed frames, up to an empty frame. */
   async *frames(): AsyncGenerator<Uint8Array> {
     for (let size = await this.number(); size > 0; size = await this.number())
       yield* this.content(size)
   }
 }
+
+/** A `.drv` file sent here only serves a build at this node, so its signatures and other metadata are not indexed. */
+const uploadFieldsOf = (
+  path: string,
+  info: Parameters<typeof uploadInfoOf>[0],
+): Pick<PathInfo, 'upload'> => (isDerivation(path) ? {} : { upload: uploadInfoOf(info) })
 
 /** Returns `text` if it is a store path. Throws MESH0210 otherwise. */
 export function storePath(text: string): string {
@@ -115,6 +161,10 @@ export function storePath(text: string): string {
     `${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))} is in no store`,
   )
 }
+
+/** Returns the deriver as both protocols send it: a whole path, or an empty text. */
+export const deriverPathOf = ({ path, upload }: PathInfo): string =>
+  upload?.deriver === undefined ? '' : `${dirname(path)}/${upload.deriver}`
 
 /** A value of a response. An array is a list of strings. */
 export type CommandField = number | string | Uint8Array | readonly string[]

@@ -1,7 +1,8 @@
 /** The messages that precede a response in the protocol of `nix-daemon`: notices, build logs and errors. */
-import { StringDecoder } from 'node:string_decoder'
 import { MeshError, messageOf } from '../../base/errors.ts'
+import { parseBuilderLine } from '../../nix/builder-messages.ts'
 import { encodeFields, type CommandField } from './command-reader.ts'
+import { lineLog } from './line-log.ts'
 import type { NixBuildLog, BuildObserver, NixClient } from './session.ts'
 
 const MESSAGE = {
@@ -14,9 +15,7 @@ const MESSAGE = {
 } as const
 const LEVEL = { error: 0, info: 3 } as const
 const BUILD_ACTIVITY = 105
-const LOG_LINE_RESULT = 101
-/** An unfinished log line is sent when it reaches this length. */
-const LINE_CHARS_MAX = 64 * 1024
+const RESULT = { logLine: 101, phase: 104 } as const
 
 /** Encodes a list in which each value follows its type. */
 const typed = (...values: readonly (number | string)[]): CommandField[] => [
@@ -70,22 +69,15 @@ export class DaemonMessages implements BuildObserver {
       ...typed(derivation, node, 1, 1),
       0,
     ])
-    const lineOf = (line: string): CommandField[] => [
-      MESSAGE.result,
-      id,
-      LOG_LINE_RESULT,
-      ...typed(line),
-    ]
-    const decoder = new StringDecoder()
-    let rest = ''
-    return {
-      write: async (bytes) => {
-        const lines = (rest + decoder.write(bytes)).split('\n')
-        rest = (lines.at(-1) ?? '').length < LINE_CHARS_MAX ? (lines.pop() ?? '') : ''
-        if (lines.length > 0) await this.#send(lines.flatMap(lineOf))
-      },
-      end: () => this.#send([...(rest === '' ? [] : lineOf(rest)), MESSAGE.stop, id]),
+    const resultOf = (printed: string): CommandField[] => {
+      const line = parseBuilderLine(printed)
+      if (line.kind === 'silent') return []
+      return line.kind === 'phase'
+        ? [MESSAGE.result, id, RESULT.phase, ...typed(line.phase)]
+        : [MESSAGE.result, id, RESULT.logLine, ...typed(line.text)]
     }
+    const log = lineLog((lines) => this.#send(lines.flatMap(resultOf)))
+    return { ...log, end: () => log.end().then(() => this.#send([MESSAGE.stop, id])) }
   }
 
   #send(fields: readonly CommandField[]): Promise<void> {

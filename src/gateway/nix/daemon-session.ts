@@ -1,11 +1,11 @@
 /** Serves the protocol of `nix-daemon --stdio`, which Nix uses for `ssh-ng://` builders and stores. */
-import { dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
 import { nixBaseNameOf } from '../../nix/store-path.ts'
 import {
   CommandReader,
+  deriverPathOf,
   encodeFields,
   storePath,
   type CommandField,
@@ -13,7 +13,7 @@ import {
 } from './command-reader.ts'
 import { DaemonMessages } from './daemon-messages.ts'
 import { RemoteNixStore, type BuildTarget } from './remote-nix-store.ts'
-import { LOOKUPS_AT_ONCE, offerInput, type NixClient, type ServeDeps } from './session.ts'
+import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS, wallSeconds } from './single-build.ts'
 import type { UploadedObject } from './nix-objects.ts'
 
@@ -147,11 +147,10 @@ class Session {
     const info = await this.#nixStore.describe(path)
     if (info === undefined) return [0]
     const { nar, references, upload } = info
-    const deriver = upload.deriver === undefined ? '' : `${dirname(path)}/${upload.deriver}`
     // The zeros are the registration time and the flag for a local build.
     return [
       1,
-      deriver,
+      deriverPathOf(info),
       nar.sha256,
       references,
       0,
@@ -218,8 +217,8 @@ class Session {
   async #addObjects(only?: PathInfo): Promise<void> {
     const { store, objects, announce } = this.#deps
     await this.#reader.number() // The `repair` flag is ignored: a valid path never changes.
-    // Nix sets this flag for the inputs of a remote build. The root checks each object in any case.
-    const skipsSignatures = (await this.#reader.number()) !== 0
+    // Nix skips the check of signatures for the inputs of a remote build. The root checks each object in any case.
+    const mayBePrivate = (await this.#reader.number()) !== 0
     const { signal } = this.#client
     await this.#withFrames(async (data) => {
       const batch: UploadedObject[] = []
@@ -228,11 +227,7 @@ class Session {
         // Concurrent uploads share their queries to the coordinator.
         if (left === 1 || batch.length === LOOKUPS_AT_ONCE)
           await mapLimited(batch.splice(0), LOOKUPS_AT_ONCE, async (object) => {
-            if (!skipsSignatures) await objects.upload(object, announce, signal)
-            else if (!(await offerInput(this.#deps, object, signal)))
-              this.#messages.notice(
-                `${object.path} is discarded, since you may not supply it; the mesh builds it when a build needs it`,
-              )
+            await objects.upload(object, announce, signal, { mayBePrivate })
             this.#deps.keep([object.path])
           })
       }
@@ -282,7 +277,7 @@ class Session {
 }
 
 /** Parses `PATH` or `PATH.drv!OUTPUT,…`. */
-function parseTarget(text: string): BuildTarget {
+export function parseTarget(text: string): BuildTarget {
   const at = text.indexOf('!')
   if (at === -1) return { path: storePath(text), outputs: undefined }
   const path = storePath(text.slice(0, at))

@@ -2,7 +2,6 @@
  * The commands that Guix's build hook (cli/commands/guix-offload.scm) needs beside those of a remote builder of Nix.
  * Users keep copies of the hook, so a command never changes; a new meaning gets a new number.
  */
-import { isUtf8 } from 'node:buffer'
 import type { Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -39,8 +38,8 @@ export class GuixCommands {
   readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #minor: number
-  /** Whether the hook was asked for derivations, from which the mesh builds the inputs that it lacks. */
-  sendsDerivations = false
+  /** Whether the hook was asked for derivations, which prove the paths of its outputs. */
+  #sendsDerivations = false
 
   constructor(
     deps: ServeDeps,
@@ -75,8 +74,6 @@ export class GuixCommands {
     if (hasBuiltinBuilder(derivation))
       return `the builder ${derivation.builder} is part of guix-daemon`
     const bytes = Buffer.from(text, 'latin1')
-    // Guix writes a variable such as "é" in Latin-1, and would cache the worker's refusal as a failure of the builder.
-    if (!isUtf8(bytes)) return 'a variable or argument of the derivation is not UTF-8'
     const name = nameOfDerivation(path)
     // The inputs have no say in which nodes match.
     const job = toMeshDerivation(derivation, {
@@ -94,7 +91,7 @@ export class GuixCommands {
     })
     if (unsatisfiable.length > 0) return derivations[0]?.reason ?? 'no node matches'
     if ((await this.#deps.rights()).maySupply) return ''
-    this.sendsDerivations = true
+    this.#sendsDerivations = true
     return WITH_DERIVATIONS
   }
 
@@ -161,7 +158,7 @@ export class GuixCommands {
       this.#deps,
       { path, derivation, run },
       observer,
-      this.sendsDerivations ? planWhole : undefined,
+      this.#sendsDerivations ? planWhole : undefined,
     ).finally(() => reminder?.cancel())
     if (status === STATUS.built) return this.#send('built')
     const end =

@@ -2,8 +2,10 @@
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sameLists } from '../../base/same-lists.ts'
+import { WeightedCache } from '../../base/weighted-cache.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type NixObject } from '../../nix/closure.ts'
+import type { DrvFile } from '../../nix/derivation-order.ts'
 import { narListingOf, type NarListing } from '../../nix/listing.ts'
 import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
@@ -33,14 +35,14 @@ import { hasLogin } from '../../io/net/external-http.ts'
 
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
+/** Maximum number of objects in the closures that stay parsed. */
+const PARSED_OBJECTS_MAX = 30_000
+const VERIFIED_DRV_BYTES_MAX = 16 * 1024 * 1024
 const LOOKUPS_AT_ONCE = 64
 /** The lookups of a closure's objects that fit into one query. */
 const REFERENCES_AT_ONCE = 500
 /** How long a narinfo request waits for the object's download. If it is still running, the object counts as present. */
 const CHECK_MS = 20_000
-
-const BUILD_INSTEAD =
-  'let the mesh build it: with mesh submit, or with ssh-ng:// and Nix 2.15 or newer'
 
 export interface NixObjectsDeps extends Omit<PathLookupsDeps, 'upstreams'> {
   readonly store: BlobStore
@@ -81,6 +83,8 @@ export interface StoredClosure {
 
 export interface LocatedNixObject extends NixObject {
   readonly place: StoredClosure
+  /** Set if other clients may have another content at the path, or none. */
+  readonly isOfSession?: boolean
 }
 
 export interface UploadedObject extends NixObject {
@@ -92,34 +96,98 @@ export interface LocateOptions extends Pick<UpstreamLookup, 'fallback'> {
   readonly onFallback?: (path: string, error: unknown) => void
 }
 
+/** A `.drv` file whose path and output paths match its text. */
+export interface VerifiedDrvFile extends DrvFile {
+  /** The hash that represents it in its dependents. */
+  readonly hash: string
+}
+
+/** What one client has beside the mesh's objects. */
+export interface ObjectsOfSession {
+  get(hash: string): LocatedNixObject | undefined
+  /** Both return the object as `get` does. */
+  add(object: LocatedNixObject): LocatedNixObject
+  addPrivate(object: LocatedNixObject): LocatedNixObject
+  delete(hash: string): void
+  /** Asks the root for a closure that has the user's private path. */
+  closureOf(hash: string): Promise<BlobRef | undefined>
+}
+
+/** What all clients of a node have in common. */
+class NodeObjects {
+  readonly known = new BoundedMap<string, LocatedNixObject>(KNOWN_MAX)
+  /** Objects whose content no node could supply. Builds avoid them until they are uploaded, built or fetched again. */
+  readonly lost = new BoundedMap<string, true>(KNOWN_MAX)
+  readonly bringing = new Map<string, Promise<NixObject>>()
+  readonly loading = new Map<string, Promise<StoredClosure | undefined>>()
+  /** By digest, so a client reaches a private closure only through the root's answer to that client. */
+  readonly parsed = new WeightedCache<Digest, StoredClosure>(PARSED_OBJECTS_MAX)
+  readonly derivations = new WeightedCache<string, VerifiedDrvFile>(VERIFIED_DRV_BYTES_MAX)
+  readonly lookups: PathLookups
+
+  constructor(deps: PathLookupsDeps) {
+    this.lookups = new PathLookups(deps)
+  }
+}
+
 export class NixObjects {
   readonly #deps: NixObjectsDeps
-  readonly #known = new BoundedMap<string, LocatedNixObject>(KNOWN_MAX)
-  /** Objects whose content no node could supply. Builds avoid them until they are uploaded, built or fetched again. */
-  readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
-  readonly #bringing = new Map<string, Promise<NixObject>>()
-  readonly #loading = new Map<string, Promise<StoredClosure | undefined>>()
-  readonly #lookups: PathLookups
+  readonly #node: NodeObjects
+  readonly #session: ObjectsOfSession | undefined
 
-  constructor(deps: NixObjectsDeps) {
+  constructor(deps: NixObjectsDeps, node = new NodeObjects(deps), session?: ObjectsOfSession) {
     this.#deps = deps
-    this.#lookups = new PathLookups(deps)
+    this.#node = node
+    this.#session = session
+  }
+
+  /** Returns the objects as one client sees them. */
+  forSession(session: ObjectsOfSession): NixObjects {
+    return new NixObjects(this.#deps, this.#node, session)
   }
 
   get upstreamKeys(): UpstreamKeys {
     return this.#deps.upstreams.keys
   }
 
+  /** A remote builder gets a session for each derivation, and each of them needs all `.drv` files below it. */
+  verifiedDerivation(path: string): VerifiedDrvFile | undefined {
+    return this.#node.derivations.get(path)
+  }
+
+  /** Keeps the file for later sessions, unless only this client has it. */
+  addVerifiedDerivation(path: string, file: VerifiedDrvFile): void {
+    if (this.#session?.get(hashPartOfPath(path)) === undefined)
+      this.#node.derivations.set(path, file, file.text.length)
+  }
+
   /** Looks up an object by the hash of its store path. Returns undefined if no node has it. */
   async find(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
-    const cached = this.#known.get(hash)
+    const own = this.#session?.get(hash)
+    if (own !== undefined) return own
+    const shared = await this.#findShared(hash, signal)
+    if (shared !== undefined && !this.#node.lost.has(hash)) return shared
+    return (await this.#findPrivate(hash, signal)) ?? shared
+  }
+
+  async #findPrivate(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
+    const closure = await this.#session?.closureOf(hash)
+    const object = objectIn(closure && (await this.#load(closure, signal)), hash)
+    if (object === undefined || this.#node.lost.has(sessionKeyOf(object))) return undefined
+    return this.#session?.addPrivate(object)
+  }
+
+  async #findShared(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
+    const cached = this.#node.known.get(hash)
     // If the closure was evicted here, that may have been its last copy, so look it up again.
     const isCached = cached && (await this.#use(cached.place))
-    if (!isCached) this.#known.delete(hash)
+    if (!isCached) this.#node.known.delete(hash)
+    // The root decides nothing about a `.drv` file, whose path is a hash of its text.
+    if (isCached && isDerivation(cached.path) && isAddressed(cached)) return cached
     const isKnown = isCached === true || !!this.#deps.kept.received(hash)
-    const { decided, record } = await this.#lookups.find(hash, { isKnown })
+    const { decided, record } = await this.#node.lookups.find(hash, { isKnown })
     if (decided?.isDropped) return undefined
-    const known = isCached && this.#known.has(hash) ? cached : undefined
+    const known = isCached && this.#node.known.has(hash) ? cached : undefined
     const content = decided?.content
     if (known !== undefined && (content === undefined || content === contentIdOf(known)))
       return known
@@ -132,7 +200,7 @@ export class NixObjects {
     lost: BlobRef,
     signal: AbortSignal,
   ): Promise<LocatedNixObject | undefined> {
-    return this.#loadObject(hash, (await this.#lookups.afterLoss(hash, lost))?.closure, signal)
+    return this.#loadObject(hash, (await this.#node.lookups.afterLoss(hash, lost))?.closure, signal)
   }
 
   /** Counts as a use of the closure's metadata. Returns whether this node still has its listing. */
@@ -147,8 +215,7 @@ export class NixObjects {
     signal: AbortSignal,
   ): Promise<LocatedNixObject | undefined> {
     const place = closure && (await this.#load(closure, signal))
-    const object = place?.objects.values().find(({ path }) => hashPartOfPath(path) === hash)
-    return place && object && { ...object, place }
+    return objectIn(place && this.#keep(place), hash)
   }
 
   /** Looks up objects by store path, and omits those that no node has. */
@@ -165,22 +232,37 @@ export class NixObjects {
     return found
   }
 
+  /** Whether all members have this content at its path. */
+  async isShared(object: LocatedNixObject, signal: AbortSignal): Promise<boolean> {
+    if (object.isOfSession !== true) return true
+    const { decided, record } = await this.#node.lookups.find(hashPartOfPath(object.path), {
+      isKnown: true,
+    })
+    if (decided !== undefined) return !decided.isDropped && decided.content === contentIdOf(object)
+    const recorded = record && (await this.read(record.closure, signal))?.get(object.path)
+    return recorded !== undefined && contentIdOf(recorded) === contentIdOf(object)
+  }
+
   /** Returns the contents and the closure of a path that was just looked up or added. */
   entriesOf(path: string): Entry[] {
-    const known = this.#known.get(hashPartOfPath(path))
+    const hash = hashPartOfPath(path)
+    const known = this.#session?.get(hash) ?? this.#node.known.get(hash)
     return known === undefined ? [] : [known.entry, known.place.entry]
   }
 
-  /** The signatures, deriver and content address with which these contents were uploaded. */
+  /** The signatures, deriver and content address with which these contents were uploaded or built. */
   async uploadInfo(object: NixObject): Promise<UploadedNarinfoFields | undefined> {
-    const { record } = await this.#lookups.find(hashPartOfPath(object.path), { isKnown: true })
+    const hash = hashPartOfPath(object.path)
+    const { decided, record } = await this.#node.lookups.find(hash, { isKnown: true })
     const own = record && encodeClosure(new Map([[object.path, object]])).entry
-    return record?.closure.digest === own?.digest ? record?.upload : undefined
+    const upload = record?.closure.digest === own?.digest ? record?.upload : undefined
+    const deriver = decided?.content === contentIdOf(object) ? decided.deriver : undefined
+    return deriver === undefined ? upload : { signatures: [], ...upload, deriver }
   }
 
   /** Whether the mesh still has the content with which this file was uploaded. */
   async isCurrentUpload(archive: Digest, signal: AbortSignal): Promise<boolean> {
-    const { record } = await this.#lookups.find(hashOfArchive(archive), { isKnown: false })
+    const { record } = await this.#node.lookups.find(hashOfArchive(archive), { isKnown: false })
     const [uploaded] = (record && (await this.read(record.closure, signal)))?.values() ?? []
     const current = uploaded && (await this.find(hashPartOfPath(uploaded.path), signal))
     return (
@@ -254,14 +336,14 @@ export class NixObjects {
   /** Whether the object is not known to be lost, and this node has its file or its top directory's listing. */
   async hasRootOf({ path, entry }: NixObject): Promise<boolean> {
     const content = blobOf(entry)
-    if (this.#lost.has(hashPartOfPath(path))) return false
+    if (this.#node.lost.has(hashPartOfPath(path))) return false
     return content === undefined || (await this.sizeOf(content.digest)) !== undefined
   }
 
   /** Looks up an object by store path hash. Returns undefined unless some node still has its content. */
   async findServed(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
     const { clock, mayFetchLater } = this.#deps
-    if (this.#lost.has(hash)) return this.findWhole(hash, signal)
+    if (this.#node.lost.has(hash)) return this.findWhole(hash, signal)
     const known = await this.find(hash, signal)
     if (known === undefined || blobOf(known.entry) === undefined) return known
     if (await mayFetchLater(known, signal, treeAround(known))) return known
@@ -275,7 +357,9 @@ export class NixObjects {
   async findWhole(hash: string, signal: AbortSignal): Promise<LocatedNixObject | undefined> {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
-    const newer = await this.#loadAfterLoss(hash, known.place.entry, signal)
+    const newer = known.isOfSession
+      ? await this.find(hash, signal)
+      : await this.#loadAfterLoss(hash, known.place.entry, signal)
     return newer && (await this.#canObtain(newer, signal)) ? newer : undefined
   }
 
@@ -297,18 +381,43 @@ export class NixObjects {
    * Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. Without `fallback`,
    * throws MESH0504.
    */
-  async locate(
+  locate(
     paths: readonly string[],
     signal: AbortSignal,
-    { fallback = !this.isStrict, onFallback }: LocateOptions = {},
+    options: LocateOptions = {},
   ): Promise<ReadonlyMap<string, NixObjectLocation>> {
-    const found = new Map<string, NixObjectLocation>()
+    return this.#locate<NixObjectLocation>(paths, signal, options, async (object) => ({
+      kind: 'mesh',
+      path: object.path,
+      ...(await this.#ownClosure(object)),
+    }))
+  }
+
+  /** Like `locate`, without the cost of a closure for each path. */
+  survey(
+    paths: readonly string[],
+    signal: AbortSignal,
+    options: LocateOptions,
+  ): Promise<ReadonlyMap<string, Pick<NixObjectLocation, 'kind' | 'path'>>> {
+    return this.#locate(paths, signal, options, async ({ path }) => ({
+      kind: 'mesh' as const,
+      path,
+    }))
+  }
+
+  async #locate<InMesh>(
+    paths: readonly string[],
+    signal: AbortSignal,
+    { fallback = !this.isStrict, onFallback }: LocateOptions,
+    inMesh: (object: LocatedNixObject) => Promise<InMesh>,
+  ): Promise<ReadonlyMap<string, InMesh | NixObjectLocation>> {
+    const found = new Map<string, InMesh | NixObjectLocation>()
     await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
       const base = parseNixPath(path)?.base
       if (base === undefined) return
       const object = await this.find(hashOf(base), signal)
-      if (object?.path === path && !this.#lost.has(hashOf(base))) {
-        found.set(path, { kind: 'mesh', path, ...(await this.#ownClosure(object)) })
+      if (object?.path === path && !this.#node.lost.has(lostKeyOf(object))) {
+        found.set(path, await inMesh(object))
         return
       }
       const info = await this.upstream(hashOf(base), {
@@ -361,7 +470,7 @@ export class NixObjects {
   }
 
   async #droppedAmong(paths: readonly string[]): Promise<Set<string>> {
-    const lookups = this.#lookups
+    const lookups = this.#node.lookups
     const dropped = new Set<string>()
     const unasked = paths.filter((path) => {
       const recent = lookups.recent(hashPartOfPath(path))
@@ -374,14 +483,14 @@ export class NixObjects {
     return dropped
   }
 
-  /** Loads a closure and caches its objects. Returns undefined if it is no longer available. */
+  /** Loads a closure. Returns undefined if it is no longer available. */
   #load({ digest, size }: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
-    const loading = this.#loading.get(digest)
+    const loading = this.#node.loading.get(digest)
     if (loading !== undefined) return loading
-    const loaded = this.#read({ digest, size }, signal)
-      .then((place) => place && this.#keep(place))
-      .finally(() => this.#loading.delete(digest))
-    this.#loading.set(digest, loaded)
+    const loaded = this.#read({ digest, size }, signal).finally(() =>
+      this.#node.loading.delete(digest),
+    )
+    this.#node.loading.set(digest, loaded)
     return loaded
   }
 
@@ -392,6 +501,9 @@ export class NixObjects {
 
   async #read(ref: BlobRef, signal: AbortSignal): Promise<StoredClosure | undefined> {
     const { store, obtainBlob } = this.#deps
+    const parsed = this.#node.parsed.get(ref.digest)
+    if (parsed?.entry.size === ref.size && (await store.missing(parsed.metadata)).length === 0)
+      return parsed
     const metadata: BlobRef[] = []
     try {
       const objects = await readClosure(ref, async (blob, bytesMax) => {
@@ -402,7 +514,10 @@ export class NixObjects {
         if (bytes === undefined) throw new MeshError('MESH0501', `${blob.digest} is gone`)
         return bytes
       })
-      return { entry: { kind: 'dir', digest: ref.digest, size: ref.size }, objects, metadata }
+      const entry = { kind: 'dir', digest: ref.digest, size: ref.size } as const
+      const place = { entry, objects, metadata }
+      this.#node.parsed.set(ref.digest, place, objects.size + 1)
+      return place
     } catch (error) {
       signal.throwIfAborted()
       // A closure that cannot be parsed must not keep its path from being uploaded or built.
@@ -414,19 +529,20 @@ export class NixObjects {
   /** Caches all objects of a closure, because clients usually request an object's references next. */
   #keep(place: StoredClosure): StoredClosure {
     for (const [path, object] of place.objects)
-      this.#known.setNewest(hashPartOfPath(path), { ...object, place })
+      this.#node.known.setNewest(hashPartOfPath(path), { ...object, place })
     return place
   }
 
   /**
    * Adds an object whose content a client has put into this node's store. As in a Nix store, a valid path never changes:
    * false if the mesh has other contents for it. Throws MESH0214 for a false claim, MESH0603 if the user may not supply
-   * it, and an error if the coordinator cannot be asked.
+   * it, unless it `mayBePrivate`, and an error if the coordinator cannot be asked.
    */
   async upload(
     { upload, ...object }: UploadedObject,
     announce: UploadReporter,
     signal: AbortSignal,
+    { mayBePrivate = false }: { readonly mayBePrivate?: boolean } = {},
   ): Promise<boolean> {
     const { path, nar, references } = object
     // The root does not hear of every `.drv` file.
@@ -449,14 +565,17 @@ export class NixObjects {
     if (!isDerivation(path) || upload !== undefined) {
       const { digest, size } = place.entry
       const objects = [{ path, closure: { digest, size }, ...(upload && { upload }) }]
-      const { discarded, refusals: [refusal] = [] } = await announce(
-        isDerivation(path) ? { objects: [], derivations: objects } : { objects },
+      const answer = await announce(
+        isDerivation(path) ? { objects: [], derivations: objects } : { objects, mayBePrivate },
       )
-      if (refusal !== undefined)
-        throw new MeshError(refusal.code, refusal.message, {
-          hints: refusal.code === 'MESH0603' ? [BUILD_INSTEAD] : [],
-        })
-      if (discarded.includes(path)) return false
+      const [refusal] = answer.refusals ?? []
+      if (refusal !== undefined) throw new MeshError(refusal.code, refusal.message)
+      if (answer.discarded.includes(path)) return false
+      if (answer.privatePaths?.includes(path) === true) {
+        this.#node.lost.delete(sessionKeyOf(object))
+        this.#session?.addPrivate({ ...object, place })
+        return true
+      }
       // This node serves the archive by its own record while the root is offline.
       if (upload?.archive !== undefined && !this.#deps.isRoot)
         await this.#deps.index.add([
@@ -487,12 +606,16 @@ export class NixObjects {
     return { entry, objects, metadata: blobs.map(([ref]) => ref) }
   }
 
-  /** Caches the objects of a closure that has just been built, uploaded or downloaded. */
+  /** Caches the objects of a closure that has just been uploaded or downloaded. */
   #add(place: StoredClosure): void {
-    this.#keep(place)
+    this.#askAgain(this.#keep(place))
+  }
+
+  /** Forgets what is known about paths that may have a new content. */
+  #askAgain(place: StoredClosure): void {
     for (const path of place.objects.keys()) {
-      this.#lost.delete(hashPartOfPath(path))
-      this.#lookups.forget(hashPartOfPath(path))
+      this.#node.lost.delete(hashPartOfPath(path))
+      this.#node.lookups.forget(hashPartOfPath(path))
     }
   }
 
@@ -504,7 +627,7 @@ export class NixObjects {
   async upstream(hash: string, lookup?: UpstreamLookup): Promise<NarInfo | undefined> {
     const received = this.#deps.kept.received(hash)
     if (received !== undefined) {
-      const { decided } = await this.#lookups.find(hash, { isKnown: true })
+      const { decided } = await this.#node.lookups.find(hash, { isKnown: true })
       if (decided === undefined) return received.info
       // The archive may have a content that was dropped or replaced. It counts only if the upstream still has that.
       this.#deps.upstreams.forget(hash)
@@ -526,7 +649,7 @@ export class NixObjects {
   /** Fetches an object from its upstream cache, sharing concurrent fetches. Throws MESH0502 or MESH0504. */
   bring(info: NarInfo): Promise<NixObject> {
     const { path, nar, references } = info
-    let bringing = this.#bringing.get(path)
+    let bringing = this.#node.bringing.get(path)
     if (bringing === undefined) {
       bringing = this.#unpackOrFetch(info)
         .then(async (entry) => {
@@ -548,8 +671,8 @@ export class NixObjects {
           if (hasCode(error, 'MESH0502')) this.distrust(hashPartOfPath(path))
           throw error
         })
-        .finally(() => this.#bringing.delete(path))
-      this.#bringing.set(path, bringing)
+        .finally(() => this.#node.bringing.delete(path))
+      this.#node.bringing.set(path, bringing)
     }
     return bringing
   }
@@ -586,7 +709,7 @@ export class NixObjects {
       const info = this.#deps.kept.received(hash)?.info
       if (info?.path !== path) continue
       const own = await this.#deps.index.find([hash, uploadRecordKeyOf(hash)])
-      if (own.length > 0 || this.#lookups.recent(hash)?.decided !== undefined) continue
+      if (own.length > 0 || this.#node.lookups.recent(hash)?.decided !== undefined) continue
       await this.bring(info).catch((error: unknown) => {
         if (!hasCode(error, 'MESH0502', 'MESH0503', 'MESH0504')) throw error
       })
@@ -612,11 +735,12 @@ export class NixObjects {
     const { path, entry } = object
     try {
       if (blobOf(entry) !== undefined) await this.#deps.obtain(entry, signal, treeAround(object))
-      this.#lost.delete(hashPartOfPath(path))
+      this.#node.lost.delete(lostKeyOf(object))
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error
       if (await this.#restore(object)) return
-      this.#lost.setNewest(hashPartOfPath(path), true)
+      this.#node.lost.setNewest(lostKeyOf(object), true)
+      this.#session?.delete(hashPartOfPath(path))
       throw error
     }
   }
@@ -625,20 +749,35 @@ export class NixObjects {
   async #restore(object: MaybeLocated): Promise<boolean> {
     const entry = await this.#unpack(this.#deps.kept.of(object), object)
     if (entry === undefined || !sameEntry(entry, object.entry)) return false
-    this.#lost.delete(hashPartOfPath(object.path))
+    this.#node.lost.delete(lostKeyOf(object))
     await this.#store({ path: object.path, nar: object.nar, references: object.references, entry })
     return true
   }
 
-  /** Returns the paths of the closure. */
+  /** Makes the outputs of its build valid for this client, and returns the paths of the closure. */
   async built(closure: BlobRef, signal: AbortSignal): Promise<string[]> {
     const place = await this.#load(closure, signal)
-    if (place !== undefined) this.#add(place)
-    return [...(place?.objects.keys() ?? [])]
+    if (place === undefined) return []
+    for (const object of place.objects.values()) {
+      this.#node.lost.delete(sessionKeyOf(object))
+      this.#session?.add({ ...object, place })
+    }
+    this.#askAgain(place)
+    return [...place.objects.keys()]
   }
 }
 
-type MaybeLocated = NixObject & Partial<Pick<LocatedNixObject, 'place'>>
+type MaybeLocated = NixObject & Partial<Pick<LocatedNixObject, 'place' | 'isOfSession'>>
+
+/** The loss of one user's content says nothing about the content that others have at its path. */
+const sessionKeyOf = ({ path, nar }: NixObject): string => `${path} ${nar.sha256}`
+const lostKeyOf = (object: MaybeLocated): string =>
+  object.isOfSession ? sessionKeyOf(object) : hashPartOfPath(object.path)
+
+function objectIn(place: StoredClosure | undefined, hash: string): LocatedNixObject | undefined {
+  const object = place?.objects.values().find(({ path }) => hashPartOfPath(path) === hash)
+  return place && object && { ...object, place }
+}
 
 /** Nodes announce a closure, but not the objects inside it. */
 const treeAround = ({ place }: MaybeLocated): BlobRef | undefined =>

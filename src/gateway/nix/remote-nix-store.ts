@@ -3,6 +3,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/truncate-text.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
+import type { BuildLimits } from '../../nix/build-limits.ts'
 import { METADATA_FILE_BYTES_MAX, type NixObject } from '../../nix/closure.ts'
 import {
   derivationsToBuild,
@@ -10,15 +11,20 @@ import {
   summaryOf,
   uniqueDerivationName,
   type DerivationSummary,
+  type OnRefused,
 } from '../../nix/derivation-graph.ts'
 import { DerivationHashes } from '../../nix/derivation-hash.ts'
 import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { nameOfDerivation } from '../../nix/mesh-derivation.ts'
+import { isRefusal } from '../../nix/refusals.ts'
 import { proveDerivations } from '../../nix/prove-derivations.ts'
-import { acceptedAmong } from '../../nix/upstream-keys.ts'
 import { fingerprintOf } from '../../nix/narinfo.ts'
-import { NixObjectFetchPlan, type LocateNixObjects } from '../../nix/object-plan.ts'
+import {
+  NixObjectFetchPlan,
+  type LocateNixObjects,
+  type NixObjectLocation,
+} from '../../nix/object-plan.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
 import type { RequestView } from '../../wire/api/api.ts'
@@ -52,6 +58,8 @@ interface LoadedGraph {
   readonly known: ReadonlyMap<string, DerivationSummary>
   readonly hashes: DerivationHashes
   readonly read: (path: string) => DrvFile
+  /** The error for each target that mesh refuses. */
+  readonly refused: Map<string, MeshError>
 }
 
 interface PlannedGraph {
@@ -71,15 +79,19 @@ export class RemoteNixStore {
     this.#signal = observer.signal
   }
 
-  /** Locates the valid paths. A path whose contents are lost is invalid, so that it is uploaded or built again. */
+  /** Locates the valid paths. */
   readonly #locate = async (
     paths: readonly string[],
     options?: LocateOptions,
-  ): ReturnType<LocateNixObjects> => {
+  ): ReturnType<LocateNixObjects> =>
+    this.#validAmong(await this.#deps.objects.locate(paths, this.#signal, options))
+
+  /** A path whose contents are lost is invalid, so that it is uploaded or built again. */
+  async #validAmong<Location extends Pick<NixObjectLocation, 'kind' | 'path'>>(
+    located: ReadonlyMap<string, Location>,
+  ): Promise<Map<string, Location>> {
     const { objects } = this.#deps
-    const located = await objects.locate(paths, this.#signal, options)
-    const accepted = await acceptedAmong(located.values(), await this.#deps.rights())
-    const found = new Map(accepted.map((object) => [object.path, object]))
+    const found = new Map(located)
     await mapLimited([...found.values()], LOOKUPS_AT_ONCE, async ({ kind, path }) => {
       if (kind === 'mesh' && !(await objects.findServed(hashPartOfPath(path), this.#signal)))
         found.delete(path)
@@ -90,10 +102,11 @@ export class RemoteNixStore {
 
   /** Returns the paths that Nix need not upload. It uploads those that a failing upstream cannot confirm. */
   async validPaths(paths: readonly string[]): Promise<string[]> {
-    return [...(await this.#locate(paths, { fallback: true })).keys()]
+    const found = await this.#deps.objects.survey(paths, this.#signal, { fallback: true })
+    return [...(await this.#validAmong(found)).keys()]
   }
 
-  /** Returns the metadata of a valid path, with the same signatures as in the binary cache. */
+  /** Returns the metadata of a valid path, with the same signatures as in the binary cache. A private one has none. */
   async describe(path: string): Promise<Required<PathInfo> | undefined> {
     const { objects, sign } = this.#deps
     const here = await objects.findServed(hashPartOfPath(path), this.#signal)
@@ -101,6 +114,8 @@ export class RemoteNixStore {
     const found = here ?? upstream
     if (found?.path !== path) return undefined
     this.#deps.keep([path])
+    if (here !== undefined && !(await objects.isShared(here, this.#signal)))
+      return { ...here, upload: { signatures: [] } }
     const upload = here ? await objects.uploadInfo(here) : upstream && uploadInfoOf(upstream)
     const signatures = [...new Set(upload?.signatures).add(sign(fingerprintOf(found)))]
     return { ...found, upload: { ...upload, signatures } }
@@ -147,11 +162,17 @@ export class RemoteNixStore {
     const plan = new NixObjectFetchPlan(this.#locate, new Set())
     const unbuilt = await unbuiltOf(graph, present, plan)
     const needed = await derivationsToBuild(graph.known, plan, [...unbuilt])
-    return { toBuild: [...new Set([...toBuild, ...unbuilt, ...needed])], unknown }
+    return {
+      toBuild: [...new Set([...toBuild, ...graph.refused.keys(), ...unbuilt, ...needed])],
+      unknown,
+    }
   }
 
-  /** Makes all targets valid, or throws. */
-  async build(targets: readonly BuildTarget[]): Promise<TargetResult[]> {
+  /**
+   * Makes all targets valid, or throws. The limits apply to each build. Nix does not say whether to keep going, so a
+   * refused target stops no other.
+   */
+  async build(targets: readonly BuildTarget[], limits: BuildLimits = {}): Promise<TargetResult[]> {
     const plan = new NixObjectFetchPlan(this.#locate, new Set())
     await requireValid(
       plan,
@@ -162,7 +183,17 @@ export class RemoteNixStore {
     if (unbuilt.size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', unbuilt.size)
     const taken = new Set<string>()
     const wanted = new Map([...unbuilt].map((path) => [path, uniqueDerivationName(path, taken)]))
-    if (wanted.size > 0) await this.#run(await this.#plan(graph, wanted))
+    const onRefused: OnRefused = (path, error) => {
+      if (!isRefusal(error)) throw error
+      graph.refused.set(path, error)
+      wanted.delete(path)
+    }
+    const planned = wanted.size > 0 ? await this.#plan(graph, wanted, onRefused) : undefined
+    if (graph.refused.size + wanted.size > 1)
+      for (const [path, { message }] of graph.refused)
+        this.#observer.notice(`${path} is not built: ${message}`)
+    if (planned !== undefined && wanted.size > 0) await this.#run(planned, limits)
+    throwFirstRefusal(graph)
     return targets.map((target) => {
       const hash =
         target.outputs && graph.hashes.outputHashOf(target.path, graph.read(target.path).derivation)
@@ -176,6 +207,7 @@ export class RemoteNixStore {
   /** Returns a graph for all outputs of an uploaded derivation, with the builds of the inputs that the mesh lacks. */
   async graphOf(path: string): Promise<Graph> {
     const loaded = await this.#load([{ path, outputs: ['*'] }])
+    throwFirstRefusal(loaded)
     return (await this.#plan(loaded, new Map([[path, nameOfDerivation(path)]]))).graph
   }
 
@@ -183,6 +215,7 @@ export class RemoteNixStore {
   async #plan(
     { known, read }: LoadedGraph,
     wanted: ReadonlyMap<string, string>,
+    onRefused?: OnRefused,
   ): Promise<PlannedGraph> {
     const blobs = new Map<Digest, Uint8Array>()
     const located = new Set<string>()
@@ -197,6 +230,8 @@ export class RemoteNixStore {
           for (const path of found.keys()) located.add(path)
           return found
         },
+        listNodes: this.#deps.listNodes,
+        onRefused,
         onPlanned: (toBuild) => {
           const warning = unconfirmed.warningFor(toBuild)
           if (warning !== undefined) this.#observer.notice(warning)
@@ -224,7 +259,11 @@ export class RemoteNixStore {
   }
 
   /** Throws unless the graph is built. */
-  async #run({ graph, located }: PlannedGraph): Promise<void> {
+  async #run({ graph: planned, located }: PlannedGraph, limits: BuildLimits): Promise<void> {
+    const derivations = planned.derivations.map((job) =>
+      job.where === undefined ? job : { ...job, run: { ...job.run, ...limits } },
+    )
+    const graph = { ...planned, derivations }
     const ended = await this.#deps.build({ graph, takesCopy: false }, this.#observer)
     if (ended.state === 'done') return
     const isLost = ended.failures.some(({ code }) => code === 'MESH0501')
@@ -235,7 +274,9 @@ export class RemoteNixStore {
   /** Reads the targets' derivations and their dependencies, and verifies their paths. */
   async #load(targets: readonly BuildTarget[]): Promise<LoadedGraph> {
     const roots = new Set(targets.flatMap(({ path, outputs }) => (outputs ? [path] : [])))
-    const files = new Map<string, DrvFile>()
+    const files = new Map<string, DrvFile | MeshError>()
+    const { objects } = this.#deps
+    const verified = new Map<string, string>()
     let totalBytes = 0
     const reserve = (sizeBytes: number): void => {
       totalBytes += sizeBytes
@@ -246,24 +287,53 @@ export class RemoteNixStore {
           { hints: ['build fewer at once, or use mesh submit'] },
         )
     }
+    const fileOf = async (path: string): Promise<DrvFile> => {
+      const file = roots.has(path) ? undefined : objects.verifiedDerivation(path)
+      if (file === undefined) return this.readDerivation(path, reserve)
+      reserve(file.text.length)
+      verified.set(path, file.hash)
+      return file
+    }
     for (let level = [...roots]; level.length > 0;) {
       const inputs = await mapLimited(level, LOOKUPS_AT_ONCE, async (path) => {
-        const file = await this.readDerivation(path, reserve)
+        const file = await fileOf(path).catch((error: unknown) => {
+          if (isRefusal(error) && totalBytes <= DRV_GRAPH_BYTES_MAX) return error
+          throw error
+        })
         files.set(path, file)
+        if (file instanceof MeshError) return []
         return file.derivation.inputDerivations.map(([input]) => storePath(input))
       })
       level = [...new Set(inputs.flat())].filter((path) => !files.has(path))
     }
-    const read = (path: string): DrvFile => files.get(path) ?? throwInvalid(path)
-    const hashes = new DerivationHashes()
+    const read = (path: string): DrvFile => {
+      const file = files.get(path) ?? throwInvalid(path)
+      if (file instanceof MeshError) throw file
+      return file
+    }
+    const refused = new Map<string, MeshError>()
+    const hashByPath = new Map<string, string>()
+    const hashes = new DerivationHashes(hashByPath, verified)
     const known = new Map<string, DerivationSummary>()
     for (const root of roots)
-      for (const [path, derivation] of inDependencyOrder(root, read, hashes)) {
-        known.set(path, summaryOf(derivation))
-        if (known.size % DERIVATIONS_PER_TURN === 0) await nextTurn()
+      try {
+        for (const [path, derivation] of inDependencyOrder(root, read, hashes)) {
+          known.set(path, summaryOf(derivation))
+          const hash = verified.has(path) ? undefined : hashByPath.get(path)
+          if (hash !== undefined) objects.addVerifiedDerivation(path, { ...read(path), hash })
+          if (known.size % DERIVATIONS_PER_TURN === 0) await nextTurn()
+        }
+      } catch (error) {
+        if (!isRefusal(error)) throw error
+        refused.set(root, error)
       }
-    return { known, hashes, read }
+    return { known, hashes, read, refused }
   }
+}
+
+function throwFirstRefusal({ refused }: LoadedGraph): void {
+  const [first] = refused.values()
+  if (first !== undefined) throw first
 }
 
 function throwInvalid(path: string): never {
@@ -299,8 +369,9 @@ async function unbuiltOf(
 ): Promise<Set<string>> {
   const pathsOf = (target: BuildTarget): string[] =>
     outputsOf(graph, target).map(([, path]) => path)
-  const available = await plan.available(targets.flatMap(pathsOf))
-  const unbuilt = targets.filter((target) => pathsOf(target).some((path) => !available.has(path)))
+  const loaded = targets.filter(({ path }) => !graph.refused.has(path))
+  const available = await plan.available(loaded.flatMap(pathsOf))
+  const unbuilt = loaded.filter((target) => pathsOf(target).some((path) => !available.has(path)))
   return new Set(unbuilt.map(({ path }) => path))
 }
 

@@ -1,23 +1,37 @@
 /**
- * Serves Nix's remote builder protocol (`nix-store --serve`), which the build hook for Guix also uses.
+ * Serves Nix's remote builder protocol (`nix-store --serve`), which Hydra and the build hook for Guix also use.
  *
  * A path is valid if any node has it, so that a client uploads only the paths that the whole mesh lacks.
  */
 import { MeshError } from '../../base/errors.ts'
-import { buildLimitsOf } from '../../nix/build-limits.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
+import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
+import { shownLinesOf } from '../../nix/builder-messages.ts'
 import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
 import { nixHash } from '../../nix/narinfo.ts'
-import { CommandReader, encodeFields, type CommandField } from './command-reader.ts'
-import { DAEMON_CLIENT_MAGIC, serveDaemonProtocol } from './daemon-session.ts'
+import { isDerivation } from '../../nix/store-path.ts'
+import {
+  CommandReader,
+  deriverPathOf,
+  encodeFields,
+  type CommandField,
+  type PathInfo,
+} from './command-reader.ts'
+import { errorTextOf } from './daemon-messages.ts'
+import { DAEMON_CLIENT_MAGIC, parseTarget, serveDaemonProtocol } from './daemon-session.ts'
 import { GUIX_COMMAND, GuixCommands } from './guix-commands.ts'
-import { offerInput, type NixClient, type ServeDeps } from './session.ts'
-import { buildDerivation } from './single-build.ts'
-import type { LocatedNixObject } from './nix-objects.ts'
+import { lineLog } from './line-log.ts'
+import { RemoteNixStore } from './remote-nix-store.ts'
+import { LOOKUPS_AT_ONCE, type BuildObserver, type NixClient, type ServeDeps } from './session.ts'
+import { buildDerivation, STATUS } from './single-build.ts'
+import type { UploadedObject } from './nix-objects.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
 const SERVER_MAGIC = 0x5452eecb
 /** Protocol version 2.5, which all clients since Nix 2.4 support. Later additions are not needed. */
 const VERSION = (2 << 8) | 5
+/** Nix announces at least 2.7 since its version 2.4, and Hydra's queue runner at most 2.6. */
+const NIX_MINOR_MIN = 7
 
 /** Serves commands until EOF, in the protocol that the client starts. Throws MESH0210 on a protocol error. */
 export async function serveNix(deps: ServeDeps, client: NixClient): Promise<void> {
@@ -40,6 +54,8 @@ class Session {
   readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #minor: number
+  readonly #isNix: boolean
+  readonly #nixStore: RemoteNixStore
   readonly #guix: GuixCommands
 
   constructor(
@@ -51,6 +67,8 @@ class Session {
     this.#client = client
     this.#reader = reader
     this.#minor = Math.min(minor, VERSION & 0xff)
+    this.#isNix = minor >= NIX_MINOR_MIN
+    this.#nixStore = new RemoteNixStore(deps, observerOf(client, { readsMessages: false }))
     this.#guix = new GuixCommands(deps, client, { reader, minor })
   }
 
@@ -62,6 +80,10 @@ class Session {
         return this.#queryPathInfos()
       case 3:
         return this.#dumpStorePath()
+      case 4:
+        return this.#importPaths()
+      case 6:
+        return this.#buildPaths()
       case 7:
         return this.#queryClosure()
       case 8:
@@ -90,56 +112,103 @@ class Session {
   }
 
   async #queryPathInfos(): Promise<void> {
-    const found = await this.#findAll(await this.#reader.texts())
     const fields: CommandField[] = []
-    for (const { path, nar, references } of found.values()) {
-      fields.push(path, '', references, nar.sizeBytes, nar.sizeBytes)
-      if (this.#minor >= 4) fields.push(`sha256:${nixHash(nar)}`, '', [])
+    for (const info of await this.#describe(await this.#reader.paths())) {
+      const { path, nar, references, upload } = info
+      fields.push(path, deriverPathOf(info), references, nar.sizeBytes, nar.sizeBytes)
+      if (this.#minor >= 4)
+        fields.push(`sha256:${nixHash(nar)}`, upload.contentAddress ?? '', upload.signatures)
     }
     await this.#send([...fields, ''])
   }
 
   async #queryClosure(): Promise<void> {
-    await this.#reader.number() // include outputs: ignored, the mesh does not track them
+    const includesOutputs = (await this.#reader.number()) !== 0
     const all = new Set(await this.#reader.paths())
     for (let next = [...all]; next.length > 0;) {
-      const found = await this.#findAll(next)
-      const missing = next.find((path) => !found.has(path))
+      const found = await this.#describe(next)
+      const [missing] = new Set(next).difference(new Set(found.map(({ path }) => path)))
       if (missing !== undefined) throw new MeshError('MESH0501', `no node has ${missing}`)
-      const named = new Set([...found.values()].flatMap(({ references }) => references))
+      const outputs = includesOutputs ? await this.#validOutputsOf(next.filter(isDerivation)) : []
+      const named = new Set([...found.flatMap(({ references }) => references), ...outputs])
       next = [...named.difference(all)]
       for (const path of next) all.add(path)
     }
     await this.#send([[...all]])
   }
 
-  async #dumpStorePath(): Promise<void> {
-    const path = await this.#reader.path()
-    const object = (await this.#findAll([path])).get(path)
-    if (object === undefined) throw new MeshError('MESH0501', `no node has ${path}`)
-    const { objects } = this.#deps
-    await objects.obtain(object, this.#client.signal)
-    await objects.pourArchive(object, this.#client.write, this.#client.signal)
+  /** Omits the paths that are not valid. */
+  async #describe(paths: readonly string[]): Promise<Required<PathInfo>[]> {
+    const infos = await mapLimited(paths, LOOKUPS_AT_ONCE, (path) => this.#nixStore.describe(path))
+    return infos.filter((info) => info !== undefined)
   }
 
-  async #addToStoreNar(): Promise<void> {
-    const { store, objects, announce } = this.#deps
-    const object = await this.#reader.object(await this.#reader.pathInfo(), store)
-    if (this.#guix.sendsDerivations) await offerInput(this.#deps, object, this.#client.signal)
-    else await objects.upload(object, announce, this.#client.signal)
+  async #validOutputsOf(derivations: readonly string[]): Promise<string[]> {
+    const outputs = await mapLimited(derivations, LOOKUPS_AT_ONCE, async (path) => {
+      const { derivation } = await this.#nixStore.readDerivation(path)
+      return derivation.outputs.map((output) => output.path)
+    })
+    return this.#nixStore.validPaths(outputs.flat())
+  }
+
+  async #dumpStorePath(): Promise<void> {
+    const object = await this.#nixStore.obtain(await this.#reader.path())
     this.#deps.keep([object.path])
+    await this.#deps.objects.pourArchive(object, this.#client.write, this.#client.signal)
+  }
+
+  /** Receives the inputs of a build of Hydra. */
+  async #importPaths(): Promise<void> {
+    const batch: UploadedObject[] = []
+    for (let hasMore = true; hasMore;) {
+      hasMore = (await this.#reader.number(1)) === 1
+      if (hasMore) batch.push(await this.#reader.exportedObject(this.#deps.store))
+      // Concurrent uploads share their queries to the coordinator.
+      if (!hasMore || batch.length === LOOKUPS_AT_ONCE)
+        await mapLimited(batch.splice(0), LOOKUPS_AT_ONCE, (object) => this.#upload(object))
+    }
     await this.#send([1])
   }
 
-  async #findAll(paths: readonly string[]): Promise<Map<string, LocatedNixObject>> {
-    const found = await this.#deps.objects.findAll(paths, this.#client.signal)
-    this.#deps.keep(found.keys())
-    return found
+  async #addToStoreNar(): Promise<void> {
+    await this.#upload(await this.#reader.object(await this.#reader.pathInfo(), this.#deps.store))
+    await this.#send([1])
+  }
+
+  /** This protocol does not say whether an upload is the input of a build, so each may be private. */
+  async #upload(object: UploadedObject): Promise<void> {
+    const { objects, announce, keep } = this.#deps
+    await objects.upload(object, announce, this.#client.signal, { mayBePrivate: true })
+    keep([object.path])
+  }
+
+  async #buildPaths(): Promise<void> {
+    // In this protocol, a `.drv` path without outputs stands for all of them.
+    const targets = (await this.#reader.texts())
+      .map((text) => (isDerivation(text) ? `${text}!*` : text))
+      .map(parseTarget)
+    const limits = await this.#readLimits()
+    try {
+      await this.#nixStore.build(targets, limits)
+    } catch (error) {
+      this.#client.signal.throwIfAborted()
+      // `nix-store --serve` sends its exit code here, but Nix reads a build status, and its newest version rejects other numbers.
+      const status = error instanceof MeshError ? STATUS.misc : STATUS.failed
+      return this.#send([status, errorTextOf(error)])
+    }
+    await this.#send([STATUS.built])
   }
 
   async #buildDerivation(): Promise<void> {
     const path = await this.#reader.text()
     const derivation = await this.#reader.derivation()
+    const run = { ...NIX_BUILD_TIME_LIMITS, ...(await this.#readLimits()) }
+    const observer = observerOf(this.#client, { readsMessages: this.#isNix })
+    const result = await buildDerivation(this.#deps, { path, derivation, run }, observer)
+    await this.#send(this.#minor >= 3 ? result : result.slice(0, 2))
+  }
+
+  async #readLimits(): Promise<BuildLimits> {
     const maxSilentS = await this.#reader.number()
     const timeoutS = await this.#reader.number()
     const maxLogBytes = this.#minor >= 2 ? await this.#reader.number() : 0
@@ -147,29 +216,34 @@ class Session {
       await this.#reader.number() // Skip the number of times to repeat the build.
       await this.#reader.number() // Skip the flag that requires repeated builds to be identical.
     }
-    const run = {
-      ...NIX_BUILD_TIME_LIMITS,
-      // Nix also sends 0 for a limit that was never set, so that keeps the default.
-      ...buildLimitsOf({
-        timeoutMs: timeoutS * 1000 || undefined,
-        maxSilentMs: maxSilentS * 1000 || undefined,
-        maxLogBytes: maxLogBytes || undefined,
-      }),
-    }
-    const { tell, signal } = this.#client
-    const result = await buildDerivation(
-      this.#deps,
-      { path, derivation, run },
-      {
-        signal,
-        notice: (text) => tell(Buffer.from(`mesh: ${text}\n`)),
-        started: async () => ({ write: async (bytes) => tell(bytes), end: async () => undefined }),
-      },
-    )
-    await this.#send(this.#minor >= 3 ? result : result.slice(0, 2))
+    // Nix also sends 0 for a limit that was never set, so that keeps the default.
+    return buildLimitsOf({
+      timeoutMs: timeoutS * 1000 || undefined,
+      maxSilentMs: maxSilentS * 1000 || undefined,
+      maxLogBytes: maxLogBytes || undefined,
+    })
   }
 
   #send(fields: readonly CommandField[]): Promise<void> {
     return this.#client.write(encodeFields(fields))
+  }
+}
+
+/**
+ * This protocol has only stderr for logs. Nix reads that of a remote builder like a local builder's, and finds the
+ * phases in it. Other clients would show those lines.
+ */
+function observerOf(
+  { tell, signal }: NixClient,
+  { readsMessages }: { readonly readsMessages: boolean },
+): BuildObserver {
+  return {
+    signal,
+    notice: (text) => tell(Buffer.from(`mesh: ${text}\n`)),
+    started: async () =>
+      lineLog(async (lines) => {
+        const shown = readsMessages ? lines : shownLinesOf(lines)
+        if (shown.length > 0) tell(Buffer.from(`${shown.join('\n')}\n`))
+      }),
   }
 }

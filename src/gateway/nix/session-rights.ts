@@ -1,4 +1,6 @@
 /** Asks the root what the user of a Nix or Guix session may supply, and passes that user's proofs on. */
+import * as z from 'zod'
+import { NodeView } from '../../wire/api/api.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
@@ -11,6 +13,8 @@ import type { ServeDeps } from './session.ts'
 
 const ANSWER_MS = 2_000
 const RETRY_MS = 1_000
+/** A remote builder gets a session for each derivation, and cannot be told from `nix copy` before it builds. */
+const PRIVATE_NOTICE_MS = 60_000
 const USERS_MAX = 1_000
 
 interface Session {
@@ -18,27 +22,32 @@ interface Session {
   /** The user's token; empty for the users of the node's sockets. */
   readonly credential: string
   readonly signal: AbortSignal
+  readonly notice: ((text: string) => void) | undefined
+}
+
+interface Rights extends Pick<ServeDeps, 'rights' | 'prove' | 'listNodes'> {
+  /** Tells the user that a path is private. */
+  readonly onPrivate: (path: string) => void
 }
 
 export class SessionRights {
   readonly #clock: Clock
   /** The root enforces the rights in any case, so its last answer may stand in while it is silent. */
   readonly #last = new BoundedMap<string, PathRights>(USERS_MAX)
+  readonly #toldAtMs = new BoundedMap<string, number>(USERS_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
-  of({ ask, credential, signal }: Session): Pick<ServeDeps, 'rights' | 'prove'> {
+  of({ ask, credential, signal, notice }: Session): Rights {
     const key = sha256(credential)
-    const known = (): PathRights => this.#last.get(key) ?? FULL_RIGHTS
+    let answer: PathRights | undefined
+    const known = (): PathRights => answer ?? this.#last.get(key) ?? FULL_RIGHTS
     let asking: Promise<void> | undefined
     const askOnce = (): Promise<void> =>
       (asking ??= callRoute(ask, 'GET /api/path-rights', PathRights, {}).then(
-        (rights) => {
-          const { keys } = (rights.isRootAway && this.#last.get(key)) || rights
-          this.#last.setNewest(key, { ...rights, keys })
-        },
+        (rights) => this.#last.setNewest(key, (answer = rights)),
         () => {
           asking = undefined
         },
@@ -48,8 +57,9 @@ export class SessionRights {
         withTimeoutFallback(this.#clock, askOnce(), { limitMs: ANSWER_MS, late: undefined }).then(
           known,
         ),
+      listNodes: () => callRoute(ask, 'GET /api/nodes', z.array(NodeView), {}),
       prove: async (body) => {
-        // A build waits for the root until its client leaves.
+        // Without its proofs, the build would be private. It waits for the root until its client leaves.
         for (;;) {
           try {
             return await callRoute(ask, 'POST /api/derivations', ProveDerivationsResponse, { body })
@@ -58,6 +68,16 @@ export class SessionRights {
           }
           await sleep(this.#clock, RETRY_MS, signal)
         }
+      },
+      onPrivate: (path) => {
+        if (notice === undefined) return
+        const nowMs = this.#clock.nowMs()
+        if (nowMs - (this.#toldAtMs.get(key) ?? -Infinity) < PRIVATE_NOTICE_MS) return
+        this.#toldAtMs.setNewest(key, nowMs)
+        const { advice = 'an operator can grant that right' } = known()
+        notice(
+          `paths such as ${path} are private to your builds, since you may not supply store paths; ${advice}`,
+        )
       },
     }
   }

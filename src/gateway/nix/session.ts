@@ -1,11 +1,11 @@
 /** The interfaces that both of Nix's remote protocols use. */
+import type { ListNodes } from '../../nix/wide-jobs.ts'
 import type { Clock } from '../../base/clock.ts'
-import { hasCode } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { DryRun, RequestView } from '../../wire/api/api.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import type { PathRights, ProveDerivationsRequest } from '../../wire/jobs/nix-object-messages.ts'
-import type { NixObjects, UploadedObject, UploadReporter } from './nix-objects.ts'
+import type { NixObjects, UploadReporter } from './nix-objects.ts'
 import type { Absence } from './root-absence.ts'
 
 export const LOOKUPS_AT_ONCE = 64
@@ -41,6 +41,7 @@ export interface ServeDeps {
   readonly announce: UploadReporter
   /** Asks the root once for each session. */
   readonly rights: () => Promise<PathRights>
+  readonly listNodes: ListNodes
   readonly prove: (
     body: ProveDerivationsRequest,
   ) => Promise<{ readonly unknown: readonly string[] }>
@@ -56,22 +57,4 @@ export interface NixClient {
   readonly tell: (bytes: Uint8Array) => void
   /** Aborts when the client disconnects. */
   readonly signal: AbortSignal
-}
-
-/**
- * Uploads an input of a build. Returns false if its user may not supply it: the mesh then builds it from the derivations
- * that follow.
- */
-export async function offerInput(
-  { objects, announce }: ServeDeps,
-  object: UploadedObject,
-  signal: AbortSignal,
-): Promise<boolean> {
-  try {
-    await objects.upload(object, announce, signal)
-    return true
-  } catch (error) {
-    if (hasCode(error, 'MESH0603')) return false
-    throw error
-  }
 }

@@ -1,6 +1,5 @@
 /** Builds one derivation for a Nix or Guix that uses the mesh as a remote builder. */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { derivationPath, fixedOutput } from '../../nix/derivation-hash.ts'
 import type { NixDerivation } from '../../nix/derivation-text.ts'
 import {
   toMeshDerivation,
@@ -9,8 +8,8 @@ import {
   EMPTY_IMAGE_TREE,
 } from '../../nix/mesh-derivation.ts'
 import { NixObjectFetchPlan } from '../../nix/object-plan.ts'
-import { nameOf, parseNixPath } from '../../nix/store-path.ts'
-import { acceptedAmong } from '../../nix/upstream-keys.ts'
+import { hashPartOfPath, parseNixPath } from '../../nix/store-path.ts'
+import { wideJobCheckOf } from '../../nix/wide-jobs.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import type { CommandField } from './command-reader.ts'
@@ -48,6 +47,14 @@ export async function buildDerivation(
   let status: number
   let message: string
   try {
+    if (build.derivation.outputs.some(({ path }) => parseNixPath(path) === undefined))
+      throw new MeshError(
+        'MESH0203',
+        `${build.path} has outputs whose paths are unknown before the build`,
+        { hints: ['build it locally: remove ca-derivations from the features of this builder'] },
+      )
+    if (await isValidWithoutHit(deps, build.derivation, signal))
+      return [STATUS.built, '', 1, 0, startedS, wallSeconds(deps)]
     const graph = await plan()
     const ended = await deps.build({ graph, takesCopy: true }, observer)
     const [failure] = ended.failures
@@ -61,6 +68,24 @@ export async function buildDerivation(
     message = hasCode(error, 'MESH0603') ? errorTextOf(error) : messageOf(error)
   }
   return [status, message, 1, 0, startedS, wallSeconds(deps)]
+}
+
+/** The unproven job of a user who may not supply has a cache key of its own, and would repeat the team's build. */
+async function isValidWithoutHit(
+  { objects, rights, keep }: ServeDeps,
+  { outputs }: NixDerivation,
+  signal: AbortSignal,
+): Promise<boolean> {
+  if ((await rights()).maySupply) return false
+  const paths = outputs.map(({ path }) => path)
+  const plan = new NixObjectFetchPlan(
+    (asked) => objects.locate(asked, signal, { fallback: true }),
+    new Set(),
+  )
+  for (const path of paths)
+    if ((await objects.findWhole(hashPartOfPath(path), signal))?.path !== path) return false
+  keep(paths)
+  return (await plan.available(paths)).size === paths.length
 }
 
 /** Marks inputs whose content is gone, so that the client resends them. Returns a hint to retry if there are any. */
@@ -89,58 +114,26 @@ async function prepare(
   signal: AbortSignal,
 ): Promise<Graph> {
   const { store, objects } = deps
+  const tooWide = await wideJobCheckOf(deps.listNodes)(path, derivation.outputs.length)
+  if (tooWide !== undefined) throw tooWide
   const recipe = drvTextForWorker(derivation, derivation.inputSources)
-  // Only a derivation with a fixed output proves its path without those of its inputs.
-  const rights = await deps.rights()
-  if (!rights.maySupply && fixedOutput(derivation) === undefined)
-    throw new MeshError(
-      'MESH0603',
-      `you may not supply store paths, and this client cannot prove those of ${path}: use ssh-ng:// with Nix 2.15 or newer, or mesh submit`,
-    )
-  const where = rights.maySupply ? path : await proveFixed(deps, derivation, recipe)
   const ref = refOfBytes(recipe)
   await store.put(recipe, ref)
   await store.put(EMPTY_IMAGE_TREE)
   const name = nameOfDerivation(path)
-  const plan = new NixObjectFetchPlan(
-    async (paths) => {
-      const found = await objects.locate(paths, signal)
-      const accepted = await acceptedAmong(found.values(), rights)
-      return new Map(accepted.map((object) => [object.path, object]))
-    },
-    new Set([name]),
-  )
+  const plan = new NixObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
   const available = await plan.available(derivation.inputSources)
   const missing = derivation.inputSources.find((source) => !available.has(source))
-  if (missing !== undefined)
-    throw new MeshError(
-      'MESH0501',
-      `no node has the input ${missing}${rights.maySupply ? '' : ', and you may not supply it: use mesh submit'}`,
-    )
+  if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
   const main = toMeshDerivation(derivation, {
     name,
     recipe: { kind: 'file', ...ref, executable: false },
     inputs: plan.inputsFor(derivation.inputSources),
     run,
-    where,
+    where: path,
   })
   for (const bytes of plan.blobs.values()) await store.put(bytes)
   return { v: 1, name, derivations: [...plan.derivations, main], wanted: [name] }
-}
-
-/** Shows the root the recipe as a `.drv` file of its own, and returns its path. */
-async function proveFixed(
-  deps: ServeDeps,
-  derivation: NixDerivation,
-  recipe: Buffer,
-): Promise<string> {
-  const { nixStore = '/nix/store', base = '' } =
-    parseNixPath(derivation.outputs[0]?.path ?? '') ?? {}
-  const text = recipe.toString('latin1')
-  const alone = { ...derivation, inputDerivations: [] }
-  const path = derivationPath(nixStore, `${nameOf(base)}.drv`, alone, text)
-  await deps.prove({ files: [{ path, text }], asked: [] })
-  return path
 }
 
 function statusOf(code: string): number {

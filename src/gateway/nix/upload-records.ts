@@ -3,6 +3,8 @@
  * The entry under the path itself cannot hold them: it is the root's decision, and for a derivation it names
  * the build log.
  */
+import { MeshError } from '../../base/errors.ts'
+import { supplyAdviceFor } from '../../nix/supply-advice.ts'
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -10,7 +12,7 @@ import {
   UPLOAD_SIGNATURES_MAX,
   UploadedNarinfoFields,
 } from '../../wire/jobs/nix-object-messages.ts'
-import type { PathOrigin } from '../../wire/jobs/path-decisions.ts'
+import type { Member, PathOrigin } from '../../wire/jobs/path-decisions.ts'
 import type { IndexedObject } from './object-index.ts'
 
 /** Returns the index key of a store path's upload metadata, given the path's hash. */
@@ -50,14 +52,26 @@ export function uploadInfoOf(
   }
 }
 
-/** A later upload of a path adds signatures, and changes nothing else. */
-export const mergeUploadSignatures = (
-  first: UploadedNarinfoFields | undefined,
-  later: UploadedNarinfoFields,
-): UploadedNarinfoFields => ({
-  ...first,
-  signatures: [...new Set([...(first?.signatures ?? []), ...later.signatures])].slice(
-    0,
-    UPLOAD_SIGNATURES_MAX,
-  ),
-})
+/** Half of a path's places for signatures are kept for members who may supply. */
+export const signaturesMaxFor = ({ maySupply }: Pick<Member, 'maySupply'>): number =>
+  maySupply ? UPLOAD_SIGNATURES_MAX : UPLOAD_SIGNATURES_MAX / 2
+
+/** A later upload of a path adds signatures, and changes nothing else. Throws MESH0211 if they do not all fit. */
+export function mergeUploadSignatures(
+  path: string,
+  {
+    first,
+    later,
+  }: { readonly first: UploadedNarinfoFields | undefined; readonly later: UploadedNarinfoFields },
+  by: Member,
+): UploadedNarinfoFields {
+  const known = new Set(first?.signatures)
+  const signatures = [...known.union(new Set(later.signatures))]
+  if (signatures.length > Math.max(known.size, signaturesMaxFor(by)))
+    throw new MeshError(
+      'MESH0211',
+      `${path} would have ${signatures.length} signatures, and the limit for ${by.user} is ${signaturesMaxFor(by)}`,
+      { hints: [by.maySupply ? `to remove them: mesh drop ${path}` : supplyAdviceFor(by.user)] },
+    )
+  return { ...first, signatures }
+}

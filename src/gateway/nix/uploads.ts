@@ -11,6 +11,7 @@ import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { decompressArchive } from '../../nix/decompress-archive.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { NixObjects, UploadedObject } from './nix-objects.ts'
+import { UPLOAD_SIGNATURES_MAX } from '../../wire/jobs/nix-object-messages.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
@@ -49,6 +50,11 @@ export async function receiveNixUpload(
   const info = parseNarInfo(text)
   if (info === undefined || hashPartOfPath(info.path) !== hash)
     throw new MeshError('MESH0210', `${name} does not describe the object in its name`)
+  if (info.signatures.length > UPLOAD_SIGNATURES_MAX)
+    throw new MeshError(
+      'MESH0211',
+      `${name} has ${info.signatures.length} signatures, and the limit is ${UPLOAD_SIGNATURES_MAX}`,
+    )
   const { path, url, compression, nar, references } = info
   const file = archiveDigestOf(url)
   const described = { path, nar, references: references.toSorted(), upload: uploadInfoOf(info) }

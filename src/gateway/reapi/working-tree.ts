@@ -100,8 +100,7 @@ export async function workingTree(
 function addPlace(places: Places, segments: readonly string[]): Places {
   let place = places
   for (const segment of segments) {
-    const next = place.get(segment) ?? new Map()
-    place.set(segment, next)
+    const next = place.getOrInsertComputed(segment, () => new Map())
     place = next
   }
   return place

@@ -195,6 +195,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   const app = fastify({
     bodyLimit: API_BODY_BYTES_MAX,
     exposeHeadRoutes: false,
+    // The id of a log in a set has the package's name.
+    routerOptions: { maxParamLength: 4096 },
     // Bodies are validated by the schemas in wire/, so avoid loading Fastify's schema compilers.
     schemaController: {
       compilersFactory: { buildValidator: noCompiler, buildSerializer: noCompiler },
@@ -332,8 +334,17 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   serveRoute(app, 'POST /api/blobs/missing', async ({ body, query }) => {
     const refs = body()
-    const roomBytes = Number(query.room)
-    if (roomBytes > 0) await backend.storage.store.checkRoomFor(roomBytes)
+    const { store } = backend.storage
+    const totalBytes = Number(query.total)
+    // The total has blobs that may be held already, so only the capacity can rule it out.
+    const roomBytes = totalBytes > store.capacityBytes() ? totalBytes : Number(query.room)
+    if (roomBytes > 0) {
+      using _ = store.retainers.use(refs.map((ref) => ({ ...ref, kind: 'file' })))
+      await store.checkRoomFor(roomBytes)
+    }
+    const unusedBytes = Number(query.unused)
+    if (unusedBytes > 0 && unusedBytes > store.unusedBytes())
+      throw new MeshError('MESH0503', `an upload of ${unusedBytes} bytes would evict other blobs`)
     return (await backend.store.missing(refs)).map((ref) => ref.digest)
   })
   serveRoute(app, 'POST /api/blobs/announce', async ({ body }) => backend.announceBlobs(body()))
@@ -371,8 +382,11 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   for (const route of ['GET /cas/{hex}', 'HEAD /cas/{hex}'] as const)
     serveRoute(app, route, async ({ request, reply, id: hex, query }) => {
+      using held = new DisposableStack()
       if (query.fetch === '1' && isDigest(hex)) {
         const { size, tree, within, early } = query
+        // Otherwise a write that waits for room could evict the blob before it is sent.
+        held.use(backend.storage.store.retainers.use([{ digest: hex, size: 0, kind: 'file' }]))
         const download = backend.obtain(
           hex,
           {

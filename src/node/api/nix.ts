@@ -16,6 +16,7 @@ import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import { locateResponseOf } from '../../gateway/nix/locate-response.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import { GraphJson, withoutLending } from '../../wire/jobs/derivation.ts'
+import { SessionObjects } from '../../gateway/nix/session-objects.ts'
 import { SessionRights } from '../../gateway/nix/session-rights.ts'
 import { ObjectLocations } from '../../wire/jobs/nix-object-messages.ts'
 import type { NixObjects } from '../../gateway/nix/nix-objects.ts'
@@ -50,9 +51,27 @@ export function addNixRoutes(
   endpoint: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => GatewayRequestApi,
 ): void {
-  serveRoute(app, 'POST /api/nix/objects', ({ reply, body }) =>
-    locateResponseOf(endpoint().objects, body(), abortOnDisconnect(reply.raw)),
-  )
+  let sessionRights: SessionRights | undefined
+  const sessionOf = (
+    request: FastifyRequest,
+    signal: AbortSignal,
+    notice?: (text: string) => void,
+  ): Pick<ServeDeps, 'objects' | 'rights' | 'prove' | 'listNodes'> => {
+    const { clock, objects } = endpoint()
+    const ask = askJsonOf(requestsOf(request))
+    const credential = request.headers.authorization ?? ''
+    const session = (sessionRights ??= new SessionRights(clock)).of({
+      ask,
+      credential,
+      signal,
+      notice,
+    })
+    return { ...session, objects: objects.forSession(new SessionObjects({ ...session, ask })) }
+  }
+  serveRoute(app, 'POST /api/nix/objects', ({ request, reply, body }) => {
+    const signal = abortOnDisconnect(reply.raw)
+    return locateResponseOf(sessionOf(request, signal).objects, body(), signal)
+  })
   for (const [prefix, nixStore] of BUILD_LOG_ROUTES)
     for (const method of ['GET', 'HEAD'] as const)
       serveRoute(app, `${method} ${prefix}{name}`, async ({ request, reply, id }) => {
@@ -86,7 +105,6 @@ export function addNixRoutes(
     })
   })
   let absence: RootAbsence | undefined
-  let sessionRights: SessionRights | undefined
   serveRoute(app, 'POST /api/nix/serve', ({ request, reply }) => {
     const { body } = request
     if (!(body instanceof Readable))
@@ -116,10 +134,13 @@ export function addNixRoutes(
       tell,
       signal: gone,
     }
-    const { clock, random, store, objects, promised, sign } = endpoint()
+    const { clock, random, store, promised, sign } = endpoint()
+    const requests = requestsOf(request)
+    const { objects, rights, prove, listNodes } = sessionOf(request, gone, (text) =>
+      tell(Buffer.from(`mesh: ${text}\n`)),
+    )
     const blobs = promised.open()
     const keep = pathKeeperOf(objects, blobs)
-    const requests = requestsOf(request)
     const mayLend = request.headers['mesh-no-lending'] === undefined
     const build: ServeDeps['build'] = async (submission, observer) => {
       const graph = await withSessionDownloads(store, submission.graph, request.headers)
@@ -140,11 +161,6 @@ export function addNixRoutes(
     const { announce } = requests
     const askRoot = (): Promise<unknown> =>
       callRoute(askJsonOf(requests), 'GET /api/roots', RootsView, {})
-    const { rights, prove } = (sessionRights ??= new SessionRights(clock)).of({
-      ask: askJsonOf(requests),
-      credential: request.headers.authorization ?? '',
-      signal: gone,
-    })
     const serve = async (): Promise<void> => {
       // Nix builds locally only if the connection fails before it has sent a derivation.
       const mayDecline = request.headers['mesh-decline-offline'] !== undefined
@@ -153,7 +169,20 @@ export function addNixRoutes(
         throw new MeshError('MESH0120', `${reason}; so this build is declined`)
       const rootAbsence = (): Promise<Absence | undefined> => root.check(askRoot)
       await serveNix(
-        { clock, store, objects, build, dryRun, keep, announce, sign, rootAbsence, rights, prove },
+        {
+          clock,
+          store,
+          objects,
+          build,
+          dryRun,
+          keep,
+          announce,
+          sign,
+          rootAbsence,
+          rights,
+          prove,
+          listNodes,
+        },
         client,
       )
     }

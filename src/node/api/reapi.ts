@@ -78,8 +78,7 @@ export function openReapi(
       return ofMember && { request: { headers: ofMember }, by: 'tcp' }
     }
     if (!endpoint.isEnabled && !isForwarded({ headers })) {
-      const isOwn = own.get(session) ?? isOwnUser(session.socket)
-      own.set(session, isOwn)
+      const isOwn = own.getOrInsertComputed(session, () => isOwnUser(session.socket))
       if (await isOwn) return { request: { headers }, by: 'own' }
     }
     const reason = endpoint.isEnabled

@@ -79,6 +79,7 @@ export async function storageReportOf({
     space: spaceOf(store.space()),
     classes: { ...classes, partial, executables, trash },
     holders,
+    requests: await store.holdingRequests(),
     ...(bucket && { bucket: bucket.state() }),
   }
 }

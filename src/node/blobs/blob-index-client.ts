@@ -143,28 +143,14 @@ export class BlobIndexClient implements Disposable {
   async updateRetainers(
     update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>,
   ): Promise<void> {
-    await this.#askForRetainers(update)
-  }
-
-  /** Whether the coordinator says that no retainer ends while the finished builds wait for space. */
-  async areLeasesFinal(): Promise<boolean> {
-    return (
-      (await this.#askForRetainers({ syncLeases: { isShort: false } }))?.areLeasesFinal === true
-    )
-  }
-
-  async #askForRetainers(
-    update: Pick<LocateBlobsRequest, 'syncLeases' | 'promised'>,
-  ): Promise<BlobLocations | undefined> {
     const late = (): Error =>
       new MeshError('MESH0120', `no answer within ${RETAINERS_ANSWER_MS / 1000} s`)
     using limit = deadline(this.#clock, RETAINERS_ANSWER_MS, late)
     try {
       const question = { refs: [], entries: [], failed: [], ...update }
-      return await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)
+      await raceWithAbort(this.#index.locate(question, limit.signal), limit.signal)
     } catch (error) {
       this.#log.debug({ err: error }, 'leases were not updated')
-      return undefined
     }
   }
 

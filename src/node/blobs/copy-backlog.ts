@@ -6,11 +6,7 @@ import type { CopyReason } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { COPY_BATCH_DELAY_MS, type ReplicationGoal, type MissingCopies } from './copy-goal.ts'
-import {
-  NO_STORE_NODE_MESSAGE,
-  MISSING_LOCALLY_MESSAGE,
-  type CopyBlobsFunction,
-} from './copy-routes.ts'
+import { wasTried, type CopyBlobsFunction } from './copy-routes.ts'
 
 /** Maximum number of entries awaiting upload; the oldest is dropped and never replicated. */
 export const COPY_BACKLOG_MAX = 4_096
@@ -42,9 +38,7 @@ export class CopyBacklog implements ReplicationGoal {
       batch.map(({ entry }) => entry),
       signal,
     )
-    const failed = missing.filter(
-      ({ problem }) => problem !== NO_STORE_NODE_MESSAGE && problem !== MISSING_LOCALLY_MESSAGE,
-    )
+    const failed = missing.filter(wasTried)
     const again = new Set(failed.map(({ entry }) => entry))
     for (const one of batch)
       if (!again.has(one.entry) || ++one.failureCount >= COPY_TRIES_MAX)

@@ -11,17 +11,29 @@ import type { BlobTransfers } from './blobs.ts'
 
 const ALONE_AT_ONCE = 8
 
-export const NO_STORE_NODE_MESSAGE = 'no other store node is connected'
-export const MISSING_LOCALLY_MESSAGE = 'this node does not have all of its blobs'
-
-export interface FailedCopy {
-  readonly entry: Entry
+export interface CopyFailure {
+  /** The text for users. */
   readonly problem: string
-  /** Whether the download failed because of its sources rather than this node. */
-  readonly isNotGiven?: boolean
-  /** Whether the target has no room for the entry. */
-  readonly lacksSpace?: boolean
+  /** `not given` is a download that its sources have failed, and `no space` a target without room. */
+  readonly cause?: 'no store' | 'missing here' | 'no source' | 'not given' | 'no space'
 }
+
+export interface FailedCopy extends CopyFailure {
+  readonly entry: Entry
+}
+
+export const NO_STORE: CopyFailure = {
+  problem: 'no other store node is connected',
+  cause: 'no store',
+}
+export const MISSING_HERE: CopyFailure = {
+  problem: 'this node does not have all of its blobs',
+  cause: 'missing here',
+}
+
+/** Whether an upload was tried, so that another try could succeed. */
+export const wasTried = ({ cause }: CopyFailure): boolean =>
+  cause !== 'no store' && cause !== 'missing here'
 
 /** Tries once to copy the entries and returns the failed ones. A rejection means that all entries failed. */
 export type CopyBlobsFunction = (
@@ -29,8 +41,8 @@ export type CopyBlobsFunction = (
   signal: AbortSignal,
 ) => Promise<readonly FailedCopy[]>
 
-export const failedCopiesOf = (entries: readonly Entry[], problem: string): FailedCopy[] =>
-  entries.map((entry) => ({ entry, problem }))
+export const failedCopiesOf = (entries: readonly Entry[], failure: CopyFailure): FailedCopy[] =>
+  entries.map((entry) => ({ ...failure, entry }))
 
 /** Uploads to the first store node that accepts the entries; a store node may be full or unreachable. */
 export function uploadCopier(
@@ -45,19 +57,19 @@ export function uploadCopier(
 ): CopyBlobsFunction {
   return async (entries, signal) => {
     const lacking = new Set(await findIncompleteEntries(store, entries))
-    const absent = failedCopiesOf([...lacking], MISSING_LOCALLY_MESSAGE)
+    const absent = failedCopiesOf([...lacking], MISSING_HERE)
     const whole = entries.filter((entry) => !lacking.has(entry))
     if (whole.length === 0) return absent
-    let problem: string | undefined
+    let first: CopyFailure | undefined
     for (const to of await storesOf(signal))
       try {
         await blobs.push(whole, to, signal)
         return absent
       } catch (error) {
         signal.throwIfAborted()
-        problem ??= `${to.name}: ${messageOf(error)}`
+        first ??= { problem: `${to.name}: ${messageOf(error)}` }
       }
-    return [...absent, ...failedCopiesOf(whole, problem ?? NO_STORE_NODE_MESSAGE)]
+    return [...absent, ...failedCopiesOf(whole, first ?? NO_STORE)]
   }
 }
 
@@ -82,9 +94,9 @@ export function downloadCopier(
         return failed.concat(await route(entries.slice(half), signal))
       }
       if (!hasCode(error, 'MESH0501', 'MESH0210', 'MESH0211'))
-        return failedCopiesOf(entries, messageOf(error))
+        return failedCopiesOf(entries, { problem: messageOf(error) })
       if (entries.length === 1)
-        return entries.map((entry) => ({ entry, problem: messageOf(error), isNotGiven: true }))
+        return failedCopiesOf(entries, { problem: messageOf(error), cause: 'not given' })
       return (await mapLimited(entries, ALONE_AT_ONCE, (entry) => route([entry], signal))).flat()
     }
   }

@@ -3,27 +3,25 @@
  * requests to store nodes, least recently used first, in small batches.
  */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
+import type { RetainedEntry } from '../../store/retention/retained-entry.ts'
 import { countMissingCopies, type ReplicationGoal, type MissingCopies } from './copy-goal.ts'
-import { NO_STORE_NODE_MESSAGE, type FailedCopy } from './copy-routes.ts'
+import type { FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** How many entries are moved before the free space is checked again. */
 const ENTRIES_AT_ONCE = 32
 /** Poll interval while the store is full: no event signals that blobs were released or that a store node has space. */
 const FULL_ROUND_MS = 5_000
-/** Time without progress after which the node is reported as stuck. */
-const STUCK_MS = 120_000
 
 interface SpaceGoalDeps {
-  readonly clock: Clock
   readonly log: Logger
   readonly store: Pick<FsBlobStore, 'space' | 'onSpace' | 'keptForOthers' | 'leaveToOthers'>
   readonly replicator: Replicator
   /** Reports why no entry can be moved; an empty text when entries are moved again. */
-  readonly onProblem: (problem: string, isStuck: boolean) => void
+  readonly onProblem: (problem: string) => void
 }
 
 export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
@@ -31,7 +29,7 @@ export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
   readonly #deps: SpaceGoalDeps
   readonly #stack = new AsyncDisposableStack()
   #missing: readonly FailedCopy[] = []
-  #failsSinceMs: number | undefined
+  #hasProblem = false
 
   constructor(deps: SpaceGoalDeps) {
     this.#deps = deps
@@ -44,12 +42,12 @@ export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
   }
 
   async repair(signal: AbortSignal): Promise<boolean> {
-    const { clock, store, onProblem } = this.#deps
+    const { store, onProblem } = this.#deps
     while (store.space().state === 'full') {
       const problem = await this.#moveSome(signal)
       if (problem !== undefined) {
-        this.#failsSinceMs ??= clock.nowMs()
-        onProblem(problem, clock.nowMs() - this.#failsSinceMs >= STUCK_MS)
+        this.#hasProblem = true
+        onProblem(problem)
         return false
       }
       this.#clearProblem()
@@ -59,8 +57,8 @@ export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
   }
 
   #clearProblem(): void {
-    if (this.#failsSinceMs !== undefined) this.#deps.onProblem('', false)
-    this.#failsSinceMs = undefined
+    if (this.#hasProblem) this.#deps.onProblem('')
+    this.#hasProblem = false
     this.#missing = []
   }
 
@@ -68,25 +66,32 @@ export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
   async #moveSome(signal: AbortSignal): Promise<string | undefined> {
     const { log, store, replicator } = this.#deps
     const kept = await store.keptForOthers(ENTRIES_AT_ONCE)
-    // Copy each entry separately, since a store node may have space for only some.
+    const copied: RetainedEntry[] = []
+    const leaving = new SerialQueue()
+    const leaveCopied = async (): Promise<void> => {
+      if (copied.length === 0) return
+      signal.throwIfAborted()
+      const stats = await store.leaveToOthers(copied.splice(0))
+      log.info({ ...stats }, 'blobs were left to store nodes, since this node is full')
+    }
+    // Copy each entry separately, since a store node may have space for only some. None waits for the slowest
+    // transfer before it is deleted here, since the store node may lose its copy meanwhile.
     const results = await Promise.all(
-      kept.map((entry) =>
-        replicator.copy({ reason: this.reason, entries: [retainedToBlobEntry(entry)] }, signal),
-      ),
+      kept.map(async (entry) => {
+        const entries = [retainedToBlobEntry(entry)]
+        const failed = await replicator.copy({ reason: this.reason, entries }, signal)
+        if (failed.length > 0) return failed
+        copied.push(entry)
+        await leaving.run(leaveCopied)
+        return []
+      }),
     )
     signal.throwIfAborted()
     this.#missing = results.flat()
-    const moved = kept.filter((_, at) => results[at]?.length === 0)
-    if (moved.length > 0) {
-      log.info(
-        { ...(await store.leaveToOthers(moved)) },
-        'blobs were left to store nodes, since this node is full',
-      )
-      return undefined
-    }
+    if (results.some((failed) => failed.length === 0)) return undefined
     const { problem } = this.shortfall()
     if (problem === undefined) return 'it has no blobs that could move to a store node'
-    return problem === NO_STORE_NODE_MESSAGE
+    return this.#missing.every(({ cause }) => cause === 'no store')
       ? 'no store node is there to take what requests need'
       : `no store node takes what requests need: ${problem}`
   }

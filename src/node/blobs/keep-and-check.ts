@@ -1,4 +1,5 @@
 /** Handles the coordinator's calls to retain blobs and to verify them. */
+import { messageOf } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { BlobRetainers } from '../../store/retention/retainers.ts'
 import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
@@ -13,20 +14,26 @@ import type {
 import { findUnconfirmed, storeHolder } from './verified-copies.ts'
 
 /** How long blobs are retained if the coordinator does not renew its request. */
-const KEEP_MS = 2 * 3600_000
+export const KEEP_MS = 2 * 3600_000
 
 type CheckedStore = Pick<FsBlobStore, 'isListed' | 'verify' | 'peek'>
-export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'retainers' | 'pins'>
+export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'retainers' | 'pins' | 'saveSources'>
 
-/** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
+/** Updates a coordinator's set of retained blobs. All roots share one set, through whichever `caller` it comes. */
 export function keepBlobs(
-  retainers: Pick<BlobRetainers, 'hold' | 'renew' | 'change'>,
-  owner: string,
-  { base, add: told, remove }: Extract<NodeRpcCall, { method: 'keep' }>,
+  retainers: Pick<BlobRetainers, 'hold' | 'renew' | 'change' | 'savedOf'>,
+  caller: string,
+  { base, add: told, remove, savesSources }: Extract<NodeRpcCall, { method: 'keep' }>,
+  store?: Pick<FsBlobStore, 'saveSources'>,
 ): CallStatus {
+  const owner = savesSources === undefined ? caller : 'root'
   const add = told.map((one) => ({
     ...one,
-    holder: BlobHolder.options.find((known) => known === one.holder),
+    holder:
+      one.holder === 'downloads'
+        ? 'clients'
+        : BlobHolder.options.find((known) => known === one.holder),
+    isSaved: one.holder === 'sources' || one.holder === 'downloads',
   }))
   const isKept =
     base === null
@@ -34,6 +41,12 @@ export function keepBlobs(
       : retainers.renew(owner, base, KEEP_MS) &&
         ((add.length === 0 && remove.length === 0) ||
           retainers.change(owner, { add, remove }, KEEP_MS))
+  try {
+    if (isKept && savesSources === true) store?.saveSources(retainers.savedOf(owner))
+  } catch (error) {
+    const message = messageOf(error).slice(0, 1024).toWellFormed()
+    return { ok: true, bytes: 0, message, isUnsaved: true }
+  }
   return { ok: isKept, bytes: 0, message: isKept ? '' : 'the set here is another one, or full' }
 }
 

@@ -12,12 +12,7 @@ import {
   type ReplicationGoal,
   type MissingCopies,
 } from './copy-goal.ts'
-import {
-  NO_STORE_NODE_MESSAGE,
-  MISSING_LOCALLY_MESSAGE,
-  downloadCopier,
-  type FailedCopy,
-} from './copy-routes.ts'
+import { wasTried, downloadCopier, type FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** Interval between completeness checks of pinned trees. Changes of pins or store nodes also trigger a check. */
@@ -74,12 +69,7 @@ export class PinReplicationGoal implements ReplicationGoal, AsyncDisposable {
       signal,
     )
     const notThere = stores.length === 0 ? [] : await replicator.copy({ reason, entries }, signal)
-    this.#missing = [
-      ...notHere,
-      ...notThere.filter(
-        ({ problem }) => problem !== NO_STORE_NODE_MESSAGE && problem !== MISSING_LOCALLY_MESSAGE,
-      ),
-    ]
+    this.#missing = [...notHere, ...notThere.filter(wasTried)]
     if (this.#missing.length > 0) this.#walked = undefined
     return this.#missing.length === 0
   }

@@ -28,13 +28,7 @@ import {
   type ReplicationGoalHandle,
 } from './copy-goal.ts'
 import { CopyQueue } from './copy-queue.ts'
-import {
-  failedCopiesOf,
-  NO_STORE_NODE_MESSAGE,
-  MISSING_LOCALLY_MESSAGE,
-  type FailedCopy,
-  type CopyBlobsFunction,
-} from './copy-routes.ts'
+import { failedCopiesOf, type FailedCopy, type CopyBlobsFunction } from './copy-routes.ts'
 import { transferTimeoutMs } from './transfer-limit.ts'
 
 const COPY_BATCH_MAX = 1_000
@@ -90,8 +84,11 @@ export class Replicator implements Disposable {
   /** Tries once to copy the entries, and returns those that failed. Never rejects. */
   async copy(want: CopyRequest, signal: AbortSignal): Promise<FailedCopy[]> {
     const { reason, entries, route = this.#deps.toStore } = want
-    const counts = this.#counts.get(reason) ?? { queued: 0, copied: 0, failed: 0 }
-    this.#counts.set(reason, counts)
+    const counts = this.#counts.getOrInsertComputed(reason, () => ({
+      queued: 0,
+      copied: 0,
+      failed: 0,
+    }))
     counts.queued += entries.length
     const both = AbortSignal.any([signal, this.#lifetime.signal])
     const missing: FailedCopy[] = []
@@ -99,10 +96,10 @@ export class Replicator implements Disposable {
       const batch = entries.slice(at, at + COPY_BATCH_MAX)
       const failed = await this.#queue
         .run(reason, () => this.#transfer(route, batch, both), both)
-        .catch((error: unknown) => failedCopiesOf(batch, messageOf(error)))
+        .catch((error: unknown) => failedCopiesOf(batch, { problem: messageOf(error) }))
       counts.queued -= batch.length
       counts.copied += batch.length - failed.length
-      counts.failed += failed.filter(({ problem }) => problem !== NO_STORE_NODE_MESSAGE).length
+      counts.failed += failed.filter(({ cause }) => cause !== 'no store').length
       missing.push(...failed)
     }
     if (missing[0] !== undefined)
@@ -133,8 +130,8 @@ export class Replicator implements Disposable {
     for (let { entries } = want, failureCount = 1; ; failureCount++) {
       const changeCount = this.#changeCount
       const missing = await this.copy({ ...want, entries }, signal)
-      absent = absent.concat(missing.filter(({ problem }) => problem === MISSING_LOCALLY_MESSAGE))
-      const failed = missing.filter(({ problem }) => problem !== MISSING_LOCALLY_MESSAGE)
+      absent = absent.concat(missing.filter(({ cause }) => cause === 'missing here'))
+      const failed = missing.filter(({ cause }) => cause !== 'missing here')
       if (failed.length === 0) return absent
       const retry = [want.reason, countMissingCopies(failed)] as const
       this.#retrying.add(retry)

@@ -46,7 +46,7 @@ export async function openTlsIdentity(
       notAfterWallMs: wallMs + VALID_MS,
     }),
   )
-  const key = keys.privateKey.export({ format: 'pem', type: 'pkcs8' }).toString()
+  const key = keys.privateKey.export({ format: 'pem', type: 'pkcs8' })
   await writePrivate(directory, FILE, `${key}${certificate.toString()}`)
   return identityOf(key, certificate)
 }
@@ -63,7 +63,7 @@ function parse(pem: string, wallMs: number): TlsIdentity | undefined {
       certificate.validFromDate.getTime() <= wallMs &&
       certificate.validToDate.getTime() - wallMs > RENEW_MS
     if (!isCurrent || !certificate.checkPrivateKey(key)) return undefined
-    return identityOf(key.export({ format: 'pem', type: 'pkcs8' }).toString(), certificate)
+    return identityOf(key.export({ format: 'pem', type: 'pkcs8' }), certificate)
   } catch {
     return undefined // Any OpenSSL error means that the file is unusable.
   }

@@ -2,16 +2,13 @@
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
+import { SPACE_WAIT_MS } from '../../wire/work/work-messages.ts'
 
-/** Maximum wait for free space; long enough to move several GiB to a store node. */
-const WAIT_MS = 60_000
 const LOOK_MS = 1_000
 
 interface SpaceWaitDeps {
   readonly clock: Clock
   readonly store: Pick<FsBlobStore, 'reserveMoved' | 'space'>
-  /** Whether nothing that the quota holds is released while this build waits. */
-  readonly areLeasesFinal?: () => Promise<boolean>
 }
 
 /** Returns `waitForStoreSpace` for a worker. A wait ends early once `waitersMax` builds wait, and so none can free space. */
@@ -30,14 +27,14 @@ export function storeSpaceWait(
   }
 }
 
-/** Resolves when `sizeBytes` fit into the store; also when they never will, or after 60 s: storing the outputs then reports the reason. */
+/** Resolves when `sizeBytes` fit into the store; also when they never will, or after `SPACE_WAIT_MS`: storing the outputs then reports the reason. */
 export async function waitForStoreSpace(
-  { clock, store, areLeasesFinal }: SpaceWaitDeps,
+  { clock, store }: SpaceWaitDeps,
   sizeBytes: number,
   signal: AbortSignal,
   mayEnd = (): boolean => true,
 ): Promise<void> {
-  const giveUpAtMs = clock.nowMs() + WAIT_MS
+  const giveUpAtMs = clock.nowMs() + SPACE_WAIT_MS
   for (;;) {
     try {
       using reservation = await store.reserveMoved(sizeBytes)
@@ -45,10 +42,8 @@ export async function waitForStoreSpace(
       return
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0503') throw error
-      const { quotaBytes = Infinity, usedBytes, freeableBytes } = store.space()
+      const { quotaBytes = Infinity } = store.space()
       if (sizeBytes > quotaBytes || !mayEnd() || clock.nowMs() >= giveUpAtMs) return
-      const isOverQuota = usedBytes - freeableBytes + sizeBytes > quotaBytes
-      if (isOverQuota && (await areLeasesFinal?.()) === true) return
     }
     await sleep(clock, LOOK_MS, signal)
   }

@@ -9,6 +9,7 @@ import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { MissingCopies } from '../blobs/copy-goal.ts'
 import {
   failedCopiesOf,
+  type CopyFailure,
   downloadCopier,
   type FailedCopy,
   type CopyBlobsFunction,
@@ -25,7 +26,7 @@ import type { CachePeers } from './cache-peers.ts'
 import { LackingCopies, type WantedCopy } from './lacking-copies.ts'
 import type { BlobFetchPass } from './keeper-blob-sync.ts'
 
-const NO_SOURCE = 'no connected node has it'
+const NO_SOURCE: CopyFailure = { problem: 'no connected node has it', cause: 'no source' }
 /** Number of trees in one download. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4
@@ -94,7 +95,7 @@ export class KeeperBlobFetcher {
     ]
     const lacking = await this.lacking.among(distinct, pass)
     const missing = new Map<FailedCopy['entry'], FailedCopy>(
-      lacking.map((entry) => [entry, { entry, problem: NO_SOURCE }]),
+      lacking.map((entry) => [entry, { ...NO_SOURCE, entry }]),
     )
     if (missing.size === 0) return { waiting: 0 }
     const pull = async (
@@ -188,8 +189,7 @@ function* groupsOf(outputs: readonly WantedOutput[]): Generator<WantedOutput[]> 
 
 function tally(missing: readonly FailedCopy[], { failedForMs }: BlobFetchPass): MissingCopies {
   const failed = missing.filter(
-    ({ problem, isNotGiven = false }) =>
-      problem !== NO_SOURCE && !(isNotGiven && failedForMs >= NOT_GIVEN_MS),
+    ({ cause }) => cause !== 'no source' && !(cause === 'not given' && failedForMs >= NOT_GIVEN_MS),
   )
   return {
     waiting: failed.length,

@@ -8,6 +8,7 @@ import type { Role } from '../../wire/trust/roles.ts'
 import { AuditSettings } from './audit-settings.ts'
 import { bootConfigOf, type BootConfig } from './boot-settings.ts'
 import { bucketConfigOf, type BucketConfig } from './bucket-settings.ts'
+import { downloadVariablesIn, type DownloadVariables } from '../../nix/download-variables.ts'
 import { proxyVariablesIn, type ConfigIo, type Env } from './config-io.ts'
 import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
 import { haConfigOf, type HaConfig } from './ha-settings.ts'
@@ -48,6 +49,7 @@ export interface Config
   readonly privateNode?: { readonly hasDefaultQuota: boolean }
   /** This machine's proxy environment variables. */
   readonly proxies: Readonly<Record<string, string>>
+  readonly downloadVariables: DownloadVariables
   /** How much of the CPUs and memory builds may use, and when. */
   readonly policy: PolicySettings
   /** VM isolation settings. `kernelRoots` lists directories to search for guest kernels; empty means the host's. */
@@ -93,6 +95,7 @@ export function configOf(
     name: node.name,
     roles: node.roles,
     proxies: proxyVariablesIn(env),
+    downloadVariables: downloadVariablesIn(env),
     policy: policyConfigOf(worker),
     vm: { isWanted: worker.vm || worker.isolation === 'vm', kernelRoots: worker['vm-kernels'] },
     images: worker.image,

@@ -48,6 +48,10 @@ const Rule = z.strictObject({
     .boolean('expected true or false')
     .default(false)
     .describe('allow remote execution and the Nix cache, as the role client does'),
+  supply: z
+    .boolean('expected true or false')
+    .optional()
+    .describe('with submit: allow it to supply store paths of Nix and Guix without a proof'),
   dashboard: z
     .enum(DASHBOARD_ACCESS, 'expected "builds", "client" or "operator"')
     .optional()
@@ -120,6 +124,7 @@ export interface OidcRule {
   readonly read: readonly string[]
   readonly write: readonly string[]
   readonly maySubmit: boolean
+  readonly maySupply?: true
   readonly dashboard?: (typeof DASHBOARD_ACCESS)[number]
   readonly requiresVm: boolean
   readonly validMs: number
@@ -136,6 +141,7 @@ export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
       read,
       write,
       submit,
+      supply,
       'valid-for': validFor,
       'max-age': maxAge,
       isolation,
@@ -146,6 +152,7 @@ export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
       issuer,
       audience,
       maySubmit: submit,
+      ...(submit && supply === true && { maySupply: true }),
       validMs: parseDuration(validFor) ?? 0,
       claims: patternsOf(claims),
       ...(maxAge !== undefined && { ageMsMax: parseDuration(maxAge) ?? 0 }),

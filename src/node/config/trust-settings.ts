@@ -67,9 +67,9 @@ export const TrustSettings = z.strictObject({
     flag: '--no-supply NAME',
     env: 'MESH_NO_SUPPLY',
     schema: z.array(MemberPattern).max(NO_SUPPLY_MEMBERS_MAX).default([]),
-    help: 'this member may build store paths, but not supply them; * is any text',
+    help: 'this member may not supply store paths, even with a grant; * is any text',
     meaning:
-      'on a root: these members may build store paths of Nix and Guix, but [not supply them](nix-trust.md); `*` is any text',
+      'on a root: these members may [not supply](nix-trust.md) store paths of Nix and Guix, even as operators or with a grant; `*` is any text',
     isLive: true,
   }),
   'cache-tags': setting({

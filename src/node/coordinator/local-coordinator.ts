@@ -2,7 +2,6 @@
 import { MeshError } from '../../base/errors.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
-import { selfBlockedRequestOf } from '../../scheduler/work/full-workers.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -62,6 +61,7 @@ export async function openLocalCoordinator(
   const coordinator = new LocalCoordinator(deps, { journal, knownNodes }, hello)
   await coordinator.driver.start()
   if (!deps.hasParents) deps.tasks.run('path-index', () => coordinator.reindexPaths())
+  if (!deps.hasParents) deps.tasks.run('sets', () => coordinator.startSets())
   coordinator.driver.apply({ type: 'remembered', nodes: knownNodes.read() })
   return coordinator
 }
@@ -117,6 +117,9 @@ class LocalCoordinator implements Coordinator {
   async reindexPaths(): Promise<void> {
     await this.#components.pathAuthority.table.reindex(this.#lifetime.signal)
     await this.#components.pathWithdrawals.ofRemovedKeys()
+  }
+  startSets(): Promise<void> {
+    return this.#components.runRecorder.start()
   }
   get requestCount(): number {
     return this.driver.scheduler.state.requests.size
@@ -237,17 +240,11 @@ class LocalCoordinator implements Coordinator {
     asker: string,
     signal: AbortSignal,
   ): Promise<BlobLocations> {
-    const { retainerSets, promised, brieflyNeeded, dropPulledImage, locator } = this.#components
+    const { retainerSets, promised, dropPulledImage, locator } = this.#components
     if (question.promised !== undefined) promised.take(asker, question.promised)
     if (question.syncLeases?.isShort === true) await dropPulledImage(asker)
-    if (question.syncLeases === undefined) return locator.locate(question, asker, signal)
-    // Decide first, so that the retainers which the node gets are at least as new as this verdict.
-    const areLeasesFinal =
-      selfBlockedRequestOf(this.driver.scheduler) !== undefined &&
-      brieflyNeeded().next().done === true
-    await retainerSets.sync(asker, this.#lifetime.signal)
-    const located = await locator.locate(question, asker, signal)
-    return areLeasesFinal ? { ...located, areLeasesFinal } : located
+    if (question.syncLeases !== undefined) await retainerSets.sync(asker, this.#lifetime.signal)
+    return locator.locate(question, asker, signal)
   }
 
   announce(
@@ -361,7 +358,11 @@ class LocalCoordinator implements Coordinator {
     )
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
-      this.#components.locator.addSources({ ...request.wire, graph: graphOf(request) })
+      for (const peerId of [request.wire.entry.peerId, ...(request.sourceStores ?? [])])
+        this.#components.locator.addSources({
+          graph: graphOf(request),
+          entry: { ...request.wire.entry, peerId },
+        })
     this.#indexOutputs()
     this.#components.sources.compare()
     this.#watches.use(this.#components.watchImages())
@@ -418,6 +419,7 @@ class LocalCoordinator implements Coordinator {
     await this.#watches.disposeAsync()
     await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()
+    await this.#deps.state.sets[Symbol.asyncDispose]()
     await this.#journal[Symbol.asyncDispose]()
   }
 }

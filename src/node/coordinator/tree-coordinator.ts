@@ -77,6 +77,7 @@ import {
 } from './uplink/root-outage.ts'
 import type { RootFinder } from './uplink/root-finder.ts'
 import { UnreportedResults } from './uplink/unreported-results.ts'
+import { sourceEntriesOf } from '../../wire/jobs/source-entries.ts'
 import { rootUnreachableError, queuedRequestView } from './uplink/waiting-requests.ts'
 import { Uplink, type UplinkDeps } from './uplink/uplink.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
@@ -118,7 +119,11 @@ export async function openTreeCoordinator(
   deps: TreeCoordinatorDeps,
   options: { readonly directory: string; readonly addresses: readonly string[] },
 ): Promise<Coordinator> {
-  const outbox = await openOutbox({ directory: options.directory })
+  const outbox = await openOutbox({
+    directory: options.directory,
+    hold: ({ graph }) =>
+      deps.store.retainers.use(graph.derivations.flatMap(sourceEntriesOf), 'requests'),
+  })
   return new TreeCoordinator(deps, outbox, options.addresses)
 }
 
@@ -255,7 +260,7 @@ class TreeCoordinator implements Coordinator {
           ...(call.sizeOf && { sizes: await blobs.sizeClaimsOf(call.sizeOf, signal) }),
         })
       case 'keep':
-        return encodeObject(CallStatus, keepBlobs(store.retainers, parentId, call))
+        return encodeObject(CallStatus, keepBlobs(store.retainers, parentId, call, store))
       case 'images':
         return encodeObject(
           CallStatus,
@@ -442,9 +447,10 @@ class TreeCoordinator implements Coordinator {
   /** Handles an API call while no parent is reachable. */
   async #answerAlone(call: ApiCall): Promise<ApiResponse> {
     const isList = /^\/api\/requests(?:\?|$)/.test(call.path)
-    // Only the root has authoritative image names, pins of store paths, and the list of roots.
+    // Only the root has authoritative image names, sets, pins of store paths, and the list of roots.
     const isForRoot =
-      /^\/api\/(?:images|roots|path-(?:un)?pins)(?:[/?]|$)/.test(call.path) && !this.#uplink.isTop
+      /^\/api\/(?:images|roots|sets|path-(?:un)?pins)(?:[/?]|$)/.test(call.path) &&
+      !this.#uplink.isTop
     // Proofs must reach the node that will coordinate their request.
     const awaitsRoot = !this.#uplink.isTop && !this.#isHead
     const isRights = call.path === '/api/path-rights'

@@ -15,13 +15,21 @@ import {
   CAS_PROTOCOL,
   LINK_FEATURES,
   LOG_PROTOCOL,
+  WIDE_JOBS_PROTOCOL,
   WORK_PROTOCOL,
   type HelloMessage,
 } from '../../wire/work/work-messages.ts'
 import type { Host } from './libp2p-host.ts'
 import { openPeerLink, type LinkHandlers, type PeerLink } from './peer-link.ts'
 
-export const PROTOCOLS = [WORK_PROTOCOL, CAS_PROTOCOL, LOG_PROTOCOL, CACHE_PROTOCOL, JOB_PROTOCOL]
+export const PROTOCOLS = [
+  WORK_PROTOCOL,
+  CAS_PROTOCOL,
+  LOG_PROTOCOL,
+  CACHE_PROTOCOL,
+  JOB_PROTOCOL,
+  WIDE_JOBS_PROTOCOL,
+]
 /** Maximum number of streams that one peer may open per protocol. */
 const WORK_STREAMS_MAX = 4
 const BULK_STREAMS_MAX = 64

@@ -6,6 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { CoalescedTask } from '../../io/async/coalesced-task.ts'
 import type { DesiredStateMessage, Lease, SyncMessage } from '../../wire/work/work-messages.ts'
+import type { AttemptRecord } from '../../worker/attempt/attempt-records.ts'
 import { MachineFactsSender } from './machine-facts-sender.ts'
 import type { NodeWorker } from './node-worker.ts'
 import type { StoreSpaceMonitor } from './store-space-monitor.ts'
@@ -70,8 +71,6 @@ export class LocalWorkerLink {
       seq: this.#seq,
       ackSeq: this.#ackSeq,
       state: isFull ? 'full' : worker?.isDraining === true ? 'draining' : 'ready',
-      ...(room.isStuck ? { isStuck: true } : {}),
-      ...(room.isOverQuota && { isOverQuota: true }),
       note: isFull ? room.note : (worker?.note ?? ''),
       ...(worker?.report ?? NO_WORKER),
       ...(facts === undefined ? {} : { facts }),
@@ -83,6 +82,10 @@ export class LocalWorkerLink {
     if (message.seq <= this.#ackSeq) return
     this.#deps.worker?.take(message)
     this.#ackSeq = message.seq
+  }
+
+  keptAttempts(): Iterable<AttemptRecord> {
+    return this.#deps.worker?.builds.records?.all() ?? []
   }
 
   /** Informs the worker of leases that are queued for its CPUs. */

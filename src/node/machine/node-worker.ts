@@ -216,9 +216,8 @@ export class NodeWorker implements AsyncDisposable {
       },
       config.images,
     )
-    const areLeasesFinal = (): Promise<boolean> => deps.blobs.index.areLeasesFinal()
     // On a private node, only the end of another build frees space.
-    const spaceWait = storeSpaceWait({ clock, store, areLeasesFinal }, (): number =>
+    const spaceWait = storeSpaceWait({ clock, store }, (): number =>
       config.privateNode === undefined ? Infinity : this.builds.running.length,
     )
     this.builds = new Worker(
@@ -242,6 +241,7 @@ export class NodeWorker implements AsyncDisposable {
         signer,
         credentials,
         space: () => store.space(),
+        measureSpace: () => store.measureSpace(),
         admitBuild: (diskBytes) => store.admitBuild(diskBytes),
         untilRoom: spaceWait,
         speed: () => this.#speed ?? 1,
@@ -270,8 +270,14 @@ export class NodeWorker implements AsyncDisposable {
         mirrors: config.mirrors,
         features: config.features,
         proxies: config.proxies,
+        downloadVariables: config.downloadVariables.passed,
       },
     )
+    for (const variable of config.downloadVariables.withheld)
+      log.warn(
+        { variable },
+        'a variable with a login or a query is withheld from downloads; pass it as a secret with --impure-env',
+      )
     this.shells = new DebugShellManager(
       { trees, executor, machine, vms, workers, store, obtain, hold },
       { data: config.data, directory },

@@ -1,35 +1,30 @@
 /** Tracks whether this node's store has disk space for more jobs, with an explanation for users. */
 import { formatSize } from '../../base/units.ts'
+import { describeHolders } from '../../wire/blobs/storage.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { StoreSpaceReport } from '../../store/retention/space-manager.ts'
 
-/** Why blobs cannot be moved to store nodes to free space. */
-export interface StoreSpaceProblem {
-  /** Description of the problem; empty if there is none. */
-  readonly problem: string
-  /** Whether an operator has to intervene. */
-  readonly isStuck: boolean
-}
-
 export interface StoreSpaceStatus {
   readonly state: 'ok' | 'full'
-  readonly isStuck: boolean
-  /** Set if the limit is the quota, and not the disk. */
-  readonly isOverQuota?: true
   /** Why the store is full; empty otherwise. */
   readonly note: string
 }
 
+type Store = Pick<FsBlobStore, 'space' | 'onSpace' | 'retainers'> &
+  Partial<Pick<FsBlobStore, 'holdingRequests'>>
+
 export class StoreSpaceMonitor implements Disposable {
-  readonly #store: Pick<FsBlobStore, 'space' | 'onSpace'>
+  readonly #store: Store
   readonly #directory: string
   readonly #following: Disposable
-  #problem: StoreSpaceProblem = { problem: '', isStuck: false }
+  #problem = ''
+  /** Names the requests that held space in this state of the store. */
+  #holders = { text: '', state: '', isCounting: false }
   #now: StoreSpaceStatus
   #onChange: () => void = () => undefined
 
   /** `directory` is used only in messages. */
-  constructor(store: Pick<FsBlobStore, 'space' | 'onSpace'>, directory: string) {
+  constructor(store: Store, directory: string) {
     this.#store = store
     this.#directory = directory
     this.#now = this.#look()
@@ -46,7 +41,8 @@ export class StoreSpaceMonitor implements Disposable {
     this.#onChange = listener
   }
 
-  setProblem(problem: StoreSpaceProblem): void {
+  /** `problem` says why no blobs can be moved to store nodes, and is empty if they can. */
+  setProblem(problem: string): void {
     this.#problem = problem
     this.#refresh()
   }
@@ -57,7 +53,32 @@ export class StoreSpaceMonitor implements Disposable {
   }
 
   #look(): StoreSpaceStatus {
-    return roomOf(this.#store.space(), this.#directory, this.#problem)
+    const space = this.#store.space()
+    const { state } = space
+    if (state === 'ok') {
+      this.#holders = { text: '', state: '', isCounting: false }
+      return { state, note: '' }
+    }
+    // A request takes over a new output from its worker without a change of the held bytes.
+    this.#countHolders(
+      `${space.usedBytes - space.freeableBytes} ${this.#store.retainers.entryCount}`,
+    )
+    const parts = [describeShortage(space, this.#directory), this.#holders.text, this.#problem]
+    return { state, note: parts.filter(Boolean).join('; ').slice(0, 1024).toWellFormed() }
+  }
+
+  #countHolders(state: string): void {
+    const holders = this.#holders
+    if (holders.isCounting || holders.state === state) return
+    Object.assign(holders, { state, isCounting: true })
+    // The count fails only if the store is closing.
+    void this.#store
+      .holdingRequests?.()
+      .catch(() => [])
+      .then((requests) => {
+        Object.assign(holders, { text: describeHolders(requests), isCounting: false })
+        this.#refresh()
+      })
   }
 
   [Symbol.dispose](): void {
@@ -69,24 +90,8 @@ function describeShortage(space: StoreSpaceReport, directory: string): string {
   const { freeBytes, floorBytes, usedBytes, freeableBytes, quotaBytes, lowInodes, shortage } = space
   if (lowInodes !== undefined)
     return `${directory} has ${lowInodes.free} inodes free: no new jobs until ${lowInodes.floor} are free`
+  const missing = `${formatSize(space.missingBytes)} are missing for new jobs`
   return quotaBytes === undefined || shortage === 'disk'
-    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until ${formatSize(floorBytes)} are free`
-    : `pins and unfinished work take ${formatSize(usedBytes - freeableBytes)} of the quota of ${formatSize(quotaBytes)}: no new jobs until they take less`
-}
-
-function roomOf(
-  space: StoreSpaceReport,
-  directory: string,
-  { problem, isStuck }: StoreSpaceProblem,
-): StoreSpaceStatus {
-  const { state } = space
-  if (state === 'ok') return { state, isStuck: false, note: '' }
-  const facts = describeShortage(space, directory)
-  const why = problem === '' ? '' : `; ${problem}`
-  return {
-    state,
-    isStuck,
-    ...(space.shortage === 'quota' && { isOverQuota: true }),
-    note: `${facts}${why}`.slice(0, 1024).toWellFormed(),
-  }
+    ? `${directory} has ${formatSize(freeBytes)} free, and keeps ${formatSize(floorBytes)} free: ${missing}`
+    : `pins and unfinished work take ${formatSize(usedBytes - freeableBytes)} of the quota of ${formatSize(quotaBytes)} (store.quota or MESH_QUOTA): ${missing}`
 }

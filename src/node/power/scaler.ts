@@ -79,8 +79,7 @@ export class Scaler {
       return { action: null, why: `it is back in about ${formatRoughDuration(comesInMs)}` }
     if (held !== undefined) return { action: null, why: held }
     if (want === undefined) return { action: null, why: 'no job needs it' }
-    const sinceMs = this.#wantedSinceMs.get(name) ?? context.nowMs
-    this.#wantedSinceMs.set(name, sinceMs)
+    const sinceMs = this.#wantedSinceMs.getOrInsertComputed(name, () => context.nowMs)
     const isSure = want.isSure || context.nowMs - sinceMs >= SURE_MS
     return isSure
       ? { action: 'on', why: want.why }
@@ -105,8 +104,7 @@ export class Scaler {
       this.#idleSinceMs.delete(name)
       return { action: null, why: `it builds ${plural(jobCount, 'job')}` }
     }
-    const sinceMs = this.#idleSinceMs.get(name) ?? nowMs
-    this.#idleSinceMs.set(name, sinceMs)
+    const sinceMs = this.#idleSinceMs.getOrInsertComputed(name, () => nowMs)
     if (held !== undefined) return { action: null, why: held }
     const kind = kindOf(machine)
     if ((awake.get(kind) ?? 0) < rule.awake)

@@ -4,8 +4,16 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeIntoSharedBuffer } from '../../wire/codec/cbor.ts'
 import { JournalRecord, unknownRecordType } from '../../wire/work/journal-records.ts'
-import type { DurableState, Journal, Snapshot, Table } from '../state/durable-state.ts'
+import {
+  SET_ROWS_PREFIX,
+  splitSetRows,
+  type DurableState,
+  type Journal,
+  type Snapshot,
+  type Table,
+} from '../state/durable-state.ts'
 import { EtcdLog, readEtcdLog, deleteLogChange } from './etcd-log.ts'
+import { DELETE_SET_ROWS, EtcdSetRows } from './etcd-set-rows.ts'
 import type { EtcdKeyspace } from './etcd-space.ts'
 import { encodeRowChange, EtcdTable, replayRowChanges } from './etcd-table.ts'
 import { readRoots, REMOVED_ROOTS_KEY, encodeRemovedRoots } from './roots-state.ts'
@@ -42,6 +50,7 @@ export function openEtcdState(
   return {
     members,
     files,
+    sets: new EtcdSetRows(term),
     documents: (name) => ({
       where: `${keyspace.prefix}files in etcd`,
       read: () => files.rows.get(name),
@@ -62,6 +71,7 @@ export async function snapshotOf(keyspace: EtcdKeyspace): Promise<Snapshot> {
 export function snapshotFromRows(state: StateRows, removed: readonly string[]): Snapshot {
   const files = replayRowChanges(readEtcdLog(state, 'files').values)
   if (removed.length > 0) files.set(REMOVED_FILE, encodeRemovedRoots(removed))
+  for (const [key, value] of state) if (key.startsWith(SET_ROWS_PREFIX)) files.set(key, value)
   return {
     files,
     members: replayRowChanges(readEtcdLog(state, 'members').values),
@@ -76,12 +86,14 @@ export async function writeSnapshot(
 ): Promise<void> {
   const changesOf = (rows: Table['rows']): Uint8Array[] =>
     [...rows].map(([key, value]) => encodeRowChange(key, value))
+  const { sets, others } = splitSetRows(files)
   const contents = {
     journal: await Array.fromAsync(facts),
     members: changesOf(members),
-    files: changesOf(files),
+    files: changesOf(others),
   }
-  await term.write(ETCD_LOG_NAMES.map(deleteLogChange))
+  await term.write([...ETCD_LOG_NAMES.map(deleteLogChange), DELETE_SET_ROWS])
+  await new EtcdSetRows(term).write(sets)
   for (const name of ETCD_LOG_NAMES) await new EtcdLog(term, name).append(contents[name])
   const removed = files.get(REMOVED_FILE)
   if (removed !== undefined) await term.write([{ put: REMOVED_ROOTS_KEY, value: removed }])

@@ -12,6 +12,7 @@ import { openCandidate } from './candidate.ts'
 import { ROLLBACK_WAIT_ETCD_LEASES } from './election.ts'
 import { deleteLogChange } from './etcd-log.ts'
 import { readEtcdEnrollment } from './etcd-marker.ts'
+import { DELETE_SET_ROWS } from './etcd-set-rows.ts'
 import { snapshotFromRows } from './etcd-state.ts'
 import { writeLocalState } from './local-state.ts'
 import {
@@ -63,6 +64,7 @@ export async function leaveEtcd(
   await candidate.leave()
   const removals = [
     ...[...ETCD_LOG_NAMES, `${ROOTS_PREFIX}/known`].map(deleteLogChange),
+    DELETE_SET_ROWS,
     ...[FOUNDING_ROOT_KEY, STATE_VERSION_KEY, REMOVED_ROOTS_KEY].map((key) => ({ delete: key })),
   ]
   await term.resign(async () => removals, term.lost)

@@ -16,7 +16,14 @@ import {
   KNOWN_NODES_FILE,
   type Documents,
 } from '../state/documents.ts'
-import type { DurableState, Snapshot, Table } from '../state/durable-state.ts'
+import {
+  SET_ROWS_PREFIX,
+  splitSetRows,
+  type DurableState,
+  type Snapshot,
+  type Table,
+} from '../state/durable-state.ts'
+import { LevelSetRows, SETS_DIRECTORY } from '../state/level-set-rows.ts'
 import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
 
 const JOURNAL_DIRECTORY = 'journal'
@@ -28,8 +35,10 @@ export function localState(data: string, log?: Logger): DurableState {
   let members: Table | undefined
   let journal: LevelJournal | undefined
   const documents = fileBackedDocuments(data)
+  const sets = new LevelSetRows(data)
   return {
     documents,
+    sets,
     openMembers: async () => (members = await openLevelMembers(data)),
     openJournal: async () =>
       (journal = await openJournal({ directory: join(data, JOURNAL_DIRECTORY) }, log && { log })),
@@ -42,6 +51,7 @@ export function localState(data: string, log?: Logger): DurableState {
         const bytes = documents(name).read()
         if (bytes !== undefined) files.set(name, bytes)
       }
+      for (const [key, value] of await sets.range('')) files.set(SET_ROWS_PREFIX + key, value)
       return { files, members: new Map(members.rows), facts }
     },
   }
@@ -64,8 +74,10 @@ export async function withLocalSnapshot(
   use: (snapshot: Snapshot) => Promise<void>,
 ): Promise<void> {
   const state = localState(data)
-  await using _ = await state.openMembers()
-  await using journal = await state.openJournal()
+  await using stack = new AsyncDisposableStack()
+  stack.use(await state.openMembers())
+  const journal = stack.use(await state.openJournal())
+  stack.use(state.sets)
   // Replay the journal only to detect and repair damage.
   await Array.fromAsync(journal.replay(), () => undefined)
   await use(await state.snapshot())
@@ -77,7 +89,13 @@ export async function moveLocalState(from: string, to: string): Promise<void> {
   const secret = DOCUMENTS.filter((name) => name !== 'known-nodes').map((name) =>
     join('identity', name),
   )
-  for (const path of [...secret, KNOWN_NODES_FILE, JOURNAL_DIRECTORY, MEMBERS_DIRECTORY]) {
+  for (const path of [
+    ...secret,
+    KNOWN_NODES_FILE,
+    JOURNAL_DIRECTORY,
+    SETS_DIRECTORY,
+    MEMBERS_DIRECTORY,
+  ]) {
     if (!existsSync(join(from, path))) continue
     await rm(join(to, path), { recursive: true, force: true })
     await rename(join(from, path), join(to, path))
@@ -104,6 +122,8 @@ export async function writeLocalState(
     {
       await using table = await state.openMembers()
       await table.write(members)
+      await using sets = state.sets
+      await sets.write(splitSetRows(files).sets)
       await using journal = await state.openJournal()
       const batch: JournalRecord[] = []
       for await (const bytes of facts)

@@ -11,6 +11,7 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { SerialQueue } from '../../io/async/serial-queue.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
+import { SET_ROWS_PREFIX } from '../state/durable-state.ts'
 import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
 import { isBehind, type StateVersion } from './position.ts'
 import {
@@ -21,6 +22,7 @@ import {
   STATE_VERSION_KEY,
   readRoots,
   REMOVED_ROOTS_KEY,
+  ROOTS_PREFIX,
   type KnownRoot,
   type RootsState,
 } from './roots-state.ts'
@@ -40,7 +42,12 @@ export async function readState(
   keyspace: EtcdKeyspace,
   revision = 0,
 ): Promise<Map<string, Uint8Array>> {
-  const starts = [...ETCD_LOG_NAMES.map((name) => `${name}/`), FOUNDING_ROOT_KEY, REMOVED_ROOTS_KEY]
+  const starts = [
+    ...ETCD_LOG_NAMES.map((name) => `${name}/`),
+    SET_ROWS_PREFIX,
+    FOUNDING_ROOT_KEY,
+    REMOVED_ROOTS_KEY,
+  ]
   const ranges = await Promise.all(
     starts.map((start) => keyspace.read(start, { limitMs: READ_MS, revision })),
   )
@@ -215,7 +222,7 @@ export class Term {
     const rows = this.#rows
     if ('put' in change) {
       // Do not cache the list of roots: each root also writes its own entry, so the copy could be stale.
-      if (!change.put.includes('/known/')) rows.set(change.put, change.value)
+      if (!change.put.startsWith(`${ROOTS_PREFIX}/known/`)) rows.set(change.put, change.value)
     } else if (change.end === undefined) rows.delete(change.delete)
     else
       for (const key of rows.keys()) if (key >= change.delete && key < change.end) rows.delete(key)
@@ -299,7 +306,7 @@ function changesBetween(stored: StateRows, wanted: StateRows): EtcdMutation[] {
   return [...puts.map(([put, value]) => ({ put, value })), ...stale.map((key) => ({ delete: key }))]
 }
 
-function* transactionsOf(changes: readonly EtcdMutation[]): Generator<EtcdMutation[]> {
+export function* transactionsOf(changes: readonly EtcdMutation[]): Generator<EtcdMutation[]> {
   const some: EtcdMutation[] = []
   let bytes = 0
   for (const change of changes) {

@@ -34,9 +34,32 @@ export interface Table extends AsyncDisposable {
   write(changes: RowChanges): Promise<void>
 }
 
+/** The history of sets. It can be large, so it is read when it is needed. */
+export interface SetRows extends AsyncDisposable {
+  /** Returns the rows whose keys have the prefix, in the order of their keys. */
+  range(prefix: string): Promise<[key: string, value: Uint8Array][]>
+  /** Resolves when the changes are durable. A crash may store only the first ones. A value has at most 1 MiB. */
+  write(changes: RowChanges): Promise<void>
+}
+
+/** Begins the names of the rows of sets in a snapshot's `files`, and their keys in etcd. 0.7 ignores both. */
+export const SET_ROWS_PREFIX = 'sets/'
+
+/** Separates the rows of sets, without their prefix, from the others. */
+export function splitSetRows(all: ReadonlyMap<string, Uint8Array>): {
+  readonly sets: Map<string, Uint8Array>
+  readonly others: Map<string, Uint8Array>
+} {
+  const [sets, others] = [new Map<string, Uint8Array>(), new Map<string, Uint8Array>()]
+  for (const [key, value] of all)
+    if (key.startsWith(SET_ROWS_PREFIX)) sets.set(key.slice(SET_ROWS_PREFIX.length), value)
+    else others.set(key, value)
+  return { sets, others }
+}
+
 /** A root's complete state, for a backup or a migration between Level and etcd. */
 export interface Snapshot {
-  /** Contents of the small state files and of the root's key files, by name. */
+  /** Contents of the small state files, of the root's key files and of the rows of sets, by name. */
   readonly files: ReadonlyMap<string, Uint8Array>
   readonly members: ReadonlyMap<string, Uint8Array>
   /** Encoded journal records, which can be iterated only once. */
@@ -45,6 +68,8 @@ export interface Snapshot {
 
 export interface DurableState {
   readonly documents: Documents
+  /** Its first use opens it, and its user disposes of it. */
+  readonly sets: SetRows
   /** Opens the table of members and join tokens. Throws MESH0105 if it is in use, MESH0109 if it is damaged. */
   openMembers(): Promise<Table>
   /** Opens the journal. Throws MESH0105 if it is in use, MESH0106 if it is too new, MESH0109 if it is damaged. */

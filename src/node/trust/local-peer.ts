@@ -29,8 +29,7 @@ export function isLocalConnection({ remoteAddress, localAddress }: SocketEnds): 
 
 /** Returns whether the peer is root, or this node's user outside a sandbox. Those can also open the node's private socket. */
 export function isOwnUser(connection: SocketEnds): Promise<boolean> {
-  const isOwn = known.get(connection) ?? lookUp(connection)
-  known.set(connection, isOwn)
+  const isOwn = known.getOrInsertComputed(connection, () => lookUp(connection))
   return isOwn
 }
 

@@ -34,6 +34,7 @@ import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
   REVOCATIONS_MAX,
   signCaStatement,
+  SUPPLY_GRANTS_MAX,
   type Policy,
   type VmPolicy,
   type Revocation,
@@ -120,6 +121,9 @@ export class Registrar {
   isMember(name: string): boolean {
     const { trustState } = this.#deps
     return this.members.some((one) => one.name === name && !trustState.revocationOf(one.holder))
+  }
+  memberWithKey(holder: string): StoredMember | undefined {
+    return this.#deps.register.members.get(holder)
   }
   tagsOf(names: readonly string[]): string[] {
     const named = this.#deps.register.members.values().filter(({ name }) => names.includes(name))
@@ -563,6 +567,28 @@ export class Registrar {
     if (isSame && (before?.issuer ?? authority) === authority) return
     const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
     await proclaim([this.#sign({ ...this.#head(), type: 'supply-policy', atWallMs, noSupply })])
+  }
+
+  /** Publishes a member's right to supply store paths; undefined leaves it to the certificate. Throws MESH0211. */
+  async setSupplyRight(holder: string, isAllowed: boolean | undefined): Promise<void> {
+    if (this.isOutdated) throw outdatedCaKeyError()
+    const { trustState, clock, proclaim, register } = this.#deps
+    const before = trustState.supplyGrants
+    const stays = (one: string): boolean =>
+      one !== holder && register.members.has(one) && trustState.revocationOf(one) === undefined
+    const allowed = before?.allowed.filter(stays) ?? []
+    const denied = before?.denied.filter(stays) ?? []
+    if (isAllowed !== undefined) (isAllowed ? allowed : denied).push(holder)
+    if (allowed.length + denied.length > SUPPLY_GRANTS_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `${SUPPLY_GRANTS_MAX} members have another right to supply than their tokens gave them, and that is the limit`,
+        { hints: ['let the member join again, with a token made with or without --supply'] },
+      )
+    const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
+    await proclaim([
+      this.#sign({ ...this.#head(), type: 'supply-grants', atWallMs, allowed, denied }),
+    ])
   }
 
   /** Publishes a CA key rotation, re-signing the revocations and policies with the new key. */

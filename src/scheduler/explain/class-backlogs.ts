@@ -71,7 +71,7 @@ export function classBacklogsOf(
       possible,
       hasPresent: present.length > 0,
       startMs: (coming) => {
-        const question = { job: last.job, requirement, present, coming, nowMs }
+        const question = { job: last.job, requirement, present, coming, nowMs, mayGuess: true }
         return estimateStart({ context, ends, order }, question).inMs
       },
     })

@@ -6,6 +6,7 @@ import { formatTruncatedList } from '../../base/units.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { describeNodeMismatch, mayEverStart } from '../match/match.ts'
+import { jobClassIdOf } from '../match/requirement-wire.ts'
 import type { WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -13,6 +14,8 @@ import type { WaitReasonKind } from '../../wire/api/api.ts'
 
 /** What the closest node lacks, for a class that no node can ever run. */
 type Misfit = ReturnType<typeof describeNodeMismatch>
+
+export type AwayNode = Pick<NodeEntry, 'state' | 'note'> & { readonly name: string }
 
 export interface ClassNodeMatches {
   /** Nodes that match now, or may match once they are online, free or probed. */
@@ -77,7 +80,10 @@ export class ClassNodeMatchCache {
       ...counted,
       cpuCount,
       misfit,
-      absence: possible.length > 0 && present.length === 0 ? absenceReason(possible) : undefined,
+      absence:
+        possible.length > 0 && present.length === 0
+          ? absenceReason(awayNodesOf(requirement, possible))
+          : undefined,
       brief: briefOf(counted),
       busyText: busyTextOf(present),
     }
@@ -117,7 +123,7 @@ export class ClassNodeMatchCache {
 export const isWorker = (node: NodeEntry): boolean =>
   node.environments.length > 0 || node.record.roles.includes('worker')
 
-export const isNodeReady = (node: NodeEntry): boolean =>
+const isNodeReady = (node: NodeEntry): boolean =>
   node.connected && node.state === 'ready' && node.bundle?.isUnavailable !== true
 
 /** Formats a summary such as `1/35 building, 3/4 offline could build this`. */
@@ -157,14 +163,25 @@ function busyTextOf(present: readonly NodeEntry[]): string {
   return nodeCount === 0 ? below : `${nodes}, and ${below}`
 }
 
-function absenceReason(possible: readonly NodeEntry[]): WaitReason {
-  const named = possible.map(({ record, state, note }) =>
+/** Returns the nodes that are not ready. A full worker stands in for its relay. */
+export const awayNodesOf = (requirement: Requirement, nodes: readonly NodeEntry[]): AwayNode[] =>
+  nodes
+    .filter((node) => !isNodeReady(node))
+    .map(({ record, state, note, connected, bundle }) => {
+      const full = connected ? bundle?.shortages.get(jobClassIdOf(requirement)) : undefined
+      return full
+        ? { name: full.node, state: 'full', note: full.note }
+        : { name: record.name, state, note }
+    })
+
+function absenceReason(possible: readonly AwayNode[]): WaitReason {
+  const named = possible.map(({ name, state, note }) =>
     // Omit the status note of a node whose connection was lost; it adds nothing to the state.
     state === 'ready'
-      ? `${record.name} (no worker below it takes jobs)`
+      ? `${name} (no worker below it takes jobs)`
       : note === '' || state === 'lost'
-        ? `${record.name} (${state})`
-        : `${record.name} (${state}: ${note})`,
+        ? `${name} (${state})`
+        : `${name} (${state}: ${note})`,
   )
   const all = (...states: readonly NodeEntry['state'][]): boolean =>
     possible.every(({ state }) => states.includes(state))
@@ -172,13 +189,13 @@ function absenceReason(possible: readonly NodeEntry[]): WaitReason {
     possible.length === 1 ? 'the 1 matching node is' : `all ${possible.length} matching nodes are`
   const list = formatTruncatedList(named)
   const by = (wait: WaitReasonKind, text: string): WaitReason => ({ class: wait, text })
-  const noted = formatTruncatedList(possible.map(({ record, note }) => `${record.name}: ${note}`))
+  const noted = formatTruncatedList(possible.map(({ name, note }) => `${name}: ${note}`))
   if (all('draining', 'drained')) return by('drain', `${which} drained: ${noted}`)
   if (all('quarantined')) return by('quarantined', `${which} in quarantine: ${noted}`)
-  if (all('full')) return by('away', `no matching node takes jobs: ${list}`)
   if (all('sleeping', 'waking')) return by('power', `waiting for power: ${which} off: ${list}`)
   const isSwitched = possible.some(({ state }) => state === 'sleeping' || state === 'waking')
-  return isSwitched
-    ? by('power', `waiting for power: no matching node is on: ${list}`)
+  if (isSwitched) return by('power', `waiting for power: no matching node is on: ${list}`)
+  return possible.some(({ state }) => state === 'full')
+    ? by('away', `no matching node takes jobs: ${list}`)
     : by('away', `waiting, not failed: no matching node is online: ${list}`)
 }

@@ -30,6 +30,8 @@ export interface EtaQuery {
   readonly need: Room
   readonly nodes: readonly EtaNode[]
   readonly ahead: readonly EtaJob[]
+  /** Whether a job without a measurement takes the median time. Otherwise the estimate does not count on its end. */
+  readonly mayGuess?: boolean
 }
 
 /** Maximum number of queued jobs to simulate individually; the remaining work is spread evenly. */
@@ -38,27 +40,34 @@ const PLACED_MAX = 10_000
 const KNOWN_RATIO_MIN = 0.5
 
 /** Returns the expected wait in milliseconds, or undefined if unknown. O((slots + jobs ahead) log slots). */
-export function expectedStart({ need, nodes, ahead }: EtaQuery): number | undefined {
+export function expectedStart({
+  need,
+  nodes,
+  ahead,
+  mayGuess = false,
+}: EtaQuery): number | undefined {
   const durations = [
     ...ahead.map(({ durationMs }) => durationMs),
     ...nodes.flatMap(({ running }) => running.map(({ endsInMs }) => endsInMs)),
   ]
   const known = durations.filter((duration) => duration !== undefined)
   if (known.length < durations.length * KNOWN_RATIO_MIN) return undefined
-  const usualMs = medianOf(known)
+  const usualMs = mayGuess ? medianOf(known) : Number.POSITIVE_INFINITY
   const places = new Places()
   for (const node of nodes)
     for (const freeInMs of placesOf(need, node, usualMs))
       places.put({ freeInMs, speed: node.speed })
   if (places.size === 0) return undefined
   for (const { durationMs = usualMs, share } of ahead.slice(0, PLACED_MAX)) {
+    if (share === 0) continue
     const place = places.take()
     places.put({ ...place, freeInMs: place.freeInMs + (durationMs * share) / place.speed })
   }
   let beyondMs = 0
   for (const { durationMs = usualMs, share } of ahead.slice(PLACED_MAX))
-    beyondMs += durationMs * share
-  return Math.round(places.take().freeInMs + beyondMs / places.speed)
+    if (share > 0) beyondMs += durationMs * share
+  const inMs = Math.round(places.take().freeInMs + beyondMs / places.speed)
+  return Number.isFinite(inMs) ? inMs : undefined
 }
 
 /** Divides the node into slots of size `need` and returns the time until each is free, earliest first. */

@@ -15,7 +15,7 @@ import {
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { WaitReasons } from './reason.ts'
 import {
-  isNodeReady,
+  awayNodesOf,
   isWorker,
   type ClassNodeMatchCache,
   type ClassNodeMatches,
@@ -44,6 +44,7 @@ import {
   type WaitExplanationContext,
 } from './merge.ts'
 import type { MirrorPlanner } from '../plan/mirrors.ts'
+import { causeOfSkip } from './blocking.ts'
 import { lendingView } from './lending-view.ts'
 import { nodeMatchRow } from './node-match-row.ts'
 import { loadView, pauseReasonOf } from './pause.ts'
@@ -228,14 +229,8 @@ export class Explainer {
   }
 
   #completion(step: Step, onlyNode: string | undefined): WaitExplanationContext {
-    const { possible } = this.#deps.matchCache.of(this.requirementOf(step))
-    return {
-      step,
-      away: possible
-        .filter((node) => !isNodeReady(node))
-        .map(({ record, state, note }) => ({ name: record.name, state, note })),
-      onlyNode,
-    }
+    const requirement = this.requirementOf(step)
+    return { step, away: awayNodesOf(requirement, this.viewOf(requirement).possible), onlyNode }
   }
 
   #workers(): NodeEntry[] {
@@ -249,7 +244,7 @@ export class Explainer {
       return `${name} waits: ${reason.text}${this.#isHopelessLater(step, reason) ? '; after that no node matches its requirements' : ''}`
     return start.inMs === undefined
       ? `${name} waits: ${reason.text}, expected start unknown (too few durations were measured)`
-      : `${name} waits: ${reason.text}, expected start in about ${formatRoughDuration(start.inMs)} (from ${start.sampleCount} durations${start.isByOthers ? ', also of other jobs' : ''})`
+      : `${name} waits: ${reason.text}, expected start in about ${formatRoughDuration(start.inMs)} (from ${start.sampleCount} durations)`
   }
 
   /** Whether a blocked or held step will have no matching node once it is released. */
@@ -283,8 +278,10 @@ export class Explainer {
         return `${name} does not wait: it failed: ${step.failure?.message ?? ''}`
       case 'cancelled':
         return `${name} does not wait: it was cancelled`
-      case 'skipped':
-        return `${name} does not wait: it needs ${failedBelow(step)}, which failed`
+      case 'skipped': {
+        const cause = causeOfSkip(step)
+        return `${name} does not wait: it needs ${cause?.derivation.name ?? 'something'}, which ${cause?.phase === 'cancelled' ? 'was cancelled' : 'failed'}`
+      }
       case 'blocked':
       case 'open': {
         const attempt = step.job?.attempts.find(isAttemptLive)
@@ -302,16 +299,6 @@ export class Explainer {
       }
     }
   }
-}
-
-/** Returns the name of the failed dependency that caused the step to be skipped. */
-function failedBelow(skipped: Step): string {
-  let step: Step | undefined = skipped
-  while (step?.phase === 'skipped')
-    step =
-      step.dependencies.find(({ phase }) => phase === 'failed') ??
-      step.dependencies.find(({ phase }) => phase === 'skipped')
-  return step?.derivation.name ?? 'something'
 }
 
 /** Describes the attempt's CPU count if a user has overridden it. */

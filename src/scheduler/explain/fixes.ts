@@ -4,6 +4,7 @@ import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import type { RequirementVerdict, WaitReasonKind, NodeGroupVerdicts } from '../../wire/api/api.ts'
 import { extensionInRequirement, IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
+import type { AwayNode } from './class-node-match-cache.ts'
 
 export interface Fix {
   readonly text: string
@@ -17,7 +18,7 @@ export interface FixContext {
   /** All nodes, grouped by the requirements that they pass and fail. */
   readonly groups: readonly NodeGroupVerdicts[]
   /** Matching nodes that are unavailable, with the reason. */
-  readonly away: readonly { readonly name: string; readonly state: string; readonly note: string }[]
+  readonly away: readonly AwayNode[]
   readonly hasOthersAhead: boolean
 }
 

@@ -12,6 +12,7 @@ import type { Reservations } from '../plan/reservations.ts'
 import type { CpuAllotments } from '../plan/allotments.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { ClassNodeMatchCache } from './class-node-match-cache.ts'
+import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { FairShares } from '../queue/shares.ts'
 import { canStart } from '../match/match.ts'
 import type { Job, Step, WaitReason } from '../state/model.ts'
@@ -51,6 +52,7 @@ interface Deps {
   readonly scores: FairShareScoreCache
   readonly matchCache: ClassNodeMatchCache
   readonly shares: FairShares
+  readonly ends: EndTimeEstimator
 }
 
 export class QueueOrder {
@@ -92,11 +94,11 @@ export class QueueOrder {
     const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return undefined
     const aside = item.jobClass.aside.get(item)
-    if (aside !== undefined) return asideReason(aside, nowMs)
+    if (aside !== undefined) return asideReason(aside, this.#hasBasis(aside), nowMs)
     const place = this.placeOf(job)
     const reservation = this.#deps.reservations.of(item.jobClass)
     if (reservation !== undefined && place?.isFirstOfClass === true) {
-      const inMs = reservation.atMs - nowMs
+      const inMs = this.#deps.ends.isMeasured(reservation.node) ? reservation.atMs - nowMs : 0
       return {
         class: 'reserved',
         text: `${reservation.node.record.name} is reserved for it${inMs > 0 ? `, and expected to have free capacity in about ${formatRoughDuration(inMs)}` : ''}`,
@@ -125,13 +127,20 @@ export class QueueOrder {
   }
 
   /** Returns when the job's deliberate delay or reservation should end, or undefined if it has neither. */
-  promisedAtMs(job: Job): number | undefined {
+  promiseOf(job: Job): { readonly atMs: number; readonly hasBasis: boolean } | undefined {
     const item = this.#deps.queues.itemOf(job)
     if (item === undefined) return undefined
     const aside = item.jobClass.aside.get(item)
-    if (aside !== undefined) return Math.min(aside.atMs, aside.untilMs)
+    if (aside !== undefined)
+      return { atMs: Math.min(aside.atMs, aside.untilMs), hasBasis: this.#hasBasis(aside) }
     if (this.placeOf(job)?.isFirstOfClass !== true) return undefined
-    return this.#deps.reservations.of(item.jobClass)?.atMs
+    const kept = this.#deps.reservations.of(item.jobClass)
+    return kept && { atMs: kept.atMs, hasBasis: this.#deps.ends.isMeasured(kept.node) }
+  }
+
+  /** Only the time of a reservation may count on jobs without a history. */
+  #hasBasis({ kind, node }: JobDeferral): boolean {
+    return kind !== 'reserved' || this.#deps.ends.isMeasured(node)
   }
 
   /** Returns the jobs ahead of `job` in queue order, each with the fraction of its work expected on `nodes`. */
@@ -240,7 +249,11 @@ function later(a: QueueItem | undefined, b: QueueItem | undefined): QueueItem | 
   return compareRank(a.rank, b.rank) > 0 ? a : b
 }
 
-function asideReason({ kind, node, untilMs, atMs }: JobDeferral, nowMs: number): WaitReason {
+function asideReason(
+  { kind, node, untilMs, atMs }: JobDeferral,
+  hasBasis: boolean,
+  nowMs: number,
+): WaitReason {
   const { name } = node.record
   switch (kind) {
     case 'held-for':
@@ -256,7 +269,7 @@ function asideReason({ kind, node, untilMs, atMs }: JobDeferral, nowMs: number):
     case 'reserved':
       return {
         class: 'reserved',
-        text: `the free capacity of ${name} is reserved for a big job that has waited longer${Number.isFinite(atMs) && atMs > nowMs ? `, for about ${formatRoughDuration(atMs - nowMs)}` : ''}`,
+        text: `the free capacity of ${name} is reserved for a big job that has waited longer${hasBasis && atMs > nowMs ? `, for about ${formatRoughDuration(atMs - nowMs)}` : ''}`,
       }
   }
 }

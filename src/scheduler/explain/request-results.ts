@@ -5,6 +5,7 @@ import { missingInputNote } from '../../wire/jobs/derivation.ts'
 import { readSteps } from '../state/archive.ts'
 import { missingInputsOf } from '../state/dependencies.ts'
 import { isSupportingDownload, type Request, type Step } from '../state/model.ts'
+import { blockedCountsOf } from './blocking.ts'
 
 const PAGE_BYTES_MAX = 6 * 1024 * 1024
 /** Approximate sizes in JSON, without the texts. */
@@ -30,11 +31,26 @@ function notesOf(step: Step): string[] {
   return names.length === 0 ? [] : texts.map((text) => `${text}: ${formatTruncatedList(names)}`)
 }
 
-/** Returns the results of the steps from the index `from` on. Failed builds come before failed downloads. */
+/** Returns the failures of these steps, of which those come first that block the most. Failed downloads come last. */
+export function rankedFailures(request: Request, failed: readonly Step[]): Failure[] {
+  const blocksOf = blockedCountsOf(request, failed)
+  return failed
+    .toSorted(
+      (a, b) =>
+        Number(isSupportingDownload(a)) - Number(isSupportingDownload(b)) ||
+        blocksOf(b) - blocksOf(a),
+    )
+    .flatMap((step) =>
+      step.failure === undefined
+        ? []
+        : { ...step.failure, ...(blocksOf(step) > 0 && { blocks: blocksOf(step) }) },
+    )
+}
+
+/** Returns the results of the steps from the index `from` on. */
 export function resultsOf(request: Request, from = 0): RequestResults {
   const outputs: RequestResults['outputs'] = {}
-  const builds: Failure[] = []
-  const downloads: Failure[] = []
+  const failed: Step[] = []
   const cancelled: string[] = []
   const incomplete: string[] = []
   const unbuilt: Record<string, string[]> = {}
@@ -61,7 +77,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
       if (step.isIncomplete) incomplete.push(name)
       sizeBytes += name.length + OUTPUT_BYTES * derivation.outputs.length
     } else if (failure !== undefined) {
-      ;(isSupportingDownload(step) ? downloads : builds).push(failure)
+      failed.push(step)
       sizeBytes += FAILURE_BYTES + JSON.stringify([failure.message, failure.logTail]).length
     } else if (isListedAsCancelled(step)) {
       cancelled.push(name)
@@ -70,7 +86,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
   }
   return {
     outputs,
-    failures: [...builds, ...downloads],
+    failures: rankedFailures(request, failed),
     ...(cancelled.length > 0 && { cancelled }),
     ...(incomplete.length > 0 && { incomplete }),
     unbuilt,

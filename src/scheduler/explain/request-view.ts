@@ -18,7 +18,8 @@ import { isoTimestamp } from './cpu-override-view.ts'
 import { readSteps } from '../state/archive.ts'
 import { heldView, isRunning, jobState, waitReasonOf } from './views.ts'
 import { requestLendingOf } from './request-lending.ts'
-import { resultsOf } from './request-results.ts'
+import { expectedEndOf } from './request-end.ts'
+import { rankedFailures, resultsOf } from './request-results.ts'
 import { stepOutcomeOf } from '../state/tally.ts'
 
 /** Maximum number of failures listed for an open request, or one in pieces. */
@@ -212,10 +213,7 @@ function progressInPieces(scheduler: ReadonlyScheduler, request: Request, nowMs:
       ? known.progress
       : { ...known.progress, replicas: replicasOf(scheduler, request) }
   const { failed, incomplete, ...tally } = tallyOf(request)
-  const failures = failed
-    .toSorted((a, b) => Number(isSupportingDownload(a)) - Number(isSupportingDownload(b)))
-    .slice(0, FAILURES_LISTED_MAX)
-    .flatMap(({ failure }) => failure ?? [])
+  const failures = rankedFailures(request, failed).slice(0, FAILURES_LISTED_MAX)
   const replicas = request.unsettledCount > 0 ? null : replicasOf(scheduler, request)
   const progress = {
     ...empty,
@@ -249,6 +247,7 @@ export function requestView(
     eventTime.nowMs,
   )
   const isActive = request.state === 'active'
+  const endWallMs = expectedEndOf(scheduler, request, eventTime)
   const fallbacks = request.inParts?.report?.fallbacks
   const rootBytes = isActive
     ? Math.max(0, eventTime.ownBlobBytes - request.rootBytesBefore)
@@ -272,6 +271,7 @@ export function requestView(
       (isActive ? eventTime.wallMs : (request.endedAtWall ?? eventTime.wallMs)) -
         request.wire.submittedAtWall,
     ),
+    ...(endWallMs !== undefined && { expectedEndAt: isoTimestamp(endWallMs) }),
     serialMs,
     ...(!isActive && request.utilization && { utilization: request.utilization }),
     ranLocally,

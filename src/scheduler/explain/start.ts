@@ -15,12 +15,10 @@ const OTHERS_MIN = 8
 const NODES_MAX = 10_000
 
 export interface StartEstimate {
-  /** Time until the expected start; undefined if unknown. */
+  /** Time until the expected start, in whole milliseconds; undefined if unknown. */
   readonly inMs: number | undefined
   /** Number of measured durations that the estimate is based on. */
   readonly sampleCount: number
-  /** Whether the estimate assumes the typical duration for a job that was never built. */
-  readonly isByOthers: boolean
 }
 
 export interface StartEstimateQuery {
@@ -31,6 +29,8 @@ export interface StartEstimateQuery {
   /** Matching nodes that will be ready in `inMs`. */
   readonly coming?: readonly { readonly node: NodeEntry; readonly inMs: number }[]
   readonly nowMs: number
+  /** Whether a job that was never built may be assumed to take the typical time. Users are shown no such guess. */
+  readonly mayGuess?: boolean
 }
 
 interface StartDeps {
@@ -40,15 +40,24 @@ interface StartDeps {
 }
 
 /** Estimates when the job will start on one of the given nodes. */
-export function estimateStart(
-  { context, ends, order }: StartDeps,
-  { job, requirement, present, coming = [], nowMs }: StartEstimateQuery,
-): StartEstimate {
-  const samples = new Samples(context)
-  const promisedAtMs = order.promisedAtMs(job)
-  if (promisedAtMs !== undefined && Number.isFinite(promisedAtMs)) {
+export function estimateStart(deps: StartDeps, query: StartEstimateQuery): StartEstimate {
+  const samples = new Samples(deps.context, query.mayGuess === true)
+  const inMs = waitMsOf(deps, query, samples)
+  return {
+    inMs: inMs === undefined ? undefined : Math.max(0, Math.round(inMs)),
+    sampleCount: samples.count,
+  }
+}
+
+function waitMsOf(
+  { ends, order }: StartDeps,
+  { job, requirement, present, coming = [], nowMs, mayGuess = false }: StartEstimateQuery,
+  samples: Samples,
+): number | undefined {
+  const promise = order.promiseOf(job)
+  if (promise !== undefined && Number.isFinite(promise.atMs)) {
     samples.durationOf(job)
-    return { inMs: Math.max(0, promisedAtMs - nowMs), ...samples.told }
+    return promise.hasBasis || mayGuess ? promise.atMs - nowMs : undefined
   }
   const nodes: EtaNode[] = present.slice(0, NODES_MAX).map((node) => {
     for (const attempt of node.attempts) samples.durationOf(attempt.job)
@@ -57,11 +66,14 @@ export function estimateStart(
       ...roomIn(node, requirement),
       running: ends
         .usesOf(node, samples.mayGuess)
-        .map(({ endMs, cpus, memoryBytes, diskBytes }) => ({
+        .map(({ endMs, isOverdue = false, cpus, memoryBytes, diskBytes }) => ({
           cpus,
           memoryBytes,
           diskBytes,
-          endsInMs: Number.isFinite(endMs) ? Math.max(0, endMs - nowMs) : undefined,
+          endsInMs:
+            Number.isFinite(endMs) && (mayGuess || !isOverdue)
+              ? Math.max(0, endMs - nowMs)
+              : undefined,
         })),
     }
   })
@@ -81,7 +93,7 @@ export function estimateStart(
     memoryBytes: requirement.memoryBytes,
     diskBytes: requirement.diskBytes,
   }
-  return { inMs: expectedStart({ need, nodes, ahead }), ...samples.told }
+  return expectedStart({ need, nodes, ahead, mayGuess })
 }
 
 /** Returns the node's free and total resources. For a relay, infers them from its reported capacity and attempts. */
@@ -102,23 +114,15 @@ class Samples {
   readonly #context: SchedulerContext
   /** Sample counts by derivation name. */
   readonly #counts = new Map<string, number>()
-  #isByOthers = false
+  readonly mayGuess: boolean
 
-  constructor(context: SchedulerContext) {
+  constructor(context: SchedulerContext, isGuessWanted: boolean) {
     this.#context = context
+    this.mayGuess = isGuessWanted && context.state.estimates.durationCount >= OTHERS_MIN
   }
 
-  get mayGuess(): boolean {
-    return this.#context.state.estimates.durationCount >= OTHERS_MIN
-  }
-
-  get told(): Pick<StartEstimate, 'sampleCount' | 'isByOthers'> {
-    let own = 0
-    for (const count of this.#counts.values()) own += count
-    const sampleCount = this.#isByOthers
-      ? Math.max(own, this.#context.state.estimates.durationCount)
-      : own
-    return { sampleCount, isByOthers: this.#isByOthers }
+  get count(): number {
+    return this.#counts.values().reduce((sum, count) => sum + count, 0)
   }
 
   /** Returns the job's expected duration at speed 1, or undefined with too few measurements. */
@@ -126,10 +130,7 @@ class Samples {
     const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
     if (step === undefined) return undefined
     const { durationMs, sampleCount } = this.#context.state.estimates.of(step.derivation)
-    if (sampleCount === 0) {
-      this.#isByOthers ||= this.mayGuess
-      return this.mayGuess ? durationMs : undefined
-    }
+    if (sampleCount === 0) return this.mayGuess ? durationMs : undefined
     this.#counts.set(step.derivation.name, sampleCount)
     return durationMs
   }

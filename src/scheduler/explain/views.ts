@@ -29,12 +29,13 @@ import { firstDifferingVote, votesWantedBy } from '../state/verification-history
 import type { EventTime } from '../state/events.ts'
 import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import { loadView, pauseReasonOf } from './pause.ts'
+import { causeOfSkip } from './blocking.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { isoTimestamp, cpuOverrideView } from './cpu-override-view.ts'
 import type { NodeStatusView } from './node-status-view.ts'
 import { servesOthers } from '../../wire/trust/roles.ts'
 
-function attemptView(attempt: Attempt): AttemptView {
+export function attemptView(attempt: Attempt): AttemptView {
   const [arch = '', platform = ''] = attempt.system.split('-')
   return {
     id: attempt.id,
@@ -131,6 +132,7 @@ export function jobView(scheduler: ReadonlyScheduler, step: Step, eventTime: Eve
   const why = waitReasonOf(scheduler, step, eventTime.nowMs)
   const attempts = attemptsOf(step)
   const log = logOf(step, decisiveAttempt(attempts))
+  const cause = causeOfSkip(step)
   return {
     id: step.id,
     request: step.request.wire.id,
@@ -148,6 +150,11 @@ export function jobView(scheduler: ReadonlyScheduler, step: Step, eventTime: Eve
     ...verifyView(step),
     priority: priorityOf(step),
     ...failureView(step),
+    ...(cause && {
+      blockedBy: { job: cause.id, name: cause.derivation.name, state: jobState(cause) },
+    }),
+    ...(step.phase === 'cancelled' &&
+      step.cancelledBy !== undefined && { cancelledBy: step.cancelledBy }),
     ...heldView(holdOfStep(step)),
     ...pauseView(scheduler, step),
     ...(step.slots === undefined ? {} : { slots: cpuOverrideView(step.slots) }),

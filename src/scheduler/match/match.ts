@@ -474,16 +474,9 @@ export function describeNodeMismatch(
     if (node.environments.length === 0) continue
     const failing = runMatchChecks(requirement, node).filter(
       // An offline node cannot be probed, so treat its unprobed programs as missing.
-      ({ ok, permanent, have, requirement: name }) =>
-        !ok &&
-        (permanent ||
-          (!node.connected && have === NOT_PROBED) ||
-          (node.isStuck && name === 'state')),
+      ({ ok, permanent, have }) => !ok && (permanent || (!node.connected && have === NOT_PROBED)),
     )
-    // A node that is only full is the closest, since it matches once it has room.
-    const isOnlyFull = node.isStuck && failing.length === 1 && failing[0]?.requirement === 'state'
-    if (best === undefined || failing.length < best.failing.length + Number(isOnlyFull))
-      best = { node, failing }
+    if (best === undefined || failing.length < best.failing.length) best = { node, failing }
   }
   if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [], hints: [] }
   const values = best.failing.map(({ requirement: name, want, have }) => {

@@ -42,8 +42,7 @@ function declaredIn({ steps }: Request): Declared {
     const [system, other] = hostSystemsOf(derivation)
     if (system === undefined || other !== undefined || derivation.tools.length === 0) continue
     if (imageFor(derivation, { system, machine: system }).length > 0) continue
-    const programs = declared.get(system) ?? new Set()
-    declared.set(system, programs)
+    const programs = declared.getOrInsertComputed(system, () => new Set())
     for (const tool of declaredToolsOf(derivation))
       if (programs.size < REQUIRED_PROGRAMS_MAX / 2) programs.add(tool)
   }

@@ -51,12 +51,8 @@ export function mayHavePrograms(
   return hostsFrom(node, system).some((environment) => hasOrTells(node, programs, environment))
 }
 
-/**
- * Whether the node is worth waiting for. False if it is offline and was never probed for the programs, or if its disk
- * stays full until an operator frees space.
- */
+/** Whether the node is worth waiting for. False if it is offline and was never probed for the programs. */
 export function isWorthWaitingFor(node: NodeEntry, { programs }: Requirement): boolean {
-  if (node.isStuck) return false
   return node.environments.some((environment) => hasOrTells(node, programs, environment))
 }
 

@@ -6,11 +6,15 @@ import type { ResourceAmounts } from './capacity-index.ts'
 
 /** Expected remaining time of an attempt that has exceeded its p90 duration, as a fraction of its elapsed time. */
 const OVERDUE_FRACTION = 0.1
+/** Multiple of its p90 duration after which an attempt's history says nothing about its end. */
+const OVERDUE_FACTOR = 2
 /** How long a duration estimate is cached. */
 const FRESH_MS = 5_000
 export interface ResourceUse extends ResourceAmounts {
   /** When the resources should become free; infinity if unknown. */
   readonly endMs: number
+  /** Whether the attempt has outlasted its history by far, so that `endMs` is a guess. */
+  readonly isOverdue?: boolean
 }
 
 export class EndTimeEstimator {
@@ -32,6 +36,12 @@ export class EndTimeEstimator {
       return guess ? this.#context.eventTime.nowMs : Number.POSITIVE_INFINITY
     if (estimate.sampleCount === 0 && !guess) return Number.POSITIVE_INFINITY
     return this.#endMs(begunMs, estimate.durationMs / speed, estimate.durationP90Ms / speed)
+  }
+
+  #isOverdue(attempt: Attempt, { speed }: NodeEntry): boolean {
+    const { begunMs, estimate } = this.#expectedOf(attempt)
+    const longMs = (estimate?.durationP90Ms ?? Number.POSITIVE_INFINITY) / speed
+    return this.#context.eventTime.nowMs - begunMs > OVERDUE_FACTOR * longMs
   }
 
   #expectedOf(attempt: Attempt): AttemptTiming {
@@ -69,7 +79,8 @@ export class EndTimeEstimator {
       const endMs = isAttemptLive(attempt)
         ? this.endMs(attempt, node, guess)
         : this.#context.eventTime.nowMs
-      uses.push({ endMs, cpus: allotted, memoryBytes, diskBytes })
+      const isOverdue = isAttemptLive(attempt) && this.#isOverdue(attempt, node)
+      uses.push({ endMs, isOverdue, cpus: allotted, memoryBytes, diskBytes })
     }
     for (const { reserved, lease, sinceMs } of node.relayed.values()) {
       const estimateMs = (lease?.terms?.estimateMs ?? 0) / node.speed
@@ -77,14 +88,22 @@ export class EndTimeEstimator {
         estimateMs === 0 && !guess
           ? Number.POSITIVE_INFINITY
           : this.#endMs(sinceMs, estimateMs, estimateMs)
-      uses.push({ endMs, ...reserved })
+      const isOverdue = this.#context.eventTime.nowMs - sinceMs > OVERDUE_FACTOR * estimateMs
+      uses.push({ endMs, isOverdue, ...reserved })
     }
     uses.sort((a, b) => a.endMs - b.endMs)
     // The scheduler does not know which builds exceed their reservations, so that memory counts until all have ended.
     const [last, memoryBytes] = [uses.at(-1), node.load?.unreservedBytes ?? 0]
     if (last !== undefined && memoryBytes > 0)
-      uses.push({ endMs: last.endMs, cpus: 0, memoryBytes, diskBytes: 0 })
+      uses.push({ ...last, cpus: 0, memoryBytes, diskBytes: 0 })
     return uses
+  }
+
+  /** Returns whether measurements say when all attempts on the node will end. */
+  isMeasured(node: NodeEntry): boolean {
+    return this.usesOf(node).every(
+      ({ endMs, isOverdue }) => Number.isFinite(endMs) && isOverdue !== true,
+    )
   }
 
   /** Returns the earliest expected end of any attempt on the node, or infinity if unknown. */

@@ -39,8 +39,6 @@ export class NodePlacementIndex {
   /** Index entries of nodes that can queue more leases. */
   readonly #later = new Set<IndexedNode>()
   readonly #possible = new Map<string, boolean>()
-  /** Nodes whose disks stay full until an operator frees space. */
-  readonly #stuck = new Set<NodeEntry>()
   /** Nodes changed since the last `takeNews`, each mapped to whether it may now accept more jobs. */
   #news = new Map<NodeEntry, boolean>()
   #profileCount = 0
@@ -104,8 +102,6 @@ export class NodePlacementIndex {
       this.#drop(node)
       return false
     }
-    if (node.isStuck) this.#stuck.add(node)
-    else this.#stuck.delete(node)
     const known = this.#seats.get(node)
     const kind = known !== undefined && isAsSeated(known) ? known.kind : this.#kindOf(node, known)
     const indexedNode = known ?? this.#seat(node, kind)
@@ -222,7 +218,6 @@ export class NodePlacementIndex {
   }
 
   #drop(node: NodeEntry): void {
-    this.#stuck.delete(node)
     const indexedNode = this.#seats.get(node)
     if (indexedNode === undefined) return
     this.#leave(indexedNode)
@@ -346,10 +341,10 @@ export class NodePlacementIndex {
     return isPossible
   }
 
-  /** Whether some node matches, excluding those with a permanently full disk, or offline with unprobed programs. */
+  /** Whether some node matches, excluding those that are offline with unprobed programs. */
   isLikely(requirement: Requirement): boolean {
     if (!this.isPossible(requirement)) return false
-    if (requirement.programs.length === 0 && this.#stuck.size === 0) return true
+    if (requirement.programs.length === 0) return true
     return (
       this.somePossible(requirement, 1, ({ node }) => isWorthWaitingFor(node, requirement)).length >
       0

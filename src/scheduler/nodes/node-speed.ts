@@ -57,8 +57,7 @@ export class NodeSpeeds {
   }
 
   #knownOf(node: NodeEntry): Known {
-    const known = this.#known.get(node) ?? { told: node.speed, correction: 1 }
-    this.#known.set(node, known)
+    const known = this.#known.getOrInsertComputed(node, () => ({ told: node.speed, correction: 1 }))
     return known
   }
 }

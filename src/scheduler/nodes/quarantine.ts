@@ -31,9 +31,6 @@ interface Streak {
   isOutOfSpace?: boolean
 }
 
-/** Only this text tells a lack of space in a journal of 0.6 or earlier. */
-const OUT_OF_SPACE = 'the last one: MESH0503'
-
 export class Quarantine {
   readonly #context: SchedulerContext
   readonly #streaks = new BoundedMap<string, Streak>(STREAKS_MAX)
@@ -66,7 +63,7 @@ export class Quarantine {
     if (entry.bundle !== undefined && attempt.runner === undefined && cause !== undefined) return
     switch (cause) {
       case 'broken':
-        this.failed(node, attempt.job.key, attempt.error ?? '')
+        this.failed(node, attempt.job.key, attempt.error ?? '', outcome)
         return
       case 'died':
         this.#gone(node, attempt.job.key, attempt.error ?? '', attempt.startedAtWall)
@@ -96,7 +93,7 @@ export class Quarantine {
           return
         if (outcome.died === true)
           this.#gone(ref, lease.jobKey, outcome.message, wallMs - (nowMs - sinceMs))
-        else this.failed(ref, lease.jobKey, `${outcome.code}: ${outcome.message}`)
+        else this.failed(ref, lease.jobKey, `${outcome.code}: ${outcome.message}`, outcome)
         return
       case 'built':
       case 'failed':
@@ -111,10 +108,12 @@ export class Quarantine {
   }
 
   /** Records an infrastructure failure of the node, and quarantines it if it has had too many. */
-  failed(node: NodeRef, key: Digest, error: string): void {
+  failed(node: NodeRef, key: Digest, error: string, outcome?: AttemptOutcome): void {
+    // The node got this job before its quarantine, so it is no trial job.
+    if ((this.#untilMs.get(node.peerId) ?? 0) > this.#context.eventTime.nowMs) return
     const streak = this.#streakOf(node.peerId)
     streak.keys.add(key)
-    streak.isOutOfSpace = error.startsWith('MESH0503')
+    streak.isOutOfSpace = outcome?.kind === 'infrastructure' && outcome.code === 'MESH0503'
     const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     // A node on probation is quarantined again after a single failure.
     if (known === undefined && streak.keys.size < FAILURES_MAX) return
@@ -128,8 +127,7 @@ export class Quarantine {
   /** Forgets failures for lack of space, since a node that reports a full store also reports when it has room again. */
   reportedFull(peerId: string): void {
     const known = this.#context.state.nodeFacts.quarantines.get(peerId)
-    const wasOutOfSpace = known?.isOutOfSpace ?? known?.reason.includes(OUT_OF_SPACE)
-    if (wasOutOfSpace ?? this.#streaks.get(peerId)?.isOutOfSpace) this.pardon(peerId)
+    if ((known ?? this.#streaks.get(peerId))?.isOutOfSpace === true) this.pardon(peerId)
   }
 
   /** Records that outputs reported by the node could not be fetched. Successes do not reset this count. */

@@ -8,6 +8,7 @@ import type { ParentLinkState } from '../tree/parent.ts'
 import type { CpuClaims } from './claims.ts'
 import type { CpuHolder } from './holders.ts'
 import type { ParentCpuOffers } from './parent-cpu-offers.ts'
+import type { Placement } from './placement.ts'
 
 /** Maximum number of job classes that `dispute` checks; beyond it, the CPUs are assumed to be contested. */
 const DISPUTES_MAX = 256
@@ -17,8 +18,7 @@ const CLASSES_PER_NODE = 64
 /** A class of waiting jobs, with the nodes that it must not run on. */
 export interface ContendingClass {
   readonly requirement: Requirement
-  readonly avoid?: ReadonlySet<string>
-  readonly cut?: ReadonlySet<string>
+  readonly barred?: ReadonlySet<string>
   /** The jobs that wait for a particular node. */
   readonly aside?: ReadonlyMap<QueueItem, JobDeferral>
   /** Whether the class is queued at an ancestor, or was within the last minute. */
@@ -29,6 +29,7 @@ export interface ContendingClass {
 
 interface Deps {
   readonly queues: JobClassQueues
+  readonly placement: Pick<Placement, 'barredFor'>
   readonly parent: ParentLinkState
   readonly claims: CpuClaims
   readonly parentOffers: ParentCpuOffers
@@ -49,11 +50,10 @@ export class CpuContenders {
   /** Yields the locally queued classes, then those queued at ancestors. */
   *#waiting(): Generator<ContendingClass> {
     for (const jobClass of this.#deps.queues.all) {
-      const { requirement, avoid, cut, aside } = jobClass
+      const { requirement, aside } = jobClass
       yield {
         requirement,
-        avoid,
-        cut,
+        barred: this.#deps.placement.barredFor(jobClass),
         aside,
         isAbove: false,
         first: this.#deps.queues.first(jobClass),
@@ -70,9 +70,9 @@ export class CpuContenders {
     let left = DISPUTES_MAX
     for (const waits of this.#waiting()) {
       if ((left -= 1) < 0) return true
-      const { requirement, avoid, cut } = waits
+      const { requirement, barred } = waits
       if (requirement.cpusMin > node.capacity.cpus || this.standsBack(waits, holder)) continue
-      if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
+      if (barred?.has(node.peerId) === true) continue
       if (passesAllChecksExcept('cpus', requirement, node)) return true
     }
     return false
@@ -92,9 +92,9 @@ export class CpuContenders {
     const { cpus } = freeCapacityOf(node)
     let left = CLASSES_PER_NODE
     for (const waits of this.#waiting()) {
-      const { requirement, avoid, cut, isAbove } = waits
+      const { requirement, barred, isAbove } = waits
       if (requirement.cpusMin <= cpus || requirement.cpusMin > node.capacity.cpus) continue
-      if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
+      if (barred?.has(node.peerId) === true) continue
       if (waitsElsewhere(waits, node)) continue
       if ((left -= 1) < 0) return
       if (!passesAllChecksExcept('cpus', requirement, node)) continue

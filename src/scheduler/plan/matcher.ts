@@ -5,6 +5,7 @@
  * **Invariant:** after `plan`, no class's first job could start on a free node, unless it was deliberately deferred. A
  * periodic sweep rechecks everything in case a change was not marked.
  */
+import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
 import { compareQueueItems, type QueueItem, type JobClass } from '../queue/classes.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ChangeReconciler } from './change-reconciler.ts'
@@ -117,27 +118,12 @@ export class Matcher {
   /** Grants a lease to every job that can start. */
   plan(): void {
     const { state } = this.#context
-    const { queues, placement } = this.#deps
+    const { queues } = this.#deps
     if (state.openJobs.size === 0) queues.clear()
     this.#deps.scores.forget()
     this.settle()
     this.#resume()
-    for (let item = this.#next(); item !== undefined; item = this.#next()) {
-      const choice = placement.choose(item)
-      switch (choice.kind) {
-        case 'none':
-          queues.block(item.jobClass)
-          break
-        case 'aside':
-          queues.setAside(item, choice.why)
-          break
-        case 'start':
-          if (this.#postpones(item, choice.node)) break
-          this.#start(item, choice)
-          this.settle()
-          break
-      }
-    }
+    while (queues.active.size > 0) this.#startNext()
     this.#woken = []
     for (const [node, untilMs] of this.#news) {
       if (untilMs > this.#context.eventTime.nowMs) break
@@ -179,21 +165,41 @@ export class Matcher {
     return true
   }
 
-  /** Returns the highest-ranked job among the classes that may be able to start. */
-  #next(): QueueItem | undefined {
-    const { queues } = this.#deps
-    let best: QueueItem | undefined
-    for (const jobClass of queues.active) {
+  /** Tries the first jobs of the active classes in the order of their rank. It ends at a start, which changes that order. */
+  #startNext(): void {
+    const { queues, placement, scores } = this.#deps
+    const firsts = new IndexedHeap<HeapMember & { readonly item: QueueItem }>((a, b) =>
+      compareQueueItems(a.item, b.item, scores.score),
+    )
+    const consider = (jobClass: JobClass): void => {
       this.visitCount += 1
       const isWorthIt =
         jobClass.state === 'fresh' ||
         this.#woken.some((indexedNode) => this.#mayTake(indexedNode, jobClass))
       const item = isWorthIt ? queues.first(jobClass) : undefined
       if (item === undefined) queues.block(jobClass)
-      else if (best === undefined || compareQueueItems(item, best, this.#deps.scores.score) < 0)
-        best = item
+      else firsts.add({ item, heapAt: -1 })
     }
-    return best
+    for (const jobClass of queues.active) consider(jobClass)
+    for (let next = firsts.first; next !== undefined; next = firsts.first) {
+      firsts.remove(next)
+      const { item } = next
+      const choice = placement.choose(item)
+      switch (choice.kind) {
+        case 'none':
+          queues.block(item.jobClass)
+          break
+        case 'aside':
+          queues.setAside(item, choice.why)
+          consider(item.jobClass)
+          break
+        case 'start':
+          if (this.#postpones(item, choice.node)) break
+          this.#start(item, choice)
+          this.settle()
+          return
+      }
+    }
   }
 
   #start(
@@ -222,13 +228,20 @@ export class Matcher {
     this.#deps.scores.forget()
   }
 
-  /** Re-indexes all nodes and reactivates all classes. */
+  /** Re-indexes all nodes, and reserves some for starving jobs. */
   sweep(): void {
-    const { nodes } = this.#context
-    const { placementIndex, queues, reservations } = this.#deps
-    for (const node of nodes.values()) placementIndex.update(node)
+    const { placementIndex, reservations } = this.#deps
+    let hasGrown = false
+    for (const node of this.#context.nodes.values())
+      if (placementIndex.update(node)) hasGrown = true
     placementIndex.sweep()
     reservations.sweep()
+    if (hasGrown) this.reconsider()
+  }
+
+  /** Reactivates all classes. */
+  reconsider(): void {
+    const { queues } = this.#deps
     for (const jobClass of queues.all) queues.activate(jobClass, 'fresh')
   }
 }

@@ -39,6 +39,8 @@ interface Failed {
   readonly againAtMs: number
   /** Set if the store is full of the request's other outputs, which a new node does not change. */
   readonly isCrowded?: true
+  /** Set if the store had no room for the copy. The request does not wait for such a store. */
+  readonly lacksSpace?: true | undefined
 }
 
 /** The replication state of one request. */
@@ -142,9 +144,10 @@ export class OutputReplication {
   }
 
   /** Whether some available store lacks the outputs of one of the steps. */
-  #isHopeful(lacking: readonly Step[]): boolean {
+  #isHopeful(lacking: readonly Step[], care?: Care): boolean {
     for (const peerId of this.#takers())
-      if (lacking.some((step) => !step.stores.has(peerId))) return true
+      if (!care?.failed.get(peerId)?.lacksSpace && lacking.some((step) => !step.stores.has(peerId)))
+        return true
     return false
   }
 
@@ -183,7 +186,8 @@ export class OutputReplication {
     const againAtMs = eventTime.nowMs + pauseMs
     for (const { stores } of request.steps.values())
       for (const peerId of stores.keys())
-        if (this.#isFull(peerId)) care.failed.set(peerId, { count: 0, againAtMs, isCrowded: true })
+        if (this.#isFull(peerId) || care.failed.get(peerId)?.lacksSpace)
+          care.failed.set(peerId, { count: 0, againAtMs, isCrowded: true })
   }
 
   #isFull(peerId: string): boolean {
@@ -221,7 +225,7 @@ export class OutputReplication {
     for (const request of this.#context.state.finished) this.repair(request)
   }
 
-  copied({ copy: id, ok, message, lost }: Extract<Event, { type: 'copied' }>): void {
+  copied({ copy: id, ok, message, lost, lacksSpace }: Extract<Event, { type: 'copied' }>): void {
     const copy = this.#copies.get(id)
     if (copy === undefined) return
     this.#copies.delete(id)
@@ -230,7 +234,7 @@ export class OutputReplication {
     const record = this.#context.recordOf(to)
     const care = this.#storing.get(request) ?? this.#repairs.get(request)
     if (!ok || record === undefined) {
-      if (care !== undefined) this.#failed(care, to, message)
+      if (care !== undefined) this.#failed(care, to, message, lacksSpace)
       // Lost outputs of a request that has ended are built again only when a client asks for them.
       if (this.#storing.has(request)) this.#replace(steps, lost)
       return
@@ -258,12 +262,12 @@ export class OutputReplication {
     }
   }
 
-  #failed(care: Care, to: string, message: string): void {
+  #failed(care: Care, to: string, message: string, lacksSpace?: true): void {
     care.problem = `${this.#context.recordOf(to)?.name ?? to} has no copy yet: ${message}`
     const count = (care.failed.get(to)?.count ?? 0) + 1
     // Once the retries are exhausted, wait until a node connects.
     const waitMs = COPY_RETRY_MS[count - 1] ?? Number.POSITIVE_INFINITY
-    care.failed.set(to, { count, againAtMs: this.#context.eventTime.nowMs + waitMs })
+    care.failed.set(to, { count, againAtMs: this.#context.eventTime.nowMs + waitMs, lacksSpace })
   }
 
   tick(): void {
@@ -329,7 +333,9 @@ export class OutputReplication {
     if (
       lacking.length > 0 &&
       !isLate &&
-      (this.#context.hasJustRestarted || this.#isHopeful(lacking) || this.#copiesOf(mayEvict) > 0)
+      (this.#context.hasJustRestarted ||
+        this.#isHopeful(lacking, care) ||
+        this.#copiesOf(mayEvict) > 0)
     ) {
       this.#copy(request, care, lacking)
       return

@@ -134,7 +134,7 @@ export class Placement {
     item.estimate = this.#deps.queues.estimateOf(job)
     item.emulationSpeed = this.#deps.queues.emulationSpeedOf(job)
     item.inputs = largestJobInputsOf(this.#context, this.#deps.reach, job, item.inputs)
-    const barred = this.#barredFor(jobClass)
+    const barred = this.barredFor(jobClass)
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
     const { candidate, environment } = best
@@ -181,7 +181,7 @@ export class Placement {
   }
 
   /** Returns the nodes to skip: barred nodes and, if any other node matches, those on which the jobs failed. */
-  #barredFor({ cut: barred, avoid, requirement }: JobClass): ReadonlySet<string> {
+  barredFor({ cut: barred, avoid, requirement }: JobClass): ReadonlySet<string> {
     if (avoid.size === 0) return barred
     const all = new Set([...barred, ...avoid])
     return this.#deps.placementIndex.isOffered({ requirement, excluded: [...all] }) ? all : barred

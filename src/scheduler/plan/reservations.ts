@@ -107,9 +107,10 @@ export class Reservations {
     const { nowMs } = this.#context.eventTime
     for (const { jobClass, node, atMs } of [...this.#byClass.values()])
       if (!this.#mayEverTake(jobClass, node) || nowMs > atMs + OVERDUE_MS) this.classGone(jobClass)
+    const countMax = this.#countMax
     for (const jobClass of this.#deps.queues.all) {
       if (this.#byClass.has(jobClass)) continue
-      if (this.#byClass.size >= this.#countMax) return
+      if (this.#byClass.size >= countMax) return
       const first = jobClass.first(this.#deps.scores.score)
       if (first !== undefined && this.#isPassedOver(first)) this.#reserve(jobClass)
     }

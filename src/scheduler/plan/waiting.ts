@@ -4,7 +4,6 @@ import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
-import { FullWorkers } from '../work/full-workers.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import { waitLimitOf, type JobClassQueues } from '../queue/queue.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
@@ -12,6 +11,8 @@ import type { BuildVerifier } from '../work/verify.ts'
 import type { StepJobLinker } from '../work/steps.ts'
 import type { PoisonJobs } from '../work/poison.ts'
 import type { JobRefusalTracker } from '../nodes/refusals.ts'
+import type { JobClassAnnouncer } from '../tree/job-class-announcer.ts'
+import { spaceLimitOf, SpaceWaits } from './space-waits.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
 import type { NodePlacementIndex } from '../nodes/node-placement-index.ts'
 import { describeNodeMismatch } from '../match/match.ts'
@@ -39,6 +40,7 @@ export const QUEUE_WAIT_MS_MAX = QUEUE_WAIT_MS_DEFAULT
 export const UNSATISFIABLE_TIMEOUT_MS = 5 * 60_000
 
 interface Deps {
+  readonly waitingClasses: JobClassAnnouncer
   readonly directJobAdmission: DirectJobAdmission
   readonly directJobRecorder: DirectJobRecorder
   readonly slotSupply: SlotProvisioner
@@ -54,6 +56,13 @@ interface Deps {
   readonly placementIndex: NodePlacementIndex
 }
 
+/** Returns the error of an attempt whose job no step waits for. */
+function abandonedText({ shownBy }: Job): string {
+  const step = [...shownBy].at(-1)
+  const by = step?.phase === 'cancelled' ? step.cancelledBy : undefined
+  return by === undefined ? 'nobody needs it any more' : `cancelled by ${by}`
+}
+
 export class WaitingJobs {
   readonly #context: SchedulerContext
   readonly #deps: Deps
@@ -62,12 +71,12 @@ export class WaitingJobs {
   readonly #abandoned = new DeadlineQueue<Job>()
   /** Jobs that no known node can ever run, with the time when they fail. */
   readonly #hopeless = new DeadlineQueue<Job>()
-  readonly #fullWorkers: FullWorkers
+  readonly #spaceWaits: SpaceWaits
 
   constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
     this.#deps = deps
-    this.#fullWorkers = new FullWorkers(context, deps.requests)
+    this.#spaceWaits = new SpaceWaits(context, deps.queues, deps.requests, deps.waitingClasses)
   }
 
   get nextDeadlineMs(): number {
@@ -79,7 +88,7 @@ export class WaitingJobs {
     for (const job of this.#abandoned.takeDue(nowMs))
       for (const attempt of job.attempts)
         if (isAttemptLive(attempt))
-          this.#deps.attempts.end(attempt, 'cancelled', 'nobody needs it any more')
+          this.#deps.attempts.end(attempt, 'cancelled', abandonedText(job))
     for (const job of this.#hopeless.takeDue(nowMs)) this.#endHopeless(job)
     for (const job of this.#delayed.takeDue(nowMs)) this.#context.marks.jobs.add(job)
   }
@@ -90,7 +99,7 @@ export class WaitingJobs {
     const { queues } = this.#deps
     queues.sweep()
     for (const job of queues.takeOverdue(eventTime.nowMs)) this.#giveUp(job)
-    this.#fullWorkers.sweep()
+    this.#spaceWaits.sweep()
   }
 
   /** Fails those of the job's waiters whose wait limit has expired. */
@@ -128,6 +137,8 @@ export class WaitingJobs {
     const { job, request } = step
     const limitMs = waitLimitOf(step)
     const untilMs = (job === undefined ? 0 : waitingSinceOf(step, job)) + limitMs
+    const spaceMs = this.#spaceWaits.deadlineOf(step) ?? Infinity
+    if (spaceMs < untilMs) return { limitMs: spaceLimitOf(step), untilMs: spaceMs }
     const hopelessMs = job === undefined ? undefined : this.#hopeless.timeOf(job)
     return hopelessMs === undefined || request.wire.waitLimitMs !== undefined
       ? { limitMs, untilMs }

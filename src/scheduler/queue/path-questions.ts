@@ -13,7 +13,7 @@ import {
   NARINFO_INPUT_NAME,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
-import { standingOf } from '../../wire/jobs/path-decisions.ts'
+import { Deriver, standingOf } from '../../wire/jobs/path-decisions.ts'
 import { isCurrentNixJob } from '../../wire/jobs/nix-revision.ts'
 import { isStepUnfinished, type Job, type ReplacedInputs, type Step } from '../state/model.ts'
 import type { PathQuestion } from '../state/events.ts'
@@ -60,7 +60,10 @@ export class PathQuestions {
     if (!isCurrentNixJob(step.derivation) || isAudit(step)) return []
     if (step.dependencies.some((one) => step.request.unagreed.has(one))) return undefined
     const closures = closuresAmong(inputs)
-    if (closures.length === 0) return []
+    if (closures.length === 0) {
+      step.hasPrivateInputs = false
+      return []
+    }
     const digests = digestsOf(closures)
     const answer = this.#answers.get(step)
     this.#answers.delete(step)
@@ -102,7 +105,8 @@ export class PathQuestions {
       id,
       worker: (this.#context.recordOf(by) ?? this.#context.nodes.get(by)?.record)?.name ?? by,
       kind: isDownload(derivation) ? 'download' : derivation.network ? 'fixed' : 'build',
-      isProven: standingOf(derivation) !== undefined,
+      isProven: (standingOf(derivation) ?? 'private') !== 'private',
+      deriver: Deriver.safeParse(derivation.where?.split('/').at(-1)).data,
       inputs: isKnown ? closuresAmong(resolved.inputs) : undefined,
       narinfos: narinfos?.kind === 'file' ? narinfos : undefined,
     }
@@ -127,7 +131,7 @@ export class PathQuestions {
     return question
   }
 
-  /** `agreed` has a closure for each of `closures`. */
+  /** Keeps the answer for `takeInputs`. `agreed` has a closure for each of `closures`. */
   setInputs(step: Step, closures: readonly BlobRef[], agreed: readonly BlobRef[]): void {
     const replaced = closures.flatMap(({ digest }, at): [Digest, BlobRef][] => {
       const other = agreed[at]
@@ -150,7 +154,11 @@ const askerOf = ({
   request: { wire },
   derivation,
 }: Step): Pick<PathQuestion, 'by' | 'imports'> => ({
-  by: { user: wire.user, holder: wire.holder, maySupply: standingOf(derivation) !== 'restricted' },
+  by: {
+    user: wire.user,
+    holder: wire.holder,
+    maySupply: (standingOf(derivation) ?? 'proven') === 'proven',
+  },
   imports: isDownload(derivation) ? Object.values(derivation.env) : [],
 })
 
@@ -158,4 +166,10 @@ const askerOf = ({
 function resolvedAsBuilt(step: Step): ResolvedDerivation | undefined {
   const resolved = resolveStep(step)
   return resolved && jobKey(resolved) === step.madeAs ? resolved : undefined
+}
+
+/** Whether the step's log and its failure are for its user alone. After a restart, only its standing is known. */
+export function isPrivateStep({ derivation, hasPrivateInputs }: Step): boolean {
+  const standing = standingOf(derivation)
+  return standing === 'private' || (hasPrivateInputs ?? standing === 'restricted')
 }

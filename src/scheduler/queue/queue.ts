@@ -48,6 +48,9 @@ export class JobClassQueues {
   readonly #fairClocks = new FairQueueClocks()
   classesMade = 0
   #swept: Iterator<QueueItem> | undefined
+  #outdatedCount = 0
+  /** The classes by the tools that they name. */
+  readonly #byTools = new Map<string, Set<JobClass>>()
 
   constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
@@ -56,6 +59,10 @@ export class JobClassQueues {
 
   get all(): IterableIterator<JobClass> {
     return this.#classes.values()
+  }
+  /** One requirement for each set of tools that waiting jobs name. */
+  get toolNeeds(): Requirement[] {
+    return [...this.#byTools.values()].flatMap(([first]) => first?.requirement ?? [])
   }
   get active(): ReadonlySet<JobClass> {
     return this.#active
@@ -98,6 +105,8 @@ export class JobClassQueues {
     if (jobClass === undefined) {
       jobClass = new JobClass({ key, requirement, avoid, cut: barred })
       this.#classes.set(key, jobClass)
+      const tools = toolsKeyOf(requirement)
+      this.#byTools.set(tools, (this.#byTools.get(tools) ?? new Set<JobClass>()).add(jobClass))
       this.packingPolicy.see(requirement.cpusMin, this.#context.eventTime.nowMs)
       this.classesMade += 1
     }
@@ -215,6 +224,9 @@ export class JobClassQueues {
     this.#fairClocks.left(queuePosition)
     if (!jobClass.isEmpty) return
     this.#classes.delete(jobClass.key)
+    const tools = toolsKeyOf(jobClass.requirement)
+    const alike = this.#byTools.get(tools)
+    if (alike?.delete(jobClass) === true && alike.size === 0) this.#byTools.delete(tools)
     this.#active.delete(jobClass)
   }
 
@@ -268,9 +280,16 @@ export class JobClassQueues {
     }
   }
 
-  /** Drops stale entries and repositions the rest, up to SWEPT_MAX per call. */
+  /** Makes the next sweeps look at each job once. */
+  outdate(): void {
+    this.#outdatedCount = this.#items.size
+  }
+
+  /** Drops stale entries and repositions the rest, up to SWEPT_MAX outdated jobs per call. */
   sweep(): void {
-    for (let left = Math.min(SWEPT_MAX, this.#items.size); left > 0; left -= 1) {
+    const count = Math.min(SWEPT_MAX, this.#outdatedCount, this.#items.size)
+    this.#outdatedCount -= count
+    for (let left = count; left > 0; left -= 1) {
       this.#swept ??= this.#items.values()
       const { value, done } = this.#swept.next()
       if (done === true) {
@@ -310,6 +329,13 @@ export class JobClassQueues {
 }
 
 const isWaiting = ({ phase, waiters }: Job): boolean => phase === 'waiting' && waiters.size > 0
+
+const toolsKeyOf = ({ tools, programs, bindings }: Requirement): string =>
+  [
+    tools,
+    programs,
+    ...Array.from(bindings, ([system, bound]) => [system, ...Object.keys(bound.tools)]),
+  ].join('\n')
 
 function waitEndMs(job: Job): number {
   let endMs = Number.POSITIVE_INFINITY

@@ -103,8 +103,7 @@ export class UserlandChoice {
       found = { version, size, choices: new Map() }
       this.#found.set(request, found)
     }
-    const choice = found.choices.get(system) ?? this.#judge(request, system)
-    found.choices.set(system, choice)
+    const choice = found.choices.getOrInsertComputed(system, () => this.#judge(request, system))
     return choice
   }
 
@@ -119,8 +118,7 @@ export class UserlandChoice {
         if (environment.system !== system || environment.isolation === 'image') continue
         const userland = userlandWith(environment, tools)
         const key = JSON.stringify(userland)
-        const offer = offers.get(key) ?? { userland, cpus: 0, metCount: 0 }
-        offers.set(key, offer)
+        const offer = offers.getOrInsertComputed(key, () => ({ userland, cpus: 0, metCount: 0 }))
         byProfile.push({ profile, environment, offer })
       }
     }

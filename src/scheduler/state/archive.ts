@@ -123,8 +123,7 @@ export class StepArchive {
 
   offer(step: Step): void {
     if (!step.isIndependent) return
-    const steps = this.#candidates.get(step.request) ?? []
-    this.#candidates.set(step.request, steps)
+    const steps = this.#candidates.getOrInsertComputed(step.request, () => [])
     steps.push(step)
     this.#candidateCount += 1
   }

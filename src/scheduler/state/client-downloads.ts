@@ -97,10 +97,6 @@ export class ClientDownloads {
     }
   }
 
-  get isAnyHeld(): boolean {
-    return this.held().next().done !== true
-  }
-
   /** Yields the outputs of requests that have just failed, for clients that do not report. */
   *guessed(nowWallMs: number): Generator<Entry> {
     for (const request of this.#state.finished) {

@@ -11,7 +11,7 @@ import type {
   RequestWire,
 } from '../../wire/work/journal-records.ts'
 import type { PathRefusal } from '../../wire/jobs/nix-object-messages.ts'
-import type { Member, OfferingJob, PathDecision } from '../../wire/jobs/path-decisions.ts'
+import type { Member, OfferingJob, PathDecision, Supplier } from '../../wire/jobs/path-decisions.ts'
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
@@ -55,6 +55,7 @@ export interface PathQuestion {
   readonly id: string
   /** `output` is the Nix store path of a job's output. A job's inputs have none. */
   readonly closures: readonly (BlobRef & { readonly output?: string | undefined })[]
+  /** With the right that the user had at the submission, which it may have lost since. */
   readonly by: Member
   /** Set for the outputs of a job. */
   readonly job?: OfferingJob & {
@@ -79,6 +80,8 @@ export interface PathAnswer {
   readonly dropped?: string
   /** Why the root does not accept an input or an output. */
   readonly refusal?: PathRefusal
+  /** A path without a proof, which makes the closures private to the step's user. */
+  readonly unproven?: string | undefined
   /** The outputs for which the mesh keeps other contents, and those that became valid beside them. */
   readonly refused?: readonly string[]
   readonly mixed?: readonly string[]
@@ -89,7 +92,7 @@ export type ReportedDirectJob = SlotJob & { readonly result?: ActionResult | und
 
 export type Event =
   | { type: 'submit'; request: RequestWire }
-  | { type: 'cancel'; request: string }
+  | { type: 'cancel'; request: string; by?: string }
   /** A heartbeat from an open request's client; `isLast` marks the end of the build. */
   | ({ type: 'build' } & BuildUpdate & Pick<RequestWire, 'user' | 'holder'>)
   | ({ type: 'report'; request: string } & BuildReportRequest)
@@ -106,7 +109,7 @@ export type Event =
       from: string
       jobs?: { readonly count: number; readonly requirement: Requirement } | undefined
     }
-  | { type: 'detachable'; request: string }
+  | { type: 'detachable'; request: string; stores?: string[] }
   /** The client has detached, and will not keep a copy of the outputs. */
   | { type: 'left'; request: string }
   | ({ type: 'download'; request: string } & DownloadReport)
@@ -122,12 +125,21 @@ export type Event =
       results: ReadonlyMap<string, ActionResult>
     }
   /** The response to a `copy` effect. `lost` lists blobs that none of the expected holders has. */
-  | { type: 'copied'; copy: string; ok: boolean; message: string; lost: ReadonlySet<Digest> }
+  | {
+      type: 'copied'
+      copy: string
+      ok: boolean
+      message: string
+      lost: ReadonlySet<Digest>
+      lacksSpace?: true
+    }
   /** The response to a `check` effect. */
   | ({ type: 'checked'; attempt: string } & BlobCheckResponses)
   /** The response to an `agree` effect. */
   | ({ type: 'agreed' } & PathAnswer)
   | { type: 'decided'; decisions: readonly PathDecision[] }
+  /** Null forgets all private paths of the owner. */
+  | { type: 'decided-privately'; owner: Supplier; decisions: readonly PathDecision[] | null }
   | { type: 'looked-up'; job: string; results: readonly ActionResult[] }
   /** Results from other coordinators, for use by steps that wait for the same jobs. */
   | { type: 'found'; results: readonly ActionResult[] }

@@ -20,7 +20,7 @@ import { graphMemoryWeight } from '../../wire/jobs/graph-weight.ts'
 const NOBODY_YET: readonly never[] = []
 
 /** Returns the user-visible job id of a request's derivation. */
-function stepId(request: string, derivation: string): string {
+export function stepId(request: string, derivation: string): string {
   return derivedId('j', `${request}/${derivation}`)
 }
 
@@ -196,6 +196,8 @@ export function makeStep(
     exitCode: 0,
     cached: false,
     cachedMs: undefined,
+    cachedAtWall: undefined,
+    hasPrivateInputs: undefined,
     rewinds: 0,
     // An audit must bypass the action cache.
     rebuild: request.wire.audits !== undefined,

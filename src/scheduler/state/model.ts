@@ -134,10 +134,18 @@ export interface Step {
   cached: boolean
   /** Volatile: the build time of the run whose result was a cache hit. */
   cachedMs: number | undefined
+  /** Volatile: when that run ended. `builtBy` has only an upper bound. */
+  cachedAtWall: number | undefined
+  /** Volatile: whether an input of this Nix or Guix step is private to its user; undefined until that is checked. */
+  hasPrivateInputs: boolean | undefined
   rewinds: number
+  /** Volatile: whether the outputs were released while the request could not go on, so that their loss is nobody's fault. */
+  hasGivenWay?: boolean
   /** Whether to bypass the action cache. Set by a rewind, since the cached result refers to the lost blobs. */
   rebuild: boolean
   failure: Failure | undefined
+  /** The user who cancelled the step or its request. It counts only in the phase `cancelled`. */
+  cancelledBy?: string | undefined
   /** A user's override of the step's priority. */
   boost: number | undefined
   hold: Hold | undefined
@@ -200,6 +208,8 @@ export interface Request {
   /** Whether only some steps of a finished request are being retried, so earlier failures must not abort it. */
   isPartial: boolean
   detachable: boolean
+  /** The store nodes that hold the sources in the place of the entry node. Volatile until the request is detachable. */
+  sourceStores?: readonly string[]
   /** Whether the client keeps a copy of the requested outputs. */
   takesCopy: boolean
   /** The userland that the request is built with, for each system. */
@@ -416,6 +426,10 @@ export function holdOf(job: Job): Hold | undefined {
 export function isBlamelessLoss(cause: AttemptLossCause | undefined): boolean {
   return cause === 'refused' || cause === 'drained' || cause === 'revoked'
 }
+
+/** Whether the request is a graph that does not wait for new nodes, as under `--standalone`. */
+export const isImpatient = ({ wire, inParts }: Request): boolean =>
+  wire.noWait && inParts === undefined
 
 /** Whether the attempt holds a lease. */
 export function isAttemptLive(attempt: Attempt): boolean {

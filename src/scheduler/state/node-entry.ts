@@ -12,6 +12,7 @@ import type {
   Limits,
   Resources,
   RunningAttempt,
+  SpaceShortage,
 } from '../../wire/work/work-messages.ts'
 import type { Attempt } from './model.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
@@ -43,10 +44,7 @@ export interface NodeEntry {
     readonly state: 'ready' | 'draining' | 'full'
     readonly note: string
     readonly isLeaving?: boolean | undefined
-    readonly isOverQuota?: boolean | undefined
   }
-  /** Whether the node's disk is full of blobs that are still needed, so that an operator must free space. */
-  isStuck: boolean
   /** Whether the node disconnected through a graceful shutdown and returned its attempts. */
   leftOrderly: boolean
   environments: readonly Environment[]
@@ -97,6 +95,8 @@ export interface SubtreeOffer {
   readonly cpus: { readonly total: number; readonly busy: number }
   /** For each job class key, the environments that could run it. */
   readonly offers: ReadonlyMap<string, readonly SubtreeOfferItem[]>
+  /** The classes whose workers in the subtree are all full. */
+  readonly shortages: ReadonlyMap<string, SpaceShortage>
 }
 export interface SubtreeOfferItem {
   readonly environment: Environment

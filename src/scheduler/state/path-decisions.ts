@@ -11,6 +11,9 @@ const JOURNALED_DECISIONS_MAX = 20_000
 const LISTED_CHARS_MAX = 1024 * 1024
 const HASH_PART = /\/store\/(\w+)-/
 
+export const hashPartOfDecision = ({ path }: PathDecision): string =>
+  HASH_PART.exec(path)?.[1] ?? ''
+
 export class RecentPathDecisions {
   readonly #byHash = new BoundedMap<string, PathDecision>(JOURNALED_DECISIONS_MAX)
 
@@ -25,7 +28,7 @@ export class RecentPathDecisions {
   }
 
   add(decisions: readonly PathDecision[]): void {
-    for (const one of decisions) this.#byHash.setNewest(HASH_PART.exec(one.path)?.[1] ?? '', one)
+    for (const one of decisions) this.#byHash.setNewest(hashPartOfDecision(one), one)
   }
 }
 

@@ -30,8 +30,7 @@ class Share {
     this.requests.add(request)
     this.weight += request.weight
     if (name === undefined) return
-    const child = this.children.get(name) ?? new Share()
-    this.children.set(name, child)
+    const child = this.children.getOrInsertComputed(name, () => new Share())
     child.add(request, below)
   }
 

@@ -56,6 +56,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
 import type { RequestHistory } from './request-history.ts'
 import { RecentPathDecisions } from './path-decisions.ts'
+import { PrivatePaths } from './private-paths.ts'
 import { hasFailedDependency } from './dependencies.ts'
 
 /** Notices kept per request; later ones are dropped. */
@@ -86,6 +87,7 @@ export class State implements RunStatistics {
   readonly nodeFacts = new DurableNodeState()
   readonly images = new ImageNameTable()
   readonly paths = new RecentPathDecisions()
+  readonly privatePaths = new PrivatePaths()
   /** Sequence number of the latest `epoch` record. */
   epochSeq = 0
   /** Sequence number of the latest record that caused an attempt to be pruned. */
@@ -175,7 +177,7 @@ export class State implements RunStatistics {
       }
       case 'learnt':
         restoreRunStatistics(this, fact)
-        this.paths.add(fact.paths ?? [])
+        this.#learnPaths(fact)
         return
       case 'evicted':
         for (const [id, { job }] of this.stoppedSlots)
@@ -220,6 +222,7 @@ export class State implements RunStatistics {
         return
       case 'revoked':
         this.#disown(fact)
+        this.privatePaths.revoke(fact.node.peerId, fact.sinceWall)
         this.nodeFacts.evolve(fact, this.factSeq)
         return
       case 'drained':
@@ -300,6 +303,7 @@ export class State implements RunStatistics {
     switch (fact.type) {
       case 'detachable':
         request.detachable = true
+        if (fact.stores !== undefined) request.sourceStores = fact.stores
         return
       case 'left':
         request.takesCopy = false
@@ -324,8 +328,11 @@ export class State implements RunStatistics {
           request.inParts.report = fact.report
           if (fact.report !== undefined) request.weight += reportMemoryWeight(fact.report)
         }
-        for (const step of request.steps.loaded())
-          if (isStepUnfinished(step)) this.#tables.settle(step, 'cancelled')
+        for (const step of request.steps.loaded()) {
+          if (!isStepUnfinished(step)) continue
+          step.cancelledBy = fact.by
+          this.#tables.settle(step, 'cancelled')
+        }
         this.#tables.finish(request)
         return
     }
@@ -455,7 +462,8 @@ export class State implements RunStatistics {
         this.#tables.skipDependents(step)
         return
       case 'rewound':
-        step.rewinds += 1
+        if (fact.isFree !== true) step.rewinds += 1
+        step.hasGivenWay = false
         step.rebuild = true
         step.stores.clear()
         this.#tables.unfinish(step.request)
@@ -493,6 +501,7 @@ export class State implements RunStatistics {
         return
       case 'cancelled':
         if (step === undefined || !isStepUnfinished(step)) return
+        step.cancelledBy = fact.by
         this.#tables.settle(step, 'cancelled')
         this.#tables.skipDependents(step)
         return
@@ -546,6 +555,17 @@ export class State implements RunStatistics {
       for (const { votes } of jobs)
         if (votes.length > 0) votes.splice(0, votes.length, ...votes.filter(counts))
     this.comparisons.disown(counts)
+  }
+
+  #learnPaths({ paths = [], privatePaths }: Extract<JournalRecord, { type: 'learnt' }>): void {
+    this.paths.add(paths)
+    // Private decisions do not say what they were made from, so a drop ends them all.
+    if (paths.some(({ isDropped }) => isDropped)) this.privatePaths.clear()
+    if (privatePaths === undefined) return
+    const { owner, decisions } = privatePaths
+    if (decisions === null) this.privatePaths.forget(owner)
+    else if (!this.nodeFacts.revoked.has(owner.holder ?? ''))
+      this.privatePaths.add(owner, decisions)
   }
 }
 

@@ -120,6 +120,15 @@ export class VerificationHistory {
   /** Audit records by action digest, oldest first. */
   readonly audited = new BoundedMap<Digest, AuditedRecord>(AUDITED_MAX)
 
+  /** Returns the votes of all nodes known to have produced the cached result. */
+  votesFor(result: ActionResult): readonly VoteWire[] {
+    const agreed = this.agreements.get(result.action) ?? []
+    const outputs = agreed[0]?.outputs
+    return outputs && sameOutputs(outputs, result.outputs)
+      ? agreed
+      : [voteOf(result.builder, result)]
+  }
+
   /** Keeps only the votes that pass the predicate. An action left with fewer than two is no longer verified. */
   disown(counts: (vote: VoteWire) => boolean): void {
     for (const [action, votes] of this.agreements) {

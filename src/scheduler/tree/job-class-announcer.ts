@@ -74,6 +74,11 @@ export class JobClassAnnouncer {
     return this.#list
   }
 
+  /** Whether the last list has the class. */
+  has(key: string): boolean {
+    return this.#list.some((one) => one.key === key)
+  }
+
   /** Notifies connected relays if the list has changed. */
   announce(): void {
     if (!this.#hasNew) return

@@ -17,6 +17,7 @@ import { canStart, environmentFor, mayEverStart, capacityForWaitingJobs } from '
 import type { SubtreeOffer, SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { busyCpusOf } from '../nodes/node-resource-tracker.ts'
+import { hasShortage, shortageFor } from '../nodes/shortage.ts'
 import { unconfirmedGrantCount } from '../nodes/offers.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
 import { HOST_FILE_DIGESTS_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
@@ -171,8 +172,13 @@ function jointOffer(context: SchedulerContext, { classes, heldCount }: Above): O
     slots += slotsOf(node)
   }
   const offers: SubtreeCapacity['offers'] = []
-  for (const [key, requirement] of classes)
+  const shortages: NonNullable<SubtreeCapacity['shortages']> = []
+  const isShort = workers.some((node) => hasShortage(context, node))
+  for (const [key, requirement] of classes) {
     offers.push(...offersOfClass(context, { key, requirement }, workers, places))
+    const shortage = isShort && shortageFor(context, { classId: key, requirement }, workers)
+    if (shortage) shortages.push([key, shortage])
+  }
   return {
     state: 'ready',
     note: '',
@@ -185,6 +191,7 @@ function jointOffer(context: SchedulerContext, { classes, heldCount }: Above): O
       ) && { isUnavailable: true }),
       cpus,
       offers: offers.slice(0, 2 * ANNOUNCED_JOB_CLASSES_MAX),
+      ...(shortages.length > 0 && { shortages: shortages.slice(0, ANNOUNCED_JOB_CLASSES_MAX) }),
     },
     hostFiles: hostFilesOf(workers),
   }
@@ -295,8 +302,7 @@ export function remainingOffersOf(node: NodeEntry, key: string): SubtreeOfferIte
 const keys = new WeakMap<Environment, string>()
 
 export function keyOfEnvironment(environment: Environment): string {
-  const known = keys.get(environment) ?? JSON.stringify(environment)
-  keys.set(environment, known)
+  const known = keys.getOrInsertComputed(environment, () => JSON.stringify(environment))
   return known
 }
 

@@ -2,11 +2,13 @@
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { LendingReport } from '../../wire/jobs/lending.ts'
 import type { JournalRecord, AttemptLossCause } from '../../wire/work/journal-records.ts'
-import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
+import { SPACE_WAIT_MS, type FinishedAttempt } from '../../wire/work/work-messages.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
-import { hasNoOtherPlace, isImpatient, isQuotaError, isSelfBlocked } from './full-workers.ts'
+import { mayEverStart } from '../match/match.ts'
+import { requirementOf } from '../match/requirements.ts'
+import { isBusy } from '../nodes/shortage.ts'
 import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { NodeResourceTracker } from '../nodes/node-resource-tracker.ts'
@@ -17,6 +19,7 @@ import {
   executingNodeOf,
   isAttemptLive,
   isBlamelessLoss,
+  isImpatient,
   machinesOfAttempt,
   type Attempt,
   type Job,
@@ -30,8 +33,6 @@ import type { FarmMeter } from '../nodes/farm-meter.ts'
 const RETRY_MS = [250, 15_000, 60_000, 240_000] as const
 /** Retry delays for sources that cannot be fetched. They are short so that a wrong URL is reported soon. */
 const SOURCE_RETRY_MS = [250, 1_000, 4_000, 15_000] as const
-/** With their delays, these last about as long as a client can hold its outputs. */
-const ATTEMPTS_DURING_DOWNLOADS_MAX = 15
 /** Infrastructure error codes that are reported unchanged; all others become MESH0505. */
 const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 
@@ -90,7 +91,7 @@ export class AttemptFinisher {
       this.#deps.resourceTracker.release(node, attempt)
       this.#context.tell(node)
     }
-    if (state === 'lost') this.#retry(job, error ?? '', cause, finished?.outcome)
+    if (state === 'lost') this.#retry(attempt, error ?? '', cause, finished?.outcome)
   }
 
   /** Ends an attempt that no node runs any more, without counting a failure: the job is granted again. */
@@ -114,29 +115,30 @@ export class AttemptFinisher {
 
   /** Queues the job again after a failure of the infrastructure, or fails it after too many. */
   #retry(
-    job: Job,
+    attempt: Attempt,
     error: string,
     cause: AttemptLossCause | undefined,
     outcome: FinishedAttempt['outcome'] | undefined,
   ): void {
+    const { job } = attempt
     if (job.phase === 'closed' || job.attempts.some(isAttemptLive)) return
     if (this.#deps.poison.stop(job)) return
-    const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
-    const isTooLarge = outcome?.kind === 'infrastructure' && outcome.isTooLarge === true
-    const lacksSpace = isQuotaError(error) && hasNoOtherPlace(this.#context, job)
-    const isBlocked = isQuotaError(error) && isSelfBlocked(this.#context, job)
-    // A slow client must not fail the jobs of others: its download ends, and frees space.
-    const awaitsDownload =
-      isQuotaError(error) &&
-      !isTooLarge &&
-      job.infraFailures <= ATTEMPTS_DURING_DOWNLOADS_MAX &&
-      this.#context.downloads.isAnyHeld
-    for (const step of awaitsDownload ? [] : [...job.waiters]) {
-      const isHopeless = isBlocked || (lacksSpace && (isTooLarge || isImpatient(step.request)))
+    const failure = outcome?.kind === 'infrastructure' ? outcome : undefined
+    const told = outcome?.kind === 'missing' ? 'MESH0501' : failure?.code
+    const code = TOLD_AS_IS.find((known) => known === told) ?? 'MESH0505'
+    // A worker waits for room before it gives up the outputs, and that time counts as their upload.
+    const waitedMs = job.attempts.reduce((sum, { phases }) => sum + (phases.upload ?? 0), 0)
+    const isFinal = failure?.isTooLarge === true || waitedMs >= SPACE_WAIT_MS
+    const hasTriedAll = code === 'MESH0503' && this.#hasTriedAllWorkers(job)
+    for (const step of [...job.waiters]) {
+      const isHopeless = hasTriedAll
+        ? isFinal || isImpatient(step.request)
+        : code === 'MESH0503' && waitedMs >= 2 * SPACE_WAIT_MS
       if (!isHopeless && job.infraFailures <= step.derivation.run.retries) continue
+      const last = code === 'MESH0503' ? `on ${executingNodeOf(attempt).name}, ${error}` : error
       const tried = isHopeless
-        ? error
-        : `${job.infraFailures} attempts failed, the last one: ${error}`
+        ? last
+        : `${job.infraFailures} attempts failed, the last one: ${last}`
       this.#deps.requests.fail(
         step,
         failureOf(step, code, `${step.derivation.name} could not be run: ${tried}`),
@@ -153,6 +155,16 @@ export class AttemptFinisher {
       this.#context.eventTime.nowMs + (delays[Math.min(job.infraFailures, delays.length) - 1] ?? 0)
     // The backoff does not count towards the wait limit.
     job.waitingSinceMs = job.notBeforeMs
+  }
+
+  /** Whether the job has failed on each known worker that could run it, and none of them runs another job. A relay may have more. */
+  #hasTriedAllWorkers({ waiters, avoid }: Job): boolean {
+    if (waiters.size === 0) return false
+    const requirement = requirementOf(waiters)
+    return this.#context.nodes
+      .values()
+      .filter((node) => node.environments.length > 0 && mayEverStart(requirement, node))
+      .every((node) => avoid.has(node.peerId) && !isBusy(node) && node.bundle === undefined)
   }
 }
 

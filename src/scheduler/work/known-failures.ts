@@ -1,7 +1,9 @@
-/** Fails a step at once if its request asks for that, and the builder of the same job has failed lately. */
+/** Fails a step at once if its request asks for that, and the builder of the same job has failed lately with the same needs. */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isDownload } from '../../wire/jobs/derivation.ts'
+import type { Supplier } from '../../wire/jobs/path-decisions.ts'
+import { isPrivateStep } from '../queue/path-questions.ts'
 import {
   allJobsOfStep,
   executingNodeOf,
@@ -17,6 +19,7 @@ import type { CacheFreshnessChecker } from './freshness.ts'
 import type { StepJobLinker } from './steps.ts'
 
 const KNOWN_FAILURES_MAX = 50_000
+const NEEDS_PER_KEY_MAX = 8
 /** The exit codes of SIGHUP, SIGINT, SIGKILL and SIGTERM, which usually come from the machine or its operator. */
 const KILLED = new Set([129, 130, 137, 143])
 /** A builder reports the trouble of its processes only in its log. A false match costs one more build. */
@@ -32,8 +35,8 @@ export class KnownFailures {
   readonly #context: SchedulerContext
   readonly #steps: StepJobLinker
   readonly #freshness: CacheFreshnessChecker
-  /** The id of the step that failed last, by job key. A failure is known for as long as its request is kept. */
-  readonly #byKey = new BoundedMap<Digest, string>(KNOWN_FAILURES_MAX)
+  /** The id of the step that failed last, by job key and needs. A failure is known for as long as its request is kept. */
+  readonly #byKey = new BoundedMap<Digest, BoundedMap<string, string>>(KNOWN_FAILURES_MAX)
 
   constructor(context: SchedulerContext, steps: StepJobLinker, freshness: CacheFreshnessChecker) {
     this.#freshness = freshness
@@ -48,7 +51,11 @@ export class KnownFailures {
 
   add(step: Step): void {
     const attempt = failedAttemptOf(step)
-    if (attempt !== undefined) this.#byKey.setNewest(attempt.job.key, step.id)
+    if (attempt === undefined) return
+    const { key } = attempt.job
+    const byNeeds = this.#byKey.get(key) ?? new BoundedMap<string, string>(NEEDS_PER_KEY_MAX)
+    byNeeds.setNewest(needsIdOf(step), step.id)
+    this.#byKey.setNewest(key, byNeeds)
   }
 
   forget({ key }: Job): void {
@@ -57,16 +64,23 @@ export class KnownFailures {
 
   /** Fails those waiters of a job without a cached result that skip known failures. A retry always builds. */
   failWaiters(job: Job): void {
-    const id = this.#byKey.get(job.key)
-    const failed = id === undefined ? undefined : this.#context.state.steps.get(id)
+    for (const [needs, id] of [...(this.#byKey.get(job.key) ?? [])])
+      this.#failLike(
+        this.#context.state.steps.get(id),
+        [...job.waiters].filter((step) => needsIdOf(step) === needs),
+      )
+  }
+
+  #failLike(failed: Step | undefined, waiters: readonly Step[]): void {
     const attempt = failed && failedAttemptOf(failed)
     if (failed?.failure === undefined || attempt === undefined || !this.#stillHolds(attempt)) return
     const { endedAtWall = 0, system, userland, log } = attempt
     const ageMs = this.#context.eventTime.wallMs - endedAtWall
-    for (const step of [...job.waiters]) {
+    for (const step of waiters) {
       const { id: request, knownFailuresMs = 0 } = step.request.wire
       if (knownFailuresMs === 0 || ageMs > knownFailuresMs || allJobsOfStep(step).length > 1)
         continue
+      if (isPrivateStep(failed) && !isSameUser(step.request.wire, failed.request.wire)) continue
       if (!userlandSuitsStep(userland, system, step)) continue
       if (!this.#steps.isServed(step, system, userland)) continue
       const { name } = step.derivation
@@ -104,12 +118,25 @@ export class KnownFailures {
   }
 }
 
+const isSameUser = (a: Supplier, b: Supplier): boolean => a.user === b.user && a.holder === b.holder
+
+/** A builder can notice its needs, although they are no part of the job's key. */
+function needsIdOf({ derivation }: Step): string {
+  const { cpus, memoryBytes, diskBytes, features } = derivation.needs
+  return JSON.stringify([cpus.min, cpus.max, memoryBytes, diskBytes, features.toSorted()])
+}
+
 /** Returns the step's last attempt if the builder itself failed, and would fail on any machine. */
-function failedAttemptOf({ phase, failure, job, derivation }: Step): Attempt | undefined {
+function failedAttemptOf(step: Step): Attempt | undefined {
+  const { phase, failure, job, derivation } = step
   if (phase !== 'failed' || failure === undefined || job === undefined) return undefined
   if (derivation.network || !derivation.sealed || isDownload(derivation) || job.isPrivate)
     return undefined
   if (job.credentials.length > 0 || job.votes.length > 0) return undefined
+  // An attempt has the needs of all steps of its job, and the CPUs that a user has set for any.
+  const needs = needsIdOf(step)
+  if (job.shownBy.values().some((one) => one.slots !== undefined || needsIdOf(one) !== needs))
+    return undefined
   const attempt = job.attempts.findLast(({ state }) => state === 'failed')
   const isOwn =
     OWN_FAILURES.includes(failure.code) && !MACHINE_TROUBLE.some((one) => one.test(failure.logTail))

@@ -102,6 +102,10 @@ export class MissingInputHandler {
         owed.add(digest)
         continue
       }
+      // The input was not evicted, so its rebuilds must stay limited.
+      for (const step of job.waiters)
+        for (const producer of producersOf(step, new Set([digest])) ?? [])
+          producer.hasGivenWay = false
       if (!mayRemake(job, digest)) continue
       const tried = this.#deps.reach.addWithheld(digest, executingNodeOf(attempt).peerId)
       if (tried === undefined) continue
@@ -158,6 +162,7 @@ export class MissingInputHandler {
   ): void {
     const producers = new Set([...job.waiters].flatMap((step) => producersOf(step, owed) ?? []))
     for (const producer of producers) {
+      if (producer.hasGivenWay === true) continue
       const made = producer.job?.attempts.findLast(({ state }) => state === 'done')
       if (made !== undefined && answered.has(executingNodeOf(made).peerId))
         this.#deps.quarantine.gaveNothing(executingNodeOf(made), made.job.key, message)

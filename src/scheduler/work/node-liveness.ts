@@ -109,7 +109,6 @@ export class NodeLiveness {
       ignoresOrders: false,
       note: '',
       told: { state: 'ready', note: '' },
-      isStuck: false,
       leftOrderly: false,
       ephemeralMs: undefined,
       environments: [],
@@ -235,9 +234,8 @@ export class NodeLiveness {
     node.heardSeq = message.ackSeq
     node.lastSyncMs = nowMs
     node.lastSeenWall = this.#context.eventTime.wallMs
-    const { note, isLeaving, isOverQuota } = message
-    node.told = { state: message.state, note, isLeaving, isOverQuota }
-    node.isStuck = message.isStuck === true
+    const { note, isLeaving } = message
+    node.told = { state: message.state, note, isLeaving }
     if (!sameEnvironments(node.environments, message.environments)) {
       node.environments = message.environments
       this.#context.marks.hostFilesVersion += 1
@@ -434,7 +432,7 @@ const hasLendingChanged = (
 
 function offerOf(
   { environments }: SyncMessage,
-  { slots, cpus, isUnavailable, offers }: NonNullable<SyncMessage['bundle']>,
+  { slots, cpus, isUnavailable, offers, shortages = [] }: NonNullable<SyncMessage['bundle']>,
 ): SubtreeOffer {
   const byClass = new Map<string, SubtreeOfferItem[]>()
   for (const { class: key, environment: index, count, speed, freeInMs } of offers) {
@@ -444,5 +442,5 @@ function offerOf(
     items.push({ environment, count, speed, freeInMs })
     byClass.set(key, items)
   }
-  return { slots, cpus, isUnavailable, offers: byClass }
+  return { slots, cpus, isUnavailable, offers: byClass, shortages: new Map(shortages) }
 }

@@ -146,8 +146,7 @@ export class OpenRequests {
   }
 
   #sharesOf(request: Request): BuildReportAggregator {
-    const shares = this.#shares.get(request) ?? new BuildReportAggregator()
-    this.#shares.set(request, shares)
+    const shares = this.#shares.getOrInsertComputed(request, () => new BuildReportAggregator())
     return shares
   }
 

@@ -2,7 +2,7 @@
 import type { Entry } from '../../wire/core/tree.ts'
 import type { PathQuestions } from '../queue/path-questions.ts'
 import type { PathAnswer } from '../state/events.ts'
-import { failureOf, REWINDS_MAX, sameOutputs, type Step } from '../state/model.ts'
+import { failureOf, REWINDS_MAX, sameOutputs, type Request, type Step } from '../state/model.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RequestFinisher } from './requests.ts'
 import type { StepJobLinker } from './steps.ts'
@@ -16,6 +16,7 @@ interface Deps {
 export class PathAnswers {
   readonly #context: SchedulerContext
   readonly #deps: Deps
+  readonly #withPrivatePaths = new WeakSet<Request>()
 
   constructor(context: SchedulerContext, deps: Deps) {
     this.#context = context
@@ -33,6 +34,7 @@ export class PathAnswers {
     if (question.kind === 'inputs') {
       if (answer.refusal !== undefined) return this.#refuse(step, answer.refusal)
       if (answer.dropped !== undefined) return this.#replaceInput(step, answer.dropped)
+      step.hasPrivateInputs = answer.unproven !== undefined
       pathQuestions.setInputs(step, question.closures, answer.closures)
       steps.open(step)
       return
@@ -52,8 +54,18 @@ export class PathAnswers {
       return this.#refuse(step, answer.refusal)
     }
     this.#replaceOutputs(step, question.outputs, answer)
+    if (answer.unproven !== undefined) this.#reportPrivate(request, answer.unproven)
     steps.openAll(step.dependents)
     this.#context.marks.progress(step)
+  }
+
+  #reportPrivate(request: Request, path: string): void {
+    if (this.#withPrivatePaths.has(request)) return
+    this.#withPrivatePaths.add(request)
+    this.#context.notice(
+      request,
+      `${path} has no proof, and ${request.wire.user} may not supply store paths; so that path and what is built from it stay private, and out of the binary cache. It keeps its first content until you run: mesh drop --private`,
+    )
   }
 
   #refuse(step: Step, { code, message }: NonNullable<PathAnswer['refusal']>): void {

@@ -37,7 +37,7 @@ export class RequestFinisher {
     this.#stores = stores
   }
 
-  close(request: Request, state: 'done' | 'failed' | 'cancelled'): void {
+  close(request: Request, state: 'done' | 'failed' | 'cancelled', by?: string): void {
     const isOpen = request.inParts?.isOpen === true
     // Outputs of open requests are not replicated, since the client has already downloaded them.
     const replicas = state === 'done' && !isOpen ? this.#stores.fewestCopiesOf(request) : undefined
@@ -50,6 +50,7 @@ export class RequestFinisher {
       type: 'closed',
       request: request.wire.id,
       state,
+      ...(by === undefined ? {} : { by }),
       rootBytes: Math.max(0, this.#context.eventTime.ownBlobBytes - request.rootBytesBefore),
       ...(replicas === undefined ? {} : { replicas }),
       ...(report === undefined ? {} : { report }),

@@ -55,6 +55,7 @@ export class StepResultAssigner {
       if (!job.waiters.has(step)) continue
       const before = step.outputs
       step.cachedMs = cached && usage ? Math.min(usage.wallMs, usage.cpuMs || Infinity) : undefined
+      step.cachedAtWall = cached ? result.endedAtWallMs : undefined
       this.#context.fact({
         type: 'pinned',
         request: step.request.wire.id,

@@ -290,16 +290,19 @@ export class StepJobLinker {
 
   /** Reruns the producer of a lost output. Returns false if it has reached REWINDS_MAX. */
   rewind(producer: Step, what: string): boolean {
-    if (producer.rewinds >= REWINDS_MAX) return false
-    const { request } = producer
+    const { request, hasGivenWay: isFree = false } = producer
+    if (!isFree && producer.rewinds >= REWINDS_MAX) return false
     this.#context.fact({
       type: 'rewound',
       request: request.wire.id,
       derivation: producer.derivation.name,
+      ...(isFree && { isFree }),
     })
     this.#context.notice(
       request,
-      `an output of ${producer.derivation.name} was lost (${what}); it is built again, ${producer.rewinds} of ${REWINDS_MAX}`,
+      isFree
+        ? `an output of ${producer.derivation.name} was evicted while the request could not go on; it is built again`
+        : `an output of ${producer.derivation.name} was lost (${what}); it is built again, ${producer.rewinds} of ${REWINDS_MAX}`,
     )
     this.open(producer)
     return true

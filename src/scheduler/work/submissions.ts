@@ -111,9 +111,9 @@ export class Submissions {
     this.#deps.programSearch.prepare(steps)
   }
 
-  cancel(id: string): void {
+  cancel(id: string, by?: string): void {
     const request = this.#context.state.requests.get(id)
-    if (request?.state === 'active') this.#deps.requests.close(request, 'cancelled')
+    if (request?.state === 'active') this.#deps.requests.close(request, 'cancelled', by)
   }
 
   left(id: string): void {
@@ -122,10 +122,10 @@ export class Submissions {
     this.#context.fact({ type: 'left', request: id })
   }
 
-  detachable(id: string): void {
+  detachable(id: string, stores?: string[]): void {
     const request = this.#context.state.requests.get(id)
     if (request === undefined || request.detachable) return
-    this.#context.fact({ type: 'detachable', request: id })
+    this.#context.fact({ type: 'detachable', request: id, ...(stores && { stores }) })
     // The sources are now on a store node, so more nodes may be able to fetch them.
     this.#deps.reach.refresh()
   }

@@ -23,7 +23,6 @@ import {
   isAttemptLive,
   executingNodeOf,
   allJobsOfStep,
-  sameOutputs,
   type Attempt,
   type Job,
   type Step,
@@ -68,7 +67,7 @@ export class BuildVerifier {
     if (job.votesWanted <= 1 || job.waiters.size === 0 || job.votes.length > 0) return
     // All builds share one environment, so the result must suit every waiter.
     if ([...job.waiters].some((step) => !takers.has(step))) return
-    const votes = this.#storedVotes(result)
+    const votes = this.#context.state.comparisons.votesFor(result)
     // If too few nodes have the cached result's environment, ignore it and verify from scratch in another.
     const isStuck = !this.#couldGoOn(job, result, votes)
     const isLent = votes.some(({ lenders }) => lenders !== undefined)
@@ -78,17 +77,6 @@ export class BuildVerifier {
     const enough = [...job.waiters].filter((step) => votesWantedBy(step) <= job.votes.length)
     this.#deps.resultAssigner.assignAll(job, enough, result, true, job.votes.length)
     bindUserland(this.#context, job.waiters, result.builder.system, result.userland)
-  }
-
-  /** Returns the votes of all nodes known to have produced the cached result. */
-  #storedVotes(result: ActionResult): readonly VoteWire[] {
-    const agreed = this.#context.state.comparisons.agreements.get(result.action)
-    const [first] = agreed ?? []
-    const isSame =
-      first?.outputs !== undefined &&
-      first.outputs !== null &&
-      sameOutputs(first.outputs, result.outputs)
-    return agreed !== undefined && isSame ? agreed : [voteOf(result.builder, result)]
   }
 
   /** Whether enough other nodes have the cached result's userland to complete the verification. */

@@ -60,7 +60,7 @@ export class BulkThread implements AsyncDisposable {
       try {
         worker.postMessage({ id, ...command }, transfer)
       } catch (error) {
-        // Older releases of Node 24 cannot move a socket to another thread.
+        // A socket that has closed meanwhile cannot move to another thread.
         worker.emit('message', { id, type: 'closed', reason: messageOf(error) })
       }
     }

@@ -96,8 +96,7 @@ parentPort?.on('message', (command: BulkThreadCommand) => {
   const { id } = command
   if (command.type === 'open') open(id, command.opening)
   else if (command.type === 'hash') {
-    const hash = hashes.get(id) ?? new FileHash(command.file)
-    hashes.set(id, hash)
+    const hash = hashes.getOrInsertComputed(id, () => new FileHash(command.file))
     hash.advance(command.endBytes)
   } else if (command.type === 'endHash')
     hashes.get(id)?.end(command.isWanted, (digest) => emit(id, { type: 'hashed', digest }))

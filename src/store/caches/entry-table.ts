@@ -150,8 +150,9 @@ class EntryTable implements AsyncDisposable {
   #unlessVoid(bytes: Uint8Array | undefined): CacheEntry | undefined {
     const entry = bytes && entryIn(bytes)
     if (entry?.inline === undefined) return entry
-    const upTo = this.#voidUpTo.get(entry.cache) ?? numberIn(this.#rows.get(voidRow(entry.cache)))
-    this.#voidUpTo.set(entry.cache, upTo)
+    const upTo = this.#voidUpTo.getOrInsertComputed(entry.cache, () =>
+      numberIn(this.#rows.get(voidRow(entry.cache))),
+    )
     return numberIn(bytes) > upTo ? entry : undefined
   }
 

@@ -7,6 +7,7 @@
 import { rmSync, statSync } from 'node:fs'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Logger } from 'pino'
+import { diskBytesOf } from '../../base/blocks.ts'
 import { hasCode } from '../../base/errors.ts'
 import type { StagedBlob } from '../../files/threads/unpack-job.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
@@ -60,10 +61,10 @@ export class BlobFiles {
     return this.#deps.index.find(digest)
   }
 
-  /** Returns the size of a blob and its executable copy. */
+  /** Returns the disk space of a blob and its executable copy. */
   bytesOf(digest: Digest): number | undefined {
     const record = this.find(digest)
-    return record && record.sizeBytes * (this.#deps.executables.has(digest) ? 2 : 1)
+    return record && diskBytesOf(record.sizeBytes) * (this.#deps.executables.has(digest) ? 2 : 1)
   }
 
   /** Updates the blob's last-use time and, with `isHashed`, its last-verified time. `record` must be current. */

@@ -3,6 +3,7 @@
  * each piece of the stream once: one reservation, one write to the index, one report to the listeners.
  */
 import { existsSync, rmdirSync } from 'node:fs'
+import { diskBytesOf, diskBytesOfAll } from '../../base/blocks.ts'
 import { isDiskFull } from '../../base/errors.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
@@ -105,7 +106,7 @@ class Intake implements Disposable {
       case 'blobs':
         return { isWanted: await this.#choose(question.refs) }
       case 'room':
-        await this.#reserve(question.sizeBytes)
+        await this.#reserve(diskBytesOf(question.sizeBytes))
         break
       case 'full':
         await this.#deps.makeRoom(question.sizeBytes)
@@ -139,7 +140,7 @@ class Intake implements Disposable {
       else if (!lacking.has(ref.digest)) lacking.set(ref.digest, ref)
     }
     this.#report(reused, Promise.all(writes))
-    await this.#reserve(lacking.values().reduce((sum, { size }) => sum + size, 0))
+    await this.#reserve(diskBytesOfAll([...lacking.values()]))
     return refs.map((ref) => lacking.get(ref.digest) === ref)
   }
 

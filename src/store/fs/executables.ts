@@ -3,6 +3,7 @@
  * blob, and discarded after a crash.
  */
 import { existsSync, rmSync, statSync } from 'node:fs'
+import { diskBytesOf } from '../../base/blocks.ts'
 import { hasCode } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
@@ -62,7 +63,7 @@ export class ExecutableCopies {
       if (existing !== undefined) return existing
       this.drop({ digest, size })
       this.#layout.moveIn(temporary, path)
-      this.#count(1, size)
+      this.#count(1, diskBytesOf(size))
       return path
     } catch (error) {
       if (hasCode(error, 'ENOENT')) return undefined
@@ -73,7 +74,7 @@ export class ExecutableCopies {
   }
 
   drop({ digest, size }: BlobRef): void {
-    if (this.#trash.take(this.#layout.executable(digest))) this.#count(-1, -size)
+    if (this.#trash.take(this.#layout.executable(digest))) this.#count(-1, -diskBytesOf(size))
   }
 
   #count(count: number, bytes: number): void {

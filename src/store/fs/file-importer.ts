@@ -9,6 +9,7 @@ import {
   type Stats,
 } from 'node:fs'
 import { join } from 'node:path'
+import { diskBytesOf, diskBytesOfAll } from '../../base/blocks.ts'
 import { isDiskFull } from '../../base/errors.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { fileIdentityOf } from '../../files/ingest.ts'
@@ -83,7 +84,7 @@ export class FileImporter {
     }
     const stat = lstatSync(path, { throwIfNoEntry: false })
     if (move && (await this.#dropIfEmpty(path, stat))) return EMPTY
-    const sizeBytes = stat?.size ?? 0
+    const sizeBytes = diskBytesOf(stat?.size ?? 0)
     using reservation = await reserve(sizeBytes)
     try {
       return await this.#takeFile(path, move, reservation)
@@ -170,7 +171,7 @@ export class FileImporter {
     await Promise.all(reused.filter((written) => written !== undefined))
     for (const { ref, chunks } of newFiles)
       if (chunks !== undefined) await this.chunked.tell({ ...ref, chunks })
-    const sizeBytes = newFiles.reduce((sum, { ref }) => sum + ref.size, 0)
+    const sizeBytes = diskBytesOfAll(newFiles.map(({ ref }) => ref))
     using reservation = await this.#deps.reserveMoved(sizeBytes)
     const committing = this.#commit(newFiles)
     reservation[Symbol.dispose]()

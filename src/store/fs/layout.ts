@@ -1,7 +1,7 @@
 /**
  * Directory layout of the blob store, and its format and checkpoint files.
  *
- * `blob/<ab>/<64 hex>` (laid out like a static HTTP mirror) and `pins/` are authoritative. `exec/` holds executable
+ * `blob/<ab>/<64 hex>` (laid out like a static HTTP mirror), `pins/` and `sources.json` are authoritative. `exec/` holds executable
  * copies, `part/` partial downloads, and `index/` a cache. `tmp/` and `trash/` are emptied at startup.
  */
 import { chmodSync, mkdirSync, readFileSync, renameSync } from 'node:fs'
@@ -31,6 +31,9 @@ export class FsLayout {
   }
   get trash(): string {
     return join(this.directory, 'trash')
+  }
+  get sources(): string {
+    return join(this.directory, 'sources.json')
   }
   get pins(): string {
     return join(this.directory, 'pins')
@@ -105,7 +108,8 @@ const Checkpoint = z.object({
   clean: z.boolean(),
   /** The number of blob directories that an unfinished recovery has compared with the index. */
   reconciledCount: z.int().min(0).max(256).optional(),
-  executables: z.object({ count: z.int().min(0), bytes: z.int().min(0) }).optional(),
+  /** The executable copies, in whole blocks. Without it they are discarded, and made again on demand. */
+  executableBlocks: z.object({ count: z.int().min(0), bytes: z.int().min(0) }).optional(),
 })
 export type Checkpoint = z.infer<typeof Checkpoint>
 

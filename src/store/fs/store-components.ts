@@ -15,6 +15,7 @@ import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
 import { BlobGarbageCollector } from '../retention/collector.ts'
 import { NeededBlobs } from '../retention/needed-blobs.ts'
 import { SpaceManager } from '../retention/space-manager.ts'
+import { holdSavedSources } from '../retention/saved-sources.ts'
 import { BlobRetainers } from '../retention/retainers.ts'
 import { PartialDownloadUsage } from '../retention/partial-download-usage.ts'
 import { Pins } from '../retention/pins.ts'
@@ -74,6 +75,7 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly unverified: UnverifiedBlobs
   readonly pins: Pins
   readonly retainers: BlobRetainers
+  readonly saveSources: ReturnType<typeof holdSavedSources>
   readonly accessClock: LastAccessClock
   readonly completeTrees: CompleteTrees
   readonly needs: NeededBlobs
@@ -96,6 +98,7 @@ export async function openBlobStoreComponents(
   const { index, isNew } = await openBlobIndex({ log: deps.log }, { directory: layout.index })
   try {
     writeFormat(layout.directory)
+    await index.countBlocks()
     const checkpoint = readCheckpoint(layout.directory)
     await writeCheckpoint(layout.directory, { atWallMs: checkpoint.atWallMs, clean: false })
     const accessClock = new LastAccessClock(deps.clock, index.lastUseMs)
@@ -135,7 +138,7 @@ async function assemble(
   mkdirSync(layout.temporary, { recursive: true })
   for (const name of readdirSync(layout.temporary)) trash.take(join(layout.temporary, name))
   // After a crash, executable copies may be corrupt. Discard them; they are recreated on demand.
-  const made = checkpoint.executables
+  const made = checkpoint.executableBlocks
   if (made === undefined) trash.take(layout.executables)
   const executables = new ExecutableCopies(
     { layout, trash },
@@ -187,7 +190,7 @@ async function assemble(
       await writeCheckpoint(layout.directory, {
         atWallMs,
         ...recovery.state,
-        executables: executables.stats(),
+        executableBlocks: executables.stats(),
       })
     },
   }
@@ -213,7 +216,14 @@ async function openRetention(
 ): Promise<
   Pick<
     BlobStoreComponents,
-    'pins' | 'retainers' | 'partials' | 'meter' | 'needs' | 'collector' | 'spaceManager'
+    | 'pins'
+    | 'retainers'
+    | 'saveSources'
+    | 'partials'
+    | 'meter'
+    | 'needs'
+    | 'collector'
+    | 'spaceManager'
   >
 > {
   const pins = new Pins({ log, onAdded: (entry) => needs.added(entry) }, { directory: layout.pins })
@@ -229,6 +239,7 @@ async function openRetention(
     // An executable copy doubles the size of a blob, and each change of the copies replaces their statistics.
     contentsOf: (digest) => completeTrees.contentsOf(digest, bytesOf, executables.stats()),
   })
+  const saveSources = holdSavedSources({ clock, log, retainers }, layout.sources)
   files.gone.add(({ reason }) => (reason === 'damaged' ? needs.forgetPins() : undefined))
   const collector = new BlobGarbageCollector({ log, index, files, needs, accessClock }, recentMs)
   const partials = new PartialDownloadUsage({ directory: layout.partials })
@@ -239,7 +250,7 @@ async function openRetention(
   }
   const stored = (): StoreStats => ({
     count: index.stats().count,
-    bytes: index.stats().bytes + executables.stats().bytes + partials.unreservedBytes,
+    bytes: index.diskBytes + executables.stats().bytes + partials.unreservedBytes,
   })
   await partials.measure()
   const limits = { quotaBytes, isQuotaDeferred, floorBytes, floorShare }
@@ -252,7 +263,7 @@ async function openRetention(
     { clock, log, tasks, meter, retainers, needs, collector, emptyTrash: () => trash.empty() },
     { where: layout.directory },
   )
-  return { pins, retainers, partials, meter, needs, collector, spaceManager }
+  return { pins, retainers, saveSources, partials, meter, needs, collector, spaceManager }
 }
 
 function openScrubber(

@@ -5,6 +5,7 @@
  * Callers must serialize all calls.
  */
 import type { Logger } from 'pino'
+import { diskBytesOf } from '../../base/blocks.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { StoreStats } from '../blob-store.ts'
@@ -89,7 +90,7 @@ export class BlobGarbageCollector {
         if (sweep.onVerdict?.(blob, verdict, removed) === false || verdict !== 'idle') continue
         if (sweep.reason !== 'dry-run' && index.find(digest)?.usedAtMs !== usedAtMs) continue
         digests.push(digest)
-        removed = withBlob(removed, sweep.bytesOf?.(digest) ?? sizeBytes)
+        removed = withBlob(removed, sweep.bytesOf?.(digest) ?? diskBytesOf(sizeBytes))
         unusedMs = nowMs - usedAtMs
       }
       if (sweep.reason !== 'dry-run') await files.remove(digests, sweep.reason)
@@ -145,7 +146,7 @@ export class BlobGarbageCollector {
       reason: isDryRun === true ? 'dry-run' : 'evicted',
       purposeOf: () => this.#gc,
       onVerdict({ sizeBytes }, verdict, removed) {
-        classes[verdict] = withBlob(classes[verdict], sizeBytes)
+        classes[verdict] = withBlob(classes[verdict], diskBytesOf(sizeBytes))
         return removed.bytes < freeBytes
       },
       signal,

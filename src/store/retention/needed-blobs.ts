@@ -8,6 +8,7 @@ import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins, StoredPin } from './pins.ts'
 import type { RetainedRef } from './retained-entry.ts'
 import { BlobHolder } from '../../wire/blobs/blob-holder.ts'
+import { HOLDING_REQUESTS_MAX, type HoldingRequest } from '../../wire/blobs/storage.ts'
 
 interface NeededBlobsDeps {
   readonly pins: Pick<Pins, 'list'>
@@ -151,7 +152,7 @@ export class NeededBlobs {
         isOptional ? optionalBytes : Infinity,
       )
       await marker.markAll(
-        isOptional ? retainers.optionalEntries() : retainers.entriesOf(holder),
+        isOptional ? retainers.optionalEntries() : retainers.entries(holder),
         signal,
       )
       stronger.push(marker)
@@ -160,12 +161,26 @@ export class NeededBlobs {
     return counts
   }
 
+  /** Returns the requests that hold the most bytes, the largest first. */
+  async countByRequest(signal: AbortSignal): Promise<HoldingRequest[]> {
+    const pinned = await this.#markPins(signal)
+    const counts: HoldingRequest[] = []
+    for (const [request, entries] of this.#deps.retainers.entriesByRequest()) {
+      if (request === undefined) continue
+      const { totals } = await new CountingMarker(this.#deps, [pinned]).markAll(entries, signal)
+      if (totals.count > 0) counts.push({ request, ...totals })
+    }
+    return counts.toSorted((a, b) => b.bytes - a.bytes).slice(0, HOLDING_REQUESTS_MAX)
+  }
+
   async #markPins(signal: AbortSignal): Promise<CountingMarker> {
     const pins = this.#deps.pins.list()
     const known = this.#pinned
-    if (known?.pins.length === pins.length && pins.every((pin, at) => pin === known.pins[at]))
-      return known.marks
-    const marks = await new CountingMarker(this.#deps, []).markAll(pins, signal)
+    // A new pin adds to the marks, and only a removal needs a new walk.
+    const kept = known?.pins.every((pin, at) => pin === pins[at]) === true ? known : undefined
+    this.#pinned = undefined
+    const marks = kept?.marks ?? new CountingMarker(this.#deps, [])
+    await marks.markAll(pins.slice(kept?.pins.length), signal)
     const isComplete = !marks.hasMissingBlobs && !marks.marker.hasUnreadTrees
     this.#pinned = isComplete ? { pins, marks } : undefined
     return marks

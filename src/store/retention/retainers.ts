@@ -1,8 +1,6 @@
 /**
  * Retainers protect blobs from eviction for a time. They are kept in memory, as one expiring set per holder. A holder
  * sends deltas and renews by the set's digest; if the set was lost, it resends all of it.
- *
- * Retainers are best effort: an evicted blob is fetched or built again.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -11,14 +9,16 @@ import type { RetainedEntry, RetainedRef } from './retained-entry.ts'
 import type { BlobHolder } from '../../wire/blobs/blob-holder.ts'
 
 const HOLDERS_MAX = 4_096
-/** Maximum number of entries across all holders, at about 100 bytes each. */
-const ENTRIES_MAX = 1_000_000
+/** Maximum number of entries across all holders, at about 200 bytes each: 16 for each derivation of the largest graph. */
+const ENTRIES_MAX = 4_000_000
 
 export interface RetainerEntry extends RetainedEntry {
   /** Whether the holder can do without the entry. Such a retainer never makes the store full. */
   readonly isOptional?: boolean | undefined
   /** By default `requests`. */
   readonly holder?: BlobHolder | undefined
+  readonly isSaved?: boolean
+  readonly request?: string | undefined
 }
 
 export interface RetainerChange {
@@ -32,22 +32,15 @@ export interface LocalRetainer extends Disposable {
   add(entries: Iterable<RetainedRef>): void
 }
 
+/** If a digest is retained as both file and directory, the directory wins, so its contents are kept. */
 type Kinds = Map<Digest, RetainedEntry['kind']>
 
 interface Held {
-  readonly entries: Kinds
-  /** The optional ones among `entries`, oldest first. */
-  readonly optional: Set<Digest>
-  /** The entries that are not kept for requests. */
-  readonly holders: Map<Digest, BlobHolder>
+  /** In the order of their last changes. */
+  readonly entries: Map<Digest, RetainerEntry>
   readonly set: SetDigest
   /** Expiry on the monotonic clock. */
   endsAtMs: number
-}
-
-/** If a digest is retained as both file and directory, the directory wins, so its contents are kept. */
-function addKind(kinds: Kinds, { digest, kind }: RetainedRef): void {
-  if (kind === 'dir' || !kinds.has(digest)) kinds.set(digest, kind)
 }
 
 export class BlobRetainers {
@@ -73,16 +66,15 @@ export class BlobRetainers {
     this.#entriesMax = options.entriesMax ?? ENTRIES_MAX
   }
 
+  /** The number of entries in the coordinators' sets. */
+  get entryCount(): number {
+    return this.#entryCount
+  }
+
   /** Replaces the holder's set. Returns false, changing nothing, if a limit would be exceeded. */
   hold(holder: string, entries: readonly RetainerEntry[], ttlMs: number): boolean {
     this.#expire()
-    const held: Held = {
-      entries: new Map(),
-      optional: new Set(),
-      holders: new Map(),
-      set: new SetDigest(),
-      endsAtMs: Infinity,
-    }
+    const held: Held = { entries: new Map(), set: new SetDigest(), endsAtMs: Infinity }
     const freedCount = this.#held.get(holder)?.entries.size ?? 0
     if (!this.#hasRoom(holder, entries.length - freedCount)) return false
     this.drop(holder)
@@ -100,8 +92,6 @@ export class BlobRetainers {
     if (!this.#hasRoom(holder, change.add.length - change.remove.length)) return false
     for (const digest of change.remove) {
       if (!held.entries.delete(digest)) continue
-      held.optional.delete(digest)
-      held.holders.delete(digest)
       held.set.exclude(digest)
       this.#entryCount--
     }
@@ -130,7 +120,7 @@ export class BlobRetainers {
     this.#local.set(kinds, holder)
     const add = (more: Iterable<RetainedRef>): void => {
       for (const entry of more) {
-        addKind(kinds, entry)
+        if (entry.kind === 'dir' || !kinds.has(entry.digest)) kinds.set(entry.digest, entry.kind)
         this.#needHere(entry)
       }
     }
@@ -157,34 +147,38 @@ export class BlobRetainers {
       for (const [digest, kind] of kinds) yield { digest, kind }
   }
 
-  /** Yields the entries that are needed here, once per holder. */
-  *entries(): Generator<RetainedRef> {
-    for (const kinds of this.#local.keys())
-      for (const [digest, kind] of kinds) yield { digest, kind }
-    yield* this.#required()
+  /** Yields the entries that are needed here, once per holder; by default for all kinds of holders. */
+  *entries(only?: BlobHolder): Generator<RetainedRef> {
+    for (const [kinds, holder] of this.#local)
+      if (holder === (only ?? holder)) for (const [digest, kind] of kinds) yield { digest, kind }
+    yield* this.#required(only)
   }
 
-  /** Like `entries`, for one kind of holder. */
-  *entriesOf(holder: BlobHolder): Generator<RetainedRef> {
-    for (const [kinds, own] of this.#local)
-      if (own === holder) for (const [digest, kind] of kinds) yield { digest, kind }
-    yield* this.#required(holder)
+  entriesByRequest(): Map<string | undefined, RetainedRef[]> {
+    return Map.groupBy(this.#required(), ({ request }) => request)
   }
 
-  *#required(only?: BlobHolder): Generator<RetainedRef> {
+  *#required(only?: BlobHolder): Generator<RetainerEntry> {
     this.#expire()
-    for (const { entries, optional, holders } of this.#held.values())
-      for (const [digest, kind] of entries) {
-        if (only !== undefined && only !== (holders.get(digest) ?? 'requests')) continue
-        if (!optional.has(digest) && !this.#elsewhere.has(digest)) yield { digest, kind }
+    for (const { entries } of this.#held.values())
+      for (const entry of entries.values()) {
+        const { digest, isOptional = false, holder = 'requests' } = entry
+        if (holder === (only ?? holder) && !isOptional && !this.#elsewhere.has(digest)) yield entry
       }
   }
 
   /** Yields the entries of optional retainers, each holder's newest first. */
   *optionalEntries(): Generator<RetainedRef> {
-    for (const { entries, optional } of this.#held.values())
-      for (const digest of [...optional].toReversed())
-        if (!this.#elsewhere.has(digest)) yield { digest, kind: entries.get(digest) ?? 'file' }
+    for (const { entries } of this.#held.values())
+      for (const { digest, kind, isOptional = false } of [...entries.values()].toReversed())
+        if (isOptional && !this.#elsewhere.has(digest)) yield { digest, kind }
+  }
+
+  savedOf(owner: string): RetainerEntry[] {
+    const entries = [...(this.#held.get(owner)?.entries.values() ?? [])]
+    return entries.flatMap(({ digest, size, kind, holder, isSaved = false }) =>
+      isSaved ? { digest, size, kind, holder } : [],
+    )
   }
 
   /** Yields the entries that are needed by other nodes but not used by this process. */
@@ -207,7 +201,6 @@ export class BlobRetainers {
     for (const digest of this.#elsewhere) if (!this.#isHeld(digest)) this.#elsewhere.delete(digest)
     for (const digest of digests)
       if (this.#leaving.get(digest) !== true) this.#elsewhere.add(digest)
-    this.#leaving.clear()
   }
 
   /** The other node's copy may have been evicted before this need arose. */
@@ -221,25 +214,15 @@ export class BlobRetainers {
     return this.#held.values().some(({ entries }) => entries.has(digest))
   }
 
-  stats(): { readonly holderCount: number; readonly entryCount: number } {
-    this.#expire()
-    return { holderCount: this.#held.size, entryCount: this.#entryCount }
-  }
-
-  #add({ entries, optional, holders, set }: Held, added: readonly RetainerEntry[]): void {
+  #add({ entries, set }: Held, added: readonly RetainerEntry[]): void {
     for (const entry of added) {
-      if (!entries.has(entry.digest)) {
+      const isDirectory = entries.get(entry.digest)?.kind === 'dir'
+      if (!entries.delete(entry.digest)) {
         set.include(entry.digest)
         this.#entryCount++
       }
-      addKind(entries, entry)
-      if (entry.holder === undefined) holders.delete(entry.digest)
-      else holders.set(entry.digest, entry.holder)
-      if (entry.isOptional === true) optional.add(entry.digest)
-      else {
-        optional.delete(entry.digest)
-        this.#needHere(entry)
-      }
+      entries.set(entry.digest, isDirectory ? { ...entry, kind: 'dir' } : entry)
+      if (entry.isOptional !== true) this.#needHere(entry)
     }
   }
 

@@ -9,6 +9,7 @@ import type { BackgroundTask, BackgroundTasks } from '../../base/background-task
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
+import { describeHolders, type HoldingRequest } from '../../wire/blobs/storage.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { TooLargeError } from '../disk.ts'
 import type { BlobGarbageCollector } from './collector.ts'
@@ -16,7 +17,7 @@ import type { BlobRetainers } from './retainers.ts'
 import { Listeners } from './listeners.ts'
 import type { NeededBlobs } from './needed-blobs.ts'
 import { OptionalShare } from './optional-share.ts'
-import type { SpaceMeter, SpaceReservation } from './space-meter.ts'
+import type { SpaceMeter } from './space-meter.ts'
 import { planSpace, quotaOf, type SpaceLimit, type SpacePlan } from './space-plan.ts'
 import { SerialQueue } from '../../io/async/serial-queue.ts'
 
@@ -32,7 +33,7 @@ const QUOTA_SETTING = 'store.quota or MESH_QUOTA'
 
 export interface StoreSpaceReport extends Pick<
   SpacePlan,
-  'shortage' | 'optionalBytes' | 'spareBytes' | 'writeBytesMax'
+  'shortage' | 'missingBytes' | 'optionalBytes' | 'spareBytes' | 'writeBytesMax'
 > {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
@@ -84,6 +85,8 @@ export class SpaceManager implements AsyncDisposable {
   #shortage: SpaceLimit | undefined
   #pass: Promise<void> | undefined
   #passEndedAtMs = -Infinity
+  /** Counted once for all writes that fail after the same pass. */
+  #holders: Promise<HoldingRequest[]> | undefined
   /** Whether the last pass could not evict what it had planned. Writes then do not start the next one. */
   #isStalled = false
   /** Resolves when a batch of blobs has been evicted. */
@@ -107,7 +110,7 @@ export class SpaceManager implements AsyncDisposable {
     const { meter } = this.#deps
     const { disk, floor } = meter
     const facts = meter.facts()
-    const { cachedBytes, optionalBytes, spareBytes, writeBytesMax } = planSpace(facts)
+    const { cachedBytes, missingBytes, optionalBytes, spareBytes, writeBytesMax } = planSpace(facts)
     const shortage = this.#shortage
     return {
       state: shortage === undefined ? 'ok' : 'full',
@@ -118,6 +121,7 @@ export class SpaceManager implements AsyncDisposable {
       floorBytes: floor.bytes,
       freeableBytes: cachedBytes,
       shortage,
+      missingBytes,
       optionalBytes,
       spareBytes,
       writeBytesMax,
@@ -128,10 +132,25 @@ export class SpaceManager implements AsyncDisposable {
   }
 
   /** Reserves space until disposed, evicting blobs if needed. Throws MESH0503 if the bytes still do not fit. */
-  async reserve(sizeBytes: number): Promise<SpaceReservation> {
-    const reservation = this.#deps.meter.reservation()
-    await this.#grow(reservation, sizeBytes)
-    return reservation
+  async reserve(sizeBytes: number): Promise<Disposable> {
+    const { meter } = this.#deps
+    if (meter.fits(sizeBytes)) return meter.reserve(sizeBytes)
+    await meter.refresh()
+    if (sizeBytes > meter.capacityBytes) {
+      this.#task.wake()
+      throw this.#tooLargeError(sizeBytes)
+    }
+    using _ = meter.wait(sizeBytes)
+    // A pass that is already running does not know of this write.
+    for (let passCount = this.#pass === undefined ? 0 : -1; !meter.fits(sizeBytes);) {
+      const isHopeless = passCount > 0 && sizeBytes > this.#plan().writeBytesMax
+      if (isHopeless || passCount === PASSES_PER_WRITE_MAX) throw await this.#fullError(sizeBytes)
+      passCount += await Promise.race([
+        this.#joinPass().then(() => 1),
+        this.#progress.promise.then(() => 0),
+      ])
+    }
+    return meter.reserve(sizeBytes)
   }
 
   async reserveMoved(sizeBytes: number): Promise<Disposable> {
@@ -158,41 +177,14 @@ export class SpaceManager implements AsyncDisposable {
     using _ = await this.reserve(sizeBytes)
   }
 
-  /** Passes on a stream of unknown length, growing the reservation with each piece. */
-  async *reserveEach(
-    source: AsyncIterable<Uint8Array>,
-    reservation: SpaceReservation,
-  ): AsyncGenerator<Uint8Array> {
-    for await (const bytes of source) {
-      await this.#grow(reservation, bytes.byteLength)
-      yield bytes
-    }
-  }
-
-  async #grow(reservation: SpaceReservation, sizeBytes: number): Promise<void> {
-    const { meter } = this.#deps
-    if (meter.fits(sizeBytes)) return reservation.grow(sizeBytes)
-    await meter.refresh()
-    if (sizeBytes > meter.capacityBytes) {
-      this.#task.wake()
-      throw this.#tooLargeError(sizeBytes)
-    }
-    using _ = meter.wait(sizeBytes)
-    // A pass that is already running does not know of this write.
-    for (let passCount = this.#pass === undefined ? 0 : -1; !meter.fits(sizeBytes);) {
-      const isHopeless = passCount > 0 && sizeBytes > this.#plan().writeBytesMax
-      if (isHopeless || passCount === PASSES_PER_WRITE_MAX) throw this.#fullError(sizeBytes)
-      passCount += await Promise.race([
-        this.#joinPass().then(() => 1),
-        this.#progress.promise.then(() => 0),
-      ])
-    }
-    reservation.grow(sizeBytes)
-  }
-
   wrote(bytes: number): void {
     this.#deps.meter.wrote(bytes)
     if (this.#isUrgent(this.#plan())) this.#task.wake()
+  }
+
+  /** What can be written before an eviction starts. */
+  get unusedBytes(): number {
+    return this.#plan().unusedBytes
   }
 
   /** Resolves once the eviction that an upload has caused is over, so that its client can see what has stayed. */
@@ -286,7 +278,7 @@ export class SpaceManager implements AsyncDisposable {
 
   #joinPass(demand: Demand = {}): Promise<void> {
     this.#pass ??= this.#runPass(demand).finally(() => {
-      this.#pass = undefined
+      this.#pass = this.#holders = undefined
       this.#passEndedAtMs = this.#deps.clock.nowMs()
     })
     return this.#pass
@@ -357,27 +349,27 @@ export class SpaceManager implements AsyncDisposable {
     const limit = capacityBytes === limits.quotaBytes ? QUOTA_SETTING : 'its disk'
     return new TooLargeError(
       `${where} can hold ${formatSize(capacityBytes)}, not the ${formatSize(sizeBytes)} that are to be written; the limit is ${limit}`,
-      { where, hints: ['raise the quota, free disk space, or use a larger disk'] },
+      { where, hints: ['raise the quota or free disk space; files count in blocks of 4 KiB'] },
     )
   }
 
-  #fullError(sizeBytes: number): MeshError {
+  async #fullError(sizeBytes: number): Promise<MeshError> {
+    const { meter, needs } = this.#deps
     const where = this.#where
-    const { usedBytes, reservedBytes, freeBytes, freeableBytes } = this.space()
-    const quotaBytes = quotaOf(this.#deps.meter.limits)
-    const quota = quotaBytes === Infinity ? '' : ` of its quota of ${formatSize(quotaBytes)}`
-    // The scheduler takes the setting's name to mean that the disk is not the limit.
-    const isOverQuota = usedBytes - freeableBytes + reservedBytes + sizeBytes > quotaBytes
-    const setting = isOverQuota ? `; the quota is ${QUOTA_SETTING}` : ''
+    const { usedBytes, reservedBytes, freeBytes, freeableBytes, writeBytesMax } = this.space()
+    const quotaBytes = quotaOf(meter.limits)
+    const heldBytes = usedBytes - freeableBytes
+    const limit =
+      heldBytes + reservedBytes + sizeBytes > quotaBytes
+        ? `its quota is ${formatSize(quotaBytes)} (${QUOTA_SETTING})`
+        : `its disk has ${formatSize(freeBytes)} free`
+    const lacking = formatSize(sizeBytes > writeBytesMax ? sizeBytes - writeBytesMax : sizeBytes)
+    this.#holders ??= this.#removing.run(() => needs.countByRequest(this.#lifetime.signal))
+    const holders = describeHolders(await this.#holders.catch(() => []))
     return new MeshError(
       'MESH0503',
-      `${where} has ${formatSize(freeBytes)} free and holds ${formatSize(usedBytes)}${quota}; ${formatSize(reservedBytes + sizeBytes)} are being written, ${formatSize(freeableBytes)} can be freed${setting}`,
-      {
-        where,
-        hints: [
-          'free disk space or raise the quota; what is pinned or needed by jobs is not removed',
-        ],
-      },
+      `${where} lacks ${lacking} for a write of ${formatSize(sizeBytes)}: ${limit}, and ${formatSize(heldBytes)} cannot be evicted${holders && `; ${holders}`}`,
+      { where, hints: ['see mesh du there; remove pins, raise the quota or free disk space'] },
     )
   }
 

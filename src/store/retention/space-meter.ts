@@ -7,10 +7,6 @@ import { floorOf, quotaOf, type SpaceFacts, type SpaceLimits } from './space-pla
 /** Btrfs and ZFS report deleted files as free space only after their next commit, which takes up to half this time. */
 const RELEASE_MS = 60_000
 
-export interface SpaceReservation extends Disposable {
-  grow(bytes: number): void
-}
-
 interface SpaceMeterDeps {
   readonly clock: Clock
   readonly measure: () => Promise<DiskSpace>
@@ -120,18 +116,11 @@ export class SpaceMeter {
     return { [Symbol.dispose]: () => void (this.#movedBytes -= sizeBytes) }
   }
 
-  /** Returns an empty reservation, whose bytes count as used until it is disposed. */
-  reservation(): SpaceReservation {
-    let bytes = 0
-    return {
-      grow: (more) => {
-        bytes += more
-        this.#reservedBytes += more
-      },
-      [Symbol.dispose]: () => {
-        this.#reservedBytes -= bytes
-        bytes = 0
-      },
-    }
+  /** Counts the bytes as used until the result is disposed, which may happen more than once. */
+  reserve(sizeBytes: number): Disposable {
+    this.#reservedBytes += sizeBytes
+    const held = new DisposableStack()
+    held.defer(() => void (this.#reservedBytes -= sizeBytes))
+    return held
   }
 }

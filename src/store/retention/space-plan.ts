@@ -23,7 +23,7 @@ const FLOOR_SHARE_MAX = 0.25
 const FLOOR_INODES_MAX = 250_000
 
 export interface SpaceLimits {
-  /** Maximum total size of blobs, executable copies and partial blobs. */
+  /** Maximum disk space of blobs, executable copies and partial blobs. */
   readonly quotaBytes?: number | undefined
   /** Whether the quota applies only in `SpaceManager.trim`, so that until then only the disk limits the store. */
   readonly isQuotaDeferred?: boolean | undefined
@@ -52,6 +52,8 @@ export type SpaceLimit = 'quota' | 'disk' | 'inodes'
 export interface SpacePlan {
   /** The limit that no eviction of blobs can satisfy. Unless something else gives way, the node takes no jobs. */
   readonly shortage: SpaceLimit | undefined
+  /** By how much the bytes miss that limit. */
+  readonly missingBytes: number
   /** Whether idle trees, logs and pulled images must go: in a shortage, or for a write that would be refused. */
   readonly mustGiveWay: boolean
   /** What to evict, least recently used first, until both amounts are reached. Input trees of the same age go too. */
@@ -106,12 +108,13 @@ export function planSpace(facts: SpaceFacts): SpacePlan {
       stepMax: HEADROOM_INODES_MAX,
     }),
   })
-  const shortage = shortageOf(facts, available, floor)
+  const [shortage, missingBytes = 0] = shortageOf(facts, available, floor)
   const roomBytes = Math.max(0, Math.min(quotaRoom, roomAbove(floor.bytes, diskLeft)))
   const shareOf = (share: number): number =>
     shortage === undefined ? Math.floor(roomBytes * share) : 0
   return {
     shortage,
+    missingBytes,
     mustGiveWay: shortage !== undefined || waitingBytes.some((bytes) => bytes > writeBytesMax),
     evict: evictionFor(quotaExcess, roomAbove),
     evictAnyAge: evictionFor(cachedBytes > quotaRoom ? quotaExcess : 0, roomForFreshBlobs),
@@ -164,10 +167,12 @@ function shortageOf(
   { limits: { quotaBytes = 0 }, waitingBytes }: SpaceFacts,
   available: Readonly<Record<SpaceLimit, number>>,
   floor: StoreStats,
-): SpaceLimit | undefined {
+): [limit?: SpaceLimit, missingBytes?: number] {
   const largestBytes = waitingBytes.reduce((most, bytes) => Math.max(most, bytes), 0)
-  if (available.inodes < floor.count) return 'inodes'
-  if (available.disk < Math.max(floor.bytes, largestBytes)) return 'disk'
+  if (available.inodes < floor.count) return ['inodes']
+  const ofDisk = Math.max(floor.bytes, largestBytes) - available.disk
+  if (ofDisk > 0) return ['disk', ofDisk]
   // Running jobs need the headroom for their outputs. On the disk, the floor provides it.
-  return available.quota < Math.max(quotaBytes * HEADROOM_SHARE, largestBytes) ? 'quota' : undefined
+  const ofQuota = Math.max(quotaBytes * HEADROOM_SHARE, largestBytes) - available.quota
+  return ofQuota > 0 ? ['quota', Math.ceil(ofQuota)] : []
 }

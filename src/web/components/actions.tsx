@@ -2,7 +2,8 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../wire/api/api.ts'
-import { postJson, problemOf } from '../api.ts'
+import { isConnectionError, postJson, problemOf } from '../api.ts'
+import { useConnection } from '../live.ts'
 import { later } from '../time.ts'
 import type { ApiPath } from '../../wire/routes/route-path.ts'
 
@@ -21,14 +22,23 @@ export interface ActionSender {
   readonly outcome: ComponentChildren
 }
 
+interface Outcome {
+  readonly done?: string
+  readonly problem?: Problem
+  /** Whether the problem is only that the node did not answer, which ends when the node is back. */
+  readonly isUnanswered?: boolean
+}
+
 export function useActionSender(): ActionSender {
   const [isBusy, setBusy] = useState(false)
-  const [said, setSaid] = useState<{ readonly done?: string; readonly problem?: Problem }>({})
+  const [said, setSaid] = useState<Outcome>({})
+  const { isLive } = useConnection()
+  const isPassing = said.done !== undefined || (said.isUnanswered === true && isLive)
   useEffect(() => {
-    if (said.done === undefined) return undefined
+    if (!isPassing) return undefined
     const timer = later(SURE_MS, () => setSaid({}))
     return () => timer[Symbol.dispose]()
-  }, [said])
+  }, [said, isPassing])
   return {
     isBusy,
     async give(path, body, done) {
@@ -39,7 +49,8 @@ export function useActionSender(): ActionSender {
         setSaid({ done })
         return true
       } catch (error) {
-        setSaid({ problem: problemOf(error) })
+        const problem = problemOf(error)
+        setSaid({ problem, isUnanswered: problem.code === '' && isConnectionError(error) })
         return false
       } finally {
         setBusy(false)
@@ -82,7 +93,12 @@ export function Button({
       type="button"
       disabled={isBusy}
       class={isAsked ? 'is-sure' : ''}
-      onClick={() => {
+      // Neither a held key nor a double click is a confirmation.
+      onKeyDown={(event) => {
+        if (isAsked && event.repeat && event.key === 'Enter') event.preventDefault()
+      }}
+      onClick={({ detail: clickCount }) => {
+        if (sure !== undefined && clickCount > 1) return
         if (sure === undefined || isAsked) onClick()
         setAsked(sure !== undefined && !isAsked)
       }}

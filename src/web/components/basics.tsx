@@ -160,15 +160,18 @@ export function Meter({
   value,
   max,
   label,
+  isPlain = false,
 }: {
   readonly value: number
   readonly max: number
   readonly label: string
+  /** Whether a full meter is no reason for a warning. */
+  readonly isPlain?: boolean
 }) {
   const share = max === 0 ? 0 : Math.min(1, value / max)
   return (
     <span
-      class={`meter${share > 0.95 ? ' is-full' : ''}`}
+      class={`meter${share > 0.95 && !isPlain ? ' is-full' : ''}`}
       role="meter"
       aria-valuenow={value}
       aria-valuemin={0}

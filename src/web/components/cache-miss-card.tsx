@@ -6,7 +6,7 @@ import { Card } from './basics.tsx'
 const REASONS_SHOWN = 30
 const NAMES_SHOWN = 8
 
-export const cacheHitSummary = ({ counts }: Pick<RequestView, 'counts'>): string =>
+const cacheHitSummary = ({ counts }: Pick<RequestView, 'counts'>): string =>
   `${counts.cached} of ${plural(counts.total, 'job')} came from the cache`
 
 interface BuiltAnewProps {

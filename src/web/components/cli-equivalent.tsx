@@ -1,4 +1,5 @@
 /** The footer that shows the CLI command and API URL equivalent to the current page. */
+import { quoteIfNeeded } from '../../base/quote.ts'
 import type { PageRoute } from '../route.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
@@ -11,6 +12,10 @@ const TWINS: Readonly<Record<string, readonly [list: Twin, one: Twin]>> = {
   requests: [
     ['requests', pathOf('GET /api/requests')],
     ['requests ID', pathOf('GET /api/requests/{id}', { id: 'ID' })],
+  ],
+  sets: [
+    ['sets', pathOf('GET /api/sets')],
+    ['sets runs ID', pathOf('GET /api/sets/{id}', { id: 'ID' })],
   ],
   jobs: [
     ['jobs', pathOf('GET /api/jobs')],
@@ -43,14 +48,25 @@ const TWINS: Readonly<Record<string, readonly [list: Twin, one: Twin]>> = {
 }
 type Twin = readonly [command: string, path: string]
 
-export function CliEquivalentNote({ place: { page, id } }: { readonly place: PageRoute }) {
-  const twins = TWINS[page]
-  if (twins === undefined) return null
-  const [command, path] = twins[id === '' ? 0 : 1]
+function twinOf({ page, id, query }: PageRoute): Twin | undefined {
+  const name = query.get('package')
+  if (page === 'sets' && id !== '' && name !== null)
+    return [
+      `sets history ${id} ${quoteIfNeeded(name)}`,
+      pathOf('GET /api/sets/{id}/package', { id, query: { name } }),
+    ]
+  const twin = TWINS[page]?.[id === '' ? 0 : 1]
+  return twin && [twin[0].replace('ID', id), twin[1].replace('ID', encodeURIComponent(id))]
+}
+
+export function CliEquivalentNote({ place }: { readonly place: PageRoute }) {
+  const twin = twinOf(place)
+  if (twin === undefined) return null
+  const [command, path] = twin
   return (
     <footer class="twin">
-      The same in a terminal: <code>mesh {command.replace('ID', id)} --json</code>, or{' '}
-      <a href={path.replace('ID', encodeURIComponent(id))} target="_blank">
+      The same in a terminal: <code>mesh {command} --json</code>, or{' '}
+      <a href={path} target="_blank">
         as JSON
       </a>
     </footer>

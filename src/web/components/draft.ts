@@ -15,6 +15,12 @@ interface DraftProps {
   readonly onBlur: () => void
 }
 
+/** Has the browser say what is wrong with a number that is missing or outside the field's limits. */
+function isValid(field: HTMLInputElement): boolean {
+  field.required ||= field.type === 'number'
+  return field.reportValidity()
+}
+
 /** Returns the props for an input element. `commit` returns whether the text was accepted. */
 export function useInputDraft(
   live: string,
@@ -25,6 +31,7 @@ export function useInputDraft(
   const send = async (field: HTMLInputElement): Promise<void> => {
     const sent: Draft = { text: field.value, replaces: live }
     setDraft(sent)
+    if (!isValid(field)) return
     if (!(await commit(field))) setDraft((now) => (now === sent ? undefined : now))
   }
   return {

@@ -16,7 +16,7 @@ import { errorLine } from '../log/find.ts'
 import { Card, Link, StandaloneReportContext } from './basics.tsx'
 import { ReportedFileList } from './build-cards.tsx'
 
-/** Number of failures initially shown for a build, where one broken header can fail many compiles. */
+/** Number of failures initially shown if there are many, or for a build, where one broken header can fail many compiles. */
 const OF_BUILD_SHOWN = 2
 const OF_GRAPH_SHOWN = 5
 
@@ -31,7 +31,7 @@ export function Failures({ request, report }: FailuresProps) {
   const isHarmless = isBuild(request) && state === 'done'
   const firstCount = isHarmless
     ? 0
-    : isBuild(request) || request.isAbridged
+    : isBuild(request) || failures.length > OF_GRAPH_SHOWN
       ? OF_BUILD_SHOWN
       : OF_GRAPH_SHOWN
   const shown = isWhole ? failures : failures.slice(0, firstCount)
@@ -46,6 +46,7 @@ export function Failures({ request, report }: FailuresProps) {
           Incomplete, because inputs have failed: {formatTruncatedList(request.incomplete)}.
         </p>
       )}
+      <Ranking request={request} />
       {shown.map((failure) => (
         <FailureCard key={failure.job} failure={failure} />
       ))}
@@ -60,6 +61,40 @@ export function Failures({ request, report }: FailuresProps) {
         <p class="more dim">The list of jobs below has {plural(unlistedCount, 'more failure')}.</p>
       )}
     </>
+  )
+}
+
+const RANKED_SHOWN = 10
+
+/** Lists the failures that keep other jobs from being built; the root has sorted them. */
+function Ranking({ request }: Pick<FailuresProps, 'request'>) {
+  const [isWhole, setWhole] = useState(false)
+  const blocking = request.failures.filter(({ blocks = 0 }) => blocks > 0)
+  const most = blocking[0]?.blocks
+  const failedCount = failedCountOf(request)
+  if (most === undefined || failedCount < 2) return null
+  return (
+    <Card
+      title="What the failures block"
+      aside={<span class="dim">{plural(failedCount, 'failure')}</span>}
+    >
+      <ol class="path">
+        {blocking.slice(0, isWhole ? undefined : RANKED_SHOWN).map(({ job, name, blocks = 0 }) => (
+          <li key={job}>
+            <Link to={`/jobs/${job}`}>{shortName(name)}</Link>
+            <span class="length">
+              <i class="part-failed" style={{ width: `${(100 * blocks) / most}%` }} />
+            </span>
+            <span class="number">{plural(blocks, 'job')}</span>
+          </li>
+        ))}
+      </ol>
+      {!isWhole && blocking.length > RANKED_SHOWN && (
+        <button type="button" onClick={() => setWhole(true)}>
+          Show {blocking.length - RANKED_SHOWN} more
+        </button>
+      )}
+    </Card>
   )
 }
 
@@ -118,7 +153,7 @@ function LogTail({ text: tail }: { readonly text: string }) {
 }
 
 function FailureCard({ failure }: { readonly failure: Failure }) {
-  const { job, name, node, message, code, logTail, kept } = failure
+  const { job, name, node, message, code, logTail, kept, blocks = 0 } = failure
   return (
     <Card
       class="failure"
@@ -131,6 +166,7 @@ function FailureCard({ failure }: { readonly failure: Failure }) {
       <p class="bad">
         {message || code}
         {node !== null && ` on ${node}`}
+        {blocks > 0 && `; it blocks ${plural(blocks, 'job')}`}
       </p>
       <LogTail text={logTail} />
       {kept !== undefined && (

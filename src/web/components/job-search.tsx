@@ -7,6 +7,7 @@ import { setQuery } from '../route.ts'
 import { later } from '../time.ts'
 import { Card, EmptyState, Loading } from './basics.tsx'
 import { JobTable } from './job-table.tsx'
+import { ListFilters } from './list-filters.tsx'
 import { pathOf } from '../../wire/routes/route-path.ts'
 import type { QueryOf } from '../../wire/routes/route-types.ts'
 
@@ -42,7 +43,8 @@ export function JobSearch({ request }: { readonly request: RequestView }) {
     limit: ROWS_MAX,
     downloads: group === 'downloads' ? '1' : '0',
     name: name === '' ? undefined : `*${name}*`,
-    state: group === 'all' || group === 'downloads' ? undefined : states,
+    state: ['all', 'downloads', 'slowest'].includes(group) ? undefined : states,
+    order: group === 'slowest' ? group : undefined,
   }
   const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
     jobs: pathOf('GET /api/jobs', { query: filter }),
@@ -51,27 +53,14 @@ export function JobSearch({ request }: { readonly request: RequestView }) {
     <Card
       title="Jobs"
       aside={
-        <span class="filters">
-          <span class="choice" role="group" aria-label="State">
-            {groups.map(([one, count]) => (
-              <button
-                key={one}
-                type="button"
-                aria-pressed={one === group}
-                onClick={() => setQuery({ state: one })}
-              >
-                {one} {count}
-              </button>
-            ))}
-          </span>
-          <input
-            type="search"
-            placeholder="Name"
-            aria-label="Jobs by name"
-            value={sought}
-            onInput={(event) => setQuery({ name: event.currentTarget.value })}
-          />
-        </span>
+        <ListFilters
+          of="Jobs"
+          groups={built > 0 ? [...groups, ['slowest']] : groups}
+          group={group}
+          sought={sought}
+          onGroup={(state) => setQuery({ state })}
+          onSought={(text) => setQuery({ name: text })}
+        />
       }
     >
       {jobs === undefined && <Loading />}

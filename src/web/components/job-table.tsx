@@ -2,6 +2,8 @@
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
+import { workTimeOf } from '../../views/spans.ts'
+import { now } from '../time.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api/api.ts'
 import { Link, WrappableName, StateBadge, ElapsedTime } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
@@ -20,7 +22,13 @@ const MAIN: readonly Column<JobView>[] = [
         <Link to={`/jobs/${job.id}`}>
           <WrappableName text={shortName(job.name)} />
         </Link>
-        <small class="note">{jobNote(job)}</small>
+        <small class="note">
+          {job.blockedBy === undefined ? (
+            jobNote(job)
+          ) : (
+            <Link to={`/jobs/${job.blockedBy.job}`}>{jobNote(job)}</Link>
+          )}
+        </small>
       </>
     ),
   },
@@ -41,11 +49,16 @@ const MACHINE: Column<JobView> = {
 const TOOK: Column<JobView> = {
   title: 'Took',
   class: 'number',
+  sortKey: (job) => {
+    const run = runOf(job)
+    const { fromMs, toMs } = run ? workTimeOf(run, now()) : { fromMs: 1, toMs: 0 }
+    return toMs - fromMs
+  },
   cell: (job) => {
     const run = runOf(job)
     if (run === undefined) return null
-    const toMs = run.endedAt === null ? null : Date.parse(run.endedAt)
-    return <ElapsedTime fromMs={Date.parse(run.startedAt)} toMs={toMs} />
+    const { fromMs, toMs } = workTimeOf(run, now())
+    return <ElapsedTime fromMs={fromMs} toMs={run.endedAt === null ? null : toMs} />
   },
 }
 
@@ -65,7 +78,7 @@ function columnsOf(requests: readonly RequestView[]): readonly Column<JobView>[]
         </Link>
       ),
     },
-    { title: 'By', cell: ({ request }) => known.get(request)?.user },
+    { title: 'By', class: 'wide', cell: ({ request }) => known.get(request)?.user },
   ]
 }
 

@@ -1,4 +1,5 @@
 /** The table of requests and their outcomes. */
+import { expectedEndText } from '../../views/expected-end.ts'
 import { fallbackNote } from '../../views/fallbacks.ts'
 import { formatDuration } from '../../base/units.ts'
 import { countsWithoutDownloads, failureNote, shownCountsOf, titleOf } from '../../views/build.ts'
@@ -63,6 +64,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
           </small>
         )}
         <FailureNote request={request} />
+        {request.expectedEndAt && <span class="note">{expectedEndText(request)}</span>}
         {request.fallbacks && <span class="warn note">{fallbackNote(request.fallbacks)}</span>}
       </>
     ),

@@ -1,6 +1,6 @@
 /** A table that renders only the visible rows when it is long. */
 import type { ComponentChildren } from 'preact'
-import { useEffect, useRef, useState } from 'preact/hooks'
+import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 
 /** Row height in long tables; must match the style sheet. */
 const ROW_PX = 37
@@ -12,6 +12,8 @@ export interface Column<T> {
   readonly cell: (row: T) => ComponentChildren
   /** CSS classes: `wide` is hidden on phones, `number` is right-aligned, and `main` takes the remaining width. */
   readonly class?: string
+  /** Lets the user sort the rows by this column: descending, then ascending, then as they were. */
+  readonly sortKey?: (row: T) => number
 }
 
 interface TableProps<T> {
@@ -21,7 +23,25 @@ interface TableProps<T> {
   readonly label: string
 }
 
-export function Table<T>({ rows, columns, keyOf, label }: TableProps<T>) {
+interface Sorting {
+  readonly title: string
+  readonly order: 'ascending' | 'descending'
+}
+
+function nextSorting(title: string, sorting: Sorting | undefined): Sorting | undefined {
+  if (sorting?.title !== title) return { title, order: 'descending' }
+  return sorting.order === 'descending' ? { title, order: 'ascending' } : undefined
+}
+
+export function Table<T>({ rows: given, columns, keyOf, label }: TableProps<T>) {
+  const [sorting, setSorting] = useState<Sorting>()
+  const rows = useMemo(() => {
+    const key = columns.find(({ title }) => title === sorting?.title)?.sortKey
+    const sign = sorting?.order === 'ascending' ? 1 : -1
+    if (key === undefined) return given
+    const keyed = given.map((row) => ({ row, key: sign * key(row) }))
+    return keyed.toSorted((a, b) => a.key - b.key).map(({ row }) => row)
+  }, [given, sorting])
   const body = useRef<HTMLTableSectionElement>(null)
   const isLong = rows.length > WHOLE_MAX
   const [first, last] = useWindow(body, isLong, rows.length)
@@ -31,9 +51,20 @@ export function Table<T>({ rows, columns, keyOf, label }: TableProps<T>) {
       <table class={isLong ? 'long' : ''} aria-rowcount={rows.length + 1}>
         <thead>
           <tr>
-            {columns.map(({ title, class: name }) => (
-              <th key={title} scope="col" class={name}>
-                {title}
+            {columns.map(({ title, sortKey, class: name }) => (
+              <th
+                key={title}
+                scope="col"
+                class={name}
+                aria-sort={sorting?.title === title ? sorting.order : undefined}
+              >
+                {sortKey === undefined ? (
+                  title
+                ) : (
+                  <button type="button" onClick={() => setSorting(nextSorting(title, sorting))}>
+                    {title}
+                  </button>
+                )}
               </th>
             ))}
           </tr>

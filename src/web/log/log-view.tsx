@@ -1,15 +1,17 @@
 /** A live, coloured view of a job's log. Only the visible lines are rendered. */
 import type { ComponentChildren } from 'preact'
-import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration, formatSize } from '../../base/units.ts'
 import type { Problem } from '../../wire/api/api.ts'
 import { isConnectionError, parseErrorResponse, problemOf, ApiError } from '../api.ts'
+import { whileConnected } from '../live.ts'
 import { setQuery } from '../route.ts'
 import { later } from '../time.ts'
 import { Button } from '../components/actions.tsx'
 import { ProblemNote } from '../components/basics.tsx'
 import { parseAnsiStyles } from './ansi.ts'
 import { findErrorLines, findIgnoringCase } from './find.ts'
+import { useBoxInWindow } from './in-window.ts'
 import { LogLines, type LogLine } from './log-lines.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
 
@@ -35,36 +37,51 @@ interface LogProps {
   readonly isFromEnd: boolean
 }
 
+/** Returns the index of the line that the URL names, or -1. */
+const lineOfUrl = (): number => Number(/^#L(\d+)$/.exec(location.hash)?.[1] ?? 0) - 1
+
 export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
   const { lines, version, state } = useLog(job, attempt)
   const view = useRef<HTMLDivElement>(null)
   const [scrolledPx, setScrolled] = useState(0)
   const [isFollowing, setFollowing] = useState(isFromEnd)
-  const [marked, setMarked] = useState(() => Number(/^#L(\d+)$/.exec(location.hash)?.[1] ?? 0) - 1)
-  const seenPx = view.current?.clientHeight ?? 600
+  const [marked, setMarked] = useState(lineOfUrl)
+  /** Whether the marked line has yet to be scrolled to. */
+  const [isSought, setSought] = useState(marked >= 0)
+  const { seenPx, reveal } = useBoxInWindow(view, isFromEnd)
   const seen = Math.ceil(seenPx / LINE_PX)
   const heightPx = lines.count * LINE_PX
   const drawnPx = Math.min(heightPx, HEIGHT_PX_MAX)
   /** Ratio that maps the scroll position to a position in the full log. */
   const scale = Math.max(1, (heightPx - seenPx) / Math.max(1, drawnPx - seenPx))
 
-  const show = (line: number): void => {
-    setFollowing(false)
+  const mark = (line: number): void => {
     setMarked(line)
-    const top = ((line - seen / 3) * LINE_PX) / scale
-    view.current?.scrollTo({ top })
+    setQuery({ run }, `#L${line + 1}`)
+  }
+  const show = (line: number): void => {
+    mark(line)
+    setSought(true)
   }
   useEffect(() => {
+    const onHash = (): void => {
+      setMarked(lineOfUrl())
+      setSought(lineOfUrl() >= 0)
+    }
+    addEventListener('hashchange', onHash)
+    return () => removeEventListener('hashchange', onHash)
+  }, [])
+  useLayoutEffect(() => {
     const element = view.current
-    if (isFollowing && element !== null) element.scrollTop = element.scrollHeight
-  }, [version, isFollowing])
-  // Scroll to the line in the URL fragment as soon as it has loaded.
-  const [isShown, setShown] = useState(marked < 0)
-  useEffect(() => {
-    if (isShown || lines.count <= marked) return
-    setShown(true)
-    show(marked)
-  }, [version])
+    if (element === null) return
+    // A line that the URL names may not have loaded yet.
+    if (isSought && marked < lines.count) {
+      setSought(false)
+      setFollowing(false)
+      reveal()
+      element.scrollTop = (marked * LINE_PX - element.clientHeight / 3) / scale
+    } else if (isFollowing) element.scrollTop = element.scrollHeight
+  }, [lines.count, isFollowing, isSought, marked, seenPx])
 
   const onScroll = (): void => {
     const element = view.current
@@ -85,10 +102,19 @@ export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
     <div class="log">
       <Search lines={lines} version={version} isComing={state.isLoading && !isLive} show={show}>
         <span class="dim">
-          {lines.count.toLocaleString()} lines, {formatSize(lines.sizeBytes)}
+          {lines.count.toLocaleString()} {lines.count === 1 ? 'line' : 'lines'},{' '}
+          {formatSize(lines.sizeBytes)}
           {state.isLoading && ' so far'}
         </span>
-        <a href={`/logs/${job}${run === '' ? '' : `?attempt=${run}`}`} target="_blank">
+        {state.isBroken === true && (
+          <span class="bad" role="status">
+            reconnecting
+          </span>
+        )}
+        <a
+          href={`/logs/${encodeURIComponent(job)}${run === '' ? '' : `?attempt=${run}`}`}
+          target="_blank"
+        >
           Plain text
         </a>
       </Search>
@@ -114,15 +140,14 @@ export function Log({ job, attempt, run, isLive, isFromEnd }: LogProps) {
                 address={`${run === '' ? '' : `?run=${run}`}#L${at + 1}`}
                 line={lines.line(at)}
                 isMarked={at === marked}
-                onMark={() => {
-                  setMarked(at)
-                  setQuery({ run }, `#L${at + 1}`)
-                }}
+                onMark={() => mark(at)}
               />
             ))}
           </div>
         </div>
-        {lines.count === 0 && !state.isLoading && <p class="empty">The log is empty.</p>}
+        {lines.count === 0 && !state.isLoading && state.problem === undefined && (
+          <p class="empty">The log is empty.</p>
+        )}
       </div>
     </div>
   )
@@ -173,6 +198,8 @@ function Line({
 interface State {
   readonly isLoading: boolean
   readonly problem: Problem | undefined
+  /** Whether the connection is lost, so that the log may have more lines than are shown. */
+  readonly isBroken?: boolean
 }
 
 /** Streams a log, resuming after a lost connection. */
@@ -195,6 +222,7 @@ function useLog(job: string, attempt: string) {
       const answer = await fetch(pathOf('GET /api/jobs/{id}/log', { id: job, query }), { signal })
       if (!answer.ok || answer.body === null)
         throw new ApiError(parseErrorResponse(await answer.text(), answer.status))
+      setState({ isLoading: true, problem: undefined })
       const reader = answer.body.getReader()
       for (;;) {
         const { done, value } = await reader.read()
@@ -213,7 +241,7 @@ function useLog(job: string, attempt: string) {
       for (;;) {
         await untilShown()
         if (ending.signal.aborted) return
-        const shown = whileShown(ending.signal)
+        const shown = AbortSignal.any([whileShown(ending.signal), whileConnected()])
         try {
           await read(shown)
           setState({ isLoading: false, problem: undefined })
@@ -222,15 +250,16 @@ function useLog(job: string, attempt: string) {
           if (ending.signal.aborted) return
           if (shown.aborted) continue
           const isBroken = isConnectionError(error)
-          const problem = isBroken
-            ? undefined
-            : error instanceof ApiError
+          const problem =
+            error instanceof ApiError
               ? problemOf(error)
               : {
                   ...problemOf(undefined),
                   detail: String(error instanceof Error ? error.message : error),
                 }
-          setState({ isLoading: isBroken, problem })
+          // A node may say why it has no log for now.
+          const isUnanswered = isBroken && problem.code === ''
+          setState({ isLoading: isBroken, problem: isUnanswered ? undefined : problem, isBroken })
           if (!isBroken) return
           await new Promise<void>((resolve) => void later(RETRY_MS, resolve))
         }

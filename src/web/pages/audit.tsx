@@ -79,7 +79,7 @@ function Compared() {
       <p class="dim">
         {share > 0
           ? `${Math.round(share * 100)} % of finished jobs are built again on idle machines: `
-          : 'No finished job is built again by itself (--audit-share). So far: '}
+          : 'No finished job is built again by itself (--audit). So far: '}
         {audited.equal} equal, {audited.different} different, {audited.failed} failed.
       </p>
       {diverged.length === 0 ? (

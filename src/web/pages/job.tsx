@@ -1,10 +1,12 @@
 /** One job: where it ran and how long, why it waits or failed, and its log. */
-import { formatDuration, formatSize } from '../../base/units.ts'
+import { formatDuration, formatSize, formatTimeLimit } from '../../base/units.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
+import { isBuild } from '../../views/build.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { ATTEMPT_PHASES } from '../../views/spans.ts'
+import { failureTimeOf } from '../../views/wait-limit.ts'
 import { buildNodeMatchTable } from '../../views/why-table.ts'
-import type { AttemptView, JobView, JobWaitExplanation } from '../../wire/api/api.ts'
+import type { AttemptView, JobView, JobWaitExplanation, RequestView } from '../../wire/api/api.ts'
 import { useLiveResponses, only } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
 import { ActionMissesCard } from '../components/build-details.tsx'
@@ -18,6 +20,7 @@ import {
   StateBadge,
   ElapsedTime,
   PagePlaceholder,
+  useNow,
 } from '../components/basics.tsx'
 import { stateOfJob } from '../components/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
@@ -56,6 +59,7 @@ export function JobPage({ id, run }: { readonly id: string; readonly run: string
         </p>
       )}
       <Note job={job} />
+      {job.state === 'cancelled' && <CancelNote job={job} />}
       {job.state === 'waiting' && <WhyCard id={job.id} />}
       {job.attempts.some(({ load }) => (load?.paused ?? 0) > 0) && <WhyNotLent id={job.id} />}
       {job.attempts.length > 0 && (
@@ -107,13 +111,38 @@ function Note({ job }: { readonly job: JobView }) {
   return <p class={`notice${isUntold ? ' bad' : ''}`}>{jobNote(job)}</p>
 }
 
+type RequestOfJob = Pick<RequestView, 'user' | 'state' | 'isOpen'>
+
+const useRequest = (id: string): RequestOfJob | undefined =>
+  useLiveResponses<{ readonly of: RequestOfJob }>({
+    of: only(pathOf('GET /api/requests/{id}', { id }), 'user', 'state', 'isOpen'),
+  }).answers.of
+
+function CancelNote({ job: { blockedBy, cancelledBy, request } }: { readonly job: JobView }) {
+  const state = useRequest(request)?.state
+  if (blockedBy !== undefined)
+    return (
+      <p class="notice">
+        It was not built, because it needs{' '}
+        <Link to={`/jobs/${blockedBy.job}`}>{blockedBy.name}</Link>, which{' '}
+        {blockedBy.state === 'failed' ? 'failed' : 'was cancelled'}.
+      </p>
+    )
+  if (cancelledBy !== undefined) return <p class="notice">It was cancelled by {cancelledBy}.</p>
+  if (state !== 'failed' && state !== 'cancelled') return null
+  return (
+    <p class="notice">
+      It ended with <Link to={`/requests/${request}`}>its request</Link>, which{' '}
+      {state === 'failed' ? 'failed' : 'was cancelled'}.
+    </p>
+  )
+}
+
 function Levers({ job: { id, state, held, request } }: { readonly job: JobView }) {
   const may = usePermissionCheck()
   const { give, isBusy, outcome } = useActionSender()
-  const { answers } = useLiveResponses<{ readonly of: { readonly user: string } }>({
-    of: only(pathOf('GET /api/requests/{id}', { id: request }), 'user'),
-  })
-  if (!may('steer', answers.of?.user)) return null
+  const of = useRequest(request)
+  if (!may('steer', of?.user)) return null
   const isAhead = state === 'waiting' || state === 'leased' || state === 'running'
   return (
     <span class="actions">
@@ -161,7 +190,8 @@ function Levers({ job: { id, state, held, request } }: { readonly job: JobView }
           Cancel
         </Button>
       )}
-      {(state === 'failed' || state === 'cancelled') && (
+      {/* The build tool would not take the result of a retry. */}
+      {(state === 'failed' || state === 'cancelled') && of !== undefined && !isBuild(of) && (
         <Button
           isBusy={isBusy}
           onClick={() => void give(pathOf('POST /api/jobs/{id}/retry', { id }), {}, 'tried again')}
@@ -265,6 +295,19 @@ function WhyNotLent({ id }: { readonly id: string }) {
   return reason === undefined ? null : <p class="notice">{whyNotLentText(reason)}</p>
 }
 
+function WaitLimit({ why }: { readonly why: JobWaitExplanation }) {
+  const nowMs = useNow()
+  const failsAt = failureTimeOf(why)
+  if (failsAt === undefined) return null
+  const leftMs = Math.max(1, Math.ceil((Date.parse(failsAt) - nowMs) / 1000)) * 1000
+  return (
+    <p class="notice">
+      If no node takes it, it fails in <time dateTime={failsAt}>{formatDuration(leftMs)}</time>
+      {why.waitLimitMs !== undefined && ` (wait limit ${formatTimeLimit(why.waitLimitMs)})`}.
+    </p>
+  )
+}
+
 /** Shows the table of requirements by machine, like `mesh why`. */
 function WhyCard({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<{ readonly why: JobWaitExplanation }>({
@@ -313,7 +356,7 @@ function WhyCard({ id }: { readonly id: string }) {
           * {note}
         </p>
       ))}
-      {why.etaMs !== null && <p>It is expected to start in about {formatDuration(why.etaMs)}.</p>}
+      <WaitLimit why={why} />
       {advice.length > 0 && (
         <>
           <p>You can:</p>

@@ -115,8 +115,18 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
   const [reason, setReason] = useState('')
   if (!may('drain')) return null
   const isKeptBack = drain !== undefined || state === 'quarantined'
+  const begin = async (): Promise<void> => {
+    const order = { selector: name, reason }
+    if (await give(pathOf('POST /api/nodes/drain'), order, 'takes no further jobs')) setReason('')
+  }
   return (
-    <span class="actions">
+    <form
+      class="actions"
+      onSubmit={(event) => {
+        event.preventDefault()
+        if (!isBusy) void begin()
+      }}
+    >
       {outcome}
       {isKeptBack ? (
         <Button
@@ -135,21 +145,12 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
             value={reason}
             onInput={(event) => setReason(event.currentTarget.value)}
           />
-          <Button
-            isBusy={isBusy}
-            onClick={() =>
-              void give(
-                pathOf('POST /api/nodes/drain'),
-                { selector: name, reason },
-                'takes no further jobs',
-              )
-            }
-          >
+          <Button isBusy={isBusy} onClick={() => void begin()}>
             Drain
           </Button>
         </>
       )}
-    </span>
+    </form>
   )
 }
 

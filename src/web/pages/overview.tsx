@@ -29,6 +29,7 @@ import { pathOf } from '../../wire/routes/route-path.ts'
 
 const SPANS_MIN = [1, 5, 15, 60] as const
 const REQUESTS_SHOWN = 12
+const HOUR_MS = 3600_000
 
 interface Answers {
   readonly top: Pick<TopSnapshot, 'totals' | 'nodes' | 'waiting' | 'users'>
@@ -56,7 +57,7 @@ export function OverviewPage() {
     <>
       <h1 class="unseen">Overview</h1>
       {problem !== undefined && <ProblemNote problem={problem} />}
-      <Tiles totals={top.totals} samples={history?.samples ?? []} />
+      <Tiles totals={top.totals} waiting={top.waiting} history={history} />
       <Attention status={status} top={top} />
       <Card title="Latest requests" aside={<Link to="/requests">All requests</Link>}>
         {requests === undefined ? (
@@ -85,13 +86,26 @@ export function OverviewPage() {
 export const newestFirst = (requests: readonly RequestView[]): RequestView[] =>
   requests.toSorted((a, b) => (a.submittedAt < b.submittedAt ? 1 : -1))
 
+/** Returns how far back the samples reach. A root has none from before its start, or from before it took the lead. */
+function recordedMs({ samples, stepMs }: UtilizationHistory): number {
+  const [first, last] = [samples[0], samples.at(-1)]
+  return first === undefined || last === undefined ? 0 : last.at - first.at + stepMs
+}
+
 function Tiles({
   totals: { cpus, jobs, nodes, perSecond },
-  samples,
-}: Pick<TopSnapshot, 'totals'> & { readonly samples: readonly UtilizationSample[] }) {
+  waiting,
+  history,
+}: Pick<TopSnapshot, 'totals' | 'waiting'> & { readonly history: UtilizationHistory | undefined }) {
+  // The totals leave out the jobs that wait for other jobs, and the list has only the most frequent reasons.
+  const waitingCount = Math.max(
+    jobs.waiting,
+    waiting.reduce((sum, { count }) => sum + count, 0),
+  )
+  const spanMs = history === undefined ? 0 : recordedMs(history)
   const all = Object.values(nodes).reduce((sum, count) => sum + (count ?? 0), 0)
   const ended = { built: 0, cached: 0, failed: 0 }
-  for (const sample of samples)
+  for (const sample of history?.samples ?? [])
     for (const how of ['built', 'cached', 'failed'] as const) ended[how] += sample[how]
   const settled = ended.built + ended.cached
   return (
@@ -111,9 +125,9 @@ function Tiles({
       </li>
       <li>
         <span>Jobs waiting</span>
-        <b>{jobs.waiting}</b>
+        <b>{waitingCount}</b>
         <small>
-          <Link to="/queue">{jobs.waiting === 0 ? 'the queue is empty' : 'what for'}</Link>
+          <Link to="/queue">{waitingCount === 0 ? 'the queue is empty' : 'what for'}</Link>
         </small>
       </li>
       <li>
@@ -122,7 +136,11 @@ function Tiles({
           {settled === 0 ? '–' : Math.round((100 * ended.cached) / settled)}
           {settled > 0 && <small> %</small>}
         </b>
-        <small>of {plural(settled, 'job')} within an hour</small>
+        <small>
+          {spanMs === 0
+            ? 'no figures yet'
+            : `of ${plural(settled, 'job')} within ${spanMs < HOUR_MS ? formatDuration(spanMs) : 'an hour'}`}
+        </small>
       </li>
       <li>
         <span>Nodes ready</span>
@@ -257,8 +275,6 @@ function Activity({
   )
 }
 
-const HOUR_MS = 3600_000
-
 function Busy({ history }: { readonly history: UtilizationHistory }) {
   const { samples } = history
   const nowMs = Math.floor(useNow() / 10_000) * 10_000
@@ -287,6 +303,13 @@ function Busy({ history }: { readonly history: UtilizationHistory }) {
       ],
     }
   }, [samples, minuteMs])
+  const spanMs = recordedMs(history)
+  const note = spanMs < HOUR_MS && (
+    <small class="dim">
+      The root has recorded {spanMs === 0 ? 'nothing yet' : `only ${formatDuration(spanMs)}`} since
+      it started or took over.
+    </small>
+  )
   return (
     <div class="columns">
       <Card>
@@ -297,6 +320,7 @@ function Busy({ history }: { readonly history: UtilizationHistory }) {
           series={queue}
           span={span}
         />
+        {note}
       </Card>
       <Card>
         <Chart
@@ -306,6 +330,7 @@ function Busy({ history }: { readonly history: UtilizationHistory }) {
           series={ended}
           span={{ fromMs: minuteMs - HOUR_MS, toMs: minuteMs }}
         />
+        {note}
       </Card>
     </div>
   )

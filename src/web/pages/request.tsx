@@ -14,7 +14,9 @@ import { dependencyMapOf } from '../../views/dependencies.ts'
 import { inputBytesText } from '../../views/input-bytes.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
-import { RECENT_REQUESTS, readPreviousGraph, explainCacheMisses } from '../../views/why-built.ts'
+import { expectedEndText } from '../../views/expected-end.ts'
+import { machineLoadsOf } from '../../views/machine-load.ts'
+import { comparisonTitle } from '../../views/sets.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
@@ -40,7 +42,10 @@ import {
 import { BazelCards } from '../components/bazel-cards.tsx'
 import { useInputDraft } from '../components/draft.ts'
 import { BuildCards, BuildReportCounts } from '../components/build-cards.tsx'
-import { CacheMissCard, cacheHitSummary } from '../components/cache-miss-card.tsx'
+import { ListFilters } from '../components/list-filters.tsx'
+import { MachineLoads } from '../components/machine-loads.tsx'
+import { ChangeLists, setUrl } from '../components/set-components.tsx'
+import { useFetched } from '../fetched.ts'
 import { Failures } from '../components/failures.tsx'
 import { JobGraph } from '../components/graph.tsx'
 import { JobTable, stateOfJob } from '../components/job-table.tsx'
@@ -116,11 +121,7 @@ function OfBuild(told: Answers['told']) {
 function OfGraph(told: Answers['told']) {
   const graph = useGraph(told.request.id)
   const needs = useMemo(() => (graph === undefined ? NOTHING : dependencyMapOf(graph)), [graph])
-  return (
-    <RequestPage {...told} needs={needs}>
-      {graph !== undefined && <Compare request={told.request} jobs={told.jobs} graph={graph} />}
-    </RequestPage>
-  )
+  return <RequestPage {...told} needs={needs} />
 }
 
 /** Renders a graph that was sent in pieces. The root filters its jobs, and the page has only a few at a time. */
@@ -140,9 +141,10 @@ function OfLargeGraph({ id }: { readonly id: string }) {
           {text}
         </p>
       ))}
+      {request.endedAt !== null && <SetChanges request={request} />}
       <Failures request={request} report={undefined} />
+      <MachinesOfLargeGraph request={request} />
       <JobSearch request={request} />
-      <Totals request={request} />
     </>
   )
 }
@@ -206,38 +208,33 @@ function useGraph(id: string): Graph | undefined {
   return graph
 }
 
-/** Explains cache misses by comparing with the previous request of the same name, which is fetched on demand. */
-function Compare({
-  request,
-  jobs,
-  graph,
-}: {
-  readonly request: RequestView
-  readonly jobs: readonly JobView[]
-  readonly graph: Graph
-}) {
-  const [earlier, setEarlier] = useState<{ readonly graph: Graph | undefined }>()
-  const built = request.counts.total - request.counts.cached
-  const compare = async (): Promise<void> => {
-    const listed = await getJson(pathOf('GET /api/requests', { query: RECENT_REQUESTS }))
-    const read = (id: string): Promise<Graph | undefined> =>
-      getJson(pathOf('GET /api/requests/{id}/graph', { id })).catch(() => undefined)
-    setEarlier({ graph: await readPreviousGraph(request, listed, read) })
-  }
-  if (built === 0 || request.endedAt === null) return null
-  if (earlier === undefined)
-    return (
-      <Card
-        title="Cache hits and misses"
-        aside={<span class="dim">{cacheHitSummary(request)}</span>}
-      >
-        <Button onClick={() => void compare().catch(() => setEarlier({ graph: undefined }))}>
-          Compare with the last request of this name
-        </Button>
-      </Card>
-    )
-  const reasons = explainCacheMisses({ jobs, graph, earlier: earlier.graph })
-  return <CacheMissCard request={request} reasons={reasons} />
+/** Shows what a finished request has changed in its set, if it has one. */
+function SetChanges({ request: { id, endedAt } }: { readonly request: RequestView }) {
+  const { value } = useFetched(
+    getJson,
+    pathOf('GET /api/requests/{id}/changes', { id }),
+    endedAt ?? '',
+  )
+  if (!value) return null
+  const { set, run, isBaseline } = value
+  return (
+    <Card title="Changes" aside={<Link to={setUrl(set, { run })}>{comparisonTitle(value)}</Link>}>
+      <ChangeLists {...value} run={isBaseline ? null : run} />
+    </Card>
+  )
+}
+
+/** A running request's figures are read again at this interval, since the root has to visit all its jobs. */
+const MACHINES_MS = 30_000
+
+function MachinesOfLargeGraph({ request }: { readonly request: RequestView }) {
+  const { id, endedAt, wallMs } = request
+  const { value = [] } = useFetched(
+    getJson,
+    pathOf('GET /api/requests/{id}/machines', { id }),
+    endedAt ?? String(Math.floor(wallMs / MACHINES_MS)),
+  )
+  return <MachineLoads request={request} loads={value} />
 }
 
 function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
@@ -255,6 +252,7 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
         <code>{id}</code> by <Link to={`/requests?user=${encodeURIComponent(user)}`}>{user}</Link>,
         submitted <TimeAgo atMs={fromMs} />, {endedAt === null ? 'takes ' : 'took '}
         <RequestDuration request={request} />
+        {request.expectedEndAt && <b>, {expectedEndText(request)}</b>}
         {held !== undefined &&
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
       </p>
@@ -278,6 +276,7 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
           <span>Downloads: {downloadsText(downloads)}</span>
         </div>
       )}
+      <Totals request={request} />
     </>
   )
 }
@@ -358,6 +357,15 @@ interface RequestParts {
 export function RequestPage({ request, notices, needs, report, children, ...told }: RequestParts) {
   const jobs = useMemo(() => withTestVerdicts(told.jobs, report), [told.jobs, report])
   const hasEdges = useMemo(() => needs.values().some((names) => names.length > 0), [needs])
+  const loads = useMemo(
+    () =>
+      machineLoadsOf(
+        jobs.flatMap(({ cached, attempts }) => (cached ? [] : attempts)),
+        now(),
+      ),
+    [jobs],
+  )
+  const isOnline = !useContext(StandaloneReportContext)
   return (
     <>
       <Head request={request} report={report} />
@@ -369,9 +377,13 @@ export function RequestPage({ request, notices, needs, report, children, ...told
         </p>
       ))}
       <BazelCards request={request} />
+      {isOnline && request.endedAt !== null && !isBuild(request) && (
+        <SetChanges request={request} />
+      )}
       <Failures request={request} report={report} />
       {request.endedAt === null && !isBuild(request) && <Reasons request={request} jobs={jobs} />}
       <RequestTimeline request={request} jobs={jobs} />
+      <MachineLoads request={request} loads={loads} />
       {isBuild(request) && (jobs.length > 0 || report !== undefined) && (
         <BuildCards request={request} report={report} jobs={jobs} />
       )}
@@ -380,7 +392,6 @@ export function RequestPage({ request, notices, needs, report, children, ...told
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
       {request.counts.total > 0 && <Jobs jobs={jobs} />}
-      <Totals request={request} />
     </>
   )
 }
@@ -507,27 +518,17 @@ function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
     <Card
       title="Jobs"
       aside={
-        <span class="filters">
-          <span class="choice" role="group" aria-label="State">
-            {['', ...counts.keys()].map((one) => (
-              <button
-                key={one}
-                type="button"
-                aria-pressed={one === state}
-                onClick={() => change({ state: one })}
-              >
-                {one === '' ? `all ${jobs.length}` : `${one} ${counts.get(one)?.length}`}
-              </button>
-            ))}
-          </span>
-          <input
-            type="search"
-            placeholder="Name"
-            aria-label="Jobs by name"
-            value={sought}
-            onInput={(event) => change({ name: event.currentTarget.value })}
-          />
-        </span>
+        <ListFilters
+          of="Jobs"
+          groups={[
+            ['all', jobs.length],
+            ...counts.entries().map(([one, { length }]) => [one, length] as const),
+          ]}
+          group={state || 'all'}
+          sought={sought}
+          onGroup={(one) => change({ state: one === 'all' ? '' : one })}
+          onSought={(name) => change({ name })}
+        />
       }
     >
       {shown.length === 0 ? (
@@ -559,12 +560,16 @@ function Totals({
 }) {
   const inputs = inputBytesText(bytes)
   return (
-    <p class="dim">
+    <p class="dim totals">
+      {utilization !== undefined && (
+        <span>
+          The request was limited by {limitText(utilization)}. The farm had {busyText(utilization)}
+          .{' '}
+        </span>
+      )}
       {inputs !== undefined && `Inputs: ${inputs}. `}
       {serialMs > 1.2 * wallMs &&
         `One after the other its jobs would have taken ${formatDuration(serialMs)}, ${(serialMs / wallMs).toFixed(1)} times as long. `}
-      {utilization !== undefined &&
-        `The farm had ${busyText(utilization)}. The request was limited by ${limitText(utilization)}. `}
       {lending !== undefined && `Lending: ${movedText(lending)}. `}
       {replicas !== null &&
         `Its outputs were sent to ${plural(replicas, 'place')}, counting store nodes and the client.`}

@@ -6,7 +6,7 @@ import { BuildDescription } from '../jobs/build-details.ts'
 import { BucketState } from '../blobs/bucket.ts'
 import { ReplicationStatus } from '../blobs/copies.ts'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
-import { GraphJson, OUTPUTS_MAX, RunLimits } from '../jobs/derivation.ts'
+import { GraphJson, NIX_OUTPUTS_MAX, RunLimits } from '../jobs/derivation.ts'
 import { DirectSessionUpdate, SessionId } from '../jobs/direct.ts'
 import { EnvironmentJson } from '../jobs/environment.ts'
 import { DerivationName, NodeName, OutputName, PeerId, RequestId, text } from '../core/names.ts'
@@ -200,6 +200,10 @@ export const JobView = z.object({
   priority: Priority.optional(),
   /** Why the job failed. Covers failures without a failed attempt, such as no matching node or differing outputs. */
   failure: z.object({ code: z.string(), message: z.string() }).optional(),
+  /** For a job that was not built because of a dependency: the job that has failed, or was cancelled. */
+  blockedBy: z.object({ job: z.string(), name: z.string(), state: JobState }).optional(),
+  /** The user who cancelled the job, or its request. */
+  cancelledBy: z.string().optional(),
   /** Set if the job is held manually; it does not start until released. */
   held: HeldView.optional(),
   /** Why the machine paused the job, e.g. because its user is active. */
@@ -221,6 +225,8 @@ export const Failure = z.object({
   kept: z.string().max(200).optional(),
   /** The limit that MESH0402 is about, such as `timeout` or `silent`. */
   limit: z.string().max(32).optional(),
+  /** In the list of a request: the number of jobs that the failure keeps from being built, unless that is none. */
+  blocks: count.optional(),
 })
 export type Failure = z.infer<typeof Failure>
 
@@ -266,6 +272,8 @@ export const RequestView = z.object({
   outputs: z.record(DerivationName, z.record(z.string(), EntryJson)),
   bytes: BytesByOrigin,
   wallMs: count,
+  /** When a running graph is expected to end. Absent unless nearly all its remaining jobs have run before. */
+  expectedEndAt: iso.optional(),
   /** Sum of the durations of all built jobs. */
   serialMs: count,
   /** Set once a graph has ended that was built for at least five seconds. */
@@ -273,14 +281,14 @@ export const RequestView = z.object({
   lending: RequestLending.optional(),
   /** Number of jobs that ran on the entry node. */
   ranLocally: count,
-  /** Failed downloads come last. */
+  /** Those that block the most jobs come first, and failed downloads last. */
   failures: z.array(Failure),
   /** With `keepGoing`, the names of the jobs that were cancelled, usually because a dependency has failed. */
   cancelled: z.array(DerivationName).optional(),
   /** The requested derivations whose outputs lack an optional input that has failed. */
   incomplete: z.array(DerivationName).optional(),
   /** The output names of the requested derivations that are not built. Only the route `results` sends it. */
-  unbuilt: z.record(DerivationName, z.array(OutputName).max(OUTPUTS_MAX)).optional(),
+  unbuilt: z.record(DerivationName, z.array(OutputName).max(NIX_OUTPUTS_MAX)).optional(),
   /** The derivations' notes about the optional inputs that they lacked. */
   notes: z.array(z.string()).optional(),
   /** Set if `outputs`, `failures`, `cancelled`, `incomplete` or `notes` is cut short. The route `results` has all. */

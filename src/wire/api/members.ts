@@ -170,6 +170,10 @@ const RevocationAffectedRequest = z.object({
 export type RevocationAffectedRequest = z.infer<typeof RevocationAffectedRequest>
 
 /** The effects of a revocation. Repeating the call returns the same, as long as the requests are retained. */
+/** Whether the mesh takes a member's word for the contents of Nix and Guix store paths. */
+export const SupplyRight = z.object({ maySupply: z.boolean() })
+export type SupplyRight = z.infer<typeof SupplyRight>
+
 export const RevokeResponse = z.object({
   member: MemberView,
   /** Ids of join tokens that were also revoked because the member knew them. */

@@ -27,6 +27,18 @@ export const RequestUtilization = z.object({
 })
 export type RequestUtilization = z.infer<typeof RequestUtilization>
 
+/** What one machine has done for a request. */
+export const MachineLoad = z.object({
+  node: z.string(),
+  /** The attempts that it ran. */
+  jobs: count,
+  /** The CPU time of its finished attempts, and of the compiles that it ran for other workers. */
+  cpuMs: count,
+  /** The time in which it had any such work. */
+  activeMs: count,
+})
+export type MachineLoad = z.infer<typeof MachineLoad>
+
 /** The compiles that other workers have run for the packages of a request. */
 export const RequestLending = LendingReport.pick({
   movedCpuMs: true,

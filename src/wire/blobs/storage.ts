@@ -1,5 +1,6 @@
 /** Bodies of `/api/storage`, `/api/gc` and `/api/pins`, which all apply to the node that receives the request. */
 import * as z from 'zod'
+import { formatSize } from '../../base/units.ts'
 import { BucketState } from './bucket.ts'
 import { DigestHex, Size } from '../core/digest.ts'
 import { BlobHolder } from './blob-holder.ts'
@@ -38,6 +39,12 @@ export const StorageClass = z.enum([
 ])
 export type StorageClass = z.infer<typeof StorageClass>
 
+export const HOLDING_REQUESTS_MAX = 5
+const HoldingRequest = Amount.extend({ request: z.string() })
+export type HoldingRequest = z.infer<typeof HoldingRequest>
+export const describeHolders = (requests: readonly HoldingRequest[]): string =>
+  requests.map(({ request, bytes }) => `${request} holds ${formatSize(bytes)}`).join(', ')
+
 export const Storage = z.object({
   v: z.literal(1),
   node: z.string(),
@@ -46,6 +53,8 @@ export const Storage = z.object({
   classes: z.record(StorageClass, Amount),
   /** Divides the class `leased` by who holds its blobs. */
   holders: z.partialRecord(BlobHolder, Amount).optional(),
+  /** The unfinished requests that hold the most, the largest first. */
+  requests: z.array(HoldingRequest).optional(),
   /** State of the node's S3 bucket; absent if it has none. */
   bucket: BucketState.optional(),
 })

@@ -62,6 +62,7 @@ const named = (isOther: (text: string) => boolean) =>
     const system = normalizeSystemName(text) ?? (isOther(text) ? text : undefined)
     if (system !== undefined) return system
     context.addIssue({ code: 'custom', message: `expected ${SYSTEM_FORMAT_HINT}`, input: text })
+    // oxlint-disable-next-line typescript/no-unsafe-never -- This is how a transform of zod fails.
     return z.NEVER
   })
 

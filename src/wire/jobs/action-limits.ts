@@ -1,7 +1,13 @@
 /** Rejects derivations whose action would not fit in a lease, before anything is uploaded or scheduled. */
 import { MeshError } from '../../base/errors.ts'
 import { encodeAction, makeAction } from './action.ts'
-import { ARGS_MAX, INPUTS_MAX, type Derivation } from './derivation.ts'
+import {
+  ARGS_MAX,
+  INPUTS_MAX,
+  OUTPUTS_MAX,
+  WIDE_JOBS_FEATURE,
+  type Derivation,
+} from './derivation.ts'
 import { resolveDerivation } from './derivation-fields.ts'
 import { sha256 } from '../core/digest.ts'
 import type { Entry } from '../core/tree.ts'
@@ -19,7 +25,12 @@ type Part = Pick<Derivation, 'args' | 'env' | 'inputs'>
 
 /** Throws MESH0211 if the derivation's action would be too large for a lease. */
 export function checkActionLimits(derivation: Derivation): void {
-  const { name, system, variants } = derivation
+  const { name, system, variants, outputs, needs } = derivation
+  if (outputs.length > OUTPUTS_MAX && !needs.features.includes(WIDE_JOBS_FEATURE))
+    throw new MeshError(
+      'MESH0211',
+      `derivation "${name}" has ${outputs.length} outputs, the limit is ${OUTPUTS_MAX}`,
+    )
   let bound = FIXED_BYTES + boundOf(derivation)
   for (const variant of variants) bound += boundOf(variant)
   if (bound <= ACTION_INLINE_BYTES_MAX) return

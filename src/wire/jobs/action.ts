@@ -12,7 +12,7 @@ import {
   ARGS_MAX,
   ARG_BYTES_MAX,
   INPUTS_MAX,
-  OUTPUTS_MAX,
+  NIX_OUTPUTS_MAX,
   imageFor,
   LAYERS_MAX,
   variantFor,
@@ -52,7 +52,7 @@ const Action = z
     outputs: z
       .array(z.tuple([OutputName, AbsolutePath]))
       .min(1)
-      .max(OUTPUTS_MAX),
+      .max(NIX_OUTPUTS_MAX),
     system: System,
     /** Digest of the host's userland, or of the image's layers and the sandbox's revision. */
     fingerprint: DigestBytes,

@@ -1,11 +1,17 @@
 /**
  * This table says what each field of a derivation means for the job's key, for the kind of slot that can run the job,
- * and for the copy that an audit builds. The compiler rejects a field that has no row. Pure.
+ * for the copy that an audit builds, and for the proof that a job builds a derivation of Nix or Guix. The compiler rejects a field that has no row. Pure.
  */
 import { sha256, type Digest } from '../core/digest.ts'
 import { requiredExtensionNames } from '../core/extensions.ts'
 import type { Entry } from '../core/tree.ts'
-import type { Derivation, InputRef, ResolvedDerivation } from './derivation.ts'
+import {
+  DRV_INPUT_NAME,
+  type Derivation,
+  type InputRef,
+  type ResolvedDerivation,
+} from './derivation.ts'
+import { isGuardFeature, withoutGuardVariables } from './field-guards.ts'
 
 /** Looks an output up; undefined while it is not known yet. */
 export type OutputLookup = (derivation: string, output: string) => Entry | undefined
@@ -26,17 +32,22 @@ interface SlotRule {
   readonly shares?: (derivation: Derivation) => unknown
 }
 
+/** Returns the part of a field that must be as the `.drv` file says, since a builder can notice it. */
+type ProofRule<K extends keyof Derivation> = (value: Derivation[K], job: Derivation) => unknown
+
 interface KeyField<K extends KeyName> {
   /** Returns the field's value in the key. */
   readonly resolve: (value: Derivation[K], lookup: OutputLookup) => Resolved[K] | Pending
   /** Returns a value that resolves to `resolved` without any other derivation. */
   readonly copy: (resolved: Resolved[K], original: Derivation) => Derivation[K]
   readonly slot: SlotRule
+  readonly proof: ProofRule<K>
 }
 
 interface OtherField<K extends OtherName> {
   readonly copy: (value: Derivation[K]) => Derivation[K]
   readonly slot: SlotRule
+  readonly proof: ProofRule<K>
 }
 
 const same = <T>(value: T): T => value
@@ -45,26 +56,40 @@ const sorted = (names: string[]): string[] => names.toSorted()
 const AS_IS = { resolve: same, copy: same }
 /** Each job in a slot may have its own value. */
 const PER_JOB: SlotRule = {}
+/** Each member may choose the value of a proven job. */
+const freeChoice = (): null => null
 
 /** Nodes of 0.7 compute the kind of a slot too, so the rows with `shares` keep their order, and new ones come last. */
 const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
   readonly [K in OtherName]: OtherField<K>
 } = {
-  builder: { ...AS_IS, slot: { allows: ({ builder }) => !builder.startsWith('builtin:') } },
-  args: { ...AS_IS, slot: PER_JOB },
-  env: { ...AS_IS, slot: PER_JOB },
+  builder: {
+    ...AS_IS,
+    slot: { allows: ({ builder }) => !builder.startsWith('builtin:') },
+    proof: same,
+  },
+  args: { ...AS_IS, slot: PER_JOB, proof: same },
+  env: {
+    ...AS_IS,
+    slot: PER_JOB,
+    proof: (env, job) =>
+      Object.entries(withoutGuardVariables(job, env)).toSorted(([a], [b]) => (a < b ? -1 : 1)),
+  },
   inputs: {
     resolve: resolveInputs,
     copy: asInputs,
     slot: { allows: ({ inputs }) => Object.values(inputs).every(isStored) },
+    // The rule of paths judges the closures.
+    proof: (inputs) => storedContentOf(inputs[DRV_INPUT_NAME]),
   },
-  outputs: { resolve: sorted, copy: same, slot: PER_JOB },
-  system: { ...AS_IS, slot: { shares: ({ system }) => system } },
-  hosts: { resolve: sorted, copy: same, slot: { shares: ({ hosts }) => hosts } },
+  outputs: { resolve: sorted, copy: same, slot: PER_JOB, proof: sorted },
+  system: { ...AS_IS, slot: { shares: ({ system }) => system }, proof: same },
+  hosts: { resolve: sorted, copy: same, slot: { shares: ({ hosts }) => hosts }, proof: same },
   image: {
     resolve: resolveLayers,
     copy: (image) => image?.map(asInput),
     slot: { allows: ({ image = [] }) => image.every(isStored) },
+    proof: (image) => image?.map(storedContentOf),
   },
   variants: {
     resolve: resolveVariants,
@@ -75,9 +100,10 @@ const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
         ...(image && { image: image.map(asInput) }),
       })),
     slot: { allows: ({ variants }) => variants.length === 0 },
+    proof: (variants) => variants.length,
   },
-  sealed: { ...AS_IS, slot: { shares: ({ sealed }) => sealed } },
-  network: { ...AS_IS, slot: { shares: ({ network }) => network } },
+  sealed: { ...AS_IS, slot: { shares: ({ sealed }) => sealed }, proof: same },
+  network: { ...AS_IS, slot: { shares: ({ network }) => network }, proof: same },
   vm: {
     resolve(vm, lookup) {
       if (vm?.kernel === undefined) return vm && { isRoot: vm.isRoot }
@@ -86,6 +112,7 @@ const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
     },
     copy: (vm) => vm && { isRoot: vm.isRoot, ...(vm.kernel && { kernel: asInput(vm.kernel) }) },
     slot: { allows: ({ vm }) => vm === undefined },
+    proof: (vm) => vm !== undefined && (vm.isRoot || vm.kernel !== undefined),
   },
   needs: {
     copy: same,
@@ -93,6 +120,7 @@ const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
       allows: ({ needs }) => needs.cpus.min === needs.cpus.max,
       shares: ({ needs }) => [needs.cpus.min, needs.memoryBytes, needs.diskBytes, needs.features],
     },
+    proof: provenNeeds,
   },
   tools: {
     ...AS_IS,
@@ -101,11 +129,13 @@ const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
       shares: ({ image = [], builder, env, tools }) =>
         image.length > 0 ? 'image' : [builder, env['PATH'], tools],
     },
+    proof: same,
   },
   fetch: {
     resolve: (fetch) => fetch?.sha256,
     copy: (_digest, { fetch }) => fetch,
     slot: PER_JOB,
+    proof: same,
   },
   extensions: {
     resolve: (extensions) =>
@@ -117,16 +147,25 @@ const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
         return names.length === 0 ? undefined : names
       },
     },
+    proof: (_, job) => requiredExtensionNames(job),
   },
-  run: { copy: same, slot: { allows: (derivation) => !needsRootScheduling(derivation) } },
-  name: { copy: same, slot: PER_JOB },
-  optional: { copy: dropped, slot: PER_JOB },
-  where: { copy: dropped, slot: PER_JOB },
-  lines: { copy: dropped, slot: PER_JOB },
+  run: {
+    copy: same,
+    slot: { allows: (derivation) => !needsRootScheduling(derivation) },
+    // A limit that is reached fails only the steps that have it. job-proofs.ts checks the secrets.
+    proof: freeChoice,
+  },
+  name: { copy: same, slot: PER_JOB, proof: freeChoice },
+  optional: { copy: dropped, slot: PER_JOB, proof: (optional) => optional ?? [] },
+  where: { copy: dropped, slot: PER_JOB, proof: freeChoice },
+  lines: { copy: dropped, slot: PER_JOB, proof: freeChoice },
 }
 
 const KEY_FIELDS: { readonly [K in KeyName]: KeyField<K> } = FIELDS
 const OTHER_FIELDS: { readonly [K in OtherName]: OtherField<K> } = FIELDS
+const PROOF_FIELDS: {
+  readonly [K in keyof Required<Derivation>]: { readonly proof: ProofRule<K> }
+} = FIELDS
 const NAMES = Object.keys(FIELDS).filter((name): name is keyof Derivation => name in FIELDS)
 const KEY_NAMES = NAMES.filter((name): name is KeyName => 'resolve' in FIELDS[name])
 const OTHER_NAMES = NAMES.filter((name): name is OtherName => !('resolve' in FIELDS[name]))
@@ -184,6 +223,28 @@ export function slotKindOf(derivation: Derivation): Digest | undefined {
   if (!SLOT_CONDITIONS.every((allows) => allows(derivation))) return undefined
   const traits = SLOT_TRAITS.map((shares) => shares(derivation))
   return sha256(JSON.stringify(traits.filter((trait) => trait !== undefined)))
+}
+
+/** Hashes all that a client can choose and a builder can notice, except the closures, the limits and the worker. */
+export function proofShapeOf(job: Derivation): Digest {
+  const covered = <K extends keyof Derivation>(name: K, value: Derivation[K]): unknown =>
+    PROOF_FIELDS[name].proof(value, job)
+  return sha256(JSON.stringify(NAMES.map((name) => covered(name, job[name]))))
+}
+
+function storedContentOf(input: InputRef | undefined): unknown {
+  return input?.kind === 'entry' && input.entry.kind !== 'symlink'
+    ? [input.entry.kind, input.entry.digest]
+    : null
+}
+
+/** A tag only chooses among workers. Another feature may change the sandbox, as `kvm` does. */
+function provenNeeds(
+  { cpus, memoryBytes, diskBytes, features }: Derivation['needs'],
+  job: Derivation,
+): unknown {
+  const noticed = features.filter((one) => !one.startsWith('tag:') && !isGuardFeature(job, one))
+  return [cpus.min, cpus.max, memoryBytes, diskBytes, [...new Set(noticed)].toSorted()]
 }
 
 function resolveInputs(

@@ -28,6 +28,10 @@ export const INPUTS_MAX = 10_000
 export const ARGS_MAX = 10_000
 export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
+/** A job of Nix or Guix may have this many outputs. Above `OUTPUTS_MAX` it needs `WIDE_JOBS_FEATURE`. */
+export const NIX_OUTPUTS_MAX = 384
+/** Offered by workers since 0.8. */
+export const WIDE_JOBS_FEATURE = 'store-builds-wide'
 export const VARIANTS_MAX = 64
 export const FEATURES_MAX = 64
 export const LAYERS_MAX = 8
@@ -146,7 +150,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     inputs,
     /** Names of the inputs that the job runs without if their derivations fail. */
     optional: z.array(InputName).max(INPUTS_MAX).optional(),
-    outputs: z.array(OutputName).min(1).max(OUTPUTS_MAX),
+    outputs: z.array(OutputName).min(1).max(NIX_OUTPUTS_MAX),
     /** The system that the outputs run on. */
     system: System,
     /** Systems that may run the build. Empty means `system` and the variants' hosts. */

@@ -74,6 +74,9 @@ export function guardExtensions<D extends Guardable & Extensible & { readonly na
 export const isGuardFeature = (job: Guarded, feature: string): boolean =>
   GUARDS.some((guard) => guard.feature === feature && guard.hasField(job))
 
+export const isGuardVariable = (name: string): boolean =>
+  GUARDS.some(({ variable }) => variable === name)
+
 /** Returns `env` without the variables that guard the job's fields. */
 export function withoutGuardVariables(job: Guarded, env: Record<string, string>): typeof env {
   const hidden = GUARDS.filter((guard) => guard.hasField(job)).map(({ variable }) => variable)

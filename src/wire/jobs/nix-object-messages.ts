@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
-import { PathDecision, PathOrigin } from './path-decisions.ts'
+import { Deriver, PathDecision, PathOrigin } from './path-decisions.ts'
 
 export const OBJECTS_PER_QUERY_MAX = 1_000
 /** How long a node uses the root's answer about a store path without asking again. */
@@ -13,6 +13,8 @@ export const NixHashQuery = z.object({
   hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_PER_QUERY_MAX),
   /** The caller could not fetch the closures of these paths, so the root is to search for their files. */
   areLost: z.boolean().optional(),
+  /** Look only among the caller's private paths. */
+  arePrivate: z.boolean().optional(),
 })
 export type NixHashQuery = z.infer<typeof NixHashQuery>
 
@@ -31,10 +33,7 @@ export const UploadedNarinfoFields = z.object({
   signatures: z
     .array(z.string().regex(/^[!-9;-~]{1,128}:[A-Za-z0-9+/]{86}==$/))
     .max(UPLOAD_SIGNATURES_MAX),
-  deriver: z
-    .string()
-    .regex(/^[0-9a-df-np-sv-z]{32}-[\w+.?=-]{1,207}\.drv$/)
-    .optional(),
+  deriver: Deriver.optional(),
   contentAddress: z
     .string()
     .regex(/^(?:text|fixed):[\w:+/=-]{1,160}$/)
@@ -66,6 +65,8 @@ export const ObjectLocations = z.object({
         upload: UploadedNarinfoFields.optional(),
         /** Identifies the content that the root has chosen for the path. */
         content: DigestHex.optional(),
+        /** The derivation from which the mesh has built that content. */
+        deriver: Deriver.optional(),
         /** Set if an operator has dropped that content. `closure` is then an empty directory. */
         isDropped: z.literal(true).optional(),
       }),
@@ -85,6 +86,8 @@ export const RegisterNixObjectsRequest = ObjectLocations.pick({ objects: true })
   derivations: ObjectLocations.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
   discarded: NixPathQuery.shape.paths.optional(),
+  /** The uploads are inputs of the caller's builds, so an unproven one becomes private instead of being refused. */
+  mayBePrivate: z.boolean().optional(),
 })
 export type RegisterNixObjectsRequest = z.infer<typeof RegisterNixObjectsRequest>
 export type UploadReport = Omit<RegisterNixObjectsRequest, 'node'>
@@ -102,6 +105,8 @@ export const RegisterNixObjectsResponse = z.object({
   discarded: NixPathQuery.shape.paths.default([]),
   /** Those of them that are false, or that the user may not supply. */
   refusals: z.array(PathRefusal).optional(),
+  /** The uploads that only their user has. */
+  privatePaths: NixPathQuery.shape.paths.optional(),
 })
 export type RegisterNixObjectsResponse = z.infer<typeof RegisterNixObjectsResponse>
 
@@ -132,6 +137,8 @@ export const PathRights = z.object({
   keys: z.array(z.string()).readonly(),
   /** Set if a node answers whose requests wait for the root. It takes no proofs, and `keys` are its own. */
   isRootAway: z.literal(true).optional(),
+  /** How the caller can get the right to supply. */
+  advice: text(1024).optional(),
 })
 export type PathRights = z.infer<typeof PathRights>
 
@@ -179,14 +186,21 @@ export const DroppedPaths = z.object({
   dependents: ListedPaths.optional(),
   droppedCount: z.int().optional(),
   dependentCount: z.int().optional(),
+  /** Served paths that may have been made from the dropped ones: the root does not know all their inputs. */
+  unjudged: ListedPaths.optional(),
+  unjudgedCount: z.int().optional(),
 })
 export type DroppedPaths = z.infer<typeof DroppedPaths>
+
+export const DroppedPrivatePaths = z.object({ droppedCount: z.int() })
 
 export const PathOriginView = z.object({
   path: text(512),
   /** Null for a content that 0.6 or earlier has accepted. */
   origin: PathOrigin.nullable(),
   isDropped: z.boolean(),
+  /** Set if only the caller has this content. */
+  isPrivate: z.literal(true).optional(),
   /** When the path was last dropped, which may have been an earlier content. */
   droppedAtWall: z.int().nullable(),
 })

@@ -11,6 +11,7 @@ import {
   OUTPUTS_MAX,
   type Derivation,
 } from './derivation.ts'
+import { declaredPackageOf, packageExtensionOf } from './package-identity.ts'
 import { LenderIds } from './lending.ts'
 
 /** Identifies a path in `madeFrom`. With 50 bits, a million paths are unlikely to have a collision. */
@@ -19,8 +20,11 @@ export const MADE_FROM_PATHS_MAX = 20_000
 /** Room for about 2,000 references in a decision. */
 export const REFERENCES_CHARS_MAX = 128 * 1024
 
+/** The base name of a `.drv` file. Nix refuses a whole narinfo whose `Deriver` is malformed. */
+export const Deriver = z.string().regex(/^[0-9a-df-np-sv-z]{32}-[\w+.?=-]{1,207}\.drv$/)
+
 const atWall = z.int().min(0)
-const Supplier = z.object({ user: text(256), holder: PeerId.optional() })
+export const Supplier = z.object({ user: text(256), holder: PeerId.optional() })
 export type Supplier = z.infer<typeof Supplier>
 
 export interface Member extends Supplier {
@@ -35,6 +39,8 @@ export interface OfferingJob {
   readonly kind: 'build' | 'fixed' | 'download'
   /** Whether the coordinator has derived the job's output paths. */
   readonly isProven: boolean
+  /** The derivation that its request names. That is a claim unless the job is proven. */
+  readonly deriver?: string | undefined
 }
 
 /** Where there is a `supplier`, nothing but that member's word connects the content with the path. */
@@ -79,7 +85,9 @@ export const PathDecision = z.object({
     .optional(),
   /** The closure of a pin that has this content. While that pin exists, no other content replaces a lost one. */
   pinnedIn: DigestBytes.optional(),
-  /** The other outputs of the job that made it. */
+  /** The derivation of the job that made it. The decisions of 0.7 lack it. */
+  deriver: Deriver.optional(),
+  /** The other outputs of the job that made it; of a wide job only some, which list the next ones. */
   siblings: z.array(text(512)).max(OUTPUTS_MAX).optional(),
   /** The node that made it, and when. A revocation of that node or of a lender drops the path. */
   built: z.object({ by: PeerId, atWall, lenders: LenderIds.optional() }).optional(),
@@ -92,20 +100,22 @@ export type PathDecision = z.infer<typeof PathDecision>
 
 /**
  * What the coordinator found when it accepted a job of Nix or Guix. `proven`: the job is that of a derivation which has
- * its output paths. `restricted`: its user may not supply contents, so it is proven too, unless it only downloads.
+ * its output paths. `restricted`: it is proven too, unless it only downloads, and its user may not supply. `private`: it
+ * has no proof, and its user may not supply.
  */
-export type JobStanding = 'proven' | 'restricted'
+const STANDINGS = ['proven', 'restricted', 'private'] as const
+export type JobStanding = (typeof STANDINGS)[number]
 const STANDING_EXTENSION = 'store-paths'
 
-export function standingOf({ extensions }: Derivation): JobStanding | undefined {
-  const standing = extensions?.optional?.[STANDING_EXTENSION]
-  return standing === 'proven' || standing === 'restricted' ? standing : undefined
-}
+export const standingOf = ({ extensions }: Derivation): JobStanding | undefined =>
+  STANDINGS.find((one) => one === extensions?.optional?.[STANDING_EXTENSION])
 
 /** Replaces whatever the client has claimed. A job of Nix or Guix keeps only the optional extensions that it can use. */
 export function withStanding(job: Derivation, standing: JobStanding | undefined): Derivation {
   if (standingOf(job) === standing) return job
+  const declared = declaredPackageOf(job)
   const optional = {
+    ...(declared && packageExtensionOf(declared)),
     ...(isBigParallel(job) && { [BIG_PARALLEL]: true }),
     ...(standing !== undefined && { [STANDING_EXTENSION]: standing }),
     ...(forbidsLending(job) && { [NO_LENDING_EXTENSION]: true }),

@@ -1,6 +1,7 @@
 /** Messages for reading an attempt's log: its location from the coordinator, and the first frame of `/mesh/log/1`. */
 import * as z from 'zod'
 import { BlobRefJson } from '../core/digest.ts'
+import { KeptLog, UnsearchedNodes } from './kept-logs.ts'
 import { LogView } from './log-view.ts'
 import { AttemptId, PeerId } from '../core/names.ts'
 
@@ -34,5 +35,9 @@ export const LogLocation = z.object({
   ended: z.string().optional(),
   /** The last lines of a failed attempt, for when its log is gone. */
   tail: z.string().optional(),
+  /** Set if the root has forgotten the job: what the node that keeps the log knows of it. */
+  kept: KeptLog.omit({ log: true, user: true, holder: true })
+    .extend({ unsearched: UnsearchedNodes })
+    .optional(),
 })
 export type LogLocation = z.infer<typeof LogLocation>

@@ -67,6 +67,7 @@ import {
   RenewCertificateResponse,
   RevokeRequest,
   RevokeResponse,
+  SupplyRight,
   TokenView,
   WhoAmI,
 } from '../api/members.ts'
@@ -145,6 +146,7 @@ import { Invalidation, InvalidationResponse } from '../jobs/invalidation.ts'
 import {
   DropPathsRequest,
   DroppedPaths,
+  DroppedPrivatePaths,
   NixHashQuery,
   NixPathQuery,
   NixPathQueryResponse,
@@ -158,6 +160,20 @@ import {
   RegisterNixObjectsRequest,
   RegisterNixObjectsResponse,
 } from '../jobs/nix-object-messages.ts'
+import {
+  Comparison,
+  ComparisonQuery,
+  LinkRequest,
+  PackageHistory,
+  PackagePage,
+  PackageQuery,
+  PageQuery,
+  RunPackagesQuery,
+  RunQuery,
+  RunView,
+  SetView,
+} from '../api/sets.ts'
+import { MachineLoad } from '../api/utilization.ts'
 import { LogLocation } from '../logs/log-messages.ts'
 import {
   CpuOverridesView,
@@ -283,6 +299,7 @@ export const ROUTES_BY_TAG = {
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
     }),
     'GET /api/requests/{id}/results': get('read', 'List all outputs and failures of a request, in pages', RequestResults, { query: ResultsQuery }),
+    'GET /api/requests/{id}/machines': get('read', 'Sum up what each machine has done for a request', z.array(MachineLoad)),
     'GET /api/requests/{id}/graph': get('read', 'Get the submitted graph', GraphJson, {
       query: z.object({ derivation: text('Return only the derivation with this name.') }),
     }),
@@ -327,6 +344,19 @@ export const ROUTES_BY_TAG = {
       query: z.object({ derivation: z.string().describe('The derivation to build again.') }),
     }),
   },
+  Sets: {
+    'GET /api/sets': get('look', 'List the sets that the caller may read', z.array(SetView), { isForVisitors: true }),
+    'GET /api/sets/{id}': get('look', 'List the runs of a set', SetView, { isForVisitors: true }),
+    'GET /api/sets/{id}/run': get('look', 'Get what a run has changed', RunView, { isForVisitors: true, query: RunQuery }),
+    'GET /api/sets/{id}/packages': get('look', 'List the packages of a run, in pages and without an order', PackagePage, { isForVisitors: true, query: RunPackagesQuery }),
+    'GET /api/sets/{id}/package': get('look', 'Get the history of a package', PackageHistory, { isForVisitors: true, query: PackageQuery }),
+    'POST /api/sets/{id}/requests': post('submit', 'Announce a request as a run of a set, or to compare it with one', LinkRequest, SetView, {
+      description: 'The same user then submits the request under that id, with `keepGoing`. A new set belongs to the caller.',
+    }),
+    'POST /api/sets/{id}/remove': post('submit', 'Remove a set with its history', undefined, SetView, { audit: 'set remove' }),
+    'GET /api/requests/{id}/changes': get('read', 'Get what a finished request has changed in its set; null without a set', Comparison.nullable(), { query: ComparisonQuery }),
+    'GET /api/requests/{id}/packages': get('read', 'List the packages of a finished request, in pages', PackagePage, { query: PageQuery }),
+  },
   Jobs: {
     'GET /api/jobs': get('look', 'List jobs, newest request first', z.array(JobView), {
       isForVisitors: true,
@@ -337,6 +367,7 @@ export const ROUTES_BY_TAG = {
         name: text('A glob that the name of the derivation has to match.'),
         downloads: z.enum(['0', '1']).optional().describe('Omit the downloads for other jobs, or list only those.'),
         after: text('The id of a job; the list begins behind it.'),
+        order: z.enum(['slowest']).optional().describe('List the jobs of `request` that took the longest.'),
       }),
     }),
     'GET /api/jobs/{id}': get('look', 'Get a job', JobView, { isForVisitors: true }),
@@ -397,7 +428,11 @@ export const ROUTES_BY_TAG = {
         'Each blob is preceded by its SHA-256 digest (32 bytes) and its size (u64, big-endian).',
     }),
     'POST /api/blobs/missing': post('writeBlobs', 'Find the blobs that this node lacks', BlobRefs, Digests, {
-      query: z.object({ room: z.int().min(0).optional().describe('Fail with MESH0503 if an upload of this many bytes cannot fit.') }),
+      query: z.object({
+        room: z.int().min(0).optional().describe('Fail with MESH0503 if an upload of this many bytes cannot fit beside these blobs.'),
+        total: z.int().min(0).optional().describe('Fail with MESH0503 if the store can never hold this many bytes.'),
+        unused: z.int().min(0).optional().describe('Fail with MESH0503 if an upload of this many bytes would start an eviction.'),
+      }),
     }),
     'POST /api/blobs/announce': post('writeBlobs', 'Announce blobs to other nodes', BlobRefs, Digests, {
       description: 'The response lists those that this node has.',
@@ -470,6 +505,7 @@ export const ROUTES_BY_TAG = {
     'POST /api/tokens/{id}/revoke': post('members', 'Revoke a join token', undefined, TokenView, { audit: 'token revoke' }),
     'GET /api/members': get('members', 'List members', z.array(MemberView)),
     'POST /api/members/{id}/revoke': post('members', 'Revoke a member', RevokeRequest, RevokeResponse, { audit: 'revoke', isBodyOptional: true }),
+    'POST /api/members/{id}/supply': post('members', 'Give or take the right to supply store paths', SupplyRight, SupplyRight, { audit: 'supply' }),
     'GET /api/deeds': get('audit', 'Read the audit log, newest first', z.array(AuditEntry), { query: AuditQuery }),
     'GET /install/{machine}': get('public', 'Download mesh as a single file', BYTES),
   },
@@ -523,6 +559,7 @@ export const ROUTES_BY_TAG = {
   'Nix and Guix': {
     'POST /api/nix/objects': post('submit', 'Locate store paths', NixPathQuery, NixPathQueryResponse),
     'POST /api/dropped-paths': post('dropPaths', 'Drop store paths', DropPathsRequest, DroppedPaths, { audit: 'drop' }),
+    'POST /api/dropped-private-paths': post('submit', "Drop the caller's private store paths", undefined, DroppedPrivatePaths),
     'GET /api/store-paths/{id}': get('look', 'Get the origin of a store path, by its base name', PathOriginView),
     'GET /api/unproven-paths': get('audit', 'List the store paths that members have supplied without a proof', UnprovenPaths, { query: UnprovenPathsQuery }),
     'GET /api/path-rights': get('submit', 'Ask which store paths the caller may supply', PathRights),

@@ -13,5 +13,7 @@ export function ephemeralMsOf(tags: readonly string[]): number | undefined {
   return tag === undefined ? undefined : parseDuration(tag.slice(EPHEMERAL_PREFIX.length))
 }
 
-/** The tag of a member who may build store paths of Nix and Guix, but not supply their contents. */
+/** The tag of a member whose token grants the right to supply the contents of Nix and Guix store paths. */
+export const SUPPLY_TAG = 'may-supply'
+/** Tokens and certificates of 0.7 may have this tag. It keeps even an operator from supplying. */
 export const NO_SUPPLY_TAG = 'no-supply'

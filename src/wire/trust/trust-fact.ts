@@ -94,15 +94,31 @@ const SupplyPolicy = z.object({
 })
 export type SupplyPolicy = z.infer<typeof SupplyPolicy>
 
+/** As many peer ids as fit into a statement. */
+export const SUPPLY_GRANTS_MAX = 60
+
+/**
+ * Members to whom an operator has given the right to supply, or from whom one has taken it, whatever their certificates
+ * say; the newest applies. Nodes of 0.7 ignore it.
+ */
+const SupplyGrants = z.object({
+  ...head,
+  type: z.literal('supply-grants'),
+  allowed: z.array(PeerId).max(SUPPLY_GRANTS_MAX),
+  denied: z.array(PeerId).max(SUPPLY_GRANTS_MAX),
+})
+export type SupplyGrants = z.infer<typeof SupplyGrants>
+
 export const CaStatement = z.discriminatedUnion('type', [
   Succession,
   Revocation,
   Policy,
   VmPolicy,
   SupplyPolicy,
+  SupplyGrants,
 ])
 export type CaStatement = z.infer<typeof CaStatement>
-export type PolicyStatement = Policy | VmPolicy | SupplyPolicy
+export type PolicyStatement = Policy | VmPolicy | SupplyPolicy | SupplyGrants
 
 export const isPolicy = (fact: CaStatement): fact is PolicyStatement =>
   fact.type !== 'succession' && fact.type !== 'revocation'

@@ -24,6 +24,7 @@ import {
   type CaStatement,
   isPolicy,
   type PolicyStatement,
+  type SupplyGrants,
   type SupplyPolicy,
   type VmPolicy,
 } from './trust-fact.ts'
@@ -83,6 +84,9 @@ export class TrustState {
   }
   get supplyPolicy(): SupplyPolicy | undefined {
     return this.policies.find((fact) => fact.type === 'supply-policy')
+  }
+  get supplyGrants(): SupplyGrants | undefined {
+    return this.policies.find((fact) => fact.type === 'supply-grants')
   }
   get policies(): readonly PolicyStatement[] {
     return [...this.#policies.values()].map(({ fact }) => fact)
@@ -185,6 +189,7 @@ export class TrustState {
       case 'policy':
       case 'vm-policy':
       case 'supply-policy':
+      case 'supply-grants':
         this.#drop(this.#policies.get(fact.type))
         this.#policies.set(fact.type, { digest, fact })
         break

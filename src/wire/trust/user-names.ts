@@ -4,6 +4,10 @@
 const VM_ONLY_PREFIX = 'vm:'
 const VISITOR_PREFIX = 'login:'
 
+/** Returns the rule in a name such as `root/oidc:RULE/SUBJECT`, which the root signs for an OIDC token. */
+export const oidcRuleIn = (user: string): string | undefined =>
+  /^[^/]+\/oidc:([^/]+)/.exec(user)?.[1]
+
 /** Returns the VM-only user name that the root signs for an OIDC token, so that nodes need not know the OIDC rule. */
 export const vmOnlyUserName = (user: string): string => `${VM_ONLY_PREFIX}${user}`
 

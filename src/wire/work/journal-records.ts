@@ -36,7 +36,7 @@ import { CPU_OVERRIDE_MAX } from '../machines/cpu-overrides.ts'
 import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryWire } from '../core/tree.ts'
-import { PathDecision } from '../jobs/path-decisions.ts'
+import { PathDecision, Supplier } from '../jobs/path-decisions.ts'
 import { CallerProofBytes } from '../trust/proof.ts'
 import { GRAPH_DERIVATIONS_MAX, GraphPiece } from '../jobs/graph-pieces.ts'
 import { RequestUtilization } from '../api/utilization.ts'
@@ -228,7 +228,12 @@ export const JournalRecord = z.discriminatedUnion('type', [
       .optional(),
   }),
   /** The request needs no more data from its submitter. */
-  z.object({ type: z.literal('detachable'), request: RequestId }),
+  z.object({
+    type: z.literal('detachable'),
+    request: RequestId,
+    /** The store nodes that have taken the sources. */
+    stores: z.array(PeerId).optional(),
+  }),
   /** The client will no longer keep a copy of the outputs. */
   z.object({ type: z.literal('left'), request: RequestId }),
   /** The request builds for `system` with this userland from now on. */
@@ -323,6 +328,14 @@ export const JournalRecord = z.discriminatedUnion('type', [
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
     /** Decisions about Nix store paths, new ones or a snapshot. */
     paths: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).optional(),
+    /** Decisions that hold for one user. A root of 0.7 skips them, since they are not in `paths`. */
+    privatePaths: z
+      .object({
+        owner: Supplier,
+        /** Null forgets all of them. */
+        decisions: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).nullable(),
+      })
+      .optional(),
     atWall: wallMs,
   }),
   /** The step got its result; the request uses these outputs from now on. */
@@ -361,7 +374,13 @@ export const JournalRecord = z.discriminatedUnion('type', [
     log: BlobRefWire.optional(),
   }),
   /** An output of the step was lost; its producer runs again. */
-  z.object({ type: z.literal('rewound'), request: RequestId, derivation: DerivationName }),
+  z.object({
+    type: z.literal('rewound'),
+    request: RequestId,
+    derivation: DerivationName,
+    /** The output was not held, so the rebuild does not count towards the limit. */
+    isFree: z.boolean().optional(),
+  }),
   /** The step waits for its inputs again, because one of them was lost. */
   z.object({ type: z.literal('reopened'), request: RequestId, derivation: DerivationName }),
   z.object({ type: z.literal('noticed'), request: RequestId, text: text(4096) }),
@@ -369,6 +388,8 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('closed'),
     request: RequestId,
     state: z.enum(['done', 'failed', 'cancelled']),
+    /** The user who cancelled the request. */
+    by: text(256).optional(),
     rootBytes: count,
     /** Number of copies of the requested outputs at closing, if known. */
     replicas: count.optional(),

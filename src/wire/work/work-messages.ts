@@ -29,6 +29,7 @@ import {
   System,
   text,
   ToolName,
+  RequestId,
 } from '../core/names.ts'
 import { HandOverCall } from '../caches/hand-over.ts'
 import { IMAGES_MAX } from '../images/images.ts'
@@ -49,12 +50,15 @@ import { RenewalProofBytes } from '../trust/renewal-proof.ts'
 import { BuildLoad, JobCounts, WorkerLoad } from './build-load.ts'
 import { LENDERS_MAX } from '../jobs/lending.ts'
 import { LendingState, MIRRORS_MAX } from './lending-messages.ts'
+import { KeptLogQuery, LogOwners } from '../logs/kept-logs.ts'
 import { SizeClaims } from '../blobs/blob-size.ts'
 
 export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
 export const LOG_PROTOCOL = '/mesh/log/1'
 export const CACHE_PROTOCOL = '/mesh/cache/1'
+/** Not a stream of its own: a node lists it to say that it reads jobs with up to `NIX_OUTPUTS_MAX` outputs. */
+export const WIDE_JOBS_PROTOCOL = '/mesh/wide-jobs/1'
 /** A node of 0.7 uses these abilities of a peer only if its hello lists them. Every node has them all. */
 export const LINK_FEATURES = [
   'token',
@@ -214,6 +218,8 @@ export const Lease = z.object({
   wantsHostFiles: z.boolean().optional(),
   /** Trace context passed to the build, if the user supplied one. */
   traceparent: Traceparent.optional(),
+  /** The worker keeps these with the log. */
+  owners: LogOwners.optional(),
   /** Other workers may run the compiles of this build. */
   mayLend: z.literal(true).optional(),
   /** The worker does not build the action, but runs compiles for its attempt `build` on the worker `home`. */
@@ -381,6 +387,16 @@ const Hello = z.object({
   upMs: count.optional(),
 })
 
+/**
+ * How long a job waits for room in a store, in the queue or with its outputs. In this time a worker can move blobs to a
+ * store node, and a client that has gone loses its hold.
+ */
+export const SPACE_WAIT_MS = 2 * 60_000
+
+/** A worker whose store has no room. `isBusy` says that it runs a job, whose end may free some. */
+const SpaceShortage = z.object({ node: NodeName, note: text(4096), isBusy: z.boolean() })
+export type SpaceShortage = z.infer<typeof SpaceShortage>
+
 /** A subtree's free capacity, by requirement class. */
 const SubtreeCapacity = z.object({
   /** Total number of jobs that could start now. */
@@ -405,6 +421,11 @@ const SubtreeCapacity = z.object({
       }),
     )
     .max(2 * ANNOUNCED_JOB_CLASSES_MAX),
+  /** The classes whose workers in the subtree are all full, by their keys. */
+  shortages: z
+    .array(z.tuple([text(64), SpaceShortage]))
+    .max(ANNOUNCED_JOB_CLASSES_MAX)
+    .optional(),
 })
 export type SubtreeCapacity = z.infer<typeof SubtreeCapacity>
 
@@ -421,10 +442,6 @@ const Sync = z.object({
   state: z.enum(['ready', 'draining', 'full']),
   /** Set in the last message before a clean shutdown. */
   isLeaving: z.boolean().optional(),
-  /** The disk is full of needed blobs that no store node accepts, so an operator must free space. */
-  isStuck: z.boolean().optional(),
-  /** The node is full because of its quota, which no other program can have used up. Absent up to 0.5. */
-  isOverQuota: z.boolean().optional(),
   note: text(1024),
   environments: z.array(EnvironmentWire).max(64),
   capacity: Resources,
@@ -522,8 +539,10 @@ const KeptEntryWire = z.object({
   kind: z.enum(['file', 'dir']),
   /** No unfinished work needs the entry. */
   isOptional: z.boolean().optional(),
-  /** A `BlobHolder`, for `mesh du`. An absent or unknown one counts as `requests`. */
+  /** A `BlobHolder`, for `mesh du`. An absent or unknown one counts as `requests`, and so does `sources`; `downloads` counts as `clients`. */
   holder: text(32).optional(),
+  /** The first request that needs it, for messages about a full store. */
+  request: RequestId.optional(),
 })
 
 export const LOCATE_ITEMS_MAX = 1024
@@ -701,6 +720,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     method: z.literal('survey'),
     path: text(4096),
     requirement: RequirementWire.optional(),
+    logs: KeptLogQuery.optional(),
     /** Number of ancestor levels that are also waiting for the response. */
     depth: z.int().min(0).max(ANCESTORS_MAX),
   }),
@@ -737,6 +757,8 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     base: DigestBytes.nullable(),
     add: z.array(KeptEntryWire).max(RETENTION_CHANGES_MAX),
     remove: z.array(DigestBytes).max(RETENTION_CHANGES_MAX),
+    /** Only the root sends it. If true, its set is complete, and the node saves `sources` and `downloads` before it answers. */
+    savesSources: z.boolean().optional(),
   }),
   /** To a child: replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
   z.object({
@@ -794,8 +816,6 @@ export const BlobLocations = z.object({
     .optional(),
   /** Whether the peer named in `contact` answered the ping or dialled the caller; absent if it could not be asked. */
   isContacted: z.boolean().optional(),
-  /** In response to `syncLeases`: no retainer ends before the jobs that wait for space do, so waiting cannot help them. */
-  areLeasesFinal: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>
 export const ApiResponse = z.object({
@@ -822,6 +842,8 @@ export const CallStatus = z.object({
   message: text(4096),
   /** Whether a transfer has failed with MESH0503. */
   lacksSpace: z.boolean().optional(),
+  /** Whether a node has taken a `keep`, but could not write its hold on sources to its disk. */
+  isUnsaved: z.boolean().optional(),
 })
 export type CallStatus = z.infer<typeof CallStatus>
 export const CheckEntriesResponse = z.object({

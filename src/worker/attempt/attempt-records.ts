@@ -3,7 +3,7 @@
  * ones. Each record is one line of a file, and keeps its blobs in the store until it is removed.
  *
  * Records expire by age, or oldest first when their total size or count is over the limit; the reasons for the latest
- * removals are remembered. The file is not synced: a power cut may lose the newest records, never a blob.
+ * removals are remembered. An attempt also gets a line when it begins, so that its log has owners after a crash. The file is not synced: a power cut may lose the newest records, never a blob.
  */
 import { appendFileSync, closeSync, openSync } from 'node:fs'
 import { readFile, rename, writeFile } from 'node:fs/promises'
@@ -16,9 +16,11 @@ import { diskSpace } from '../../io/fs/disk-space.ts'
 import { formatDuration, formatSize } from '../../base/units.ts'
 import { BlobRefJson, type Digest } from '../../wire/core/digest.ts'
 import { AttemptId, JobId } from '../../wire/core/names.ts'
+import { LogOwners } from '../../wire/logs/kept-logs.ts'
+import { RUNNING_ATTEMPTS_MAX } from '../../wire/work/work-messages.ts'
 import { SerialQueue } from '../../io/async/serial-queue.ts'
 
-/** Maximum number of finished attempts retained. Each takes about 500 bytes of memory. */
+/** Maximum number of finished attempts retained. Each takes about 900 bytes of memory. */
 const RECORDS_MAX = 100_000
 /** Maximum number of evicted attempts for which the reason of the eviction is remembered. */
 const GONE_MAX = 10_000
@@ -33,12 +35,16 @@ const HOLDER = 'attempt records'
 const AttemptRecord = z.object({
   v: z.literal(1),
   attempt: AttemptId,
-  /** Empty if the log was recovered after a crash of the node. */
+  /** Empty if the log was recovered after a crash of the node, and the attempt's beginning was not on record. */
   job: z.union([JobId, z.literal('')]),
   /** Name of the derivation. */
   name: z.string(),
   system: z.string(),
   isolation: z.string(),
+  /** Absent if the lease had none. */
+  owners: LogOwners.optional(),
+  /** The start of the build. */
+  startedAtWall: z.int().optional(),
   endedAtWall: z.int(),
   /** The `kind` of the attempt's outcome. */
   end: z.string(),
@@ -49,6 +55,19 @@ const AttemptRecord = z.object({
   kept: BlobRefJson.extend({ treeBytes: z.int() }).nullable(),
 })
 export type AttemptRecord = z.infer<typeof AttemptRecord>
+
+const AttemptOrigin = AttemptRecord.pick({
+  attempt: true,
+  job: true,
+  name: true,
+  system: true,
+  isolation: true,
+  owners: true,
+})
+export type AttemptOrigin = z.infer<typeof AttemptOrigin>
+
+const Line = z.union([AttemptRecord, z.object({ begun: AttemptOrigin })])
+type Line = z.infer<typeof Line>
 
 interface Held {
   readonly digest: Digest
@@ -82,6 +101,8 @@ export class AttemptRecords {
   readonly #options: AttemptRecordsOptions
   /** Metadata of finished attempts by attempt ID, oldest first. */
   readonly #records = new Map<string, AttemptRecord>()
+  /** The attempts that have begun, and have no record yet. */
+  readonly #begun = new BoundedMap<string, AttemptOrigin>(RUNNING_ATTEMPTS_MAX)
   /** Removal reasons by attempt ID. */
   readonly #gone = new BoundedMap<string, string>(GONE_MAX)
   /** Number of retained attempts that reference each blob. */
@@ -125,6 +146,23 @@ export class AttemptRecords {
     return this.#records.get(attempt)
   }
 
+  all(): Iterable<AttemptRecord> {
+    this.sweep()
+    return this.#records.values()
+  }
+
+  begin(origin: AttemptOrigin): void {
+    this.#begun.set(origin.attempt, origin)
+    this.#append({ begun: origin })
+  }
+
+  /** Returns and forgets what `begin` was told, also by an earlier process. */
+  takeBegun(attempt: string): AttemptOrigin | undefined {
+    const origin = this.#begun.get(attempt)
+    this.#begun.delete(attempt)
+    return origin
+  }
+
   /** Returns why the attempt's log is no longer retained, or undefined if no removal is known. */
   whyGone(attempt: string): string | undefined {
     return this.#gone.get(attempt)
@@ -134,11 +172,15 @@ export class AttemptRecords {
     this.#take(record)
     this.#deps.onAdded?.(record)
     this.sweep()
+    this.#append(record)
+  }
+
+  #append(line: Line): void {
     this.#lines += 1
-    // The record is short: writing it here costs less than handing it to a thread.
+    // The line is short: writing it here costs less than handing it to a thread.
     this.#write(() => {
       this.#file ??= openSync(this.#options.path, 'a', 0o600)
-      appendFileSync(this.#file, lineOf(record))
+      appendFileSync(this.#file, lineOf(line))
     })
   }
 
@@ -172,13 +214,17 @@ export class AttemptRecords {
       if (why === undefined) break
       this.#drop(record, why)
     }
-    if (this.#lines > LINES_PER_RECORD * this.#records.size + LINES_SPARE) this.#rewrite()
+    if (this.#lines > LINES_PER_RECORD * this.#liveLineCount + LINES_SPARE) this.#rewrite()
   }
 
   /** Waits for pending writes and closes the file. */
   async flush(): Promise<void> {
     this.#write(() => this.#close())
     await this.#writing.settled()
+  }
+
+  get #liveLineCount(): number {
+    return this.#records.size + this.#begun.size
   }
 
   async #read(): Promise<void> {
@@ -195,6 +241,7 @@ export class AttemptRecords {
       this.#lines += 1
       const record = parseLine(line)
       if (record === undefined) damaged += 1
+      else if ('begun' in record) this.#begun.set(record.begun.attempt, record.begun)
       else this.#take(record)
     }
     if (damaged > 0)
@@ -211,6 +258,7 @@ export class AttemptRecords {
     const before = this.#records.get(record.attempt)
     if (before !== undefined) this.#drop(before, '')
     this.#gone.delete(record.attempt)
+    this.#begun.delete(record.attempt)
     this.#records.set(record.attempt, record)
     this.#bytes += bytesOf(record)
     const add = heldBy(record).filter(({ digest }) => {
@@ -239,10 +287,11 @@ export class AttemptRecords {
   }
 
   #rewrite(): void {
-    this.#lines = this.#records.size
+    this.#lines = this.#liveLineCount
     this.#write(async () => {
       const { path } = this.#options
-      await writeFile(`${path}.new`, [...this.#records.values()].map(lineOf), { mode: 0o600 })
+      const lines = [...this.#records.values(), ...this.#begun.values().map((begun) => ({ begun }))]
+      await writeFile(`${path}.new`, lines.map(lineOf), { mode: 0o600 })
       await rename(`${path}.new`, path)
       this.#close()
     })
@@ -274,11 +323,11 @@ export async function defaultLogRetentionBytes(
   return Math.floor(Math.min(...shares))
 }
 
-const lineOf = (record: AttemptRecord): string => `${JSON.stringify(record)}\n`
+const lineOf = (line: Line): string => `${JSON.stringify(line)}\n`
 
-function parseLine(line: string): AttemptRecord | undefined {
+function parseLine(line: string): Line | undefined {
   try {
-    return AttemptRecord.safeParse(JSON.parse(line)).data
+    return Line.safeParse(JSON.parse(line)).data
   } catch {
     return undefined // The line was truncated by a crash; the caller counts it as damaged.
   }

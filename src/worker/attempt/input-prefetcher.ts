@@ -47,8 +47,7 @@ export class InputPrefetcher {
 
   /** Decodes the lease's action, with memoization. Throws MESH0210. */
   actionOf({ action: bytes }: Lease): Action {
-    const action = this.#actions.get(bytes) ?? decodeAction(bytes)
-    this.#actions.set(bytes, action)
+    const action = this.#actions.getOrInsertComputed(bytes, () => decodeAction(bytes))
     return action
   }
 

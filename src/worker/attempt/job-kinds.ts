@@ -18,6 +18,8 @@ import {
   type NixBuild,
 } from './nix-build.ts'
 import { hasBuiltinBuilder } from '../../nix/download.ts'
+import { isRefusal } from '../../nix/refusals.ts'
+import { impureSettingsFor } from './impure-settings.ts'
 import { runBuiltinDownload } from './nix-builtin-download.ts'
 import { fetchNixObjects } from './nix-substitution.ts'
 import { storeNixOutputs } from './nix-outputs.ts'
@@ -35,6 +37,7 @@ export interface JobContext {
     readonly mirrors: readonly string[]
     readonly features?: readonly string[]
     readonly proxies?: Readonly<Record<string, string>>
+    readonly downloadVariables?: Readonly<Record<string, string>>
   }
   fetchInputs(): Promise<void>
   /** Downloads a blob that is no input from other nodes. Throws MESH0501. */
@@ -79,17 +82,20 @@ export async function produceOutputs(
   const refusal = invalidActionFailure(action)
   if (refusal !== undefined) return attemptEndWithoutOutputs(refusal)
   await context.fetchInputs()
-  const build = await parseNixAction(context.closures, action)
+  const build = await parseNixAction(context.closures, action).catch(endOfMistake)
   if (build === undefined) return context.runBuilder(commandBuilder(context, attempt, action))
   if (build.kind === 'fetch')
     return endOfDownload(await fetchNixObjects(context, attempt, action, build))
-  try {
-    return await buildNixObjects(context, attempt, action, build)
-  } catch (error) {
-    // No other worker could start this builder either.
-    if (!hasCode(error, 'MESH0203')) throw error
-    return attemptEndWithoutOutputs(failedOutcome('MESH0406', messageOf(error), 127))
-  }
+  if (build.kind !== 'build') return build
+  return buildNixObjects(context, attempt, action, build).catch(endOfMistake)
+}
+
+/** Fails the job for an error in its derivation or its inputs, which every worker would meet. Throws any other error. */
+function endOfMistake(error: unknown): AttemptEnd {
+  const isMistake =
+    isRefusal(error) || hasCode(error, 'MESH0002', 'MESH0206', 'MESH0210', 'MESH0405')
+  if (!isMistake) throw error
+  return attemptEndWithoutOutputs(failedOutcome('MESH0406', messageOf(error), 127))
 }
 
 async function buildNixObjects(
@@ -100,10 +106,11 @@ async function buildNixObjects(
 ): Promise<AttemptEnd> {
   if (hasBuiltinBuilder(build.derivation))
     return endOfDownload(await runBuiltinDownload(context, attempt, build))
+  const impure = await impureSettingsFor(build.derivation, context.node, attempt.directory)
   return context.runBuilder({
     action: actionWithNixPaths(action, build),
     command: ({ jobs, credentials }) =>
-      nixBuilderCommand(build, jobs, { ...context.node, credentials }),
+      nixBuilderCommand(build, jobs, { features: context.node.features, impure, credentials }),
     storeOutputs: () => storeNixOutputs(context.store, build, attempt),
   })
 }

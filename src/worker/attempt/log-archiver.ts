@@ -7,13 +7,14 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
+import { shownLinesOf } from '../../nix/builder-messages.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeAction } from '../../wire/jobs/action.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import { AttemptId } from '../../wire/core/names.ts'
-import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
+import type { AttemptOutcome, Lease } from '../../wire/work/work-messages.ts'
 import { closeLog, readLogTail } from '../logs/attempt-log.ts'
-import type { AttemptRecord, AttemptRecords } from './attempt-records.ts'
+import type { AttemptOrigin, AttemptRecord, AttemptRecords } from './attempt-records.ts'
 import {
   DirectoryNotKeptError,
   prepareKeptDirectory,
@@ -38,6 +39,24 @@ export interface LogArchiverDeps {
   readonly announce?: (tree: BlobRef) => Promise<void>
 }
 
+/** The messages of a Nix builder to its daemon stay in the stored log, but not in the report of a failure. */
+async function shownTailOf({ logPath, lease }: Attempt): Promise<string> {
+  const tail = await readLogTail(logPath, LOG_TAIL_BYTES)
+  const shown = shownLinesOf(tail.split('\n')).join('\n')
+  return shown !== tail && decodeAction(lease.action).argv[0] === NIX_STORE_BUILDER ? shown : tail
+}
+
+function originOf({ attempt, job, name, host = '', vm, isolation, owners }: Lease): AttemptOrigin {
+  const origin = {
+    attempt,
+    job,
+    name,
+    system: host,
+    isolation: vm === undefined ? isolation : 'vm',
+  }
+  return owners === undefined || owners.length === 0 ? origin : { ...origin, owners }
+}
+
 export class LogArchiver {
   readonly #deps: LogArchiverDeps
 
@@ -45,11 +64,17 @@ export class LogArchiver {
     this.#deps = deps
   }
 
+  /** Notes whose attempt this is, for `salvage`. */
+  begin({ lease }: Attempt): void {
+    if (lease.mirror === undefined) this.#deps.records?.begin(originOf(lease))
+  }
+
   /** Recovers the log of an attempt interrupted by a node crash. `directory` contains the attempt directories. */
   async salvage(directory: string, attempt: string): Promise<void> {
     const { records, store, log, clock } = this.#deps
     const path = join(directory, attempt, 'log')
     if (records === undefined || !AttemptId.safeParse(attempt).success) return
+    const origin = records.takeBegun(attempt)
     try {
       // The log file exists only once something is logged, but the `out` directory exists from the start of the build.
       const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
@@ -62,9 +87,9 @@ export class LogArchiver {
       await closeLog(path, LOST, { atMs, isWhole: false })
       const ref = await store.putFile(path, { move: true })
       const endedAtWall = clock.wallMs()
-      const known = { job: '' as const, name: '', system: '', isolation: '' }
+      const known = origin ?? { attempt, job: '' as const, name: '', system: '', isolation: '' }
       const what = { end: 'lost', lastLine: LOST, log: ref, kept: null }
-      records.add({ v: 1, attempt, ...known, endedAtWall, ...what })
+      records.add({ v: 1, ...known, endedAtWall, ...what })
     } catch (error) {
       log.warn({ err: error, attempt }, 'log of a lost attempt was not kept')
     }
@@ -92,7 +117,7 @@ export class LogArchiver {
       if (line === null || outcome.kind === 'returned' || outcome.kind === 'refused') return outcome
       const isWhole = outcome.kind === 'failed'
       attempt.logGrew(await closeLog(attempt.logPath, line, { atMs: attempt.builtForMs, isWhole }))
-      const logTail = isWhole ? await readLogTail(attempt.logPath, LOG_TAIL_BYTES) : ''
+      const logTail = isWhole ? await shownTailOf(attempt) : ''
       const log = await this.#keepLog(attempt)
       this.#note(attempt, { end: outcome.kind, lastLine: line, log, kept })
       if (kept !== null) await this.#deps.announce?.(kept)
@@ -101,6 +126,8 @@ export class LogArchiver {
     } catch (error) {
       this.#deps.log.warn({ err: error, attempt: attempt.id }, 'log of an attempt was not kept')
       return ended
+    } finally {
+      this.#deps.records?.takeBegun(attempt.id)
     }
   }
 
@@ -115,11 +142,10 @@ export class LogArchiver {
     return store.put(new Uint8Array(), { digest: EMPTY_DIGEST, size: 0 })
   }
 
-  #note({ lease }: Attempt, what: Pick<AttemptRecord, 'end' | 'lastLine' | 'log' | 'kept'>): void {
-    const { attempt, job, name, host: system = '' } = lease
-    const isolation = lease.vm === undefined ? lease.isolation : 'vm'
+  #note(attempt: Attempt, what: Pick<AttemptRecord, 'end' | 'lastLine' | 'log' | 'kept'>): void {
     const endedAtWall = this.#deps.clock.wallMs()
-    this.#deps.records?.add({ v: 1, attempt, job, name, system, isolation, endedAtWall, ...what })
+    const times = { startedAtWall: Math.round(endedAtWall - attempt.builtForMs), endedAtWall }
+    this.#deps.records?.add({ v: 1, ...originOf(attempt.lease), ...times, ...what })
   }
 
   /** Stores the build directory. Returns null on error, so that the build's own failure is still reported. */

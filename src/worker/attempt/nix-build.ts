@@ -6,6 +6,7 @@
  */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
+import { Attributes } from '../../nix/attributes.ts'
 import { builderInvocationOf } from '../../nix/builder-files.ts'
 import {
   closureOf,
@@ -27,6 +28,7 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
+import type { ImpureSettings } from './impure-settings.ts'
 import { secretVariablesOf } from './download-secrets.ts'
 import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -99,9 +101,13 @@ export async function parseNixAction(
     checkout,
     download: downloadOptionsIn(fixedOutput(derivation) === undefined ? {} : env),
     inputs: objects,
-    outputsOf: await outputsIn(closures, objects),
+    outputsOf: exportsGraphs(derivation) ? await outputsIn(closures, objects) : undefined,
   }
 }
+
+/** To any other builder, an input whose name ends with `.drv` is an ordinary file. */
+const exportsGraphs = (derivation: NixDerivation): boolean =>
+  new Attributes(derivation).has('exportReferencesGraph')
 
 /** Returns the output paths of each `.drv` file among `objects`. Few builds have any. */
 async function outputsIn(closures: ClosureCache, objects: Closure): Promise<Map<string, string[]>> {
@@ -140,12 +146,12 @@ export function nixBuilderCommand(
   { derivation, inputs, outputsOf, nixStore, download }: NixBuild,
   cores: number,
   {
-    proxies,
+    impure,
     features = [],
     credentials,
   }: Pick<BuildSpec, 'credentials'> & {
-    readonly proxies?: Readonly<Record<string, string>>
-    readonly features?: readonly string[]
+    readonly impure: ImpureSettings
+    readonly features: readonly string[] | undefined
   },
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
   const { argv, env, directory, files } = builderInvocationOf(derivation, {
@@ -153,7 +159,7 @@ export function nixBuilderCommand(
     outputsOf,
     nixStore,
     cores,
-    impureEnv: { ...proxies, ...Object.fromEntries(secretVariablesOf(download, credentials)) },
+    impureEnv: { ...impure.env, ...Object.fromEntries(secretVariablesOf(download, credentials)) },
   })
   return {
     argv,
@@ -162,6 +168,7 @@ export function nixBuilderCommand(
     store: {
       directory: nixStore,
       files: Object.fromEntries(files),
+      certificates: impure.certificates,
       allowsNamespaces: features.includes(NAMESPACES_FEATURE),
     },
   }

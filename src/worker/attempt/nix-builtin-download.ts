@@ -3,6 +3,8 @@ import { createReadStream } from 'node:fs'
 import { chmod, lstat, mkdir } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
+import { hasCode, messageOf } from '../../base/errors.ts'
+import { MissingDecompressorError } from '../../formats/decompress.ts'
 import { materialize } from '../../files/materialize.ts'
 import { builtinDownloadOf } from '../../nix/download.ts'
 import { readNar } from '../../nix/nar-reader.ts'
@@ -81,7 +83,13 @@ async function downloadTo(
       createReadStream(source),
       urls.at(-1)?.endsWith('.xz') === true ? 'xz' : 'none',
     )
-    await materialize(blobReadFunctionOf(store), await readNar(archive, store), place)
+    try {
+      await materialize(blobReadFunctionOf(store), await readNar(archive, store), place)
+    } catch (error) {
+      const isMalformed = hasCode(error, 'MESH0210', 'MESH0504')
+      if (!isMalformed || error instanceof MissingDecompressorError) throw error
+      return failedOutcome('MESH0407', `the download cannot be unpacked: ${messageOf(error)}`, 1)
+    }
   }
   if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
   return undefined

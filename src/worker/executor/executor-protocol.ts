@@ -94,6 +94,8 @@ export interface NixStoreSpec {
   readonly directory: NixStoreDirectory
   /** Whether the builder may create user namespaces, and mount in them. */
   readonly allowsNamespaces?: boolean | undefined
+  /** Files of CA certificates: their paths on the host and in the sandbox. */
+  readonly certificates?: readonly { readonly from: string; readonly at: string }[] | undefined
   /** Initial files of the builder's working directory: content by name. */
   readonly files: Readonly<Record<string, string>>
 }
@@ -217,12 +219,16 @@ const Spec: z.ZodType<BuildSpec> = z
     isolation: Isolation,
     directory: HostPath,
     argv: z.array(text).min(1),
-    env: z.record(text.regex(/^[^=]+$/), text),
+    env: z.record(text, text),
     cwd: InnerPath,
     store: z
       .object({
         directory: z.enum(NIX_STORE_DIRECTORIES),
         allowsNamespaces: z.boolean().optional(),
+        certificates: z
+          .array(z.object({ from: HostPath, at: InnerPath }))
+          .readonly()
+          .optional(),
         files: z.record(FileName, z.string()),
       })
       .optional(),
@@ -272,6 +278,12 @@ const Spec: z.ZodType<BuildSpec> = z
       .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, 'one comes twice')
       .optional(),
   })
+  .refine(
+    // Nix and Guix pass on any name.
+    ({ env, store }) =>
+      store !== undefined || Object.keys(env).every((name) => /^[^=]+$/.test(name)),
+    'env has a name that is empty or has "="',
+  )
   .refine(({ inputs }) => !overlap(inputs), 'an input lies in another one')
   .refine(
     ({ cwd, store }) => store !== undefined || `${cwd}/`.startsWith('/build/work/'),

@@ -109,7 +109,7 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
   }
   switch (end.kind) {
     case 'cancelled':
-      throw new MeshError('MESH0304', 'nobody needs it any more')
+      throw new MeshError('MESH0304', 'the root has stopped it')
     case 'crashed':
     case 'infrastructure':
       throw new MeshError('MESH0505', `check ${path}: ${end.message}`)

@@ -99,8 +99,7 @@ export class HostInputCopier {
       const isPublic = stat?.isDirectory() === true && (stat.mode & 0o555) === 0o555
       return isPublic && (isTop || stat.dev === above) ? stat.dev : undefined
     }
-    const device = known.get(path) ?? check()
-    known.set(path, device)
+    const device = known.getOrInsertComputed(path, () => check())
     return device
   }
 

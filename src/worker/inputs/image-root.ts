@@ -2,7 +2,7 @@
  * Images as root file systems of builds: for which systems this machine can run them, and how. An image uses nothing of
  * the host, so a machine that can execute a system's programs can run any image of that system.
  */
-import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
+import { NIX_BUILDS_FEATURE, WIDE_JOBS_FEATURE } from '../../wire/jobs/derivation.ts'
 import { NIX_REVISION_FEATURE } from '../../wire/jobs/nix-revision.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
@@ -19,7 +19,12 @@ export function imageEnvironments(runnable: readonly RunnableSystem[]): Environm
     label: 'image',
     base: EMPTY_DIGEST,
     tools: {},
-    features: [...(how === 'emulated' ? [] : ['native']), NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE],
+    features: [
+      ...(how === 'emulated' ? [] : ['native']),
+      NIX_BUILDS_FEATURE,
+      NIX_REVISION_FEATURE,
+      WIDE_JOBS_FEATURE,
+    ],
     ...(how === 'emulated' && native !== undefined ? { machine: native } : {}),
   }))
 }

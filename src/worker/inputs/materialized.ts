@@ -76,8 +76,7 @@ export class JobInodes {
 
   /** Each kind of tree links to other files: to the store's, or to copies with its own mode, time and owner. */
   linksOf(how: How): LinkedFiles {
-    const links = this.#links.get(how) ?? new LinkedFiles()
-    this.#links.set(how, links)
+    const links = this.#links.getOrInsertComputed(how, () => new LinkedFiles())
     return links
   }
 

@@ -24,7 +24,7 @@ function textOf(outcome: AttemptOutcome, reason: string | undefined): string | u
     case 'cancelled':
       return outcome.isHandedBack === true
         ? 'handed back: the node is stopping (MESH0108)'
-        : `cancelled: ${reason ?? 'nobody needs it any more'} (MESH0304)`
+        : `cancelled: ${reason ?? 'the root has stopped it'} (MESH0304)`
     case 'refused':
       return `refused: ${outcome.reason}`
     case 'returned':

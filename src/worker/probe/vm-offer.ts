@@ -1,5 +1,5 @@
 /** Converts a worker's VM support to environments and display text. Pure. */
-import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
+import { NIX_BUILDS_FEATURE, WIDE_JOBS_FEATURE } from '../../wire/jobs/derivation.ts'
 import { NIX_REVISION_FEATURE } from '../../wire/jobs/nix-revision.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
@@ -27,7 +27,7 @@ export function vmEnvironments(
       label: 'image',
       base: EMPTY_DIGEST,
       tools: {},
-      features: [NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE],
+      features: [NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE, WIDE_JOBS_FEATURE],
     }
     return [
       ...own.filter((one) => one.system === system && one.isolation === 'namespace'),

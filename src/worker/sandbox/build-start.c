@@ -150,9 +150,19 @@ static int await_build(pid_t build, struct log_terminal log)
 	}
 }
 
+static int end_at_once(void *argument)
+{
+	(void)argument;
+	return 0;
+}
+
 int run_and_reap(const struct spec *spec, int is_filtered)
 {
 	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
+	/* Use up the ID 2, so that no process group has it: a test of GCC's D library signals that group by accident. */
+	pid_t placeholder = clone(end_at_once, stack + sizeof stack, CLONE_VM | CLONE_VFORK | SIGCHLD, NULL);
+	check(placeholder, "fork");
+	check(waitpid(placeholder, NULL, 0), "wait for a child");
 	struct start start = {spec, is_filtered, open_log_terminal(spec)};
 	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | SIGCHLD, &start);
 	check(build, "fork");

@@ -8,7 +8,7 @@
  *
  * A build may set setuid and setgid bits. They have no effect: every writable mount is nosuid, and on the host only the
  * node's user can enter the attempt's directory. Builds of Nix and Guix get their daemon's rules: Nix refuses those
- * bits in chmod, and reading and writing attributes; Guix refuses nothing.
+ * bits in chmod, and listing, reading and writing attributes; Guix refuses nothing.
  *
  * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
  * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
@@ -137,7 +137,7 @@ static place hide_groups(struct filter *filter)
 /* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
-	const short *forbidden, *mounts, *absent, *group_lists, *clock_adjustments, *attribute_values, *attribute_names;
+	const short *forbidden, *mounts, *absent, *group_lists, *clock_adjustments, *attribute_uses, *attribute_removals;
 	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, socket, socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
 };
@@ -167,9 +167,9 @@ static void check_metadata(struct filter *filter, const struct abi *abi, place *
 {
 	if (filter->daemon == GUIX) return;
 	place unsupported = answer_error(filter, ENOTSUP);
-	set_calls(calls, abi->attribute_values, unsupported);
+	set_calls(calls, abi->attribute_uses, unsupported);
 	if (filter->daemon == NO_DAEMON) {
-		set_calls(calls, abi->attribute_names, unsupported);
+		set_calls(calls, abi->attribute_removals, unsupported);
 		return;
 	}
 	place mode = check_mode(filter, 1), mode_at = check_mode(filter, 2);
@@ -221,14 +221,14 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
  * Lists of groups: getgroups, getgroups32. Adjustments of the clock: clock_adjtime, clock_adjtime64.
  * Absent: add_key, request_key, keyctl, userfaultfd, io_uring_setup 425, io_uring_enter 426,
  * io_uring_register 427.
- * Values of attributes: {,l,f}{set,get}xattr; setxattrat 463, getxattrat 464.
- * Names of attributes: {,l,f}{list,remove}xattr; listxattrat 465, removexattrat 466.
+ * Uses of attributes: {,l,f}{set,get,list}xattr; setxattrat 463, getxattrat 464, listxattrat 465.
+ * Removals of attributes: {,l,f}removexattr; removexattrat 466.
  */
 #define FORBIDDEN_EVERYWHERE 443, -1
 #define MOUNTS_EVERYWHERE 428, 429, 430, 431, 432, 433, 442, 467, -1
 #define ABSENT_EVERYWHERE 425, 426, 427, -1
-#define VALUES_EVERYWHERE 463, 464, -1
-#define NAMES_EVERYWHERE 465, 466, -1
+#define USES_EVERYWHERE 463, 464, 465, -1
+#define REMOVALS_EVERYWHERE 466, -1
 
 /* clang-format off */
 #if defined(__x86_64__)
@@ -239,8 +239,8 @@ static const struct abi ABIS[] = {
 		.mounts = (const short[]){165, 166, 155, 308, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){248, 249, 250, 323, ABSENT_EVERYWHERE},
 		.group_lists = (const short[]){115, -1}, .clock_adjustments = (const short[]){305, -1},
-		.attribute_values = (const short[]){188, 189, 190, 191, 192, 193, VALUES_EVERYWHERE},
-		.attribute_names = (const short[]){194, 195, 196, 197, 198, 199, NAMES_EVERYWHERE},
+		.attribute_uses = (const short[]){188, 189, 190, 191, 192, 193, 194, 195, 196, USES_EVERYWHERE},
+		.attribute_removals = (const short[]){197, 198, 199, REMOVALS_EVERYWHERE},
 		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268,
 		.socket = 41, .socketpair = 53, .ioctl = 16},
 	{.name = AUDIT_ARCH_I386,
@@ -249,8 +249,8 @@ static const struct abi ABIS[] = {
 		.mounts = (const short[]){21, 22, 52, 217, 346, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){286, 287, 288, 374, ABSENT_EVERYWHERE},
 		.group_lists = (const short[]){80, 205, -1}, .clock_adjustments = (const short[]){343, 405, -1},
-		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
-		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
+		.attribute_uses = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, USES_EVERYWHERE},
+		.attribute_removals = (const short[]){235, 236, 237, REMOVALS_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306,
 		.socket = 359, .socketpair = 360, .ioctl = 54},
 };
@@ -262,8 +262,8 @@ static const struct abi ABIS[] = {
 		.mounts = (const short[]){40, 39, 41, 268, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){217, 218, 219, 282, ABSENT_EVERYWHERE},
 		.group_lists = (const short[]){158, -1}, .clock_adjustments = (const short[]){266, -1},
-		.attribute_values = (const short[]){5, 6, 7, 8, 9, 10, VALUES_EVERYWHERE},
-		.attribute_names = (const short[]){11, 12, 13, 14, 15, 16, NAMES_EVERYWHERE},
+		.attribute_uses = (const short[]){5, 6, 7, 8, 9, 10, 11, 12, 13, USES_EVERYWHERE},
+		.attribute_removals = (const short[]){14, 15, 16, REMOVALS_EVERYWHERE},
 		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53,
 		.socket = 198, .socketpair = 199, .ioctl = 29},
 	{.name = AUDIT_ARCH_ARM,
@@ -272,8 +272,8 @@ static const struct abi ABIS[] = {
 		.mounts = (const short[]){21, 52, 218, 375, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){309, 310, 311, 388, ABSENT_EVERYWHERE},
 		.group_lists = (const short[]){80, 205, -1}, .clock_adjustments = (const short[]){372, 405, -1},
-		.attribute_values = (const short[]){226, 227, 228, 229, 230, 231, VALUES_EVERYWHERE},
-		.attribute_names = (const short[]){232, 233, 234, 235, 236, 237, NAMES_EVERYWHERE},
+		.attribute_uses = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, USES_EVERYWHERE},
+		.attribute_removals = (const short[]){235, 236, 237, REMOVALS_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333,
 		.socket = 281, .socketpair = 288, .ioctl = 54},
 };

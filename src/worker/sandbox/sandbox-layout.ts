@@ -278,6 +278,7 @@ export function perBuildMountsOf(
       from: control ?? join(spec.directory, CONTROL_DIRECTORY),
       at: `/build/${CONTROL_DIRECTORY}`,
     })
+  for (const file of spec.store?.certificates ?? []) places.push({ kind: 'file', ...file })
   for (const { path, source } of spec.inputs)
     places.push(
       source.kind === 'symlink'

@@ -75,11 +75,16 @@ export function jobLeaseOf(
   if (bytes === undefined || bytes.byteLength > ACTION_INLINE_BYTES_MAX) return undefined
   const places = [...peers.keys()]
   const { traceparent } = lease
+  const { name } = derivation
+  const job = derivedId('j', `${terms.request}/${name}`)
   return {
     ...lease,
     attempt,
-    job: derivedId('j', `${terms.request}/${derivation.name}`),
-    name: derivation.name,
+    job,
+    name,
+    owners: lease.owners
+      ?.filter(({ request }) => request === terms.request)
+      .map(({ user, holder, request }) => ({ user, holder, request, job, name })),
     action: bytes,
     jobKey: jobKey(resolved),
     limits: Limits.parse(derivation.run),

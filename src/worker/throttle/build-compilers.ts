@@ -45,8 +45,7 @@ export class BuildCompilers {
         const { cpus, memoryBytes, isPaused } = process
         const { stat } = ancestorsOf(process).findLast(({ kind }) => kind === 'compiler') ?? process
         const cpuMs = process.stat.ownTicks * TICK_MS
-        const turns = this.#turns.get(process) ?? new CompilerTurns(nowMs)
-        this.#turns.set(process, turns)
+        const turns = this.#turns.getOrInsertComputed(process, () => new CompilerTurns(nowMs))
         return {
           process,
           cpus,

@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { MeshError } from '../../../src/base/errors.ts'
 import { parseJsonText } from '../../../src/cli/graph-file/json.ts'
 import { ingestPlan } from '../../../src/cli/graph-file/ingest-plan.ts'
@@ -464,7 +464,7 @@ test('graph-file: hints name the nearest known word', () => {
   assert.match(hintOf('[derivation.a]\nbuilder = "x"') ?? '', /mesh = 1 in TOML/)
   // A derivation is never suggested as its own input.
   assert.equal(hintOf(one('inputs.x = { output = "b" }')), undefined)
-  assert.match(hintOf(one('zzzzzz = 1')) ?? '', /^known are builder, args/)
+  assert.match(hintOf(one('zzzzzz = 1')) ?? '', /^known are package, version, builder, args/)
   assert.match(hintOf(one('run.zzzzzz = 1')) ?? '', /^known are timeout, .*, cache, root$/)
 })
 
@@ -718,9 +718,9 @@ for (const [text, where, message] of JSON_BAD)
     )
   })
 
-test('graph-file: the JSON parser agrees with JSON.parse', () => {
-  fc.assert(
-    fc.property(fc.jsonValue({ noUnicodeString: false }), fc.nat(3), (value, indent) => {
+test('graph-file: the JSON parser agrees with JSON.parse', async () => {
+  await fc.assert(
+    fc.property(fc.jsonValue({ stringUnit: 'binary' }), fc.nat(3), (value, indent) => {
       const text = JSON.stringify(value, null, indent)
       assert.deepEqual(parseJsonText('f.json', text).value, JSON.parse(text))
     }),

@@ -18,7 +18,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { gzipSync, zstdCompressSync } from 'node:zlib'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { MeshError } from '../../../src/base/errors.ts'
 import { encodeFolder, type Folder } from '../../../src/files/folder.ts'
 import { FileProgress } from '../../../src/client/submit/image-progress.ts'
@@ -385,7 +385,7 @@ test('image-archive: a truncated or corrupt archive gives an image or a clean er
     END,
   ])
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.nat(whole.byteLength),
       fc.array(fc.tuple(fc.nat(whole.byteLength - 1), fc.nat(255)), { maxLength: 4 }),
       async (length, changes) => {

@@ -310,13 +310,16 @@ test('requests: a failure with a hidden message shows its error code', () => {
 })
 
 test('progress: failures are listed at the end, without their logs', () => {
-  assert.deepEqual(failureLines(PLAIN, [FAILURE]), [
+  assert.deepEqual(failureLines(PLAIN, { id: 'r-1', failures: [FAILURE] }), [
     '',
     '✘ error[MESH0401]: curl on arm-1: exit 1 after 1m12s',
     '   full log: mesh logs j-curl00   explained: mesh explain MESH0401',
   ])
   const many = Array.from({ length: 100 }, () => FAILURE)
-  assert.equal(failureLines(PLAIN, many).at(-1), '   and 80 more failures: mesh jobs --json')
+  assert.equal(
+    failureLines(PLAIN, { id: 'r-1', failures: many }).at(-1),
+    '   and 80 more failures: mesh jobs r-1 --state failed',
+  )
 })
 
 test('progress: events from before attaching keep their original time', () => {

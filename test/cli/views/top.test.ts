@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { dryRunLines } from '../../../src/cli/views/dry-run-view.ts'
 import { findNodes, nodeLines, nodeDetailLines } from '../../../src/cli/views/node-views.ts'
 import { bar, sparkline } from '../../../src/client/text/bars.ts'
@@ -164,8 +164,8 @@ test('top: on a small screen each section counts its omitted rows', () => {
   assert.match(text, /\nUSER .*\n/)
 })
 
-test('top: never more rows or columns than the terminal has, whatever its size', () => {
-  fc.assert(
+test('top: never more rows or columns than the terminal has, whatever its size', async () => {
+  await fc.assert(
     fc.property(
       fc.integer({ min: 1, max: 200 }),
       fc.integer({ min: 1, max: 80 }),
@@ -461,4 +461,12 @@ test('dry run: shows counts, estimates, nodes and unsatisfiable derivations', ()
     'total: about 2m00s',
     '! no node can build vm: it would wait (--no-wait: fail at once)',
   ])
+  const hits = Array.from({ length: 20 }, () => answer.derivations.slice(0, 1)).flat()
+  const many = { ...answer, derivations: [...hits, ...answer.derivations] }
+  assert.deepEqual(
+    dryRunLines(many, { style: PLAIN })
+      .slice(3, 6)
+      .map((line) => line.split(' ')[0]),
+    ['build', 'unknown', '--json'],
+  )
 })

@@ -1,7 +1,7 @@
 /** Terminal control sequences are filtered for any chunking, and all other bytes pass through. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { EscapeFilter, type EscapePolicy } from '../../../src/client/text/escape-filter.ts'
 
 // oxlint-disable-next-line no-control-regex
@@ -52,7 +52,7 @@ for (const [what, text, terminal, plain] of CASES)
     assert.equal(filtered(PLAIN, single), plain)
   })
 
-test('escape-filter: only colour and erase sequences reach a terminal', () => {
+test('escape-filter: only colour and erase sequences reach a terminal', async () => {
   const nasty = fc.array(
     fc.constantFrom(
       '\x1b',
@@ -74,7 +74,7 @@ test('escape-filter: only colour and erase sequences reach a terminal', () => {
     ),
     { maxLength: 40 },
   )
-  fc.assert(
+  await fc.assert(
     fc.property(nasty, fc.integer({ min: 1, max: 7 }), (characters, size) => {
       const all = bytes(characters.join(''))
       const pieces: Uint8Array[] = []
@@ -87,8 +87,8 @@ test('escape-filter: only colour and erase sequences reach a terminal', () => {
   )
 })
 
-test('escape-filter: binary output is unchanged when not writing to a terminal', () => {
-  fc.assert(
+test('escape-filter: binary output is unchanged when not writing to a terminal', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (data) => {
       const clean = data.map((byte) => (byte === 0x1b ? 0 : byte))
       assert.deepEqual(filtered(PLAIN, [clean]), Buffer.from(clean).toString('latin1'))

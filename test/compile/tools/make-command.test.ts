@@ -4,7 +4,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync, realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { withFilledJobs } from '../../../src/compile/build/job-count.ts'
 import { makeJobsOf, parseMakeArguments } from '../../../src/compile/tools/make-command.ts'
 import { succeeds } from '../../e2e/compiles.ts'
@@ -82,10 +82,9 @@ for (const [make, title, skip] of [
       '--jobs 6',
       'V=a\\ -j7',
     )
-    const cases = fc.sample(fc.tuple(argumentsFor(make), flags), {
+    const cases = await fc.sample(fc.noBias(fc.tuple(argumentsFor(make), flags)), {
       seed: SEED,
       numRuns: ROUNDS,
-      unbiased: true,
     })
     let acceptedCount = 0
     for (const [at, [words, MAKEFLAGS]] of cases.entries()) {

@@ -1,8 +1,11 @@
 /** Entries of named caches across nodes that are killed, replaced or full. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
 import { rmSync, statfsSync, writeFileSync } from 'node:fs'
+import { connect } from 'node:net'
 import { join } from 'node:path'
+import { finished } from 'node:stream/promises'
 import { test } from 'node:test'
 import { CacheChangeResponse } from '../../../src/wire/caches/caches.ts'
 import { joinRoot } from '../join-root.ts'
@@ -229,3 +232,16 @@ test(
     assert.equal(await client.get('after'), LARGE)
   },
 )
+
+test('caches: a refused upload may end before its connection is closed', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const { host, hostname, port } = new URL(root.file.http ?? '')
+  const socket = connect({ host: hostname, port: Number(port), allowHalfOpen: true })
+  t.after(() => socket.destroy())
+  const head = ['PUT /cache/absent/k HTTP/1.1', `host: ${host}`, 'connection: close']
+  socket.write([...head, `content-length: ${4 * LARGE.length}`, '', ''].join('\r\n'))
+  assert.match(String(await once(socket, 'data')), /^HTTP\/1.1 40\d /)
+  socket.end(LARGE.repeat(4))
+  await finished(socket.resume())
+})

@@ -10,32 +10,33 @@ import { startFarm, whyOf } from '../nix/supply.ts'
 import { instantiate, setUp } from './hook.ts'
 
 test(
-  'guix: the mesh builds the inputs of a member who may not supply them',
+  'guix: the local outputs of a member who may not supply are private',
   { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 300_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const { laptop, operator } = await startFarm(mesh)
     await using guix = await setUp(mesh.directory, laptop.file.socket)
+    const own = mesh.desk(laptop)
     const env = { ...(await instantiate(guix, mesh.directory)), MESH_WARM: '0' }
     const output = async (script: string): Promise<string> =>
       (await guix.output(script, env)).trim()
 
-    await t.test('the hook sends derivations, and the local input is not used', async () => {
+    await t.test('the hook builds from a local input', async () => {
       // With 77 cores, `varying` is empty.
       const varying = await output('guix build --no-offload --cores=77 $varying')
       const { code, stderr } = await guix.run('guix build --max-jobs=0 $copy', env)
       assert.equal(code, 0, stderr)
-      assert.match(stderr, /mesh: building \S+-varying\.drv on root/)
-      assert.equal(await output('cat $(guix build $copy)'), await output('guix build $extra'))
-      assert.equal((await whyOf(operator, varying))?.origin?.kind, 'built')
+      assert.doesNotMatch(stderr, /building \S+-varying\.drv/)
+      assert.equal(await output('cat $(guix build $copy)'), '')
+      for (const path of [varying, await output('guix build $copy')]) {
+        assert.equal(await whyOf(operator, path), undefined)
+        assert.equal((await whyOf(own, path))?.isPrivate, true)
+      }
     })
 
-    await t.test('so is an input that Guix always builds locally', async () => {
+    await t.test('so it does from one that Guix always builds locally', async () => {
       await output('guix build $program; guix gc --verify=contents')
-      assert.equal(
-        (await whyOf(operator, await output('guix build $local')))?.origin?.kind,
-        'built',
-      )
+      assert.equal((await whyOf(own, await output('guix build $local')))?.isPrivate, true)
     })
 
     await t.test('mesh submit proves its derivations', async () => {

@@ -36,4 +36,8 @@
     (above (list (above '() "damaged" #:local? #t)) "user")
     (for-each (lambda (name) (make name (string-append "echo " name " has begun; sleep 600")))
               '("left" "right" "third"))
+    (for-each (lambda (version)
+                (let ((script (format #f "echo making ~a; [ ~a != 2 ]; echo > $out" version version)))
+                  (above (list (make (string-append "zlib-" version) script)) (string-append "png-" version))))
+              '("1" "2" "3"))
     (for-each (lambda (name) (above '() name)) '("shared" "last" "declined" "older"))))

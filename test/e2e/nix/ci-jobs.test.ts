@@ -60,6 +60,18 @@ test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
     assert.equal((await piped('--keep-going --detach')).code, 1)
     assert.equal((await piped('-A good')).code, 0)
     assert.match((await piped('-A good -A god')).stderr, /-A god: the list has no such attribute/)
+
+    assert.equal((await piped('-A good --set main')).code, 0)
+    const pull = await piped('--baseline main --fail-on new --json')
+    assert.equal(pull.code, 1)
+    const report = async (format: string): Promise<string> => {
+      await nix.run(MESH, ['report', JSON.parse(pull.stdout).request, '-o', format], env)
+      return readFileSync(at(format), 'utf8')
+    }
+    const comment = await report('comment.md')
+    assert.doesNotMatch(comment, /Nothing is newly broken|mesh logs/)
+    assert.match(comment, /Without a verdict.*^b: error: undefined variable 'x'.*2 targets/ms)
+    assert.match(await report('junit.xml'), /tests="2" failures="0" errors="1"/)
   })
 
   await t.test('--keep-going builds the targets beside one that mesh refuses', async () => {

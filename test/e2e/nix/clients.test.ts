@@ -47,6 +47,7 @@ test(
     const top = built.stdout.trim()
     // Equal to what Nix makes itself.
     assert.equal((await nix.run('nix-store', ['-r', '--check', top])).code, 0)
+    assert.equal((await mesh.desk(root).mesh('nodes', 'allow-supply', 'root')).code, 0)
     const refused = await nix.instantiate('refused.nix')
     const failed = await buildBy(nix, shared, 'refused.nix', '-A', 'exits')
     assert.equal(failed.code, 1)

@@ -6,6 +6,10 @@ in rec {
   # An output that is needed only to build.
   tool = make "tool" { } "${bb} mkdir $out; echo ${tag} tool > $out/text";
   product = make "product" { } "${bb} cat ${tool}/text > $out";
+  talker = make "talker" { } "${bb} tee $out < ${tool}/text";
+  # A chain of steps that copy their input, and keep no reference to it.
+  unit = make "unit" { } "${bb} cat ${product} > $out";
+  image = make "image" { } "${bb} cat ${unit} > $out";
   # An output that is not reproducible, and three that refer to it and record what they saw.
   random = make "random" { requiredSystemFeatures = if tag == "race" then [ "gate" ] else [ ]; } "${noise} > $out";
   left = make "left" { } "(echo ${random}; ${bb} cat ${random}) > $out";

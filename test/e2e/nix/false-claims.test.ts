@@ -25,7 +25,7 @@ test(
     if (own === undefined) return
     const clean = new Nix(join(mesh.directory, 'clean'))
     const { root, ci, member, operator } = await startFarm(mesh)
-    const ann = await member('ann')
+    const ann = await member('ann', '--supply')
     const [desk, team, liar] = [mesh.desk(ann), mesh.desk(ci), new Liar(ann)]
     logIn(netrc, ann)
     const importOf = async (object: FileObject) =>

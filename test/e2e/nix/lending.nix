@@ -22,7 +22,7 @@ let
     ${bb} chmod +x wrap
     for name in as g++ clang++; do ${bb} ln -s wrap $name; done
   '';
-  # Each source takes some tenths of a second, and then gets a warning.
+  # Each source takes several times the interval of a worker's scans, and then gets a warning.
   package = name: prepare: mk name { LD_LIBRARY_PATH = "${tools}/lib"; TERMINFO = "${tools}/terminfo"; } ''
     ${bb} ln -s ${tools}/lib/ld.so /tmp/ld.so
     ${bb} mkdir -p $out/include
@@ -30,7 +30,8 @@ let
     ${prepare}
     for at in 1 2 3 4; do
       echo '#include <sum.h>' >s$at.cc
-      echo "constexpr long a = sum(6000$at), b = sum(7000$at); long f() { int unused; return a + b; }" >>s$at.cc
+      echo "constexpr long a = sum(6000$at), b = sum(7000$at), c = sum(6100$at), d = sum(7100$at), e = sum(6200$at), g = sum(7200$at);" >>s$at.cc
+      echo "long f() { int unused; return a + b + c + d + e + g; }" >>s$at.cc
       $CXX -Wall -g -I$out/include -MD $([ $at -le 2 ] || echo -pipe) -c s$at.cc -o $out/s$at.o
     done
     ${bb} ls /tmp . >$out/left

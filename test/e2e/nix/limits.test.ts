@@ -42,12 +42,13 @@ test('nix: options and packages set the limits of builds', { timeout: 120_000 },
   const usual = [10 * HOUR_MS, HOUR_MS]
   assert.deepEqual(await limitsOf({ timeout: 172_800, maxSilent: '7200' }), {
     top: [48 * HOUR_MS, 2 * HOUR_MS],
-    below: usual,
+    below: [48 * HOUR_MS, 2 * HOUR_MS],
   })
   assert.deepEqual(await limitsOf({ timeout: 'long', maxSilent: 1e9 }), {
     top: [10 * HOUR_MS, LONGEST_MS],
-    below: usual,
+    below: [10 * HOUR_MS, LONGEST_MS],
   })
+  assert.deepEqual(await limitsOf({ timeout: 5 }), { top: [5000, HOUR_MS], below: usual })
   assert.deepEqual(await limitsOf({ timeout: 5 }, '--timeout', '0', '--max-silent-time=1h30'), {
     top: [LONGEST_MS, 1.5 * HOUR_MS],
     below: [LONGEST_MS, 1.5 * HOUR_MS],

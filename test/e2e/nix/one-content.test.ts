@@ -23,7 +23,7 @@ test('nix: one content for each store path', { timeout: 300_000 }, async (t) => 
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const parents = [root]
   const worker = await mesh.start({ name: 'w1', role: 'worker', parents, listen: 'none' })
-  await joinRoot(mesh, root, { name: 'dev', role: 'client' })
+  await joinRoot(mesh, root, { name: 'dev', role: 'client', flags: ['--supply'] })
   const dev = await mesh.start({ name: 'dev', listen: 'none' })
   const [desk, operator] = [mesh.desk(dev), mesh.desk(root)]
   await operator.untilReady('w1')
@@ -135,7 +135,11 @@ test(
     const first = await roots.start('r1', ...args)
     await roots.add('r2', ...args)
     // Without a store node, only the leader has the index.
-    await joinRoot(mesh, await roots.leader(), { name: 'w1', role: 'worker,client' })
+    await joinRoot(mesh, await roots.leader(), {
+      name: 'w1',
+      role: 'worker,client',
+      flags: ['--supply'],
+    })
     const desk = mesh.desk(await mesh.start({ name: 'w1', listen: 'none' }))
     await untilRoots(desk, 'r1:leader', 'r2:standby')
     const own = new Contents(ann, 'failover')

@@ -129,7 +129,7 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
     await printed(desk, 'drop', library)
     assert.equal(await servedBy(root, library), undefined)
     assert.match((await failure('pin', library)).message, /has dropped/)
-    assert.match((await pins(desk))[0]?.problem ?? '', /dropped the pinned content of .*-library$/)
+    assert.match((await pins(desk))[0]?.problem ?? '', /dropped the pinned content of .*-library;/)
     await printed(desk, 'unpin', library)
     assert.equal((await failure('unpin', library)).code, 'MESH0601')
   })
@@ -168,6 +168,43 @@ test('nix: a pin covers a dropped content that returns', { timeout: 120_000 }, a
     (await pins(desk)).find((made) => made.problem === undefined),
   )
 })
+
+test(
+  'nix: a pin follows a path that is dropped and built again',
+  { timeout: 120_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const ann = openNix(t, join(mesh.directory, 'ann'))
+    if (ann === undefined) return
+    const root = await mesh.start({ name: 'root', role: 'root,worker,store', args: QUOTA })
+    const desk = mesh.desk(root)
+    const own = new Contents(ann, 'again')
+    const [release, library] = [await own.path('release1'), await own.path('library')]
+    await own.lines(desk, 'release1')
+    await pin(desk, release, '--label', 'prod')
+    const old = await servedBy(root, library)
+    const rebuild = async (expected: RegExp): Promise<string | undefined> => {
+      const [before] = await pins(desk)
+      await printed(desk, 'drop', library)
+      assert.equal((await own.submit(desk, 'library')).code, 0)
+      await until('the renewed pin', async () =>
+        (await pins(desk)).find(
+          (now) => now.digest !== before?.digest && expected.test(now.problem ?? ''),
+        ),
+      )
+      return servedBy(root, library)
+    }
+
+    const rebuilt = await rebuild(/^$/)
+    assert.notEqual(rebuilt, old)
+    await fill(desk)
+    await copied(root, join(mesh.directory, 'prod'), release)
+    assert.equal(await servedBy(root, library), rebuilt)
+
+    await printed(desk, 'drop', release)
+    assert.notEqual(await rebuild(/dropped the pinned content of \S+-release1;/), rebuilt)
+  },
+)
 
 test('nix: a slow pin undoes no later command for its label', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)

@@ -8,6 +8,7 @@ in {
   nested = mk "nested" { } "${bb} unshare -rm ${bb} sh -eu ${inside} > $out";
   download = mk "download" { outputHashMode = "flat"; outputHashAlgo = "sha256"; outputHash = builtins.hashString "sha256" "bundle\n127.0.0.9 mirror\n"; }
     "${bb} cat /etc/ssl/certs/ca-certificates.crt > $out; ${bb} grep mirror /etc/hosts >> $out; ${bb} grep dns /etc/nsswitch.conf";
+  profile = derivation { name = "profile"; system = "builtin"; builder = "builtin:buildenv"; };
   container = mk "container" { requiredSystemFeatures = [ "uid-range" ]; } "echo > $out";
   graph = mk "graph" { __structuredAttrs = true; exportReferencesGraph.graph = [ [ leaf [ inside ] ] [ ] ]; }
     ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} cat .attrs.json > $out'';

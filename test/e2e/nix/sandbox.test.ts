@@ -54,9 +54,11 @@ test('nix: special builders', { timeout: 120_000 }, async (t) => {
     },
   )
 
-  await t.test('uid-range is refused by name', async () => {
+  await t.test('uid-range and a builtin that mesh lacks are refused by name', async () => {
     const { message } = problem(await desk.mesh('submit', await drvOf('container'), '--json'))
     assert.match(message, /container\.drv requires the feature uid-range/)
+    const profile = problem(await desk.mesh('submit', await drvOf('profile'), '--json'))
+    assert.match(profile.message, /profile\.drv has the builder "builtin:buildenv"/)
   })
 
   await t.test(

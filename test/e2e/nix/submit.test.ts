@@ -118,7 +118,7 @@ test('nix: workers run download-only derivations', { timeout: 60_000 }, async (t
   writeFileSync(join(tree, 'f'), 'a\n')
   const archive = execFileSync('sh', ['-c', 'nix-store --dump "$0" | xz', tree])
   await using server = createServer((request, response) => {
-    response.end(request.url?.endsWith('.xz') === true ? archive : 'hello world\n')
+    response.end(request.url?.endsWith('.nar.xz') === true ? archive : 'hello world\n')
   }).listen(0, '127.0.0.1')
   await once(server, 'listening')
   const address = server.address()
@@ -134,11 +134,11 @@ test('nix: workers run download-only derivations', { timeout: 60_000 }, async (t
   const { failures } = submitted(
     await desk.mesh('submit', '-k', ...files, '--json', '--progress', 'quiet'),
   )
-  assert.deepEqual(
-    failures.map(({ name, code }) => [name, code]),
-    [['wrong', 'MESH0407']],
-  )
-  const again = files.filter((file) => !file.endsWith('-wrong.drv'))
+  assert.deepEqual(Object.fromEntries(failures.map(({ name, code }) => [name, code])), {
+    wrong: 'MESH0407',
+    'garbled.xz': 'MESH0407',
+  })
+  const again = files.filter((file) => !/-(?:wrong|garbled.xz).drv$/.test(file))
   assert.equal((await desk.mesh('submit', ...again, '--progress', 'quiet')).code, 0)
   assert.equal(readFileSync(join(desk.directory, 'result/tree.nar.xz/f'), 'utf8'), 'a\n')
   assert.equal(statSync(join(desk.directory, 'result/tool')).mode & 0o111, 0o111)

@@ -21,7 +21,7 @@ test(
     const site = await mesh.start({ name: 'site', listen: tcp(await freePort()) })
     await mesh.desk(site).untilReady('root')
     const below = async (name: string) => {
-      await joinRoot(mesh, root, { name, role: 'client' })
+      await joinRoot(mesh, root, { name, role: 'client', flags: ['--supply'] })
       const node = await mesh.start({ name, listen: 'none', parents: [site] })
       await mesh.desk(node).untilReady('root')
       return new Liar(node)
@@ -39,13 +39,13 @@ test(
     assert.equal(await supplier.upload(object), 'taken')
 
     const operator = mesh.desk(await mesh.start({ ...ofRoot, args }))
-    const { code, stderr } = await queued
-    assert.equal(code, 0, stderr)
+    const { code, stdout, stderr } = await queued
+    assert.equal(code, 0, stdout + stderr)
     assert.match(stderr, /waiting for the root, which must check the derivations/)
 
     await mesh.desk(site).untilReady('root')
     assert.equal(await servedBy(site, object.path), object.nar.sha256)
-    assert.equal((await operator.mesh('nodes', 'revoke', 'bob')).code, 0)
+    assert.equal((await operator.mesh('nodes', 'revoke', 'bob', '--since', 'ever')).code, 0)
     await until("the site has dropped bob's path", async () => !(await servedBy(site, object.path)))
   },
 )

@@ -23,7 +23,7 @@ export async function startFarm(mesh: Mesh, args: readonly string[] = []) {
     await mesh.desk(node).untilReady('root')
     return node
   }
-  const [ci, laptop] = [await member('ci'), await member('laptop', '--no-supply')]
+  const [ci, laptop] = [await member('ci', '--supply'), await member('laptop')]
   return { root, ofRoot, ci, laptop, member, operator: mesh.desk(root) }
 }
 

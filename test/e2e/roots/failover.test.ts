@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { lastJson, run } from '../../../scripts/cluster.ts'
 import { RequestView, Status } from '../../../src/wire/api/api.ts'
+import { PackageHistory } from '../../../src/wire/api/sets.ts'
 import { Workplace } from '../../cli/mesh-process.ts'
 import { releasedPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
@@ -52,6 +53,7 @@ test('roots: a mesh keeps working after its leading root fails', options, async 
     await taken
   }
 
+  const recorded: string[] = []
   /** Starts a build that notes each of its runs, and ends when it is released. */
   const hold = async (name: string, client: Workplace = desk) => {
     const [runs, gate] = [
@@ -60,7 +62,12 @@ test('roots: a mesh keeps working after its leading root fails', options, async 
     ]
     const script = `echo run >> ${runs}; until [ -e ${gate} ]; do sleep 0.1; done; echo ${name} > $out`
     const graph = `mesh = 1\n[derivation.${name}]\nbuilder = "/bin/sh"\nargs = ["-c", '${script}']\nenv.PATH = "/usr/bin:/bin"\nsealed = false\n`
-    const { ended } = client.start('submit', '--json', client.write(`${name}.mesh.toml`, graph))
+    const { ended } = client.start(
+      'submit',
+      '--json',
+      client.write(`${name}.mesh.toml`, graph),
+      ...(client === desk ? ['--set', 'all'] : []),
+    )
     await Promise.race([
       until(`${name} to run`, async () => existsSync(runs) || undefined),
       ended.then(({ stdout, stderr }) => assert.fail(stdout + stderr)),
@@ -70,6 +77,13 @@ test('roots: a mesh keeps working after its leading root fails', options, async 
       assert.equal(submitted(await ended).state, 'done')
       assert.equal(readFileSync(join(client.directory, 'result', name), 'utf8'), `${name}\n`)
       assert.equal(readFileSync(runs, 'utf8'), 'run\n', 'the running build was adopted')
+      if (client === desk) recorded.push(name)
+      for (const [at, one] of recorded.entries())
+        assert.equal(
+          (await desk.ask(PackageHistory, `/api/sets/all/package?name=${one}`))?.lastSuccess?.run,
+          at + 1,
+          `the set has ${one}`,
+        )
     }
   }
 

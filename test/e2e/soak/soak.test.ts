@@ -6,6 +6,7 @@ import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { diskBytesOf } from '../../../src/base/blocks.ts'
 import { circumstances, withEarlier, writeResults } from '../../../bench/report.ts'
 import { compared, figure, mean, type Figure, type Figures } from '../../../bench/subject.ts'
 import { statOf, TICKS_PER_SECOND } from '../../../src/proc/process-stat.ts'
@@ -162,7 +163,11 @@ for (const setUp of IS_LONG ? ['defaults', 'quotas'] : ['defaults'])
     await runCalmRound()
     for (const name of HOSTS) {
       const { space, classes } = Storage.parse(await order(nodes[name], 'storage'))
-      assert.deepEqual([space.state, classes.pinned.bytes], ['ok', pinned.length], name)
+      assert.deepEqual(
+        [space.state, classes.pinned.bytes],
+        ['ok', diskBytesOf(pinned.length)],
+        name,
+      )
       assert((await mesh.mesh(nodes[name], ['cat', cid])).stdout === pinned, name)
     }
     if (!IS_LONG) return

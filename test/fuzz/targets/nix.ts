@@ -149,7 +149,9 @@ function sessionFor(path: string): Word[] {
   return [
     [0x390c9deb, 0x205],
     [9, path, '', sha256(archive), 1, path, 0, archive.byteLength, 0, 0, '', archive],
+    [4, 1, ...ARCHIVE, 0x4558494e, path, 1, path, '', 0, 0],
     [1, 0, 0, 2, path, out],
+    [6, 2, path, `${out}.drv!out`, 60, 60, 0, 0, 0],
     [2, 1, path],
     [7, 0, 1, path],
     [3, path],
@@ -224,6 +226,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
     sign: () => 'key:signature',
     rootAbsence: async () => undefined,
     rights: async () => FULL_RIGHTS,
+    listNodes: async () => [],
     prove: async () => ({ unknown: [] }),
     build: () => Promise.reject(new Error('there is no worker')),
     dryRun: () => Promise.reject(new Error('there is no root')),

@@ -89,7 +89,8 @@ export class Machine {
 
   /** Copies a file of the host to the machine, as an executable of root. */
   async copy(from: string, path: string): Promise<void> {
-    const { code, stderr } = await this.#ssh('root', `cat >${path} && chmod 755 ${path}`, from)
+    const script = `mkdir -p "$(dirname ${path})" && cat >${path} && chmod 755 ${path}`
+    const { code, stderr } = await this.#ssh('root', script, from)
     if (code !== 0) throw new Error(`${from} was not copied to ${this.name}: ${stderr}`)
   }
 

@@ -5,6 +5,9 @@ import { USER, type Machine } from './machine.ts'
 import { debianPackage, type Version } from './packages.ts'
 import type { Site } from './site.ts'
 
+/** Where a root looks for the program that it serves to arm64 machines. */
+export const ARM64_PROGRAM = '/var/lib/mesh/programs/mesh-linux-arm64'
+
 /** Returns what dpkg and the package have printed. */
 export async function installPackage(machine: Machine, version: Version): Promise<string> {
   await machine.copy(debianPackage(version), '/var/tmp/mesh.deb')

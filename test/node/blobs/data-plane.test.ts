@@ -119,7 +119,7 @@ test('tls-identity: a corrupt file or a mismatched key is replaced', async () =>
   const cases = {
     empty: '',
     'cut off': whole.slice(0, 300),
-    'another key': `${other.export({ format: 'pem', type: 'pkcs8' }).toString()}${first.certificate}`,
+    'another key': `${other.export({ format: 'pem', type: 'pkcs8' })}${first.certificate}`,
   }
   for (const [name, text] of Object.entries(cases)) {
     await writeFile(path, text)

@@ -13,7 +13,8 @@ import { log, never, StepClock, temporaryDirectory, turnOver } from '../../store
 import { replicatorOn } from '../../support/replicator.ts'
 
 const HOUR_MS = 60 * 60_000
-const QUOTA_BYTES = 1_000_000
+const BLOB_BYTES = 48 * 1024
+const QUOTA_BYTES = 20 * BLOB_BYTES
 
 const storeOf = (name: string): PeerRecord => ({
   peerId: peerOf(name),
@@ -30,7 +31,6 @@ interface Scene extends AsyncDisposable {
   /** The store node and size of each accepted entry. */
   readonly taken: (readonly [string, number])[]
   stores: readonly PeerRecord[]
-  isStuck: boolean
   /** Steps the clock until the condition holds. */
   until(isSo: () => boolean): Promise<void>
 }
@@ -47,7 +47,7 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
     ),
   )
   for (let seed = 0; seed < 19; seed++) {
-    const ref = await store.put(bytesOf(50_000, seed))
+    const ref = await store.put(bytesOf(BLOB_BYTES, seed))
     store.retainers.change('owner', { add: [{ ...ref, kind: 'file' }], remove: [] }, HOUR_MS)
   }
   const scene: Scene = {
@@ -56,7 +56,6 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
     problems: [],
     taken: [],
     stores: [],
-    isStuck: false,
     async until(isSo) {
       while (!isSo()) {
         for (let turn = 0; turn < 20 && !isSo(); turn++) await turnOver()
@@ -72,7 +71,6 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
   }
   stack.use(
     new DiskOffloadGoal({
-      clock,
       log,
       store,
       replicator: stack.use(
@@ -81,9 +79,8 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
           uploadCopier({ store, blobs: { push } }, async () => scene.stores),
         ),
       ),
-      onProblem(problem, isStuck) {
+      onProblem(problem) {
         scene.problems.push(problem)
-        scene.isStuck = isStuck
       },
     }),
   )
@@ -95,12 +92,9 @@ test('disk-offload-goal: a full node moves blobs to the first store node that ac
   await using scene = await setUp(['s1'])
   await scene.until(() => scene.problems.length > 0)
   assert.match(scene.problems[0] ?? '', /no store node is there/)
-  assert.equal(scene.isStuck, false)
-  await scene.until(() => scene.isStuck)
   scene.stores = [storeOf('s1'), storeOf('s2')]
   await scene.until(() => scene.store.space().state === 'ok')
   await scene.until(() => scene.problems.at(-1) === '')
-  assert.equal(scene.isStuck, false)
   assert.equal(scene.taken.length, 19)
   assert(scene.taken.every(([name]) => name === 's2'))
   assert.equal(scene.store.stats().count, 0)
@@ -117,7 +111,7 @@ test('waitForStoreSpace: waits for disk space to be freed, unless the size excee
   await using scene = await setUp([])
   await waitForStoreSpace(scene, 2 * QUOTA_BYTES, never)
   let hasRoom = false
-  void waitForStoreSpace(scene, 200_000, never).then(() => (hasRoom = true))
+  void waitForStoreSpace(scene, 4 * BLOB_BYTES, never).then(() => (hasRoom = true))
   await scene.until(() => scene.clock.nowMs() >= 10_000)
   assert.equal(hasRoom, false)
   scene.stores = [storeOf('s1')]

@@ -5,7 +5,7 @@ import { COPY_BACKLOG_MAX } from '../../../src/node/blobs/copy-backlog.ts'
 import { COPIES_QUEUED_MAX, COPIES_RUNNING_MAX } from '../../../src/node/blobs/copy-queue.ts'
 import {
   failedCopiesOf,
-  MISSING_LOCALLY_MESSAGE,
+  MISSING_HERE,
   type FailedCopy,
   type CopyBlobsFunction,
 } from '../../../src/node/blobs/copy-routes.ts'
@@ -69,9 +69,9 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
     return [
       ...failedCopiesOf(
         entries.filter((entry) => entry === C),
-        MISSING_LOCALLY_MESSAGE,
+        MISSING_HERE,
       ),
-      ...failedCopiesOf([B], 'full'),
+      ...failedCopiesOf([B], { problem: 'full' }),
     ]
   })
   const stop = new AbortController()
@@ -90,8 +90,8 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
   )
   stop.abort()
   assert.deepEqual(await ensured, [
-    ...failedCopiesOf([C], MISSING_LOCALLY_MESSAGE),
-    ...failedCopiesOf([B], 'full'),
+    ...failedCopiesOf([C], MISSING_HERE),
+    ...failedCopiesOf([B], { problem: 'full' }),
   ])
   assert.equal(replicator.state().waiting, 0)
 })
@@ -103,7 +103,7 @@ test('replicator: background uploads are batched, with a bounded backlog and bou
     batches.push(entries)
     return failedCopiesOf(
       entries.filter((entry) => entry === B),
-      'full',
+      { problem: 'full' },
     )
   })
   for (const entry of [A, B, fileEntry('')]) replicator.add('log', [entry])

@@ -18,13 +18,13 @@ test('keeper-blob-fetcher: a full keeper takes new outputs and replaces damaged 
   const clock = new StepClock()
   await using store = await openFsBlobStore(
     { clock, log },
-    { directory: directory.path, floorBytes: 0, quotaBytes: 1_000_000 },
+    { directory: directory.path, floorBytes: 0, quotaBytes: 1000 * 1024 },
   )
   using replicator = replicatorOn(clock)
   const builder = { peerId: peerOf('w'), name: 'w', roles: [], addresses: [], http: null }
   const atBuilder = new Map<Digest, Uint8Array>()
   const build = (): WantedOutput => {
-    const bytes = bytesOf(100_000, atBuilder.size)
+    const bytes = bytesOf(100 * 1024, atBuilder.size)
     atBuilder.set(sha256(bytes), bytes)
     const entry = retainedToBlobEntry({ kind: 'file', digest: sha256(bytes), size: bytes.length })
     return { entry, builder: builder.peerId, usedAtWallMs: clock.wallMs() }
@@ -73,7 +73,7 @@ test('keeper-blob-fetcher: a full keeper takes new outputs and replaces damaged 
   await fetch(old, 'audit')
   assert.deepEqual([copied(), store.isListed(digest)], [15, true])
 
-  const bytes = bytesOf(950_000)
+  const bytes = bytesOf(952 * 1024)
   store.pins.add({ digest: sha256(bytes), size: bytes.length, kind: 'file', label: '', atWall: '' })
   await store.put(bytes)
   await store.usage()

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { MeshError } from '../../../src/base/errors.ts'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
 import {
@@ -56,6 +56,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     http: { host: '127.0.0.1', port: 7420 },
     httpOpen: false,
     proxies: {},
+    downloadVariables: { passed: {}, withheld: [] },
     httpUrl: undefined,
     endpoint: undefined,
     bucket: undefined,
@@ -444,7 +445,7 @@ test('config: isLoopback recognizes IPv4, IPv6 and localhost', () => {
     assert(isLoopback(host), host)
 })
 
-test('config: arbitrary flags, variables and files throw only MeshError', () => {
+test('config: arbitrary flags, variables and files throw only MeshError', async () => {
   const word = fc.oneof(
     fc.constantFrom(
       '--data',
@@ -462,7 +463,7 @@ test('config: arbitrary flags, variables and files throw only MeshError', () => 
     ),
     fc.string(),
   )
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(word), fc.string(), fc.array(word), (argv, value, lines) => {
       const io = machine({ '/etc/mesh/mesh.toml': lines.join('\n') })
       try {

@@ -1,7 +1,7 @@
 /** How each policy turns sensor readings into the resources offered to builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   CPU_DECREASE_DELAY_MS,
   INITIAL_POLICY_STATE,
@@ -220,8 +220,8 @@ const seen = fc.record({
   isOnBattery: fc.constantFrom(undefined, false, true),
 })
 
-test("policy: for any readings, CPUs and memory stay between 0 and the machine's size", () => {
-  fc.assert(
+test("policy: for any readings, CPUs and memory stay between 0 and the machine's size", async () => {
+  await fc.assert(
     fc.property(
       fc.constantFrom(...WORKER_POLICIES),
       fc.nat(32),
@@ -242,8 +242,8 @@ test("policy: for any readings, CPUs and memory stay between 0 and the machine's
   )
 })
 
-test('policy: for any load, changes of the CPU count are rate-limited', () => {
-  fc.assert(
+test('policy: for any load, changes of the CPU count are rate-limited', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.double({ min: 0, max: 16, noNaN: true }), { maxLength: 100 }),
       (loads) => {
@@ -268,8 +268,8 @@ test('policy: for any load, changes of the CPU count are rate-limited', () => {
   )
 })
 
-test('policy: under a steady load the CPU count settles and does not oscillate', () => {
-  fc.assert(
+test('policy: under a steady load the CPU count settles and does not oscillate', async () => {
+  await fc.assert(
     fc.property(fc.double({ min: 0, max: 16, noNaN: true }), (foreignCpus) => {
       const looked = new Looked(settings({ name: 'proportional' }))
       const { cpus } = looked.see({ foreignCpus }, 120_000)

@@ -512,7 +512,7 @@ test('peer-link: a pause of the local process does not count as silence of the p
   const { link, clock } = await halfLink()
   clock.stand(3_600_000)
   let isClosed = false
-  link.closed.then(() => {
+  void link.closed.then(() => {
     isClosed = true
   })
   await turnOver()

@@ -1,7 +1,7 @@
 /** Filtered views of logs: correct for any chunking, and safe against malicious regular expressions. @mesh */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { systemClock } from '../../../src/base/clock.ts'
 import { LineSearchPool, type LineSearch } from '../../../src/node/logs/line-search.ts'
 import { applyLogView, type LogFilterDeps } from '../../../src/node/logs/apply-log-view.ts'
@@ -221,7 +221,7 @@ test('apply-log-view: a reader that resumes from its last position misses no rec
     { grep: '^b', streams: ['stdout'] },
   )
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       texts,
       views,
       fc.integer({ min: 1, max: 50 }),

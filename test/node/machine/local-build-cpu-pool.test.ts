@@ -1,7 +1,7 @@
 /** Local builds outside the mesh that reserve CPUs of a node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   divideCpusAmongBuilds,
   LocalBuildCpuPool,
@@ -45,8 +45,8 @@ test('local builds: more than 64 are rejected', () => {
   )
 })
 
-test('local builds: the shares fit the available CPUs, but each gets at least one', () => {
-  fc.assert(
+test('local builds: the shares fit the available CPUs, but each gets at least one', async () => {
+  await fc.assert(
     fc.property(
       fc.nat(64),
       fc.nat(8),

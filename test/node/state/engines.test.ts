@@ -110,6 +110,13 @@ suite('durable state: the Level and etcd storage engines', () => {
       },
     )
 
+    test(`${engine}: a set may have a name that occurs in other keys${tag}`, options, async () => {
+      await using opened = await openEngine('sets')
+      await using sets = opened.state.sets
+      await sets.write(new Map([['head/known/', bytes('1')]]))
+      assert.deepEqual(textsOf(new Map(await sets.range('head/'))), { 'head/known/': '1' })
+    })
+
     test(
       `${engine}: the last of concurrent writes to a table or document wins${tag}`,
       options,

@@ -20,6 +20,11 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   everybody: ['GET whoami'],
   look: [
     'GET totals',
+    'GET sets',
+    'GET sets/ID',
+    'GET sets/ID/run',
+    'GET sets/ID/packages',
+    'GET sets/ID/package',
     'GET top',
     'GET timeline',
     'GET history',
@@ -53,6 +58,9 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   read: [
     'GET requests/ID/outlook',
+    'GET requests/ID/changes',
+    'GET requests/ID/machines',
+    'GET requests/ID/packages',
     'GET requests/ID/results',
     'GET requests/ID/build',
     'GET requests/ID/graph',
@@ -82,8 +90,11 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   submit: [
     'POST builds',
+    'POST dropped-private-paths',
     'POST confirmed-hits',
     'POST dry-run',
+    'POST sets/ID/requests',
+    'POST sets/ID/remove',
     'POST input-size',
     'POST uploaded-inputs',
     'POST images/ID/pull',
@@ -113,6 +124,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST tokens/ID/revoke',
     'GET members',
     'POST members/ID/revoke',
+    'POST members/ID/supply',
   ],
   secrets: ['POST secrets/ID', 'POST secrets/ID/remove'],
   machines: [

@@ -107,14 +107,24 @@ test('why: the expected start is unknown without measurements', () => {
   assert.match(answer.summary, /expected start unknown \(too few durations were measured\)$/)
 })
 
-test("why: a new job is estimated from other jobs' durations, and the summary says so", () => {
+test("why: other jobs' durations give no estimate behind a job without a history", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   for (let at = 0; at < 8; at++) teach(world, [derivation(`other-${at}`)], 10_000, { count: 1 })
   submit(world, 'running')
   node.take()
   submit(world, 'a')
-  assert.match(why(world, 'a').summary, /in about 10 s \(from 8 durations, also of other jobs\)$/)
+  assert.equal(why(world, 'a').etaMs, null)
+  assert.match(why(world, 'a').summary, /expected start unknown/)
+})
+
+test('why: there is no estimate behind a job that has outlasted its history by far', () => {
+  const { world } = busyWorld()
+  submit(world, 'a')
+  world.pass(70_000)
+  assert.equal(why(world, 'a').etaMs, 7_000)
+  world.pass(60_000)
+  assert.equal(why(world, 'a').etaMs, null)
 })
 
 test('why: other job classes delay the expected start only if they use the same nodes', () => {
@@ -450,6 +460,27 @@ test('why: a node reserved for a large job is reported for that job and for the 
   assert.ok(behind !== undefined)
   const reason = waitReasonOf(world.scheduler, behind, world.nowMs)
   assert.match(reason?.class ?? '', /^(?:reserved|busy|share)$/)
+})
+
+test('why: a reservation gives no time behind jobs without a history', () => {
+  const world = new World()
+  const node = world.node('n1', { cpus: 4 })
+  const small = Array.from({ length: 200 }, (_, at) => derivation(`small${at}`))
+  teach(world, small, 20_000)
+  submit(world, 'unknown')
+  node.take()
+  world.submit('small', small)
+  submit(world, 'big', { cpus: 4 })
+  for (let seconds = 0; why(world, 'big').class === 'busy'; seconds++) {
+    assert.ok(seconds < 120, 'it is passed over for ever')
+    world.pass(1_000)
+    node.take()
+    const [, second] = node.attempts
+    if (second !== undefined && seconds % 5 === 0) node.build(second)
+  }
+  const { summary, etaMs } = why(world, 'big')
+  assert.match(summary, /^big waits: n1 is reserved for it, expected start unknown/)
+  assert.equal(etaMs, null)
 })
 
 test('why: a job waits for a sleeping node instead of failing', () => {

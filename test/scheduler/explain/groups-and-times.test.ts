@@ -1,7 +1,7 @@
 /** Tests the parts of `mesh why` that need no scheduler: node groups, expected start times, and subtree responses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { RequirementVerdict, NodeMatchVerdicts } from '../../../src/wire/api/api.ts'
 import { expectedStart, type EtaNode } from '../../../src/scheduler/explain/eta.ts'
 import { groupNodesByMismatch, mergeGroups } from '../../../src/scheduler/explain/groups.ts'
@@ -61,8 +61,16 @@ test('eta: the start time is unknown without measured durations or a suitable no
   assert.equal(expectedStart({ need: NEED, nodes: [], ahead: [] }), undefined)
 })
 
-test('eta: the start time is never negative, and never decreases with more work ahead', () => {
-  fc.assert(
+test('eta: only a guess counts on the end of a job without a measurement', () => {
+  const behind = { need: NEED, nodes: [etaNode([1_000])], ahead: jobs(1, undefined) }
+  assert.equal(expectedStart(behind), undefined)
+  assert.equal(expectedStart({ ...behind, mayGuess: true }), 2_000)
+  const nodes = [etaNode([undefined, 1_000])]
+  assert.equal(expectedStart({ need: NEED, nodes, ahead: jobs(1, 9_000) }), 10_000)
+})
+
+test('eta: the start time is never negative, and never decreases with more work ahead', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.array(fc.integer({ min: 0, max: 100_000 }), { minLength: 1, maxLength: 8 }), {
         minLength: 1,

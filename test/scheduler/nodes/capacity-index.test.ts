@@ -1,7 +1,7 @@
 /** Tests that the free capacity index agrees with a linear scan and visits few entries. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   CapacityIndex,
   freeCpuFractionOf,
@@ -24,7 +24,7 @@ interface Member {
 const hasRoom = (have: ResourceAmounts, need: ResourceAmounts): boolean =>
   have.cpus >= need.cpus && have.memoryBytes >= need.memoryBytes && have.diskBytes >= need.diskBytes
 
-test('capacity index: the best entry matches a linear scan after random updates', () => {
+test('capacity index: the best entry matches a linear scan after random updates', async () => {
   const change = fc.record({
     what: fc.nat(4),
     which: fc.nat(40),
@@ -32,7 +32,7 @@ test('capacity index: the best entry matches a linear scan after random updates'
     free: fc.option(room(3), { nil: undefined }),
     capacity: room(4),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(change, { maxLength: 80, size: 'max' }),
       room(2),

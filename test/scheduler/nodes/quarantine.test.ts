@@ -58,6 +58,22 @@ test('quarantine: the duration doubles after each failed trial job, up to an hou
   assert.equal(forMs, QUARANTINE_MS_MAX)
 })
 
+test('quarantine: further jobs that fail with the first three do not lengthen it', () => {
+  const world = new World()
+  const node = world.node('n1', { cpus: 8 })
+  const names = ['a', 'b', 'c', 'd', 'e', 'f']
+  world.submit(
+    'r',
+    names.map((name) => derivation(name, patient)),
+  )
+  node.take()
+  assert.equal(node.attempts.length, names.length)
+  for (const attempt of [...node.attempts]) node.finish(broken, attempt)
+  assert.equal(node.entry.state, 'quarantined')
+  world.pass(QUARANTINE_MS + 5_000)
+  assert.equal(node.names.length, 1)
+})
+
 const noSpace = { kind: 'infrastructure', code: 'MESH0503', message: 'no space left' } as const
 
 test('quarantine: jobs that are too large for a node do not stop it from taking others', () => {

@@ -25,52 +25,6 @@ test('a job that no node can run times out, unless an offline node matches or th
   assert.equal(world.request('away').state, 'active')
 })
 
-test('unsatisfiable jobs: a job waits for a node with a full store only while that node can still free space', () => {
-  const world = new World()
-  const node = world.node('n1')
-  node.state = 'full'
-  node.note = 'the store has 60 MiB of the 64 MiB that it may have'
-  node.isStuck = true
-  node.tell()
-  world.submit('r', [derivation('a')])
-  world.pass(UNSATISFIABLE_TIMEOUT_MS / 2)
-  node.isStuck = false
-  node.tell()
-  world.pass(2 * UNSATISFIABLE_TIMEOUT_MS)
-  assert.equal(world.request('r').state, 'active')
-  node.isStuck = true
-  node.tell()
-  world.pass(UNSATISFIABLE_TIMEOUT_MS + 20_000)
-  assert.equal(world.request('r').state, 'failed')
-  assert.match(
-    world.step('r', 'a').failure?.message ?? '',
-    /n1: state ready asked, full: the store has 60 MiB/,
-  )
-})
-
-test('unsatisfiable jobs: the timeout starts again when a full node had room in between, and the error names that node', () => {
-  const world = new World()
-  world.node('other', { environments: [environment({ tools: { cobc: null } })] })
-  const node = world.node('n1', { environments: [environment({ tools: { cobc: '1' } })] })
-  node.state = 'full'
-  const pass = (isStuck: boolean, ms: number): void => {
-    node.isStuck = isStuck
-    node.tell()
-    world.pass(ms)
-  }
-  pass(true, 1_000)
-  world.submit('r', [derivation('a', { tools: ['cobc'] })])
-  pass(true, 0.5 * UNSATISFIABLE_TIMEOUT_MS)
-  pass(false, 0.2 * UNSATISFIABLE_TIMEOUT_MS)
-  pass(true, 0.9 * UNSATISFIABLE_TIMEOUT_MS)
-  assert.equal(world.request('r').state, 'active')
-  pass(true, 0.2 * UNSATISFIABLE_TIMEOUT_MS)
-  assert.match(
-    world.step('r', 'a').failure?.message ?? '',
-    /closest is n1: state ready asked, full/,
-  )
-})
-
 test('a job keeps waiting, instead of failing as unsatisfiable, while the mesh has no workers', () => {
   const world = new World()
   world.submit('r', [derivation('a')])

@@ -2,7 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { NodePlacementIndex } from '../../../src/scheduler/nodes/node-placement-index.ts'
-import { derivation, type DerivationOptions } from '../samples.ts'
+import { JobClassQueues } from '../../../src/scheduler/queue/queue.ts'
+import { derivation, environment, type DerivationOptions } from '../samples.ts'
 import { World } from '../world.ts'
 
 test('matcher: if all change notifications are lost, a periodic scan starts the job within five seconds', (context) => {
@@ -79,4 +80,23 @@ test('matcher: no nodes are examined if nothing has changed', () => {
   world.apply({ type: 'tick' })
   const { nodes, choices } = world.scheduler.matchingCost
   assert.deepEqual([nodes - before.nodes, choices - before.choices], [0, 0])
+})
+
+test('matcher: jobs with different needs cost linear work when they arrive, and none while nothing happens', (context) => {
+  const world = new World()
+  const node = world.node('n1', { cpus: 1 })
+  const jobs = Array.from({ length: 2_000 }, (_, at) =>
+    derivation(`j${at}`, { features: ['gpu'], memoryBytes: (1 + at) * 2 ** 10 }),
+  )
+  world.submit('r', jobs)
+  const { classes, choices } = world.scheduler.matchingCost
+  assert(classes <= 2 * 2_000 && choices <= 2 * 2_000, `${classes} classes, ${choices} choices`)
+  world.pass(10_000)
+  const before = world.scheduler.matchingCost
+  const put = context.mock.method(JobClassQueues.prototype, 'put')
+  world.pass(120_000)
+  assert.deepEqual([world.scheduler.matchingCost, put.mock.callCount()], [before, 0])
+  const able = world.node('n2', { cpus: 1, environments: [environment({ features: ['gpu'] })] })
+  able.take()
+  assert.deepEqual([node.names.length, able.names.length], [0, 1])
 })

@@ -14,7 +14,7 @@ import { derivation, environment, fileEntry, GIB, peerOf, requestId, sha } from 
 import { teach } from '../teach.ts'
 import { liveOf, World, type WorldNode } from '../world.ts'
 import { requirementOf } from '../../../src/scheduler/match/requirements.ts'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 
 const MIB = 2 ** 20
 
@@ -346,10 +346,10 @@ function assertNothingLeft(world: World): void {
   }
 }
 
-test('placement: the node index agrees with a linear scan, and leaves no runnable job waiting', () => {
+test('placement: the node index agrees with a linear scan, and leaves no runnable job waiting', async () => {
   let started = 0
   let held = 0
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(machine, { minLength: 2, maxLength: 16, size: 'max' }),
       fc.array(work, { minLength: 10, maxLength: 40, size: 'max' }),

@@ -1,7 +1,7 @@
 /** Tests big jobs: a long job on the critical path takes over CPUs that become free on its machine. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { CRITICAL_JOB_CPU_FRACTION } from '../../../src/scheduler/plan/claims.ts'
 import { isAttemptLive } from '../../../src/scheduler/state/model.ts'
 import { derivation, GIB } from '../samples.ts'
@@ -219,7 +219,7 @@ test('repartition: a big job also keeps its CPUs below a relay', () => {
   assert.equal(liveOf(root.step('r', 'wide'))[0]?.allotted, 6)
 })
 
-test('repartition: under random load, the node stays within capacity and all jobs finish', () => {
+test('repartition: under random load, the node stays within capacity and all jobs finish', async () => {
   const job = fc.record({
     min: fc.integer({ min: 1, max: 3 }),
     more: fc.integer({ min: 0, max: 8 }),
@@ -229,7 +229,7 @@ test('repartition: under random load, the node stays within capacity and all job
     at: fc.integer({ min: 0, max: 4 }),
     ends: fc.boolean(),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(job, { maxLength: 16 }), fc.integer({ min: 3, max: 12 }), (jobs, cpus) => {
       const world = new World()
       const node = world.node('n1', { cpus })

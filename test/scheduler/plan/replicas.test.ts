@@ -1,7 +1,7 @@
 /** Tests output replication: when a request is done, where copies go, and how missing replicas are repaired. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   REPLICA_REPAIRS_MAX,
   REPLICATION_WAIT_MS_MAX,
@@ -348,13 +348,13 @@ test('scheduler: symlink outputs need no replication', () => {
   assert.deepEqual([request.state, request.replicasAtEnd], ['done', 2])
 })
 
-test('scheduler: under random store failures, a request finishes and never overcounts its replicas', () => {
+test('scheduler: under random store failures, a request finishes and never overcounts its replicas', async () => {
   type Step = { readonly what: 'up' | 'down' | 'copied' | 'failed' | 'wait'; readonly at: number }
   const step = fc.record<Step>({
     what: fc.constantFrom('up', 'down', 'copied', 'failed', 'wait'),
     at: fc.nat(3),
   })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), fc.boolean(), (steps, takesCopy) => {
       const world = new World()
       const stores = ['s0', 's1', 's2', 's3'].map((name) => {

@@ -1,7 +1,7 @@
 /** Tests fair shares: usage decay, groups, CPU charges, running jobs and clock jumps. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { SchedulerContext } from '../../../src/scheduler/state/scheduler-context.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { FairShares, type FairShareOptions } from '../../../src/scheduler/queue/shares.ts'
@@ -169,8 +169,8 @@ test('shares: users are ranked by weighted group usage, then by their own usage'
   )
 })
 
-test('shares: a clock jump of an hour does not change the order of users', () => {
-  fc.assert(
+test('shares: a clock jump of an hour does not change the order of users', async () => {
+  await fc.assert(
     fc.property(
       fc.array(
         fc.record({

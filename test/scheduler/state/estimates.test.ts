@@ -1,7 +1,7 @@
 /** Tests job estimates: bounds, fallbacks, and journal replay. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { ESTIMATE_KEYS_MAX, Estimates } from '../../../src/scheduler/state/estimates.ts'
@@ -46,8 +46,8 @@ function assertSane(estimate: Estimate): void {
   assert(Number.isInteger(estimate.memoryBytes) && estimate.memoryBytes <= 2 ** 46)
 }
 
-test('estimates: estimates stay finite and in range whatever nodes report', () => {
-  fc.assert(
+test('estimates: estimates stay finite and in range whatever nodes report', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.tuple(fc.constantFrom('a', 'b'), outcomes)), (runs) => {
       const estimates = new Estimates()
       for (const [name, outcome] of runs) {
@@ -61,8 +61,8 @@ test('estimates: estimates stay finite and in range whatever nodes report', () =
   )
 })
 
-test('estimates: longer runs never make an estimate shorter', () => {
-  fc.assert(
+test('estimates: longer runs never make an estimate shorter', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 1, max: 100_000 }), { minLength: 1, maxLength: 40 }),
       fc.nat(),

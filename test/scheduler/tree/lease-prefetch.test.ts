@@ -107,7 +107,7 @@ test('lease-prefetch: a worker gives back a job that is queued behind an unexpec
 
 test('lease-prefetch: shorter jobs allow more queued leases, up to the message limit', () => {
   const offered = (build: number, cpus: number): number | undefined => {
-    // oxlint-disable typescript/no-unsafe-type-assertion
+    // oxlint-disable typescript/no-unsafe-type-assertion, typescript/no-unsafe-class-instance-assignment
     const ahead = new LeasePrefetch({ eventTime: { nowMs: 0 } } as SchedulerContext)
     const finished = { outcome: failed, phases: { build } } as FinishedAttempt
     for (let count = 0; count < 4; count += 1) ahead.ended(finished)

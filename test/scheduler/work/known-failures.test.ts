@@ -9,10 +9,18 @@ interface Case {
   readonly logTail?: string
   readonly exitCode?: number
   readonly job?: DerivationOptions
+  /** The job of the second request, if it differs. */
+  readonly later?: DerivationOptions
   readonly afterwards?: (world: World, node: WorldNode) => void
 }
 
-function isSkipped({ logTail = 'error: no', exitCode = 2, job, afterwards }: Case): boolean {
+function isSkipped({
+  logTail = 'error: no',
+  exitCode = 2,
+  job,
+  later = job,
+  afterwards,
+}: Case): boolean {
   const world = new World()
   const isolation = job?.sealed === false ? 'host' : 'namespace'
   const environments = [environment({ isolation })]
@@ -26,13 +34,28 @@ function isSkipped({ logTail = 'error: no', exitCode = 2, job, afterwards }: Cas
   world.node('n2', { environments })
   world.pass(1_000)
   afterwards?.(world, node)
-  world.submit('second', [derivation('a', job)], { knownFailuresMs: 3_600_000 })
+  world.submit('second', [derivation('a', later)], { knownFailuresMs: 3_600_000 })
   return world.step('second', 'a').failure?.code === 'MESH0410'
 }
 
 test("known failures: a builder's own error counts", () => {
   assert(isSkipped({}))
   assert(isSkipped({ logTail: 'FAIL: test_killed_child\nmake: *** [Makefile:2: check] Error 1\n' }))
+})
+
+test('known failures: a failure counts only for the same needs', () => {
+  for (const job of [{ cpusMax: 2 }, { memoryBytes: 2 ** 24 }])
+    assert.deepEqual([isSkipped({ job }), isSkipped({ job, later: {} })], [true, false])
+})
+
+test('known failures: a failure with other needs hides none', () => {
+  const afterwards = (world: World, node: WorldNode): void => {
+    world.submit('other', [derivation('a', { memoryBytes: 2 ** 24 })])
+    node.take()
+    node.finish(failed)
+    assert.equal(world.step('other', 'a').failure?.code, 'MESH0401')
+  }
+  assert(isSkipped({ afterwards }))
 })
 
 test('known failures: a killed process or an exhausted resource below the builder does not count', () => {

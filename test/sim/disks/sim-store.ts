@@ -1,6 +1,7 @@
 /** One run of a node's store: the production code for space and retainers, over an index in memory. */
 import { pino } from 'pino'
 import type { BackgroundTasks } from '../../../src/base/background-tasks.ts'
+import { diskBytesOf } from '../../../src/base/blocks.ts'
 import type { Clock } from '../../../src/base/clock.ts'
 import type { BlobRecord } from '../../../src/store/blob-record.ts'
 import type { StoreStats } from '../../../src/store/blob-store.ts'
@@ -10,6 +11,7 @@ import { NeededBlobs } from '../../../src/store/retention/needed-blobs.ts'
 import type { StoredPin } from '../../../src/store/retention/pins.ts'
 import type { RetainedEntry } from '../../../src/store/retention/retained-entry.ts'
 import { BlobRetainers } from '../../../src/store/retention/retainers.ts'
+import { holdSavedSources } from '../../../src/store/retention/saved-sources.ts'
 import { SpaceManager, type StoreSpaceReport } from '../../../src/store/retention/space-manager.ts'
 import { SpaceMeter } from '../../../src/store/retention/space-meter.ts'
 import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
@@ -17,12 +19,46 @@ import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
 export const SILENT = pino({ level: 'silent' })
 const DISK_BYTES = 2 ** 40
 
+/** A store's index, which sums up the blocks of its blobs. */
+export class Records extends Map<Digest, BlobRecord> {
+  bytes = 0
+
+  bytesOf(digest: Digest): number | undefined {
+    const record = this.get(digest)
+    return record && diskBytesOf(record.sizeBytes)
+  }
+
+  override set(digest: Digest, record: BlobRecord): this {
+    this.bytes += diskBytesOf(record.sizeBytes) - (this.bytesOf(digest) ?? 0)
+    return super.set(digest, record)
+  }
+
+  override delete(digest: Digest): boolean {
+    this.bytes -= this.bytesOf(digest) ?? 0
+    return super.delete(digest)
+  }
+
+  override clear(): void {
+    this.bytes = 0
+    super.clear()
+  }
+}
+
 /** What survives a restart of the node. */
 export interface DiskContents {
   readonly quotaBytes: number
-  readonly records: Map<Digest, BlobRecord>
+  readonly records: Records
   readonly pins: StoredPin[]
+  /** The file in which the production code saves the held sources. */
+  readonly sourcesPath: string
 }
+
+export const recordOf = (sizeBytes: number, usedAtMs: number): BlobRecord => ({
+  sizeBytes,
+  usedAtMs,
+  isSynced: true,
+  checkedAtMs: 0,
+})
 
 interface Deps {
   readonly clock: Clock
@@ -32,7 +68,7 @@ interface Deps {
   readonly pins: () => readonly StoredPin[]
   /** Resolves after the time that a disk needs to delete files. */
   readonly untilDeleted: () => Promise<void>
-  readonly onStored: (digest: Digest) => void
+  readonly listingOf: (digest: Digest) => Uint8Array | undefined
   readonly onRemoved: (digest: Digest, reason: string) => void
   /** Aborts when the process is killed. It changes nothing on the disk afterwards. */
   readonly signal: AbortSignal
@@ -40,6 +76,7 @@ interface Deps {
 
 export class SimStore {
   readonly retainers: BlobRetainers
+  readonly saveSources: (entries: RetainedEntry[]) => void
   readonly manager: SpaceManager
   readonly #deps: Deps
   readonly #accessClock: LastAccessClock
@@ -52,14 +89,16 @@ export class SimStore {
     const { clock, tasks, disk } = deps
     const { records, quotaBytes } = disk
     const accessClock = new LastAccessClock(clock, 0)
-    const bytesOf = (digest: Digest) => records.get(digest)?.sizeBytes
+    const bytesOf = (digest: Digest) => records.bytesOf(digest)
+    const read = async (digest: Digest) =>
+      records.has(digest) ? deps.listingOf(digest) : undefined
     const retainers = new BlobRetainers({ clock, onAdded: (entry) => needs.added(entry) })
     const needs = new NeededBlobs({
       retainers,
       bytesOf,
       pins: { list: deps.pins },
       useTimeMs: accessClock.nowMs,
-      read: async () => undefined,
+      read,
       contentsOf: () => undefined,
       completeTrees: { writeUses: async () => undefined, hasDeferredUses: false },
     })
@@ -79,17 +118,14 @@ export class SimStore {
       files: {
         bytesOf,
         use: (digest) => void this.use(digest),
-        readQuietly: async () => undefined,
+        readQuietly: read,
         async remove(digests, reason) {
           deps.signal.throwIfAborted()
           for (const digest of digests) if (records.delete(digest)) deps.onRemoved(digest, reason)
         },
       },
     })
-    const stored = (): StoreStats => ({
-      count: records.size,
-      bytes: records.values().reduce((sum, { sizeBytes }) => sum + sizeBytes, 0),
-    })
+    const stored = (): StoreStats => ({ count: records.size, bytes: records.bytes })
     const space = () => ({ totalBytes: DISK_BYTES, freeBytes: DISK_BYTES - stored().bytes })
     const meter = new SpaceMeter(
       {
@@ -103,6 +139,7 @@ export class SimStore {
       space(),
     )
     this.retainers = retainers
+    this.saveSources = holdSavedSources({ clock, log: SILENT, retainers }, disk.sourcesPath)
     this.#accessClock = accessClock
     this.#needs = needs
     this.#meter = meter
@@ -134,20 +171,13 @@ export class SimStore {
   /** `receive` runs while the space is reserved. Throws MESH0503. */
   async put({ digest, size }: BlobRef, receive: () => Promise<void>): Promise<void> {
     if (this.use(digest)) return
-    using reservation = await this.manager.reserve(size)
+    using reservation = await this.manager.reserve(diskBytesOf(size))
     await receive()
     this.#deps.signal.throwIfAborted()
-    const usedAtMs = this.#accessClock.nowMs()
-    this.#deps.disk.records.set(digest, {
-      sizeBytes: size,
-      usedAtMs,
-      isSynced: true,
-      checkedAtMs: 0,
-    })
+    this.#deps.disk.records.set(digest, recordOf(size, this.#accessClock.nowMs()))
     reservation[Symbol.dispose]()
-    this.#deps.onStored(digest)
     this.#accessClock.wrote(size, this.#meter.capacityBytes)
-    this.manager.wrote(size)
+    this.manager.wrote(diskBytesOf(size))
   }
 
   pin({ digest, size }: BlobRef): void {

@@ -51,7 +51,8 @@ export class Driver {
     const replayed = (): Scheduler => {
       const scheduler = new Scheduler({
         selfId: machine.peerId,
-        providersOf: (digest) => [...(this.#providers.get(digest) ?? [])],
+        providersOf: (digest) =>
+          world.disks?.root.providersOf(digest) ?? [...(this.#providers.get(digest) ?? [])],
         hasParents: machine.spec.parents.length > 0,
       })
       for (const fact of machine.disk.facts) scheduler.replay(fact)

@@ -6,6 +6,7 @@ import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { LastSeenNode } from '../../../src/scheduler/state/events.ts'
 import { peerOf } from '../../scheduler/samples.ts'
+import type { NodeStorage } from '../disks/node-storage.ts'
 import type { TreeProcess } from './tree-process.ts'
 import type { TreeWorld } from './world.ts'
 
@@ -82,6 +83,10 @@ export class Machine {
   peerId: string
   disk = new Disk()
   process: TreeProcess | undefined
+  /** Set while the process runs, in a simulation with disks. */
+  storage: NodeStorage | undefined
+  /** Whether the machine never starts again. */
+  isGone = false
   wallSkewMs = 0
   /** Number of CPUs currently offered. */
   cpus: number

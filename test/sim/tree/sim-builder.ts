@@ -3,6 +3,7 @@
  * dies with its daemon.
  */
 import type { Timer } from '../../../src/base/clock.ts'
+import { hasCode } from '../../../src/base/errors.ts'
 import { WorkerMirrors } from '../../../src/node/machine/worker-mirrors.ts'
 import { decodeAction, type Action } from '../../../src/wire/jobs/action.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
@@ -19,8 +20,10 @@ import type {
   RunningAttempt,
   SyncMessage,
 } from '../../../src/wire/work/work-messages.ts'
+import { outcomeOfError } from '../../../src/worker/attempt/outcomes.ts'
 import { loadWith } from '../../scheduler/lenders.ts'
 import { fileEntry, sha, sourceOf } from '../../scheduler/samples.ts'
+import type { NodeStorage } from '../disks/node-storage.ts'
 import { behaviourOf, SLOW_MS, type Behaviour } from '../sim-worker.ts'
 import type { Building, Machine } from './machine.ts'
 import { SimLending } from './sim-lending.ts'
@@ -38,6 +41,9 @@ export interface Run {
   timers: Timer[]
   /** Set once a build that may lend has begun. */
   lending?: LendingReport
+  waitsFor?: string | undefined
+  /** With disks: keeps the inputs, and aborts a wait for space. */
+  readonly held: DisposableStack
 }
 
 /** Maximum further duration of a package. */
@@ -52,6 +58,7 @@ export class SimBuilder {
   readonly finished = new Map<string, FinishedAttempt>()
   /** Acknowledged attempts, which must never be granted again. */
   readonly #acked = new Set<string>()
+  readonly #heldOutputs = new Map<string, Disposable>()
   readonly #probed = new Set<string>()
   readonly #mirrors: WorkerMirrors
   readonly lending: SimLending
@@ -74,6 +81,7 @@ export class SimBuilder {
   kill(): void {
     this.#isDead = true
     for (const run of this.running.values()) for (const timer of run.timers) timer.cancel()
+    for (const { held } of this.running.values()) held.dispose()
   }
 
   state(): Omit<SyncMessage, 'type' | 'seq' | 'ackSeq'> {
@@ -89,7 +97,8 @@ export class SimBuilder {
       },
       speed: isLiar ? 100 : 1 / this.#building.slowness,
       ...this.#mirrors.reportOf({
-        running: [...this.running.values()].map(({ lease, phase, cpus, lending }) => ({
+        running: [...this.running.values()].map(({ lease, phase, cpus, lending, waitsFor }) => ({
+          ...(waitsFor && { waitsFor }),
           attempt: lease.attempt,
           phase,
           phases: {},
@@ -130,6 +139,7 @@ export class SimBuilder {
     for (const attempt of ack) {
       if (!this.finished.delete(attempt)) continue
       this.#acked.add(attempt)
+      this.#heldOutputs.get(attempt)?.[Symbol.dispose]()
       hasChanged = true
     }
     this.#probe(tools)
@@ -164,15 +174,43 @@ export class SimBuilder {
       cpus: lease.cpus,
       startedAtMs: this.#world.clock.nowMs(),
       timers: [],
+      held: new DisposableStack(),
     }
     this.running.set(lease.attempt, run)
     this.#world.onBegin(this.#machine, lease)
     this.#after(run, this.#world.dice.between(5, 300), () => {
       run.phase = 'fetching'
       this.#onChange()
-      this.#after(run, this.#world.dice.between(10, 1_500), () => this.#build(run))
+      this.#after(run, this.#world.dice.between(10, 1_500), () => this.#fetch(run))
     })
     return true
+  }
+
+  #fetch(run: Run): void {
+    const { storage } = this.#machine
+    if (storage === undefined) return this.#build(run)
+    const { attempt, name } = run.lease
+    const entries = run.action.inputs.map(([, entry]) => entry)
+    run.held.use(storage.expect('inputs', entries))
+    this.#then(run, storage.obtain(entries), (inputs) => {
+      run.held.use(storage.hold('inputs', entries))
+      if (inputs.length === 0) this.#build(run)
+      else this.#end(attempt, { kind: 'missing', inputs, message: `inputs of ${name} are nowhere` })
+    })
+  }
+
+  /** Goes on after work of the store, unless the attempt has ended. A lack of space ends it. */
+  #then<T>(run: Run, work: Promise<T>, proceed: (result: T) => void): void {
+    const fail = (error: unknown): void => {
+      if (!hasCode(error, 'MESH0503')) throw error
+      this.#end(run.lease.attempt, outcomeOfError(error, new AbortController().signal))
+    }
+    this.#world.disks?.await(
+      work.then(
+        (result) => run.held.disposed || proceed(result),
+        (error: unknown) => run.held.disposed || fail(error),
+      ),
+    )
   }
 
   #after(run: Run, ms: number, fire: () => void): void {
@@ -230,7 +268,7 @@ export class SimBuilder {
     if (leftMs > 60_000) return
     this.#after(run, Math.max(0, leftMs), () => {
       if (run.limits.timeoutMs > timeoutMs) this.#watch(run)
-      else this.#end(run.lease.attempt, overTime(timeoutMs))
+      else if (run.phase === 'building') this.#end(run.lease.attempt, overTime(timeoutMs))
     })
   }
 
@@ -243,7 +281,9 @@ export class SimBuilder {
     const outputs = Object.fromEntries(
       action.outputs.map(([name]): [string, Entry] => [
         name,
-        sourceOf(action) ?? fileEntry(`${name} ${salt}`),
+        sourceOf(action) ??
+          this.#world.disks?.contents.entryOf(action.argv[1] ?? '', `${name} ${salt}`) ??
+          fileEntry(`${name} ${salt}`),
       ]),
     )
     const result: ActionResult = {
@@ -266,8 +306,27 @@ export class SimBuilder {
       endedAtWallMs: clock.wallMs() + this.#machine.wallSkewMs,
       ...lendersField(run.lending?.lenders.map(({ peerId }) => peerId) ?? []),
     }
-    this.#world.onBuilt(this.#machine, lease, result)
-    this.#end(lease.attempt, { kind: 'built', result: this.#world.sign(result) })
+    const report = (): void => {
+      this.#world.onBuilt(this.#machine, lease, result)
+      this.#end(lease.attempt, { kind: 'built', result: this.#world.sign(result) })
+    }
+    const { storage } = this.#machine
+    if (storage === undefined) report()
+    else this.#then(run, this.#store(run, storage, Object.values(outputs)), report)
+  }
+
+  async #store(run: Run, storage: NodeStorage, outputs: readonly Entry[]): Promise<void> {
+    const ended = new AbortController()
+    run.held.defer(() => ended.abort())
+    run.phase = 'uploading'
+    run.waitsFor = 'space in the store'
+    await storage.untilRoom(outputs, ended.signal)
+    ended.signal.throwIfAborted()
+    run.waitsFor = undefined
+    run.held.use(storage.hold('outputs', outputs))
+    await storage.storeOutputs(outputs)
+    ended.signal.throwIfAborted()
+    this.#heldOutputs.set(run.lease.attempt, storage.hold('outputs', outputs))
   }
 
   #end(attempt: string, outcome: AttemptOutcome): void {
@@ -276,6 +335,7 @@ export class SimBuilder {
     this.#world.trace(() => `end ${attempt} ${outcome.kind} on ${this.#machine.name}`)
     for (const timer of run.timers) timer.cancel()
     this.running.delete(attempt)
+    run.held.dispose()
     this.finished.set(attempt, {
       attempt,
       outcome,

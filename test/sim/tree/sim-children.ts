@@ -58,6 +58,7 @@ export class SimChildren {
       version: { mesh: '0', protocols: [] },
       boot,
     })
+    this.#machine.storage?.monitor.follow(() => this.#ownChanged())
     this.#ownChanged()
   }
 
@@ -69,11 +70,13 @@ export class SimChildren {
       if (!this.#driver.isAlive) return
       this.#ownSyncSeq += 1
       const state = this.builder?.state() ?? NO_WORKER
+      const room = this.#machine.storage?.monitor.now
       this.#driver.sync(this.#machine.peerId, {
         type: 'sync',
         seq: this.#ownSyncSeq,
         ackSeq: this.#ownAckSeq,
         ...state,
+        ...(room?.state === 'full' && { state: room.state, note: room.note }),
       })
     })
   }

@@ -207,6 +207,8 @@ interface Expected {
   readonly hasCancelled: boolean
   /** Whether a partition gave the request two coordinators. */
   readonly hasDouble: boolean
+  /** Whether the request and those beside it may have exceeded a store. */
+  readonly isTooLarge?: boolean
 }
 
 export function checkEnd(sim: TreeSimulation, request: Request, expected: Expected): void {
@@ -246,7 +248,7 @@ export function checkEnd(sim: TreeSimulation, request: Request, expected: Expect
 function checkReason(
   sim: TreeSimulation,
   step: Step,
-  { isImpossible }: Expected,
+  { isImpossible, isTooLarge = false }: Expected,
   noWait: boolean,
 ): void {
   const code = step.failure?.code ?? ''
@@ -257,6 +259,7 @@ function checkReason(
     MESH0402: behaviour === 'slow' && step.derivation.run.timeoutMs < 4 * SLOW_MS,
     MESH0301: isImpossible || (noWait && isEventful),
     MESH0302: step.request.wire.waitLimitMs !== undefined,
+    MESH0503: isTooLarge,
     MESH0505: isEventful,
     MESH0506: isEventful,
     MESH0507: isEventful,

@@ -91,6 +91,7 @@ export class TreeProcess {
   // ---- effects
 
   #carryOut(effect: Outward): void {
+    const { disks } = this.#world
     switch (effect.type) {
       case 'desired':
         this.children.tell(effect.peerId)
@@ -102,10 +103,12 @@ export class TreeProcess {
         this.#lookUp(effect.job, effect.key)
         return
       case 'copy':
-        this.#copy(effect)
+        if (disks === undefined) this.#copy(effect)
+        else disks.root.effects.copy(effect.copy)
         return
       case 'check':
-        this.#check(effect)
+        if (disks === undefined) this.#check(effect)
+        else disks.root.effects.check(effect.attempt, effect.asks)
         return
     }
   }

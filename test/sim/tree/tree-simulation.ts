@@ -14,11 +14,13 @@ import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import { Dice } from '../dice.ts'
+import type { SimDisks } from '../disks/sim-disks.ts'
 import { isQuiet } from '../invariants.ts'
 import { BrokenInvariant } from '../simulation.ts'
 import { SimClock } from '../sim-clock.ts'
 import { PatienceWatch } from '../patience-watch.ts'
 import { makePlans, type Plan } from '../workload.ts'
+import { ExplanationWatch } from './explanation-watch.ts'
 import { LendingWatch } from './lending-watch.ts'
 import { asPackage } from './sim-lending.ts'
 import { LIE } from './lies.ts'
@@ -65,6 +67,10 @@ export interface TreeOptions {
   readonly hasLending?: boolean
   /** Fixed machines and requests instead of random ones. Invariants are then checked only periodically. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
+  /** The number of events between checks of all explanations. */
+  readonly explainsEvery?: number | undefined
+  /** Gives the machines stores. `DiskSimulation` then runs the simulation. */
+  readonly disksOf?: (sim: TreeSimulation) => SimDisks
   readonly onTrace?: (line: string) => void
 }
 
@@ -111,6 +117,8 @@ export class TreeSimulation implements TreeWorld {
   readonly clients: readonly Client[]
   readonly history: History
   readonly hasLending: boolean
+  readonly disks: SimDisks | undefined
+  readonly explanations: ExplanationWatch | undefined
   readonly #lending = new LendingWatch(this)
   isRough: boolean
   crashes = 0
@@ -130,6 +138,8 @@ export class TreeSimulation implements TreeWorld {
   constructor(options: TreeOptions) {
     this.#options = options
     this.hasLending = options.hasLending === true
+    if (options.explainsEvery !== undefined)
+      this.explanations = new ExplanationWatch(this, options.explainsEvery)
     this.dice = new Dice(options.seed)
     const { dice } = this
     this.random = {
@@ -168,7 +178,9 @@ export class TreeSimulation implements TreeWorld {
       hasCancelled: false,
     }))
     // A restart can change a ring's head, so that two nodes coordinate the same request.
-    this.history = new History(this, isCalm && (this.mood === 'none' || this.shape !== 'ring'))
+    const isBuiltOnce = isCalm && (this.mood === 'none' || this.shape !== 'ring')
+    this.disks = options.disksOf?.(this)
+    this.history = new History(this, isBuiltOnce && this.disks === undefined)
   }
 
   #addMachine(spec: MachineSpec): Machine {
@@ -203,7 +215,7 @@ export class TreeSimulation implements TreeWorld {
     const isFarm = this.#options.farm !== undefined
     const roughMs = isFarm ? FARM_ROUGH_MS : ROUGH_MS
     this.#runUntil(roughMs, () => false)
-    this.#makePeace()
+    this.makePeace()
     this.#runUntil(roughMs + PEACE_MS_MAX, () => this.#areAllEnded())
     for (const client of this.clients) this.#checkEnd(client)
     this.#runUntil(this.clock.nowMs() + (isFarm ? FARM_QUIET_MS : QUIET_MS), () => false)
@@ -233,10 +245,11 @@ export class TreeSimulation implements TreeWorld {
   // ---- machines
 
   start(machine: Machine): void {
-    if (machine.process !== undefined) return
+    if (machine.process !== undefined || machine.isGone) return
     this.trace(() => `start ${machine.name}`)
     this.#byPeer.set(machine.peerId, machine)
     machine.process = new TreeProcess(this, machine)
+    this.disks?.open(machine)
     machine.process.start()
   }
 
@@ -248,6 +261,8 @@ export class TreeSimulation implements TreeWorld {
     this.history.onKill(machine)
     process.kill()
     machine.process = undefined
+    machine.storage?.[Symbol.dispose]()
+    machine.storage = undefined
     this.network.died(machine)
   }
 
@@ -291,9 +306,11 @@ export class TreeSimulation implements TreeWorld {
     if (holds) return
     const text = typeof message === 'string' ? message : message()
     const { seed } = this.#options
-    throw new BrokenInvariant(
+    const error = new BrokenInvariant(
       `seed ${seed} (${this.shape}, ${this.mood}), ${this.clock.nowMs()} ms: ${text}`,
     )
+    this.disks?.fail(error)
+    throw error
   }
 
   someAttemptOfOthers(machine: Machine): string | undefined {
@@ -313,6 +330,8 @@ export class TreeSimulation implements TreeWorld {
     this.check(!scheduler.isParentRefused, () => `${machine.name} refuses its parent`)
     if (this.#options.farm === undefined || this.#applied % LOOK_EVERY === 0)
       checkNode(this, machine, scheduler)
+    if (machine.spec.parents.length === 0) this.disks?.afterRootEvent()
+    this.explanations?.look(machine)
     if (this.#options.isHasty === true) this.#patience.look(scheduler)
   }
 
@@ -427,7 +446,7 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  #makePeace(): void {
+  makePeace(): void {
     this.trace(() => 'peace')
     this.isRough = false
     this.network.healAll()

@@ -229,3 +229,15 @@ test('tree: 300 workers below 36 relays finish 600 jobs', () => {
   assert.equal(report.requests.done, 10)
   assert.equal(report.rebuilds, 0)
 })
+
+test('tree simulation: each explanation passes through its schema', () => {
+  const classes = new Set<string>()
+  // In the seeds 6 and 25, a worker is reserved for a job.
+  for (const seed of [6, 25, ...Array.from({ length: sampleOf(4) }, (_, at) => 100 + at)]) {
+    const options = { seed, workerCount: 1 + (seed % 4), shape: 'tree', explainsEvery: 10 } as const
+    const sim = new TreeSimulation(options)
+    sim.run()
+    for (const name of Object.keys(sim.explanations?.counts ?? {})) classes.add(name)
+  }
+  for (const name of ['busy', 'inputs', 'reserved']) assert(classes.has(name), [...classes].join())
+})

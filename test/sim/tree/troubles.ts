@@ -44,7 +44,7 @@ export function trouble(sim: TreeSimulation): void {
   ])()
 }
 
-function restart(sim: TreeSimulation, machine: Machine, awayMs: number): void {
+export function restart(sim: TreeSimulation, machine: Machine, awayMs: number): void {
   if (machine.process === undefined) return
   sim.kill(machine)
   sim.clock.setTimer(awayMs, () => sim.start(machine))
@@ -56,7 +56,13 @@ function jumpClock(sim: TreeSimulation, machine: Machine): void {
   machine.wallSkewMs += sim.dice.pick([-3_600_000, 3_600_000])
 }
 
-function cut(sim: TreeSimulation, a: Machine, b: Machine, ms: number, isBoth: boolean): void {
+export function cut(
+  sim: TreeSimulation,
+  a: Machine,
+  b: Machine,
+  ms: number,
+  isBoth: boolean,
+): void {
   const { network, clock } = sim
   if (a === b) return
   sim.trace(() => `cut ${a.name} ${isBoth ? 'and' : 'to'} ${b.name}`)
@@ -69,7 +75,7 @@ function cut(sim: TreeSimulation, a: Machine, b: Machine, ms: number, isBoth: bo
 }
 
 /** Partitions a random subset of the machines from the rest. */
-function isolate(sim: TreeSimulation, ms: number): void {
+export function isolate(sim: TreeSimulation, ms: number): void {
   const { dice, clock, network, machines } = sim
   const inside = machines.filter(() => dice.chance(0.4))
   sim.trace(() => `isolate ${inside.map(({ name }) => name).join()}`)

@@ -6,6 +6,7 @@ import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.t
 import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import type { Random } from '../../../src/base/random.ts'
 import type { Dice } from '../dice.ts'
+import type { SimDisks } from '../disks/sim-disks.ts'
 import type { SimClock } from '../sim-clock.ts'
 import type { Machine } from './machine.ts'
 import type { Network } from './network.ts'
@@ -20,6 +21,8 @@ export interface TreeWorld {
   readonly isRough: boolean
   /** Whether workers take part in lending. */
   readonly hasLending: boolean
+  /** Without disks, each node has every blob. */
+  readonly disks: SimDisks | undefined
   machineOf(name: string): Machine
   /** Returns the machine that has the peer id, or had it before losing its disk. */
   machineBy(peerId: string): Machine | undefined

@@ -1,7 +1,7 @@
 /** The index of named caches on one node, and its convergence with others. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { LocalCacheSet } from '../../../src/store/caches/local-cache-set.ts'
 import { isCacheEntryCleared, quotaCostOf } from '../../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../../src/store/caches/entry-table.ts'
@@ -55,7 +55,7 @@ test('cache entries: replicas converge whatever the order of writes', async () =
     }),
     { maxLength: 20 },
   )
-  const agree = fc.asyncProperty(writes, async (all) => {
+  const agree = fc.property(writes, async (all) => {
     await using left = await open()
     await using right = await open()
     for (const { key, value, isLeft, ...more } of all)

@@ -18,7 +18,7 @@ import { readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { mapLimited } from '../../../src/io/async/map-limited.ts'
@@ -103,7 +103,7 @@ test('partial-blobs: assembles a blob from out-of-order, duplicate and concurren
     fc.subarray(numbers),
   )
   await fc.assert(
-    fc.asyncProperty(anyOrder, async ([order, again]) => {
+    fc.property(anyOrder, async ([order, again]) => {
       await lab.store.delete(LIST.digest)
       await using part = await open(lab.blobs, LIST)
       const writes = [...order, ...again].map((chunk) => put(part, WHOLE, chunk))
@@ -235,7 +235,7 @@ test('partial-blobs: reads a range across chunks only if all of them are present
     assert.equal(bytes !== undefined, isHere, `${offset}+${length}`)
     if (bytes !== undefined) assert.deepEqual(Buffer.from(bytes), WHOLE.subarray(offset, end))
   }
-  await fc.assert(fc.asyncProperty(anyRange, ({ offset, length }) => check(offset, length)))
+  await fc.assert(fc.property(anyRange, ({ offset, length }) => check(offset, length)))
   const [first, last] = [LIST.chunks[2], LIST.chunks[4]]
   assert(first !== undefined && last !== undefined)
   const end = last.offset + last.length

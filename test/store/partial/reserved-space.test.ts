@@ -26,5 +26,5 @@ test("a partial download's bytes count against the store quota, and are not rese
   await assert.rejects(store.reservePartialBlob(other), { code: 'MESH0503' })
   using _ = await store.reservePartialBlob(begun)
   const { usedBytes, reservedBytes } = store.space()
-  assert.deepEqual([usedBytes, reservedBytes], [112 * KIB, 38 * KIB])
+  assert.deepEqual([usedBytes, reservedBytes], [112 * KIB, 40 * KIB])
 })

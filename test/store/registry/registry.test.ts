@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import type { RequestListener } from 'node:http'
 import { test, type TestContext } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { Clock } from '../../../src/base/clock.ts'
 import { collectBytes } from '../../../src/io/async/collect-bytes.ts'
 import { parseAuthChallenge } from '../../../src/store/registry/challenge.ts'
@@ -84,7 +84,7 @@ test('registry: addresses of the machine and of its networks are not public', ()
     assert(isPublicAddress(address, own), address)
 })
 
-test('registry: parses Bearer and Basic authentication challenges', () => {
+test('registry: parses Bearer and Basic authentication challenges', async () => {
   const challenge = parseAuthChallenge(
     'Basic realm="r", Bearer realm="https://auth.test/t?a=1",service=reg,scope="repository:a/b:pull"',
     'a/b',
@@ -95,7 +95,7 @@ test('registry: parses Bearer and Basic authentication challenges', () => {
   )
   assert.deepEqual(parseAuthChallenge('basic realm="r"', 'a'), { scheme: 'basic' })
   assert.equal(parseAuthChallenge('Negotiate', 'a'), undefined)
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string(), (text) => void parseAuthChallenge(`Bearer realm=${text}`, 'a')),
   )
 })

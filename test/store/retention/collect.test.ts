@@ -188,7 +188,7 @@ test('collect: a put that does not fit waits for eviction, or is rejected before
   }
   const other = refOf(bytesOf(60 * SIZE, 78))
   await assert.rejects(store.put(never(), other), (error: Error) => {
-    assert.match(error.message, /holds 58\.6 KiB of its quota of 97\.7 KiB; 58\.6 KiB are being/)
+    assert.match(error.message, /lacks 80 KiB for a write of 240 KiB: its quota is 400 KiB/)
     return 'code' in error && error.code === 'MESH0503'
   })
   assert.equal(isAsked, false)
@@ -206,7 +206,7 @@ test("collect: a request for more space than the store's quota fails without evi
   clock.step(HOUR_MS)
   await assert.rejects(store.reserve(101 * SIZE), {
     code: 'MESH0503',
-    message: /can hold 97\.7 KiB, not the 98\.6 KiB/,
+    message: /can hold 400 KiB, not the 404 KiB/,
   })
   assert.equal(store.stats().count, 1)
 })
@@ -274,7 +274,7 @@ test('collect: disk usage is broken down by retention class, executables, partia
       recent: { count: 2, bytes: 4 * SIZE },
       idle: { count: 0, bytes: 0 },
     },
-    holders: { requests: { count: 1, bytes: 2000 } },
+    holders: { requests: { count: 1, bytes: 2 * SIZE } },
     executables: { count: 1, bytes: 3 * SIZE },
     partial: { count: 0, bytes: 0 },
     trash: { count: 0, bytes: 0 },

@@ -1,10 +1,14 @@
 /** Tests how a store makes room by itself. */
 import assert from 'node:assert/strict'
+import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
+import { encodeNarString } from '../../../src/nix/nar.ts'
 import { BlobIndex } from '../../../src/store/blob-index.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../../../src/store/open-level.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
-import { bytesOf } from '../../contract/blob-store.ts'
+import { bytesOf, inPieces } from '../../contract/blob-store.ts'
+import { temporaryDirectory } from '../support.ts'
 import { fileOf, HOUR_MS, openStore, pinOf, SIZE } from './store-lab.ts'
 
 test('eviction: ten times the quota passes within a second, and a working set of half the store stays', async () => {
@@ -149,16 +153,16 @@ test('eviction: a file system that frees space late does not lose its cache', as
 })
 
 test('eviction: it looks only at the blobs that it evicts', async (t) => {
-  await using lab = await openStore({ floorBytes: 100_000 })
-  await Promise.all(Array.from({ length: 3_000 }, () => lab.put(100)))
+  await using lab = await openStore({ floorBytes: 1_000 * SIZE })
+  await Promise.all(Array.from({ length: 3_000 }, () => lab.put()))
   await lab.store.usage()
   const [find, scan] = [
     t.mock.method(BlobIndex.prototype, 'find'),
     t.mock.method(BlobIndex.prototype, 'scan'),
   ]
   lab.clock.step(1)
-  lab.disk.availableBytes = 500_000
-  using _ = await lab.store.admitBuild(80_000)
+  lab.disk.availableBytes = 5_000 * SIZE
+  using _ = await lab.store.admitBuild(800 * SIZE)
   assert.equal(lab.store.stats().count, 3_000 - 440)
   assert.deepEqual(
     [new Set(find.mock.calls.map((call) => call.arguments[0])).size, scan.mock.callCount()],
@@ -182,7 +186,7 @@ test('eviction: after any history, with any other user of the disk, a store that
     amount: fc.integer({ min: 1, max: 30 }),
   })
   const quota = fc.constantFrom(undefined, 60 * SIZE)
-  const property = fc.asyncProperty(
+  const property = fc.property(
     quota,
     fc.array(step, { minLength: 10, maxLength: 40 }),
     async (quotaBytes, steps) => {
@@ -230,4 +234,70 @@ test('eviction: after any history, with any other user of the disk, a store that
     },
   )
   await fc.assert(property, { seed: 1, numRuns: 40 })
+})
+
+test('eviction: each small blob and executable copy counts as a block, in the quota and in the usage', async () => {
+  await using lab = await openStore({ quotaBytes: 20 * SIZE })
+  for (let count = 0; count < 60; count++) await lab.put(10)
+  assert(lab.store.stats().count <= 20)
+  await lab.store.pathOf((await lab.put(SIZE + 1)).digest, true)
+  await lab.checked()
+  const { classes, executables } = await lab.store.usage()
+  const blobBytes = (lab.store.stats().count + 1) * SIZE
+  assert.deepEqual(
+    [classes.recent.bytes, executables.bytes, lab.store.space().usedBytes],
+    [blobBytes, 2 * SIZE, blobBytes + 2 * SIZE],
+  )
+})
+
+test('eviction: the blocks of an index that 0.7 has written are counted', async () => {
+  using directory = temporaryDirectory()
+  {
+    await using lab = await openStore({ directory: directory.path })
+    for (const size of [0, 1, SIZE, SIZE + 1]) await lab.put(size)
+  }
+  const db = await openLevel({ directory: join(directory.path, 'index'), ...CACHE_DB_OPTIONS })
+  await db.put(Buffer.from('t'), (db.getSync(Buffer.from('t')) ?? assert.fail()).subarray(0, 25))
+  await db.close()
+  for (const blockCount of [4, 5]) {
+    await using lab = await openStore({ directory: directory.path })
+    assert.equal(lab.store.space().usedBytes, blockCount * SIZE)
+    await lab.put(10 + blockCount)
+  }
+})
+
+test('eviction: a stream of unknown size evicts only if all of it fits', async () => {
+  await using lab = await openStore({ quotaBytes: 100 * SIZE })
+  lab.store.pins.add(pinOf(await lab.put(40 * SIZE), 'file'))
+  const cached = await lab.putMany(40)
+  for (const count of [200, 70]) {
+    await assert.rejects(lab.store.put(inPieces(bytesOf(count * SIZE), SIZE)), { code: 'MESH0503' })
+    await lab.checked()
+    assert.equal(lab.countOf(cached), 40)
+  }
+  await lab.store.put(inPieces(bytesOf(50 * SIZE), SIZE))
+  assert(lab.countOf(cached) <= 10)
+  assert.equal(lab.store.space().reservedBytes, 0)
+})
+
+test('eviction: a NAR that cannot fit evicts nothing, and fits if its files repeat', async () => {
+  await using lab = await openStore({ quotaBytes: 1000 * SIZE })
+  lab.store.pins.add(pinOf(await lab.put(400 * SIZE), 'file'))
+  const cached = [await lab.put(200 * SIZE), await lab.put(200 * SIZE)]
+  const upload = (seeds: readonly number[]) => {
+    const entries = seeds.flatMap((seed, at) => [
+      ...['entry', '(', 'name', `f${100 + at}`, 'node', '(', 'type', 'regular', 'contents'],
+      ...[String(seed).repeat((50 * SIZE) / 2), ')', ')'],
+    ])
+    const words = ['nix-archive-1', '(', 'type', 'directory', ...entries, ')']
+    const nar = Buffer.concat(words.map((word) => encodeNarString(word)))
+    return lab.store.putMany(inPieces(nar, SIZE), { format: 'nar', sizeBytes: nar.byteLength })
+  }
+  const seeds = Array.from({ length: 16 }, (_, at) => 10 + at)
+  assert.equal((await upload(seeds.map(() => 99)))?.entry.kind, 'dir')
+  await assert.rejects(upload(seeds), { code: 'MESH0503' })
+  await lab.checked()
+  assert.equal(lab.countOf(cached), 2)
+  assert.equal((await upload(seeds.slice(0, 8)))?.entry.kind, 'dir')
+  assert(lab.countOf(cached) < 2)
 })

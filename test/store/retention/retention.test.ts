@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { BlobRetainers } from '../../../src/store/retention/retainers.ts'
 import { SetDigest } from '../../../src/wire/core/set-digest.ts'
 import type { RetainedEntry } from '../../../src/store/retention/retained-entry.ts'
@@ -110,7 +110,7 @@ test('retainers: a set of retained blobs can be replaced, updated, renewed by it
   assert.equal(retainers.renew('owner', setDigestOf([digestOf('a')]), 9_000), false)
   assert.deepEqual(held(retainers), sorted('a', 'a', 'c'))
   clock.step(2_999)
-  assert.deepEqual(retainers.stats(), { holderCount: 2, entryCount: 3 })
+  assert.deepEqual(held(retainers), sorted('a', 'a', 'c'))
   clock.step(1)
   assert.deepEqual(held(retainers), sorted('a'))
   retainers.drop('other')
@@ -120,12 +120,12 @@ test('retainers: a set of retained blobs can be replaced, updated, renewed by it
     clock.step(10 ** 9)
     assert.deepEqual(held(retainers), sorted('used'))
   }
-  assert.deepEqual(retainers.stats(), { holderCount: 0, entryCount: 0 })
+  assert.deepEqual(held(retainers), [])
 })
 
-test('retainers: the digest of a set of retained blobs does not depend on the order of updates', () => {
+test('retainers: the digest of a set of retained blobs does not depend on the order of updates', async () => {
   const clock = new StepClock()
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(fc.tuple(fc.boolean(), fc.nat({ max: 20 })), { maxLength: 50 }),
       (changes) => {
@@ -141,7 +141,7 @@ test('retainers: the digest of a set of retained blobs does not depend on the or
           retainers.change('owner', change, 1_000)
         }
         assert(retainers.renew('owner', setDigestOf([...model].toReversed()), 1_000))
-        assert.equal(retainers.stats().entryCount, model.size)
+        assert.equal(held(retainers).length, model.size)
         assert.equal(retainers.renew('owner', setDigestOf([...model, digestOf('x')]), 1_000), false)
       },
     ),

@@ -64,11 +64,7 @@ test('scrubber: a scrub round finds, removes and reports corrupt blobs', async (
   rot(executable ?? assert.fail())
   const gone: BlobRemoval[] = []
   store.onGone((what) => void gone.push(what))
-  await stepUntil(
-    clock,
-    10_000,
-    () => gone.length === 3 && store.space().usedBytes === store.stats().bytes,
-  )
+  await stepUntil(clock, 10_000, () => gone.length === 3 && store.space().usedBytes === 17 * 12_288)
   assert(gone.every(({ reason }) => reason === 'damaged'))
   assert.deepEqual(
     new Set(gone.flatMap(({ digests }) => digests)),

@@ -1,7 +1,7 @@
 /** The function that decides about disk space. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { floorOf, planSpace, type SpaceFacts } from '../../../src/store/retention/space-plan.ts'
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30]
@@ -47,8 +47,8 @@ function isWithin({ limits, disk, stored }: SpaceFacts, quotaShare: number): boo
   )
 }
 
-test('space-plan: a node is full exactly if it would be so without any cached blob, and else one eviction suffices', () => {
-  fc.assert(
+test('space-plan: a node is full exactly if it would be so without any cached blob, and else one eviction suffices', async () => {
+  await fc.assert(
     fc.property(anyNode, ({ cached, without, countOf }) => {
       const { shortage, evict, evictAnyAge } = planSpace(without(0))
       assert.equal(shortage === undefined, isWithin(without(cached), 0.9))
@@ -61,8 +61,8 @@ test('space-plan: a node is full exactly if it would be so without any cached bl
   )
 })
 
-test('space-plan: a waiting write gets its space, or evicts nothing', () => {
-  fc.assert(
+test('space-plan: a waiting write gets its space, or evicts nothing', async () => {
+  await fc.assert(
     fc.property(anyNode, fc.nat(2_000), ({ size, without, countOf }, count) => {
       const plan = planSpace({ ...without(0), waitingBytes: [count * size] })
       if (count * size > plan.writeBytesMax)
@@ -76,8 +76,8 @@ test('space-plan: a waiting write gets its space, or evicts nothing', () => {
   )
 })
 
-test('space-plan: copies of old results cause no eviction', () => {
-  fc.assert(
+test('space-plan: copies of old results cause no eviction', async () => {
+  await fc.assert(
     fc.property(anyNode, ({ size, without }) => {
       const count = Math.floor(planSpace(without(0)).spareBytes / size)
       if (count > 0) assert.equal(planSpace(without(-count)).evict.bytes, 0)

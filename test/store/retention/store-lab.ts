@@ -1,5 +1,6 @@
 /** A real store with a stepped clock, on a simulated disk that other programs use too. */
 import { BackgroundTasks } from '../../../src/base/background-tasks.ts'
+import { BLOCK_BYTES } from '../../../src/base/blocks.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import type { SpaceLimits } from '../../../src/store/retention/space-plan.ts'
@@ -8,7 +9,7 @@ import { bytesOf } from '../../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory, turnOver } from '../support.ts'
 
 export const HOUR_MS = 60 * 60_000
-export const SIZE = 1_000
+export const SIZE = BLOCK_BYTES
 export const fileOf = (ref: BlobRef) => ({ ...ref, kind: 'file' as const })
 export const pinOf = (ref: BlobRef, kind: 'file' | 'dir') => ({
   ...ref,

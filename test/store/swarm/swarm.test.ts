@@ -196,7 +196,9 @@ test('swarm: an aborted download is resumed', async () => {
 
 test('swarm: when the only source fails midway and recovers, only the remainder is fetched', async () => {
   await using mesh = new SwarmMesh()
-  const node = await mesh.add('node')
+  // On a real clock, a slow disk looks like a stalled source, and the blob is then fetched whole.
+  const clock = new StepClock()
+  const node = await mesh.add('node', { clock })
   const whole = source('laptop', { list: LIST })
   let failureCount = 0
   const laptop: BlobSource = {
@@ -208,7 +210,7 @@ test('swarm: when the only source fails midway and recovers, only the remainder 
       return Promise.reject(new SourceError('failed', 'connection reset'))
     },
   }
-  await node.fetcher.fetch(REF, { hints: [laptop], signal: never })
+  await clock.run(node.fetcher.fetch(REF, { hints: [laptop], signal: never }))
   assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
   const offsets = whole.asked.map(([offset]) => offset)
   assert.equal(offsets.lastIndexOf(0), 0, `asked from ${offsets.join(', ')}`)

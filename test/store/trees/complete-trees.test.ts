@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { diskBytesOfAll } from '../../../src/base/blocks.ts'
 import { LackingCopies } from '../../../src/node/caches/lacking-copies.ts'
 import { BlobIndex } from '../../../src/store/blob-index.ts'
 import { openFetcher } from '../../../src/store/fetcher.ts'
@@ -131,7 +132,7 @@ test('complete trees: a skipped tree is evicted by the time of the skip', async 
   lab.clock.step(2 * HOUR_MS)
   await lab.store.collect({ freeBytes: 1 })
   assert.deepEqual([lab.countOf([before]), lab.countOf(files), lab.countOf([later])], [0, 40, 1])
-  await lab.store.collect({ freeBytes: lab.store.stats().bytes - later.size })
+  await lab.store.collect({ freeBytes: lab.store.space().usedBytes - diskBytesOfAll([later]) })
   assert.deepEqual([lab.countOf(files), lab.countOf([later])], [0, 1])
 })
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   CHUNKS_REPLY_BYTES_MAX,
   decodeCasFrame,
@@ -48,10 +48,10 @@ test('chunk-list: the encoding matches the golden file', async () => {
   assert.deepEqual(decodeChunkList(bytes), list)
 })
 
-test('chunk-list: any list survives encoding and decoding', () => {
+test('chunk-list: any list survives encoding and decoding', async () => {
   const anyLength = fc.integer({ min: CHUNK_BYTES_MIN, max: CHUNK_BYTES_MAX })
   const anyLast = fc.integer({ min: 1, max: CHUNK_BYTES_MAX })
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(anyLength, { maxLength: 40 }), anyLast, (lengths, last) => {
       const list = listOf([...lengths, last])
       assert.deepEqual(decodeChunkList(encodeChunkList(list)), list)

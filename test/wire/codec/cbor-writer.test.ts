@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import * as dagCbor from '@ipld/dag-cbor'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { CborWriter } from '../../../src/wire/codec/cbor-writer.ts'
 
 const writer = new CborWriter()
 const hex = (bytes: Uint8Array | undefined): string | undefined =>
   bytes === undefined ? undefined : Buffer.from(bytes).toString('hex')
 
-test('cbor-writer: plain values encode exactly as with dag-cbor', () => {
+test('cbor-writer: plain values encode exactly as with dag-cbor', async () => {
   const text = fc.string({ unit: 'binary', maxLength: 200 })
   const { value } = fc.letrec((tie) => ({
     value: fc.oneof(
@@ -25,15 +25,15 @@ test('cbor-writer: plain values encode exactly as with dag-cbor', () => {
       fc.dictionary(text, tie('value'), { maxKeys: 60 }),
     ),
   }))
-  fc.assert(
+  await fc.assert(
     fc.property(value, (one) => {
       assert.equal(hex(writer.encode(one)), hex(dagCbor.encode(one)))
     }),
   )
 })
 
-test('cbor-writer: an unsupported value is declined and does not affect later calls', () => {
-  fc.assert(
+test('cbor-writer: an unsupported value is declined and does not affect later calls', async () => {
+  await fc.assert(
     fc.property(fc.anything({ withBigInt: true, withDate: true, withMap: true }), (one) => {
       const bytes = writer.encode(one)
       if (bytes !== undefined) assert.equal(hex(bytes), hex(dagCbor.encode(one)))

@@ -1,7 +1,7 @@
 /** Tests digests as hex, bytes and CIDs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   cidOf,
   digestBytes,
@@ -24,8 +24,8 @@ test('digest: CIDs match those of IPFS', () => {
   assert.match(cidOf(EMPTY_DIGEST, 'object'), /^bafyrei/)
 })
 
-test('digest: round-trips through bytes, hex and CIDs', () => {
-  fc.assert(
+test('digest: round-trips through bytes, hex and CIDs', async () => {
+  await fc.assert(
     fc.property(
       fc.uint8Array({ minLength: 32, maxLength: 32 }),
       fc.constantFrom('raw' as const, 'object' as const),

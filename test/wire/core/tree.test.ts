@@ -1,7 +1,7 @@
 /** Tests that trees have one canonical encoding and no names that escape their directory. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { encodeCbor, OBJECT_BYTES_MAX } from '../../../src/wire/codec/cbor.ts'
 import { digestBytes, EMPTY_DIGEST, sha256 } from '../../../src/wire/core/digest.ts'
 import {
@@ -140,8 +140,8 @@ test('tree: oversized and deeply nested input is rejected safely', () => {
   assert(TREE_ENTRIES_MAX <= 100_000)
 })
 
-test('tree: the encoding does not depend on the order of entries', () => {
-  fc.assert(
+test('tree: the encoding does not depend on the order of entries', async () => {
+  await fc.assert(
     fc.property(anyTree, fc.integer(), (tree, seed) => {
       const shuffled = tree.toSorted((a, b) =>
         sha256(`${seed}${a.name}`) < sha256(`${seed}${b.name}`) ? -1 : 1,
@@ -156,8 +156,8 @@ test('tree: the encoding does not depend on the order of entries', () => {
   )
 })
 
-test('tree: any input either decodes as a canonical tree or is rejected with MESH0210', () => {
-  fc.assert(
+test('tree: any input either decodes as a canonical tree or is rejected with MESH0210', async () => {
+  await fc.assert(
     fc.property(fc.oneof(fc.uint8Array({ maxLength: 200 }), mutated(encodeTree(TREE))), (bytes) => {
       try {
         assert.deepEqual(Buffer.from(encodeTree(decodeTree(bytes))), Buffer.from(bytes))

@@ -1,7 +1,7 @@
 /** Actions and the derivations that they are made from. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   actionDigest,
   decodeAction,
@@ -104,8 +104,8 @@ test('action: every encoding but the canonical one is refused', () => {
     assert.throws(() => decodeAction(forged(changes)), refused, JSON.stringify(changes))
 })
 
-test('action: the action of any derivation survives encoding and decoding', () => {
-  fc.assert(
+test('action: the action of any derivation survives encoding and decoding', async () => {
+  await fc.assert(
     fc.property(anyDerivation, (derivation) => {
       const action = makeAction(resolved(derivation), { system: 'x86_64-linux' }, fingerprint)
       assert.deepEqual(decodeAction(encodeAction(action)), action)
@@ -228,8 +228,8 @@ test("derivation: hosts default to the derivation's system and the hosts of its 
   ])
 })
 
-test('derivation: a graph survives the wire and JSON', () => {
-  fc.assert(
+test('derivation: a graph survives the wire and JSON', async () => {
+  await fc.assert(
     fc.property(anyDerivation, (derivation) => {
       const graph = { v: 1 as const, name: 'g', derivations: [derivation], wanted: ['d'] }
       assert.deepEqual(decodeObject(GraphWire, encodeObject(GraphWire, graph), 'graph'), graph)

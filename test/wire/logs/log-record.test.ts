@@ -1,7 +1,7 @@
 /** Tests encoding and incremental decoding of log records. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   encodeLogRecord,
   LOG_RECORD_BYTES_MAX,
@@ -18,8 +18,8 @@ const anyRecord: fc.Arbitrary<LogRecord> = fc.record({
 const plain = (records: readonly LogRecord[]): unknown[] =>
   records.map(({ stream, atMs, bytes }) => [stream, atMs, [...bytes]])
 
-test('log-record: records round-trip however the bytes are split', () => {
-  fc.assert(
+test('log-record: records round-trip however the bytes are split', async () => {
+  await fc.assert(
     fc.property(
       fc.array(anyRecord, { maxLength: 8 }),
       fc.array(fc.integer({ min: 1, max: 30 }), { minLength: 1 }),

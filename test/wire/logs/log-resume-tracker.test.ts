@@ -1,7 +1,7 @@
 /** Reading a log over connections that break at any byte. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { LogResumeTracker } from '../../../src/wire/logs/log-resume-tracker.ts'
 import {
   encodeLogPosition,
@@ -35,8 +35,8 @@ function sent(log: readonly LogRecord[], from: { offsetBytes: number; view: LogV
 const VIEWS: readonly LogView[] = [{}, { streams: ['stdout'] }]
 
 for (const view of VIEWS)
-  test(`log-resume-tracker: each record arrives exactly once, wherever connections break (${JSON.stringify(view)})`, () => {
-    fc.assert(
+  test(`log-resume-tracker: each record arrives exactly once, wherever connections break (${JSON.stringify(view)})`, async () => {
+    await fc.assert(
       fc.property(
         fc.array(record, { maxLength: 20 }),
         fc.array(fc.nat(150), { maxLength: 6 }),

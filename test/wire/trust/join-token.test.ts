@@ -1,7 +1,7 @@
 /** Tests join tokens, including damage from copying and pasting. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   decodeJoinToken,
   encodeJoinToken,
@@ -31,8 +31,8 @@ const tokens: fc.Arbitrary<JoinToken> = fc.record(
   { noNullPrototype: true },
 )
 
-test('join-token: any token survives encoding and decoding', () => {
-  fc.assert(
+test('join-token: any token survives encoding and decoding', async () => {
+  await fc.assert(
     fc.property(tokens, (token) => {
       const text = encodeJoinToken(token)
       assert.match(text, /^meshjoin1_[1-9A-HJ-NP-Za-km-z]+$/)
@@ -70,10 +70,10 @@ test('join-token: the error for a truncated token gives its actual and expected 
   }
 })
 
-test('join-token: a replaced, inserted or transposed character is detected', () => {
+test('join-token: a replaced, inserted or transposed character is detected', async () => {
   const at = fc.integer({ min: 'meshjoin1_'.length, max: TEXT.length - 1 })
   const letter = fc.constantFrom('0', '1', 'A', 'Z', 'a', 'z', 'I', 'l', '-', '.', 'é')
-  fc.assert(
+  await fc.assert(
     fc.property(at, letter, (place, other) => {
       const [before, after] = [TEXT.slice(0, place), TEXT.slice(place)]
       const changed = [

@@ -1,7 +1,7 @@
 /** Tests self-signed peer records and access tokens. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { mintToken, verifyAccessToken } from '../../../src/wire/trust/access-token.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
@@ -77,12 +77,12 @@ test('access-token: a token is header-safe and decodes to its signed claims', ()
   })
 })
 
-test('access-token: malformed and modified tokens are rejected', () => {
+test('access-token: malformed and modified tokens are rejected', async () => {
   const token = mintToken(HOLDER, 1_700_000_000_000, SIGNER)
   for (const wrong of ['', 'x', token.slice(1), `${token}A`, `${token} `, 'A'.repeat(2000)])
     assert.throws(() => verifyAccessToken(wrong), { code: 'MESH0210' }, wrong.slice(0, 40))
   const bytes = Buffer.from(token, 'base64url')
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, mask) => {
       const damaged = Buffer.from(bytes)
       damaged[at] = (damaged[at] ?? 0) ^ mask

@@ -1,14 +1,14 @@
 /** Tests public-key encryption with sealed boxes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { makeBoxKeys, seal, unseal } from '../../../src/wire/trust/sealed-box.ts'
 
 const KEYS = makeBoxKeys()
 const refused = { code: 'MESH0210' }
 
-test("sealed-box: any content decrypts with the recipient's key", () => {
-  fc.assert(
+test("sealed-box: any content decrypts with the recipient's key", async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 5_000 }), (bytes) => {
       const box = seal(bytes, KEYS.publicKey)
       assert.deepEqual(new Uint8Array(unseal(box, KEYS)), bytes)

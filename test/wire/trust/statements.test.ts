@@ -1,7 +1,7 @@
 /** Tests signature verification of certificates, CA statements and request proofs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { signObject } from '../../../src/wire/core/signed-object.ts'
 import {
@@ -58,13 +58,13 @@ const refused = { code: 'MESH0210' }
 for (const { name, signer, bytesMax, sign, open } of KINDS) {
   const bytes = sign(signer)
 
-  test(`${name}: any changed byte is rejected`, () => {
+  test(`${name}: any changed byte is rejected`, async () => {
     open(bytes)
     const byte = fc.record({
       at: fc.nat(bytes.byteLength - 1),
       mask: fc.integer({ min: 1, max: 255 }),
     })
-    fc.assert(
+    await fc.assert(
       fc.property(byte, ({ at, mask }) => {
         const damaged = bytes.with(at, (bytes[at] ?? 0) ^ mask)
         assert.throws(() => open(damaged), refused)

@@ -1,7 +1,7 @@
 /** Tests how a node applies CA statements, in any order and from any sender. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { TrustState, verifyJoinResponse } from '../../../src/wire/trust/trust-state.ts'
 import type { CaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import { signerOf } from '../samples.ts'
@@ -35,9 +35,9 @@ function bookOf(...said: readonly Uint8Array<ArrayBuffer>[]): TrustState {
 const judge = (trustState: TrustState, bytes: Uint8Array, nowWallMs = NOW_MS) =>
   trustState.judge(bytes, MEMBER.peerId, nowWallMs)
 
-test('trust state: key rotations lead to the newest CA key in any order', () => {
+test('trust state: key rotations lead to the newest CA key in any order', async () => {
   const facts = [first, second, say(REVOCATION, THIRD), say(POLICY, THIRD)]
-  fc.assert(
+  await fc.assert(
     fc.property(fc.shuffledSubarray(facts, { minLength: facts.length }), (shuffled) => {
       const trustState = bookOf(...shuffled)
       assert.equal(trustState.authority, THIRD.peerId)

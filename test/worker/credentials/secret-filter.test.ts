@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { SecretFilter, withoutSecrets } from '../../../src/worker/credentials/secret-filter.ts'
 import { SecretPatterns } from '../../../src/worker/credentials/secret-patterns.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
@@ -135,8 +135,8 @@ const restOf = (values: readonly string[], text: string): string => {
     .join('')
 }
 
-test('secret-filter: any chunking hides all secrets and keeps all other output', () => {
-  fc.assert(
+test('secret-filter: any chunking hides all secrets and keeps all other output', async () => {
+  await fc.assert(
     fc.property(scene, ({ values, text, cuts }) => {
       const shown = filtered(tracesOf(...values), cut(text, cuts))
       for (const one of values) assert(!isShown(shown, one), JSON.stringify([one, shown]))

@@ -235,7 +235,7 @@ test('sandbox reuse: a build without a supervising process has no privileges, an
   const { stdout, outcome } = await direct.run(look)
   assert.match(
     stdout,
-    /^2 1\n0\n1\n2\n3\nUid:(?:\t1000){4}\n(?:Cap\w+:\t0{16}\n){3}NoNewPrivs:\t1\n$/,
+    /^3 1\n0\n1\n2\n3\nUid:(?:\t1000){4}\n(?:Cap\w+:\t0{16}\n){3}NoNewPrivs:\t1\n$/,
   )
   assert.deepEqual(outcome.end, { kind: 'exited', code: 3 })
   const { usage } = outcome

@@ -1,7 +1,7 @@
 /** Dividing a node's CPUs among its running builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { divideCpus } from '../../../src/worker/host/divide-cpus.ts'
 
 const builds = (...allotted: number[]) =>
@@ -31,8 +31,8 @@ test('divide-cpus: a limit that covers all builds has no effect', () => {
   assert.deepEqual(told(0), [])
 })
 
-test("divide-cpus: each build gets between one CPU and its granted count, and the total fits the node's limit", () => {
-  fc.assert(
+test("divide-cpus: each build gets between one CPU and its granted count, and the total fits the node's limit", async () => {
+  await fc.assert(
     fc.property(
       fc.nat(40),
       fc.array(fc.integer({ min: 0, max: 16 }), { maxLength: 20 }),

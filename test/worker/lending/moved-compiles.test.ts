@@ -11,8 +11,8 @@ const WARNS = source('a', 'int unused() { int never; return 0; }')
 const WRAPPER = `printf '%s\\n' '#!/bin/bash' 'name=$(echo $CXX)' 'exec $name "$@"' >wrapper; chmod +x wrapper`
 
 type Fate = StayReason | 'moved'
-/** The fate of clang is given if it differs. */
-const CASES: Record<string, readonly [script: string, fate: Fate, ofClang?: Fate]> = {
+/** The possible fates of clang are given if they differ. */
+const CASES: Record<string, readonly [script: string, fate: Fate, ...ofClang: Fate[]]> = {
   'a plain compile': [`${A}; $CXX -O2 -g -c a.cc`, 'moved'],
   '-pipe, dependencies and a umask': [
     `${A}; umask 027; $CXX -pipe -MD -c a.cc -o /build/out/a.o`,
@@ -44,7 +44,8 @@ const CASES: Record<string, readonly [script: string, fate: Fate, ofClang?: Fate
     `${A}; ${WRAPPER}; echo -c a.cc >rsp; ./wrapper @rsp`,
     'moved',
   ],
-  'two sources': [`${A}; ${source('b')}; $CXX -c a.cc b.cc`, 'moved', 'unsupported'],
+  // clang's driver stays. If a scan misses it, each of the two compilers that it starts moves.
+  'two sources': [`${A}; ${source('b')}; $CXX -c a.cc b.cc`, 'moved', 'unsupported', 'moved'],
   'an early warning': [`${A}; $CXX -DX=1 -DX=2 -c a.cc`, 'under-way'],
   'an error': [`${source('a', 'int wrong = ;')}; $CXX -c a.cc`, 'failed'],
   'a source on standard input': [`${A}; $CXX -x c++ -c - -o a.o <a.cc`, 'failed'],
@@ -102,11 +103,13 @@ for (const { compiler, needs, cases } of COMPILERS)
       }
       for (const name of cases)
         await t.test(name, async () => {
-          const [script = '', ofGcc, ofClang = ofGcc] = CASES[name] ?? []
-          const fate = compiler.includes('clang') ? ofClang : ofGcc
+          const [script = '', ofGcc, ...ofClang] = CASES[name] ?? []
+          const fates = compiler.includes('clang') && ofClang.length > 0 ? ofClang : [ofGcc]
           const { seen } = await workers.lentUntil(
             ({ movedCount, report }) =>
-              fate === 'moved' ? movedCount > 0 : `${fate}` in (report?.stayed ?? {}),
+              fates.some((fate) =>
+                fate === 'moved' ? movedCount > 0 : `${fate}` in (report?.stayed ?? {}),
+              ),
             ...[script, {}, more],
           )
           assert.equal(seen, await workers.plain(script, more))

@@ -4,7 +4,7 @@ import { appendFile, mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { closeLog, readLogTail } from '../../../src/worker/logs/attempt-log.ts'
 import { encodeLogRecord, LogDecoder, type LogRecord } from '../../../src/wire/logs/log-record.ts'
 
@@ -60,7 +60,7 @@ test('attempt-log: an attempt that never started still gets a log', async () => 
 test('attempt-log: the tail is correct for any record sizes', async () => {
   let count = 0
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.array(fc.tuple(fc.boolean(), fc.integer({ min: 1, max: 60_000 })), { maxLength: 40 }),
       async (pieces) => {
         const path = join(directory, `tail-${count++}`)

@@ -42,7 +42,7 @@ const ENDS: readonly (readonly [AttemptOutcome, string | undefined])[] = [
     { kind: 'infrastructure', code: 'MESH0503', message: 'the disk is full\n  of logs' },
     'broken off: the disk is full; of logs (MESH0503): this says nothing about the build',
   ],
-  [{ kind: 'cancelled' }, 'cancelled: nobody needs it any more (MESH0304)'],
+  [{ kind: 'cancelled' }, 'cancelled: the root has stopped it (MESH0304)'],
   [{ kind: 'cancelled', isHandedBack: true }, 'handed back: the node is stopping (MESH0108)'],
   [{ kind: 'refused', scope: 'job', reason: 'not today', forMs: 1 }, 'refused: not today'],
   [{ kind: 'returned', message: 'no room' }, 'given back: no room'],

@@ -78,9 +78,11 @@ test('offered: by default, a worker offers the resources that were detected on i
     'x86_64-linux host': 'kvm native',
     'x86_64-linux namespace': 'native secure',
     'x86_64-linux image':
-      'mesh-sandbox-3 native secure store-builds store-builds-2 writable-images',
-    'i686-linux image': 'mesh-sandbox-3 native secure store-builds store-builds-2 writable-images',
-    'aarch64-linux image': 'mesh-sandbox-3 secure store-builds store-builds-2 writable-images',
+      'mesh-sandbox-3 native secure store-builds store-builds-2 store-builds-wide writable-images',
+    'i686-linux image':
+      'mesh-sandbox-3 native secure store-builds store-builds-2 store-builds-wide writable-images',
+    'aarch64-linux image':
+      'mesh-sandbox-3 secure store-builds store-builds-2 store-builds-wide writable-images',
   })
   for (const environment of found.environments)
     assert.deepEqual(EnvironmentJson.parse(environment), environment)
@@ -126,9 +128,12 @@ test('offered: custom features apply everywhere, and probed features only where 
   assert.deepEqual(features(withKvm), {
     'x86_64-linux host': 'big kvm',
     'x86_64-linux namespace': 'big secure',
-    'x86_64-linux image': 'big mesh-sandbox-3 secure store-builds store-builds-2 writable-images',
-    'i686-linux image': 'big mesh-sandbox-3 secure store-builds store-builds-2 writable-images',
-    'aarch64-linux image': 'big mesh-sandbox-3 secure store-builds store-builds-2 writable-images',
+    'x86_64-linux image':
+      'big mesh-sandbox-3 secure store-builds store-builds-2 store-builds-wide writable-images',
+    'i686-linux image':
+      'big mesh-sandbox-3 secure store-builds store-builds-2 store-builds-wide writable-images',
+    'aarch64-linux image':
+      'big mesh-sandbox-3 secure store-builds store-builds-2 store-builds-wide writable-images',
   })
   assert.deepEqual(withKvm.notices, [])
   const why = '/dev/kvm: KVM_CREATE_VM: No such device'
@@ -150,7 +155,8 @@ test('offered: a 32-bit userland on a 64-bit kernel offers 32-bit host environme
   assert.deepEqual(features(offer({ systems: ['i686-linux'] }, { facts })), {
     'i686-linux host': 'kvm native',
     'i686-linux namespace': 'native secure',
-    'i686-linux image': 'mesh-sandbox-3 native secure store-builds store-builds-2 writable-images',
+    'i686-linux image':
+      'mesh-sandbox-3 native secure store-builds store-builds-2 store-builds-wide writable-images',
   })
   assert.equal(offer({}, { facts }).environments[0]?.system, 'i686-linux')
 })
@@ -168,7 +174,7 @@ test('offered: custom facts become features, and their errors become notices', (
   const found = offer({ features: ['-vcs'] }, { custom })
   assert.equal(
     features(found)['aarch64-linux image'],
-    'gpu-rtx4090 mesh-sandbox-3 secure store-builds store-builds-2 writable-images',
+    'gpu-rtx4090 mesh-sandbox-3 secure store-builds store-builds-2 store-builds-wide writable-images',
   )
   assert.deepEqual(found.notices, [
     'facts /etc/mesh/gpu: line 3: "nonsense" is neither NAME=VALUE nor "feature NAME"',

@@ -289,6 +289,10 @@ function contract(
     },
   )
 
+  check('a signal to the process group 2 does not reach the build', async () => {
+    assert.match(await builds().output('kill -TERM -2 2>/dev/null || echo survived'), /survived/)
+  })
+
   check('leftover processes are killed when the build ends', async () => {
     const mark = uniqueSleep()
     const { outcome } = await builds().run(

@@ -1,7 +1,7 @@
 /** Tests which compilers run: by allotments, idle CPUs and memory. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import {
   planCompilers,
   type PlannedBuild,
@@ -124,9 +124,9 @@ test('compiler-turns: a compiler is due after two seconds of pauses, for two of 
   assert.equal(at(13_050, false, 4_040), undefined)
 })
 
-test('compiler-plan: each build runs one, no CPU idles, and at most CPUs plus builds run', () => {
+test('compiler-plan: each build runs one, no CPU idles, and at most CPUs plus builds run', async () => {
   const shapes = fc.array(fc.tuple(fc.integer({ min: 1, max: 8 }), fc.nat(16)), { maxLength: 8 })
-  fc.assert(
+  await fc.assert(
     fc.property(
       shapes,
       fc.nat(16),

@@ -30,8 +30,10 @@ const headers = new BoundedMap<HeaderName, SplitPath>(HEADERS_MAX)
 const macroIndexes = new WeakMap<FileNode, MacroIndex>()
 
 export function macroIndexOf(index: FileIndex): MacroIndex {
-  const macros = macroIndexes.get(index.root) ?? new MacroIndex((bytes) => index.retain(bytes))
-  macroIndexes.set(index.root, macros)
+  const macros = macroIndexes.getOrInsertComputed(
+    index.root,
+    () => new MacroIndex((bytes) => index.retain(bytes)),
+  )
   return macros
 }
 

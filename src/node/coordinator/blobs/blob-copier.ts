@@ -5,9 +5,10 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import type { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
 import {
-  NO_STORE_NODE_MESSAGE,
+  failedCopiesOf,
+  NO_STORE,
+  type CopyFailure,
   type CopyBlobsFunction,
-  type FailedCopy,
 } from '../../blobs/copy-routes.ts'
 
 const PULLED_FROM_MAX = 16
@@ -43,7 +44,7 @@ export class RemoteBlobCopier {
   ): CopyBlobsFunction {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
-      let first: Pick<FailedCopy, 'problem' | 'lacksSpace'> | undefined
+      let first: CopyFailure | undefined
       for (const store of stores()) {
         const { bytes, problems, lacksSpace } = await copyToStoreNode(
           this.#deps.carry,
@@ -56,10 +57,10 @@ export class RemoteBlobCopier {
         }
         // The pushes then fail for the same reason.
         first ??= lacksSpace
-          ? { problem: problems[0] ?? '', lacksSpace }
+          ? { problem: problems[0] ?? '', cause: 'no space' }
           : { problem: problems.join('; ') }
       }
-      return entries.map((entry) => ({ entry, ...(first ?? { problem: NO_STORE_NODE_MESSAGE }) }))
+      return failedCopiesOf(entries, first ?? NO_STORE)
     }
   }
 

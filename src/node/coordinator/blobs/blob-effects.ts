@@ -15,6 +15,7 @@ import type {
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { CHECK_ENTRIES_MAX, type CheckEntriesResponse } from '../../../wire/work/work-messages.ts'
+import type { FailedCopy } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
 
@@ -53,15 +54,16 @@ export class BlobEffectRunner implements Disposable {
   }
 
   copy(copy: OutputCopy): void {
-    void this.#copy(copy).then(async (message) => {
-      const lost = message === undefined || !copy.isAwaited ? NONE : await this.#lostOf(copy)
+    void this.#copy(copy).then(async (failed) => {
+      const lost = failed === undefined || !copy.isAwaited ? NONE : await this.#lostOf(copy)
       if (this.#lifetime.signal.aborted) return
       this.#deps.apply({
         type: 'copied',
         copy: copy.id,
-        ok: message === undefined,
-        message: (message ?? '').slice(0, 1024).toWellFormed(),
+        ok: failed === undefined,
+        message: (failed?.problem ?? '').slice(0, 1024).toWellFormed(),
         lost,
+        ...(failed?.cause === 'no space' && { lacksSpace: true }),
       })
     })
   }
@@ -82,14 +84,19 @@ export class BlobEffectRunner implements Disposable {
   }
 
   /** Copies the entries, and returns an error message on failure. */
-  async #copy({ entries, from, to, isAwaited }: OutputCopy): Promise<string | undefined> {
+  async #copy({
+    entries,
+    from,
+    to,
+    isAwaited,
+  }: OutputCopy): Promise<Omit<FailedCopy, 'entry'> | undefined> {
     const { recordOf, replicator, copier } = this.#deps
     const store = recordOf(to)
-    if (store === undefined) return 'it is not connected'
+    if (store === undefined) return { problem: 'it is not connected' }
     const route = copier.routeTo(() => [store], from, { isOptional: !isAwaited })
     const reason = isAwaited ? 'request' : 'output'
     const [missing] = await replicator.copy({ reason, entries, route }, this.#lifetime.signal)
-    return missing?.problem
+    return missing
   }
 
   check(attempt: string, asks: readonly BlobCheckQuery[]): void {

@@ -91,6 +91,8 @@ export class LocalBlobIndex {
   /** The last pending announcement of each node, used to process a node's announcements in order. */
   readonly #announcing = new Map<string, Promise<unknown>>()
   relayedBytes = 0
+  /** Grows when blobs get or lose providers. */
+  version = 0
 
   constructor(deps: LocalBlobIndexDeps) {
     this.#deps = deps
@@ -135,6 +137,7 @@ export class LocalBlobIndex {
 
   #addAll(digests: readonly Digest[], peerId: string): void {
     const nowMs = this.#deps.clock.nowMs()
+    this.version += digests.length
     for (const digest of digests) this.#table.add(digest, peerId, nowMs)
     this.#appeared(digests, peerId)
   }
@@ -171,6 +174,7 @@ export class LocalBlobIndex {
     this.#announceAtMs = atMs + (added.length + gone.length) / ANNOUNCED_PER_MS
     if (atMs > nowMs) await sleep(clock, atMs - nowMs, signal)
     const held = this.#table.announce(peerId, announcement, this.#deps.clock.nowMs())
+    this.version += added.length + gone.length
     this.#appeared(announcement.added, peerId)
     return { held }
   }
@@ -262,6 +266,7 @@ export class LocalBlobIndex {
       return { peers: this.#recordsOf(question.records), providers: [] }
     const { refs, entries, asksStores = false, absent = [] } = question
     const nowMs = this.#deps.clock.nowMs()
+    this.version += absent.length
     for (const [digest, peerId] of absent)
       if (this.#absences.take(asker, nowMs) === 0) this.#table.forget(peerId, digest)
     if (entries.length > 0) {

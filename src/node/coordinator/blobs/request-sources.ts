@@ -12,14 +12,21 @@ import { relievesRoot } from '../../../wire/trust/peer-addresses.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import { sourceEntriesOf } from '../../../wire/jobs/source-entries.ts'
-import { NO_STORE_NODE_MESSAGE, type CopyBlobsFunction } from '../../blobs/copy-routes.ts'
+import {
+  failedCopiesOf,
+  NO_STORE,
+  type CopyBlobsFunction,
+  type FailedCopy,
+} from '../../blobs/copy-routes.ts'
 
 interface RequestSourcesDeps {
-  readonly driver: SchedulerDriver
+  readonly driver: Pick<SchedulerDriver, 'scheduler' | 'apply'>
   readonly replicator: Replicator
   readonly copier: RemoteBlobCopier
   readonly move: SendCopyCommand
   readonly mirroredInputs: Pick<MirroredInputs, 'needsNoCopy' | 'supply'>
+  /** Has a node hold the sources of a request, and returns whether it has saved that. */
+  readonly hold: (peerId: string, request: Request) => Promise<boolean>
   readonly isStore: (peerId: string) => boolean
   readonly signal: AbortSignal
 }
@@ -41,27 +48,46 @@ export class RequestSourceReplicator {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
     // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
     if (request.inParts !== undefined || lacksPieces(request)) return
-    const { driver, replicator, mirroredInputs, isStore, signal } = this.#deps
-    const { id, entry } = request.wire
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
-    const entries = isStore(entry.peerId)
-      ? []
-      : requestSourcesOf(request.wire).filter((source) => !mirroredInputs.needsNoCopy(source))
-    const route = this.#routeFrom(entry.peerId)
-    void replicator.ensure({ reason: 'source', entries, route }, wanted.signal).then((missing) => {
-      this.#wanted.delete(request)
-      if (missing.length === 0 && !signal.aborted) driver.apply({ type: 'detachable', request: id })
-    })
+    void this.#secure(request, wanted.signal).finally(() => this.#wanted.delete(request))
   }
 
-  /** If the copy fails, the entry node may lack files that only its mirror has. */
-  #routeFrom(entryNode: string): CopyBlobsFunction {
-    const { driver, copier, move } = this.#deps
-    const copy = copier.routeTo(() => inCopyOrder(driver.scheduler.stores()), [entryNode])
+  async #secure(request: Request, wanted: AbortSignal): Promise<void> {
+    const { driver, replicator, mirroredInputs, isStore, hold, signal } = this.#deps
+    const { id, entry } = request.wire
+    const sources = requestSourcesOf(request.wire).filter((one) => !mirroredInputs.needsNoCopy(one))
+    const isHeld = sources.length === 0 || (await hold(entry.peerId, request))
+    if (isStore(entry.peerId) && !isHeld) return
+    const entries = isStore(entry.peerId) ? [] : sources
+    const route = this.#routeOf(request)
+    const missing = await replicator.ensure({ reason: 'source', entries, route }, wanted)
+    const stores = request.sourceStores && { stores: [...request.sourceStores] }
+    if (missing.length === 0 && !signal.aborted)
+      driver.apply({ type: 'detachable', request: id, ...stores })
+  }
+
+  /** A store holds the sources before it gets them. If the copy fails, the entry node may lack files that only its mirror has. */
+  #routeOf(request: Request): CopyBlobsFunction {
+    const { driver, copier, move, hold } = this.#deps
+    const entryNode = request.wire.entry.peerId
+    const copy: CopyBlobsFunction = async (entries, signal) => {
+      let first: readonly FailedCopy[] | undefined
+      for (const store of inCopyOrder(driver.scheduler.stores())) {
+        const before = request.sourceStores ?? []
+        request.sourceStores = [...new Set([...before, store.peerId])]
+        const failed = (await hold(store.peerId, request))
+          ? await copier.routeTo(() => [store], [entryNode])(entries, signal)
+          : failedCopiesOf(entries, { problem: `${store.name} did not record that it holds them` })
+        if (failed.length === 0) return failed
+        request.sourceStores = before
+        first ??= failed
+      }
+      return first ?? failedCopiesOf(entries, NO_STORE)
+    }
     return async (entries, signal) => {
       const failed = await copy(entries, signal)
-      if (failed.every(({ problem }) => problem === NO_STORE_NODE_MESSAGE)) return failed
+      if (failed.every(({ cause }) => cause === 'no store')) return failed
       const pulled = await move(
         entryNode,
         { method: 'pull', entries: [...entries], from: [] },

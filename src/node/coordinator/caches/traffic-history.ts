@@ -82,8 +82,7 @@ export class TrafficHistory {
   }
 
   #currentSteps(cache: string): Step[] {
-    const spans = this.#caches.get(cache) ?? { '2h': [], '1d': [], '30d': [] }
-    this.#caches.set(cache, spans)
+    const spans = this.#caches.getOrInsertComputed(cache, () => ({ '2h': [], '1d': [], '30d': [] }))
     this.#changedAtMs ??= this.#clock.nowMs()
     return TRAFFIC_TIME_RANGES.map((span) => {
       const { stepMs, count } = STEPS[span]

@@ -110,9 +110,10 @@ export class DescendantRpcClient {
     keep: Extract<NodeRpcCall, { method: 'keep' }>,
     signal: AbortSignal,
   ): Promise<CallStatus> {
-    if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.retainers, peerId, keep)
-    const taken = { ok: true, bytes: 0, message: '' }
-    return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken
+    const { store } = this.#deps
+    if (this.#isSelf(peerId)) return keepBlobs(store.retainers, peerId, keep, store)
+    const answer = await this.#deps.children().call(peerId, keep, CallStatus, signal)
+    return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }
   }
 
   async holdImages(

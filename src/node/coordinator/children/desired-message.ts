@@ -16,6 +16,7 @@ import type {
   MirrorGrant,
 } from '../../../scheduler/state/events.ts'
 import { MIRRORS_MAX } from '../../../wire/work/lending-messages.ts'
+import { LOG_OWNERS_MAX, type LogOwner } from '../../../wire/logs/kept-logs.ts'
 import { usersOf } from '../../../scheduler/match/requirements.ts'
 import { memoryLimitOf } from '../../../scheduler/state/run-statistics.ts'
 
@@ -132,7 +133,25 @@ function leaseOf(grant: Grant, epoch: number, hintsFor: InputHintsLookup): Lease
     ...(attempt.job.credentials.length === 0 ? {} : { credentials: [...attempt.job.credentials] }),
     ...(terms === undefined ? {} : { terms }),
     ...traceOf(attempt),
+    owners: ownersOf(attempt),
   }
+}
+
+function ownersOf({ job, n }: Grant['attempt']): LogOwner[] {
+  const owners: LogOwner[] = []
+  for (const { id, request, derivation, earlier } of job.slot ? [job.slot.like] : job.waiters) {
+    const { user, holder } = request.wire
+    owners.push({
+      user,
+      ...(holder !== undefined && { holder }),
+      request: request.wire.id,
+      job: id,
+      name: derivation.name,
+      n: earlier.reduce((sum, { attempts }) => sum + attempts.length, n),
+    })
+    if (owners.length === LOG_OWNERS_MAX) break
+  }
+  return owners
 }
 
 /** Returns the attempt's trace context. A job shared by several requests joins only one of their traces. */

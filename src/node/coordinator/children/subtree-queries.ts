@@ -21,14 +21,22 @@ import {
   type JobWaitExplanation,
 } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
+import {
+  KeptLogMatches,
+  UNSEARCHED_NODES_MAX,
+  type KeptLogQuery,
+} from '../../../wire/logs/kept-logs.ts'
+import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
   ApiResponse,
   type NodeRpcCall,
   type RequirementWire,
 } from '../../../wire/work/work-messages.ts'
+import type { AttemptRecord } from '../../../worker/attempt/attempt-records.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
+import { bestKeptLogs, matchKeptLogs } from './kept-log-matches.ts'
 
 /** Timeout at the top of the tree. Each level waits less than its parent, so that partial results arrive in time. */
 const SURVEY_MS = 4_000
@@ -39,6 +47,7 @@ const ASKED_AT_ONCE = 64
 /** The API paths at which a parent may query this node's subtree. */
 const NODES_PATH = '/api/nodes'
 const WHY_PATH = '/api/why'
+const LOGS_PATH = '/api/logs'
 
 interface SurveyDeps {
   readonly clock: Clock
@@ -46,6 +55,8 @@ interface SurveyDeps {
   readonly self: () => PeerRecord
   /** Returns the links to the children. */
   readonly subtrees: () => readonly PeerLink[]
+  /** Returns the finished attempts whose logs this node's worker keeps. */
+  readonly keptAttempts: () => Iterable<AttemptRecord>
   /** Returns the reason why a previously connected node is now refused. */
   readonly refusalOf: (peerId: string) => string | undefined
 }
@@ -74,14 +85,33 @@ export class SubtreeQueries {
 
   /** Handles a parent's query. Throws MESH0601 for an unsupported path. */
   async answer(
-    { path, requirement, depth }: Extract<NodeRpcCall, { method: 'survey' }>,
+    { path, requirement, logs, depth }: Extract<NodeRpcCall, { method: 'survey' }>,
     signal: AbortSignal,
   ): Promise<ApiResponse> {
     const asked = { depth: depth + 1, signal }
     if (path === NODES_PATH) return { status: 200, body: JSON.stringify(await this.nodes(asked)) }
     if (path === WHY_PATH && requirement !== undefined)
       return { status: 200, body: JSON.stringify(await this.#explainSubtree(requirement, asked)) }
+    if (path === LOGS_PATH && logs !== undefined)
+      return { status: 200, body: JSON.stringify(await this.keptLogs(logs, asked)) }
     throw new MeshError('MESH0601', `nobody below is asked for ${path}`)
+  }
+
+  /** Searches the logs that this node and the workers below it keep. */
+  async keptLogs(query: KeptLogQuery, asked: SubtreeQueryContext): Promise<KeptLogMatches> {
+    const { driver, self, subtrees, keptAttempts } = this.#deps
+    const heads = subtrees().filter(({ remote }) => mayBuild(remote.record))
+    const answers = await this.#ask(KeptLogMatches, { path: LOGS_PATH, logs: query }, asked, heads)
+    const reached = new Set([self(), ...heads].map(({ peerId }) => peerId))
+    const offline = [...driver.scheduler.nodes.values()]
+      .filter(({ peerId, record }) => !reached.has(peerId) && mayBuild(record))
+      .map(({ record }) => record.name)
+    const silent = answers.flatMap(({ said, name }) => said?.unsearched ?? [name])
+    const own = matchKeptLogs(keptAttempts(), query.reference, self())
+    return {
+      logs: bestKeptLogs([...own, ...answers.flatMap(({ said }) => said?.logs ?? [])], query),
+      unsearched: [...offline, ...silent].slice(0, UNSEARCHED_NODES_MAX),
+    }
   }
 
   /** Lists the nodes at all depths. An unresponsive subtree appears as one row with a note. */
@@ -151,16 +181,21 @@ export class SubtreeQueries {
     }
   }
 
-  async #ask<T>(
-    schema: z.ZodType<T>,
-    question: { readonly path: string; readonly requirement?: RequirementWire },
-    { depth, signal, asksAllRelays = false }: SubtreeQueryContext,
-  ): Promise<SubtreeAnswer<T>[]> {
+  #relays({ asksAllRelays = false }: SubtreeQueryContext): PeerLink[] {
     const { nodes, members } = this.#deps.driver.scheduler
     const relays = new Set(asksAllRelays ? Array.from(members.all, ({ via }) => via) : [])
-    const heads = this.#deps
+    return this.#deps
       .subtrees()
       .filter(({ peerId }) => nodes.get(peerId)?.bundle !== undefined || relays.has(peerId))
+  }
+
+  async #ask<T>(
+    schema: z.ZodType<T>,
+    question: Omit<Extract<NodeRpcCall, { method: 'survey' }>, 'method' | 'depth'>,
+    asked: SubtreeQueryContext,
+    heads: readonly PeerLink[] = this.#relays(asked),
+  ): Promise<SubtreeAnswer<T>[]> {
+    const { depth, signal } = asked
     if (heads.length === 0) return []
     using limit = deadline(
       this.#deps.clock,
@@ -179,12 +214,14 @@ export class SubtreeQueries {
       } catch (error) {
         // A failed child is reported in the result. Only the caller's abort stops the survey.
         signal.throwIfAborted()
-        if (!(error instanceof MeshError)) throw error
+        if (!(error instanceof MeshError || error instanceof SyntaxError)) throw error
         return { ...who, said: undefined }
       }
     })
   }
 }
+
+const mayBuild = ({ roles }: PeerRecord): boolean => hasPermission(roles, 'build')
 
 /** A node that has changed its parent is still listed as offline by the former one. Keeps the row that saw it last. */
 function withoutFormerPlaces(rows: readonly NodeView[]): NodeView[] {

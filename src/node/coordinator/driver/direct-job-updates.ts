@@ -97,8 +97,11 @@ export class DirectJobUpdates {
   take(nowMs: number): DirectSessionUpdate[] {
     const updates = new Map<string, DirectSessionUpdate>()
     const updateOf = (session: string): DirectSessionUpdate => {
-      const update = updates.get(session) ?? { session, cleared: [], withheld: [] }
-      updates.set(session, update)
+      const update = updates.getOrInsertComputed(session, () => ({
+        session,
+        cleared: [],
+        withheld: [],
+      }))
       return update
     }
     for (const session of this.#scheduler.sessions.of(this.#request)) {

@@ -380,8 +380,7 @@ export class SchedulerDriver {
   }
 
   watch(request: string, watcher: RequestWatcher): Disposable {
-    const watchers = this.#watchers.get(request) ?? new Set()
-    this.#watchers.set(request, watchers)
+    const watchers = this.#watchers.getOrInsertComputed(request, () => new Set())
     watchers.add(watcher)
     return {
       [Symbol.dispose]: () => {

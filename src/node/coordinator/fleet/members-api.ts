@@ -19,19 +19,15 @@ import {
   TokenQuery,
   type MemberView,
   type RevokeResponse,
+  type SupplyRight,
   type StoredMember,
   type StoredToken,
   type CreateTokenResponse,
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
-import { NO_SUPPLY_TAG } from '../../../wire/trust/reserved-tags.ts'
-import {
-  hasPermission,
-  permittedOperationsOf,
-  servesOthers,
-  type Role,
-} from '../../../wire/trust/roles.ts'
+import { maySupply } from '../../trust/supply-right.ts'
+import { permittedOperationsOf, servesOthers, type Role } from '../../../wire/trust/roles.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
@@ -157,11 +153,6 @@ export class MembersApi {
           isNamed: order.addresses !== undefined,
           isForOthers: this.#deps.isForOthers,
         }),
-        ...(order.tags.includes(NO_SUPPLY_TAG) && hasPermission(order.roles, 'build')
-          ? [
-              'this member also builds for others, and the mesh believes its results: for a laptop, add --role client',
-            ]
-          : []),
       ],
       ...(await this.#install(places)),
     }
@@ -223,6 +214,28 @@ export class MembersApi {
       restarted: jobsRestartedByRevocation(state, member.holder),
       ...requestsTaintedBy(state, member.holder, revocation.sinceWallMs),
     }
+  }
+
+  /** Gives or takes the right to supply store paths. Throws MESH0604 if a setting of the root forbids it. */
+  async setSupplyRight(name: string, { maySupply: isAllowed }: SupplyRight): Promise<SupplyRight> {
+    const { trust } = this.#deps
+    const member = this.#desk.find(name)
+    const { holder } = member
+    const submitter = { user: member.name, holder }
+    const { vmPolicy, supplyPolicy } = trust.trustState ?? {}
+    const supplyGrants = { allowed: [holder], denied: [] }
+    if (isAllowed && !maySupply({ vmPolicy, supplyPolicy, supplyGrants }, submitter, member))
+      throw new MeshError(
+        'MESH0604',
+        `the root's trust.no-supply, trust.vm-members or trust.vm-tags keeps ${member.name} from supplying`,
+        { hints: ['take it out of that setting, and run: mesh-node reload'] },
+      )
+    const isAsCertified = [member.name, `${member.name}/shared`].every(
+      (user) => maySupply({}, { user, holder }, member) === isAllowed,
+    )
+    await this.#desk.setSupplyRight(holder, isAsCertified ? undefined : isAllowed)
+    await trust.checkStored(`the right of ${member.name} has changed`)
+    return { maySupply: isAllowed }
   }
 
   /** Returns whether a member has this peer id or name; revoked members count until `mesh nodes forget` removes them. */

@@ -30,6 +30,8 @@ export function compactionFilterOf(state: State): (fact: JournalRecord) => boole
 export const snapshotOf = (state: State, atWall: number): JournalRecord[] => [
   ...snapshotRunStatistics(state, atWall),
   ...recordsOfDecisions(state.paths.all(), atWall),
+  // These come last, since the record of a drop clears them.
+  ...state.privatePaths.records(atWall),
 ]
 
 /** Returns whether a journal record refers to something that is still in the state. */

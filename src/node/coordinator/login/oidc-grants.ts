@@ -119,8 +119,7 @@ export class OidcGrants {
         'MESH0607',
         `no rule of [[trust.oidc]] at the root names the issuer ${truncateText(JSON.stringify(claims['iss']) ?? '', REASONS_CHARS_MAX)}`,
       )
-    const issuer = this.#issuers.get(url) ?? new OidcIssuer(clock, url)
-    this.#issuers.set(url, issuer)
+    const issuer = this.#issuers.getOrInsertComputed(url, () => new OidcIssuer(clock, url))
     if (!isKnown) await issuer.verify(token)
     const matching = ofIssuer.filter((rule) => claimMismatchOf(rule, claims) === undefined)
     if (matching.length > 0) return matching

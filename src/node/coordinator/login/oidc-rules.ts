@@ -87,7 +87,11 @@ export function rightsOf(
       times.issuedWallMs + ageMsMax,
     )
   const rules = matching.filter((rule) => times.nowWallMs <= endOf(rule))
-  const named = rules.find(({ write }) => write.length > 0) ?? rules[0]
+  // The right to supply is looked up by the rule in the user's name.
+  const named =
+    rules.find(({ maySupply }) => maySupply) ??
+    rules.find(({ write }) => write.length > 0) ??
+    rules[0]
   if (named === undefined) return undefined
   return {
     rule: named.name,

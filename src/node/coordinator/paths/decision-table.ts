@@ -15,7 +15,7 @@ import { decidedContentOf } from '../../../nix/content-id.ts'
 import type { UpstreamKeys } from '../../../nix/upstream-keys.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
-import { supplierOf, type PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import { supplierOf, type PathDecision, type Supplier } from '../../../wire/jobs/path-decisions.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Entries read or written in one turn of the event loop. Each may need a signature check. */
@@ -93,7 +93,7 @@ export class PathDecisionTable {
         if (entry.upload !== undefined) records.set(hash, entry.closure)
         else if (seen.has(hash) || isDerivation(entry.path)) continue
         else if (decision === undefined) older.add(hash)
-        else yield ((seen.add(hash), decision))
+        else yield (seen.add(hash), decision)
       }
     // A record without a decision stands for one, and only its closure has the path.
     for (const hash of seen) records.delete(uploadRecordKeyOf(hash))
@@ -150,6 +150,29 @@ export class PathDecisionTable {
     await writing
     for (const hash of hashes) if (this.#writing.get(hash) === writing) this.#writing.delete(hash)
     await this.#index(decisions)
+  }
+
+  findPrivate(owner: Supplier, hash: string): PathDecision | undefined {
+    const decision = this.#deps.driver.scheduler.state.privatePaths.find(owner, hash)
+    // A revocation clears the table, but an answer that was under way is written after that.
+    return decision && this.isWithdrawn(decision) ? undefined : decision
+  }
+
+  /** Like `write`, for decisions that hold for one user. Only the journal has them. Null forgets all of that user's. */
+  async writePrivate(
+    { user, holder }: Supplier,
+    decisions: readonly PathDecision[] | null,
+  ): Promise<void> {
+    if (decisions?.length === 0) return
+    const owner = { user, ...(holder && { holder }) }
+    await this.#deps.driver.applyDurably({ type: 'decided-privately', owner, decisions })
+  }
+
+  /** Returns how many private paths the user had. */
+  async dropPrivate(owner: Supplier): Promise<number> {
+    const count = this.#deps.driver.scheduler.state.privatePaths.countOf(owner)
+    if (count > 0) await this.writePrivate(owner, null)
+    return count
   }
 
   /** Writes the journal's decisions to the index, which may have lost its last entries in a crash or a fail-over. */

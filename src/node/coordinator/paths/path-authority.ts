@@ -17,17 +17,24 @@ import {
 } from '../../../nix/closure.ts'
 import { contentIdOf, filesIdOf, isDecidedAs } from '../../../nix/content-id.ts'
 import { parseNarInfoList } from '../../../nix/narinfo.ts'
-import { agreeOn, type Agreement, type Offer } from '../../../nix/path-agreement.ts'
+import type { Offer } from '../../../nix/path-agreement.ts'
 import type { OfferedClosure } from '../../../nix/path-choices.ts'
+import { mayDefer, offerOf } from './question-offer.ts'
 import { rootsOf } from '../../../nix/path-dependents.ts'
 import { refusal, type JobInputs } from '../../../nix/path-origin.ts'
+import { agreeForMember, type MemberAgreement } from '../../../nix/private-paths.ts'
 import { hashPartOfPath } from '../../../nix/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../../store/incomplete-entries.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { PathRefusal } from '../../../wire/jobs/nix-object-messages.ts'
-import type { PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import type {
+  Member,
+  OfferingJob,
+  PathDecision,
+  Supplier,
+} from '../../../wire/jobs/path-decisions.ts'
 import { sameEntry, type Entry } from '../../../wire/core/tree.ts'
 import type { BlobTransfers } from '../../blobs/blobs.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
@@ -45,6 +52,8 @@ const OLD_CONTENTS_MAX = 100_000
 const QUESTIONS_AT_ONCE = 64
 const READS_AT_ONCE = 8
 const RETRY_MS = 1_000
+/** Stands for the paths of an input that the root could not check. */
+const UNREAD_INPUT = 'an input'
 
 interface NixPathAuthorityDeps {
   readonly clock: Clock
@@ -55,16 +64,20 @@ interface NixPathAuthorityDeps {
   readonly nixObjects: NixObjects
   readonly store: FsBlobStore
   readonly blobs: BlobTransfers
+  /** Whether the user has the right to supply now. */
+  readonly maySupply: (user: Supplier) => boolean
   /** Records that this node has the whole tree. */
   readonly provide: (entry: Entry) => void
   /** Called with the peer id of a node whose outputs have become valid. */
   readonly onBuilt: (peerId: string) => void
+  /** Called with the id of a step whose proven build has given a path its shared content. */
+  readonly onProven: (step: string) => void
   /** Called when a dropped path has a content again. */
   readonly onRevived: () => void
   readonly signal: AbortSignal
 }
 
-type Decided = Exclude<Agreement, { kind: 'undecided' }>
+type Decided = Exclude<MemberAgreement, { kind: 'undecided' }>
 
 interface AgreedClosure {
   /** `#version` at the time of the comparison. */
@@ -113,52 +126,59 @@ export class NixPathAuthority {
   }
 
   /** Answers the scheduler with an `agreed` event, also after an error. */
-  ask(question: PathQuestion): void {
-    const { driver, log, signal } = this.#deps
+  ask(asked: PathQuestion): void {
+    const { driver, log, signal, maySupply } = this.#deps
+    // A retry, a release or a restart can come long after the submission.
+    const current = (): PathQuestion => {
+      const { by } = asked
+      return { ...asked, by: { ...by, maySupply: by.maySupply && maySupply(by) } }
+    }
     void this.#turns
-      .run(memberOfUser(question.by.user), () => this.#answer(question), signal)
+      .run(memberOfUser(asked.by.user), () => this.#answer(current(), asked.by), signal)
       .catch((error: unknown) => {
         if (!signal.aborted) log.warn({ err: error }, 'store paths were not compared')
-        return unchecked(question, messageOf(error))
+        return unchecked(current(), messageOf(error))
       })
       .then((answer) => signal.aborted || driver.apply({ type: 'agreed', ...answer }))
   }
 
-  async #answer(question: PathQuestion): Promise<PathAnswer> {
-    const { id, closures, job, ...asked } = question
-    const mayDefer = job === undefined
-    const offered = await this.#readUnagreed(closures, { mayDefer })
+  /** `submitter` has the right that the user had at the submission. */
+  async #answer(question: PathQuestion, submitter: Member): Promise<PathAnswer> {
+    const { id, closures, job, by, built } = question
+    const offered = await this.#readUnagreed(closures, { defers: mayDefer(question) })
     if (job !== undefined && offered.includes(undefined))
       return unchecked(question, 'no node sends its closure')
     const read = offered.flatMap((one) => one ?? [])
-    const decided = await this.agree(
-      { ...asked, closures: read, job, mayDefer },
-      {
-        jobInputs: () => this.#inputsOf(question),
-        signed: async () => parseNarInfoList(await this.#textOf(job?.narinfos)),
-      },
-    )
+    const decided = await this.agree(offerOf(question, read), {
+      jobInputs: () => this.#inputsOf(question),
+      signed: async () => parseNarInfoList(await this.#textOf(job?.narinfos)),
+    })
     if (decided.kind === 'dropped') return { ...unchanged(question), dropped: decided.path }
     if (decided.kind === 'rejected')
-      return isUnchecked(decided.refusal) && (job === undefined || asked.by.maySupply)
-        ? unchanged(question)
+      return isUnchecked(decided.refusal) && (job === undefined || by.maySupply)
+        ? unchecked(question, decided.refusal.message)
         : { ...unchanged(question), refusal: decided.refusal }
-    if (asked.built !== undefined) this.#deps.onBuilt(asked.built.by)
+    if (built !== undefined) this.#deps.onBuilt(built.by)
+    if (job !== undefined && isProvenBy(decided, job)) this.#deps.onProven(job.id)
     const agreedOf = ({ digest, output }: PathQuestion['closures'][number]): BlobRef | undefined =>
       decided.closures[read.findIndex((one) => one.ref.digest === digest && one.output === output)]
         ?.ref
     const { refused, mixed } = decided
-    return { id, closures: closures.map((one) => agreedOf(one) ?? refOf(one)), refused, mixed }
+    // A job that was accepted on its user's word is no more trusted than an input that the root cannot read.
+    const isDoubted = offered.includes(undefined) || (job === undefined && submitter.maySupply)
+    const unproven = decided.unproven ?? (!by.maySupply && isDoubted ? UNREAD_INPUT : undefined)
+    const agreed = closures.map((one) => agreedOf(one) ?? refOf(one))
+    return { id, closures: agreed, refused, mixed, unproven }
   }
 
   /** Reads the closures that need a comparison. Undefined stands for one that no node has. */
   #readUnagreed(
     closures: PathQuestion['closures'],
-    { mayDefer }: { readonly mayDefer: boolean },
+    { defers }: { readonly defers: boolean },
   ): Promise<(OfferedClosure | undefined)[]> {
     const unagreed = closures.filter(({ digest, output }) => {
       const agreed = output === undefined ? this.#agreed.get(digest) : undefined
-      return agreed?.version !== this.#version || !(agreed.isHashed || mayDefer)
+      return agreed?.version !== this.#version || !(agreed.isHashed || defers)
     })
     return mapLimited(unagreed, READS_AT_ONCE, async ({ output, ...ref }) => {
       const objects = await this.#patiently(() => this.#read(ref))
@@ -170,30 +190,32 @@ export class NixPathAuthority {
   async #inputsOf({ job, by, imports = [] }: PathQuestion): Promise<JobInputs | PathRefusal> {
     const { inputs } = job ?? {}
     if (inputs === undefined) return { areGenuine: false, paths: [] }
-    const offered = await this.#readUnagreed(inputs, { mayDefer: false })
+    const offered = await this.#readUnagreed(inputs, { defers: false })
     const closures = offered.flatMap((one) => one ?? [])
     const paths = [
       ...inputs.flatMap(({ digest }) => this.#agreed.get(digest)?.roots ?? []),
       ...closures.flatMap(({ objects }) => rootsOf(objects)),
     ]
-    const decided = await this.agree({ closures, by, imports })
+    const decided = await this.agree({ kind: 'inputs', closures, by, imports, mayDefer: false })
     if (decided.kind === 'rejected' && !isUnchecked(decided.refusal)) return decided.refusal
     const areGenuine =
-      decided.kind === 'agreed' && offered.every((one, at) => one === decided.closures[at])
+      decided.kind === 'agreed' &&
+      offered.every((one, at) => one !== undefined && one === decided.closures[at])
     const doubt =
       decided.kind === 'dropped'
         ? `its input ${decided.path} was dropped`
         : decided.kind === 'rejected'
           ? decided.refusal.message
           : undefined
-    return { areGenuine, doubt, paths }
+    const arePrivate = decided.kind === 'agreed' && decided.unproven !== undefined
+    return { areGenuine, arePrivate, doubt, paths }
   }
 
   /**
    * Compares closures with the mesh's contents. The decisions take effect at once, and are durable before any later
    * journal record. Throws MESH0501 if a closure must be changed, and no node has it.
    */
-  async agree(given: Omit<Offer, 'atWall'>, sources: OfferSources = {}): Promise<Decided> {
+  async agree(given: Offer, sources: OfferSources = {}): Promise<Decided> {
     const { clock, nixObjects } = this.#deps
     // A decision names its closure, so one with a further file could make an honest path unavailable.
     const padded = given.closures.find(
@@ -245,15 +267,14 @@ export class NixPathAuthority {
         })
         continue
       }
-      const agreement = agreeOn(
-        { ...given, atWall: clock.wallMs() },
-        {
-          ...evidence.known,
-          decisionOf,
-          closureAt: ({ digest }) => fetched.get(digest),
-          isPinned: (decision) => this.table.isPinned(decision),
-        },
-      )
+      const agreement = agreeForMember(given, {
+        ...evidence.known,
+        atWall: clock.wallMs(),
+        decisionOf,
+        privateDecisionOf: (path) => this.table.findPrivate(given.by, hashPartOfPath(path)),
+        closureAt: ({ digest }) => fetched.get(digest),
+        isPinned: (decision) => this.table.isPinned(decision),
+      })
       if (agreement.kind === 'dropped' || agreement.kind === 'rejected') return agreement
       if (agreement.kind === 'undecided') {
         for (const ref of agreement.closures) {
@@ -271,7 +292,8 @@ export class NixPathAuthority {
       }
       const unassembled = agreement.closures.filter(({ ref }) => !assembled.has(ref.digest))
       if (unassembled.length === 0) {
-        this.#commit(agreement, decisionOf, given)
+        if (agreement.unproven === undefined) this.#commit(agreement, decisionOf, given)
+        else void this.table.writePrivate(given.by, agreement.decisions)
         evidence.measureLater(agreement.deferred)
         return agreement
       }
@@ -302,9 +324,9 @@ export class NixPathAuthority {
   }
 
   #commit(
-    { closures, decisions, deferred }: Extract<Agreement, { kind: 'agreed' }>,
+    { closures, decisions, deferred }: Extract<MemberAgreement, { kind: 'agreed' }>,
     decisionOf: (path: string) => PathDecision | undefined,
-    { job, isUpload = false }: Pick<Offer, 'job' | 'isUpload'>,
+    { kind }: Offer,
   ): void {
     const { log, audit } = this.#deps
     const note = (deed: Parameters<AuditLog['add']>[0]): void =>
@@ -315,7 +337,7 @@ export class NixPathAuthority {
       const before = decisionOf(path)
       if (before?.content === content && before.files === files && !before.isDropped) continue
       // Uploads have lines of their own, and downloads are too many.
-      if (origin?.kind === 'supplied' && job === undefined && !isUpload)
+      if (origin?.kind === 'supplied' && kind === 'inputs')
         note({ by: origin.supplier.user, did: 'nix supply', to: path })
       if (before === undefined) continue
       this.#changeCount += 1
@@ -434,6 +456,16 @@ const isMissedBy = (offered: readonly OfferedClosure[], decision: PathDecision):
     return object !== undefined && isDecidedAs(decision, object)
   })
 
+/** A fixed output is shared whatever its inputs were, so it proves nothing about its job. */
+const isProvenBy = (
+  { decisions, unproven }: Extract<Decided, { kind: 'agreed' }>,
+  { id, kind, isProven }: OfferingJob,
+): boolean =>
+  unproven === undefined &&
+  kind === 'build' &&
+  isProven &&
+  decisions.some(({ origin }) => origin?.kind === 'built' && origin.job === id)
+
 const refOf = ({ digest, size }: BlobRef): BlobRef => ({ digest, size })
 
 const unchanged = ({ id, closures }: PathQuestion): PathAnswer => ({
@@ -443,11 +475,12 @@ const unchanged = ({ id, closures }: PathQuestion): PathAnswer => ({
 
 /**
  * Closures that the root cannot check stay as they are, and nothing is decided. A job that needs a lost one then reports
- * it, and it is rebuilt or awaited. But the client's node may serve an output, so that needs a member who may supply it.
+ * it, and it is rebuilt or awaited. But an output needs a decision, unless its member may supply it.
  */
 function unchecked(question: PathQuestion, reason: string): PathAnswer {
   const { job, by, closures } = question
-  if (job === undefined || by.maySupply) return unchanged(question)
+  if (by.maySupply) return unchanged(question)
+  if (job === undefined) return { ...unchanged(question), unproven: UNREAD_INPUT }
   const output = { path: closures[0]?.output ?? 'the output' }
   return {
     ...unchanged(question),

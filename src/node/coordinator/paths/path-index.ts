@@ -7,6 +7,7 @@ import {
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { NixHashQuery, ObjectLocations } from '../../../wire/jobs/nix-object-messages.ts'
+import { isPrivateStep } from '../../../scheduler/queue/path-questions.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { PathDecisionTable } from './decision-table.ts'
 import type { PathRestorer } from './path-restorer.ts'
@@ -40,12 +41,27 @@ export class NixPathIndex {
     ].slice(0, USERS_MAX)
     const users = submitters.map(({ user }) => user)
     const holders = submitters.map(({ holder }) => holder ?? null)
-    const logs = [...shownBy].flatMap(({ derivation: { where = '' } }) =>
-      isDerivation(where) && parseNixPath(where)
-        ? { path: where, closure: log, users, holders }
-        : [],
-    )
+    const logs = [...shownBy]
+      .filter((step) => !isPrivateStep(step))
+      .flatMap(({ derivation: { where = '' } }) =>
+        isDerivation(where) && parseNixPath(where)
+          ? { path: where, closure: log, users, holders }
+          : [],
+      )
     void this.#addLogs(logs)
+  }
+
+  /** Indexes the log of a step whose outputs are shared now, although its build was private or could not be judged. */
+  async learnProvenLog(id: string): Promise<void> {
+    const { driver, objects } = this.#deps
+    const step = driver.scheduler.state.steps.get(id)
+    if (!step?.log || !(step.cached || isPrivateStep(step))) return
+    const { log, derivation, request } = step
+    const { where = '' } = derivation
+    const [known] = await objects.find([hashPartOfPath(where)])
+    if (known?.closure.digest === log.digest) return
+    const { user, holder = null } = request.wire
+    await this.#addLogs([{ path: where, closure: log, users: [user], holders: [holder] }])
   }
 
   /** The `.drv` path is a client's claim, so it must not take the entry of another name with its hash part. */
@@ -78,20 +94,22 @@ export class NixPathIndex {
       ...others,
       ...decided.filter(({ path }) => !isDerivation(path)).map(entryOfDecision),
     ]
+    let hits: Set<string> | undefined
     const isOpen = ({ path, closure, users = [''], holders }: IndexedObject): boolean =>
       !isDerivation(path) ||
       users.some((user, at) => mayRead({ user, holder: holders?.[at] ?? undefined })) ||
-      this.#isInRequest(closure, mayRead)
+      (hits ??= this.#logsOfHits(mayRead)).has(closure.digest)
     const { open = [], withheld = [] } = Object.groupBy(found, (one) =>
       isOpen(one) ? 'open' : 'withheld',
     )
     return {
       isDecided: true,
-      objects: open.map(({ path, closure, upload, content, isDropped }) => ({
+      objects: open.map(({ path, closure, upload, content, deriver, isDropped }) => ({
         path,
         closure,
         ...(upload && { upload }),
         ...(content && { content }),
+        ...(deriver && { deriver }),
         ...(isDropped && { isDropped }),
       })),
       ...(withheld.length === 0 ? {} : { withheld: withheld.map(({ path }) => path) }),
@@ -99,13 +117,20 @@ export class NixPathIndex {
     }
   }
 
-  /** Returns whether a request that the caller may read had a cache hit whose build wrote this log. */
-  #isInRequest({ digest }: BlobRef, mayRead: (submitter: Submitter) => boolean): boolean {
-    return this.#deps.driver.scheduler.state.requests
+  findPrivate({ hashes }: NixHashQuery, owner: Submitter): ObjectLocations {
+    const found = hashes.flatMap((hash) => this.#deps.decisions.findPrivate(owner, hash) ?? [])
+    return {
+      isDecided: true,
+      objects: found.map(({ path, closure, content }) => ({ path, closure, content })),
+    }
+  }
+
+  /** Returns the logs of the builds behind the cache hits of the requests that the caller may read. */
+  #logsOfHits(mayRead: (submitter: Submitter) => boolean): Set<string> {
+    const steps = this.#deps.driver.scheduler.state.requests
       .values()
       .filter(({ wire }) => mayRead(wire))
-      .some(({ steps }) =>
-        steps.loaded().some(({ log, cached }) => cached && log?.digest === digest),
-      )
+      .flatMap((request) => request.steps.loaded())
+    return new Set(steps.flatMap(({ log, cached }) => (cached && log ? [log.digest] : [])))
   }
 }

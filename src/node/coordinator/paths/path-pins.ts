@@ -8,7 +8,7 @@ import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 import { withTimeoutFallback } from '../../../base/timeout-fallback.ts'
-import type { Closure } from '../../../nix/closure.ts'
+import { encodeClosure, type Closure } from '../../../nix/closure.ts'
 import { filesIdOf, contentIdOf } from '../../../nix/content-id.ts'
 import { rootsOf } from '../../../nix/path-dependents.ts'
 import { isDerivation, nameOf, nixBaseNameOf, parseNixPath } from '../../../nix/store-path.ts'
@@ -74,7 +74,10 @@ export class PathPins {
 
   constructor(deps: Deps) {
     this.#deps = { ...deps, candidatesFor: (digest) => deps.replicationGoal.candidatesFor(digest) }
-    this.#decisions = new PinnedDecisions(deps)
+    this.#decisions = new PinnedDecisions({
+      ...deps,
+      renew: (named, closure) => this.#renew(named, closure),
+    })
   }
 
   /** The caller disposes the result. */
@@ -85,6 +88,7 @@ export class PathPins {
 
   /** Compares the decisions with the pins again, as is needed after a drop. */
   review(): void {
+    this.#decisions.outdate()
     this.#task?.wake()
   }
 
@@ -145,9 +149,11 @@ export class PathPins {
       label: request.label,
       paths: checkedPaths(offered ? rootsOf(offered) : request.paths),
     }
-    const closure = await locateClosure(this.#deps, pin.paths, ({ nar }) => {
-      progress.pathCount += 1
-      progress.narBytes += nar.sizeBytes
+    const closure = await locateClosure(this.#deps, pin.paths, {
+      onFound({ nar }) {
+        progress.pathCount += 1
+        progress.narBytes += nar.sizeBytes
+      },
     })
     if (offered !== undefined) checkSame(offered, closure)
     progress.step = 'copying'
@@ -189,7 +195,7 @@ export class PathPins {
     onChange()
     await this.#decisions.pointTo(placed.ref, closure)
     // The replaced closure may have had paths that other pins have too.
-    this.review()
+    this.#task?.wake()
     await audit.add({ by, did: 'pin', to: pin.label, note: pin.paths.join(' ') })
     while (images.isPin(digest)) {
       const { wantedCount, ableCount } = replicationGoal.progressOf(digest)
@@ -199,6 +205,33 @@ export class PathPins {
       await sleep(clock, LOOK_MS, this.#deps.signal)
     }
     return { pin: this.#viewOf(named), ...(replaced && { replaced }) }
+  }
+
+  /** Moves a pin to the contents that the mesh now serves for its closure, unless a command moves or removes it first. */
+  async #renew(named: NamedImage, objects: Closure): Promise<void> {
+    const { images, record, onChange, audit } = this.#deps
+    const { label = '', paths = [] } = named.pin ?? {}
+    const { entry, blobs } = encodeClosure(objects)
+    const pinned = { entry, objects, metadata: blobs.map(([ref]) => ref) }
+    const closure = await locateClosure(this.#deps, paths, { pinned })
+    using placed = await placeClosure(this.#deps, closure)
+    if (images.find(named.name) !== named) return
+    if (placed.ref.digest === named.digest)
+      throw new MeshError('MESH0501', 'the root has found only the old content')
+    await record({
+      ...named,
+      ...placed.ref,
+      type: 'image-set',
+      sizeBytes: closure.values().reduce((sum, { nar }) => sum + nar.sizeBytes, 0),
+      fileCount: closure.size,
+      from: { peerId: placed.store.peerId, name: placed.store.name },
+      version: named.version + 1,
+    })
+    onChange()
+    await this.#decisions.pointTo(placed.ref, closure)
+    // Other pins may have paths whose decisions name the old closure.
+    this.#task?.wake()
+    await audit.add({ by: 'mesh', did: 'pin', to: label, note: paths.join(' ') })
   }
 
   async #read(ref: BlobRef): Promise<Closure> {
@@ -240,7 +273,7 @@ export class PathPins {
     this.#overtake(meant.pin.label)
     await record({ type: 'image-removed', name: meant.name, by, atWall: clock.wallMs() })
     onChange()
-    this.review()
+    this.#task?.wake()
     return view
   }
 

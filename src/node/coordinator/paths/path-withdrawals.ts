@@ -5,6 +5,7 @@ import { plural } from '../../../base/units.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import { toUploadRecord, uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
+import type { JobProofs } from '../../../nix/job-proofs.ts'
 import { EMPTY_IMAGE_TREE } from '../../../nix/mesh-derivation.ts'
 import { PathDependents } from '../../../nix/path-dependents.ts'
 import {
@@ -24,7 +25,7 @@ import {
   type UnprovenPaths,
   type UnprovenPathsQuery,
 } from '../../../wire/jobs/nix-object-messages.ts'
-import { supplierOf, type PathDecision } from '../../../wire/jobs/path-decisions.ts'
+import { supplierOf, type PathDecision, type Supplier } from '../../../wire/jobs/path-decisions.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { belongsToPrincipal } from '../../trust/denied.ts'
 import { vouchersOf } from './decision-table.ts'
@@ -38,6 +39,7 @@ interface Deps {
   readonly clock: Clock
   readonly audit: Pick<AuditLog, 'add'>
   readonly authority: NixPathAuthority
+  readonly proofs: Pick<JobProofs, 'inputs'>
   readonly objects: ObjectIndex
   readonly nixObjects: Pick<NixObjects, 'unpackKept' | 'upstreamKeys'>
   readonly onDropped: () => void
@@ -52,11 +54,18 @@ export class PathWithdrawals {
   }
 
   /** `base` is the last component of a path. Throws MESH0601. */
-  async originOf(base: string): Promise<PathOriginView> {
+  async originOf(base: string, caller: Supplier): Promise<PathOriginView> {
+    const { table } = this.#deps.authority
     const hashes = isBaseName(base) ? [hashOf(base)] : []
-    const decision = (await this.#deps.authority.table.load(hashes))(hashOf(base))
-    if (decision !== undefined && nixBaseNameOf(decision.path) === base) return viewOf(decision)
-    throw unknownPath(base)
+    const shared = (await table.load(hashes))(hashOf(base))
+    const own = shared && !shared.isDropped ? undefined : table.findPrivate(caller, hashOf(base))
+    const decision = own ?? shared
+    if (decision === undefined || nixBaseNameOf(decision.path) !== base) throw unknownPath(base)
+    return { ...viewOf(decision), ...(own && { isPrivate: true }) }
+  }
+
+  async dropPrivate(caller: Supplier): Promise<{ droppedCount: number }> {
+    return { droppedCount: await this.#deps.authority.table.dropPrivate(caller) }
   }
 
   async unproven({
@@ -94,9 +103,14 @@ export class PathWithdrawals {
     const named = await authority.table.load(paths.map(hashPartOfPath))
     const absent = paths.find((path) => named(hashPartOfPath(path))?.path !== path)
     if (absent !== undefined) throw unknownPath(absent)
-    const siblings = paths.flatMap((path) => named(hashPartOfPath(path))?.siblings ?? [])
+    const withSiblings = new Set(paths)
+    // The set grows during iteration.
+    for (const path of withSiblings) {
+      const decisionOf = await authority.table.load([hashPartOfPath(path)])
+      for (const other of decisionOf(hashPartOfPath(path))?.siblings ?? []) withSiblings.add(other)
+    }
     return this.#withdraw({
-      named: [...paths, ...siblings],
+      named: [...withSiblings],
       isMeant: (decision) =>
         unknown
           ? decision.origin === undefined
@@ -123,12 +137,16 @@ export class PathWithdrawals {
     const [last] = await objects.find([uploadRecordKeyOf(KEYS_ENTRY)])
     const removed = last?.users?.filter((key) => !keys.all.includes(key)) ?? []
     if (removed.length > 0) {
-      const { droppedCount = 0, dependentCount = 0 } = await this.#withdraw({
+      const {
+        droppedCount = 0,
+        dependentCount = 0,
+        unjudgedCount = 0,
+      } = await this.#withdraw({
         named: [],
         isMeant: ({ origin }) => origin?.kind === 'signed' && !keys.hasAnyOf(origin.keys),
         dependents: false,
       })
-      const note = `${plural(droppedCount, 'store path')} dropped, ${dependentCount} made from them`
+      const note = `${plural(droppedCount, 'store path')} dropped, ${dependentCount} made from them${unjudgedCount === 0 ? '' : `, and perhaps ${unjudgedCount} more`}`
       await audit.add({ by: 'mesh', did: 'remove key', to: removed.join(' '), note })
     }
     if (last === undefined && keys.all.length === 0) return
@@ -142,16 +160,28 @@ export class PathWithdrawals {
     readonly isMeant: (decision: PathDecision) => boolean
     readonly dependents: boolean
   }): Promise<DroppedPaths> {
-    const { authority, clock, signal } = this.#deps
-    const graph = new PathDependents()
+    const { authority, proofs, clock, signal } = this.#deps
+    const graph = new PathDependents((prefix) => proofs.inputs.find(prefix))
     const served = new Map<string, PathDecision['content']>()
     const meant = new Set(order.named)
+    const times = new Map<string, number>()
+    /** Nothing that is older than the mesh's build of a content was made from it. */
+    let sinceWall = Infinity
     for await (const decision of authority.table.all()) {
+      const { path, origin } = decision
       graph.add(decision)
-      if (decision.isDropped !== true) served.set(decision.path, decision.content)
-      if (order.isMeant(decision)) meant.add(decision.path)
+      times.set(path, origin?.atWall ?? 0)
+      if (decision.isDropped !== true) served.set(path, decision.content)
+      if (order.isMeant(decision)) meant.add(path)
+      if (meant.has(path))
+        sinceWall = Math.min(sinceWall, origin?.kind === 'built' ? origin.atWall : 0)
     }
     const made = graph.of(meant).filter((path) => served.has(path))
+    const judged = new Set([...meant, ...made])
+    const doubtful = graph.withUnknownInputs().filter((path) => (times.get(path) ?? 0) >= sinceWall)
+    const unjudged = [...new Set([...doubtful, ...graph.of(doubtful)])].filter(
+      (path) => served.has(path) && !judged.has(path),
+    )
     const dropped = order.dependents ? [...meant, ...made] : [...meant]
     const named = new Set(order.named)
     const written = dropped.filter((path) => named.has(path) || served.has(path))
@@ -173,6 +203,8 @@ export class PathWithdrawals {
       droppedCount: dropped.length,
       dependents: dependents.slice(0, LISTED_PATHS_MAX),
       dependentCount: dependents.length,
+      unjudged: unjudged.slice(0, LISTED_PATHS_MAX),
+      unjudgedCount: unjudged.length,
     }
   }
 }

@@ -1,6 +1,10 @@
 /** Makes the closure of a pin from the mesh's contents of its paths, and brings it to a first store node. */
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import type { LocatedNixObject, NixObjects } from '../../../gateway/nix/nix-objects.ts'
+import type {
+  LocatedNixObject,
+  NixObjects,
+  StoredClosure,
+} from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import { encodeClosure, type Closure } from '../../../nix/closure.ts'
 import { hashPartOfPath } from '../../../nix/store-path.ts'
@@ -30,18 +34,24 @@ export interface PinClosureDeps {
 
 export type LocatedClosure = ReadonlyMap<string, LocatedNixObject>
 
-/** Returns the paths with all that they refer to. Throws MESH0211, MESH0601, and like `NixObjects.bring`. */
+/**
+ * Returns the paths with all that they refer to. A dropped path is taken from `pinned`, if that has it. Throws MESH0211,
+ * MESH0601, and like `NixObjects.bring`.
+ */
 export async function locateClosure(
   deps: PinClosureDeps,
   roots: readonly string[],
-  onFound: (object: LocatedNixObject) => void,
+  {
+    onFound,
+    pinned,
+  }: { readonly onFound?: (object: LocatedNixObject) => void; readonly pinned?: StoredClosure },
 ): Promise<LocatedClosure> {
   const closure = new Map<string, LocatedNixObject>()
   const referrers = new Map<string, string | undefined>(roots.map((path) => [path, undefined]))
   for (let level = [...referrers.keys()]; level.length > 0;) {
     const objects = await mapLimited(level, PATHS_AT_ONCE, async (path) => {
-      const object = await locate(deps, path, referrers.get(path))
-      onFound(object)
+      const object = await locate(deps, path, { referrer: referrers.get(path), pinned })
+      onFound?.(object)
       return object
     })
     level = []
@@ -64,13 +74,19 @@ export async function locateClosure(
 async function locate(
   { table, nixObjects, signal }: PinClosureDeps,
   path: string,
-  referrer: string | undefined,
+  {
+    referrer,
+    pinned,
+  }: { readonly referrer: string | undefined; readonly pinned: StoredClosure | undefined },
 ): Promise<LocatedNixObject> {
   const hash = hashPartOfPath(path)
   const named = referrer === undefined ? path : `${path}, to which ${referrer} refers`
   const hints = ['build it on the mesh, or upload it: nix copy --to URL PATH']
-  if ((await table.load([hash]))(hash)?.isDropped === true)
+  if ((await table.load([hash]))(hash)?.isDropped === true) {
+    const old = pinned?.objects.get(path)
+    if (pinned !== undefined && old !== undefined) return { ...old, place: pinned }
     throw new MeshError('MESH0601', `the mesh has dropped ${named}`, { hints })
+  }
   let object = await nixObjects.find(hash, signal)
   const info = object ? undefined : await nixObjects.upstream(hash, { fallback: false })
   if (info?.path === path) {
@@ -143,7 +159,7 @@ async function copyToFirst(
 }
 
 const lackSpace = (failures: readonly FailedCopy[]): boolean =>
-  failures.length > 0 && failures.every(({ lacksSpace }) => lacksSpace === true)
+  failures.length > 0 && failures.every(({ cause }) => cause === 'no space')
 
 function refusalOf(failures: readonly FailedCopy[]): MeshError {
   const reasons = failures.slice(0, REASONS_MAX).map(({ problem }) => `\n${problem}`)

@@ -29,6 +29,7 @@ import {
   uploadRecordKeyOf,
   toUploadRecord,
   mergeUploadSignatures,
+  signaturesMaxFor,
 } from '../../../gateway/nix/upload-records.ts'
 
 /** Upload rate limit per member. Each upload adds a line to the size-limited audit log. */
@@ -53,9 +54,10 @@ interface Uploader {
   readonly by: Member
   /** The peer id of the node that has received the upload. */
   readonly node: string
+  readonly mayBePrivate: boolean
 }
 
-type Outcome = 'taken' | 'discarded' | PathRefusal
+type Outcome = 'taken' | 'private' | 'discarded' | PathRefusal
 
 /** mesh does not compute the hashes of git, or BLAKE3. */
 const isCheckable = (address = ''): boolean =>
@@ -73,7 +75,7 @@ export class UploadedNixPathIndex {
 
   /** Accepts, discards or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
   async take(uploads: RegisterNixObjectsRequest, by: Member): Promise<RegisterNixObjectsResponse> {
-    const { node, discarded = [], derivations = [] } = uploads
+    const { node, discarded = [], derivations = [], mayBePrivate = false } = uploads
     const objects = [...uploads.objects, ...derivations]
     const { clock, audit } = this.#deps
     const member = memberOfUser(by.user)
@@ -84,10 +86,12 @@ export class UploadedNixPathIndex {
       )
     const untaken = [...discarded]
     const refusals: PathRefusal[] = []
+    const privatePaths: string[] = []
     const entry = { by: by.user, did: 'nix upload' }
     for (const object of objects) {
-      const outcome = await this.#inTurn(object, { node, by })
+      const outcome = await this.#inTurn(object, { node, by, mayBePrivate })
       if (outcome === 'taken') await audit.add({ ...entry, to: object.path })
+      else if (outcome === 'private') privatePaths.push(object.path)
       else if (outcome === 'discarded') untaken.push(object.path)
       else refusals.push(outcome)
     }
@@ -98,6 +102,7 @@ export class UploadedNixPathIndex {
     return {
       discarded: [...untaken, ...refusals.map(({ path }) => path)],
       ...(refusals.length > 0 && { refusals }),
+      ...(privatePaths.length > 0 && { privatePaths }),
     }
   }
 
@@ -109,7 +114,7 @@ export class UploadedNixPathIndex {
     return deciding
   }
 
-  async #decide(object: IndexedObject, { node, by }: Uploader): Promise<Outcome> {
+  async #decide(object: IndexedObject, { node, by, mayBePrivate }: Uploader): Promise<Outcome> {
     const { objects, nixObjects, pathAuthority, signal } = this.#deps
     const { path, closure, upload } = object
     const hash = hashPartOfPath(path)
@@ -131,26 +136,36 @@ export class UploadedNixPathIndex {
     const { signatures = [], contentAddress: claimed } = upload ?? {}
     const agreed = await pathAuthority.agree(
       {
+        kind: 'upload',
         closures: [{ ref: closure, objects: contents, output: path }],
         by,
-        isUpload: true,
+        mayBePrivate,
         claimsAddress: isFile || isCheckable(claimed),
       },
       { signed: async () => [{ ...uploaded, signatures }] },
     )
     if (agreed.kind === 'rejected') return agreed.refusal
     if (agreed.kind === 'dropped' || agreed.refused.length > 0) return 'discarded'
+    if (agreed.unproven !== undefined) {
+      await this.#copy(object, node)
+      return 'private'
+    }
     await pathAuthority.table.untilStored([hash])
     const [decided] = agreed.decisions
     const isNew =
       decided !== undefined && (before?.content !== decided.content || before.isDropped === true)
     if (upload !== undefined) {
       // A false content address would make Nix reject the path.
-      const { contentAddress: _, ...rest } = upload
+      const { contentAddress: _, deriver, ...rest } = upload
       const contentAddress =
         claimed && (contentAddressOf(uploaded) ?? (by.maySupply ? claimed : undefined))
-      const fields = { ...rest, ...(contentAddress && { contentAddress }) }
-      await this.#record({ ...object, origin: (decided ?? before)?.origin }, fields, { isNew })
+      const fields = {
+        ...rest,
+        ...(contentAddress && { contentAddress }),
+        // No signature and no hash covers the deriver.
+        ...(deriver && by.maySupply && { deriver }),
+      }
+      await this.#record({ ...object, origin: (decided ?? before)?.origin }, fields, { isNew, by })
     }
     if (decided !== undefined) await this.#copy(object, node)
     return 'taken'
@@ -160,7 +175,7 @@ export class UploadedNixPathIndex {
   async #record(
     { path, closure, origin }: IndexedObject,
     { archive, ...upload }: UploadedNarinfoFields,
-    { isNew }: { readonly isNew: boolean },
+    { isNew, by }: { readonly isNew: boolean; readonly by: Member },
   ): Promise<void> {
     const { objects } = this.#deps
     const hash = hashPartOfPath(path)
@@ -170,8 +185,11 @@ export class UploadedNixPathIndex {
     )
     const record = found.get(uploadRecordKeyOf(hash))
     const first = record?.closure.digest === closure.digest ? record.upload : undefined
+    const fields = isNew
+      ? { ...upload, signatures: upload.signatures.slice(0, signaturesMaxFor(by)) }
+      : mergeUploadSignatures(path, { first, later: upload }, by)
     await objects.add([
-      toUploadRecord(hash, closure, isNew ? upload : mergeUploadSignatures(first, upload), origin),
+      toUploadRecord(hash, closure, fields, origin),
       ...(ofArchive && !found.has(uploadRecordKeyOf(ofArchive))
         ? [toUploadRecord(ofArchive, closure, { signatures: [] })]
         : []),

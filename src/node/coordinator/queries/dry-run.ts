@@ -20,6 +20,8 @@ import type { Entry } from '../../../wire/core/tree.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
+import { votesWantedBy } from '../../../scheduler/state/verification-history.ts'
+import type { ActionResult } from '../../../wire/jobs/result.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Placeholder fields for a dry run's request. */
@@ -35,16 +37,16 @@ const NOBODY = {
 
 type Made = Readonly<Record<string, Entry>>
 
-async function cachedOutputs(
+async function cachedResult(
   { freshness }: Scheduler,
   actions: ActionCache,
   resolved: ResolvedDerivation,
   features: readonly string[],
-): Promise<Made | undefined> {
+): Promise<ActionResult | undefined> {
   const key = jobKey(resolved)
   for (const { result } of (await actions.resultsOf([key])).get(key) ?? []) {
     if (freshness.isFresh(result) && freshness.hasEnvironmentOf(resolved, features, result))
-      return result.outputs
+      return result
   }
   return undefined
 }
@@ -116,6 +118,7 @@ export async function dryRun(
 ): Promise<DryRun> {
   const request = makeRequest({ ...NOBODY, graph, user }, 0)
   const known = new Map(made)
+  const cached = new Set(made.keys())
   const derivations: DryRun['derivations'] = []
   const unsatisfiable: string[] = []
   let hints: readonly string[] = []
@@ -125,24 +128,26 @@ export async function dryRun(
     const { derivation } = step
     if (made.has(derivation.name)) continue
     const resolved = resolveDerivation(derivation, (name, output) => known.get(name)?.[output])
-    const outputs =
-      resolved === undefined
-        ? undefined
-        : await cachedOutputs(scheduler, actions, resolved, derivation.needs.features)
-    if (outputs !== undefined) known.set(derivation.name, outputs)
+    const result =
+      resolved && (await cachedResult(scheduler, actions, resolved, derivation.needs.features))
+    if (result !== undefined) known.set(derivation.name, result.outputs)
+    const isCached =
+      result !== undefined &&
+      scheduler.state.comparisons.votesFor(result).length >= votesWantedBy(step)
+    if (isCached) cached.add(derivation.name)
     let inputBytes = 0
     const entries = resolved === undefined ? [] : inputEntriesOf({ ...resolved, variants: [] })
     for (const entry of entries) if (entry.kind !== 'symlink') inputBytes += entry.size
     const requirement = requirementOf([step])
     const { possible, misfit } = scheduler.explainer.viewOf(requirement)
-    const isHopeless = possible.length === 0 && outputs === undefined
+    const isHopeless = possible.length === 0 && !isCached
     if (isHopeless) unsatisfiable.push(derivation.name)
     if (isHopeless && hints.length === 0) hints = misfit?.hints ?? []
     const reason = isHopeless ? misfit?.text : undefined
-    if (outputs === undefined && derivation.fetch !== undefined) fetchCount += 1
+    if (!isCached && derivation.fetch !== undefined) fetchCount += 1
     derivations.push({
       name: derivation.name,
-      state: outputs !== undefined ? 'cached' : resolved === undefined ? 'unknown' : 'build',
+      state: isCached ? 'cached' : resolved === undefined ? 'unknown' : 'build',
       nodes: possible.slice(0, NODES_NAMED_MAX).map((node) => node.record.name),
       nodeCount: possible.length,
       inputBytes,
@@ -151,14 +156,14 @@ export async function dryRun(
       ...(reason === undefined ? {} : { reason }),
     })
   }
-  const path = criticalPath(scheduler, steps, known)
+  const path = criticalPath(scheduler, steps, cached)
   return {
     derivations,
     ...path,
     toFetch: { count: fetchCount, bytes: fetchCount === 0 ? 0 : null },
     unsatisfiable,
     ...(hints.length > 0 && { hints: [...hints] }),
-    estimateMs: wholeMs(scheduler, steps, known, path.criticalPathMs),
+    estimateMs: wholeMs(scheduler, steps, cached, path.criticalPathMs),
   }
 }
 
@@ -172,7 +177,7 @@ function learntMs({ state }: Scheduler, step: Step): number | undefined {
 function criticalPath(
   scheduler: Scheduler,
   ordered: readonly Step[],
-  cached: ReadonlyMap<string, unknown>,
+  cached: ReadonlySet<string>,
 ): { criticalPath: string[]; criticalPathMs: number | null } {
   interface Way {
     readonly ms: number
@@ -210,7 +215,7 @@ function criticalPath(
 function wholeMs(
   scheduler: Scheduler,
   steps: readonly Step[],
-  cached: ReadonlyMap<string, unknown>,
+  cached: ReadonlySet<string>,
   criticalPathMs: number | null,
 ): number | null {
   if (criticalPathMs === null) return null

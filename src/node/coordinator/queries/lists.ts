@@ -10,7 +10,7 @@ import {
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { attemptsOf, jobState, jobView } from '../../../scheduler/explain/views.ts'
+import { attemptsOf, attemptView, jobState, jobView } from '../../../scheduler/explain/views.ts'
 import {
   JobState,
   LIST_ROWS_MAX,
@@ -18,6 +18,8 @@ import {
   type JobView,
   type RequestView,
 } from '../../../wire/api/api.ts'
+import type { MachineLoad } from '../../../wire/api/utilization.ts'
+import { machineLoadsOf } from '../../../views/machine-load.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
@@ -53,6 +55,15 @@ export function listJobs(
       attemptsOf(step).some(
         (attempt) => isNode(executingNodeOf(attempt).name) || isNode(attempt.node.name),
       ))
+  if (only !== null && query.get('order') === 'slowest')
+    return [...readSteps(nameResolver.request(only)).filter(isMeant)]
+      .map((step) => ({
+        step,
+        ms: step.cached ? 0 : (attemptsOf(step).at(-1)?.usage?.wallMs ?? 0),
+      }))
+      .toSorted((a, b) => b.ms - a.ms)
+      .slice(0, limit)
+      .map(({ step }) => jobView(scheduler, step, eventTime))
   const after = query.get('after')
   const last = after === null ? undefined : scheduler.state.steps.get(after)
   let isPast = after === null
@@ -75,6 +86,11 @@ export function listJobs(
     }
   }
   return views
+}
+
+export function listMachines(request: Request, { wallMs }: EventTime): MachineLoad[] {
+  const attempts = readSteps(request).flatMap((step) => (step.cached ? [] : attemptsOf(step)))
+  return machineLoadsOf(attempts.map(attemptView), wallMs)
 }
 
 /** Lists the requests that match the query, newest first. `outputs=0` omits their outputs. Throws MESH0002. */

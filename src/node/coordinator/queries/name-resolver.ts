@@ -68,6 +68,16 @@ export class NameResolver {
     })
   }
 
+  /** Like `step`, but returns the error MESH0601. */
+  findStep(id: string): Step | MeshError {
+    try {
+      return this.step(id)
+    } catch (error) {
+      if (error instanceof MeshError && error.code === 'MESH0601') return error
+      throw error
+    }
+  }
+
   #named(name: string): Request | undefined {
     // Bazel prints the id of its invocation, and the request is called `bazel ID`.
     const isId = isInvocationId(name)

@@ -19,9 +19,11 @@ import { ApiAuthorizer } from './api-authorizer.ts'
 import { CommandAuditor } from '../calls/command-auditor.ts'
 import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'
+import { ForgottenLogs } from '../queries/forgotten-logs.ts'
 import { NameResolver } from '../queries/name-resolver.ts'
 import { SecretsApi } from './secrets-api.ts'
 import { CpuOverrideApi } from './cpu-override-api.ts'
+import { SetsApi } from '../sets/sets-api.ts'
 import { TopApi } from './top-api.ts'
 import { type UserCall, bodyOf } from '../calls/user-call.ts'
 import { ExpiringTokens } from './expiring-tokens.ts'
@@ -39,6 +41,7 @@ export class CoordinatorApi {
     const names = new NameResolver(state, { isCutOff: driver.hasParents })
     const selfName = (): string => deps.self().name
     this.#auditor = new CommandAuditor(deps.audit)
+    const authorizer = new ApiAuthorizer({ names, openLogs: deps.openLogs })
     this.#handlerDeps = {
       ...deps,
       names,
@@ -46,7 +49,18 @@ export class CoordinatorApi {
       expiringTokens: new ExpiringTokens(),
       health: new HealthReports(deps.clock),
       fallbacks: new FallbackTally(deps.clock),
-      authorizer: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
+      authorizer,
+      sets: new SetsApi({
+        clock: deps.clock,
+        store: deps.setStore,
+        recorder: deps.runRecorder,
+        isRoot: !driver.hasParents,
+        mayRead: (principal, owner) => authorizer.mayRead(principal, owner),
+      }),
+      forgottenLogs: new ForgottenLogs({
+        ...deps,
+        mayRead: (principal, owner) => authorizer.mayRead(principal, owner),
+      }),
       operator: new OperatorApi({ driver, names, selfName }),
       cpuOverrideApi: new CpuOverrideApi({ driver, names }),
       top: new TopApi({ driver, selfName }),

@@ -1,5 +1,8 @@
 /** The coordinator's API for `mesh slots`: overrides of the CPUs that a node offers or a job gets. */
 import { MeshError } from '../../../base/errors.ts'
+import { supplyAdviceFor } from '../../../nix/supply-advice.ts'
+import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
+import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import { isStepUnfinished } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { cpuOverridesView } from '../../../scheduler/explain/cpu-overrides-view.ts'
@@ -54,7 +57,13 @@ export class CpuOverrideApi {
     return this.view(selector)
   }
 
-  async ofJob(id: string, { cpus }: JobCpuOverrideRequest, call: UserCall): Promise<JobView> {
+  /** Throws MESH0603 and MESH0604. */
+  async ofJob(
+    id: string,
+    { cpus }: JobCpuOverrideRequest,
+    call: UserCall,
+    by: Member,
+  ): Promise<JobView> {
     const step = this.#names.step(id)
     const { derivation, request, phase } = step
     if (!isStepUnfinished(step))
@@ -62,6 +71,12 @@ export class CpuOverrideApi {
         'MESH0604',
         `${derivation.name} (${step.id}) is ${phase}: it neither waits nor runs`,
         { hints: ['those that do: mesh jobs --state waiting,running'] },
+      )
+    if (cpus !== null && derivation.builder === NIX_STORE_BUILDER && !by.maySupply)
+      throw new MeshError(
+        'MESH0603',
+        `the CPUs of ${derivation.name} (${step.id}) can change an output that others get, and ${by.user} may not supply store paths`,
+        { hints: ['ask an operator to set them', supplyAdviceFor(by.user)] },
       )
     const target = { request: request.wire.id, derivation: derivation.name }
     await this.#driver.applyDurably({

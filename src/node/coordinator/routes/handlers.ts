@@ -1,4 +1,5 @@
 /** The coordinator's handlers for the routes of wire/routes/route-table.ts. The caller's permission is already checked. */
+import type { ZodType } from 'zod'
 import type { FallbackTally } from '../fleet/fallback-tally.ts'
 import type { HealthReports } from '../fleet/health-reports.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
@@ -16,6 +17,7 @@ import { parseNixPath } from '../../../nix/store-path.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-upload-dispatcher.ts'
 import type { MirroredInputs } from '../blobs/mirrored-inputs.ts'
+import { supplyAdviceFor } from '../../../nix/supply-advice.ts'
 import { locateResponseOf } from '../../../gateway/nix/locate-response.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import type { JobProofs } from '../../../nix/job-proofs.ts'
@@ -52,7 +54,8 @@ import type { ImageApi } from '../fleet/image-api.ts'
 import type { ImagePulls } from '../pulls/image-pulls.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
 import type { OperatorApi } from './operator-api.ts'
-import { listJobs, listRequests, type ListQueryContext } from '../queries/lists.ts'
+import { listJobs, listMachines, listRequests, type ListQueryContext } from '../queries/lists.ts'
+import type { ForgottenLogs } from '../queries/forgotten-logs.ts'
 import { locateAttemptLog } from '../queries/log-target.ts'
 import type { ExpiringTokens, IssuedTokens } from './expiring-tokens.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
@@ -62,6 +65,17 @@ import type { SecretsApi } from './secrets-api.ts'
 import { describeJobForShell } from '../queries/shell-target.ts'
 import type { CpuOverrideApi } from './cpu-override-api.ts'
 import type { SubtreeQueries } from '../children/subtree-queries.ts'
+import type { RunRecorder } from '../sets/run-recorder.ts'
+import type { SetStore } from '../sets/set-store.ts'
+import type { SetsApi } from '../sets/sets-api.ts'
+import {
+  ComparisonQuery,
+  PackageQuery,
+  PageQuery,
+  parseSetLogId,
+  RunPackagesQuery,
+  RunQuery,
+} from '../../../wire/api/sets.ts'
 import type { TopApi } from './top-api.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
@@ -100,9 +114,14 @@ export interface CoordinatorApiDeps extends Pick<
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
   readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check' | 'lonePins'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly nixPathIndex: Pick<NixPathIndex, 'find'>
-  readonly pathWithdrawals: Pick<PathWithdrawals, 'drop' | 'ofMember' | 'originOf' | 'unproven'>
+  readonly nixPathIndex: Pick<NixPathIndex, 'find' | 'findPrivate'>
+  readonly pathWithdrawals: Pick<
+    PathWithdrawals,
+    'drop' | 'dropPrivate' | 'ofMember' | 'originOf' | 'unproven'
+  >
   readonly pathPins: Pick<PathPins, 'list' | 'pin' | 'unpin'>
+  readonly setStore: SetStore
+  readonly runRecorder: RunRecorder
   readonly proofs: JobProofs
   readonly nixObjects: Pick<NixObjects, 'locate' | 'upstreamKeys'>
   readonly uploads: Pick<UploadedNixPathIndex, 'take'>
@@ -141,6 +160,8 @@ export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly operator: OperatorApi
   readonly cpuOverrideApi: CpuOverrideApi
   readonly top: TopApi
+  readonly sets: SetsApi
+  readonly forgottenLogs: ForgottenLogs
   readonly secretsApi: SecretsApi
   readonly power: PowerApi
   readonly detours: Detours
@@ -178,6 +199,9 @@ const entryNodeOf = ({ driver, self }: RouteHandlerDeps, { principal, via }: Use
   [principal.holder, via].find(
     (peerId) => peerId !== undefined && driver.scheduler.recordOf(peerId) !== undefined,
   ) ?? self().peerId
+
+const parseQuery = <T>(schema: ZodType<T>, query: URLSearchParams): T =>
+  parseWith(schema, Object.fromEntries(query), 'query')
 
 /** Hides the passwords in the URLs of sources, which only the worker that downloads them needs. */
 const withoutLogins = (graph: Graph): Graph => ({
@@ -309,6 +333,8 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const { from } = parseWith(ResultsQuery, Object.fromEntries(query), 'question for results')
     return resultsOf(names.request(id), from)
   },
+  'GET /api/requests/{id}/machines': ({ driver, names }, { id }) =>
+    listMachines(names.request(id), driver.moment()),
   'GET /api/requests/{id}/outlook'({ driver: { scheduler }, names, actions }, { id, query }) {
     const request = names.request(id)
     // To examine a graph in pieces would keep the root from all other work for seconds.
@@ -420,12 +446,19 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   },
   'GET /api/jobs/{id}/shell-target': ({ names }, { id, query }) =>
     describeJobForShell(names.step(id), Number(query.get('attempt') ?? 0)),
-  'GET /api/jobs/{id}/log-target': ({ names, tickets }, { id, query, call }) =>
-    locateAttemptLog(names.step(id), query.get('attempt') ?? '0', (attempt) =>
-      tickets.mint(attempt, memberOfUser(call.principal.user)),
-    ),
-  'POST /api/jobs/{id}/slots': ({ cpuOverrideApi }, { id, body, call }) =>
-    cpuOverrideApi.ofJob(id, body(), call),
+  'GET /api/jobs/{id}/log-target'(deps, { id, query, call: { principal } }) {
+    const { names, tickets, sets, forgottenLogs } = deps
+    const mint = (attempt: string): string => tickets.mint(attempt, memberOfUser(principal.user))
+    const ofSet = parseSetLogId(id)
+    if (ofSet !== undefined) return sets.locateLog(ofSet, principal, mint)
+    const which = query.get('attempt') ?? '0'
+    const step = names.findStep(id)
+    return step instanceof MeshError
+      ? forgottenLogs.locate({ id, which }, principal, step)
+      : locateAttemptLog(step, which, mint)
+  },
+  'POST /api/jobs/{id}/slots': ({ cpuOverrideApi, submissions }, { id, body, call }) =>
+    cpuOverrideApi.ofJob(id, body(), call, submissions.memberOf(call.principal)),
   'POST /api/jobs/{id}/boost': ({ operator }, { id, body, call }) =>
     operator.ofJob(id, { kind: 'boost', ...body() }, call),
   'POST /api/jobs/{id}/hold': ({ operator }, { id, body, call }) =>
@@ -463,16 +496,38 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     return { hits }
   },
 
+  // Sets. SetsApi checks who may read and change each.
+  'GET /api/sets': ({ sets }, { call }) => sets.list(call.principal),
+  'GET /api/sets/{id}': ({ sets }, { id, call }) => sets.view(id, call.principal),
+  'GET /api/sets/{id}/run': ({ sets }, { id, query, call }) =>
+    sets.run(id, parseQuery(RunQuery, query).run, call.principal),
+  'GET /api/sets/{id}/packages': ({ sets }, { id, query, call }) =>
+    sets.packages(id, parseQuery(RunPackagesQuery, query), call.principal),
+  'GET /api/sets/{id}/package': ({ sets }, { id, query, call }) =>
+    sets.history(id, parseQuery(PackageQuery, query).name, call.principal),
+  'POST /api/sets/{id}/requests': ({ sets }, { id, body, call }) =>
+    sets.link(id, body(), call.principal),
+  'POST /api/sets/{id}/remove': ({ sets }, { id, call }) => sets.remove(id, call.principal),
+  'GET /api/requests/{id}/changes': ({ sets, names }, { id, query, call }) =>
+    sets.compare(names.request(id), parseQuery(ComparisonQuery, query).baseline, call.principal),
+  'GET /api/requests/{id}/packages': ({ sets, names }, { id, query }) =>
+    sets.packagesOf(names.request(id), parseQuery(PageQuery, query).from),
+
   // Nix and Guix store objects.
   'POST /api/objects'({ nixPathIndex, authorizer }, { body, call }) {
-    return nixPathIndex.find(body(), (user) => authorizer.mayRead(call.principal, user))
+    const query = body()
+    if (query.arePrivate === true) return nixPathIndex.findPrivate(query, call.principal)
+    return nixPathIndex.find(query, (user) => authorizer.mayRead(call.principal, user))
   },
   'POST /api/dropped-paths': ({ pathWithdrawals }, { body }) => pathWithdrawals.drop(body()),
   'GET /api/path-pins': ({ pathPins }) => pathPins.list(),
   'POST /api/path-pins': ({ pathPins }, { body, call }) => pathPins.pin(body(), callerNameOf(call)),
   'POST /api/path-unpins': ({ pathPins }, { body, call }) =>
     pathPins.unpin(body(), callerNameOf(call)),
-  'GET /api/store-paths/{id}': ({ pathWithdrawals }, { id }) => pathWithdrawals.originOf(id),
+  'GET /api/store-paths/{id}': ({ pathWithdrawals }, { id, call }) =>
+    pathWithdrawals.originOf(id, call.principal),
+  'POST /api/dropped-private-paths': ({ pathWithdrawals }, { call }) =>
+    pathWithdrawals.dropPrivate(call.principal),
   'GET /api/unproven-paths': ({ pathWithdrawals }, { query }) =>
     pathWithdrawals.unproven(
       parseWith(UnprovenPathsQuery, Object.fromEntries(query), 'question for store paths'),
@@ -480,6 +535,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'GET /api/path-rights': ({ submissions, nixObjects }, { call }) => ({
     maySupply: submissions.memberOf(call.principal).maySupply,
     keys: nixObjects.upstreamKeys.all,
+    advice: supplyAdviceFor(call.principal.user),
   }),
   'POST /api/root-objects': ({ nixObjects, signal }, { body }) =>
     locateResponseOf(nixObjects, body(), signal),
@@ -505,6 +561,8 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'POST /api/tokens/{id}/revoke': ({ members }, { id, call }) => members.revokeToken(id, call),
   'POST /api/renewals': ({ members }, { body, call }) => members.renew(body(), call),
   'GET /api/members': ({ members }) => members.members(),
+  'POST /api/members/{id}/supply': ({ members }, { id, body }) =>
+    members.setSupplyRight(id, body()),
   async 'POST /api/members/{id}/revoke'({ members, driver, pathWithdrawals }, { id, body, call }) {
     const order = body()
     const revoked = await members.revoke(id, order, call, driver)

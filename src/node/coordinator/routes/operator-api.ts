@@ -100,9 +100,13 @@ export class OperatorApi {
     const request = this.#found(() => this.#deps.names.request(id), id, verb)
     const target = { request: request.wire.id, derivation: undefined }
     if (verb === 'cancel')
-      await this.#deps.driver.applyDurably({ type: 'cancel', request: request.wire.id })
+      await this.#deps.driver.applyDurably({
+        type: 'cancel',
+        request: request.wire.id,
+        by: callerNameOf(call),
+      })
     else {
-      if (verb === 'retry') this.#checkRoom(request)
+      if (verb === 'retry') this.#checkReopening(request)
       else checkActive(request)
       const lever = { ...order, target }
       if (lever.kind === 'retry') checkRetryOfAll(request, lever.rebind)
@@ -117,7 +121,7 @@ export class OperatorApi {
     const step = this.#found(() => this.#deps.names.step(id), id, verb)
     const { request, derivation } = step
     checkStep(step, verb)
-    if (verb === 'retry') this.#checkRoom(request)
+    if (verb === 'retry') this.#checkReopening(request)
     const target = { request: request.wire.id, derivation: derivation.name }
     const lever = { ...order, target }
     if (lever.kind === 'retry') checkRetry(step, lever.rebind)
@@ -130,7 +134,14 @@ export class OperatorApi {
     await this.#deps.driver.applyDurably({ type: 'lever', lever, by: callerNameOf(call) })
   }
 
-  #checkRoom(request: Request): void {
+  /** Throws if a retry may not make the request active again. */
+  #checkReopening(request: Request): void {
+    if (request.inParts?.isOpen === false)
+      throw new MeshError(
+        'MESH0604',
+        `the build ${request.wire.id} has ended, so no build tool would take the result of a retry`,
+        { hints: ['run its build tool again'] },
+      )
     if (request.state === 'active') return
     const why = this.#deps.driver.scheduler.whyFull(request.wire)
     if (why !== undefined) throw new MeshError('MESH0303', why)
@@ -196,11 +207,7 @@ function checkRetryOfAll(request: Request, rebind: boolean): void {
     'MESH0604',
     `request ${request.wire.id} is ${request.state}: nothing to retry`,
     {
-      hints: [
-        request.inParts === undefined
-          ? `build it with other userlands: mesh retry ${request.wire.id} --rebind`
-          : 'run its build tool again',
-      ],
+      hints: [`build it with other userlands: mesh retry ${request.wire.id} --rebind`],
     },
   )
 }

@@ -11,14 +11,11 @@ import {
   signingDigestOfRequest,
 } from '../../../wire/work/submission-signature.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { NO_SUPPLY_TAG } from '../../../wire/trust/reserved-tags.ts'
-import { verifyCertificateSignature, type Certificate } from '../../../wire/trust/certificate.ts'
-import { verifyProofSignature } from '../../../wire/trust/proof.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { SubmitResponse } from '../../../wire/work/work-messages.ts'
-import { permissionDeniedError, type Submitter } from '../../trust/denied.ts'
-import { maySupply } from '../../trust/supply-right.ts'
+import { permissionDeniedError } from '../../trust/denied.ts'
+import { certificateIn, memberWithRight } from '../../trust/member-with-right.ts'
 import type { MembershipServices } from '../../trust/open-members.ts'
 import { applyResultPolicy } from '../../trust/policy.ts'
 import type { Caller, Principal } from '../../trust/caller-authenticator.ts'
@@ -55,15 +52,6 @@ const deedOf = (by: string, { id, graph, piece }: RequestWire) => ({
   to: id,
   note: plural(piece?.total ?? graph.derivations.length, 'derivation'),
 })
-
-function certificateIn(proof: Uint8Array | undefined): Certificate | undefined {
-  const bytes = proof && verifyProofSignature(proof).certificate
-  return bytes ? verifyCertificateSignature(bytes) : undefined
-}
-
-/** The tag `no-supply` of a relay also holds for the users that it signs for. */
-const restrictionIn = (proof: Uint8Array | undefined): string[] | undefined =>
-  certificateIn(proof)?.tags.includes(NO_SUPPLY_TAG) ? [NO_SUPPLY_TAG] : undefined
 
 export class SubmissionsApi {
   readonly #deps: SubmissionsDeps
@@ -102,15 +90,9 @@ export class SubmissionsApi {
     return this.#withRequiredTags({ ...(isConfined ? confineToVms(guarded) : guarded), user })
   }
 
-  /** Returns the principal as the rule of store paths sees it. */
-  memberOf({ user, holder, tags }: Principal): Member {
-    const listed = this.#deps.members.trust.registrar?.tagsOf(memberNamesInUser(user)) ?? []
-    return this.#memberWith({ user, holder }, [...listed, ...tags])
-  }
-
-  #memberWith({ user, holder }: Submitter, tags: readonly string[] | undefined): Member {
-    const policies = this.#deps.members.trust.trustState ?? {}
-    return { user, holder, maySupply: maySupply(policies, user, tags) }
+  /** Returns the principal with the right that it has now. */
+  memberOf(principal: Principal): Member {
+    return memberWithRight(this.#deps.members, principal)
   }
 
   /** Records what is proven about each job of Nix or Guix. Throws MESH0603. */
@@ -120,7 +102,11 @@ export class SubmissionsApi {
     const isRepeated = piece === undefined && this.#isKnown(id)
     if (isRepeated || graph.derivations.every(({ builder }) => builder !== NIX_STORE_BUILDER))
       return wire
-    const member = this.#memberWith(wire, this.#tagsOf(wire.user, proof) ?? restrictionIn(proof))
+    const member = memberWithRight(
+      this.#deps.members,
+      { user: wire.user, holder: wire.holder },
+      proof,
+    )
     return { ...wire, graph: this.#deps.proofs.admit(graph, member) }
   }
 

@@ -22,7 +22,11 @@ export interface Outbox extends AsyncDisposable {
   readonly waiting: ReadonlyMap<string, RequestWire>
 }
 
-export async function openOutbox(options: { readonly directory: string }): Promise<Outbox> {
+export async function openOutbox(options: {
+  readonly directory: string
+  /** Keeps the sources of a waiting request from being evicted. */
+  readonly hold?: (request: RequestWire) => Disposable
+}): Promise<Outbox> {
   const place = {
     directory: options.directory,
     holds: 'what waits to be sent to the root',
@@ -37,6 +41,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
   const waiting = new Map<string, RequestWire>()
   for await (const [key, value] of readAll(db, place))
     waiting.set(Buffer.from(key).toString(), decodeObject(RequestWire, value, 'forwarded request'))
+  const holds = new Map([...waiting].map(([id, request]) => [id, options.hold?.(request)]))
   /** Reserved requests that are not on disk. */
   const reserved = new Map<string, RequestWire>()
   /** Ids of the requests that are on disk or being written. */
@@ -54,6 +59,10 @@ export async function openOutbox(options: { readonly directory: string }): Promi
       )
     reserved.set(id, request)
   }
+  const release = (id: string): void => {
+    holds.get(id)?.[Symbol.dispose]()
+    holds.delete(id)
+  }
   return {
     waiting,
     reserve,
@@ -63,14 +72,17 @@ export async function openOutbox(options: { readonly directory: string }): Promi
       try {
         const value = encodeObject(RequestWire, request)
         written.add(id)
+        holds.getOrInsertComputed(id, () => options.hold?.(request))
         await write(() => db.put(Buffer.from(id), value, { sync: true }))
         // Queue the request unless the coordinator accepted it, and so removed it, during the disk write.
         if (written.has(id)) waiting.set(id, request)
       } finally {
+        if (!waiting.has(id)) release(id)
         reserved.delete(id)
       }
     },
     async remove(id) {
+      release(id)
       waiting.delete(id)
       reserved.delete(id)
       if (written.delete(id)) await write(() => db.del(Buffer.from(id)))

@@ -1,6 +1,5 @@
 /** Creates the components that answer users: submissions, the handlers of the API, and the rate limits of members. */
 import { preciseNowMs, threadCpuMs } from '../../../base/clock.ts'
-import { JobProofs } from '../../../nix/job-proofs.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { readDirectory } from '../../blobs/read-directory.ts'
 import { saveLastCopies, blobsToPreserve } from '../blobs/last-copies.ts'
@@ -12,6 +11,7 @@ import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
 import type { SubtreeComponents } from './subtree-components.ts'
 import type { FleetComponents } from './fleet-components.ts'
 import type { BlobComponents } from './blob-components.ts'
+import type { SetComponents } from './set-components.ts'
 
 export interface ApiComponents {
   readonly rateLimits: MemberRateLimits
@@ -22,15 +22,14 @@ export interface ApiComponents {
 export function createApiComponents(
   deps: LocalCoordinatorDeps,
   { driver, signal }: DrivenContext,
-  components: SubtreeComponents & FleetComponents & BlobComponents,
+  components: SubtreeComponents & FleetComponents & BlobComponents & SetComponents,
 ): ApiComponents {
   const { clock, actions, self } = deps
   const { secrets, audit } = deps.members
   const { registrar } = deps.members.trust
   const { descendantRpc, trustChecker, locator, children, subtreeQueries, copying } = components
   const { shutdownTracker, images, pulls, nixPathIndex, sources, bucket, copies } = components
-  const { pathAuthority, pathWithdrawals, pathPins } = components
-  const proofs = new JobProofs()
+  const { pathAuthority, pathWithdrawals, pathPins, proofs } = components
   const rateLimits = new MemberRateLimits({ clock, exactMs: preciseNowMs, threadMs: threadCpuMs })
   const submissions = new SubmissionsApi({
     driver,
@@ -61,6 +60,8 @@ export function createApiComponents(
     nixPathIndex,
     pathWithdrawals,
     pathPins,
+    setStore: components.setStore,
+    runRecorder: components.runRecorder,
     proofs,
     nixObjects: deps.nixObjects,
     uploads: new UploadedNixPathIndex({

@@ -1,12 +1,14 @@
 /** Creates the components that keep results and their blobs: the indexes of results, copies on store nodes, and the bucket. */
+import { JobProofs } from '../../../nix/job-proofs.ts'
 import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blobs/copies.ts'
+import { memberWithRight } from '../../trust/member-with-right.ts'
 import { BucketUploadDispatcher } from '../blobs/bucket-upload-dispatcher.ts'
-import { RetainerSets } from '../blobs/retainer-sets.ts'
+import { inKeepingOrder, RetainerSets } from '../blobs/retainer-sets.ts'
 import { BlobEffectRunner } from '../blobs/blob-effects.ts'
 import { PrefetchRunner } from '../blobs/prefetch-runner.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import { PromisedEntryTable } from '../blobs/promised-entries.ts'
-import { imageEntriesOf, neededBlobs, optionalBlobs } from '../blobs/retained-blobs.ts'
+import { heldBlobs, sourcesOf, imageEntriesOf } from '../blobs/retained-blobs.ts'
 import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
 import { NixPathAuthority } from '../paths/path-authority.ts'
 import { NixPathIndex } from '../paths/path-index.ts'
@@ -22,6 +24,7 @@ export interface BlobComponents {
   readonly results: ActionCacheExchange
   readonly pathAuthority: NixPathAuthority
   readonly pathWithdrawals: PathWithdrawals
+  readonly proofs: JobProofs
   readonly pathPins: PathPins
   readonly nixPathIndex: NixPathIndex
   readonly sources: RequestSourceReplicator
@@ -29,8 +32,6 @@ export interface BlobComponents {
   readonly effects: BlobEffectRunner
   readonly prefetches: PrefetchRunner
   readonly promised: PromisedEntryTable
-  /** Yields the needed blobs that are released without the end of a job. */
-  readonly brieflyNeeded: () => Generator<Entry>
   readonly retainerSets: RetainerSets
   /** Returns this node's replication state, including that of the cache keepers at the root. */
   readonly copies: () => ReplicationStatus
@@ -63,12 +64,16 @@ export function createBlobComponents(
     signal,
     audit,
     log: log.child({ component: 'store-paths' }),
+    maySupply: (user) => memberWithRight(deps.members, user).maySupply,
     provide: (entry) => locator.add(entry, deps.signer.peerId),
     onBuilt: (peerId) => (peerId === deps.signer.peerId ? undefined : deps.keepOutputs()),
+    onProven: (step) => void nixPathIndex.learnProvenLog(step),
     onRevived: () => pathPins.review(),
   })
+  const proofs = new JobProofs()
   const pathWithdrawals = new PathWithdrawals({
     ...deps,
+    proofs,
     audit,
     signal,
     authority: pathAuthority,
@@ -82,7 +87,7 @@ export function createBlobComponents(
     table: pathAuthority.table,
     copier: copying.copier,
   })
-  const nixPathIndex = new NixPathIndex({
+  const nixPathIndex: NixPathIndex = new NixPathIndex({
     ...deps,
     driver,
     decisions: pathAuthority.table,
@@ -90,6 +95,8 @@ export function createBlobComponents(
   })
   const isStore = (peerId: string): boolean =>
     descendantRpc.recordOf(peerId)?.roles.includes('store') === true
+  /** The store that a copy of sources goes to is not journaled until the copy is complete. */
+  let holdCount = 0
   const sources = new RequestSourceReplicator({
     driver,
     replicator,
@@ -100,6 +107,12 @@ export function createBlobComponents(
     }),
     move: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
     mirroredInputs,
+    hold(peerId, request) {
+      holdCount++
+      return retainerSets
+        .add(peerId, request.wire.id, [...sourcesOf(request)], signal)
+        .catch(() => false)
+    },
     isStore,
     signal,
   })
@@ -139,21 +152,35 @@ export function createBlobComponents(
     yield* downloads.held()
     yield* downloads.guessed(clock.wallMs())
   }
-  const retainerSets = new RetainerSets({
+  const looseImages = (): ReturnType<typeof imageEntriesOf> =>
+    imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))
+  const retainerSets: RetainerSets = new RetainerSets({
     clock,
     log: log.child({ component: 'lease-sets' }),
-    held: () => [
-      ['images', imageEntriesOf(state).filter(({ digest }) => !isImagePinned(digest))],
-      ['requests', neededBlobs(state)],
-      ['clients', brieflyNeeded()],
-      ['results', optionalBlobs(state)],
-    ],
-    // Store nodes come first, since the others may go offline at any time.
-    providersOf: (digest) =>
-      locator
-        .providersOf(digest)
-        .filter(isOnline)
-        .toSorted((a, b) => Number(isStore(b)) - Number(isStore(a))),
+    isRoot: !deps.hasParents,
+    held: () =>
+      heldBlobs(driver.scheduler, [
+        ['images', looseImages()],
+        ['clients', brieflyNeeded()],
+      ]),
+    version() {
+      // The holds of clients end with time.
+      if (brieflyNeeded().next().done !== true) return undefined
+      const { queues, placementIndex, nodes, isRecovering } = driver.scheduler
+      const online = nodes.values().map((node) => node.connected && node.peerId + node.state)
+      const stores = driver.scheduler.stores().map(({ peerId }) => peerId)
+      const images = looseImages().map(({ digest }) => digest)
+      const work = [state.factSeq, queues.jobCount, queues.classesMade, isRecovering, holdCount]
+      return [
+        ...work,
+        locator.version,
+        placementIndex.version,
+        ...online,
+        ...stores,
+        ...images,
+      ].join()
+    },
+    providersOf: (digest) => inKeepingOrder(locator.providersOf(digest), isOnline, isStore),
     call: (peerId, keep, limit) => descendantRpc.keep(peerId, keep, limit),
   })
   const copies = (): ReplicationStatus => replicationStatusOf(deps, bucket)
@@ -161,6 +188,7 @@ export function createBlobComponents(
     results,
     pathAuthority,
     pathWithdrawals,
+    proofs,
     pathPins,
     nixPathIndex,
     sources,
@@ -168,7 +196,6 @@ export function createBlobComponents(
     effects,
     prefetches,
     promised,
-    brieflyNeeded,
     retainerSets,
     copies,
   }

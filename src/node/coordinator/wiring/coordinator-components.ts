@@ -5,10 +5,11 @@ import { createDriver } from './driver-component.ts'
 import { createSubtreeComponents, type SubtreeComponents } from './subtree-components.ts'
 import { createFleetComponents, type FleetComponents } from './fleet-components.ts'
 import { createBlobComponents, type BlobComponents } from './blob-components.ts'
+import { createSetComponents, type SetComponents } from './set-components.ts'
 import { createApiComponents, type ApiComponents } from './api-components.ts'
 
 export interface CoordinatorComponents
-  extends SubtreeComponents, FleetComponents, BlobComponents, ApiComponents {
+  extends SubtreeComponents, FleetComponents, BlobComponents, SetComponents, ApiComponents {
   readonly driver: SchedulerDriver
 }
 
@@ -22,7 +23,15 @@ export function createCoordinatorComponents(
   const subtree = createSubtreeComponents(deps, driven)
   const fleet = createFleetComponents(deps, driven, subtree)
   const blobs = createBlobComponents(deps, driven, { ...subtree, ...fleet })
-  const api = createApiComponents(deps, driven, { ...subtree, ...fleet, ...blobs })
-  const components: CoordinatorComponents = { driver, ...subtree, ...fleet, ...blobs, ...api }
+  const sets = createSetComponents(deps, driven, { ...subtree, ...blobs })
+  const api = createApiComponents(deps, driven, { ...subtree, ...fleet, ...blobs, ...sets })
+  const components: CoordinatorComponents = {
+    driver,
+    ...subtree,
+    ...fleet,
+    ...blobs,
+    ...sets,
+    ...api,
+  }
   return components
 }

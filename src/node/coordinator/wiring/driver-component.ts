@@ -9,6 +9,7 @@ import type { WorkerTrustChecker } from '../routes/worker-trust-checker.ts'
 import type { NixPathAuthority } from '../paths/path-authority.ts'
 import type { NixPathIndex } from '../paths/path-index.ts'
 import { SchedulerDriver } from '../driver/driver.ts'
+import type { RunRecorder } from '../sets/run-recorder.ts'
 import type { CoordinatorApi } from '../routes/coordinator-api.ts'
 import type { LocalCoordinatorDeps, CoordinatorContext } from './coordinator-deps.ts'
 
@@ -22,6 +23,7 @@ interface DriverTargets {
   readonly prefetches: PrefetchRunner
   readonly bucket: BucketUploadDispatcher
   readonly api: CoordinatorApi
+  readonly runRecorder: RunRecorder
 }
 
 /** `targets` is not called before the driver starts, so they may be created after it. */
@@ -49,7 +51,10 @@ export function createDriver(
     },
     onFailureLog: (attempt, failureLog) => targets().nixPathIndex.learnLog(attempt, failureLog),
     onUnrecorded: (runs) => void auditUnrecordedJobs(deps.members.audit, runs),
-    onRequestEnd: deps.traces && ((request) => deps.traces?.take(driver, request, self().name)),
+    onRequestEnd: (request) => {
+      targets().runRecorder.ended(request)
+      deps.traces?.take(driver, request, self().name)
+    },
     onWaiting: () => targets().api.power.jobsWait(),
     providersOf: (digest) => targets().locator.providersOf(digest),
     onCopy: (copy) => targets().effects.copy(copy),

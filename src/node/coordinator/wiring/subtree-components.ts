@@ -125,6 +125,7 @@ export function createSubtreeComponents(
     driver,
     self,
     subtrees: () => children.links,
+    keptAttempts: () => deps.localWorker.keptAttempts(),
     refusalOf: (peerId) => deps.members.peerAuthorizer.refusalOf(peerId),
   })
   const program = packageVersion()

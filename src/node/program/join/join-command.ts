@@ -9,7 +9,7 @@ import type { LoadedConfig } from '../commands/node-command.ts'
 import type { ProcessServices } from '../node-system.ts'
 import { joinHelp, parseJoinArgs, type JoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
-import { formatJoinResult, joinNode } from './join-node.ts'
+import { formatJoinResult, joinNode, startFlagsOf } from './join-node.ts'
 import { configFromMembership, externalPortsOf } from '../../trust/member-config.ts'
 import type { Config } from '../../config/config.ts'
 import { forgetJoinFlags, readJoinFlags, writeJoinFlags } from '../../trust/join-flags.ts'
@@ -53,10 +53,10 @@ export async function joinCommand(
       : planned
   const remembered = await rememberFlags(config, { ...asked, unset, isInUnit: plan !== undefined })
   const runs = switches.has('run') || service !== undefined
+  const configFile = line.flags.get('config')?.at(-1)
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
   else {
     const ports = externalPortsOf((await configFromMembership(resolution, config)) ?? config)
-    const configFile = line.flags.get('config')?.at(-1)
     system.err(formatJoinResult(joined, config, { runs, configFile, ports }))
     for (const change of remembered) system.err(`  the node ${change}\n`)
     const file = system.env['MESH_FILE']
@@ -77,7 +77,14 @@ export async function joinCommand(
     )
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')
-  return runDaemon({ line, resolution, config, read }, system)
+  try {
+    return await runDaemon({ line, resolution, config, read }, system)
+  } catch (error) {
+    system.err(
+      `the node has joined, so it starts without a token: mesh-node ${startFlagsOf(config.data, configFile)}\n`,
+    )
+    throw error
+  }
 }
 
 interface JoinPlan extends LoadedConfig {

@@ -109,6 +109,12 @@ async function checkFree(data: string, own: Identity, { root }: JoinToken): Prom
   ])
 }
 
+/** Returns the flags with which `mesh-node` finds a membership again. */
+export function startFlagsOf(data: string, configFile: string | undefined): string {
+  const file = configFile === undefined ? '' : `--config ${quoteIfNeeded(configFile)} `
+  return `${file}--data ${quoteIfNeeded(data)}`
+}
+
 export function formatJoinResult(
   { certificate, root, address, standby }: JoinResult,
   { data, name: wanted }: Config,
@@ -123,8 +129,7 @@ export function formatJoinResult(
     readonly ports?: readonly number[]
   },
 ): string {
-  const file = configFile === undefined ? '' : `--config ${quoteIfNeeded(configFile)} `
-  const flags = `${file}--data ${quoteIfNeeded(data)}`
+  const flags = startFlagsOf(data, configFile)
   const { mesh, name, roles, tags, holder } = certificate
   const tagged =
     tags.length === 0 ? '' : `, ${tags.length === 1 ? 'tag' : 'tags'} ${tags.join(', ')}`

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 
 const SEARCHES = ['-isystem', 'C_INCLUDE_PATH', '--sysroot', '-idirafter', '-I', '-iquote'] as const
 const SPELLINGS = ['absolute', 'relative', 'through ..', 'through a link'] as const
@@ -24,8 +24,8 @@ const Layout = fc.record({
 })
 
 /** Writes the project of a seed into `top`, and returns the compiler's arguments and variables. */
-export function writeLayout(top: string, seed: number) {
-  const [layout] = fc.sample(Layout, { seed, numRuns: 1, unbiased: true })
+export async function writeLayout(top: string, seed: number) {
+  const [layout] = await fc.sample(fc.noBias(Layout), { seed, numRuns: 1 })
   const { directories, headers, hasPrefix } = layout ?? assert.fail()
   const parentOf = (path: string) => mkdirSync(dirname(join(top, path)), { recursive: true })
   const write = (path: string, text: string) => {

@@ -91,7 +91,7 @@ for (const [at, [compiler, skip]] of (
       async (t) => {
         using opened = openPlace()
         const top = join(fs.realpathSync(opened.place.directory), 'p')
-        const layout = writeLayout(top, seed)
+        const layout = await writeLayout(top, seed)
         const words = [compiler, ...layout.words]
         const env = { ...opened.place.env, ...layout.env, PWD: top }
         const resultOf = ([program = '', ...rest]: readonly string[]) => {

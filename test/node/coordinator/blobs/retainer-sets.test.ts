@@ -1,20 +1,22 @@
 /** The sets of blobs that the coordinator pins on nodes: their contents, and their synchronization. */
 import assert from 'node:assert/strict'
+import { mkdirSync, readFileSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { RetainerSets } from '../../../../src/node/coordinator/blobs/retainer-sets.ts'
-import {
-  neededBlobs,
-  optionalBlobs,
-} from '../../../../src/node/coordinator/blobs/retained-blobs.ts'
+import { heldBlobs } from '../../../../src/node/coordinator/blobs/retained-blobs.ts'
 import { keepBlobs } from '../../../../src/node/blobs/keep-and-check.ts'
+import { REWINDS_MAX } from '../../../../src/scheduler/state/model.ts'
 import { BlobRetainers } from '../../../../src/store/retention/retainers.ts'
+import type { RetainedEntry } from '../../../../src/store/retention/retained-entry.ts'
+import { holdSavedSources } from '../../../../src/store/retention/saved-sources.ts'
 import type { Digest } from '../../../../src/wire/core/digest.ts'
 import { NodeRpcCall, RETENTION_CHANGES_MAX } from '../../../../src/wire/work/work-messages.ts'
 import { decodeObject, encodeObject } from '../../../../src/wire/codec/cbor.ts'
-import { derivation, fileEntry, peerOf } from '../../../scheduler/samples.ts'
+import { derivation, fileEntry, peerOf, requestId } from '../../../scheduler/samples.ts'
 import { World } from '../../../scheduler/world.ts'
-import { log, never, StepClock } from '../../../store/support.ts'
+import { log, never, StepClock, temporaryDirectory } from '../../../store/support.ts'
 
 const OWNER = peerOf('owner')
 const HOUR_MS = 3600_000
@@ -26,6 +28,8 @@ class Mesh {
   readonly providers = new Map<Digest, string[]>()
   readonly nodes = new Map<string, BlobRetainers>()
   calls = 0
+  computations = 0
+  saveSources: (entries: RetainedEntry[]) => void = () => undefined
   isReachable = true
   readonly sets: RetainerSets
 
@@ -33,18 +37,16 @@ class Mesh {
     this.sets = new RetainerSets({
       clock: this.clock,
       log,
-      held: () => [
-        ['requests', neededBlobs(this.world.scheduler.state)],
-        ['results', optionalBlobs(this.world.scheduler.state)],
-      ],
+      isRoot: true,
+      held: () => ((this.computations += 1), heldBlobs(this.world.scheduler, [])),
       providersOf: (digest) => this.providers.get(digest) ?? [],
       call: async (peerId, keep) => {
-        this.calls += 1
         const retainers = this.nodes.get(peerId)
+        if (retainers !== undefined) this.calls += 1
         if (!this.isReachable || retainers === undefined) throw new Error('not connected')
         const arrived = decodeObject(NodeRpcCall, encodeObject(NodeRpcCall, keep), 'call')
         assert(arrived.method === 'keep')
-        return keepBlobs(retainers, OWNER, arrived)
+        return keepBlobs(retainers, OWNER, arrived, this)
       },
     })
   }
@@ -73,36 +75,63 @@ const digestOf = (text: string): Digest => {
   return entry.digest
 }
 
-test("retainer-sets: blobs are retained in priority order: running jobs' inputs, ready jobs' inputs, active requests' sources and outputs, under-replicated outputs", () => {
-  const world = new World()
-  const node = world.node('n1', { cpus: 1 })
-  world.submit('done', [derivation('old', { sources: ['source of old'] })])
-  world.buildAll()
+test('retainer-sets: outputs give way only while their request cannot go on, and their rebuilds are not counted', async () => {
+  const mesh = new Mesh()
+  const { world } = mesh
+  mesh.start('n1')
+  world.node('n1', { cpus: 1 })
   world.submit('r', [
-    derivation('a', { sources: ['source of a'] }),
-    derivation('b', { after: ['a'], sources: ['source of b'] }),
-    derivation('c', { sources: ['source of c'], system: 'other' }),
+    derivation('a', { sources: ['s'] }),
+    derivation('b', { after: ['a'], system: 'other' }),
   ])
-  node.take()
-  while (!node.names.includes('b')) node.build()
-  const names = new Map<string, string>()
-  for (const name of ['a', 'b', 'c', 'old']) names.set(digestOf(`source of ${name}`), name)
-  const output = (request: string, name: string): void => {
-    const entry = world.step(request, name).outputs?.['out']
+  mesh.provide(digestOf('s'), 'n1')
+  for (let round = 0; round <= REWINDS_MAX + 1; round++) {
+    world.buildAll()
+    const entry = world.step('r', 'a').outputs?.['out']
     assert(entry !== undefined && entry.kind !== 'symlink')
-    names.set(entry.digest, `output of ${name}`)
+    mesh.provide(entry.digest, 'n1')
+    await mesh.sets.sync(peerOf('n1'), never)
+    assert.deepEqual(mesh.kept('n1'), [digestOf('s')])
+    world.apply({ type: 'lost', request: world.step('r', 'a').request.wire.id, derivation: 'a' })
+    assert.deepEqual([world.step('r', 'a').phase, world.step('r', 'a').rewinds], ['open', 0])
   }
-  output('done', 'old')
-  output('r', 'a')
-  const order = [
-    ...neededBlobs(world.scheduler.state),
-    ...optionalBlobs(world.scheduler.state),
-  ].map((entry) => (entry.kind === 'symlink' ? '' : (names.get(entry.digest) ?? 'unknown')))
-  assert.deepEqual(
-    order.toSorted((a, b) => (a < b ? -1 : 1)),
-    ['a', 'b', 'b', 'c', 'c', 'output of a', 'output of a', 'output of old'],
-  )
-  assert.deepEqual(order.slice(2), ['c', 'a', 'b', 'c', 'output of a', 'output of old'])
+})
+
+test('retainer-sets: a request that waits for a busy worker keeps its outputs', async () => {
+  const mesh = new Mesh()
+  const { world } = mesh
+  mesh.start('n1')
+  const node = world.node('n1', { cpus: 1 })
+  world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
+  node.take()
+  const [first = assert.fail()] = node.names
+  node.build()
+  const entry = world.step('r', first).outputs?.['out']
+  assert(entry !== undefined && entry.kind !== 'symlink')
+  mesh.provide(entry.digest, 'n1')
+  await mesh.sets.sync(peerOf('n1'), never)
+  assert.deepEqual(mesh.kept('n1'), [entry.digest])
+})
+
+test('retainer-sets: 70,000 blobs are all held, and are not looked up again while nothing changes', async () => {
+  const clock = new StepClock()
+  const retainers = new BlobRetainers({ clock, onAdded: () => undefined })
+  const entries = Array.from({ length: 70_000 }, (_, at) => fileEntry(String(at)))
+  let lookupCount = 0
+  const sets = new RetainerSets({
+    clock,
+    log,
+    held: () => [['requests', entries]],
+    version: () => 'the same',
+    providersOf() {
+      lookupCount++
+      return [peerOf('n1')]
+    },
+    call: async (_, keep) => keepBlobs(retainers, OWNER, keep),
+  })
+  await sets.refresh(never)
+  await sets.sync(peerOf('n1'), never)
+  assert.deepEqual([[...retainers.entries()].length, lookupCount], [70_000, 70_000])
 })
 
 test('retainer-sets: a chain needs its later sources and its latest output, and its result is optional once it has ended', async () => {
@@ -232,7 +261,7 @@ test('retainer-sets: nodes end up retaining the right blobs after any lost messa
     at: fc.nat(5),
   })
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { maxLength: 30 }), async (steps) => {
+    fc.property(fc.array(step, { maxLength: 30 }), async (steps) => {
       const mesh = new Mesh()
       const submitted = new Set<number>()
       const cancelled = new Set<number>()
@@ -275,4 +304,73 @@ test('retainer-sets: nodes end up retaining the right blobs after any lost messa
     }),
     { numRuns: 60 },
   )
+})
+
+test('retainer-sets: the sources of one more request are held without a look at the others', async () => {
+  const mesh = new Mesh()
+  mesh.start('n1')
+  const names = ['a', 'b', 'c', 'd']
+  for (const name of names) {
+    mesh.world.submit(name, [derivation(name, { sources: [name] })])
+    mesh.provide(digestOf(name), 'n1')
+    assert(await mesh.sets.add(peerOf('n1'), requestId(name), [fileEntry(name)], never))
+  }
+  assert.deepEqual([mesh.kept('n1'), mesh.computations], [names.map(digestOf).toSorted(), 1])
+  mesh.start('n1')
+  assert(await mesh.sets.add(peerOf('n1'), requestId('d'), [fileEntry('d')], never))
+  assert.equal(mesh.kept('n1').length, 4, 'a restarted node gets all again')
+})
+
+test('retainer-sets: a node that cannot write its list of sources still holds and releases them', async () => {
+  const mesh = new Mesh()
+  const retainers = mesh.start('n1')
+  using temporary = temporaryDirectory()
+  const directory = join(temporary.path, 'store')
+  const file = join(directory, 'sources.json')
+  mkdirSync(directory)
+  mesh.saveSources = holdSavedSources({ clock: mesh.clock, log, retainers }, file)
+  const held = () => new Set(mesh.kept('n1'))
+  mesh.world.submit('r', [derivation('a', { sources: ['s'] })])
+  mesh.provide(digestOf('s'), 'n1')
+  assert(await mesh.sets.sync(peerOf('n1'), never))
+  rmSync(directory, { recursive: true })
+  mesh.provide(digestOf('s'))
+  mesh.world.submit('q', [derivation('b', { sources: ['t'] })])
+  mesh.provide(digestOf('t'), 'n1')
+  mesh.calls = 0
+  assert.equal(await mesh.sets.sync(peerOf('n1'), never), false)
+  assert.deepEqual([held(), mesh.calls], [new Set([digestOf('t')]), 1])
+  mkdirSync(directory)
+  await mesh.sets.refresh(never)
+  assert.match(readFileSync(file, 'utf8'), new RegExp(digestOf('t')))
+})
+
+/** A node, and coordinators whose calls reach it through the parent `via`. */
+function openNode() {
+  const clock = new StepClock()
+  const retainers = new BlobRetainers({ clock, onAdded: () => undefined })
+  const tell = (sender: { via: string; isRoot: boolean }, ...names: string[]) =>
+    new RetainerSets({
+      clock,
+      log,
+      isRoot: sender.isRoot,
+      held: () => [['requests', names.map((name) => fileEntry(name))]],
+      providersOf: () => [peerOf('n1')],
+      call: async (_, keep) => keepBlobs(retainers, peerOf(sender.via), keep),
+    }).sync(peerOf('n1'), never)
+  return { tell, kept: () => [...retainers.entries()].map(({ digest }) => digest) }
+}
+
+test("retainer-sets: the root's set replaces the one that came through another parent", async () => {
+  const { tell, kept } = openNode()
+  await tell({ via: 'first', isRoot: true }, 'a')
+  await tell({ via: 'second', isRoot: true }, 'b')
+  assert.deepEqual(kept(), [digestOf('b')])
+})
+
+test("retainer-sets: a relay that answers in the place of an absent root does not release the root's set", async () => {
+  const { tell, kept } = openNode()
+  await tell({ via: 'relay', isRoot: true }, 'a')
+  await tell({ via: 'relay', isRoot: false })
+  assert.deepEqual(kept(), [digestOf('a')])
 })

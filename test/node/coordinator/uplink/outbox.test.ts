@@ -60,3 +60,16 @@ test('outbox: a request that is removed while it is being written does not stay 
   await using outbox = await openOutbox({ directory: place.path })
   assert.equal(outbox.waiting.size, 0)
 })
+
+test('outbox: a request that cannot be written holds no sources', async () => {
+  using place = temporaryDirectory()
+  let holdCount = 0
+  const outbox = await openOutbox({
+    directory: place.path,
+    hold: () => (holdCount++, { [Symbol.dispose]: () => void holdCount-- }),
+  })
+  await outbox.put(requestWire('written', [derivation('a')]))
+  await outbox[Symbol.asyncDispose]()
+  await assert.rejects(outbox.put(request('ann')))
+  assert.equal(holdCount, 1)
+})

@@ -7,6 +7,8 @@ import { setTimeout } from 'node:timers/promises'
 import { pino } from 'pino'
 import { loadConfig } from '../../load-config.ts'
 import { joinAtStart } from '../../../../src/node/program/join/join-at-start.ts'
+import { runNode } from '../../../../src/node/program/run-node.ts'
+import { MeshError } from '../../../../src/base/errors.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import {
   identityDirectory,
@@ -49,6 +51,25 @@ test('join: reads the token from stdin, then prints and stores the membership', 
   assert.match(shown, /^roles = \["worker"\] +# the mesh that it has joined$/m)
   assert.match(shown, /^name = "arm-1" +# the mesh that it has joined$/m)
   assert.match(shown, /^parents = \["\/ip4\/127\..*# the mesh that it has joined$/m)
+})
+
+test('join: if the node cannot start after the join, the command says how to start it', async (t) => {
+  const root = await startNode(t, 'root')
+  const { system, data, nameNow } = machine(t, { input: await tokenFrom(t, root, ['worker']) })
+  const printed: string[] = []
+  const taken = new MeshError('MESH0103', 'the port is taken')
+  const code = await runNode(['join', '--run', '--data', data], {
+    ...system,
+    err: (text) => void printed.push(text),
+    loadDaemon: () => Promise.reject(taken),
+  })
+  assert.equal(code, taken.exit)
+  assert.equal(
+    printed.at(-2),
+    `the node has joined, so it starts without a token: mesh-node --data ${data}\n`,
+  )
+  assert.match(printed.at(-1) ?? '', /MESH0103.*the port is taken/)
+  assert.notEqual(await nameNow(), undefined)
 })
 
 test('join: a wrong root and an unreachable root give different errors', async (t) => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { parse } from 'smol-toml'
 import {
   settingsToWrite,
@@ -228,7 +228,7 @@ test('init: the command it prints gives the same configuration', async () => {
     vms: fc.constantFrom('', 'no', 'yes', 'only'),
   })
   await fc.assert(
-    fc.asyncProperty(one, async ({ place, roles, jobs, builds, store, vms }) => {
+    fc.property(one, async ({ place, roles, jobs, builds, store, vms }) => {
       const isBuilding = roles === '' || roles.includes('worker')
       const answers = isBuilding ? [place, roles, jobs, builds, store, vms] : [place, roles, store]
       const { result, refused } = await asked(answers)

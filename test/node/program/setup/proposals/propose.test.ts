@@ -1,7 +1,7 @@
 /** Tests of the settings proposed for various machines, and of their validity. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { parseSize } from '../../../../../src/base/units.ts'
 import { WORKER_POLICIES } from '../../../../../src/node/config/policy.ts'
 import { settingsToml } from '../../../../../src/node/program/setup/init/settings-toml.ts'
@@ -247,8 +247,8 @@ const io = {
   readFile: () => undefined,
 }
 
-test("propose: the proposed settings are valid and never exceed the machine's resources", () => {
-  fc.assert(
+test("propose: the proposed settings are valid and never exceed the machine's resources", async () => {
+  await fc.assert(
     fc.property(
       anyMachine,
       fc.double({ min: 0.1, max: 1024, noNaN: true }),
@@ -293,8 +293,8 @@ test("propose: the proposed settings are valid and never exceed the machine's re
   )
 })
 
-test('propose: more memory or lighter jobs never reduce the proposed CPU count', () => {
-  fc.assert(
+test('propose: more memory or lighter jobs never reduce the proposed CPU count', async () => {
+  await fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
       const cpusOf = (memoryBytes: number, kind: WizardAnswers['jobs']): number =>
         Number(
@@ -310,8 +310,8 @@ test('propose: more memory or lighter jobs never reduce the proposed CPU count',
   )
 })
 
-test('propose: the proposed default job size fits on the worker', () => {
-  fc.assert(
+test('propose: the proposed default job size fits on the worker', async () => {
+  await fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
       const valueOf = new Map(
         proposeSettings(m, undefined, { ...ALONE, jobs }).map(({ setting, value }) => [

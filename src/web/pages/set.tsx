@@ -1,0 +1,192 @@
+/** One set: the chart of its runs, and the changes and packages of one of them. */
+import { useMemo } from 'preact/hooks'
+import { formatDuration, plural } from '../../base/units.ts'
+import { allPackages } from '../../views/package-pages.ts'
+import { brokenOf, countsText, wholeRunsOf } from '../../views/sets.ts'
+import type { PackageRow, RunSummary, SetView } from '../../wire/api/sets.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
+import { getJson } from '../api.ts'
+import {
+  Card,
+  EmptyState,
+  Link,
+  Loading,
+  PagePlaceholder,
+  ProblemNote,
+  TimeAgo,
+  WrappableName,
+} from '../components/basics.tsx'
+import { ListFilters } from '../components/list-filters.tsx'
+import {
+  buildColumns,
+  ChangeLists,
+  OUTCOME_COLUMN,
+  PackageNote,
+  RunChart,
+  RunChartCaption,
+  setUrl,
+} from '../components/set-components.tsx'
+import { Table, type Column } from '../components/table.tsx'
+import { useFetched } from '../fetched.ts'
+import { useLiveResponses } from '../live.ts'
+import { setQuery } from '../route.ts'
+
+const CHART_RUNS = 60
+/** A run with more packages first shows only its failures. */
+const LISTED_AT_ONCE = 5_000
+const OUTCOMES = ['failed', 'blocked', 'unknown', 'succeeded'] as const
+
+export function SetPage({ set, query }: { readonly set: string; readonly query: URLSearchParams }) {
+  const { answers, problem } = useLiveResponses<{ view: SetView }>({
+    view: pathOf('GET /api/sets/{id}', { id: set }),
+  })
+  const { view } = answers
+  if (view === undefined) return <PagePlaceholder title={set} problem={problem} />
+  const { runs, owner, current } = view
+  const asked = query.get('run')
+  const wanted = asked ?? String((wholeRunsOf(runs).at(-1) ?? runs.at(-1))?.run)
+  const at = runs.findIndex(({ run }) => String(run) === wanted)
+  const shown = runs[at]
+  const charted = runs.slice(0, Math.max(CHART_RUNS, at + CHART_RUNS / 2)).slice(-CHART_RUNS)
+  return (
+    <>
+      <h1>{set}</h1>
+      <p class="dim">
+        {plural(runs.length, 'run')}; the set belongs to {owner}
+      </p>
+      {current && <p>It now has {countsText(current)}.</p>}
+      {problem !== undefined && <ProblemNote problem={problem} />}
+      {runs.length > 0 && (
+        <Card
+          title="Broken packages in each run"
+          aside={
+            <span class="dim">
+              <span class="bad">failed</span> and <span class="warn">blocked</span>, at most{' '}
+              {Math.max(...charted.map(brokenOf))}
+            </span>
+          }
+        >
+          <RunChart set={set} runs={charted} shown={shown?.run ?? 0} />
+          <RunChartCaption runs={charted} />
+        </Card>
+      )}
+      {shown === undefined ? (
+        <EmptyState>The set has no run {asked ?? 'yet'}.</EmptyState>
+      ) : (
+        <Run key={shown.run} set={set} summary={shown} runs={runs} query={query} />
+      )}
+    </>
+  )
+}
+
+interface RunProps {
+  readonly set: string
+  readonly summary: RunSummary
+  readonly query: URLSearchParams
+}
+
+function Run({ runs, ...props }: RunProps & { readonly runs: readonly RunSummary[] }) {
+  const { set, summary } = props
+  const { run, request, user, endedAt, wallMs, state } = summary
+  const { value, problem } = useFetched(
+    getJson,
+    pathOf('GET /api/sets/{id}/run', { id: set, query: { run } }),
+  )
+  const neighbours = runs.filter((other) => Math.abs(other.run - run) === 1)
+  return (
+    <>
+      <Card
+        title={`Run ${run}${value?.isPartial ? ' (partial)' : ''}`}
+        aside={
+          <span class="actions">
+            {neighbours.map((other) => (
+              <Link key={other.run} to={setUrl(set, { run: other.run })}>
+                {other.run < run ? 'Previous run' : 'Next run'}
+              </Link>
+            ))}
+          </span>
+        }
+      >
+        <p class="dim">
+          <Link to={`/requests/${request}`}>{request}</Link> by {user} ended{' '}
+          <TimeAgo atMs={Date.parse(endedAt)} />, and took {formatDuration(wallMs)}
+        </p>
+        {problem !== undefined && <ProblemNote problem={problem} />}
+        {state === 'cancelled' ? (
+          <p>The run was cancelled, so it says nothing about any package.</p>
+        ) : (
+          value && <ChangeLists {...value} />
+        )}
+      </Card>
+      {summary.counts.total > 0 && <Packages {...props} />}
+    </>
+  )
+}
+
+const columnsOf = (set: string, run: number): readonly Column<PackageRow>[] => [
+  OUTCOME_COLUMN,
+  {
+    title: 'Package',
+    class: 'main',
+    cell: (row) => (
+      <>
+        <Link to={setUrl(set, { name: row.name, run })}>
+          <WrappableName text={row.name} />
+        </Link>{' '}
+        {row.version}
+        <PackageNote set={set} row={row} />
+      </>
+    ),
+  },
+  ...buildColumns('took'),
+]
+
+function Packages({ set, summary: { run, counts }, query }: RunProps) {
+  const group = query.get('outcome') ?? (counts.total > LISTED_AT_ONCE ? 'failed' : 'all')
+  const sought = query.get('name') ?? ''
+  const outcome = OUTCOMES.find((one) => one === group)
+  const { value, problem } = useFetched(
+    () =>
+      allPackages((from) =>
+        getJson(pathOf('GET /api/sets/{id}/packages', { id: set, query: { run, from, outcome } })),
+      ),
+    group,
+  )
+  const rows = useMemo(
+    () => value?.filter(({ name }) => name.toLowerCase().includes(sought.toLowerCase())),
+    [value, sought],
+  )
+  return (
+    <Card
+      title="Packages"
+      aside={
+        <ListFilters
+          of="Packages"
+          groups={[
+            ['all', counts.total],
+            ...OUTCOMES.filter((one) => counts[one] > 0).map((one) => [one, counts[one]] as const),
+          ]}
+          group={group}
+          sought={sought}
+          onGroup={(one) => setQuery({ outcome: one })}
+          onSought={(name) => setQuery({ name })}
+        />
+      }
+    >
+      {problem === undefined ? (
+        rows === undefined && <Loading />
+      ) : (
+        <ProblemNote problem={problem} />
+      )}
+      {rows?.length === 0 && <EmptyState>There is no such package.</EmptyState>}
+      {rows !== undefined && rows.length > 0 && (
+        <Table
+          label="Packages"
+          rows={rows}
+          columns={columnsOf(set, run)}
+          keyOf={({ name }) => name}
+        />
+      )}
+    </Card>
+  )
+}
