@@ -56,13 +56,18 @@ async function encryptionOf(
       encrypter.setPassphrase(passphrase)
     }
   } catch (error) {
-    throw new MeshError('MESH0002', `mesh backup cannot encrypt: ${messageOf(error)}`, {
-      hints: [
-        '--encrypt-to takes a public key from age-keygen, such as age1ql3z…; --passphrase-file is the alternative',
-      ],
-    })
+    refuseEncryption(error)
   }
-  return (plain) => encrypter.encrypt(ReadableStream.from(plain))
+  // This promise only wraps the key, which fails for recipients that cannot be mixed. The stream has the other errors.
+  return (plain) => encrypter.encrypt(ReadableStream.from(plain)).catch(refuseEncryption)
+}
+
+function refuseEncryption(error: unknown): never {
+  throw new MeshError('MESH0002', `mesh backup cannot encrypt: ${messageOf(error)}`, {
+    hints: [
+      '--encrypt-to takes a public key from age-keygen, such as age1ql3z…; --passphrase-file is the alternative',
+    ],
+  })
 }
 
 /** Writes the backup atomically and durably, and returns its size. */

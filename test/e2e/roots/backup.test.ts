@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { generateIdentity, identityToRecipient } from 'age-encryption'
+import { generateIdentity, generateX25519Identity, identityToRecipient } from 'age-encryption'
 import { run } from '../../../scripts/cluster.ts'
 import { MESH_NODE } from '../../support/programs.ts'
 import { order } from '../caches/cache-client.ts'
@@ -30,11 +30,18 @@ test(
     )
     await printed(desk, 'submit', '--detach', graph)
 
-    const identity = await generateIdentity()
+    const [identity, postQuantum] = [await generateX25519Identity(), await generateIdentity()]
     const key = desk.write('key.txt', `# made by age-keygen\r\n${identity}\r\n`)
     const at = (name: string): string => join(desk.directory, name)
     await printed(desk, 'backup', 'plain')
-    await printed(desk, 'backup', 'sealed', '--encrypt-to', await identityToRecipient(identity))
+    const toClassic = ['--encrypt-to', await identityToRecipient(identity)]
+    const toPostQuantum = ['--encrypt-to', await identityToRecipient(postQuantum)]
+    await printed(desk, 'backup', 'sealed', ...toClassic)
+    await printed(desk, 'backup', 'post-quantum', ...toPostQuantum)
+    const mixed = await desk.mesh('backup', '--json', 'mixed', ...toClassic, ...toPostQuantum)
+    assert.equal(problem(mixed).code, 'MESH0002')
+    assert.match(mixed.stdout, /mix post-quantum and classic/)
+    assert(!existsSync(at('mixed')))
     assert.equal(statSync(at('plain')).mode & 0o777, 0o600)
     assert.equal(problem(await member.mesh('backup', '--json', 'file')).code, 'MESH0604')
     assert.equal(
@@ -54,7 +61,7 @@ test(
     writeFileSync(at('cut'), whole.subarray(0, -9))
     writeFileSync(at('flipped'), whole.with(whole.length - 6, (whole.at(-6) ?? 0) ^ 1))
     writeFileSync(at('newer'), 'mesh backup 2\nof another format')
-    const other = desk.write('other.txt', await generateIdentity())
+    const other = desk.write('other.txt', postQuantum)
     for (const [args, reason] of [
       [['cut'], /backup is damaged/],
       [['flipped'], /backup is damaged/],
@@ -66,6 +73,15 @@ test(
       assert.match((await restore(...args)).stderr, reason)
       assert(!existsSync(join(root.directory, 'identity/key')), `${args[0]} leaves no root`)
     }
+    const elsewhere = [
+      'restore',
+      '--data',
+      at('elsewhere'),
+      at('post-quantum'),
+      '--identity',
+      other,
+    ]
+    assert.match((await run(MESH_NODE, elsewhere)).stderr, /the root root is restored/)
     assert.match((await restore('sealed', '--identity', key)).stderr, /the root root is restored/)
     assert.match((await restore('plain')).stderr, /belongs to a node already/)
 
