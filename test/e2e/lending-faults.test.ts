@@ -119,6 +119,10 @@ test(
           await holds('a moved compile', () => {
             for (const { pid } of compilersOn(lender)) seen.add(pid)
             return seen.size >= count
+          }).catch(async (error: unknown) => {
+            for (const command of [['nodes'], ['why', name]])
+              t.diagnostic((await desk.mesh(...command)).stdout)
+            throw error
           })
 
           const victim = whose === 'home' ? home : lender

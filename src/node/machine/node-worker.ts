@@ -20,7 +20,7 @@ import { CGROUP_CONTROLS } from '../../worker/cgroups/parent-cgroups.ts'
 import type { LocalFileCopier } from '../../store/fetcher.ts'
 import { createHostInputCopier } from '../../worker/inputs/host-copies.ts'
 import { openMaterializedTrees, type MaterializedTrees } from '../../worker/inputs/materialized.ts'
-import { measureCpuSpeed } from '../../worker/host/measure-speed.ts'
+import { CPU_SPEED } from '../../worker/host/measure-speed.ts'
 import { DebugShellManager, type DebugShellDeps } from '../../worker/shells.ts'
 import type { SlotReportSender } from '../../worker/slots/slot-reporter.ts'
 import { Worker } from '../../worker/worker.ts'
@@ -154,8 +154,8 @@ export class NodeWorker implements AsyncDisposable {
   readonly #cpuDivider: WorkerCpuDivider
   readonly #mirrors: WorkerMirrors
   readonly #environmentsOf = memoizeLast(withToolsAndImages)
-  /** Single-CPU speed relative to the reference machine; undefined until measured. */
-  #speed: number | undefined
+  readonly #clock: Clock
+  readonly #lifetime = new AbortController()
   #isDraining = false
   /** Problem reported by the operator's health checks; empty if there is none. */
   #checkNote = ''
@@ -185,6 +185,7 @@ export class NodeWorker implements AsyncDisposable {
         'jobs',
       )
     this.#log = log
+    this.#clock = clock
     this.#executor = executor
     this.#machine = machine
     this.#mirrors = new WorkerMirrors(config.isLending)
@@ -244,7 +245,7 @@ export class NodeWorker implements AsyncDisposable {
         measureSpace: () => store.measureSpace(),
         admitBuild: (diskBytes) => store.admitBuild(diskBytes),
         untilRoom: spaceWait,
-        speed: () => this.#speed ?? 1,
+        speed: () => CPU_SPEED.best ?? 1,
         hostFilesSince: (wallMs) => this.#hostFiles.digestSince(wallMs),
         offersKvm: () =>
           machine.environments.some(
@@ -338,7 +339,7 @@ export class NodeWorker implements AsyncDisposable {
       environments: this.environments,
       capacity: this.#cpuDivider.offered,
       ...this.#mirrors.reportOf(this.builds),
-      ...(this.#speed === undefined ? {} : { speed: this.#speed }),
+      ...(CPU_SPEED.best === undefined ? {} : { speed: CPU_SPEED.best }),
       ...(load === undefined ? {} : { load }),
       policy: this.#cpuDivider.note,
       ...(hostFiles === undefined ? {} : { hostFiles }),
@@ -408,6 +409,7 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    this.#lifetime.abort()
     await this.builds.stop()
     await this.#vms[Symbol.asyncDispose]()
     this.#policy[Symbol.dispose]()
@@ -437,14 +439,16 @@ export class NodeWorker implements AsyncDisposable {
    * durations show another. Never rejects.
    */
   async measure(): Promise<void> {
+    const { signal } = this.#lifetime
     try {
-      this.#speed = await measureCpuSpeed()
-      this.#log.info({ speed: this.#speed }, 'speed of a CPU was measured')
+      await CPU_SPEED.measureFirst().finally(() => this.#vms.look())
+      this.#log.info({ speed: CPU_SPEED.best }, 'speed of a CPU was measured')
       this.#onChange()
+      // The next heartbeat carries a higher speed.
+      await CPU_SPEED.refine(this.#clock, signal)
     } catch (error) {
-      this.#log.warn({ err: error }, 'speed of a CPU could not be measured')
+      if (!signal.aborted) this.#log.warn({ err: error }, 'speed of a CPU could not be measured')
     }
-    this.#vms.look()
   }
 
   /** Lines for the startup banner. */
