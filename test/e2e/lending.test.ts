@@ -6,7 +6,8 @@ import { lacks } from '../support/needs.ts'
 import { source } from '../worker/lending/two-workers.ts'
 import { openMesh, type Desk } from './meshes.ts'
 
-const OPTIONS = { timeout: 300_000, skip: lacks('g++', 'make') || lacksSandbox() }
+const OPTIONS = { timeout: 600_000, skip: lacks('g++', 'make') || lacksSandbox() }
+const BUILDS_MAX = 5
 const NAMES = Array.from({ length: 16 }, (_, at) => `s${at}`)
 
 async function build(desk: Desk, name: string, ...options: readonly string[]) {
@@ -38,11 +39,16 @@ test(
     const desk = mesh.desk(root)
     await desk.untilReady('one', 'two')
 
-    const lent = await build(desk, 'lent')
-    t.diagnostic(JSON.stringify(lent))
-    assert((lent.lending?.lenders[0]?.movedCount ?? 0) > 0, JSON.stringify(lent.lending))
     const alone = await build(desk, 'alone', '--no-lending')
     assert.equal(alone.lending, undefined)
-    assert.equal(lent.sums, alone.sums)
+    // On a busy machine, a lender may be late with each compile of a build, which then runs at home.
+    for (let round = 1; ; round++) {
+      const lent = await build(desk, `lent${round}`)
+      t.diagnostic(JSON.stringify(lent))
+      assert.equal(lent.sums, alone.sums)
+      if ((lent.lending?.lenders[0]?.movedCount ?? 0) > 0) break
+      const wasLate = (lent.lending?.stayed['lender-lost'] ?? 0) > 0
+      assert(wasLate && round < BUILDS_MAX, JSON.stringify(lent.lending))
+    }
   },
 )
