@@ -1,5 +1,6 @@
 /** A resident `mesh` client that is private to one cluster. */
 import { join } from 'node:path'
+import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import type { Cluster } from '../../scripts/cluster.ts'
 import { processesOf } from './processes.ts'
 
@@ -18,6 +19,6 @@ export class WarmClient implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    for (const pid of this.pids) process.kill(pid, 'SIGTERM')
+    for (const pid of this.pids) ifAccessible(() => process.kill(pid, 'SIGTERM'), 'ESRCH')
   }
 }

@@ -1,6 +1,7 @@
 /** Helpers to find and stop the resident client process. */
 import { mkdirSync, readdirSync, readFileSync, realpathSync } from 'node:fs'
 import { join } from 'node:path'
+import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import type { Workplace } from '../cli/mesh-process.ts'
 
 /** Returns the pids of resident clients whose sockets are under the runtime directory. */
@@ -27,7 +28,8 @@ export function withWarmProcess(place: Workplace): Disposable & { pid(): number 
     pid,
     [Symbol.dispose]() {
       // Commands with other limits or variables have a process of their own.
-      for (const one of warmPidsIn(runtime)) process.kill(one, 'SIGTERM')
+      for (const one of warmPidsIn(runtime))
+        ifAccessible(() => process.kill(one, 'SIGTERM'), 'ESRCH')
     },
   }
 }

@@ -7,6 +7,7 @@ import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-compile-limiter.ts'
+import { killProcess } from '../../../src/proc/signal-processes.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from '../../e2e/compiles.ts'
 import { Checkout, manifest } from '../../e2e/crates.ts'
 import { releasedPrograms } from '../../compat/released.ts'
@@ -168,7 +169,7 @@ test(
     child.stderr?.on('data', function kill(bytes: Buffer) {
       if (!(printed += String(bytes)).includes('Compiling top')) return
       child.stderr?.off('data', kill)
-      for (const pid of warmPidsIn(join(place.directory, 'run'))) process.kill(pid, 'SIGKILL')
+      for (const pid of warmPidsIn(join(place.directory, 'run'))) killProcess(pid)
     })
     const { code, stderr } = await ended
     assert.equal(code, 0, stderr)

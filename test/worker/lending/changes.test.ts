@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import { statOf } from '../../../src/proc/process-stat.ts'
+import { killProcess } from '../../../src/proc/signal-processes.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { liveStatOf, readShortFile } from '../../../src/proc/process-stat.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
@@ -110,7 +111,7 @@ for (const [what, fail] of Object.entries({
     const script = `${source('a')}; g++ -g -pipe -c a.cc`
     const { seen, movedCount } = await workers.lentUntil(
       ({ report }) => report?.stayed['lender-lost'] === 1,
-      ...[script, { lenderEnd: failing(fail) }],
+      ...[script, { lenderEnd: failing(fail), hasDeadline: true }],
     )
     assert.deepEqual([seen, movedCount], [await workers.plain(script), 0])
   })
@@ -128,7 +129,7 @@ test(
     using _ = { [Symbol.dispose]: () => clearInterval(freezing) }
     const { seen } = await workers.lentUntil(
       ({ report }) => report?.stayed['lender-lost'] === 1,
-      script,
+      ...[script, { hasDeadline: true }],
     )
     clearInterval(freezing)
     assert.equal(seen, await workers.plain(script))
@@ -170,7 +171,7 @@ test(
       const pids = descendantsOf(process.pid).filter((pid) =>
         readShortFile(`/proc/${pid}/cmdline`)?.includes('\0ended.cc\0'),
       )
-      for (const pid of pids) process.kill(pid, 'SIGKILL')
+      for (const pid of pids) killProcess(pid)
       while (pids.some((pid) => liveStatOf(pid) !== undefined)) continue
       count += pids.length
     }

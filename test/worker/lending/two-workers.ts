@@ -2,12 +2,14 @@
 import assert from 'node:assert/strict'
 import { createReadStream, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { mock } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
 import type { BuildSpec, MovableBuild } from '../../../src/worker/executor/executor.ts'
 import { CompileMover } from '../../../src/worker/lending/compile-mover.ts'
+import { LenderLink } from '../../../src/worker/lending/lender-link.ts'
 import { Mirror } from '../../../src/worker/lending/mirror.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
 import { NEWER_COMPILERS } from '../../support/needs.ts'
@@ -30,6 +32,8 @@ export interface Hooks {
   readonly beforeExit?: (work: string) => void
   /** Changes the lender's end of the stream. */
   readonly lenderEnd?: (channel: FrameChannel) => FrameChannel
+  /** Lets the home take back a compile that is late. Otherwise it waits, since a busy machine fills a mirror slowly. */
+  readonly hasDeadline?: boolean
 }
 
 export interface Compiled {
@@ -73,6 +77,12 @@ export class TwoWorkers implements AsyncDisposable {
   /** An older compiler keeps the only CPU, so that all others are paused. */
   async lent(script: string, hooks: Hooks = {}, more: Partial<BuildSpec> = {}): Promise<Compiled> {
     const clock = systemClock()
+    using patience = new DisposableStack()
+    if (hooks.hasDeadline !== true)
+      patience.adopt(
+        mock.method(LenderLink.prototype, 'takeBackLate', () => false),
+        (method) => method.mock.restore(),
+      )
     const hostPath = join(this.#home.directory, 'cc1')
     const { build, directory } = await this.#home.start(
       [
