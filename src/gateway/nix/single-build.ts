@@ -8,6 +8,7 @@ import {
   EMPTY_IMAGE_TREE,
 } from '../../nix/mesh-derivation.ts'
 import { NixObjectFetchPlan } from '../../nix/object-plan.ts'
+import { rootsOf } from '../../nix/path-dependents.ts'
 import { hashPartOfPath, parseNixPath } from '../../nix/store-path.ts'
 import { wideJobCheckOf } from '../../nix/wide-jobs.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
@@ -122,13 +123,16 @@ async function prepare(
   await store.put(EMPTY_IMAGE_TREE)
   const name = nameOfDerivation(path)
   const plan = new NixObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
-  const available = await plan.available(derivation.inputSources)
-  const missing = derivation.inputSources.find((source) => !available.has(source))
+  // Nix lists the whole closure. Each input brings its own closure, so those of the other paths would repeat the work.
+  const found = await objects.findAll(derivation.inputSources, signal)
+  const inputs = [...rootsOf(found), ...derivation.inputSources.filter((one) => !found.has(one))]
+  const available = await plan.available(inputs)
+  const missing = inputs.find((source) => !available.has(source))
   if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
   const main = toMeshDerivation(derivation, {
     name,
     recipe: { kind: 'file', ...ref, executable: false },
-    inputs: plan.inputsFor(derivation.inputSources),
+    inputs: plan.inputsFor(inputs.toSorted()),
     run,
     where: path,
   })
