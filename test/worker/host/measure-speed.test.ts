@@ -1,3 +1,4 @@
+/** The speed that a worker reports is the best of several measurements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { CpuSpeed } from '../../../src/worker/host/measure-speed.ts'
