@@ -4,6 +4,7 @@ import {
   chmodSync,
   copyFileSync,
   existsSync,
+  linkSync,
   lstatSync,
   mkdirSync,
   readdirSync,
@@ -579,7 +580,8 @@ test("any command: waits for a starting daemon's private socket instead of using
   place.write('mesh/lock', JSON.stringify({ pid: process.pid, startTicks: '1' }))
   assert.equal(await clock.run(look(), 1_000), shared.socket, 'it has been starting for too long')
   const found = look()
-  copyFileSync(join(own.directory, 'node.json'), join(place.directory, 'mesh/node.json'))
+  // A daemon's file appears whole, but a copy could be read while it is still empty.
+  linkSync(join(own.directory, 'node.json'), join(place.directory, 'mesh/node.json'))
   assert.equal(await clock.run(found, 1_000), own.socket)
 })
 
