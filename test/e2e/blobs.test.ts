@@ -24,11 +24,12 @@ const BIG = Buffer.from(
   Array.from({ length: 1_000_000 }, (_, at) => `${at + 1}\n`).join(''),
 ).subarray(0, BIG_BYTES)
 
-/** A graph in which `made` can run anywhere, and `used` only on worker `number`. */
+/** A graph in which `made` can run on any numbered worker, and `used` only on worker `number`. */
 const graph = (number: number, more = ''): string => `mesh = 1
 [derivation.made]
 builder = "/bin/sh"
 args = ["-c", 'mkdir $out; seq 1000000 | head -c ${BIG_BYTES} > $out/big; echo small > $out/small']
+needs = { features = ["numbered"] }
 [derivation.used]
 builder = "/bin/sh"
 args = ["-c", 'wc -c < $made/big > $out; cat $made/small >> $out; echo "${more}" >> $out']
@@ -48,7 +49,7 @@ function worker(mesh: Mesh, root: Daemon, number: number, isProcess = false): Pr
     listen: 'none',
     cpus: Math.min(2, number),
     parents: [root],
-    args: ['--feature', `w${number}`],
+    args: ['--feature', `w${number}`, '--feature', 'numbered'],
   })
 }
 
@@ -124,13 +125,32 @@ test(
     const [dev, w1] = await Promise.all([
       mesh.start({ name: 'dev', role: 'client', parents: [root] }),
       worker(mesh, root, 1, true),
+      mesh.start({
+        name: 'other',
+        role: 'worker',
+        parents: [root],
+        args: ['--feature', 'other', '--isolation', 'host'],
+      }),
     ])
     const desk = mesh.desk(dev)
-    await desk.untilReady('w1')
-    const following = desk.follow('submit', desk.write('graph.mesh.toml', graph(2)), '--json')
+    await desk.untilReady('w1', 'other')
+    // A request that only waits for an absent worker gives its outputs up, and their rebuild then does not count.
+    const gate = join(mesh.directory, 'gate')
+    const file = desk.write(
+      'graph.mesh.toml',
+      `${graph(2)}[derivation.running]
+builder = "/bin/sh"
+args = ["-c", 'until [ -e ${gate} ]; do sleep 0.05; done; echo > $out']
+needs = { features = ["other"] }
+sealed = false
+`,
+    )
+    const following = desk.follow('submit', file, '--json')
     await desk.untilJob('made', 'done')
     await w1.kill()
     const w2 = await worker(mesh, root, 2)
+    await desk.untilReady('w2')
+    writeFileSync(gate, '')
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.equal(desk.read('result/used'), `${BIG_BYTES}\nsmall\n\n`)
