@@ -290,10 +290,12 @@ test(
       speak(25)
       await page.getByText('100 lines').waitFor({ timeout: 90_000 })
       await untilSeen(page, 100)
-      assert.deepEqual(
-        await page.locator('.line code').allTextContents(),
-        await page.locator('.line > a').allTextContents(),
+      // One script reads both, since the view may draw other lines between two.
+      const [texts, numbers] = await page.evaluate<string[][]>(
+        `['.line code', '.line > a'].map((part) => [...document.querySelectorAll(part)].map((one) => one.textContent))`,
       )
+      assert.equal(numbers?.at(-1), '100')
+      assert.deepEqual(texts, numbers)
       await button('Cancel').click()
       await button('Cancel it?').click()
       await page
