@@ -333,10 +333,15 @@ export class NixObjects {
     return this.#deps.assemble(object, pour, take)
   }
 
+  /** Whether the mesh's content of this path is known to be lost. */
+  isLost(path: string): boolean {
+    return this.#node.lost.has(hashPartOfPath(path))
+  }
+
   /** Whether the object is not known to be lost, and this node has its file or its top directory's listing. */
   async hasRootOf({ path, entry }: NixObject): Promise<boolean> {
     const content = blobOf(entry)
-    if (this.#node.lost.has(hashPartOfPath(path))) return false
+    if (this.isLost(path)) return false
     return content === undefined || (await this.sizeOf(content.digest)) !== undefined
   }
 

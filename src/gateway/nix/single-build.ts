@@ -1,5 +1,6 @@
 /** Builds one derivation for a Nix or Guix that uses the mesh as a remote builder. */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Closure } from '../../nix/closure.ts'
 import type { NixDerivation } from '../../nix/derivation-text.ts'
 import {
   toMeshDerivation,
@@ -123,21 +124,33 @@ async function prepare(
   await store.put(EMPTY_IMAGE_TREE)
   const name = nameOfDerivation(path)
   const plan = new NixObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
-  // Nix lists the whole closure. Each input brings its own closure, so those of the other paths would repeat the work.
   const found = await objects.findAll(derivation.inputSources, signal)
-  const inputs = [...rootsOf(found), ...derivation.inputSources.filter((one) => !found.has(one))]
+  const inputs = inputsAmong(derivation.inputSources, found, (one) => objects.isLost(one))
   const available = await plan.available(inputs)
   const missing = inputs.find((source) => !available.has(source))
   if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
   const main = toMeshDerivation(derivation, {
     name,
     recipe: { kind: 'file', ...ref, executable: false },
-    inputs: plan.inputsFor(inputs.toSorted()),
+    inputs: plan.inputsFor(inputs),
     run,
     where: path,
   })
   for (const bytes of plan.blobs.values()) await store.put(bytes)
   return { v: 1, name, derivations: [...plan.derivations, main], wanted: [name] }
+}
+
+/**
+ * Nix lists the whole closure. Each input brings its own closure, so most paths need not be inputs. A lost one must be,
+ * since only an input is fetched from an upstream or taken from the client's new upload.
+ */
+export function inputsAmong(
+  sources: readonly string[],
+  found: Closure,
+  isLost: (path: string) => boolean,
+): string[] {
+  const roots = new Set(rootsOf(found))
+  return sources.filter((path) => roots.has(path) || !found.has(path) || isLost(path))
 }
 
 function statusOf(code: string): number {
