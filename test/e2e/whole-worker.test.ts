@@ -11,13 +11,14 @@ import { lacks } from '../support/needs.ts'
 import {
   makeFakeCompiler,
   startAll,
+  TURNS_MS_MAX,
   uniqueMark,
   untilCompilers,
 } from '../worker/throttle/fake-compilers.ts'
 import { openMesh, submitted, until, type Desk, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
 
-const OPTIONS = { timeout: 120_000, skip: lacks('cc') }
+const OPTIONS = { timeout: 600_000, skip: lacks('cc') }
 const WHOLE = { max: 64, jobs: 'max' }
 
 const jobOf = (script: string, needs: object = { cpus: WHOLE }, more: object = {}): object => ({
@@ -135,12 +136,16 @@ test(
     await compilers.until('a b (c) (d) (e)')
     const { id } = await desk.job('large')
     const whyOnce = (waitsFor: string): Promise<string> =>
-      until(`compilers that wait for ${waitsFor}`, async () => {
-        const why = await desk.ask(JobWaitExplanation, `/api/jobs/${id}/why`)
-        if (why?.load?.waitsFor !== waitsFor) return undefined
-        const text = (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
-        return text.includes('paused') ? text : undefined
-      })
+      until(
+        `compilers that wait for ${waitsFor}`,
+        async () => {
+          const why = await desk.ask(JobWaitExplanation, `/api/jobs/${id}/why`)
+          if (why?.load?.waitsFor !== waitsFor) return undefined
+          const text = (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
+          return text.includes('paused') ? text : undefined
+        },
+        TURNS_MS_MAX,
+      )
     assert.match(
       await whyOnce('cpus'),
       /It uses \d\.\d CPUs and .* with a job count of 2; [2-4] compilers run, and [1-3] (is|are) paused because the other CPUs/,
@@ -157,7 +162,9 @@ test(
       /1 compiler runs, and 4 are paused because the worker offers builds only part/,
     )
     machine.typed('tty2', away)
-    await mesh.advanceUntil(compilers.until('a b (c) (d) (e)'))
+    // Pauses are too short to be seen while the clock is advanced.
+    await mesh.advanceUntil(whyOnce('cpus'))
+    await compilers.until('a b (c) (d) (e)')
     await mesh.advanceUntil(desk.untilRequest('five seconds old', ({ wallMs }) => wallMs > 5_000))
     compilers.release()
     const { code, stderr } = await following.ended

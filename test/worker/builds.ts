@@ -135,12 +135,13 @@ export async function readRun(outcome: BuildOutcome, directory: string): Promise
   }
 }
 
-/** Waits for a condition, at most 20 s. */
+/** Waits for a condition, at most `limitMs`. */
 export async function until(
   what: string,
   condition: () => Promise<boolean> | boolean,
+  limitMs = 60_000,
 ): Promise<void> {
-  const deadline = performance.now() + 20_000
+  const deadline = performance.now() + limitMs
   // Back off, since some conditions scan all processes.
   for (let pauseMs = 10; !(await condition()); pauseMs = Math.min(pauseMs * 1.2, 100)) {
     assert(performance.now() < deadline, `never came true: ${what}`)

@@ -36,6 +36,9 @@ export function compilersOf(mark: string): string {
     .join(' ')
 }
 
+/** A turn ends only after its CPU time, and on a busy machine each of a build's compilers gets a few percent of a CPU. */
+export const TURNS_MS_MAX = 180_000
+
 /**
  * Waits until the compilers without parentheses run, and each of the others has been seen paused meanwhile. Those take
  * turns, and so may never be paused all at once.
@@ -43,15 +46,15 @@ export function compilersOf(mark: string): string {
 export async function untilCompilers(mark: string, expected: string): Promise<void> {
   const words = expected.split(' ')
   const seen = new Set<string>()
+  const fits = (word: string, at: number): boolean => [word, `(${word})`].includes(words[at] ?? '?')
+  const isSeen = (): boolean => {
+    const now = compilersOf(mark).split(' ')
+    if (now.length !== words.length || !now.every(fits)) seen.clear()
+    else for (const word of now) seen.add(word)
+    return words.every((word) => seen.has(word))
+  }
   try {
-    await until(`the compilers are "${expected}"`, () => {
-      const now = compilersOf(mark).split(' ')
-      const fits = (word: string, at: number): boolean =>
-        [word, `(${word})`].includes(words[at] ?? '?')
-      if (now.length !== words.length || !now.every(fits)) seen.clear()
-      else for (const word of now) seen.add(word)
-      return words.every((word) => seen.has(word))
-    })
+    await until(`the compilers are "${expected}"`, isSeen, TURNS_MS_MAX)
   } catch (error) {
     throw new Error(`the compilers are "${compilersOf(mark)}", not "${expected}"`, { cause: error })
   }
