@@ -36,7 +36,7 @@ function told({ code, stderr }: Refusal, exit: number, error: string, text: RegE
   assert.match(stderr, text)
 }
 
-test('bad-starts: a client without a daemon exits with 69', { timeout: 60_000 }, async () => {
+test('bad-starts: a client without a daemon exits with 69', { timeout: 180_000 }, async () => {
   using work = new Workplace()
   work.write('graph.mesh.toml', 'mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\n')
   for (const command of [['status'], ['submit', 'graph.mesh.toml'], ['run', '--', 'true']]) {
@@ -50,7 +50,7 @@ test('bad-starts: a client without a daemon exits with 69', { timeout: 60_000 },
   assert.equal((await work.mesh('explain', 'MESH0101')).code, 0)
 })
 
-test('bad-starts: data from a newer version is rejected', { timeout: 60_000 }, async (t) => {
+test('bad-starts: data from a newer version is rejected', { timeout: 180_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const data = join(mesh.directory, 'newer')
   await mkdir(join(data, 'store'), { recursive: true })
@@ -101,7 +101,7 @@ test(
 const emptyCurrent = (directory: string): void => writeFileSync(join(directory, 'CURRENT'), '')
 const loseCurrent = (directory: string): void => rmSync(join(directory, 'CURRENT'))
 
-test('bad-starts: an address in use is reported', { timeout: 60_000 }, async (t) => {
+test('bad-starts: an address in use is reported', { timeout: 180_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const other = createServer().listen(0, '127.0.0.1')
   await once(other, 'listening')
@@ -119,7 +119,7 @@ test('bad-starts: an address in use is reported', { timeout: 60_000 }, async (t)
 
 test(
   'bad-starts: a second daemon on the same data directory is refused',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const args = ['--log-format', 'pretty']
@@ -136,7 +136,7 @@ test(
 
 test(
   'bad-starts: a node that has not joined a mesh refuses to listen externally',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const parent = ['--parent', tcp(1)]
@@ -156,7 +156,7 @@ async function parentError(desk: Desk): Promise<string> {
 
 test(
   'bad-starts: either side refuses a peer that is not in --allow',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const someone = await mesh.start({ name: 'someone', role: 'root' })

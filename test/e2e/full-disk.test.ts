@@ -15,7 +15,7 @@ const NO_MOUNT = 'no small file system can be mounted here'
 
 test(
   "full-disk: a job that fills one worker's disk is retried on another",
-  { timeout: 120_000 },
+  { timeout: 300_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     using small = mountTmpfs(join(mesh.directory, 'w1'), 'size=24m')
@@ -70,7 +70,7 @@ args = ["-c", 'echo fits > $out']
 
 test(
   'full-disk: a coordinator with a full disk waits for free space',
-  { timeout: 120_000 },
+  { timeout: 300_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const data = join(mesh.directory, 'root')

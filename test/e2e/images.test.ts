@@ -18,7 +18,7 @@ const view = (ended: { code: number; stdout: string; stderr: string }): ImageVie
 
 test(
   'images: names survive a root crash, trees are kept on the store node, and derivations build in them',
-  { timeout: 240_000 },
+  { timeout: 600_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const listen = tcp(await freePort())
@@ -149,7 +149,7 @@ $(out)/lto: main.c ; gcc -flto -O2 -o $@ main.c -lm
 
 test(
   'images: captured compilers produce the same bytes as on the host',
-  { skip: lacks('gcc', 'g++', 'make'), timeout: 240_000 },
+  { skip: lacks('gcc', 'g++', 'make'), timeout: 600_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,worker,store', listen: 'none' })

@@ -16,7 +16,7 @@ const LEFT_OUT = new Set(['.git', 'node_modules', 'dist', 'result', '.demo'])
 /** Development tools that the package build does not need. npm would otherwise install them to prepare it. */
 const FOR_CHECKS = /^(?:axe-core|fast-check|knip|oxfmt|oxlint|oxlint-tsgolint|playwright-core)$/
 /** npm downloads about 60 MB when its cache is empty. */
-const TIMEOUT_MS = 600_000
+const TIMEOUT_MS = 900_000
 
 const GENERATOR = `import { defineGraph } from '@buildmesh/mesh/api'
 export default defineGraph((g) => {

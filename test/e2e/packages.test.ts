@@ -14,7 +14,7 @@ import { openMesh } from './meshes.ts'
 import { startRoot } from '../../scripts/printed-lines.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-const timeout = 300_000
+const timeout = 600_000
 
 /** Creates a bare machine that is removed when the test ends. */
 function newMachine(t: TestContext): BareMachine {

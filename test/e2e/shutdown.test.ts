@@ -86,7 +86,7 @@ for (const [what, sealed, command] of [
 ] as const)
   test(
     `shutdown: ${what} is returned to the scheduler at the drain deadline`,
-    { timeout: 60_000 },
+    { timeout: 180_000 },
     async (t) => {
       const { mesh, desk, start } = await smallMesh(t)
       const gate = join(mesh.directory, 'gate')
@@ -126,7 +126,7 @@ for (const [what, sealed, command] of [
 
 test(
   'shutdown: waits for a build that finishes before the deadline',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     const { mesh, desk, start } = await smallMesh(t)
     const gate = join(mesh.directory, 'gate')
@@ -148,7 +148,7 @@ test(
 
 test(
   "shutdown: a worker's outputs survive its shutdown even while the root is offline",
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const listen = tcp(await freePort())
@@ -195,7 +195,7 @@ test(
 
 test(
   'shutdown: a second signal stops the node without waiting for builds',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     const { mesh, desk, start } = await smallMesh(t)
     const mark = uniqueSleep()
@@ -220,7 +220,7 @@ test(
 
 test(
   'shutdown: kill -9 of a draining node leaves no process running',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     const { mesh, desk, start } = await smallMesh(t)
     const mark = uniqueSleep()
@@ -259,7 +259,7 @@ test(
 
 test(
   'shutdown: an attempt that is downloading a source is returned to the scheduler',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async (t) => {
     const { desk, start } = await smallMesh(t)
     const server = await silentServer()

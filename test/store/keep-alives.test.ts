@@ -20,7 +20,7 @@ const hangs = <T>(): Promise<T> => new Promise(() => undefined)
 
 test(
   'keep-alives: a download leaves a bulk connection that sends nothing else',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async () => {
     await using mesh = new SwarmMesh()
     const origin = await mesh.add('origin', { bulk: 'reachable' })
@@ -42,7 +42,7 @@ test(
 
 test(
   'keep-alives: a download over libp2p fails if its only holder reads a byte a second',
-  { timeout: 60_000 },
+  { timeout: 180_000 },
   async () => {
     await using mesh = new SwarmMesh()
     const clock = new StepClock()

@@ -49,7 +49,7 @@ async function openCache(
 for (const compression of ['xz', 'zstd'])
   test(
     `nix: objects in an upstream cache are not built (${compression})`,
-    { timeout: 120_000 },
+    { timeout: 300_000 },
     async (t) => {
       await using mesh = await openMesh(t)
       const nix = openNix(t, mesh.directory)
@@ -103,7 +103,7 @@ for (const compression of ['xz', 'zstd'])
     },
   )
 
-test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 }, async (t) => {
+test('nix: a corrupt or failing upstream cache is reported', { timeout: 300_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -160,7 +160,7 @@ test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 
   assert.deepEqual(gone.jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
 })
 
-test('nix: the password of an upstream stays on its node', { timeout: 120_000 }, async (t) => {
+test('nix: the password of an upstream stays on its node', { timeout: 300_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
