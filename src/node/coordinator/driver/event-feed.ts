@@ -169,6 +169,7 @@ export async function* streamRequestEvents(
   const told = new Told(driver, request, { ownerName, isBrief })
   let wake: (() => void) | undefined
   let isChanged = true
+  let wasDetachable = false
   let endGathering: (() => void) | undefined
   const onChange = (): void => {
     isChanged = true
@@ -189,8 +190,10 @@ export async function* streamRequestEvents(
       await turn()
       if (signal.aborted) return
       const isLast = request.state !== 'active'
-      // Clients rely on the `end` event, so it must be durable first.
-      if (isLast) await driver.synced()
+      // Clients leave at the `end` event, or once the request is detachable, so both must be durable first.
+      const hasBecomeDetachable = request.detachable && !wasDetachable
+      wasDetachable = request.detachable
+      if (isLast || hasBecomeDetachable) await driver.synced()
       isChanged = false
       const news = told.news(isLast)
       const { hasBacklog } = told
