@@ -1,12 +1,14 @@
 /** Wide jobs have more than `OUTPUTS_MAX` outputs. The schemas of nodes of 0.7 reject them. */
 import { isMeshError, MeshError } from '../base/errors.ts'
-import { OFFLINE_NODE_STATES, type NodeView } from '../wire/api/api.ts'
+import { OFFLINE_NODE_STATES, SILENT_RELAY_NOTE, type NodeView } from '../wire/api/api.ts'
 import { OUTPUTS_MAX } from '../wire/jobs/derivation.ts'
 import { WIDE_JOBS_PROTOCOL } from '../wire/work/work-messages.ts'
 
 const RING_SIBLINGS = 8
 
-export type ListNodes = () => Promise<readonly Pick<NodeView, 'name' | 'state' | 'versions'>[]>
+export type ListNodes = () => Promise<
+  readonly Pick<NodeView, 'name' | 'state' | 'note' | 'versions'>[]
+>
 
 /** Returns MESH0203 if the mesh cannot take a job with so many outputs now. */
 export type WideJobCheck = (where: string, outputCount: number) => Promise<MeshError | undefined>
@@ -37,11 +39,14 @@ export function siblingsOf(path: string, outputs: readonly string[]): string[] {
 
 async function findObstacle(listNodes: ListNodes): Promise<string | undefined> {
   try {
-    const older = (await listNodes()).find(
+    const nodes = await listNodes()
+    const older = nodes.find(
       ({ state, versions }) =>
         !OFFLINE_NODE_STATES.has(state) && !versions.protocols.includes(WIDE_JOBS_PROTOCOL),
     )
-    return older && `upgrade ${older.name}`
+    if (older !== undefined) return `upgrade ${older.name}`
+    const silent = nodes.find(({ note }) => note === SILENT_RELAY_NOTE)
+    return silent && `their versions are unknown (${silent.name} did not answer in time)`
   } catch (error) {
     if (!isMeshError(error)) throw error
     return `their versions are unknown (${error.message})`

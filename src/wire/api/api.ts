@@ -407,6 +407,8 @@ const NODE_STATES = [
 ] as const
 export const NodeState = z.enum(NODE_STATES)
 export type NodeState = z.infer<typeof NodeState>
+/** The note of a relay that has not listed the nodes below it. */
+export const SILENT_RELAY_NOTE = 'what is below it is not known: it did not answer in time'
 export const OFFLINE_NODE_STATES: ReadonlySet<NodeState> = new Set([
   'lost',
   'sleeping',

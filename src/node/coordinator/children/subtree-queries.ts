@@ -15,6 +15,7 @@ import {
 import { nodeStatusView } from '../../../scheduler/explain/node-status-view.ts'
 import { nodeView, waitExplanationView } from '../../../scheduler/explain/views.ts'
 import {
+  SILENT_RELAY_NOTE,
   NodeView,
   OFFLINE_NODE_STATES,
   SubtreeWaitExplanation,
@@ -122,8 +123,7 @@ export class SubtreeQueries {
     const rows = this.#ownNodes().flatMap((row) => {
       const answer = parts.get(row.peerId)
       if (answer === undefined) return [row]
-      if (answer.said === undefined)
-        return [{ ...row, note: 'what is below it is not known: it did not answer in time' }]
+      if (answer.said === undefined) return [{ ...row, note: SILENT_RELAY_NOTE }]
       // Show the relay as it describes itself, since this node's row for it sums up its whole subtree.
       return answer.said.map((node) =>
         node.peerId === row.peerId ? { ...node, parent: name } : node,
