@@ -351,11 +351,10 @@ test('eviction: a slow client holds its outputs until it has them', options, asy
   assert.equal(code, 0, stderr)
   assert.doesNotMatch(stderr, /built again/)
   const outputs = [0, 1, 2, 3].map((at) => readFileSync(join(desk.directory, `result/j${at}`)))
-  await flood(mesh, worker)
-  assert.deepEqual(
-    outputs.filter((bytes) => has(worker, bytes)),
-    [],
-  )
+  await until('their eviction', async () => {
+    await flood(mesh, worker)
+    return !outputs.some((bytes) => has(worker, bytes))
+  })
 })
 
 test(

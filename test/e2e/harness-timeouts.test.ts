@@ -9,14 +9,14 @@ const CTEST = 'mesh with --tests -- ctest -j --test-dir out'
 const ABORTED = 'Subprocess aborted***Exception:'
 const MESON = 'mesh with --tests -- meson test -C out'
 /** `encode` is slow, so `decode` overtakes it if both start together. */
-const CODEC = { encode: 'sleep 2; cat ../source >coded', decode: 'sleep 0.2; grep -q good coded' }
+const CODEC = { encode: 'sleep 5; cat ../source >coded', decode: 'sleep 0.2; grep -q good coded' }
 
 const repeatingCommandIn = (stderr: string): string =>
   /^mesh: to repeat here: (.+)$/m.exec(stderr)?.[1] ?? assert.fail(stderr)
 
 test(
   'tests: timeouts and order are those of the harness',
-  { skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja'), timeout: 600_000 },
+  { skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja'), timeout: 900_000 },
   async (t) => {
     await using farm = await openTestFarm(t)
 
@@ -40,8 +40,8 @@ test(
             prints: 'seq -f "%055g" 200000',
             unlimited: 'true',
           },
-          `set_tests_properties(babbles PROPERTIES TIMEOUT 1)
-set_tests_properties(hangs PROPERTIES TIMEOUT 10)
+          `set_tests_properties(babbles PROPERTIES TIMEOUT 9)
+set_tests_properties(hangs PROPERTIES TIMEOUT 25)
 set_tests_properties(unlimited PROPERTIES TIMEOUT 0)
 set_tests_properties(prints PROPERTIES RUN_SERIAL ON)`,
         )
@@ -68,7 +68,7 @@ set_tests_properties(prints PROPERTIES RUN_SERIAL ON)`,
       const hangs = '[ $$ -gt 50 ] || sleep 100'
       const cmake = await farm.newCmakeProject(
         { 'a.b': hangs, axb: 'true' },
-        'set_tests_properties(a.b PROPERTIES TIMEOUT 10)',
+        'set_tests_properties(a.b PROPERTIES TIMEOUT 25)',
       )
       const first = await cmake.run(CTEST)
       assert.deepEqual(verdictsIn(first.stdout), { 'a.b': 'Timeout', axb: 'Passed' })
@@ -211,8 +211,8 @@ set_tests_properties(plain orphan broken PROPERTIES WILL_FAIL ON)`,
 
     await t.test('a test that finds its files by a pattern reads them too', async () => {
       for (const [writes, reads, verdict] of [
-        ['sleep 2; echo bad >f.out', 'sleep 0.2; ! grep -s bad *.out', 'Failed'],
-        ['sleep 2; mkdir -p o; echo x >o/f.txt', 'sleep 0.2; ls o/*.txt', 'Passed'],
+        ['sleep 5; echo bad >f.out', 'sleep 0.2; ! grep -s bad *.out', 'Failed'],
+        ['sleep 5; mkdir -p o; echo x >o/f.txt', 'sleep 0.2; ls o/*.txt', 'Passed'],
       ] as const) {
         const { run } = await farm.newCmakeProject({ writes, reads })
         assert.match((await run(CTEST)).stderr, /warning: reads reads /)

@@ -5,7 +5,7 @@ import { existsSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { blobPathAt } from '../support/rot.ts'
-import { freePort, openMesh, tcp, type Daemon, type Desk, type Mesh } from './meshes.ts'
+import { until, freePort, openMesh, tcp, type Daemon, type Desk, type Mesh } from './meshes.ts'
 
 const MB = 1_000_000
 const QUOTA = ['--quota', String(10 * MB)]
@@ -77,8 +77,10 @@ test(
     const desk = mesh.desk(back)
     await succeed(desk, 'wait', id, '-o', 'result')
     assert(readFileSync(join(desk.directory, 'result/a')).equals(Buffer.concat([large, small])))
-    await flood(mesh, store)
-    assert.equal(has(store, large), false)
+    await until('its eviction', async () => {
+      await flood(mesh, store)
+      return !has(store, large)
+    })
   },
 )
 

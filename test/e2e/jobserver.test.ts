@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { killProcess } from '../../src/proc/signal-processes.ts'
 import { processesWith, uniqueSleep } from '../worker/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 
@@ -59,7 +60,7 @@ test(
     assert(second.child.pid !== undefined)
     process.kill(second.child.pid, 'SIGKILL')
     // As with any killed wrapper, its command keeps running, but no longer holds CPUs.
-    for (const pid of await processesWith(sleep)) process.kill(pid, 'SIGKILL')
+    for (const pid of await processesWith(sleep)) killProcess(pid)
     await until('it has all again', told('jobs 2\njobs 1\njobs 2\n'))
 
     desk.write('go', '')

@@ -10,6 +10,7 @@ import * as fc from 'fast-check'
 import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import { allProcesses, liveStatOf, type ProcessStat } from '../../src/proc/process-stat.ts'
 import { statsOfTree } from '../../src/proc/process-tree.ts'
+import { killProcess } from '../../src/proc/signal-processes.ts'
 import { FakeMachine } from '../node/machine/fake-machine.ts'
 import { movingWorker } from '../support/moving-worker.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
@@ -188,7 +189,7 @@ test(
     const untilNextIsAway = (): Promise<true> =>
       holds('a moved compile', () => {
         const [compiler] = compilersOn(home)
-        if (compiler?.state === 'R' && compiler.ownTicks > 50) process.kill(compiler.pid, 'SIGKILL')
+        if (compiler?.state === 'R' && compiler.ownTicks > 50) killProcess(compiler.pid)
         return compilersOn(lender).length > 0
       })
 

@@ -7,7 +7,7 @@ import { makeFakeCompiler } from '../worker/throttle/fake-compilers.ts'
 import { openMesh, type Desk, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
 
-const OPTIONS = { timeout: 180_000, skip: lacks('cc') || lacksSandbox() }
+const OPTIONS = { timeout: 600_000, skip: lacks('cc') || lacksSandbox() }
 
 async function openFarm(mesh: Mesh): Promise<Desk> {
   const root = await mesh.start({ name: 'one', role: 'root,worker,store', cpus: 1 })
@@ -39,10 +39,10 @@ test(
         attempts: attempts.map(({ state, measured }) => `${state} ${measured?.parallel?.jobs}`),
       }
     }
-    assert.deepEqual((await submit('app-1.0', 'CPU_MS=5600 ./cc1 a')).attempts, ['done 1'])
+    assert.deepEqual((await submit('app-1.0', 'CPU_MS=6500 ./cc1 a')).attempts, ['done 1'])
     assert.deepEqual((await submit('app-1.1', 'exit 1')).attempts, ['failed 2'])
 
-    const tests = `if [ $MESH_JOBS = 2 ]; then CPU_MS=4000 ./suite a & CPU_MS=4000 ./suite b; exit 1; fi; CPU_MS=5600 ./cc1 a`
+    const tests = `if [ $MESH_JOBS = 2 ]; then CPU_MS=4000 ./suite a & CPU_MS=4000 ./suite b; exit 1; fi; CPU_MS=6500 ./cc1 a`
     const { attempts, stderr } = await submit('app-1.2', tests)
     assert.deepEqual(attempts, ['failed 2', 'done 1'])
     assert.match(

@@ -42,7 +42,7 @@ test('sets: runs say what has changed, and last', { timeout: 240_000 }, async (t
   ).map((node) => mesh.desk(node))
   assert(ci && bob)
   const operator = mesh.desk(root)
-  await operator.untilReady('w1')
+  await Promise.all([operator, ci, bob].map((desk) => desk.untilReady('w1')))
   const submit = async (versions: Parameters<typeof graphOf>[1], ...args: string[]) => {
     const { code, stdout, stderr } = await ci.mesh(
       'submit',

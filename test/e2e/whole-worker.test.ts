@@ -183,10 +183,10 @@ test(
       await mesh.start({ name: 'one', role: 'root,worker,store', cpus: 2, args }),
     )
     makeFakeCompiler(desk.directory)
-    // These are tests, which are never paused. Each needs 200 MiB until all have started.
+    // These are tests, which are never paused. Each needs 200 MiB, and two of them run until they are killed.
     const script = `cp $program test; pids=; i=0
     while [ $i -lt $MESH_JOBS ]; do ./test t 200 & pids="$pids $!"; i=$((i + 1)); done
-    sleep 1; until [ $(cat /proc/*/statm | awk '$2 > 50000' | wc -l) = $MESH_JOBS ] || ! kill -0 $pids; do sleep 0.1; done
+    sleep 1; until [ $MESH_JOBS = 1 ] || ! kill -0 $pids; do sleep 0.1; done
     touch go; for pid in $pids; do wait $pid || exit; done; echo $MESH_JOBS > $out`
     const attemptsOf = async (name: string): Promise<unknown> => {
       const more = { sealed: true, inputs: { program: { path: 'cc1' } }, env: { NAME: name } }

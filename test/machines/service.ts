@@ -118,7 +118,7 @@ for (const kind of ['container', 'amd64'] as const)
       // systemd makes the state directory even if the data is elsewhere.
       assert.equal(
         await box.output(
-          'find /etc/systemd /srv /var/lib /var/cache /run -name "mesh*" -not -path "/run/user/*" -not -path "/run/host/*" -not \\( -path /var/lib/mesh -empty \\)',
+          'find /etc/systemd /srv /var/lib /var/cache /run -ignore_readdir_race \\( -path /run/user -o -path /run/host \\) -prune -o -name "mesh*" -not \\( -path /var/lib/mesh -empty \\) -print',
         ),
         '',
       )

@@ -15,6 +15,9 @@ export const asUser = (directory: string, name: string): string[] => [
   directory,
 ]
 
+/** A command prefix for a worker whose lender may be slow to start or to answer (moving-hook.ts). */
+export const PATIENT = ['env', 'MESH_TEST_PATIENT=1']
+
 /** `directory` is that of the cluster, and `within` is the rest of the command prefix. */
 export function movingWorker(
   directory: string,

@@ -87,6 +87,9 @@ test(
       .parse(lastJson(await desk.mesh('dashboard', '--json')))
     await using tab = await openTab(url, { ignoreHTTPSErrors: true, viewport: DESKTOP })
     const { page } = tab
+    // A confirmation and the outcome of an action are shown for 4 s, which a busy machine exceeds.
+    await page.addInitScript(`{ const real = setTimeout
+      globalThis.setTimeout = (run, ms, ...rest) => real(run, ms === 4000 ? 120000 : ms, ...rest) }`)
     const browser = tab.context.browser() ?? assert.fail('there is no browser')
     const graph = (name: string, ...jobs: readonly string[]): string =>
       desk.write(`${name}.mesh.toml`, `mesh = 1\n${jobs.join('')}`)
@@ -195,7 +198,7 @@ test(
       await page.goto(origin)
       const tile = page.locator('.tiles li', { hasText: 'Jobs waiting' })
       await tile.getByText('what for').waitFor()
-      assert.equal(await tile.locator('b').textContent(), '1')
+      await tile.locator('b', { hasText: /^1$/ }).waitFor()
     })
 
     await t.test(

@@ -117,7 +117,8 @@ test('dashboard: sets', { skip: lacks('/usr/bin/chromium'), timeout: 240_000 }, 
     await desk.mesh('submit', '--set', 'os', '-A', 'a', file)
     await go('/sets')
     const cells = page.locator('td.number:not(.wide)')
-    await cells.first().waitFor()
+    // The page may first show the rows of its last visit.
+    await page.getByRole('link', { name: /^run 4, / }).waitFor()
     assert.deepEqual(await cells.allInnerTexts(), ['7', '0', '0'])
     await go('/sets/os?run=4')
     await page.getByRole('heading', { name: 'Run 4 (partial)' }).waitFor()

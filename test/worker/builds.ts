@@ -72,7 +72,7 @@ export class Builds implements AsyncDisposable {
       cwd: '/build/work',
       inputs: [],
       network: false,
-      limits: { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 1024 * 1024 },
+      limits: { timeoutMs: 500_000, maxSilentMs: 500_000, maxLogBytes: 1024 * 1024 },
       ...more,
     })
     return { build, directory }

@@ -14,7 +14,7 @@ import type { ServeDeps } from './session.ts'
 const ANSWER_MS = 2_000
 const RETRY_MS = 1_000
 /** A remote builder gets a session for each derivation, and cannot be told from `nix copy` before it builds. */
-const PRIVATE_NOTICE_MS = 60_000
+export const PRIVATE_NOTICE_MS = 60_000
 const USERS_MAX = 1_000
 
 interface Session {

@@ -180,11 +180,8 @@ test('nix: a log follows its job to another worker', { timeout: 120_000 }, async
   await desk.untilReady('w')
   // Only the first worker has one CPU.
   const script =
-    'printf begun; [ $NIX_BUILD_CORES != 1 ] || ${bb} sleep 600; echo; echo the cause; exit 3'
-  writeFileSync(
-    join(nix.directory, 'a.nix'),
-    `with import ./prelude.nix; mk "a" { } "echo one; ${script}"`,
-  )
+    "printf 'one\\nbegun'; [ $NIX_BUILD_CORES != 1 ] || ${bb} sleep 600; echo; echo the cause; exit 3"
+  writeFileSync(join(nix.directory, 'a.nix'), `with import ./prelude.nix; mk "a" { } "${script}"`)
   const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE} ${thisSystem()} - 100`
   const { output, ended } = nix.start('nix-build', ['a.nix', '-j0', '--builders', builders], {
     MESH_SOCKET: root.file.socket,

@@ -10,6 +10,7 @@ import { openNix, type Nix } from './nix.ts'
 import { run } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
 import { SignedHttpsTransport } from '../../../src/client/remote/signed-https-transport.ts'
+import { killProcess } from '../../../src/proc/signal-processes.ts'
 import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
 import { uploadSource } from './upload-source.ts'
 
@@ -139,7 +140,7 @@ test('nix: a build is cancelled when its client is killed', { timeout: 60_000 },
   ] as const) {
     const waiting = buildBy(nix, socket, '--builders', builders(program), 'slow.nix')
     await desk.untilJob('slow', 'building')
-    for (const pid of processesOf(socket, victim)) process.kill(pid, 'SIGKILL')
+    for (const pid of processesOf(socket, victim)) killProcess(pid)
     await desk.untilJob('slow', 'cancelled')
     assert.notEqual((await waiting).code, 0)
   }

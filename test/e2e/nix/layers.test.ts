@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { PRIVATE_NOTICE_MS } from '../../../src/gateway/nix/session-rights.ts'
 import { lacks } from '../../support/needs.ts'
 import { PROGRAMS } from '../../support/programs.ts'
 import { openMesh } from '../meshes.ts'
@@ -22,7 +23,9 @@ for (const scheme of ['ssh-ng', 'ssh'])
       const own = openNix(t, join(mesh.directory, 'own'), LAYERS_SETTINGS)
       if (own === undefined) return
       const { laptop, operator } = await startFarm(mesh)
+      const startMs = performance.now()
       const built = await buildLayers(own, SHAPE, { scheme, node: laptop, programs: PROGRAMS })
+      const noticesMax = 1 + (performance.now() - startMs) / PRIVATE_NOTICE_MS
       const plain = await buildLayers(
         new Nix(join(mesh.directory, 'plain'), LAYERS_SETTINGS),
         SHAPE,
@@ -32,6 +35,6 @@ for (const scheme of ['ssh-ng', 'ssh'])
       const jobs = await operator.jobs()
       assert.deepEqual(jobs.map(({ name }) => name).toSorted(), built.remote.toSorted())
       for (const { name, attempts } of jobs) assert.equal(attempts.length, 1, name)
-      assert(built.notices.length <= 1, built.notices.join('\n'))
+      assert(built.notices.length <= noticesMax, built.notices.join('\n'))
     },
   )

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { copyFileSync, cpSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { test } from 'node:test'
-import { asUser, movedWorkOf, movingWorker } from '../../support/moving-worker.ts'
+import { asUser, movedWorkOf, movingWorker, PATIENT } from '../../support/moving-worker.ts'
 import { lacks } from '../../support/needs.ts'
 import { openMesh } from '../meshes.ts'
 import { openNix } from './nix.ts'
@@ -50,7 +50,10 @@ test(
     await Promise.all(
       ['one', 'two'].map((name) => {
         const options = { role: 'worker', parents: [root], cpus: 1 }
-        return mesh.start({ ...movingWorker(mesh.directory, name, user(name)), ...options })
+        return mesh.start({
+          ...movingWorker(mesh.directory, name, [...user(name), ...PATIENT]),
+          ...options,
+        })
       }),
     )
     const desk = mesh.desk(root)
@@ -63,7 +66,7 @@ test(
         const job = (await desk.jobs()).find((it) => it.name.startsWith(name)) ?? assert.fail()
         const work = movedWorkOf([job])
         t.diagnostic(`${name}: ${JSON.stringify(work)}`)
-        // On a busy machine, a compile may get far before its pause, or its lender may be late.
+        // On a busy machine, a compile may get far before its pause, or its lender may have no memory to spare.
         const { 'under-way': _, 'lender-lost': __, 'no-lender': ___, ...others } = work.stayed
         assert.deepEqual(others, {}, work.details.join())
         assert(work.movedCount > 0)

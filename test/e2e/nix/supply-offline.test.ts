@@ -28,8 +28,9 @@ test(
     }
     const [restricted, supplier] = [await below('old-1'), await below('bob')]
     const object = await fileObject(await new Contents(nix, 'cut').path('random'), 'poison\n')
+    const derivation = nix.root + (await new Contents(nix, 'queued').drv('tool'))
     await root.stop()
-    const queued = new Contents(nix, 'queued').submit(mesh.desk(laptop), 'tool')
+    const queued = mesh.desk(laptop).follow('submit', derivation, '--json')
 
     const answer = await until('the site answers for the root', () =>
       restricted.upload(object).catch(() => undefined),
@@ -38,8 +39,9 @@ test(
     assert.equal(await servedBy(site, object.path), undefined)
     assert.equal(await supplier.upload(object), 'taken')
 
+    await until('the warning', async () => queued.output.stderr.includes('waiting for the root'))
     const operator = mesh.desk(await mesh.start({ ...ofRoot, args }))
-    const { code, stdout, stderr } = await queued
+    const { code, stdout, stderr } = await queued.ended
     assert.equal(code, 0, stdout + stderr)
     assert.match(stderr, /waiting for the root, which must check the derivations/)
 

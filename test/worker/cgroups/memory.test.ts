@@ -12,6 +12,7 @@ import { MemoryMeter } from '../../../src/worker/cgroups/memory-meter.ts'
 import { MemoryWatchdog } from '../../../src/worker/cgroups/memory-watch.ts'
 import { processTreeMemory } from '../../../src/proc/process-memory.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
+import { killProcess } from '../../../src/proc/signal-processes.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { Builds, until } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
@@ -56,7 +57,7 @@ test('memory: without a cgroup, children of every thread are counted @tools', as
   try {
     await until('both are counted', async () => (await processTreeMemory(pid)) > 200 * MIB)
   } finally {
-    for (const one of [...descendantsOf(pid), pid]) process.kill(one, 'SIGKILL')
+    for (const one of [...descendantsOf(pid), pid]) killProcess(one)
   }
 })
 

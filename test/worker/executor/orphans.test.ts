@@ -127,7 +127,7 @@ test('orphans: daemonized processes with an empty environment are killed through
   )
   t.after(async () => {
     daemon.kill('SIGKILL')
-    for (const pid of await processesWith(mark)) process.kill(pid, 'SIGKILL')
+    for (const pid of await processesWith(mark)) killProcess(pid)
   })
   let said = ''
   daemon.stdout.on('data', (bytes: Buffer) => (said += bytes.toString()))

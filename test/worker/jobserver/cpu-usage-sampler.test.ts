@@ -7,6 +7,7 @@ import { BuildCgroup } from '../../../src/worker/cgroups/build-group.ts'
 import { kernelControlFiles, type ControlFiles } from '../../../src/worker/cgroups/control-files.ts'
 import { CpuUsageSampler } from '../../../src/worker/jobserver/cpu-usage-sampler.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
+import { killProcess } from '../../../src/proc/signal-processes.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { until } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
@@ -23,7 +24,7 @@ test('cpu-usage-sampler: children started by non-main threads are counted', asyn
       return busy !== undefined && busy.cpus > 0 && busy.runnable >= 2
     })
   } finally {
-    for (const one of [...descendantsOf(pid), pid]) process.kill(one, 'SIGKILL')
+    for (const one of [...descendantsOf(pid), pid]) killProcess(one)
   }
 })
 

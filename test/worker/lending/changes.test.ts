@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
+import { ifAccessible } from '../../../src/io/fs/if-accessible.ts'
 import { statOf } from '../../../src/proc/process-stat.ts'
 import { killProcess } from '../../../src/proc/signal-processes.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
@@ -124,7 +125,8 @@ test(
     const script = `${source('a')}; g++ -c a.cc`
     const freezing = setInterval(() => {
       for (const pid of workers.lenderPids)
-        if (statOf(pid)?.name === 'cc1plus') process.kill(pid, 'SIGSTOP')
+        if (statOf(pid)?.name === 'cc1plus')
+          ifAccessible(() => process.kill(pid, 'SIGSTOP'), 'ESRCH')
     }, 10)
     using _ = { [Symbol.dispose]: () => clearInterval(freezing) }
     const { seen } = await workers.lentUntil(

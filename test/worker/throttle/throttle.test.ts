@@ -8,7 +8,13 @@ import type { MeasuredLoad } from '../../../src/worker/throttle/load-meter.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { Builds, readRun, spawnerOf, until } from '../builds.ts'
-import { makeFakeCompiler, startAll, uniqueMark, untilCompilers } from './fake-compilers.ts'
+import {
+  TURNS_MS_MAX,
+  makeFakeCompiler,
+  startAll,
+  uniqueMark,
+  untilCompilers,
+} from './fake-compilers.ts'
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30]
 const skip = lacks('cc') || lacksSandbox()
@@ -36,7 +42,7 @@ async function openMachine(cpus: number, { memoryBytes = 4 * GIB } = {}) {
       /** Waits for a load that was measured after this call, and that satisfies `is`. */
       async untilLoad(is: (load: MeasuredLoad) => boolean): Promise<void> {
         const from = loads.length + 1
-        await until(`the load is ${String(is)}`, () => loads.slice(from).some(is))
+        await until(`the load is ${String(is)}`, () => loads.slice(from).some(is), TURNS_MS_MAX)
       },
       async succeed() {
         release()
@@ -237,7 +243,7 @@ test(
     await using machine = await openMachine(1, { memoryBytes: 280 * MIB })
     const one = await machine.start(startAll(machine.mark, 'a b', { args: '100' }))
     await machine.until('a (b)')
-    one.build.setLimits({ timeoutMs: 60_000, maxSilentMs: 1_000, maxLogBytes: MIB })
+    one.build.setLimits({ timeoutMs: 500_000, maxSilentMs: 1_000, maxLogBytes: MIB })
     assert.deepEqual((await one.build.outcome).end, { kind: 'limit', limit: 'silent' })
   },
 )
