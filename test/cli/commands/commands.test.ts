@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import {
   chmodSync,
-  copyFileSync,
   existsSync,
   linkSync,
   lstatSync,
@@ -564,7 +563,8 @@ test('any command: waits for a daemon that is starting', async () => {
       /^the mesh daemon has been starting for 15 s\n.*pid \d+\) is starting$/.test(error.message),
   )
   const found = look()
-  copyFileSync(join(daemon.directory, 'node.json'), join(data, 'node.json'))
+  // A daemon's file appears whole, but a copy could be read while it is still empty.
+  linkSync(join(daemon.directory, 'node.json'), join(data, 'node.json'))
   assert.equal(await clock.run(found, 1_000), daemon.socket)
 })
 
@@ -580,7 +580,6 @@ test("any command: waits for a starting daemon's private socket instead of using
   place.write('mesh/lock', JSON.stringify({ pid: process.pid, startTicks: '1' }))
   assert.equal(await clock.run(look(), 1_000), shared.socket, 'it has been starting for too long')
   const found = look()
-  // A daemon's file appears whole, but a copy could be read while it is still empty.
   linkSync(join(own.directory, 'node.json'), join(place.directory, 'mesh/node.json'))
   assert.equal(await clock.run(found, 1_000), own.socket)
 })

@@ -10,6 +10,7 @@ import { joinAtStart } from '../../../../src/node/program/join/join-at-start.ts'
 import { runNode } from '../../../../src/node/program/run-node.ts'
 import { MeshError } from '../../../../src/base/errors.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
+import { replaceFile } from '../../../../src/io/fs/replace-file.ts'
 import {
   identityDirectory,
   openReplacementIdentity,
@@ -249,7 +250,7 @@ test('join: at its first start a machine waits for a root that does not answer y
   const log = pino({}, { write: (line: string) => void told.push(line) })
   const joining = joinAtStart(config, { ...cloud.system, createLogger: async () => log })
   while (told.length === 0) await setTimeout(5)
-  await writeFile(file, token)
+  replaceFile(file, token)
   await joining
   assert(await cloud.nameNow())
   assert.match(
