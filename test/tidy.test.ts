@@ -128,6 +128,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
 
 /** Each folder's rooms, lowest first. A room imports only from itself and earlier rooms. Files outside rooms rank highest. */
 const ROOMS: Record<string, readonly string[]> = {
+  nix: ['encoding', 'archives', 'caches', 'paths', 'derivations', 'builds', 'graphs'],
   scheduler: ['state', 'match', 'nodes', 'queue', 'tree', 'work', 'plan', 'explain'],
   node: [
     'config',

@@ -17,8 +17,13 @@ import {
 import { dirname, join, relative, resolve } from 'node:path'
 import { buildSync } from 'esbuild'
 import { openCluster, run, type Cluster, type Daemon } from '../../scripts/cluster.ts'
-import { nixHash, parseNarInfo, publicKeyFromSecret, type NarInfo } from '../../src/nix/narinfo.ts'
-import { hashPartOfPath } from '../../src/nix/store-path.ts'
+import {
+  nixHash,
+  parseNarInfo,
+  publicKeyFromSecret,
+  type NarInfo,
+} from '../../src/nix/caches/narinfo.ts'
+import { hashPartOfPath } from '../../src/nix/encoding/store-path.ts'
 import { bearerTokenPath } from '../../src/node/api/web/web-authenticator.ts'
 import { COLLECTION, NEWER_NIX } from '../../test/support/needs.ts'
 import { PROGRAMS } from '../../test/support/programs.ts'

@@ -42,7 +42,7 @@ import {
   type NarinfoSigningKeys,
 } from '../gateway/nix/cache-key.ts'
 import type { NixObjects } from '../gateway/nix/nix-objects.ts'
-import { builtInKeysOf, UpstreamCacheClient } from '../nix/upstreams.ts'
+import { builtInKeysOf, UpstreamCacheClient } from '../nix/caches/upstreams.ts'
 import { MeshExecutables } from './api/web/mesh-executables.ts'
 import { PowerController } from './power/power-controller.ts'
 import { identityDirectory, openIdentity } from './process/identity.ts'

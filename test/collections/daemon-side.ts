@@ -2,7 +2,7 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename, join } from 'node:path'
-import { nameOfDerivation } from '../../src/nix/mesh-derivation.ts'
+import { nameOfDerivation } from '../../src/nix/graphs/mesh-derivation.ts'
 import { startGuix, type GuixMachine } from '../support/guix.ts'
 import { COLLECTION } from '../support/needs.ts'
 import { testCounts, type Registered, type Results } from './results.ts'

@@ -1,8 +1,8 @@
 /** The binary cache keeps its URLs and its data across an upgrade from the last release, and a return to it. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { parseNarInfo, type NarInfo } from '../../src/nix/narinfo.ts'
-import { hashPartOfPath } from '../../src/nix/store-path.ts'
+import { parseNarInfo, type NarInfo } from '../../src/nix/caches/narinfo.ts'
+import { hashPartOfPath } from '../../src/nix/encoding/store-path.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { openMesh, type Daemon } from '../e2e/meshes.ts'
 import { make, openUpstream, type Made } from '../e2e/nix/archives.ts'

@@ -20,10 +20,10 @@ import {
   encodeClosure,
   mergeClosures,
   findRegistrationFile,
-} from '../../src/nix/closure.ts'
-import { narListingOf } from '../../src/nix/listing.ts'
-import { encodeNarString, blobStreamerOf, streamNar, hashNar } from '../../src/nix/nar.ts'
-import { readNar } from '../../src/nix/nar-reader.ts'
+} from '../../src/nix/archives/closure.ts'
+import { narListingOf } from '../../src/nix/archives/listing.ts'
+import { encodeNarString, blobStreamerOf, streamNar, hashNar } from '../../src/nix/archives/nar.ts'
+import { readNar } from '../../src/nix/archives/nar-reader.ts'
 import { ReferenceScanner, CandidateHashSet } from '../../src/formats/nix-references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'

@@ -3,22 +3,22 @@ import assert from 'node:assert/strict'
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { DerivationHashes } from '../../src/nix/derivation-hash.ts'
+import { DerivationHashes } from '../../src/nix/derivations/derivation-hash.ts'
 import {
   parseDerivation,
   printDerivation,
   type NixDerivation,
-} from '../../src/nix/derivation-text.ts'
-import { GuixSigner, verifyGuixSignature } from '../../src/nix/guix-signature.ts'
-import { parseHash } from '../../src/nix/hash-text.ts'
-import { decodeNix32, encodeNix32 } from '../../src/nix/nix32.ts'
+} from '../../src/nix/derivations/derivation-text.ts'
+import { GuixSigner, verifyGuixSignature } from '../../src/nix/caches/guix-signature.ts'
+import { parseHash } from '../../src/nix/encoding/hash-text.ts'
+import { decodeNix32, encodeNix32 } from '../../src/nix/encoding/nix32.ts'
 import {
   fingerprintOf,
   isSigned,
   parseNarInfo,
   printNarInfo,
   signText,
-} from '../../src/nix/narinfo.ts'
+} from '../../src/nix/caches/narinfo.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 const VECTORS = join(import.meta.dirname, 'vectors')

@@ -1,13 +1,13 @@
 /** Small derivations with the paths that Nix would give them, and their jobs. */
-import { derivationPath } from '../../src/nix/derivation-hash.ts'
-import { printDerivation, type NixDerivation } from '../../src/nix/derivation-text.ts'
+import { derivationPath } from '../../src/nix/derivations/derivation-hash.ts'
+import { printDerivation, type NixDerivation } from '../../src/nix/derivations/derivation-text.ts'
 import {
   drvTextForWorker,
   nameOfDerivation,
   NIX_BUILD_TIME_LIMITS,
   toMeshDerivation,
-} from '../../src/nix/mesh-derivation.ts'
-import { fixedOutputPath, outputPath } from '../../src/nix/store-path.ts'
+} from '../../src/nix/graphs/mesh-derivation.ts'
+import { fixedOutputPath, outputPath } from '../../src/nix/encoding/store-path.ts'
 import { refOfBytes, sha256 } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'
 import type { Derivation, InputRef } from '../../src/wire/jobs/derivation.ts'

@@ -5,10 +5,10 @@
  * sim-nix-paths.ts has the invariants.
  */
 import { hasCode } from '../../src/base/errors.ts'
-import type { Closure, NixObject } from '../../src/nix/closure.ts'
-import { closureFetchDerivation, inputNameOfPath } from '../../src/nix/mesh-derivation.ts'
+import type { Closure, NixObject } from '../../src/nix/archives/closure.ts'
+import { closureFetchDerivation, inputNameOfPath } from '../../src/nix/graphs/mesh-derivation.ts'
 import type { Member } from '../../src/wire/jobs/path-decisions.ts'
-import { hashPartOfPath, nameOf, nixBaseNameOf } from '../../src/nix/store-path.ts'
+import { hashPartOfPath, nameOf, nixBaseNameOf } from '../../src/nix/encoding/store-path.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import { DRV_INPUT_NAME, type Derivation, type InputRef } from '../../src/wire/jobs/derivation.ts'
 import { withStanding } from '../../src/wire/jobs/path-decisions.ts'

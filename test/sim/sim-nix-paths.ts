@@ -1,13 +1,13 @@
 /**
  * Nix in the simulation: builds make closures, users upload and import other contents, and the coordinator applies the
- * rule of src/nix/path-agreement.ts. Its index of paths is lost in each crash, so only the journal has its decisions.
+ * rule of src/nix/paths/path-agreement.ts. Its index of paths is lost in each crash, so only the journal has its decisions.
  *
  * **Invariants:** each shared decision, and each finished request and job of another member than a liar, has only genuine
  * contents (store-truth.ts), so none that rests on a private path. All of them have the same content at a store path.
  */
-import { closureOf, type Closure, type NixObject } from '../../src/nix/closure.ts'
+import { closureOf, type Closure, type NixObject } from '../../src/nix/archives/closure.ts'
 import type { Member } from '../../src/wire/jobs/path-decisions.ts'
-import { hashPartOfPath } from '../../src/nix/store-path.ts'
+import { hashPartOfPath } from '../../src/nix/encoding/store-path.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { Entry } from '../../src/wire/core/tree.ts'

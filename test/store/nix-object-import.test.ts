@@ -15,7 +15,7 @@ import {
 import { Chunker } from '../../src/formats/fastcdc.ts'
 import type { NarScanRequest } from '../../src/formats/nar-scanner.ts'
 import { PIECE_BYTES } from '../../src/io/fs/file-io.ts'
-import { encodeNix32 } from '../../src/nix/nix32.ts'
+import { encodeNix32 } from '../../src/nix/encoding/nix32.ts'
 import { openChunkIndex } from '../../src/store/chunks/chunk-index.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { Hasher, sha256 } from '../../src/wire/core/digest.ts'

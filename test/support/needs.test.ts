@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { installCommand, lacks } from './needs.ts'
 
 test('needs: a run skips tests with missing programs, and ends with the install command', () => {
-  const files = ['test/nix/decompress-archive.test.ts', 'test/node/api/alerts.test.ts']
+  const files = ['test/nix/archives/decompress-archive.test.ts', 'test/node/api/alerts.test.ts']
   const { status, stdout } = spawnSync(process.execPath, ['test/run.ts', ...files], {
     cwd: join(import.meta.dirname, '../..'),
     env: { PATH: '/nonexistent' },

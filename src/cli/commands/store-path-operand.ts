@@ -2,7 +2,7 @@
 import { readlinkSync, realpathSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { parseNixPath } from '../../nix/store-path.ts'
+import { parseNixPath } from '../../nix/encoding/store-path.ts'
 
 /** The text may be a job's name, which can be longer than that of a file. */
 const TOO_LONG = 'ENAMETOOLONG'

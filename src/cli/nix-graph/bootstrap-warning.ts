@@ -1,6 +1,6 @@
 /** Recognizes a plan that starts from a distribution's binary seeds, which is rarely meant and takes many hours. */
-import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
-import { nameOfDerivation } from '../../nix/mesh-derivation.ts'
+import type { PlannedBuilds } from '../../nix/graphs/derivation-graph.ts'
+import { nameOfDerivation } from '../../nix/graphs/mesh-derivation.ts'
 
 /** Early compilers of the bootstraps of nixpkgs and Guix. */
 const BOOTSTRAP_COMPILER = /^(?:bootstrap-tools|(?:xgcc|gcc-mesboot|gcc-cross-boot0)-[\d.]+)$/

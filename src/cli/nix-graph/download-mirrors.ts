@@ -1,9 +1,13 @@
 /** Asks the user's Nix or Guix at which mirrors its built-in downloads would look for a file by its hash. */
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { fixedOutput } from '../../nix/derivation-hash.ts'
-import { hashedMirrorUrls, isPublicMirror, type Download } from '../../nix/download-options.ts'
-import { nameOf, nixBaseNameOf } from '../../nix/store-path.ts'
+import { fixedOutput } from '../../nix/derivations/derivation-hash.ts'
+import {
+  hashedMirrorUrls,
+  isPublicMirror,
+  type Download,
+} from '../../nix/derivations/download-options.ts'
+import { nameOf, nixBaseNameOf } from '../../nix/encoding/store-path.ts'
 import { readNixSettings } from './local-nix.ts'
 import { runTool } from './run-tool.ts'
 

@@ -6,12 +6,12 @@ import { lstatSync } from 'node:fs'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import type { Client } from '../../client/api/client.ts'
-import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
-import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/upstreams.ts'
+import { UnconfirmedPaths } from '../../nix/graphs/unconfirmed-paths.ts'
+import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/caches/upstreams.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { parseNarInfo } from '../../nix/narinfo.ts'
-import type { LocateNixObjects, NixObjectLocation } from '../../nix/object-plan.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
+import { parseNarInfo } from '../../nix/caches/narinfo.ts'
+import type { LocateNixObjects, NixObjectLocation } from '../../nix/graphs/object-plan.ts'
+import { hashPartOfPath } from '../../nix/encoding/store-path.ts'
 import {
   NixPathQueryResponse,
   OBJECTS_PER_QUERY_MAX,

@@ -17,7 +17,7 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import type { FileIdentity } from '../../files/ingest.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import type { NarHashAndSize } from '../../nix/nar.ts'
+import type { NarHashAndSize } from '../../nix/archives/nar.ts'
 import { DigestHex, isDigest, sha256, Size, type Digest } from '../../wire/core/digest.ts'
 import { EntryJson, type Entry } from '../../wire/core/tree.ts'
 

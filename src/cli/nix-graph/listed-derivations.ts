@@ -1,7 +1,7 @@
 /** Parses a list of derivations from stdin: `.drv` paths, or the output of `nix-eval-jobs`. */
 import { basename } from 'node:path'
 import * as z from 'zod'
-import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
+import { buildLimitsOf, type BuildLimits } from '../../nix/builds/build-limits.ts'
 import type { LeftOutTargets } from '../../client/upload/graph-source.ts'
 import { MeshError } from '../../base/errors.ts'
 import { formatTruncatedList } from '../../base/units.ts'

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { builtInKeysOf } from '../../nix/upstreams.ts'
+import { builtInKeysOf } from '../../nix/caches/upstreams.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import type { LocalNixStore } from './local-nix-store.ts'
 import { runTool } from './run-tool.ts'

@@ -15,10 +15,10 @@ import {
   type Closure,
   type EncodedClosure,
   type NixObject,
-} from '../../nix/closure.ts'
-import { blobStreamerOf, hashNar } from '../../nix/nar.ts'
+} from '../../nix/archives/closure.ts'
+import { blobStreamerOf, hashNar } from '../../nix/archives/nar.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import type { NixObjectLocation } from '../../nix/object-plan.ts'
+import type { NixObjectLocation } from '../../nix/graphs/object-plan.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { KnownContents } from './known-contents.ts'
 import type { Registration } from './local-nix-store.ts'

@@ -5,14 +5,14 @@ import {
   type DerivationSummary,
   type GraphPlanDeps,
   type PlannedBuilds,
-} from '../../nix/derivation-graph.ts'
-import { parseDerivation, type NixDerivation } from '../../nix/derivation-text.ts'
+} from '../../nix/graphs/derivation-graph.ts'
+import { parseDerivation, type NixDerivation } from '../../nix/derivations/derivation-text.ts'
 import {
   inputNameOfPath,
   NIX_BUILD_TIME_LIMITS,
   toMeshDerivation,
-} from '../../nix/mesh-derivation.ts'
-import { proveDerivations, type ProofDeps } from '../../nix/prove-derivations.ts'
+} from '../../nix/graphs/mesh-derivation.ts'
+import { proveDerivations, type ProofDeps } from '../../nix/graphs/prove-derivations.ts'
 import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import { sharedAmong, type EarlyUpload } from '../../client/upload/early-upload.ts'

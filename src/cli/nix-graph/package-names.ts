@@ -1,5 +1,5 @@
 /** Chooses the name by which a set knows each target of Nix or Guix across versions. Pure. */
-import { nameOf, nixBaseNameOf } from '../../nix/store-path.ts'
+import { nameOf, nixBaseNameOf } from '../../nix/encoding/store-path.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import {
   packageExtensionOf,

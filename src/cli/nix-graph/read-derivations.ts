@@ -1,12 +1,12 @@
 /** Reads local Nix or Guix `.drv` files in dependency order. */
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { METADATA_FILE_BYTES_MAX } from '../../nix/closure.ts'
-import { DerivationHashes, derivationPath } from '../../nix/derivation-hash.ts'
-import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
-import { parseDerivation, type NixDerivation } from '../../nix/derivation-text.ts'
-import { nameOf, parseNixPath, NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
-import type { OnRefused } from '../../nix/derivation-graph.ts'
+import { METADATA_FILE_BYTES_MAX } from '../../nix/archives/closure.ts'
+import { DerivationHashes, derivationPath } from '../../nix/derivations/derivation-hash.ts'
+import { inDependencyOrder, type DrvFile } from '../../nix/derivations/derivation-order.ts'
+import { parseDerivation, type NixDerivation } from '../../nix/derivations/derivation-text.ts'
+import { nameOf, parseNixPath, NIX_STORE_DIRECTORIES } from '../../nix/encoding/store-path.ts'
+import type { OnRefused } from '../../nix/graphs/derivation-graph.ts'
 
 export interface DrvFileLocation {
   /** Local prefix of store paths; usually empty. */

@@ -1,8 +1,8 @@
 /** Sorts the user's substituters into those that workers can download from, and those that only this machine can. */
 import { request } from 'undici'
-import { isAbsentStatus, readNarInfoText } from '../../nix/narinfo.ts'
+import { isAbsentStatus, readNarInfoText } from '../../nix/caches/narinfo.ts'
 import { hasLogin, openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
-import { decodedBodyOf } from '../../nix/content-encoding.ts'
+import { decodedBodyOf } from '../../nix/archives/content-encoding.ts'
 
 const ANSWER_MS = 10_000
 const PRIORITY_DEFAULT = 50

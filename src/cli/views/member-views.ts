@@ -1,5 +1,5 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
-import { supplyAdviceFor } from '../../nix/supply-advice.ts'
+import { supplyAdviceFor } from '../../nix/paths/supply-advice.ts'
 import { droppedLines } from './path-views.ts'
 import { formatDuration, formatTimeLimit, plural } from '../../base/units.ts'
 import type { MemberView, RevokeResponse, TokenView, WhoAmI } from '../../wire/api/members.ts'

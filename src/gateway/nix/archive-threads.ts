@@ -4,8 +4,8 @@ import type { AssembleAnswer, HashedStream } from '../../files/threads/archive-j
 import type { FileWorkers, RunningJob } from '../../files/threads/file-workers.ts'
 import type { FileJobStep } from '../../files/threads/messages.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
-import type { NixObject } from '../../nix/closure.ts'
-import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
+import type { NixObject } from '../../nix/archives/closure.ts'
+import type { BlobStreamer, ChunkConsumer } from '../../nix/archives/nar.ts'
 
 /** Maximum number of buffers that wait for a thread. */
 const PIECES_AHEAD = 3

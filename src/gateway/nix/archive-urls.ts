@@ -5,9 +5,9 @@
  * - `nar/PATH-NAR-FILE.nar.xz` is an upstream's archive. `FILE` is its hash, or `upstream` if that is not known yet.
  */
 import { COMPRESSIONS, findCompression } from '../../formats/compressions.ts'
-import type { NixObject } from '../../nix/closure.ts'
-import { nixHash, type NarInfo } from '../../nix/narinfo.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
+import type { NixObject } from '../../nix/archives/closure.ts'
+import { nixHash, type NarInfo } from '../../nix/caches/narinfo.ts'
+import { hashPartOfPath } from '../../nix/encoding/store-path.ts'
 
 export interface ArchiveUrl {
   /** The hash of the store path. */

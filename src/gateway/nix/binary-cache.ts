@@ -10,17 +10,17 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/abort-on-disconnect.ts'
 import { sameLists } from '../../base/same-lists.ts'
-import type { NixObject } from '../../nix/closure.ts'
+import type { NixObject } from '../../nix/archives/closure.ts'
 import {
   printNixCacheInfo,
   fingerprintOf,
   nixHash,
   printNarInfo,
   type NarInfo,
-} from '../../nix/narinfo.ts'
-import { nixBaseNameOf, type NixStoreDirectory } from '../../nix/store-path.ts'
+} from '../../nix/caches/narinfo.ts'
+import { nixBaseNameOf, type NixStoreDirectory } from '../../nix/encoding/store-path.ts'
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
-import type { GuixSigner } from '../../nix/guix-signature.ts'
+import type { GuixSigner } from '../../nix/caches/guix-signature.ts'
 import type { NarinfoSigningKeys } from './cache-key.ts'
 import { archiveUrlOf, parseArchiveUrl, receivedUrlOf, type ArchiveUrl } from './archive-urls.ts'
 import type { Archives } from './archives.ts'
@@ -31,7 +31,7 @@ import { archiveDigestOf } from './uploads.ts'
 import type { LocatedNixObject, NixObjects } from './nix-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import type { UploadedNarinfoFields } from '../../wire/jobs/nix-object-messages.ts'
-import { decodeNix32 } from '../../nix/nix32.ts'
+import { decodeNix32 } from '../../nix/encoding/nix32.ts'
 
 /** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30

@@ -3,8 +3,8 @@ import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { lazyResource } from '../../base/lazy-resource.ts'
-import { publicKeyFromSecret, signText } from '../../nix/narinfo.ts'
-import type { GuixSigner } from '../../nix/guix-signature.ts'
+import { publicKeyFromSecret, signText } from '../../nix/caches/narinfo.ts'
+import type { GuixSigner } from '../../nix/caches/guix-signature.ts'
 import { publicKeyOf, signBytes, type Signer } from '../../wire/core/signature.ts'
 
 /** Maximum cached signatures, at about 500 bytes each. Many machines request the same objects. */
@@ -67,7 +67,7 @@ export function narinfoSigningKeys(
       },
     },
     guix: lazyResource(
-      async () => new (await import('../../nix/guix-signature.ts')).GuixSigner(node, seed),
+      async () => new (await import('../../nix/caches/guix-signature.ts')).GuixSigner(node, seed),
     ).get,
   }
 }

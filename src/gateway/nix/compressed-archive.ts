@@ -5,7 +5,7 @@
 import { promisify } from 'node:util'
 import { constants, zstdCompress } from 'node:zlib'
 import { freeBuffer } from '../../base/scratch-buffer.ts'
-import type { ChunkConsumer } from '../../nix/nar.ts'
+import type { ChunkConsumer } from '../../nix/archives/nar.ts'
 
 const FRAME_BYTES = 2 * 1024 * 1024
 const LEVEL = 1

@@ -1,6 +1,6 @@
 /** The messages that precede a response in the protocol of `nix-daemon`: notices, build logs and errors. */
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { parseBuilderLine } from '../../nix/builder-messages.ts'
+import { parseBuilderLine } from '../../nix/builds/builder-messages.ts'
 import { encodeFields, type CommandField } from './command-reader.ts'
 import { lineLog } from './line-log.ts'
 import type { NixBuildLog, BuildObserver, NixClient } from './session.ts'

@@ -1,8 +1,8 @@
 /** Serves the protocol of `nix-daemon --stdio`, which Nix uses for `ssh-ng://` builders and stores. */
 import { MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
-import { nixBaseNameOf } from '../../nix/store-path.ts'
+import { NIX_BUILD_TIME_LIMITS } from '../../nix/graphs/mesh-derivation.ts'
+import { nixBaseNameOf } from '../../nix/encoding/store-path.ts'
 import {
   CommandReader,
   deriverPathOf,

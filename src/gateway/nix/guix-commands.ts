@@ -5,15 +5,15 @@
 import type { Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { buildLimitsOf } from '../../nix/build-limits.ts'
-import { parseDerivation } from '../../nix/derivation-text.ts'
-import { hasBuiltinBuilder } from '../../nix/download.ts'
+import { buildLimitsOf } from '../../nix/builds/build-limits.ts'
+import { parseDerivation } from '../../nix/derivations/derivation-text.ts'
+import { hasBuiltinBuilder } from '../../nix/derivations/download.ts'
 import {
   nameOfDerivation,
   NIX_BUILD_TIME_LIMITS,
   toMeshDerivation,
-} from '../../nix/mesh-derivation.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
+} from '../../nix/graphs/mesh-derivation.ts'
+import { hashPartOfPath } from '../../nix/encoding/store-path.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import { encodeFields, type CommandField, type CommandReader } from './command-reader.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'

@@ -1,5 +1,5 @@
 /** Answers a client that asks where store paths are. */
-import { printNarInfo } from '../../nix/narinfo.ts'
+import { printNarInfo } from '../../nix/caches/narinfo.ts'
 import type { NixPathQuery, NixPathQueryResponse } from '../../wire/jobs/nix-object-messages.ts'
 import type { NixObjects } from './nix-objects.ts'
 

@@ -4,13 +4,23 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import { WeightedCache } from '../../base/weighted-cache.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { encodeClosure, readClosure, type Closure, type NixObject } from '../../nix/closure.ts'
-import type { DrvFile } from '../../nix/derivation-order.ts'
-import { narListingOf, type NarListing } from '../../nix/listing.ts'
-import type { BlobStreamer, ChunkConsumer } from '../../nix/nar.ts'
-import type { NarInfo } from '../../nix/narinfo.ts'
-import type { NixObjectLocation } from '../../nix/object-plan.ts'
-import { isDerivation, hashPartOfPath, hashOf, parseNixPath } from '../../nix/store-path.ts'
+import {
+  encodeClosure,
+  readClosure,
+  type Closure,
+  type NixObject,
+} from '../../nix/archives/closure.ts'
+import type { DrvFile } from '../../nix/derivations/derivation-order.ts'
+import { narListingOf, type NarListing } from '../../nix/archives/listing.ts'
+import type { BlobStreamer, ChunkConsumer } from '../../nix/archives/nar.ts'
+import type { NarInfo } from '../../nix/caches/narinfo.ts'
+import type { NixObjectLocation } from '../../nix/graphs/object-plan.ts'
+import {
+  isDerivation,
+  hashPartOfPath,
+  hashOf,
+  parseNixPath,
+} from '../../nix/encoding/store-path.ts'
 import type { BlobRange, BlobReader, BlobStore } from '../../store/blob-store.ts'
 import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
@@ -22,13 +32,13 @@ import {
   type UploadReport,
 } from '../../wire/jobs/nix-object-messages.ts'
 import { blobOf, sameEntry, type Entry } from '../../wire/core/tree.ts'
-import { isAddressed } from '../../nix/content-address.ts'
-import { contentIdOf } from '../../nix/content-id.ts'
-import type { UpstreamKeys } from '../../nix/upstream-keys.ts'
+import { isAddressed } from '../../nix/paths/content-address.ts'
+import { contentIdOf } from '../../nix/paths/content-id.ts'
+import type { UpstreamKeys } from '../../nix/caches/upstream-keys.ts'
 import type { NarAssembler } from './archive-threads.ts'
 import type { KeptArchive, KeptArchives } from './kept-archives.ts'
 import { PathLookups, type PathLookupsDeps } from './path-lookups.ts'
-import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/upstreams.ts'
+import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/caches/upstreams.ts'
 import { hashOfArchive, uploadInfoOf, uploadRecordKeyOf, toUploadRecord } from './upload-records.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { hasLogin } from '../../io/net/external-http.ts'

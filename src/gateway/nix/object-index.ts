@@ -4,9 +4,9 @@
  */
 import type { Logger } from 'pino'
 import * as z from 'zod'
-import { EMPTY_IMAGE_TREE } from '../../nix/mesh-derivation.ts'
+import { EMPTY_IMAGE_TREE } from '../../nix/graphs/mesh-derivation.ts'
 import type { PathDecision } from '../../wire/jobs/path-decisions.ts'
-import { hashPartOfPath, isDerivation } from '../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation } from '../../nix/encoding/store-path.ts'
 import type { LegacyDatabaseFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'

@@ -2,8 +2,8 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { isDerivation } from '../../nix/store-path.ts'
-import type { UpstreamKeys } from '../../nix/upstream-keys.ts'
+import { isDerivation } from '../../nix/encoding/store-path.ts'
+import type { UpstreamKeys } from '../../nix/caches/upstream-keys.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import {
   DECISION_CACHE_MS,

@@ -3,8 +3,8 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/truncate-text.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import type { BuildLimits } from '../../nix/build-limits.ts'
-import { METADATA_FILE_BYTES_MAX, type NixObject } from '../../nix/closure.ts'
+import type { BuildLimits } from '../../nix/builds/build-limits.ts'
+import { METADATA_FILE_BYTES_MAX, type NixObject } from '../../nix/archives/closure.ts'
 import {
   derivationsToBuild,
   planDerivationGraph,
@@ -12,21 +12,21 @@ import {
   uniqueDerivationName,
   type DerivationSummary,
   type OnRefused,
-} from '../../nix/derivation-graph.ts'
-import { DerivationHashes } from '../../nix/derivation-hash.ts'
-import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
-import { parseDerivation } from '../../nix/derivation-text.ts'
-import { nameOfDerivation } from '../../nix/mesh-derivation.ts'
-import { isRefusal } from '../../nix/refusals.ts'
-import { proveDerivations } from '../../nix/prove-derivations.ts'
-import { fingerprintOf } from '../../nix/narinfo.ts'
+} from '../../nix/graphs/derivation-graph.ts'
+import { DerivationHashes } from '../../nix/derivations/derivation-hash.ts'
+import { inDependencyOrder, type DrvFile } from '../../nix/derivations/derivation-order.ts'
+import { parseDerivation } from '../../nix/derivations/derivation-text.ts'
+import { nameOfDerivation } from '../../nix/graphs/mesh-derivation.ts'
+import { isRefusal } from '../../nix/derivations/refusals.ts'
+import { proveDerivations } from '../../nix/graphs/prove-derivations.ts'
+import { fingerprintOf } from '../../nix/caches/narinfo.ts'
 import {
   NixObjectFetchPlan,
   type LocateNixObjects,
   type NixObjectLocation,
-} from '../../nix/object-plan.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
-import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
+} from '../../nix/graphs/object-plan.ts'
+import { hashPartOfPath } from '../../nix/encoding/store-path.ts'
+import { UnconfirmedPaths } from '../../nix/graphs/unconfirmed-paths.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'

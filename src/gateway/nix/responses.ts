@@ -1,7 +1,7 @@
 /** HTTP responses of the binary cache: short texts, and archives with support for resumed downloads. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { writeAndFlush } from '../../io/async/drained.ts'
-import type { ChunkConsumer } from '../../nix/nar.ts'
+import type { ChunkConsumer } from '../../nix/archives/nar.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { matchesEtag } from '../../store/http-routes.ts'
 

@@ -5,11 +5,11 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { buildLimitsOf, type BuildLimits } from '../../nix/build-limits.ts'
-import { shownLinesOf } from '../../nix/builder-messages.ts'
-import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
-import { nixHash } from '../../nix/narinfo.ts'
-import { isDerivation } from '../../nix/store-path.ts'
+import { buildLimitsOf, type BuildLimits } from '../../nix/builds/build-limits.ts'
+import { shownLinesOf } from '../../nix/builds/builder-messages.ts'
+import { NIX_BUILD_TIME_LIMITS } from '../../nix/graphs/mesh-derivation.ts'
+import { nixHash } from '../../nix/caches/narinfo.ts'
+import { isDerivation } from '../../nix/encoding/store-path.ts'
 import {
   CommandReader,
   deriverPathOf,

@@ -1,15 +1,15 @@
 /** Gives the downloads of a remote builder or store the options of `mesh-serve`, which it sends as headers. */
 import type { IncomingHttpHeaders } from 'node:http'
 import { MeshError } from '../../base/errors.ts'
-import { METADATA_FILE_BYTES_MAX } from '../../nix/closure.ts'
-import { parseDerivation } from '../../nix/derivation-text.ts'
+import { METADATA_FILE_BYTES_MAX } from '../../nix/archives/closure.ts'
+import { parseDerivation } from '../../nix/derivations/derivation-text.ts'
 import {
   downloadsOf,
   hashedMirrorUrls,
   isPublicMirror,
   parseDownloadSecrets,
   withDownloadOptions,
-} from '../../nix/download-options.ts'
+} from '../../nix/derivations/download-options.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 

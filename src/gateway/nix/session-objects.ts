@@ -4,7 +4,7 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { batched } from '../../io/async/batcher.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
+import { hashPartOfPath } from '../../nix/encoding/store-path.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { ObjectLocations, OBJECTS_PER_QUERY_MAX } from '../../wire/jobs/nix-object-messages.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'

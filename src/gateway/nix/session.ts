@@ -1,5 +1,5 @@
 /** The interfaces that both of Nix's remote protocols use. */
-import type { ListNodes } from '../../nix/wide-jobs.ts'
+import type { ListNodes } from '../../nix/paths/wide-jobs.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { DryRun, RequestView } from '../../wire/api/api.ts'

@@ -1,17 +1,17 @@
 /** Builds one derivation for a Nix or Guix that uses the mesh as a remote builder. */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import type { Closure } from '../../nix/closure.ts'
-import type { NixDerivation } from '../../nix/derivation-text.ts'
+import type { Closure } from '../../nix/archives/closure.ts'
+import type { NixDerivation } from '../../nix/derivations/derivation-text.ts'
 import {
   toMeshDerivation,
   nameOfDerivation,
   drvTextForWorker,
   EMPTY_IMAGE_TREE,
-} from '../../nix/mesh-derivation.ts'
-import { NixObjectFetchPlan } from '../../nix/object-plan.ts'
-import { rootsOf } from '../../nix/path-dependents.ts'
-import { hashPartOfPath, parseNixPath } from '../../nix/store-path.ts'
-import { wideJobCheckOf } from '../../nix/wide-jobs.ts'
+} from '../../nix/graphs/mesh-derivation.ts'
+import { NixObjectFetchPlan } from '../../nix/graphs/object-plan.ts'
+import { rootsOf } from '../../nix/paths/path-dependents.ts'
+import { hashPartOfPath, parseNixPath } from '../../nix/encoding/store-path.ts'
+import { wideJobCheckOf } from '../../nix/paths/wide-jobs.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import type { CommandField } from './command-reader.ts'

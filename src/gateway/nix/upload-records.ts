@@ -4,9 +4,9 @@
  * the build log.
  */
 import { MeshError } from '../../base/errors.ts'
-import { supplyAdviceFor } from '../../nix/supply-advice.ts'
-import { encodeNix32 } from '../../nix/nix32.ts'
-import type { NarInfo } from '../../nix/narinfo.ts'
+import { supplyAdviceFor } from '../../nix/paths/supply-advice.ts'
+import { encodeNix32 } from '../../nix/encoding/nix32.ts'
+import type { NarInfo } from '../../nix/caches/narinfo.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   UPLOAD_SIGNATURES_MAX,

@@ -46,7 +46,7 @@ export const CREDENTIAL_BYTES_MAX = 64 * 1024
 /** The builder that fetches a URL in the worker itself; its output must have the declared sha256. */
 export const BUILTIN_FETCH = 'builtin:fetch'
 /**
- * The builder for Nix and Guix store objects. Inputs and outputs are closures (src/nix/closure.ts), except for one
+ * The builder for Nix and Guix store objects. Inputs and outputs are closures (src/nix/archives/closure.ts), except for one
  * input: `DRV_INPUT_NAME`, the derivation to build, or `NARINFO_INPUT_NAME`, which lists existing objects and their URLs.
  */
 export const NIX_STORE_BUILDER = 'builtin:store'

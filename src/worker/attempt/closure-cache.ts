@@ -1,6 +1,6 @@
 /** LRU cache of parsed Nix and Guix closures. Most builds of a graph share their inputs. */
 import { MeshError } from '../../base/errors.ts'
-import { readClosure, type Closure } from '../../nix/closure.ts'
+import { readClosure, type Closure } from '../../nix/archives/closure.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 

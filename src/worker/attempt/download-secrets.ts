@@ -2,7 +2,7 @@
 import { isUtf8 } from 'node:buffer'
 import { MeshError } from '../../base/errors.ts'
 import { parseNetrc, type Login } from '../../formats/netrc.ts'
-import type { DownloadSecrets } from '../../nix/download-options.ts'
+import type { DownloadSecrets } from '../../nix/derivations/download-options.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 
 type Credentials = BuildSpec['credentials']

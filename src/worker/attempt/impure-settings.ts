@@ -2,10 +2,10 @@
 import { chmod, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { Attributes } from '../../nix/attributes.ts'
-import { fixedOutput } from '../../nix/derivation-hash.ts'
-import type { NixDerivation } from '../../nix/derivation-text.ts'
-import { CA_FILE_VARIABLES } from '../../nix/download-variables.ts'
+import { Attributes } from '../../nix/derivations/attributes.ts'
+import { fixedOutput } from '../../nix/derivations/derivation-hash.ts'
+import type { NixDerivation } from '../../nix/derivations/derivation-text.ts'
+import { CA_FILE_VARIABLES } from '../../nix/builds/download-variables.ts'
 
 const CERTIFICATE = /-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[A-Za-z0-9+/=\s]+-----END \1-----/g
 

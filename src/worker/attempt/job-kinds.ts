@@ -17,8 +17,8 @@ import {
   nixBuilderCommand,
   type NixBuild,
 } from './nix-build.ts'
-import { hasBuiltinBuilder } from '../../nix/download.ts'
-import { isRefusal } from '../../nix/refusals.ts'
+import { hasBuiltinBuilder } from '../../nix/derivations/download.ts'
+import { isRefusal } from '../../nix/derivations/refusals.ts'
 import { impureSettingsFor } from './impure-settings.ts'
 import { runBuiltinDownload } from './nix-builtin-download.ts'
 import { fetchNixObjects } from './nix-substitution.ts'

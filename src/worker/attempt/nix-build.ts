@@ -6,19 +6,23 @@
  */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { Attributes } from '../../nix/attributes.ts'
-import { builderInvocationOf } from '../../nix/builder-files.ts'
+import { Attributes } from '../../nix/derivations/attributes.ts'
+import { builderInvocationOf } from '../../nix/builds/builder-files.ts'
 import {
   closureOf,
   mergeClosures,
   METADATA_FILE_BYTES_MAX,
   type Closure,
-} from '../../nix/closure.ts'
-import { fixedOutput } from '../../nix/derivation-hash.ts'
-import { downloadOptionsIn, type DownloadOptions } from '../../nix/download-options.ts'
-import { parseDerivation, type NixDerivation } from '../../nix/derivation-text.ts'
-import { parseNarInfoList, type NarInfo } from '../../nix/narinfo.ts'
-import { isDerivation, parseNixPath, type NixStoreDirectory } from '../../nix/store-path.ts'
+} from '../../nix/archives/closure.ts'
+import { fixedOutput } from '../../nix/derivations/derivation-hash.ts'
+import { downloadOptionsIn, type DownloadOptions } from '../../nix/derivations/download-options.ts'
+import { parseDerivation, type NixDerivation } from '../../nix/derivations/derivation-text.ts'
+import { parseNarInfoList, type NarInfo } from '../../nix/caches/narinfo.ts'
+import {
+  isDerivation,
+  parseNixPath,
+  type NixStoreDirectory,
+} from '../../nix/encoding/store-path.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import {
   CHECKOUT_INPUT_NAME,
@@ -30,7 +34,7 @@ import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import type { ImpureSettings } from './impure-settings.ts'
 import { secretVariablesOf } from './download-secrets.ts'
-import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
+import type { ReferenceGraphInputs } from '../../nix/builds/reference-graph.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
 /** The feature by which an operator lets all Nix and Guix builds of a worker create user namespaces (ADR 16). */

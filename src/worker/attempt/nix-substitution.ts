@@ -1,8 +1,8 @@
 /** Obtains existing Nix and Guix store objects from an action's inputs or from binary caches. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { closureOf, encodeClosure, type Closure } from '../../nix/closure.ts'
-import type { NarInfo } from '../../nix/narinfo.ts'
+import { closureOf, encodeClosure, type Closure } from '../../nix/archives/closure.ts'
+import type { NarInfo } from '../../nix/caches/narinfo.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'

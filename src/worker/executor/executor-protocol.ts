@@ -1,7 +1,7 @@
 /** What the daemon asks of its executor and gets back: the description of a build, its validation, and its outcome. */
 import * as z from 'zod'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../../wire/jobs/derivation.ts'
-import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/encoding/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { Isolation } from '../../wire/jobs/environment.ts'
 import { CredentialName } from '../../wire/core/names.ts'

@@ -2,7 +2,7 @@
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES } from '../../nix/encoding/store-path.ts'
 import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { findSandboxHelper } from '../sandbox/helper-program.ts'

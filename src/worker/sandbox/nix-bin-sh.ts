@@ -7,7 +7,7 @@ import { dirname, join } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
 import { LibraryResolver } from '../../formats/libraries.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { NIX_STORE_DIRECTORIES } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES } from '../../nix/encoding/store-path.ts'
 import type { BuildInput, BuildSpec } from '../executor/executor-protocol.ts'
 
 /** A file mount in the sandbox. */

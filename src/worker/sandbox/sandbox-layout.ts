@@ -16,7 +16,7 @@ import {
 } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/store-path.ts'
+import { NIX_STORE_DIRECTORIES, type NixStoreDirectory } from '../../nix/encoding/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { toolConfigPaths } from '../host/tool-config.ts'
 import { binShMountsFor } from './nix-bin-sh.ts'

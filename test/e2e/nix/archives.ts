@@ -4,8 +4,8 @@ import { execFileSync } from 'node:child_process'
 import { generateKeyPairSync, randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { constants, gzipSync, zstdCompressSync } from 'node:zlib'
-import { GuixSigner } from '../../../src/nix/guix-signature.ts'
-import { streamNar } from '../../../src/nix/nar.ts'
+import { GuixSigner } from '../../../src/nix/caches/guix-signature.ts'
+import { streamNar } from '../../../src/nix/archives/nar.ts'
 import {
   fingerprintOf,
   nixHash,
@@ -13,9 +13,9 @@ import {
   publicKeyFromSecret,
   signText,
   type NarInfo,
-} from '../../../src/nix/narinfo.ts'
-import { encodeNix32 } from '../../../src/nix/nix32.ts'
-import { hashPartOfPath } from '../../../src/nix/store-path.ts'
+} from '../../../src/nix/caches/narinfo.ts'
+import { encodeNix32 } from '../../../src/nix/encoding/nix32.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { encodeTree } from '../../../src/wire/core/tree.ts'
 import { bearerTokenPath } from '../../../src/node/api/web/web-authenticator.ts'

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { parseNarInfo } from '../../../src/nix/narinfo.ts'
-import { hashPartOfPath } from '../../../src/nix/store-path.ts'
+import { parseNarInfo } from '../../../src/nix/caches/narinfo.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
 import type { Daemon, Desk } from '../meshes.ts'
 import type { Nix } from './nix.ts'
 

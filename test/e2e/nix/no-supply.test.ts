@@ -4,15 +4,15 @@ import { randomBytes } from 'node:crypto'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { test } from 'node:test'
-import { parseDerivation } from '../../../src/nix/derivation-text.ts'
+import { parseDerivation } from '../../../src/nix/derivations/derivation-text.ts'
 import {
   drvTextForWorker,
   EMPTY_IMAGE_TREE,
   NIX_BUILD_TIME_LIMITS,
   toMeshDerivation,
-} from '../../../src/nix/mesh-derivation.ts'
-import { printNarInfo } from '../../../src/nix/narinfo.ts'
-import { hashPartOfPath, sourceNixPath } from '../../../src/nix/store-path.ts'
+} from '../../../src/nix/graphs/mesh-derivation.ts'
+import { printNarInfo } from '../../../src/nix/caches/narinfo.ts'
+import { hashPartOfPath, sourceNixPath } from '../../../src/nix/encoding/store-path.ts'
 import { GraphJson, type Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { order, send } from '../caches/cache-client.ts'
 import { thisSystem } from '../../../src/client/submit/submission.ts'

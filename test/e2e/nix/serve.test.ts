@@ -11,8 +11,8 @@ import {
   encodeFields,
   type CommandField,
 } from '../../../src/gateway/nix/command-reader.ts'
-import { parseDerivation } from '../../../src/nix/derivation-text.ts'
-import { nixHash } from '../../../src/nix/narinfo.ts'
+import { parseDerivation } from '../../../src/nix/derivations/derivation-text.ts'
+import { nixHash } from '../../../src/nix/caches/narinfo.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'

@@ -4,7 +4,7 @@ import { appendFileSync, copyFileSync, cpSync, existsSync, mkdirSync } from 'nod
 import { readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { hashPartOfPath } from '../../../src/nix/store-path.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
 import { startGuix } from '../../support/guix.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH } from '../../support/programs.ts'

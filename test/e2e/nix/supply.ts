@@ -2,9 +2,12 @@
 import assert from 'node:assert/strict'
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { encodeClosure, type NixObject } from '../../../src/nix/closure.ts'
-import { closureFetchDerivation, EMPTY_IMAGE_TREE } from '../../../src/nix/mesh-derivation.ts'
-import { hashNar } from '../../../src/nix/nar.ts'
+import { encodeClosure, type NixObject } from '../../../src/nix/archives/closure.ts'
+import {
+  closureFetchDerivation,
+  EMPTY_IMAGE_TREE,
+} from '../../../src/nix/graphs/mesh-derivation.ts'
+import { hashNar } from '../../../src/nix/archives/nar.ts'
 import { bearerTokenPath } from '../../../src/node/api/web/web-authenticator.ts'
 import { refOfBytes, type BlobRef } from '../../../src/wire/core/digest.ts'
 import { GraphJson, type Derivation } from '../../../src/wire/jobs/derivation.ts'

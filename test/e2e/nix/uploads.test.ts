@@ -9,7 +9,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import { order } from '../caches/cache-client.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
-import { hashPartOfPath } from '../../../src/nix/store-path.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
 
 test('nix: users who may submit can upload objects over HTTP', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)

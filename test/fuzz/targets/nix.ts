@@ -9,22 +9,22 @@ import { OWNER } from '../../wire/samples.ts'
 import type { ServeDeps } from '../../../src/gateway/nix/session.ts'
 import { serveNix } from '../../../src/gateway/nix/serve-session.ts'
 import { NixObjects } from '../../../src/gateway/nix/nix-objects.ts'
-import { FULL_RIGHTS } from '../../../src/nix/prove-derivations.ts'
-import { UpstreamCacheClient } from '../../../src/nix/upstreams.ts'
-import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
-import { derivationPath } from '../../../src/nix/derivation-hash.ts'
-import { fixedOutputPath } from '../../../src/nix/store-path.ts'
-import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
-import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/mesh-derivation.ts'
-import { readNar } from '../../../src/nix/nar-reader.ts'
+import { FULL_RIGHTS } from '../../../src/nix/graphs/prove-derivations.ts'
+import { UpstreamCacheClient } from '../../../src/nix/caches/upstreams.ts'
+import { encodeClosure, readClosure } from '../../../src/nix/archives/closure.ts'
+import { derivationPath } from '../../../src/nix/derivations/derivation-hash.ts'
+import { fixedOutputPath } from '../../../src/nix/encoding/store-path.ts'
+import { parseDerivation, printDerivation } from '../../../src/nix/derivations/derivation-text.ts'
+import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/graphs/mesh-derivation.ts'
+import { readNar } from '../../../src/nix/archives/nar-reader.ts'
 import {
   encodeNarNumber,
   encodeNarString,
   blobStreamerOf,
   hashNar,
   streamNar,
-} from '../../../src/nix/nar.ts'
-import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/narinfo.ts'
+} from '../../../src/nix/archives/nar.ts'
+import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/caches/narinfo.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { blobReadFunctionOf } from '../../../src/store/read-blob.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'

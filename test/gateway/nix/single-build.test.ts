@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { inputsAmong } from '../../../src/gateway/nix/single-build.ts'
-import type { NixObject } from '../../../src/nix/closure.ts'
+import type { NixObject } from '../../../src/nix/archives/closure.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 
 const objectOf = (path: string, ...references: string[]): [string, NixObject] => [

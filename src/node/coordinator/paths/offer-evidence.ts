@@ -1,14 +1,19 @@
-/** Gathers the evidence that src/nix/path-origin.ts asks for, during the decision about one offer. */
+/** Gathers the evidence that src/nix/paths/path-origin.ts asks for, during the decision about one offer. */
 import assert from 'node:assert/strict'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import type { NixObject } from '../../../nix/closure.ts'
-import { contentIdOf, filesIdOf } from '../../../nix/content-id.ts'
-import { fingerprintOf } from '../../../nix/narinfo.ts'
-import type { OfferedClosure } from '../../../nix/path-choices.ts'
-import type { Evidence, JobInputs, Measurement, MissingEvidence } from '../../../nix/path-origin.ts'
-import { hashPartOfPath } from '../../../nix/store-path.ts'
-import type { SignedObject } from '../../../nix/upstream-keys.ts'
+import type { NixObject } from '../../../nix/archives/closure.ts'
+import { contentIdOf, filesIdOf } from '../../../nix/paths/content-id.ts'
+import { fingerprintOf } from '../../../nix/caches/narinfo.ts'
+import type { OfferedClosure } from '../../../nix/paths/path-choices.ts'
+import type {
+  Evidence,
+  JobInputs,
+  Measurement,
+  MissingEvidence,
+} from '../../../nix/paths/path-origin.ts'
+import { hashPartOfPath } from '../../../nix/encoding/store-path.ts'
+import type { SignedObject } from '../../../nix/caches/upstream-keys.ts'
 import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import type { PathRefusal } from '../../../wire/jobs/nix-object-messages.ts'
 import type { ObjectMeter } from './object-meter.ts'

@@ -1,6 +1,6 @@
 /**
  * Decides which content each store path of Nix and Guix has in the mesh (ADR 20). It does the I/O for the rule in
- * src/nix/path-agreement.ts: it reads closures, and assembles those in which an object is replaced.
+ * src/nix/paths/path-agreement.ts: it reads closures, and assembles those in which an object is replaced.
  */
 import type { Logger } from 'pino'
 import { BoundedMap } from '../../../base/bounded-map.ts'
@@ -14,16 +14,16 @@ import {
   encodeClosure,
   METADATA_FILE_BYTES_MAX,
   type Closure,
-} from '../../../nix/closure.ts'
-import { contentIdOf, filesIdOf, isDecidedAs } from '../../../nix/content-id.ts'
-import { parseNarInfoList } from '../../../nix/narinfo.ts'
-import type { Offer } from '../../../nix/path-agreement.ts'
-import type { OfferedClosure } from '../../../nix/path-choices.ts'
+} from '../../../nix/archives/closure.ts'
+import { contentIdOf, filesIdOf, isDecidedAs } from '../../../nix/paths/content-id.ts'
+import { parseNarInfoList } from '../../../nix/caches/narinfo.ts'
+import type { Offer } from '../../../nix/paths/path-agreement.ts'
+import type { OfferedClosure } from '../../../nix/paths/path-choices.ts'
 import { mayDefer, offerOf } from './question-offer.ts'
-import { rootsOf } from '../../../nix/path-dependents.ts'
-import { refusal, type JobInputs } from '../../../nix/path-origin.ts'
-import { agreeForMember, type MemberAgreement } from '../../../nix/private-paths.ts'
-import { hashPartOfPath } from '../../../nix/store-path.ts'
+import { rootsOf } from '../../../nix/paths/path-dependents.ts'
+import { refusal, type JobInputs } from '../../../nix/paths/path-origin.ts'
+import { agreeForMember, type MemberAgreement } from '../../../nix/paths/private-paths.ts'
+import { hashPartOfPath } from '../../../nix/encoding/store-path.ts'
 import type { PathAnswer, PathQuestion } from '../../../scheduler/state/events.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../../store/incomplete-entries.ts'

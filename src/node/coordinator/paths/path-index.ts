@@ -11,7 +11,7 @@ import { isPrivateStep } from '../../../scheduler/queue/path-questions.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { PathDecisionTable } from './decision-table.ts'
 import type { PathRestorer } from './path-restorer.ts'
-import { hashPartOfPath, isDerivation, parseNixPath } from '../../../nix/store-path.ts'
+import { hashPartOfPath, isDerivation, parseNixPath } from '../../../nix/encoding/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
 /** Maximum number of users stored with a log. Other users can read the log while their requests are retained. */

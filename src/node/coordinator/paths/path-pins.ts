@@ -8,10 +8,15 @@ import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
 import { withTimeoutFallback } from '../../../base/timeout-fallback.ts'
-import { encodeClosure, type Closure } from '../../../nix/closure.ts'
-import { filesIdOf, contentIdOf } from '../../../nix/content-id.ts'
-import { rootsOf } from '../../../nix/path-dependents.ts'
-import { isDerivation, nameOf, nixBaseNameOf, parseNixPath } from '../../../nix/store-path.ts'
+import { encodeClosure, type Closure } from '../../../nix/archives/closure.ts'
+import { filesIdOf, contentIdOf } from '../../../nix/paths/content-id.ts'
+import { rootsOf } from '../../../nix/paths/path-dependents.ts'
+import {
+  isDerivation,
+  nameOf,
+  nixBaseNameOf,
+  parseNixPath,
+} from '../../../nix/encoding/store-path.ts'
 import type { ImageJournalRecord, ImageNameTable } from '../../../scheduler/state/images.ts'
 import { cidOf, sha256, type BlobRef } from '../../../wire/core/digest.ts'
 import {

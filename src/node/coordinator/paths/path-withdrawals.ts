@@ -5,16 +5,16 @@ import { plural } from '../../../base/units.ts'
 import type { NixObjects } from '../../../gateway/nix/nix-objects.ts'
 import type { ObjectIndex } from '../../../gateway/nix/object-index.ts'
 import { toUploadRecord, uploadRecordKeyOf } from '../../../gateway/nix/upload-records.ts'
-import type { JobProofs } from '../../../nix/job-proofs.ts'
-import { EMPTY_IMAGE_TREE } from '../../../nix/mesh-derivation.ts'
-import { PathDependents } from '../../../nix/path-dependents.ts'
+import type { JobProofs } from '../../../nix/graphs/job-proofs.ts'
+import { EMPTY_IMAGE_TREE } from '../../../nix/graphs/mesh-derivation.ts'
+import { PathDependents } from '../../../nix/paths/path-dependents.ts'
 import {
   hashOf,
   hashPartOfPath,
   isBaseName,
   isDerivation,
   nixBaseNameOf,
-} from '../../../nix/store-path.ts'
+} from '../../../nix/encoding/store-path.ts'
 import { refOfBytes } from '../../../wire/core/digest.ts'
 import {
   DECISION_CACHE_MS,

@@ -6,8 +6,8 @@ import type {
   StoredClosure,
 } from '../../../gateway/nix/nix-objects.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import { encodeClosure, type Closure } from '../../../nix/closure.ts'
-import { hashPartOfPath } from '../../../nix/store-path.ts'
+import { encodeClosure, type Closure } from '../../../nix/archives/closure.ts'
+import { hashPartOfPath } from '../../../nix/encoding/store-path.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import { isBlobEntry } from '../../../store/incomplete-entries.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'

@@ -1,6 +1,6 @@
 /** Takes the `.drv` files with which members prove the output paths of their jobs. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import type { JobProofs } from '../../../nix/job-proofs.ts'
+import type { JobProofs } from '../../../nix/graphs/job-proofs.ts'
 import type { ProveDerivationsRequest } from '../../../wire/jobs/nix-object-messages.ts'
 
 /** The text that is parsed and hashed in one turn of the event loop. */

@@ -1,5 +1,5 @@
 /** Turns a question of the scheduler into an offer for the rule of store paths. */
-import type { Offer } from '../../../nix/path-agreement.ts'
+import type { Offer } from '../../../nix/paths/path-agreement.ts'
 import type { PathQuestion } from '../../../scheduler/state/events.ts'
 
 /** A job's log becomes that of its derivation before its outputs are judged, so only a supplier's sources may wait. */

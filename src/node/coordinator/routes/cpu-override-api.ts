@@ -1,6 +1,6 @@
 /** The coordinator's API for `mesh slots`: overrides of the CPUs that a node offers or a job gets. */
 import { MeshError } from '../../../base/errors.ts'
-import { supplyAdviceFor } from '../../../nix/supply-advice.ts'
+import { supplyAdviceFor } from '../../../nix/paths/supply-advice.ts'
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import { isStepUnfinished } from '../../../scheduler/state/model.ts'

@@ -1,6 +1,6 @@
 /** Accepts submitted requests at the coordinator, on behalf of the submitting user. */
 import { plural } from '../../../base/units.ts'
-import type { JobProofs } from '../../../nix/job-proofs.ts'
+import type { JobProofs } from '../../../nix/graphs/job-proofs.ts'
 import type { Member } from '../../../wire/jobs/path-decisions.ts'
 import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { Request } from '../../../scheduler/state/model.ts'

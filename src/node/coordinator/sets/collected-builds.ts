@@ -1,5 +1,5 @@
 /** Finds the builds behind the store paths that a request of Nix or Guix has only collected. */
-import { hashPartOfPath } from '../../../nix/store-path.ts'
+import { hashPartOfPath } from '../../../nix/encoding/store-path.ts'
 import { isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { PathDecisionTable } from '../paths/decision-table.ts'
 import type { NixPathIndex } from '../paths/path-index.ts'

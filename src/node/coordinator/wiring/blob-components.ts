@@ -1,5 +1,5 @@
 /** Creates the components that keep results and their blobs: the indexes of results, copies on store nodes, and the bucket. */
-import { JobProofs } from '../../../nix/job-proofs.ts'
+import { JobProofs } from '../../../nix/graphs/job-proofs.ts'
 import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import { memberWithRight } from '../../trust/member-with-right.ts'
 import { BucketUploadDispatcher } from '../blobs/bucket-upload-dispatcher.ts'

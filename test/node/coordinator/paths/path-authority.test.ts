@@ -1,7 +1,7 @@
 /** What the root decides when it cannot read a closure. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { encodeClosure } from '../../../../src/nix/closure.ts'
+import { encodeClosure } from '../../../../src/nix/archives/closure.ts'
 import { NixPathAuthority } from '../../../../src/node/coordinator/paths/path-authority.ts'
 import type { PathAnswer } from '../../../../src/scheduler/state/events.ts'
 import { closureWith, objectOf } from '../../../sim/store-truth.ts'

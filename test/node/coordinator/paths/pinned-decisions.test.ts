@@ -1,9 +1,9 @@
 /** Tests which pinned closures the root reads again. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { Closure, NixObject } from '../../../../src/nix/closure.ts'
-import { decidedContentOf } from '../../../../src/nix/content-id.ts'
-import { hashPartOfPath } from '../../../../src/nix/store-path.ts'
+import type { Closure, NixObject } from '../../../../src/nix/archives/closure.ts'
+import { decidedContentOf } from '../../../../src/nix/paths/content-id.ts'
+import { hashPartOfPath } from '../../../../src/nix/encoding/store-path.ts'
 import { PinnedDecisions } from '../../../../src/node/coordinator/paths/pinned-decisions.ts'
 import { ImageNameTable } from '../../../../src/scheduler/state/images.ts'
 import { sha256, type Digest } from '../../../../src/wire/core/digest.ts'
