@@ -7,7 +7,6 @@ import { promisify } from 'node:util'
 import { SUBJECT_FILES } from './subjects.ts'
 
 const RUN = join(import.meta.dirname, 'run.ts')
-const TIMEOUT_MS = 600_000
 
 // This makes the bundle once, before the benchmarks would do so at the same time.
 await import('../test/support/programs.ts')
@@ -15,7 +14,7 @@ await import('../test/support/programs.ts')
 // A benchmark waits for about a third of its time.
 suite('the benchmarks at their smallest size', { concurrency: 3 }, () => {
   for (const name of SUBJECT_FILES.keys())
-    test(name, { timeout: TIMEOUT_MS }, async (t) => {
+    test(name, async (t) => {
       const args = [RUN, '--smallest', name]
       const { stdout, stderr } = await promisify(execFile)(process.execPath, args, {
         signal: t.signal,

@@ -180,7 +180,6 @@ async function checkBuilds(t: TestContext, program: string): Promise<void> {
 }
 
 const OPTIONS = {
-  timeout: 600_000,
   skip: lacks('openssl', 'nginx', '/usr/bin/chromium', 'a newer Bazel', 'the newest Bazel'),
 }
 test('build events: Bazel 7', OPTIONS, (t) => checkBuilds(t, NEWER_BAZEL))

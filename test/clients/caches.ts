@@ -321,6 +321,4 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
 }
 
 for (const client of CACHE_TOOLS)
-  test(`caches: ${client.title} works with a named cache`, { timeout: 900_000 }, (t) =>
-    tryTool(t, client),
-  )
+  test(`caches: ${client.title} works with a named cache`, (t) => tryTool(t, client))

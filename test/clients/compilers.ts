@@ -8,7 +8,7 @@ import { withWarmProcess } from '../support/warm-process.ts'
 
 test(
   'all option cases give the files of the compiler alone, and are cached',
-  { skip: lacks('bash', 'gcc', 'g++', 'clang', 'newer compilers'), timeout: 1_800_000 },
+  { skip: lacks('bash', 'gcc', 'g++', 'clang', 'newer compilers') },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

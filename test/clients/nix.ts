@@ -7,7 +7,7 @@ import { openMesh } from '../e2e/meshes.ts'
 import { MESH_SERVE } from '../support/programs.ts'
 import { Userland } from './userland.ts'
 
-test('nix: the newest nix-build uses the mesh', { timeout: 300_000 }, async (t) => {
+test('nix: the newest nix-build uses the mesh', async (t) => {
   await using mesh = await openMesh(t)
   const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
   const graph = join(mesh.directory, 'graph')

@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { openMesh } from '../e2e/meshes.ts'
 import { Userland } from './userland.ts'
 
-test('reapi: the newest Bazel builds on the mesh', { timeout: 300_000 }, async (t) => {
+test('reapi: the newest Bazel builds on the mesh', async (t) => {
   await using mesh = await openMesh(t)
   const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
   writeFileSync(join(mesh.directory, 'WORKSPACE'), '')
@@ -24,35 +24,31 @@ test('reapi: the newest Bazel builds on the mesh', { timeout: 300_000 }, async (
   assert.match(built.stderr, /\b1 remote\b/)
 })
 
-test(
-  'reapi: recc compiles on the mesh, and trexe detaches from one action and cancels another',
-  { timeout: 300_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-    const tools = new Userland(mesh.directory)
-    const server = node.file.http ?? ''
-    const ran = async (script: string): Promise<string> => {
-      const { code, stdout, stderr } = await tools.run(`cd ${mesh.directory}; ${script}`, {
-        RECC_SERVER: server,
-      })
-      assert.equal(code, 0, stderr)
-      return stdout
-    }
-    writeFileSync(join(mesh.directory, 'seven.h'), '#define SEVEN 7\n')
-    const source = '#include "seven.h"\nint main(void) { return SEVEN; }\n'
-    writeFileSync(join(mesh.directory, 'main.c'), source)
-    assert.equal(await ran('recc gcc -c main.c; gcc main.o; ./a.out || echo $?'), '7\n')
+test('reapi: recc compiles on the mesh, and trexe detaches from one action and cancels another', async (t) => {
+  await using mesh = await openMesh(t)
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  const tools = new Userland(mesh.directory)
+  const server = node.file.http ?? ''
+  const ran = async (script: string): Promise<string> => {
+    const { code, stdout, stderr } = await tools.run(`cd ${mesh.directory}; ${script}`, {
+      RECC_SERVER: server,
+    })
+    assert.equal(code, 0, stderr)
+    return stdout
+  }
+  writeFileSync(join(mesh.directory, 'seven.h'), '#define SEVEN 7\n')
+  const source = '#include "seven.h"\nint main(void) { return SEVEN; }\n'
+  writeFileSync(join(mesh.directory, 'main.c'), source)
+  assert.equal(await ran('recc gcc -c main.c; gcc main.o; ./a.out || echo $?'), '7\n')
 
-    const trexe = `trexe --remote=${server}`
-    const left = await ran(
-      `name=$(${trexe} --output-path=out --no-wait -- /bin/sh -c 'sleep 2; echo late > out')
+  const trexe = `trexe --remote=${server}`
+  const left = await ran(
+    `name=$(${trexe} --output-path=out --no-wait -- /bin/sh -c 'sleep 2; echo late > out')
       sleep 3; ${trexe} --operation=$name --wait --d=made >&2; cat made/out`,
-    )
-    assert.equal(left, 'late\n')
-    const name = await ran(`${trexe} --no-wait -- /bin/sh -c 'sleep 100'`)
-    await ran(`${trexe} --operation=${name.trim()} --cancel`)
-    const { stdout } = await mesh.desk(node).mesh('wait', name.trim(), '--json')
-    assert.match(stdout, /"state":"cancelled"/)
-  },
-)
+  )
+  assert.equal(left, 'late\n')
+  const name = await ran(`${trexe} --no-wait -- /bin/sh -c 'sleep 100'`)
+  await ran(`${trexe} --operation=${name.trim()} --cancel`)
+  const { stdout } = await mesh.desk(node).mesh('wait', name.trim(), '--json')
+  assert.match(stdout, /"state":"cancelled"/)
+})

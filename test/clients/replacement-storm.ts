@@ -110,7 +110,7 @@ async function killWhileCopying(farm: Farm, salt: string, doomed: Set<Daemon>): 
 
 test(
   `replacement storm: no data is lost when all nodes are replaced under load (seed ${SEED})`,
-  { timeout: 3_600_000, skip: LACKS_TOOLS },
+  { skip: LACKS_TOOLS },
   async (t) => {
     await using mesh = await openMesh(t)
     await using etcd = await startEtcd(mesh.directory)

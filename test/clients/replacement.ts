@@ -6,7 +6,7 @@ import { Farm, LACKS_TOOLS } from './farm.ts'
 
 test(
   'replacement: make, Bazel and Nix get only hits after every node was replaced',
-  { timeout: 1_200_000, skip: LACKS_TOOLS },
+  { skip: LACKS_TOOLS },
   async (t) => {
     await using mesh = await openMesh(t)
     await using etcd = await startEtcd(mesh.directory)

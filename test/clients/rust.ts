@@ -31,7 +31,7 @@ const SERDE = {
 
 test(
   'rust: real projects give the files of cargo alone, and pass their tests',
-  { skip, timeout: 3_600_000 },
+  { skip },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
@@ -101,7 +101,7 @@ for (const [name, RUST_BIN, vendor, options] of [
 ] as const)
   test(
     `rust: serde, tokio and clap are distributed and cached with ${name} cargo`,
-    { skip: skip || lacks('/usr/bin/cargo'), timeout: 3_600_000 },
+    { skip: skip || lacks('/usr/bin/cargo') },
     async (t) => {
       await using mesh = await openMesh(t)
       const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))

@@ -45,7 +45,7 @@ const ripgrep = (prefix: string, debug: number): string => `cd ripgrep && rm -rf
 
 test(
   'a team sets mesh up as the README says',
-  { timeout: 3_600_000, skip: lacks('ip', 'dpkg', 'a newer Rust', 'Rust projects') },
+  { skip: lacks('ip', 'dpkg', 'a newer Rust', 'Rust projects') },
   async (t) => {
     using top = projectDirectory()
     const home = {

@@ -28,7 +28,7 @@ needs.features = ["${name}"]
 for (const released of [undefined, 'open2', 'nat2'])
   test(
     `transfers: an image reaches four workers${released === undefined ? '' : `, with the last release on ${released}`}`,
-    { skip: lacks('ip', 'nft', 'a userland for guests'), timeout: 600_000 },
+    { skip: lacks('ip', 'nft', 'a userland for guests') },
     async (t) => {
       using lan = openLan({ hosts: HOSTS.length, mbitPerS: 1000 })
       await using mesh = await openMesh(t)

@@ -24,7 +24,7 @@ const argumentsOf = (user: string) =>
 
 test(
   'two users get equal CPU shares, and object files identical to those of a local build',
-  { timeout: 1_800_000, skip: lacks('gcc', 'make') },
+  { skip: lacks('gcc', 'make') },
   async (t) => {
     await using link = await openSlowLink()
     await using mesh = await openMesh(t)

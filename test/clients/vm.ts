@@ -30,7 +30,6 @@ import { ARM64, ARM64_KERNEL, GUEST_KERNEL, GUEST_TOOLS, lacks } from '../suppor
 import { MESH, MESH_NODE } from '../support/programs.ts'
 
 const FETCH = join(import.meta.dirname, '../../bench/redis/fetch.sh')
-const timeout = 3 * BOOT_MS
 const ALONE = { name: 'one', role: 'root,worker,store', cpus: 2, isProcess: true }
 const SLEEP = 'echo begun; sleep 1000'
 
@@ -65,7 +64,6 @@ function isAlive(pid: number): boolean {
 test(
   'vm: real packages build in guests',
   {
-    timeout,
     skip:
       lacksGuests ||
       lacks(
@@ -160,7 +158,7 @@ test(
 
 test(
   'vm: VM jobs behave like sandboxed jobs',
-  { timeout, skip: lacksGuests || lacks('script') },
+  { skip: lacksGuests || lacks('script') },
   async (t) => {
     await using mesh = await openMesh(t)
     const kernel = join(mesh.directory, 'kernel')
@@ -406,7 +404,7 @@ test(
 
 test(
   'vm: Bazel, Nix and mesh cc work under a VM policy through a relay',
-  { timeout, skip: lacksGuests || lacks('bazel', 'nix-build', 'make') },
+  { skip: lacksGuests || lacks('bazel', 'nix-build', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({
@@ -478,7 +476,7 @@ test(
 
 test(
   'vm: mesh-node guess-env detects VM support by booting a guest',
-  { timeout, skip: lacksGuests },
+  { skip: lacksGuests },
   async () => {
     const { stdout } = await run(MESH_NODE, ['guess-env', ...WITH_GUESTS])
     assert.match(

@@ -19,7 +19,7 @@ async function assertServes(node: Daemon, { url, file }: NarInfo): Promise<void>
   assert.equal(sha256(await (await get(node, url)).bytes()), file?.sha256, url)
 }
 
-test('compat: archives of the binary cache', { timeout: 300_000 }, async (t) => {
+test('compat: archives of the binary cache', async (t) => {
   await using mesh = await openMesh(t)
   const [early, late] = [await make('gzip', 2_500_000), await make('gzip', 9_000)]
   using upstream = await openUpstream([early, late])

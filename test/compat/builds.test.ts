@@ -19,7 +19,7 @@ args = ["-c", "cat /proc/sys/kernel/random/uuid > $out"]
 
 test(
   'compat: builds, logins and compiles of the last release outlast an upgrade',
-  { timeout: 180_000, skip: lacks('cc', 'make') },
+  { skip: lacks('cc', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
     const programs = await releasedPrograms()

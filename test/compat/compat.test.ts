@@ -27,7 +27,7 @@ for (const [title, release, old] of [
   ['a worker of the last release builds for a root of this version', LAST_RELEASE, 'worker'],
   ['a worker of this version builds for a root of the last release', LAST_RELEASE, 'root'],
 ] as const)
-  test(`compat: ${title}`, { timeout: 120_000 }, async (t) => {
+  test(`compat: ${title}`, async (t) => {
     await using mesh = await openMesh(t)
     const rootPrograms = old === 'root' ? ofRelease : PROGRAMS
     const workerPrograms = old === 'worker' ? ofRelease : PROGRAMS
@@ -96,47 +96,39 @@ for (const [title, release, old] of [
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
 
-test(
-  'compat: a worker of the last release runs the actions of this version',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    await mesh.start({
-      name: 'w1',
-      role: 'worker',
-      parents: [root],
-      args: SMALL_LOGS,
-      programs: ofRelease,
-    })
-    await using client = new RemoteClient(root.file.http ?? '')
-    await checkActions(client)
-  },
-)
+test('compat: a worker of the last release runs the actions of this version', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  await mesh.start({
+    name: 'w1',
+    role: 'worker',
+    parents: [root],
+    args: SMALL_LOGS,
+    programs: ofRelease,
+  })
+  await using client = new RemoteClient(root.file.http ?? '')
+  await checkActions(client)
+})
 
 for (const old of ['root', 'relay'])
-  test(
-    `compat: with a ${old} of the last release, each action of an invocation gets its own result`,
-    { timeout: 120_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const versionOf = (name: string) => (name === old ? { programs: ofRelease } : {})
-      const root = await mesh.start({ name: 'root', role: 'root,store', ...versionOf('root') })
-      const parent =
-        old === 'root'
-          ? root
-          : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: ofRelease })
-      const [dev] = await Promise.all([
-        mesh.start({ name: 'dev', role: 'client', parents: [parent] }),
-        mesh.start({ name: 'w1', role: 'worker', parents: [root] }),
-      ])
-      await mesh.desk(dev).untilReady('w1')
-      await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders('old'))
-      const codes = [0, 3, 0, 4]
-      const all = await Promise.all(codes.map((code, at) => client.run(`echo ${at}; exit ${code}`)))
-      assert.deepEqual(
-        all.map(({ exitCode, stdout }) => [exitCode, stdout]),
-        codes.map((code, at) => [code, `${at}\n`]),
-      )
-    },
-  )
+  test(`compat: with a ${old} of the last release, each action of an invocation gets its own result`, async (t) => {
+    await using mesh = await openMesh(t)
+    const versionOf = (name: string) => (name === old ? { programs: ofRelease } : {})
+    const root = await mesh.start({ name: 'root', role: 'root,store', ...versionOf('root') })
+    const parent =
+      old === 'root'
+        ? root
+        : await mesh.start({ name: 'relay', role: 'relay', parents: [root], programs: ofRelease })
+    const [dev] = await Promise.all([
+      mesh.start({ name: 'dev', role: 'client', parents: [parent] }),
+      mesh.start({ name: 'w1', role: 'worker', parents: [root] }),
+    ])
+    await mesh.desk(dev).untilReady('w1')
+    await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders('old'))
+    const codes = [0, 3, 0, 4]
+    const all = await Promise.all(codes.map((code, at) => client.run(`echo ${at}; exit ${code}`)))
+    assert.deepEqual(
+      all.map(({ exitCode, stdout }) => [exitCode, stdout]),
+      codes.map((code, at) => [code, `${at}\n`]),
+    )
+  })

@@ -20,7 +20,7 @@ const GRAPH = JSON.stringify({
 
 test(
   'compat: only workers and relays of this version lend, and the last release uses the result',
-  { timeout: 300_000, skip: lacks('g++', 'make') || lacksSandbox() },
+  { skip: lacks('g++', 'make') || lacksSandbox() },
   async (t) => {
     await using mesh = await openMesh(t)
     const old = { programs: await releasedPrograms(), isProcess: true }

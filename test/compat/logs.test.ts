@@ -12,7 +12,7 @@ args = ["-c", "echo old; echo > $out"]
 sealed = false
 `
 
-test('compat: logs of the last release are searched', { timeout: 180_000 }, async (t) => {
+test('compat: logs of the last release are searched', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const options = { name: 'w1', role: 'worker', parents: [root], args: ['--isolation', 'host'] }

@@ -13,8 +13,6 @@ import { MESH_NODE } from '../support/programs.ts'
 import { startS3Server } from '../support/s3-server.ts'
 import { releasesWith, unpackServices } from './released.ts'
 
-const timeout = 120_000
-
 async function startRoot(mesh: Mesh, from: string, ...more: readonly string[]): Promise<Daemon> {
   renameSync(join(mesh.directory, from), join(mesh.directory, 'root'))
   const args = ['--config', join(mesh.directory, 'root.toml'), ...more]
@@ -46,25 +44,21 @@ async function startStore(mesh: Mesh, root: Daemon, token: string, args: readonl
 }
 
 for (const release of releasesWith('services')) {
-  test(
-    `compat: a member still enforces the VM policy of ${release} without its root`,
-    { timeout },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      unpackServices(release, mesh.directory)
-      const desk = mesh.desk(await mesh.start({ name: 'pr-1', cpus: 1 }))
-      desk.start('submit', join(mesh.directory, 'graph.mesh.toml'))
-      const waiting = until('the job to wait for a virtual machine', async () => {
-        const { stdout, stderr } = await desk.mesh('why', 'saved')
-        return /isolation vm/.test(stdout + stderr) || undefined
-      })
-      await mesh.advanceUntil(waiting)
-    },
-  )
+  test(`compat: a member still enforces the VM policy of ${release} without its root`, async (t) => {
+    await using mesh = await openMesh(t)
+    unpackServices(release, mesh.directory)
+    const desk = mesh.desk(await mesh.start({ name: 'pr-1', cpus: 1 }))
+    desk.start('submit', join(mesh.directory, 'graph.mesh.toml'))
+    const waiting = until('the job to wait for a virtual machine', async () => {
+      const { stdout, stderr } = await desk.mesh('why', 'saved')
+      return /isolation vm/.test(stdout + stderr) || undefined
+    })
+    await mesh.advanceUntil(waiting)
+  })
 
   test(
     `compat: the bucket of ${release} is read with its old index, and by an empty node`,
-    { timeout, skip: lacks('an S3 server') },
+    { skip: lacks('an S3 server') },
     async (t) => {
       await using server = await startS3Server()
       await using bucket = await server.createBucket('released')
@@ -93,7 +87,7 @@ for (const release of releasesWith('services')) {
   )
 
   for (const kind of ['plain', 'encrypted'])
-    test(`compat: the ${kind} backup of ${release} is restored`, { timeout }, async (t) => {
+    test(`compat: the ${kind} backup of ${release} is restored`, async (t) => {
       await using mesh = await openMesh(t)
       const { built } = unpackServices(release, mesh.directory)
       const key = kind === 'plain' ? [] : ['--passphrase-file', 'passphrase']
@@ -105,7 +99,7 @@ for (const release of releasesWith('services')) {
 
   test(
     `compat: the etcd state and the cache index of ${release} open`,
-    { timeout, skip: lacks('etcd', 'etcdctl') },
+    { skip: lacks('etcd', 'etcdctl') },
     async (t) => {
       await using mesh = await openMesh(t)
       const { built, token } = unpackServices(release, mesh.directory)

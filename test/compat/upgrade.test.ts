@@ -26,56 +26,52 @@ ${before}sealed = false`)
   return `${lines.join('\n')}\n`
 }
 
-test(
-  'compat: builds continue during a rolling upgrade from the last release and a rollback',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const released = await releasedPrograms()
-    const port = await freePort()
-    const start = (name: string, programs: string, root?: Daemon): Promise<Daemon> =>
-      mesh.start({
-        name,
-        programs,
-        isProcess: true,
-        ...(root === undefined
-          ? { role: 'root', listen: tcp(port) }
-          : {
-              role: 'worker,store',
-              listen: 'none',
-              cpus: 2,
-              parents: [root],
-              args: ['--isolation', 'host'],
-            }),
-      })
-    let root = await start('root', released)
-    // w2 is never upgraded: it builds while the others restart, and shares blobs with both versions.
-    let [worker] = await Promise.all(['w1', 'w2'].map((name) => start(name, released, root)))
-    const desk = mesh.desk(root)
+test('compat: builds continue during a rolling upgrade from the last release and a rollback', async (t) => {
+  await using mesh = await openMesh(t)
+  const released = await releasedPrograms()
+  const port = await freePort()
+  const start = (name: string, programs: string, root?: Daemon): Promise<Daemon> =>
+    mesh.start({
+      name,
+      programs,
+      isProcess: true,
+      ...(root === undefined
+        ? { role: 'root', listen: tcp(port) }
+        : {
+            role: 'worker,store',
+            listen: 'none',
+            cpus: 2,
+            parents: [root],
+            args: ['--isolation', 'host'],
+          }),
+    })
+  let root = await start('root', released)
+  // w2 is never upgraded: it builds while the others restart, and shares blobs with both versions.
+  let [worker] = await Promise.all(['w1', 'w2'].map((name) => start(name, released, root)))
+  const desk = mesh.desk(root)
+  await desk.untilReady('w1', 'w2')
+  for (const [title, programs] of [
+    ['up', PROGRAMS],
+    ['back', released],
+  ] as const) {
+    const over = join(desk.directory, `${title} is over`)
+    desk.write('graph.mesh.toml', graph(title, over))
+    const { ended } = desk.follow('submit', 'graph.mesh.toml', '--json')
+    await desk.untilRequest(
+      'begun',
+      ({ counts }) => counts.total > 0 && counts.built > 0 && counts.built < counts.total,
+    )
+    await worker?.stop()
+    worker = await start('w1', programs, root)
     await desk.untilReady('w1', 'w2')
-    for (const [title, programs] of [
-      ['up', PROGRAMS],
-      ['back', released],
-    ] as const) {
-      const over = join(desk.directory, `${title} is over`)
-      desk.write('graph.mesh.toml', graph(title, over))
-      const { ended } = desk.follow('submit', 'graph.mesh.toml', '--json')
-      await desk.untilRequest(
-        'begun',
-        ({ counts }) => counts.total > 0 && counts.built > 0 && counts.built < counts.total,
-      )
-      await worker?.stop()
-      worker = await start('w1', programs, root)
-      await desk.untilReady('w1', 'w2')
-      await root.stop()
-      root = await start('root', programs)
-      await desk.untilReady('w1', 'w2')
-      assert.equal((await desk.request())?.state, 'running')
-      writeFileSync(over, '')
-      const { state, jobs } = submitted(await ended)
-      assert.deepEqual([state, jobs.failed, jobs.built], ['done', 0, ROWS * LENGTH])
-      const last = Array.from({ length: LENGTH }, (_, at) => `${title} ${at}\n`).join('')
-      assert.equal(desk.read(`result/${title}-0-${LENGTH - 1}`), last)
-    }
-  },
-)
+    await root.stop()
+    root = await start('root', programs)
+    await desk.untilReady('w1', 'w2')
+    assert.equal((await desk.request())?.state, 'running')
+    writeFileSync(over, '')
+    const { state, jobs } = submitted(await ended)
+    assert.deepEqual([state, jobs.failed, jobs.built], ['done', 0, ROWS * LENGTH])
+    const last = Array.from({ length: LENGTH }, (_, at) => `${title} ${at}\n`).join('')
+    assert.equal(desk.read(`result/${title}-0-${LENGTH - 1}`), last)
+  }
+})

@@ -23,7 +23,7 @@ async function submit(nix: Nix, desk: Desk, ...counts: number[]): Promise<string
   ]
 }
 
-test('compat: a root of the last release gets no wide job', { timeout: 180_000 }, async (t) => {
+test('compat: a root of the last release gets no wide job', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -37,23 +37,19 @@ test('compat: a root of the last release gets no wide job', { timeout: 180_000 }
   assert.deepEqual(await submit(nix, mesh.desk(old), 64, 65), ['of-64: 64', 'of-65: upgrade old'])
 })
 
-test(
-  'compat: wide jobs pass a relay, until an older worker joins',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const relay = await mesh.start({ name: 'relay', role: 'relay', parents: [root] })
-    const worker = await mesh.start({ name: 'new', role: 'worker', parents: [relay] })
-    const desk = mesh.desk(worker)
-    await desk.untilReady('relay', 'new')
-    assert.deepEqual(await submit(nix, desk, 100), ['of-100: 100'])
+test('compat: wide jobs pass a relay, until an older worker joins', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const relay = await mesh.start({ name: 'relay', role: 'relay', parents: [root] })
+  const worker = await mesh.start({ name: 'new', role: 'worker', parents: [relay] })
+  const desk = mesh.desk(worker)
+  await desk.untilReady('relay', 'new')
+  assert.deepEqual(await submit(nix, desk, 100), ['of-100: 100'])
 
-    const programs = await releasedPrograms()
-    await mesh.start({ name: 'old', role: 'worker', parents: [relay], isProcess: true, programs })
-    await desk.untilReady('old')
-    assert.deepEqual(await submit(nix, desk, 2, 65), ['of-2: 2', 'of-65: upgrade old'])
-  },
-)
+  const programs = await releasedPrograms()
+  await mesh.start({ name: 'old', role: 'worker', parents: [relay], isProcess: true, programs })
+  await desk.untilReady('old')
+  assert.deepEqual(await submit(nix, desk, 2, 65), ['of-2: 2', 'of-65: upgrade old'])
+})

@@ -15,7 +15,6 @@ import { openPlace } from './local-place.ts'
 
 const needs = (...more: readonly ('ccache' | 'cmake' | 'ninja' | 'scons')[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
-  timeout: 180_000,
 })
 
 const reasonsOf = async (place: Workplace) =>

@@ -42,42 +42,38 @@ for (const [bin, title, skip] of [
   ['/nonexistent', 'the make of this machine', lacks('bash', 'make')],
   [`${NEWER_TOOLS}/bin`, 'make 4.4 @tools', lacks('bash', 'a newer make and ninja')],
 ] as const)
-  test(
-    `make: only -j runs jobs in parallel with ${title}`,
-    { skip, timeout: 180_000 },
-    async () => {
-      using opened = openPlace({ Makefile })
-      const rebuilt = 'cleaned\nbuilt'
-      await assertRuns(
-        opened.place,
-        [
-          ['mesh make re && test -e program', rebuilt, 'make'],
-          ['mesh make clean all && test -e program', rebuilt, 'make'],
-          ['mesh make below && test -e program', rebuilt, 'make'],
-          ['mesh with -- $REAL_MAKE re', rebuilt, 'make'],
-          ['MESH_WARM=0 mesh make re', rebuilt, 'make'],
-          ["mesh with -j7 -- sh -c 'make re; make -s a.o'", rebuilt, 'make'],
-          ["mesh with -j7 -- sh -c 'make re; make -sj b.o'", rebuilt],
-          ['mesh make -j1 re', rebuilt],
-          ['mesh make -j jobs', `-j${CPUS}`],
-          ['mesh make -j 3 jobs', '-j3'],
-          ['mesh with -j7 -- make jobs', '-j7'],
-          ['mesh with -j7 -- make -j left right', ''],
-          ['mesh with -j7 -- make -j3 jobs', '-j3'],
-          ['mesh with -j7 -- make -sj repeats', '-j7'],
-          ['MAKEFLAGS=-j mesh with -j7 -- sh -c "$REAL_MAKE jobs"', '-j7'],
-          ["mesh with -j7 -- sh -c 'make --jobs jobs; GNUMAKEFLAGS=kj make jobs'", '-j7\n-j7'],
-          ["mesh with -j7 -- sh -c 'make bare-below long-below variable-below'", '-j7\n-j7\n-j7'],
-          ['mesh with -- $REAL_MAKE bare-below', `-j${CPUS}`, 'make'],
-        ],
-        `PATH=${bin}:$PATH; REAL_MAKE=$(command -v make); `,
-      )
-    },
-  )
+  test(`make: only -j runs jobs in parallel with ${title}`, { skip }, async () => {
+    using opened = openPlace({ Makefile })
+    const rebuilt = 'cleaned\nbuilt'
+    await assertRuns(
+      opened.place,
+      [
+        ['mesh make re && test -e program', rebuilt, 'make'],
+        ['mesh make clean all && test -e program', rebuilt, 'make'],
+        ['mesh make below && test -e program', rebuilt, 'make'],
+        ['mesh with -- $REAL_MAKE re', rebuilt, 'make'],
+        ['MESH_WARM=0 mesh make re', rebuilt, 'make'],
+        ["mesh with -j7 -- sh -c 'make re; make -s a.o'", rebuilt, 'make'],
+        ["mesh with -j7 -- sh -c 'make re; make -sj b.o'", rebuilt],
+        ['mesh make -j1 re', rebuilt],
+        ['mesh make -j jobs', `-j${CPUS}`],
+        ['mesh make -j 3 jobs', '-j3'],
+        ['mesh with -j7 -- make jobs', '-j7'],
+        ['mesh with -j7 -- make -j left right', ''],
+        ['mesh with -j7 -- make -j3 jobs', '-j3'],
+        ['mesh with -j7 -- make -sj repeats', '-j7'],
+        ['MAKEFLAGS=-j mesh with -j7 -- sh -c "$REAL_MAKE jobs"', '-j7'],
+        ["mesh with -j7 -- sh -c 'make --jobs jobs; GNUMAKEFLAGS=kj make jobs'", '-j7\n-j7'],
+        ["mesh with -j7 -- sh -c 'make bare-below long-below variable-below'", '-j7\n-j7\n-j7'],
+        ['mesh with -- $REAL_MAKE bare-below', `-j${CPUS}`, 'make'],
+      ],
+      `PATH=${bin}:$PATH; REAL_MAKE=$(command -v make); `,
+    )
+  })
 
 test(
   'cmake: makefiles are serial without -j, and ninja is not @tools',
-  { skip: lacks('bash', 'cmake', 'make', 'ninja'), timeout: 180_000 },
+  { skip: lacks('bash', 'cmake', 'make', 'ninja') },
   async () => {
     using opened = openPlace({
       'CMakeLists.txt':

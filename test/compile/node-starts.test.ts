@@ -8,7 +8,7 @@ import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { Workplace } from '../cli/mesh-process.ts'
 
-const options = { skip: lacks('bash', 'gcc', 'make'), timeout: 120_000 }
+const options = { skip: lacks('bash', 'gcc', 'make') }
 const LOCAL = { MESH_CC_LOCAL: '1' }
 const PROBES = [
   'gcc --version',

@@ -13,7 +13,6 @@ import { openPlace } from './local-place.ts'
 
 const needs = (...more: readonly Need[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
-  timeout: 300_000,
 })
 /** Changes the program, but only if the compiler follows it directly. */
 const WRAPPER = '#!/bin/sh\ncase $1 in */mesh-cc) exec "$@" ;; esac\nexec "$@" -DV=2\n'

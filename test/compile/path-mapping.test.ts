@@ -7,7 +7,6 @@ import { openPlace } from './local-place.ts'
 
 const needs = (...more: readonly Need[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
-  timeout: 180_000,
 })
 const CHECKOUT = {
   'ann/p/.mesh-cc.toml': 'map-paths = true\n',

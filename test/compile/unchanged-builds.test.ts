@@ -61,7 +61,7 @@ test(
 
 test(
   'cmake scans for modules with a clang outside /usr @tools',
-  { skip: lacks('bash', 'newer compilers'), timeout: 180_000 },
+  { skip: lacks('bash', 'newer compilers') },
   async () => {
     using place = new Workplace({
       MESH_CC_LOCAL: '1',

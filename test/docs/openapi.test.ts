@@ -427,37 +427,33 @@ async function callOperations(client: CheckingClient): Promise<void> {
   await client.call('GET /api/live', { query: { watch: '/api/nodes' }, isEndless: true })
 }
 
-test(
-  "openapi: each route's responses match the document",
-  { skip: lacksSandbox(), timeout: 120_000 },
-  async (t) => {
-    const root = await startNode(t, 'root', {
-      roles: 'root,store,worker',
-      async prepare(directory) {
-        await mkdir(join(directory, 'power'), { recursive: true, mode: 0o700 })
-        await writeFile(join(directory, 'power/switch'), '#!/bin/sh\necho on\n', { mode: 0o700 })
-      },
-    })
-    const client = new CheckingClient(root)
-    const { name, peerId } = Status.parse(await client.call('GET /api/status'))
-    await memberOf(t, root, 'ann', 'client')
-    await callRequests(client)
-    await callBlobs(client, { name, peerId })
-    await callNix(client, peerId)
-    await callCaches(client, peerId)
-    await callOperations(client)
-    // By now the lists have rows.
-    for (const route of OPERATIONS.keys())
-      if (/^GET [^{]+$/.test(route) && route !== 'GET /api/live') await client.call(route)
+test("openapi: each route's responses match the document", { skip: lacksSandbox() }, async (t) => {
+  const root = await startNode(t, 'root', {
+    roles: 'root,store,worker',
+    async prepare(directory) {
+      await mkdir(join(directory, 'power'), { recursive: true, mode: 0o700 })
+      await writeFile(join(directory, 'power/switch'), '#!/bin/sh\necho on\n', { mode: 0o700 })
+    },
+  })
+  const client = new CheckingClient(root)
+  const { name, peerId } = Status.parse(await client.call('GET /api/status'))
+  await memberOf(t, root, 'ann', 'client')
+  await callRequests(client)
+  await callBlobs(client, { name, peerId })
+  await callNix(client, peerId)
+  await callCaches(client, peerId)
+  await callOperations(client)
+  // By now the lists have rows.
+  for (const route of OPERATIONS.keys())
+    if (/^GET [^{]+$/.test(route) && route !== 'GET /api/live') await client.call(route)
 
-    await client.call('POST /api/nodes/undrain', { body: { selector: 'root' } })
-    await client.call('POST /api/pins/remove', { body: { digest: sha256('blob') } })
-    await client.call('POST /api/images/{id}/remove', { id: 'a' })
-    await client.call('POST /api/secrets/{id}/remove', { id: 'a' })
-    await client.call('POST /api/machines/{id}/remove', { id: 'm' })
-    await client.call('POST /api/members/{id}/supply', { id: 'ann', body: { maySupply: true } })
-    await client.call('POST /api/members/{id}/revoke', { id: 'ann' })
-    await client.call('POST /api/nodes/forget', { body: { name: 'ann' } })
-    assert.deepEqual([...client.called].toSorted(), [...OPERATIONS.keys()].toSorted())
-  },
-)
+  await client.call('POST /api/nodes/undrain', { body: { selector: 'root' } })
+  await client.call('POST /api/pins/remove', { body: { digest: sha256('blob') } })
+  await client.call('POST /api/images/{id}/remove', { id: 'a' })
+  await client.call('POST /api/secrets/{id}/remove', { id: 'a' })
+  await client.call('POST /api/machines/{id}/remove', { id: 'm' })
+  await client.call('POST /api/members/{id}/supply', { id: 'ann', body: { maySupply: true } })
+  await client.call('POST /api/members/{id}/revoke', { id: 'ann' })
+  await client.call('POST /api/nodes/forget', { body: { name: 'ann' } })
+  assert.deepEqual([...client.called].toSorted(), [...OPERATIONS.keys()].toSorted())
+})

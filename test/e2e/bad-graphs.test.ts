@@ -71,19 +71,15 @@ const REFUSED: readonly (readonly [what: string, text: string, code: string, tol
 ]
 
 for (const [what, text, code, told] of REFUSED)
-  test(
-    `bad-graphs: an invalid graph is rejected with exit code 2 (${what})`,
-    { timeout: 60_000 },
-    async () => {
-      const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
-      const error = problem(ended)
-      assert.deepEqual([ended.code, error.code], [2, code], ended.stdout)
-      assert.match(`${error.where ?? ''}: ${error.message}\n${error.hints.join('\n')}`, told)
-      const plain = await desk.mesh('submit', 'graph.mesh.toml')
-      assert.deepEqual([plain.code, plain.stdout], [2, ''])
-      assert.match(plain.stderr, new RegExp(`^error\\[${code}\\]: `))
-    },
-  )
+  test(`bad-graphs: an invalid graph is rejected with exit code 2 (${what})`, async () => {
+    const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
+    const error = problem(ended)
+    assert.deepEqual([ended.code, error.code], [2, code], ended.stdout)
+    assert.match(`${error.where ?? ''}: ${error.message}\n${error.hints.join('\n')}`, told)
+    const plain = await desk.mesh('submit', 'graph.mesh.toml')
+    assert.deepEqual([plain.code, plain.stdout], [2, ''])
+    assert.match(plain.stderr, new RegExp(`^error\\[${code}\\]: `))
+  })
 
 /** Graphs that fail on a worker, with the expected error. */
 const FAILED: readonly (readonly [
@@ -126,54 +122,46 @@ const FAILED: readonly (readonly [
 ]
 
 for (const [what, text, exit, code, told] of FAILED)
-  test(
-    `bad-graphs: a failing graph reports its error and exit code (${what})`,
-    { timeout: 60_000 },
-    async () => {
-      const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
-      const { failures, state } = submitted(ended)
-      const [failure] = failures
-      assert.deepEqual([ended.code, state, failure?.code], [exit, 'failed', code], ended.stdout)
-      assert.equal(failure?.['node'], exit === 1 ? 'alone' : null)
-      assert.match(`${failure?.message}\n${failure?.logTail}`, told)
-      // The same error is printed to stderr.
-      assert.match(ended.stderr, new RegExp(code))
-      assert.match(ended.stderr, told)
-    },
+  test(`bad-graphs: a failing graph reports its error and exit code (${what})`, async () => {
+    const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
+    const { failures, state } = submitted(ended)
+    const [failure] = failures
+    assert.deepEqual([ended.code, state, failure?.code], [exit, 'failed', code], ended.stdout)
+    assert.equal(failure?.['node'], exit === 1 ? 'alone' : null)
+    assert.match(`${failure?.message}\n${failure?.logTail}`, told)
+    // The same error is printed to stderr.
+    assert.match(ended.stderr, new RegExp(code))
+    assert.match(ended.stderr, told)
+  })
+
+test('bad-graphs: a source with the wrong sha256 fails with MESH0407', async () => {
+  const address = server.address()
+  assert(typeof address === 'object' && address !== null)
+  const url = `http://127.0.0.1:${address.port}/src`
+  const wrong = await desk.mesh(
+    'submit',
+    desk.write('graph.mesh.toml', source(url, sha256('other'))),
+    '--json',
   )
+  const [failure] = submitted(wrong).failures
+  assert.deepEqual(
+    [wrong.code, failure?.code, failure?.name],
+    [1, 'MESH0407', 'sources.src'],
+    wrong.stdout,
+  )
+  for (const digest of [sha256('other'), sha256('served\n')])
+    assert.match(failure?.message ?? '', new RegExp(digest))
+  const right = await desk.mesh(
+    'submit',
+    desk.write('graph.mesh.toml', source(url, sha256('served\n'))),
+    '--json',
+  )
+  assert.equal(right.code, 0, right.stderr)
+  assert.equal(desk.read('result/a'), 'served\n')
+  assert.deepEqual(submitted(right).bytes, { ...submitted(right).bytes, mirror: 7 })
+})
 
-test(
-  'bad-graphs: a source with the wrong sha256 fails with MESH0407',
-  { timeout: 60_000 },
-  async () => {
-    const address = server.address()
-    assert(typeof address === 'object' && address !== null)
-    const url = `http://127.0.0.1:${address.port}/src`
-    const wrong = await desk.mesh(
-      'submit',
-      desk.write('graph.mesh.toml', source(url, sha256('other'))),
-      '--json',
-    )
-    const [failure] = submitted(wrong).failures
-    assert.deepEqual(
-      [wrong.code, failure?.code, failure?.name],
-      [1, 'MESH0407', 'sources.src'],
-      wrong.stdout,
-    )
-    for (const digest of [sha256('other'), sha256('served\n')])
-      assert.match(failure?.message ?? '', new RegExp(digest))
-    const right = await desk.mesh(
-      'submit',
-      desk.write('graph.mesh.toml', source(url, sha256('served\n'))),
-      '--json',
-    )
-    assert.equal(right.code, 0, right.stderr)
-    assert.equal(desk.read('result/a'), 'served\n')
-    assert.deepEqual(submitted(right).bytes, { ...submitted(right).bytes, mirror: 7 })
-  },
-)
-
-test('bad-graphs: an unreachable source fails with MESH0504', { timeout: 60_000 }, async () => {
+test('bad-graphs: an unreachable source fails with MESH0504', async () => {
   const url = `http://127.0.0.1:${await freePort()}/src`
   const ended = await desk.mesh(
     'submit',
@@ -193,61 +181,53 @@ const LIMITS: readonly (readonly [what: string, limit: string, noise: string, to
 ]
 
 for (const [at, [what, limit, noise, told]] of LIMITS.entries())
-  test(
-    `bad-graphs: a build over its ${what} limit is killed with all its processes`,
-    { timeout: 60_000 },
-    async () => {
-      const mark = `${60 + at}.0${process.pid}`
-      const script = `trap "" TERM INT HUP; (setsid sleep ${mark} &) ; sleep ${mark} & ${noise}`
-      const ended = await desk.mesh(
-        'submit',
-        desk.write('graph.mesh.toml', sh(script, `[derivation.a.run]\n${limit}`)),
-        '--json',
-      )
-      const [failure] = submitted(ended).failures
-      assert.deepEqual([ended.code, failure?.code], [1, 'MESH0402'], ended.stdout)
-      assert.match(failure?.message ?? '', told)
-      await until('all processes to be gone', async () =>
-        (await processesWith(mark)).length === 0 ? true : undefined,
-      )
-      assert.equal((await desk.job('a')).attempts.length, 1)
-    },
+  test(`bad-graphs: a build over its ${what} limit is killed with all its processes`, async () => {
+    const mark = `${60 + at}.0${process.pid}`
+    const script = `trap "" TERM INT HUP; (setsid sleep ${mark} &) ; sleep ${mark} & ${noise}`
+    const ended = await desk.mesh(
+      'submit',
+      desk.write('graph.mesh.toml', sh(script, `[derivation.a.run]\n${limit}`)),
+      '--json',
+    )
+    const [failure] = submitted(ended).failures
+    assert.deepEqual([ended.code, failure?.code], [1, 'MESH0402'], ended.stdout)
+    assert.match(failure?.message ?? '', told)
+    await until('all processes to be gone', async () =>
+      (await processesWith(mark)).length === 0 ? true : undefined,
+    )
+    assert.equal((await desk.job('a')).attempts.length, 1)
+  })
+
+test('bad-graphs: an unsatisfiable job waits with a reason, or fails with --no-wait', async () => {
+  const file = desk.write(
+    'graph.mesh.toml',
+    sh('echo > $out', 'needs = { memory = "60 TiB", features = ["quantum"] }'),
   )
+  const following = desk.follow('submit', file, '--progress', 'plain')
+  const job = await until('the job to wait', async () => {
+    const [first] = await desk.jobs()
+    return first?.why?.class === 'unsatisfiable' ? first : undefined
+  })
+  assert.match(job.why?.text ?? '', /no node matches.*alone.*60.*TiB/)
+  const why = await desk.mesh('why', job.id, '--json')
+  assert.equal(why.code, 0, why.stderr)
+  const answer = JobWaitExplanation.parse(JSON.parse(why.stdout))
+  const permanent = answer.nodes[0]?.verdicts
+    .filter(({ ok, permanent: is }) => !ok && is)
+    .map(({ requirement }) => requirement)
+  assert.deepEqual(permanent?.toSorted(), ['feature quantum', 'memory'])
+  const shown = await desk.mesh('why', 'a')
+  assert.match(shown.stdout, /60.*TiB[\s\S]*lower needs\.memory/)
+  assert.equal(following.child.exitCode, null)
+  const cancelled = await desk.mesh('cancel', job.request)
+  assert.equal(cancelled.code, 0, cancelled.stderr)
+  assert.equal((await following.ended).code, 8)
+  assert.match(following.output.stderr, /no node matches/)
 
-test(
-  'bad-graphs: an unsatisfiable job waits with a reason, or fails with --no-wait',
-  { timeout: 60_000 },
-  async () => {
-    const file = desk.write(
-      'graph.mesh.toml',
-      sh('echo > $out', 'needs = { memory = "60 TiB", features = ["quantum"] }'),
-    )
-    const following = desk.follow('submit', file, '--progress', 'plain')
-    const job = await until('the job to wait', async () => {
-      const [first] = await desk.jobs()
-      return first?.why?.class === 'unsatisfiable' ? first : undefined
-    })
-    assert.match(job.why?.text ?? '', /no node matches.*alone.*60.*TiB/)
-    const why = await desk.mesh('why', job.id, '--json')
-    assert.equal(why.code, 0, why.stderr)
-    const answer = JobWaitExplanation.parse(JSON.parse(why.stdout))
-    const permanent = answer.nodes[0]?.verdicts
-      .filter(({ ok, permanent: is }) => !ok && is)
-      .map(({ requirement }) => requirement)
-    assert.deepEqual(permanent?.toSorted(), ['feature quantum', 'memory'])
-    const shown = await desk.mesh('why', 'a')
-    assert.match(shown.stdout, /60.*TiB[\s\S]*lower needs\.memory/)
-    assert.equal(following.child.exitCode, null)
-    const cancelled = await desk.mesh('cancel', job.request)
-    assert.equal(cancelled.code, 0, cancelled.stderr)
-    assert.equal((await following.ended).code, 8)
-    assert.match(following.output.stderr, /no node matches/)
-
-    const atOnce = await desk.mesh('submit', file, '--no-wait', '--json')
-    assert.deepEqual(
-      [atOnce.code, submitted(atOnce).failures[0]?.code],
-      [4, 'MESH0301'],
-      atOnce.stdout,
-    )
-  },
-)
+  const atOnce = await desk.mesh('submit', file, '--no-wait', '--json')
+  assert.deepEqual(
+    [atOnce.code, submitted(atOnce).failures[0]?.code],
+    [4, 'MESH0301'],
+    atOnce.stdout,
+  )
+})

@@ -36,7 +36,7 @@ function told({ code, stderr }: Refusal, exit: number, error: string, text: RegE
   assert.match(stderr, text)
 }
 
-test('bad-starts: a client without a daemon exits with 69', { timeout: 180_000 }, async () => {
+test('bad-starts: a client without a daemon exits with 69', async () => {
   using work = new Workplace()
   work.write('graph.mesh.toml', 'mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\n')
   for (const command of [['status'], ['submit', 'graph.mesh.toml'], ['run', '--', 'true']]) {
@@ -50,7 +50,7 @@ test('bad-starts: a client without a daemon exits with 69', { timeout: 180_000 }
   assert.equal((await work.mesh('explain', 'MESH0101')).code, 0)
 })
 
-test('bad-starts: data from a newer version is rejected', { timeout: 180_000 }, async (t) => {
+test('bad-starts: data from a newer version is rejected', async (t) => {
   await using mesh = await openMesh(t)
   const data = join(mesh.directory, 'newer')
   await mkdir(join(data, 'store'), { recursive: true })
@@ -66,42 +66,38 @@ function breakLevel(directory: string): void {
   rmSync(join(directory, manifest ?? ''))
 }
 
-test(
-  'bad-starts: damaged caches are rebuilt, and other damage is reported with advice',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { directory, ...first } = await mesh.start({ name: 'root', role: 'root' })
-    await first.stop()
-    for (const cache of ['caches/index', 'store/chunks', 'store/index'])
-      breakLevel(join(directory, cache))
-    const again = await mesh.start({ name: 'root', role: 'root' })
-    await again.stop()
+test('bad-starts: damaged caches are rebuilt, and other damage is reported with advice', async (t) => {
+  await using mesh = await openMesh(t)
+  const { directory, ...first } = await mesh.start({ name: 'root', role: 'root' })
+  await first.stop()
+  for (const cache of ['caches/index', 'store/chunks', 'store/index'])
+    breakLevel(join(directory, cache))
+  const again = await mesh.start({ name: 'root', role: 'root' })
+  await again.stop()
 
-    for (const name of ['members', 'journal']) {
-      const path = join(directory, name)
-      cpSync(path, `${path}.whole`, { recursive: true })
-      for (const damage of [breakLevel, emptyCurrent, loseCurrent]) {
-        damage(path)
-        const ended = await refuse(directory)
-        told(ended, 78, 'MESH0109', new RegExp(`${path}: the .* damaged: [\\s\\S]*help: .*backup`))
-        assert.doesNotMatch(ended.stderr, /a bug|^ +at /m)
-        rmSync(path, { recursive: true })
-        cpSync(`${path}.whole`, path, { recursive: true })
-      }
+  for (const name of ['members', 'journal']) {
+    const path = join(directory, name)
+    cpSync(path, `${path}.whole`, { recursive: true })
+    for (const damage of [breakLevel, emptyCurrent, loseCurrent]) {
+      damage(path)
+      const ended = await refuse(directory)
+      told(ended, 78, 'MESH0109', new RegExp(`${path}: the .* damaged: [\\s\\S]*help: .*backup`))
+      assert.doesNotMatch(ended.stderr, /a bug|^ +at /m)
+      rmSync(path, { recursive: true })
+      cpSync(`${path}.whole`, path, { recursive: true })
     }
-    for (const name of ['identity/trust-facts', 'store/format']) {
-      const path = join(directory, name)
-      writeFileSync(path, '', { mode: 0o600 })
-      told(await refuse(directory), 78, 'MESH0109', new RegExp(`${path}: `))
-      rmSync(path)
-    }
-  },
-)
+  }
+  for (const name of ['identity/trust-facts', 'store/format']) {
+    const path = join(directory, name)
+    writeFileSync(path, '', { mode: 0o600 })
+    told(await refuse(directory), 78, 'MESH0109', new RegExp(`${path}: `))
+    rmSync(path)
+  }
+})
 const emptyCurrent = (directory: string): void => writeFileSync(join(directory, 'CURRENT'), '')
 const loseCurrent = (directory: string): void => rmSync(join(directory, 'CURRENT'))
 
-test('bad-starts: an address in use is reported', { timeout: 180_000 }, async (t) => {
+test('bad-starts: an address in use is reported', async (t) => {
   await using mesh = await openMesh(t)
   const other = createServer().listen(0, '127.0.0.1')
   await once(other, 'listening')
@@ -117,33 +113,25 @@ test('bad-starts: an address in use is reported', { timeout: 180_000 }, async (t
   }
 })
 
-test(
-  'bad-starts: a second daemon on the same data directory is refused',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const args = ['--log-format', 'pretty']
-    const first = await mesh.start({ name: 'first', role: 'root', isProcess: true, args })
-    const shown = readFileSync(`${first.directory}.log`, 'utf8')
-    assert.match(shown, /^\[[\d:.]+\] INFO: host opened /m)
-    assert.doesNotMatch(shown, /warning/i)
-    const second = await run(MESH_NODE, argvOf(first.directory))
-    told(second, 69, 'MESH0105', new RegExp(`pid ${first.pid}`))
-    const desk = mesh.desk(first)
-    assert.equal((await desk.mesh('status')).code, 0, 'the first one is not disturbed')
-  },
-)
+test('bad-starts: a second daemon on the same data directory is refused', async (t) => {
+  await using mesh = await openMesh(t)
+  const args = ['--log-format', 'pretty']
+  const first = await mesh.start({ name: 'first', role: 'root', isProcess: true, args })
+  const shown = readFileSync(`${first.directory}.log`, 'utf8')
+  assert.match(shown, /^\[[\d:.]+\] INFO: host opened /m)
+  assert.doesNotMatch(shown, /warning/i)
+  const second = await run(MESH_NODE, argvOf(first.directory))
+  told(second, 69, 'MESH0105', new RegExp(`pid ${first.pid}`))
+  const desk = mesh.desk(first)
+  assert.equal((await desk.mesh('status')).code, 0, 'the first one is not disturbed')
+})
 
-test(
-  'bad-starts: a node that has not joined a mesh refuses to listen externally',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const parent = ['--parent', tcp(1)]
-    const ended = await refuse(join(mesh.directory, 'open'), ...parent, '--http', '0.0.0.0:0')
-    told(ended, 2, 'MESH0107', /mesh-node join TOKEN here/)
-  },
-)
+test('bad-starts: a node that has not joined a mesh refuses to listen externally', async (t) => {
+  await using mesh = await openMesh(t)
+  const parent = ['--parent', tcp(1)]
+  const ended = await refuse(join(mesh.directory, 'open'), ...parent, '--http', '0.0.0.0:0')
+  told(ended, 2, 'MESH0107', /mesh-node join TOKEN here/)
+})
 
 /** Returns the node's error for its parent connection. */
 async function parentError(desk: Desk): Promise<string> {
@@ -154,42 +142,38 @@ async function parentError(desk: Desk): Promise<string> {
   })
 }
 
-test(
-  'bad-starts: either side refuses a peer that is not in --allow',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const someone = await mesh.start({ name: 'someone', role: 'root' })
-    const closed = await mesh.start({
-      name: 'closed',
-      role: 'root',
-      args: ['--allow', someone.file.peerId],
-    })
-    const worker = { role: 'worker,store', listen: 'none' }
-    const [address = ''] = closed.file.listen
-    const stranger = await mesh.start({ name: 'stranger', ...worker, args: ['--parent', address] })
-    assert.match(
-      await parentError(mesh.desk(stranger)),
-      /: the node there does not admit this one, 12D3KooW/,
-    )
+test('bad-starts: either side refuses a peer that is not in --allow', async (t) => {
+  await using mesh = await openMesh(t)
+  const someone = await mesh.start({ name: 'someone', role: 'root' })
+  const closed = await mesh.start({
+    name: 'closed',
+    role: 'root',
+    args: ['--allow', someone.file.peerId],
+  })
+  const worker = { role: 'worker,store', listen: 'none' }
+  const [address = ''] = closed.file.listen
+  const stranger = await mesh.start({ name: 'stranger', ...worker, args: ['--parent', address] })
+  assert.match(
+    await parentError(mesh.desk(stranger)),
+    /: the node there does not admit this one, 12D3KooW/,
+  )
 
-    // The root would admit the worker, but the worker allows only another root.
-    const transport = someone.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? ''
-    const picky = await mesh.start({
-      name: 'picky',
-      ...worker,
-      args: ['--parent', transport, '--allow', closed.file.peerId],
-    })
-    assert.match(
-      await parentError(mesh.desk(picky)),
-      /this node has joined no mesh, and does not admit 12D3KooW/,
+  // The root would admit the worker, but the worker allows only another root.
+  const transport = someone.file.listen[0]?.replace(/\/p2p\/.*/, '') ?? ''
+  const picky = await mesh.start({
+    name: 'picky',
+    ...worker,
+    args: ['--parent', transport, '--allow', closed.file.peerId],
+  })
+  assert.match(
+    await parentError(mesh.desk(picky)),
+    /this node has joined no mesh, and does not admit 12D3KooW/,
+  )
+  for (const root of [closed, someone]) {
+    const desk = mesh.desk(root)
+    assert.deepEqual(
+      (await desk.untilReady(root.name)).map(({ name }) => name),
+      [root.name],
     )
-    for (const root of [closed, someone]) {
-      const desk = mesh.desk(root)
-      assert.deepEqual(
-        (await desk.untilReady(root.name)).map(({ name }) => name),
-        [root.name],
-      )
-    }
-  },
-)
+  }
+})

@@ -66,23 +66,20 @@ run = { max-silent = "1s" }`,
   },
 }
 
-test(
-  'bombs: each resource bomb fails with its own error, and the node keeps building',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const alone = await mesh.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
-    const desk = mesh.desk(alone)
-    const [node] = await desk.untilReady('alone')
-    if (node?.environments.every(({ isolation }) => isolation !== 'namespace') === true)
-      return t.skip('this machine lets no sandbox be made')
-    const graph = Object.entries(BOMBS)
-      .map(([name, { derivation }]) => `[derivation.${name}]\nbuilder = "/bin/sh"\n${derivation}\n`)
-      .join('\n')
-    desk.write('bombs.mesh.toml', `mesh = 1\n${graph}`)
-    desk.write(
-      'calm.mesh.toml',
-      `mesh = 1
+test('bombs: each resource bomb fails with its own error, and the node keeps building', async (t) => {
+  await using mesh = await openMesh(t)
+  const alone = await mesh.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
+  const desk = mesh.desk(alone)
+  const [node] = await desk.untilReady('alone')
+  if (node?.environments.every(({ isolation }) => isolation !== 'namespace') === true)
+    return t.skip('this machine lets no sandbox be made')
+  const graph = Object.entries(BOMBS)
+    .map(([name, { derivation }]) => `[derivation.${name}]\nbuilder = "/bin/sh"\n${derivation}\n`)
+    .join('\n')
+  desk.write('bombs.mesh.toml', `mesh = 1\n${graph}`)
+  desk.write(
+    'calm.mesh.toml',
+    `mesh = 1
 [derivation.links]
 builder = "/bin/sh"
 args = ["-c", 'mkdir $out; ln -s /etc/shadow $out/shadow; ln -s ../../.. $out/up; echo x > $out/x; chmod 4755 $out/x; ln $out/x $out/y; printf "a\\nb" > "$out/a b"; chmod 0 $out/x; true']
@@ -93,18 +90,17 @@ args = ["-c", 'ln -s /etc/shadow $out']
 builder = "/bin/sh"
 args = ["-c", '(setsid sleep 1000 &); nohup sleep 1000 > /dev/null 2>&1 & echo held > $out']
 `,
-    )
-    const bombs = await desk.mesh('submit', '-k', 'bombs.mesh.toml', '--json')
-    assert.equal(bombs.code, 1, bombs.stderr)
-    const { failures } = submitted(bombs)
-    for (const [name, { code, says }] of Object.entries(BOMBS)) {
-      const failure = failures.find((each) => each.name === name)
-      assert.deepEqual([name, failure?.code], [name, code], failure?.message)
-      assert.match(failure?.message ?? '', says, name)
-    }
-    const calm = await desk.mesh('submit', 'calm.mesh.toml')
-    assert.equal(calm.code, 0, calm.stderr)
-    assert.equal(desk.read('result/holder'), 'held\n')
-    assert.equal(desk.read('result/links/y'), 'x\n')
-  },
-)
+  )
+  const bombs = await desk.mesh('submit', '-k', 'bombs.mesh.toml', '--json')
+  assert.equal(bombs.code, 1, bombs.stderr)
+  const { failures } = submitted(bombs)
+  for (const [name, { code, says }] of Object.entries(BOMBS)) {
+    const failure = failures.find((each) => each.name === name)
+    assert.deepEqual([name, failure?.code], [name, code], failure?.message)
+    assert.match(failure?.message ?? '', says, name)
+  }
+  const calm = await desk.mesh('submit', 'calm.mesh.toml')
+  assert.equal(calm.code, 0, calm.stderr)
+  assert.equal(desk.read('result/holder'), 'held\n')
+  assert.equal(desk.read('result/links/y'), 'x\n')
+})

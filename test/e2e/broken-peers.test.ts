@@ -48,39 +48,35 @@ async function breakOff(
   else raw.resetAndDestroy()
 }
 
-test(
-  'broken peers: the node survives connection resets on each listener',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const port = await freePort()
-    const node = await mesh.start({
-      name: 'one',
-      role: 'root,store',
-      listen: tcp(port),
-      isProcess: true,
-    })
-    const desk = mesh.desk(node)
-    const http = { host: '127.0.0.1', port: Number(new URL(node.file.http).port) }
-    const listeners: readonly (readonly [NetConnectOpts, readonly string[], 'tls'?])[] = [
-      [http, [...HTTP2, ...TLS, ...HTTP]],
-      [http, HTTP, 'tls'],
-      [{ path: node.file.socket }, HTTP],
-      [{ host: '127.0.0.1', port }, LIBP2P],
-    ]
-    // Reset first while the handler modules are still loading, then in the middle of responses.
-    for (const meanwhile of [undefined, () => desk.untilReady('one')])
-      for (const [address, texts, tls] of listeners)
-        for (const text of texts) {
-          // Node cannot reset a socket that it has begun to shut down.
-          const raw = connect({ ...address, allowHalfOpen: true })
-          await once(raw, 'connect')
-          const socket =
-            tls === undefined ? raw : connectTls({ socket: raw, rejectUnauthorized: false })
-          if (tls !== undefined) await once(socket, 'secureConnect')
-          await breakOff(raw, socket, text, meanwhile)
-        }
-    assert.equal((await desk.mesh('status')).code, 0)
-    assert.doesNotMatch(readFileSync(`${node.directory}.log`, 'utf8'), /"level":"fatal"/)
-  },
-)
+test('broken peers: the node survives connection resets on each listener', async (t) => {
+  await using mesh = await openMesh(t)
+  const port = await freePort()
+  const node = await mesh.start({
+    name: 'one',
+    role: 'root,store',
+    listen: tcp(port),
+    isProcess: true,
+  })
+  const desk = mesh.desk(node)
+  const http = { host: '127.0.0.1', port: Number(new URL(node.file.http).port) }
+  const listeners: readonly (readonly [NetConnectOpts, readonly string[], 'tls'?])[] = [
+    [http, [...HTTP2, ...TLS, ...HTTP]],
+    [http, HTTP, 'tls'],
+    [{ path: node.file.socket }, HTTP],
+    [{ host: '127.0.0.1', port }, LIBP2P],
+  ]
+  // Reset first while the handler modules are still loading, then in the middle of responses.
+  for (const meanwhile of [undefined, () => desk.untilReady('one')])
+    for (const [address, texts, tls] of listeners)
+      for (const text of texts) {
+        // Node cannot reset a socket that it has begun to shut down.
+        const raw = connect({ ...address, allowHalfOpen: true })
+        await once(raw, 'connect')
+        const socket =
+          tls === undefined ? raw : connectTls({ socket: raw, rejectUnauthorized: false })
+        if (tls !== undefined) await once(socket, 'secureConnect')
+        await breakOff(raw, socket, text, meanwhile)
+      }
+  assert.equal((await desk.mesh('status')).code, 0)
+  assert.doesNotMatch(readFileSync(`${node.directory}.log`, 'utf8'), /"level":"fatal"/)
+})

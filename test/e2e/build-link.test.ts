@@ -13,7 +13,7 @@ import { freePort, openMesh, tcp, until } from './meshes.ts'
 
 test(
   'with: a failed link fails the request, which has the commit and no credential',
-  { skip: lacks('bash', 'gcc', 'make', 'git'), timeout: 180_000 },
+  { skip: lacks('bash', 'gcc', 'make', 'git') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({
@@ -78,7 +78,7 @@ test(
 
 test(
   'builds: a verdict from an outage of the root reaches it later',
-  { skip: lacks('bash', 'gcc'), timeout: 180_000 },
+  { skip: lacks('bash', 'gcc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }

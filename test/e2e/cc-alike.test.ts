@@ -474,7 +474,7 @@ async function leftBy(
 for (const CC of ['gcc', 'clang'] as const)
   test(
     `cc: ${CC} produces the same files with and without mesh`,
-    { skip: lacks('bash', 'gcc', 'g++', CC), timeout: 600_000 },
+    { skip: lacks('bash', 'gcc', 'g++', CC) },
     async (t) => {
       await using mesh = await openMesh(t)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

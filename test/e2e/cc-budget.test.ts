@@ -17,7 +17,7 @@ const MISS_FILES = 3 * COUNT + 1
 
 test(
   'cc: hits and misses keep to their budgets',
-  { skip: lacks('bash', 'gcc', 'make'), timeout: 300_000 },
+  { skip: lacks('bash', 'gcc', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
     const { desk } = await startPair(mesh, await mesh.start({ name: 'root', role: 'root' }), {

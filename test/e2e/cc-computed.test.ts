@@ -16,7 +16,7 @@ const including = (...names: string[]): string =>
 for (const compiler of ['gcc', 'clang'] as const)
   test(
     `cc: jobs of ${compiler} find the headers of computed includes`,
-    { skip: lacks('bash', compiler), timeout: 300_000 },
+    { skip: lacks('bash', compiler) },
     async (t) => {
       await using mesh = await openMesh(t)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

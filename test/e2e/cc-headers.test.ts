@@ -105,7 +105,7 @@ function apply(top: string, one: Change, guard: string): void {
 for (const compiler of ['gcc', 'clang'] as const)
   test(
     `cc: ${compiler} sees each change of the headers (seed ${SEED})`,
-    { skip: lacks('bash', compiler), timeout: 1_800_000 },
+    { skip: lacks('bash', compiler) },
     async (t) => {
       await using mesh = await openMesh(t)
       const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

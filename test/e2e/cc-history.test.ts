@@ -59,7 +59,7 @@ const round = fc.record({
 
 test(
   `cc: each object of a project's history equals the compiler's (seed ${SEED})`,
-  { skip: lacks('bash', 'gcc', 'make'), timeout: 1_800_000 },
+  { skip: lacks('bash', 'gcc', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

@@ -45,7 +45,7 @@ const WAYS = [
 
 test(
   'without the resident process, a build uses the workers and says why it had none',
-  { skip: lacks('bash', 'gcc', 'make') || lacksSandbox(), timeout: 600_000 },
+  { skip: lacks('bash', 'gcc', 'make') || lacksSandbox() },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })
@@ -93,7 +93,7 @@ for (const { name, setUp, command = `mesh with -- make -sj${COUNT}`, prefix = ''
 ] as readonly { name: string; setUp: string; command?: string; prefix?: string }[])
   test(
     `one CPU runs one compiler at a time: ${name}`,
-    { skip: lacks('bash', 'gcc', 'make'), timeout: 180_000 },
+    { skip: lacks('bash', 'gcc', 'make') },
     async () => {
       using place = new Workplace({ MESH_CC_LOCAL: '1' })
       using _ = withWarmProcess(place)

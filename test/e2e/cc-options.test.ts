@@ -9,7 +9,7 @@ import { checkCase, COMPILERS, OPTION_CASES } from './option-cases.ts'
 
 test(
   'cc: specs, plug-ins, profiles and precompiled headers are distributed and cached',
-  { skip: lacks('bash', 'gcc', 'g++', 'clang', 'ccache', 'newer compilers'), timeout: 600_000 },
+  { skip: lacks('bash', 'gcc', 'g++', 'clang', 'ccache', 'newer compilers') },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

@@ -10,7 +10,7 @@ import { openMesh } from './meshes.ts'
 const skip = lacks('bash', 'gcc', 'make', 'git', 'clang-tidy') || lacksSandbox()
 const REPOSITORY = 'git init -q; git add a.c'
 
-test('cc: private headers', { skip, timeout: 600_000 }, async (t) => {
+test('cc: private headers', { skip }, async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker' }))
   await desk.untilReady('solo')

@@ -68,7 +68,7 @@ test(
 
 test(
   'cc: after an edit of an unused header, a machine without a local cache gets a hit from a shared manifest',
-  { skip: lacks('bash', 'gcc'), timeout: 180_000 },
+  { skip: lacks('bash', 'gcc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

@@ -79,7 +79,7 @@ test(
 
 test(
   'cc: neither an edit during a queued compile nor a revoked worker yields a stale object',
-  { skip: skip || lacksSandbox(), timeout: 180_000 },
+  { skip: skip || lacksSandbox() },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
@@ -128,7 +128,7 @@ test(
 
 test(
   "cc: a worker's result follows a repointed system link, and a side file is never left stale",
-  { skip: skip || lacksSandbox(), timeout: 180_000 },
+  { skip: skip || lacksSandbox() },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,store,worker' }))

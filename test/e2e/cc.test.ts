@@ -52,7 +52,7 @@ async function openFarm(t: TestContext) {
 
 test(
   'cc: mesh make matches plain make and explains each cache miss',
-  { skip: skip || lacksSandbox(), timeout: 180_000 },
+  { skip: skip || lacksSandbox() },
   async (t) => {
     await using farm = await openFarm(t)
     const { desk } = farm
@@ -109,7 +109,7 @@ test(
 
 test(
   'cc: results are shared across users and directories only if the object would be identical',
-  { skip, timeout: 180_000 },
+  { skip },
   async (t) => {
     await using farm = await openFarm(t)
     const { desk } = farm
@@ -145,7 +145,7 @@ test(
   },
 )
 
-test('cc: builds on one mesh', { skip, timeout: 600_000 }, async (t) => {
+test('cc: builds on one mesh', { skip }, async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const { dev } = await startPair(mesh, root, { isSealed: true })
@@ -256,7 +256,7 @@ test('cc: builds on one mesh', { skip, timeout: 600_000 }, async (t) => {
 
 test(
   'cc: a failing source and a lost root respect MESH_CC_FALLBACK and MESH_CC_LOCAL',
-  { skip, timeout: 180_000 },
+  { skip },
   async (t) => {
     await using farm = await openFarm(t)
     const { desk, root } = farm
@@ -296,38 +296,34 @@ test(
 )
 
 for (const released of ['root', 'worker'])
-  test(
-    `cc: compiles work with a ${released} of the last release`,
-    { skip, timeout: 180_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const programsOf = async (role: string) =>
-        role === released ? await releasedPrograms() : PROGRAMS
-      const root = await mesh.start({
-        name: 'root',
-        role: 'root',
-        programs: await programsOf('root'),
-      })
-      await mesh.start({
-        name: 'w1',
-        role: 'worker,store',
-        parents: [root],
-        programs: await programsOf('worker'),
-      })
-      const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
-      await desk.untilReady('w1')
-      using _ = withWarmProcess(desk)
-      writeProject(desk, 'p')
-      const here = await succeeds(desk, `cd p; make -s CFLAGS=-g; ${MADE}; make -s clean`)
-      const built = await succeeds(desk, `cd p; make -s -j2 CFLAGS=-g CC='mesh cc cc'; ${MADE}`, {
-        MESH_CC_FALLBACK: '0',
-      })
-      assert.deepEqual(built, here)
-      assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 2 })
-    },
-  )
+  test(`cc: compiles work with a ${released} of the last release`, { skip }, async (t) => {
+    await using mesh = await openMesh(t)
+    const programsOf = async (role: string) =>
+      role === released ? await releasedPrograms() : PROGRAMS
+    const root = await mesh.start({
+      name: 'root',
+      role: 'root',
+      programs: await programsOf('root'),
+    })
+    await mesh.start({
+      name: 'w1',
+      role: 'worker,store',
+      parents: [root],
+      programs: await programsOf('worker'),
+    })
+    const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
+    await desk.untilReady('w1')
+    using _ = withWarmProcess(desk)
+    writeProject(desk, 'p')
+    const here = await succeeds(desk, `cd p; make -s CFLAGS=-g; ${MADE}; make -s clean`)
+    const built = await succeeds(desk, `cd p; make -s -j2 CFLAGS=-g CC='mesh cc cc'; ${MADE}`, {
+      MESH_CC_FALLBACK: '0',
+    })
+    assert.deepEqual(built, here)
+    assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 2 })
+  })
 
-test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_000 }, async (t) => {
+test('cc: a build is one request, which one ^C cancels', { skip }, async (t) => {
   await using farm = await openFarm(t)
   const { desk } = farm
   const requests = async () => (await desk.ask(z.array(RequestView), '/api/requests')) ?? []
@@ -386,7 +382,7 @@ test('cc: a build is one request, which one ^C cancels', { skip, timeout: 180_00
 
 test(
   "cc: later compiles succeed after one compile has cancelled the build's request",
-  { skip, timeout: 180_000 },
+  { skip },
   async (t) => {
     await using farm = await openFarm(t)
     const { desk } = farm

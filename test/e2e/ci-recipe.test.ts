@@ -25,7 +25,7 @@ echo "$SOURCE" >app.cc`
 
 test(
   'CI: the recipe builds, lints and tests on a worker, and fails with a finding or a test',
-  { skip: lacks('bash', 'cmake', 'make', 'g++', 'clang-tidy'), timeout: 300_000 },
+  { skip: lacks('bash', 'cmake', 'make', 'g++', 'clang-tidy') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

@@ -7,7 +7,6 @@ test(
   "clang-tidy: conda-forge's gives the same results on the mesh",
   {
     skip: lacks('a newer clang-tidy', 'bash', 'g++', 'cmake', 'ninja', 'make', 'script', 'python3'),
-    timeout: 600_000,
   },
   (t) => testTidy(t, `${NEWER_TIDY}/bin`),
 )

@@ -5,9 +5,6 @@ import { testTidy } from './tidy-checks.ts'
 
 test(
   "clang-tidy: Debian's gives the same results on the mesh",
-  {
-    skip: lacks('clang-tidy', 'bash', 'g++', 'cmake', 'ninja', 'make', 'script'),
-    timeout: 600_000,
-  },
+  { skip: lacks('clang-tidy', 'bash', 'g++', 'cmake', 'ninja', 'make', 'script') },
   (t) => testTidy(t, '/usr/bin'),
 )

@@ -21,7 +21,7 @@ const skip =
 
 test(
   'container images: images written by buildah, podman, skopeo and umoci can be imported',
-  { timeout: 180_000, skip },
+  { skip },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })

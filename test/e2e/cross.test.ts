@@ -108,7 +108,7 @@ async function replaces(desk: Desk): Promise<void> {
 
 test(
   'cross: a derivation for aarch64 is built by the cross compiler and in an emulated userland',
-  { skip, timeout: 600_000 },
+  { skip },
   async (t: TestContext) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

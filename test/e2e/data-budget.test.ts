@@ -50,81 +50,77 @@ async function observe(daemon: Daemon, libp2pPort: number) {
 }
 type Counts = Awaited<ReturnType<Awaited<ReturnType<typeof observe>>>>
 
-test(
-  'data: transfers keep to their budgets',
-  { skip: lacks('strace'), timeout: 300_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const within = (name: string): string[] => [
-      'env',
-      `NODE_OPTIONS=--require ${PRELOAD}`,
-      `COUNTED_WORK=${join(mesh.directory, name)}.work`,
-    ]
-    // On a slow machine, the monthly check of all blobs would otherwise begin during the test.
-    for (const name of ['root', 'worker']) {
-      const store = join(mesh.directory, name, 'store')
-      mkdirSync(store, { recursive: true, mode: 0o700 })
-      const progress = { after: null, roundBeganAtWallMs: Date.now() }
-      writeFileSync(join(store, 'scrub.json'), JSON.stringify(progress))
+test('data: transfers keep to their budgets', { skip: lacks('strace') }, async (t) => {
+  await using mesh = await openMesh(t)
+  const within = (name: string): string[] => [
+    'env',
+    `NODE_OPTIONS=--require ${PRELOAD}`,
+    `COUNTED_WORK=${join(mesh.directory, name)}.work`,
+  ]
+  // On a slow machine, the monthly check of all blobs would otherwise begin during the test.
+  for (const name of ['root', 'worker']) {
+    const store = join(mesh.directory, name, 'store')
+    mkdirSync(store, { recursive: true, mode: 0o700 })
+    const progress = { after: null, roundBeganAtWallMs: Date.now() }
+    writeFileSync(join(store, 'scrub.json'), JSON.stringify(progress))
+  }
+  const port = await freePort()
+  const root = await mesh.start({
+    name: 'root',
+    role: 'root,store',
+    listen: tcp(port),
+    within: within('root'),
+  })
+  const worker = await mesh.start({
+    name: 'worker',
+    role: 'worker',
+    parents: [root],
+    args: ['--isolation', 'host'],
+    within: within('worker'),
+  })
+  const desk = mesh.desk(root)
+  await desk.untilReady('worker')
+  const build = async (
+    input: string,
+    script: string,
+  ): Promise<Record<'root' | 'worker', Counts>> => {
+    const graph = `mesh = 1\n[derivation.a]\nsealed = false\nbuilder = "/bin/sh"\nargs = ["-c", "${script}"]\ninputs.in = { path = "${input}" }\n`
+    desk.write('graph.toml', graph)
+    const [atRoot, atWorker] = await Promise.all([observe(root, port), observe(worker, port)])
+    const { code, stderr } = await desk.mesh('submit', 'graph.toml')
+    const counts = { root: await atRoot(), worker: await atWorker() }
+    assert.equal(code, 0, stderr)
+    t.diagnostic(JSON.stringify(counts))
+    return counts
+  }
+  const assertWithin = (counts: Counts, budget: Partial<Counts>): void => {
+    for (const [name, limit] of Object.entries(budget)) {
+      const count: unknown = Reflect.get(counts, name)
+      assert(Number(count) > 0 && Number(count) <= limit, `${name}: ${String(count)} of ${limit}`)
     }
-    const port = await freePort()
-    const root = await mesh.start({
-      name: 'root',
-      role: 'root,store',
-      listen: tcp(port),
-      within: within('root'),
-    })
-    const worker = await mesh.start({
-      name: 'worker',
-      role: 'worker',
-      parents: [root],
-      args: ['--isolation', 'host'],
-      within: within('worker'),
-    })
-    const desk = mesh.desk(root)
-    await desk.untilReady('worker')
-    const build = async (
-      input: string,
-      script: string,
-    ): Promise<Record<'root' | 'worker', Counts>> => {
-      const graph = `mesh = 1\n[derivation.a]\nsealed = false\nbuilder = "/bin/sh"\nargs = ["-c", "${script}"]\ninputs.in = { path = "${input}" }\n`
-      desk.write('graph.toml', graph)
-      const [atRoot, atWorker] = await Promise.all([observe(root, port), observe(worker, port)])
-      const { code, stderr } = await desk.mesh('submit', 'graph.toml')
-      const counts = { root: await atRoot(), worker: await atWorker() }
-      assert.equal(code, 0, stderr)
-      t.diagnostic(JSON.stringify(counts))
-      return counts
-    }
-    const assertWithin = (counts: Counts, budget: Partial<Counts>): void => {
-      for (const [name, limit] of Object.entries(budget)) {
-        const count: unknown = Reflect.get(counts, name)
-        assert(Number(count) > 0 && Number(count) <= limit, `${name}: ${String(count)} of ${limit}`)
-      }
-    }
-    const SLACK = 1.25
+  }
+  const SLACK = 1.25
 
-    for (let at = 0; at < FILES; at++) desk.write(`small/${at % 40}/${at}`, bytesOf(FILE_BYTES, at))
-    const small = await build('small', 'echo > $out')
-    const forSmallFiles = {
-      hashedBytes: SLACK * FILES * FILE_BYTES,
-      indexWrites: FILES / 25,
-      threadMessages: FILES / 20,
-      requests: FILES / 100,
-      libp2pBytes: 100_000,
-    }
-    // Five calls store a file, four send it, and three link it into the directory of the build. The rest is for directories and the index.
-    assertWithin(small.root, { ...forSmallFiles, systemCalls: FILES * (5 + 4 + 3) })
-    assertWithin(small.worker, { ...forSmallFiles, systemCalls: FILES * (5 + 3 + 2) })
+  for (let at = 0; at < FILES; at++) desk.write(`small/${at % 40}/${at}`, bytesOf(FILE_BYTES, at))
+  const small = await build('small', 'echo > $out')
+  const forSmallFiles = {
+    hashedBytes: SLACK * FILES * FILE_BYTES,
+    indexWrites: FILES / 25,
+    threadMessages: FILES / 20,
+    requests: FILES / 100,
+    libp2pBytes: 100_000,
+  }
+  // Five calls store a file, four send it, and three link it into the directory of the build. The rest is for directories and the index.
+  assertWithin(small.root, { ...forSmallFiles, systemCalls: FILES * (5 + 4 + 3) })
+  assertWithin(small.worker, { ...forSmallFiles, systemCalls: FILES * (5 + 3 + 2) })
 
-    // A large file is hashed as a whole and in chunks.
-    const forLargeFile = { hashedBytes: SLACK * 2 * LARGE_BYTES, libp2pBytes: 100_000 }
-    desk.write('large', bytesOf(LARGE_BYTES))
-    const input = await build('large', 'echo > $out')
-    assertWithin(input.root, forLargeFile)
-    assertWithin(input.worker, forLargeFile)
-    const output = await build('large', `head -c ${LARGE_BYTES} /dev/urandom > $out`)
-    assertWithin(output.root, forLargeFile)
-    assertWithin(output.worker, forLargeFile)
-  },
-)
+  // A large file is hashed as a whole and in chunks.
+  const forLargeFile = { hashedBytes: SLACK * 2 * LARGE_BYTES, libp2pBytes: 100_000 }
+  desk.write('large', bytesOf(LARGE_BYTES))
+  const input = await build('large', 'echo > $out')
+  assertWithin(input.root, forLargeFile)
+  assertWithin(input.worker, forLargeFile)
+  const output = await build('large', `head -c ${LARGE_BYTES} /dev/urandom > $out`)
+  assertWithin(output.root, forLargeFile)
+  assertWithin(output.worker, forLargeFile)
+})

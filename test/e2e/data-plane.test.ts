@@ -59,7 +59,7 @@ const portOf = (daemon: Daemon): string => new URL(daemon.file.http).port
 
 test(
   'data-plane: between machines blobs go over TLS, with a token, also after the certificate changed',
-  { skip: lacks('curl'), timeout: 180_000 },
+  { skip: lacks('curl') },
   async (t) => {
     const star = starFor(t, 1)
     if (star === undefined) return
@@ -153,7 +153,7 @@ test(
 
 test(
   'data-plane: a node gets its blob access tokens from the root through its parent',
-  { skip: lacks('curl'), timeout: 120_000 },
+  { skip: lacks('curl') },
   async (t) => {
     const address = Object.values(networkInterfaces())
       .flatMap((list) => list ?? [])

@@ -41,7 +41,7 @@ function copyJob(hashed: string, read = hashed) {
 
 const largeText = (tag: string): string => tag + Buffer.from(bytesOf(3_000_000)).toString('hex')
 
-test('direct: the bytes of a build', { timeout: 180_000 }, async (t) => {
+test('direct: the bytes of a build', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   await joinRoot(mesh, root, { name: 'w1', role: 'worker' })
@@ -164,23 +164,19 @@ test('direct: the bytes of a build', { timeout: 180_000 }, async (t) => {
   })
 })
 
-test(
-  'direct: in a mesh with audits, the node has the inputs of a finished job',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({
-      name: 'root',
-      role: 'root,worker',
-      args: ['--audit', '1%', '--isolation', 'host'],
-    })
-    const ann = await mesh.start({ name: 'ann', role: 'client', parents: [root] })
-    await mesh.desk(root).untilReady('root', 'ann')
-    await using build = await openJobClient(t, ann)
-    const job = copyJob('audited')
-    assert.notEqual((await build.jobs.run(job, t.signal)).blobs, undefined, 'the job was direct')
-    const refs = [...job.blobs.values()].flat().map(({ ref }) => ref)
-    const client = await ownClient(t, { ready: ann.file })
-    assert.deepEqual(await client.send(Digests, 'POST', '/api/blobs/missing', refs), [])
-  },
-)
+test('direct: in a mesh with audits, the node has the inputs of a finished job', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({
+    name: 'root',
+    role: 'root,worker',
+    args: ['--audit', '1%', '--isolation', 'host'],
+  })
+  const ann = await mesh.start({ name: 'ann', role: 'client', parents: [root] })
+  await mesh.desk(root).untilReady('root', 'ann')
+  await using build = await openJobClient(t, ann)
+  const job = copyJob('audited')
+  assert.notEqual((await build.jobs.run(job, t.signal)).blobs, undefined, 'the job was direct')
+  const refs = [...job.blobs.values()].flat().map(({ ref }) => ref)
+  const client = await ownClient(t, { ready: ann.file })
+  assert.deepEqual(await client.send(Digests, 'POST', '/api/blobs/missing', refs), [])
+})

@@ -10,12 +10,11 @@ import { joinRoot } from './join-root.ts'
 import { freePort, openMesh, tcp, until } from './meshes.ts'
 import { printed } from './roots/several-roots.ts'
 
-const options = { timeout: 180_000 }
 const WORKER = { role: 'worker', cpus: 2, args: ['--isolation', 'host'] }
 /** Only a direct response from a worker contains blobs. */
 const isDirect = ({ blobs }: JobOutcome) => blobs !== undefined
 
-test('direct: jobs support logs, failures, cancellation and caching', options, async (t) => {
+test('direct: jobs support logs, failures, cancellation and caching', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const [dev] = await Promise.all([
@@ -60,62 +59,58 @@ test('direct: jobs support logs, failures, cancellation and caching', options, a
   assert.deepEqual([hit.cached, await other.textOf(hit)], [true, '19\n'])
 })
 
-test(
-  'direct: two users share the slots, through a killed worker and a restart of the root',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
-    const root = await mesh.start(ofRoot)
-    const below = { parents: [root] }
-    const [ann, bob, w1] = await Promise.all([
-      mesh.start({ name: 'ann', role: 'client', ...below }),
-      mesh.start({ name: 'bob', role: 'client', ...below }),
-      mesh.start({ name: 'w1', ...WORKER, ...below, isProcess: true }),
-      mesh.start({ name: 'w2', ...WORKER, ...below, listen: 'none' }),
-    ])
-    await mesh.desk(root).untilReady('ann', 'bob', 'w1', 'w2')
-    const over = new AbortController()
-    const ended: string[] = []
-    const work = async (node: typeof ann) => {
-      await using build = await openJobClient(t, node, { name: node.name })
-      let count = 0
-      const lane = async () => {
-        while (!over.signal.aborted) {
-          const name = `${node.name}${count++}`
-          const ending = await build.run(name, `sleep 0.2; echo ${name} > $out`)
-          assert.equal(await build.textOf(ending), `${name}\n`)
-          if (isDirect(ending)) ended.push(node.name)
-        }
+test('direct: two users share the slots, through a killed worker and a restart of the root', async (t) => {
+  await using mesh = await openMesh(t)
+  const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
+  const root = await mesh.start(ofRoot)
+  const below = { parents: [root] }
+  const [ann, bob, w1] = await Promise.all([
+    mesh.start({ name: 'ann', role: 'client', ...below }),
+    mesh.start({ name: 'bob', role: 'client', ...below }),
+    mesh.start({ name: 'w1', ...WORKER, ...below, isProcess: true }),
+    mesh.start({ name: 'w2', ...WORKER, ...below, listen: 'none' }),
+  ])
+  await mesh.desk(root).untilReady('ann', 'bob', 'w1', 'w2')
+  const over = new AbortController()
+  const ended: string[] = []
+  const work = async (node: typeof ann) => {
+    await using build = await openJobClient(t, node, { name: node.name })
+    let count = 0
+    const lane = async () => {
+      while (!over.signal.aborted) {
+        const name = `${node.name}${count++}`
+        const ending = await build.run(name, `sleep 0.2; echo ${name} > $out`)
+        assert.equal(await build.textOf(ending), `${name}\n`)
+        if (isDirect(ending)) ended.push(node.name)
       }
-      await Promise.all(Array.from({ length: 8 }, lane)).finally(() => over.abort())
     }
-    const working = [work(ann)]
-    const untilMore = (...users: string[]) => {
-      ended.length = 0
-      const hasMore = (user: string) => ended.filter((one) => one === user).length >= 10
-      return Promise.race([
-        ...working,
-        until(`direct jobs of ${users.join()}`, async () => users.every(hasMore) || undefined),
-      ])
-    }
-    try {
-      await untilMore('ann')
-      working.push(work(bob))
-      await untilMore('ann', 'bob')
-      await root.kill()
-      await mesh.desk(await mesh.start(ofRoot)).untilReady('ann', 'bob', 'w1', 'w2')
-      await untilMore('ann', 'bob')
-      await w1.kill()
-      await untilMore('ann', 'bob')
-    } finally {
-      over.abort()
-    }
-    await Promise.all(working)
-  },
-)
+    await Promise.all(Array.from({ length: 8 }, lane)).finally(() => over.abort())
+  }
+  const working = [work(ann)]
+  const untilMore = (...users: string[]) => {
+    ended.length = 0
+    const hasMore = (user: string) => ended.filter((one) => one === user).length >= 10
+    return Promise.race([
+      ...working,
+      until(`direct jobs of ${users.join()}`, async () => users.every(hasMore) || undefined),
+    ])
+  }
+  try {
+    await untilMore('ann')
+    working.push(work(bob))
+    await untilMore('ann', 'bob')
+    await root.kill()
+    await mesh.desk(await mesh.start(ofRoot)).untilReady('ann', 'bob', 'w1', 'w2')
+    await untilMore('ann', 'bob')
+    await w1.kill()
+    await untilMore('ann', 'bob')
+  } finally {
+    over.abort()
+  }
+  await Promise.all(working)
+})
 
-test('direct: a revoked member can no longer run jobs in its slots', options, async (t) => {
+test('direct: a revoked member can no longer run jobs in its slots', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   await joinRoot(mesh, root, { name: 'w1', role: 'worker' })
@@ -152,71 +147,63 @@ test('direct: a revoked member can no longer run jobs in its slots', options, as
   assert(!existsSync(marker))
 })
 
-test(
-  'direct: a build that ends while the root restarts still gets its results recorded',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
-    const root = await mesh.start(ofRoot)
-    const [dev, worker] = await Promise.all([
-      mesh.start({ name: 'dev', role: 'client', parents: [root] }),
-      mesh.start({ name: 'w1', ...WORKER, parents: [root], isProcess: true }),
-    ])
-    const desk = mesh.desk(dev)
-    await desk.untilReady('w1')
-    const build = await openJobClient(t, dev)
-    const gate = join(desk.directory, 'gate')
-    const running = build.run('a', `until [ -e ${gate} ]; do sleep 0.1; done; : > $out`)
-    await desk.untilJob('a', 'building')
-    await root.kill()
-    desk.write('gate', '')
-    assert(isDirect(await running))
-    // Make the client reconnect to the root before the worker does.
-    process.kill(worker.pid, 'SIGSTOP')
-    await mesh.start(ofRoot)
-    await desk.untilReady('dev')
-    const calls = t.mock.method(build.client, 'send')
-    const closed = build.jobs.queue.close()
-    await calls.mock.calls[0]?.result
-    process.kill(worker.pid, 'SIGCONT')
-    await closed
-    const { counts } = await desk.untilRequest('closed', ({ isOpen }) => isOpen === false)
-    assert.deepEqual([counts.built, counts.cancelled], [1, 0])
-  },
-)
+test('direct: a build that ends while the root restarts still gets its results recorded', async (t) => {
+  await using mesh = await openMesh(t)
+  const ofRoot = { name: 'root', role: 'root', isProcess: true, listen: tcp(await freePort()) }
+  const root = await mesh.start(ofRoot)
+  const [dev, worker] = await Promise.all([
+    mesh.start({ name: 'dev', role: 'client', parents: [root] }),
+    mesh.start({ name: 'w1', ...WORKER, parents: [root], isProcess: true }),
+  ])
+  const desk = mesh.desk(dev)
+  await desk.untilReady('w1')
+  const build = await openJobClient(t, dev)
+  const gate = join(desk.directory, 'gate')
+  const running = build.run('a', `until [ -e ${gate} ]; do sleep 0.1; done; : > $out`)
+  await desk.untilJob('a', 'building')
+  await root.kill()
+  desk.write('gate', '')
+  assert(isDirect(await running))
+  // Make the client reconnect to the root before the worker does.
+  process.kill(worker.pid, 'SIGSTOP')
+  await mesh.start(ofRoot)
+  await desk.untilReady('dev')
+  const calls = t.mock.method(build.client, 'send')
+  const closed = build.jobs.queue.close()
+  await calls.mock.calls[0]?.result
+  process.kill(worker.pid, 'SIGCONT')
+  await closed
+  const { counts } = await desk.untilRequest('closed', ({ isOpen }) => isOpen === false)
+  assert.deepEqual([counts.built, counts.cancelled], [1, 0])
+})
 
-test(
-  'direct: an early output arrives while its job runs, from the first job on and between two NATs',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const behindNat = { listen: 'none', parents: [root] }
-    const [dev, worker] = await Promise.all([
-      mesh.start({ name: 'dev', role: 'client', ...behindNat }),
-      mesh.start({ name: 'w1', ...WORKER, ...behindNat }),
-    ])
-    const desk = mesh.desk(dev)
-    await desk.untilReady('w1')
-    const expected = Array.from({ length: 800_000 }, (_, at) => `${at + 1}\n`).join('')
-    for (const node of [dev, worker]) {
-      await using build = await openJobClient(t, node, {
-        name: node.name,
-        reachesWorkers: node === worker,
-      })
-      const scriptOf = (name: string) => `cd \${out%/*}; seq 800000 >draft; mv draft .early
+test('direct: an early output arrives while its job runs, from the first job on and between two NATs', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const behindNat = { listen: 'none', parents: [root] }
+  const [dev, worker] = await Promise.all([
+    mesh.start({ name: 'dev', role: 'client', ...behindNat }),
+    mesh.start({ name: 'w1', ...WORKER, ...behindNat }),
+  ])
+  const desk = mesh.desk(dev)
+  await desk.untilReady('w1')
+  const expected = Array.from({ length: 800_000 }, (_, at) => `${at + 1}\n`).join('')
+  for (const node of [dev, worker]) {
+    await using build = await openJobClient(t, node, {
+      name: node.name,
+      reachesWorkers: node === worker,
+    })
+    const scriptOf = (name: string) => `cd \${out%/*}; seq 800000 >draft; mv draft .early
       until [ -e ${join(desk.directory, node.name)} ]; do sleep 0.1; done; echo ${name} >$out`
-      const running: Promise<JobOutcome>[] = []
-      for (const name of ['library', 'dependent']) {
-        const early = Promise.withResolvers<Buffer>()
-        running.push(
-          build.jobs.run(scriptJob(name, scriptOf(name)), t.signal, { onEarly: early.resolve }),
-        )
-        assert((await early.promise).toString() === expected)
-      }
-      desk.write(node.name, '')
-      assert.deepEqual(await Array.fromAsync(running, build.textOf), ['library\n', 'dependent\n'])
+    const running: Promise<JobOutcome>[] = []
+    for (const name of ['library', 'dependent']) {
+      const early = Promise.withResolvers<Buffer>()
+      running.push(
+        build.jobs.run(scriptJob(name, scriptOf(name)), t.signal, { onEarly: early.resolve }),
+      )
+      assert((await early.promise).toString() === expected)
     }
-  },
-)
+    desk.write(node.name, '')
+    assert.deepEqual(await Array.fromAsync(running, build.textOf), ['library\n', 'dependent\n'])
+  }
+})

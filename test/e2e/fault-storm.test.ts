@@ -183,7 +183,7 @@ const Moment = fc.record({
 
 test(
   `fault storm: builds equal those without mesh (seed ${SEED})`,
-  { skip: lacks('bash', 'gcc', 'make', 'ip', 'a newer Rust'), timeout: (ROUNDS + 2) * ROUND_MS },
+  { skip: lacks('bash', 'gcc', 'make', 'ip', 'a newer Rust') },
   async (t) => {
     const lan = lanFor(t, { hosts: HOSTS.length })
     if (lan === undefined) return
@@ -213,7 +213,7 @@ test(
     ).flat()
     for (const [round, moment] of (await fc.sample(fc.noBias(Moment), sampling)).entries()) {
       const [name, fault] = order[round] ?? assert.fail('no fault matches MESH_STORM_FAULTS')
-      await t.test(`${name} ${JSON.stringify(moment)}`, { timeout: ROUND_MS }, async (step) => {
+      await t.test(`${name} ${JSON.stringify(moment)}`, async (step) => {
         await desk.untilReady('worker', 'laptop')
         const { progress, ended, log } = startBuilds(checkout, {
           WITH: 'mesh with --',

@@ -34,26 +34,22 @@ async function hostileMember(mesh: Mesh, root: Daemon): Promise<ChildProcess & D
   return Object.assign(child, { [Symbol.dispose]: () => void child.kill('SIGKILL') })
 }
 
-test(
-  'floods: builds continue during floods from a hostile member, and the root stays up with bounded memory',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root', isProcess: true })
-    const { desk } = await startPair(mesh, root, { cpus: 1 })
-    using member = await hostileMember(mesh, root)
-    const startBytes = residentBytes(root.pid)
-    for (const name of Object.keys(FLOODS)) {
-      member.send(name)
-      await once(member, 'message')
-      const file = desk.write('graph.mesh.toml', graph(name))
-      const { state, jobs } = submitted(await desk.mesh('submit', '--json', file, '-o', name))
-      assert.deepEqual([state, jobs.built], ['done', 2], name)
-      assert.equal(desk.read(`${name}/second`), `${name}\n${name}\n`)
-      const grownBytes = residentBytes(root.pid) - startBytes
-      assert(grownBytes < GROWTH_BYTES_MAX, `${name}: the root has ${grownBytes} bytes more`)
-    }
-    const nodes = await desk.untilReady('w1')
-    assert.equal(nodes.length, 1)
-  },
-)
+test('floods: builds continue during floods from a hostile member, and the root stays up with bounded memory', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root', isProcess: true })
+  const { desk } = await startPair(mesh, root, { cpus: 1 })
+  using member = await hostileMember(mesh, root)
+  const startBytes = residentBytes(root.pid)
+  for (const name of Object.keys(FLOODS)) {
+    member.send(name)
+    await once(member, 'message')
+    const file = desk.write('graph.mesh.toml', graph(name))
+    const { state, jobs } = submitted(await desk.mesh('submit', '--json', file, '-o', name))
+    assert.deepEqual([state, jobs.built], ['done', 2], name)
+    assert.equal(desk.read(`${name}/second`), `${name}\n${name}\n`)
+    const grownBytes = residentBytes(root.pid) - startBytes
+    assert(grownBytes < GROWTH_BYTES_MAX, `${name}: the root has ${grownBytes} bytes more`)
+  }
+  const nodes = await desk.untilReady('w1')
+  assert.equal(nodes.length, 1)
+})

@@ -42,7 +42,7 @@ function withOwnNix(own: string): string[] {
 
 test(
   'tutorial: each command works and prints what the page shows',
-  { skip: lacks('curl', 'gcc', 'g++'), timeout: 600_000 },
+  { skip: lacks('curl', 'gcc', 'g++') },
   async (t) => {
     const star = starFor(t, 1)
     if (star === undefined) return
@@ -56,7 +56,7 @@ test(
 
 test(
   'guide: a second site behind NAT builds through its relay, and has a mirror',
-  { skip: lacks('curl', 'gcc', 'nft', 'python3'), timeout: 600_000 },
+  { skip: lacks('curl', 'gcc', 'nft', 'python3') },
   async (t) => {
     const lan = lanFor(t, { hosts: 4 })
     if (lan === undefined) return
@@ -82,7 +82,7 @@ test(
 
 test(
   'guide: a farm builds for a CI job, and is the binary cache of a laptop',
-  { skip: lacks('curl', 'jq', 'nix-build', 'bwrap'), timeout: 600_000 },
+  { skip: lacks('curl', 'jq', 'nix-build', 'bwrap') },
   async (t) => {
     const lan = lanFor(t, { hosts: 4 })
     if (lan === undefined) return

@@ -64,59 +64,50 @@ async function assertTree(desk: Desk, cid: string, name: string): Promise<void> 
   assert.equal(desk.read(`got-${name}/deep/file`), name)
 }
 
-test(
-  'hand-over: a stopping store node passes its data to a successor, even if neither accepts connections',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    const atRoot = mesh.desk(root)
-    const a = await startStore(mesh, root, { name: 'a', listen: 'none' })
-    const atA = mesh.desk(a)
-    await order(root, 'caches/main', {})
-    await untilEntries(root, a, 0)
-    await writeEntries(a, 'one')
-    const result = await succeed(atA, ...RANDOM)
-    const [pin, loose] = [await put(atA, 'pinned'), await put(atA, 'loose')]
-    await succeed(atA, 'pin', pin, '--label', 'release')
-    atA.write('layer/deep/file', 'layer')
-    const image = await succeed(atA, 'image', 'put', 'base', 'layer', '--system', 'any')
-    const alone = await checked(atRoot, 'a')
-    assert.deepEqual([alone.isSafe, alone.images, alone.pins], [false, ['base'], [pin]])
-    assert.equal(alone.caches.find(({ name }) => name === 'main')?.entries, 10)
-    assert.match((await checked(atRoot, 'root')).problems.join(), /only root/)
-    assert.equal((await atRoot.mesh('nodes', 'check', 'nobody')).code, 5)
+test('hand-over: a stopping store node passes its data to a successor, even if neither accepts connections', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const atRoot = mesh.desk(root)
+  const a = await startStore(mesh, root, { name: 'a', listen: 'none' })
+  const atA = mesh.desk(a)
+  await order(root, 'caches/main', {})
+  await untilEntries(root, a, 0)
+  await writeEntries(a, 'one')
+  const result = await succeed(atA, ...RANDOM)
+  const [pin, loose] = [await put(atA, 'pinned'), await put(atA, 'loose')]
+  await succeed(atA, 'pin', pin, '--label', 'release')
+  atA.write('layer/deep/file', 'layer')
+  const image = await succeed(atA, 'image', 'put', 'base', 'layer', '--system', 'any')
+  const alone = await checked(atRoot, 'a')
+  assert.deepEqual([alone.isSafe, alone.images, alone.pins], [false, ['base'], [pin]])
+  assert.equal(alone.caches.find(({ name }) => name === 'main')?.entries, 10)
+  assert.match((await checked(atRoot, 'root')).problems.join(), /only root/)
+  assert.equal((await atRoot.mesh('nodes', 'check', 'nobody')).code, 5)
 
-    const b = await startStore(mesh, root, { name: 'b', role: 'store', listen: 'none' })
-    await retireSafely(a)
-    assert.match((await atRoot.mesh('nodes', 'check', 'a')).stderr, /a is offline/)
-    const c = await startStore(mesh, root, { name: 'c', role: 'store' })
-    assert.equal((await checked(atRoot, 'b')).isSafe, false)
-    assert.deepEqual((await checked(atRoot, 'b', '--hand-over')).problems, [])
-    assert.equal((await checked(atRoot, 'b')).isSafe, true)
-    const d = await startStore(mesh, root, { name: 'd' })
-    await Promise.all([b, c].map(retireSafely))
+  const b = await startStore(mesh, root, { name: 'b', role: 'store', listen: 'none' })
+  await retireSafely(a)
+  assert.match((await atRoot.mesh('nodes', 'check', 'a')).stderr, /a is offline/)
+  const c = await startStore(mesh, root, { name: 'c', role: 'store' })
+  assert.equal((await checked(atRoot, 'b')).isSafe, false)
+  assert.deepEqual((await checked(atRoot, 'b', '--hand-over')).problems, [])
+  assert.equal((await checked(atRoot, 'b')).isSafe, true)
+  const d = await startStore(mesh, root, { name: 'd' })
+  await Promise.all([b, c].map(retireSafely))
 
-    const atD = mesh.desk(d)
-    await assertEntries(d, 'one')
-    assert.equal(await succeed(atD, ...RANDOM), result)
-    await assertTree(atD, pin, 'pinned')
-    await assertTree(atD, loose, 'loose')
-    await assertTree(atD, /baf\w+/.exec(image)?.[0] ?? image, 'layer')
-    const last = await retire(d)
-    for (const part of [
-      'image base',
-      `pin ${pin}`,
-      '10 entries of the cache main',
-      'no other store',
-    ])
-      assert(last.includes(part), last)
-  },
-)
+  const atD = mesh.desk(d)
+  await assertEntries(d, 'one')
+  assert.equal(await succeed(atD, ...RANDOM), result)
+  await assertTree(atD, pin, 'pinned')
+  await assertTree(atD, loose, 'loose')
+  await assertTree(atD, /baf\w+/.exec(image)?.[0] ?? image, 'layer')
+  const last = await retire(d)
+  for (const part of ['image base', `pin ${pin}`, '10 entries of the cache main', 'no other store'])
+    assert(last.includes(part), last)
+})
 
 test(
   'hand-over: the bucket gets the last writes, and is filled again after it was emptied',
-  { timeout: 180_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('stops')
@@ -154,7 +145,7 @@ test(
 
 test(
   'hand-over: a worker finds a root that was added just before the leader stopped',
-  { timeout: 120_000, skip: lacks('etcd', 'etcdctl') },
+  { skip: lacks('etcd', 'etcdctl') },
   async (t) => {
     await using mesh = await openMesh(t)
     await using etcd = await startEtcd(mesh.directory)
@@ -169,39 +160,35 @@ test(
   },
 )
 
-test(
-  'hand-over: a rolling update of ephemeral keepers leaves two new ones',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    const desk = mesh.desk(root)
-    desk.write(
-      'token',
-      await succeed(desk, 'token', 'create', '-q', '--ephemeral', '--uses', '4', '--role', 'store'),
-    )
-    const start = async (name: string): Promise<Daemon> => {
-      const args = ['--name', name, '--join-token-file', join(desk.directory, 'token')]
-      const node = await mesh.start({ name, isProcess: true, args })
-      await desk.untilReady(name)
-      return node
-    }
-    const [a, b] = await Promise.all([start('a'), start('b')])
-    await order(root, 'caches/main', {})
-    await untilReplicas(root, 'a', 'b')
-    await writeEntries(root, 'one')
-    await start('c')
-    await retireSafely(a)
-    const d = await start('d')
-    await retireSafely(b)
-    await untilEntries(root, d, 10)
-    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: false })
-    for (const key of KEYS)
-      assert.equal(await new CacheClient(d.file.http, { token }).get(key), `one${key}`)
-    await untilCache(
-      root,
-      'two new keepers',
-      ({ nodes, problems }) => nodes.length === 2 && problems.length === 0,
-    )
-  },
-)
+test('hand-over: a rolling update of ephemeral keepers leaves two new ones', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const desk = mesh.desk(root)
+  desk.write(
+    'token',
+    await succeed(desk, 'token', 'create', '-q', '--ephemeral', '--uses', '4', '--role', 'store'),
+  )
+  const start = async (name: string): Promise<Daemon> => {
+    const args = ['--name', name, '--join-token-file', join(desk.directory, 'token')]
+    const node = await mesh.start({ name, isProcess: true, args })
+    await desk.untilReady(name)
+    return node
+  }
+  const [a, b] = await Promise.all([start('a'), start('b')])
+  await order(root, 'caches/main', {})
+  await untilReplicas(root, 'a', 'b')
+  await writeEntries(root, 'one')
+  await start('c')
+  await retireSafely(a)
+  const d = await start('d')
+  await retireSafely(b)
+  await untilEntries(root, d, 10)
+  const { text: token } = await makeToken(root, { name: 'ci', mayWrite: false })
+  for (const key of KEYS)
+    assert.equal(await new CacheClient(d.file.http, { token }).get(key), `one${key}`)
+  await untilCache(
+    root,
+    'two new keepers',
+    ({ nodes, problems }) => nodes.length === 2 && problems.length === 0,
+  )
+})

@@ -20,7 +20,7 @@ int main(int count, char **words) {
 
 test(
   'tests: in doubt, a test stays local',
-  { skip: lacks('bash', 'cmake', 'make', 'gcc'), timeout: 600_000 },
+  { skip: lacks('bash', 'cmake', 'make', 'gcc') },
   async (t) => {
     await using farm = await openTestFarm(t)
 

@@ -51,7 +51,6 @@ async function compare({ place, run }: Project, prefix = '') {
 
 const NEEDS = {
   skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'python3', 'setpriv', 'unshare'),
-  timeout: 600_000,
 }
 
 test('tests: the kernel gives the results of this machine', NEEDS, async (t) => {

@@ -12,10 +12,7 @@ int main(void) { FILE *f = fopen("../data/large.bin", "r"); return f && fseek(f,
 
 test(
   'tests: a worker gives the results of this machine',
-  {
-    skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'xz', 'python3'),
-    timeout: 600_000,
-  },
+  { skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja', 'xz', 'python3') },
   async (t) => {
     await using farm = await openTestFarm(t)
 

@@ -218,10 +218,7 @@ const topOf = ({ directory }: Place, seed: number, version: Version, side: strin
 
 test(
   'tests: generated suites give the verdicts and files of the harness alone',
-  {
-    skip: lacks('bash', 'cmake', 'gcc', 'meson', 'ninja', 'python3', 'newer harnesses'),
-    timeout: 600_000 + 30_000 * SEEDS.length,
-  },
+  { skip: lacks('bash', 'cmake', 'gcc', 'meson', 'ninja', 'python3', 'newer harnesses') },
   async (t) => {
     await using farm = await openTestFarm(t)
     const place = { ...farm.newProject({}).place, directory: farm.top.path }

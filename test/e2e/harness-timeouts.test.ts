@@ -16,7 +16,7 @@ const repeatingCommandIn = (stderr: string): string =>
 
 test(
   'tests: timeouts and order are those of the harness',
-  { skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja'), timeout: 900_000 },
+  { skip: lacks('bash', 'cmake', 'make', 'gcc', 'meson', 'ninja') },
   async (t) => {
     await using farm = await openTestFarm(t)
 

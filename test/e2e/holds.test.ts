@@ -9,7 +9,6 @@ import { until, freePort, openMesh, tcp, type Daemon, type Desk, type Mesh } fro
 
 const MB = 1_000_000
 const QUOTA = ['--quota', String(10 * MB)]
-const options = { timeout: 180_000 }
 const has = (node: Daemon, bytes: Uint8Array): boolean => existsSync(blobPathAt(node, bytes))
 
 const job = (name: string, script: string, more = ''): string =>
@@ -39,52 +38,48 @@ async function flood(mesh: Mesh, node: Daemon): Promise<void> {
     await succeed(desk, 'put', desk.write('blob', randomBytes(2 * MB)))
 }
 
-test(
-  'holds: a store keeps the sources of a detached request without a root and across its restart, until the request ends',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const rootOptions = {
-      name: 'root',
-      role: 'root',
-      listen: tcp(await freePort()),
-      isProcess: true,
-    }
-    const root = await mesh.start(rootOptions)
-    const storeOptions = {
-      name: 'store',
-      role: 'store',
-      parents: [root],
-      args: QUOTA,
-      isProcess: true,
-    }
-    const first = await mesh.start(storeOptions)
-    const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
-    const away = mesh.desk(laptop)
-    const [large, small] = [randomBytes(2 * MB), randomBytes(100)]
-    away.write('tree/large', large)
-    away.write('small', small)
-    const inputs = 'inputs.tree = { path = "tree" }\ninputs.small = { path = "small" }'
-    const id = await detach(away, job('a', 'cat $tree/large $small > $out', inputs))
-    await Promise.all([root.kill(), first.kill(), laptop.stop()])
-    const store = await mesh.start(storeOptions)
-    await flood(mesh, store)
-    assert.deepEqual([has(store, large), has(store, small)], [true, true])
+test('holds: a store keeps the sources of a detached request without a root and across its restart, until the request ends', async (t) => {
+  await using mesh = await openMesh(t)
+  const rootOptions = {
+    name: 'root',
+    role: 'root',
+    listen: tcp(await freePort()),
+    isProcess: true,
+  }
+  const root = await mesh.start(rootOptions)
+  const storeOptions = {
+    name: 'store',
+    role: 'store',
+    parents: [root],
+    args: QUOTA,
+    isProcess: true,
+  }
+  const first = await mesh.start(storeOptions)
+  const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
+  const away = mesh.desk(laptop)
+  const [large, small] = [randomBytes(2 * MB), randomBytes(100)]
+  away.write('tree/large', large)
+  away.write('small', small)
+  const inputs = 'inputs.tree = { path = "tree" }\ninputs.small = { path = "small" }'
+  const id = await detach(away, job('a', 'cat $tree/large $small > $out', inputs))
+  await Promise.all([root.kill(), first.kill(), laptop.stop()])
+  const store = await mesh.start(storeOptions)
+  await flood(mesh, store)
+  assert.deepEqual([has(store, large), has(store, small)], [true, true])
 
-    const back = await mesh.start(rootOptions)
+  const back = await mesh.start(rootOptions)
+  await flood(mesh, store)
+  await mesh.start({ name: 'w1', role: 'worker', parents: [back] })
+  const desk = mesh.desk(back)
+  await succeed(desk, 'wait', id, '-o', 'result')
+  assert(readFileSync(join(desk.directory, 'result/a')).equals(Buffer.concat([large, small])))
+  await until('its eviction', async () => {
     await flood(mesh, store)
-    await mesh.start({ name: 'w1', role: 'worker', parents: [back] })
-    const desk = mesh.desk(back)
-    await succeed(desk, 'wait', id, '-o', 'result')
-    assert(readFileSync(join(desk.directory, 'result/a')).equals(Buffer.concat([large, small])))
-    await until('its eviction', async () => {
-      await flood(mesh, store)
-      return !has(store, large)
-    })
-  },
-)
+    return !has(store, large)
+  })
+})
 
-test('holds: a node keeps the sources of a request that waits for the root', options, async (t) => {
+test('holds: a node keeps the sources of a request that waits for the root', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const laptopOptions = { name: 'laptop', role: 'client', parents: [root], args: QUOTA }
@@ -103,52 +98,44 @@ test('holds: a node keeps the sources of a request that waits for the root', opt
   assert(has(laptop, source))
 })
 
-test(
-  'holds: the outputs of a request that needs an absent node give way, and are built again when it comes',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store,worker', args: QUOTA })
-    const desk = mesh.desk(root)
-    const names = ['a', 'b', 'c', 'd']
-    const parts = names.map((name) => job(name, `head -c ${2 * MB} /dev/urandom > $out # ${name}`))
-    const inputs = names.map((name) => `inputs.${name} = { output = "${name}" }\n`).join('')
-    const last = job('last', 'cat $a $b $c $d | wc -c > $out', `${inputs}needs.features = ["gpu"]`)
-    const id = await detach(desk, parts.join('') + last, '-A', 'last')
-    await desk.untilRequest('stalled', ({ counts }) => counts.built === 4)
-    const other = desk.write(
-      'o.mesh.toml',
-      `mesh = 1\n${job('other', `head -c ${7 * MB} /dev/urandom > $out`)}`,
-    )
-    await succeed(desk, 'submit', other, '-o', 'other')
-    await mesh.start({ name: 'gpu', role: 'worker', parents: [root], args: ['--feature', 'gpu'] })
-    await succeed(desk, 'wait', id, '-o', 'result')
-    assert.equal(desk.read('result/last'), `${8 * MB}\n`)
-  },
-)
+test('holds: the outputs of a request that needs an absent node give way, and are built again when it comes', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store,worker', args: QUOTA })
+  const desk = mesh.desk(root)
+  const names = ['a', 'b', 'c', 'd']
+  const parts = names.map((name) => job(name, `head -c ${2 * MB} /dev/urandom > $out # ${name}`))
+  const inputs = names.map((name) => `inputs.${name} = { output = "${name}" }\n`).join('')
+  const last = job('last', 'cat $a $b $c $d | wc -c > $out', `${inputs}needs.features = ["gpu"]`)
+  const id = await detach(desk, parts.join('') + last, '-A', 'last')
+  await desk.untilRequest('stalled', ({ counts }) => counts.built === 4)
+  const other = desk.write(
+    'o.mesh.toml',
+    `mesh = 1\n${job('other', `head -c ${7 * MB} /dev/urandom > $out`)}`,
+  )
+  await succeed(desk, 'submit', other, '-o', 'other')
+  await mesh.start({ name: 'gpu', role: 'worker', parents: [root], args: ['--feature', 'gpu'] })
+  await succeed(desk, 'wait', id, '-o', 'result')
+  assert.equal(desk.read('result/last'), `${8 * MB}\n`)
+})
 
-test(
-  'holds: lost outputs are built again for a client whose store takes them only one by one',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store,worker' })
-    const desk = mesh.desk(root)
-    const sizes = [0, 1, 2, 3, 4].map((at) => 4 * MB + at)
-    const id = await detach(
-      desk,
-      sizes.map((size, at) => job(`j${at}`, `head -c ${size} /dev/zero > $out`)).join(''),
-    )
-    await desk.untilRequest('done', ({ state }) => state === 'done')
-    for (const size of sizes.slice(3)) rmSync(blobPathAt(root, Buffer.alloc(size)))
-    const client = mesh.desk(
-      await mesh.start({ name: 'laptop', role: 'client', parents: [root], args: QUOTA }),
-    )
-    await client.untilRequest('seen through the root', ({ state }) => state === 'done')
-    await succeed(client, 'wait', id, '-o', 'result')
-    assert.deepEqual(
-      sizes.map((_, at) => statSync(join(client.directory, `result/j${at}`)).size),
-      sizes,
-    )
-  },
-)
+test('holds: lost outputs are built again for a client whose store takes them only one by one', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store,worker' })
+  const desk = mesh.desk(root)
+  const sizes = [0, 1, 2, 3, 4].map((at) => 4 * MB + at)
+  const id = await detach(
+    desk,
+    sizes.map((size, at) => job(`j${at}`, `head -c ${size} /dev/zero > $out`)).join(''),
+  )
+  await desk.untilRequest('done', ({ state }) => state === 'done')
+  for (const size of sizes.slice(3)) rmSync(blobPathAt(root, Buffer.alloc(size)))
+  const client = mesh.desk(
+    await mesh.start({ name: 'laptop', role: 'client', parents: [root], args: QUOTA }),
+  )
+  await client.untilRequest('seen through the root', ({ state }) => state === 'done')
+  await succeed(client, 'wait', id, '-o', 'result')
+  assert.deepEqual(
+    sizes.map((_, at) => statSync(join(client.directory, `result/j${at}`)).size),
+    sizes,
+  )
+})

@@ -12,7 +12,7 @@ import { NodeView } from '../../src/wire/api/api.ts'
 
 const skip =
   process.geteuid?.() === 0 ? lacks('unshare', 'cc', 'script') : 'only root mounts over /usr/local'
-const options = { timeout: 120_000, skip }
+const options = { skip }
 const MOUNT = 'mount --bind "$0" /usr/local && exec "$@"'
 
 /** A worker with a /usr/local of its own. The large trees of /usr are left out to keep the test short. */

@@ -12,7 +12,7 @@ import { quoteIfNeeded } from '../../src/base/quote.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
-const inTerminal = { skip: lacks('script'), timeout: 120_000 }
+const inTerminal = { skip: lacks('script') }
 
 interface Ended {
   readonly code: number
@@ -204,7 +204,7 @@ test('init: ^C at a prompt or during calibration leaves no files behind', inTerm
   assert.deepEqual([measuring.code, ann.files()], [130, []], measuring.stdout)
 })
 
-test('init: without a terminal it says which flags to use', { timeout: 60_000 }, async () => {
+test('init: without a terminal it says which flags to use', async () => {
   using ann = new Person()
   const { code, stderr, stdout } = await ann.run(ann.command())
   assert.deepEqual([code, stdout, ann.files()], [2, '', []])
@@ -213,79 +213,67 @@ test('init: without a terminal it says which flags to use', { timeout: 60_000 },
     assert(stderr.includes(flag), `${flag} is not named`)
 })
 
-test(
-  'init: --yes accepts the proposed settings, and --json prints them',
-  { timeout: 60_000 },
-  async () => {
-    using ann = new Person()
-    const { code, stdout } = await ann.run(
-      ann.command('--yes', '--json', '--cpus', '1', '--for', 'java'),
-    )
-    assert.equal(code, 0)
-    const lines = stdout.trimEnd().split('\n')
-    assert.equal(lines.length, 1)
-    const told = JSON.parse(lines[0] ?? '')
-    assert.deepEqual([told.v, told.path, told.toml], [1, ann.config, ann.read()])
-    assert.match(told.command, /^mesh-node init --yes --config \S+ --for java .*--cpus 1/)
-    assert(told.proposals.length > 4)
-    assert.match(ann.check(), /^cpus = 1 /m)
-  },
-)
+test('init: --yes accepts the proposed settings, and --json prints them', async () => {
+  using ann = new Person()
+  const { code, stdout } = await ann.run(
+    ann.command('--yes', '--json', '--cpus', '1', '--for', 'java'),
+  )
+  assert.equal(code, 0)
+  const lines = stdout.trimEnd().split('\n')
+  assert.equal(lines.length, 1)
+  const told = JSON.parse(lines[0] ?? '')
+  assert.deepEqual([told.v, told.path, told.toml], [1, ann.config, ann.read()])
+  assert.match(told.command, /^mesh-node init --yes --config \S+ --for java .*--cpus 1/)
+  assert(told.proposals.length > 4)
+  assert.match(ann.check(), /^cpus = 1 /m)
+})
 
-test(
-  'calibrate: benchmarks the machine, proposes settings, and leaves no files behind',
-  { timeout: 60_000 },
-  async () => {
-    using ann = new Person()
-    const data = join(ann.directory, 'data')
-    const { code, stdout, stderr } = await ann.run(
-      [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data]
-        .map(quoteIfNeeded)
-        .join(' '),
-    )
-    assert.equal(code, 0, stderr)
-    assert.match(stderr, /measuring this machine: the disk/)
-    const { v, jobs, machine, measured, proposals } = JSON.parse(stdout)
-    assert.deepEqual([v, jobs, machine.disk.directory], [1, 'large-c', data])
-    assert(measured.disk.writeBytesPerS > 0 && measured.starts.length > 0)
-    const settings = proposals.map(({ setting }: { setting: string }) => setting)
-    for (const setting of ['worker.cpus', 'worker.policy', 'store.quota', 'needs.memory'])
-      assert(settings.includes(setting), setting)
-    assert(!existsSync(data))
-    assert.deepEqual(ann.files(), [])
-    const wrong = await ann.run(
-      [MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoteIfNeeded).join(' '),
-    )
-    assert.equal(wrong.code, 2)
-    assert.match(
-      wrong.stderr,
-      /error\[MESH0002\]: --for "cobol".*\n {2}help: one of c, large-c, java, mixed/,
-    )
-  },
-)
+test('calibrate: benchmarks the machine, proposes settings, and leaves no files behind', async () => {
+  using ann = new Person()
+  const data = join(ann.directory, 'data')
+  const { code, stdout, stderr } = await ann.run(
+    [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data]
+      .map(quoteIfNeeded)
+      .join(' '),
+  )
+  assert.equal(code, 0, stderr)
+  assert.match(stderr, /measuring this machine: the disk/)
+  const { v, jobs, machine, measured, proposals } = JSON.parse(stdout)
+  assert.deepEqual([v, jobs, machine.disk.directory], [1, 'large-c', data])
+  assert(measured.disk.writeBytesPerS > 0 && measured.starts.length > 0)
+  const settings = proposals.map(({ setting }: { setting: string }) => setting)
+  for (const setting of ['worker.cpus', 'worker.policy', 'store.quota', 'needs.memory'])
+    assert(settings.includes(setting), setting)
+  assert(!existsSync(data))
+  assert.deepEqual(ann.files(), [])
+  const wrong = await ann.run(
+    [MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoteIfNeeded).join(' '),
+  )
+  assert.equal(wrong.code, 2)
+  assert.match(
+    wrong.stderr,
+    /error\[MESH0002\]: --for "cobol".*\n {2}help: one of c, large-c, java, mixed/,
+  )
+})
 
-test(
-  'init: a machine configured by the setup wizard joins the mesh and builds',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'first', role: 'root,store' })
-    using ann = new Person()
-    const parent = root.file.listen.flatMap((address) => ['--parent', address])
-    const more = ['--name', 'second', '--http', '127.0.0.1:0', '--policy', 'dedicated', '--yes']
-    const set = await ann.run(ann.command(...parent, ...more))
-    assert.equal(set.code, 0, set.stderr)
-    assert.match(set.stdout, /^listen = \["none"\]$/m)
-    const second = spawn(MESH_NODE, ['run', '--config', ann.config], { stdio: 'ignore' })
-    const gone = once(second, 'exit')
-    try {
-      const desk = mesh.desk(root)
-      await desk.untilReady('second')
-      const { stdout } = await desk.mesh('run', '--', 'sh', '-c', 'echo built on $MESH_NODE')
-      assert.equal(stdout, 'built on second\n')
-    } finally {
-      second.kill()
-      await gone
-    }
-  },
-)
+test('init: a machine configured by the setup wizard joins the mesh and builds', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'first', role: 'root,store' })
+  using ann = new Person()
+  const parent = root.file.listen.flatMap((address) => ['--parent', address])
+  const more = ['--name', 'second', '--http', '127.0.0.1:0', '--policy', 'dedicated', '--yes']
+  const set = await ann.run(ann.command(...parent, ...more))
+  assert.equal(set.code, 0, set.stderr)
+  assert.match(set.stdout, /^listen = \["none"\]$/m)
+  const second = spawn(MESH_NODE, ['run', '--config', ann.config], { stdio: 'ignore' })
+  const gone = once(second, 'exit')
+  try {
+    const desk = mesh.desk(root)
+    await desk.untilReady('second')
+    const { stdout } = await desk.mesh('run', '--', 'sh', '-c', 'echo built on $MESH_NODE')
+    assert.equal(stdout, 'built on second\n')
+  } finally {
+    second.kill()
+    await gone
+  }
+})

@@ -15,8 +15,6 @@ const ROOT = join(import.meta.dirname, '../..')
 const LEFT_OUT = new Set(['.git', 'node_modules', 'dist', 'result', '.demo'])
 /** Development tools that the package build does not need. npm would otherwise install them to prepare it. */
 const FOR_CHECKS = /^(?:axe-core|fast-check|knip|oxfmt|oxlint|oxlint-tsgolint|playwright-core)$/
-/** npm downloads about 60 MB when its cache is empty. */
-const TIMEOUT_MS = 900_000
 
 const GENERATOR = `import { defineGraph } from '@buildmesh/mesh/api'
 export default defineGraph((g) => {
@@ -61,31 +59,28 @@ async function nameArchives(path: string): Promise<void> {
 
 const skip = lacks('git', 'cc')
 
-before(
-  async () => {
-    directory = await mkdtemp(join(tmpdir(), 'mesh-install-'))
-    if (skip !== false) return
-    const repository = join(directory, 'repository')
-    cpSync(ROOT, repository, {
-      recursive: true,
-      filter: (path) => path === ROOT || !LEFT_OUT.has(basename(path)),
-    })
-    const manifest = join(repository, 'package.json')
-    const { devDependencies, ...others } = JSON.parse(readFileSync(manifest, 'utf8'))
-    const needed = Object.entries(devDependencies).filter(([name]) => !FOR_CHECKS.test(name))
-    writeFileSync(
-      manifest,
-      JSON.stringify({ ...others, devDependencies: Object.fromEntries(needed) }),
-    )
-    await nameArchives(join(repository, 'package-lock.json'))
-    await git(repository, 'init', '--quiet')
-    await git(repository, 'add', '--all')
-    await git(repository, 'commit', '--quiet', '--message', 'as it is')
-    const { stdout } = await npm(directory, 'pack', `git+file://${repository}`)
-    packed = join(directory, stdout.trim().split('\n').at(-1) ?? '')
-  },
-  { timeout: TIMEOUT_MS },
-)
+before(async () => {
+  directory = await mkdtemp(join(tmpdir(), 'mesh-install-'))
+  if (skip !== false) return
+  const repository = join(directory, 'repository')
+  cpSync(ROOT, repository, {
+    recursive: true,
+    filter: (path) => path === ROOT || !LEFT_OUT.has(basename(path)),
+  })
+  const manifest = join(repository, 'package.json')
+  const { devDependencies, ...others } = JSON.parse(readFileSync(manifest, 'utf8'))
+  const needed = Object.entries(devDependencies).filter(([name]) => !FOR_CHECKS.test(name))
+  writeFileSync(
+    manifest,
+    JSON.stringify({ ...others, devDependencies: Object.fromEntries(needed) }),
+  )
+  await nameArchives(join(repository, 'package-lock.json'))
+  await git(repository, 'init', '--quiet')
+  await git(repository, 'add', '--all')
+  await git(repository, 'commit', '--quiet', '--message', 'as it is')
+  const { stdout } = await npm(directory, 'pack', `git+file://${repository}`)
+  packed = join(directory, stdout.trim().split('\n').at(-1) ?? '')
+})
 
 after(() => rm(directory, { recursive: true, force: true }))
 
@@ -112,41 +107,34 @@ function newProject(name: string): string {
   return project
 }
 
-test(
-  "install: works in a project without replacing the project's Node",
-  { skip, timeout: TIMEOUT_MS },
-  async () => {
-    const project = newProject('project')
-    await npm(project, 'install', packed)
-    const programs = join(project, 'node_modules/.bin')
-    assert(!existsSync(join(programs, 'node')))
-    // Bundled dependencies are not installed separately.
-    assert(!existsSync(join(project, 'node_modules/libp2p')))
-    const manifest = readFileSync(
-      join(project, 'node_modules/@buildmesh/mesh/package.json'),
-      'utf8',
-    )
-    assert.equal(manifest, readFileSync(join(directory, 'repository/package.json'), 'utf8'))
-    assert.doesNotMatch(manifest, /"(?:pre|post)?install":/)
-    const readOfDist = (name: string) =>
-      readFileSync(join(project, 'node_modules/@buildmesh/mesh/dist', name), 'utf8')
-    for (const name of ['libp2p', 'fastify', 'jose', 'preact']) {
-      const id = `${name}@${JSON.parse(manifest).devDependencies[name]}`
-      assert(readOfDist('bundled.cdx.json').includes(`"pkg:npm/${id}"`), id)
-      assert(readOfDist('LICENSES.txt').includes(`==== ${id}`), id)
-    }
-    await builds(programs, project)
-    // "source" is a common export condition, so the package must not depend on it.
-    const question =
-      "import('@buildmesh/mesh/api').then((api) => console.log(typeof api.defineGraph))"
-    const asked = await run(process.execPath, ['--conditions=source', '-e', question], {
-      cwd: project,
-    })
-    assert.equal(asked.stdout, 'function\n', asked.stderr)
-  },
-)
+test("install: works in a project without replacing the project's Node", { skip }, async () => {
+  const project = newProject('project')
+  await npm(project, 'install', packed)
+  const programs = join(project, 'node_modules/.bin')
+  assert(!existsSync(join(programs, 'node')))
+  // Bundled dependencies are not installed separately.
+  assert(!existsSync(join(project, 'node_modules/libp2p')))
+  const manifest = readFileSync(join(project, 'node_modules/@buildmesh/mesh/package.json'), 'utf8')
+  assert.equal(manifest, readFileSync(join(directory, 'repository/package.json'), 'utf8'))
+  assert.doesNotMatch(manifest, /"(?:pre|post)?install":/)
+  const readOfDist = (name: string) =>
+    readFileSync(join(project, 'node_modules/@buildmesh/mesh/dist', name), 'utf8')
+  for (const name of ['libp2p', 'fastify', 'jose', 'preact']) {
+    const id = `${name}@${JSON.parse(manifest).devDependencies[name]}`
+    assert(readOfDist('bundled.cdx.json').includes(`"pkg:npm/${id}"`), id)
+    assert(readOfDist('LICENSES.txt').includes(`==== ${id}`), id)
+  }
+  await builds(programs, project)
+  // "source" is a common export condition, so the package must not depend on it.
+  const question =
+    "import('@buildmesh/mesh/api').then((api) => console.log(typeof api.defineGraph))"
+  const asked = await run(process.execPath, ['--conditions=source', '-e', question], {
+    cwd: project,
+  })
+  assert.equal(asked.stdout, 'function\n', asked.stderr)
+})
 
-test('install: works globally', { skip, timeout: TIMEOUT_MS }, async () => {
+test('install: works globally', { skip }, async () => {
   const prefix = join(directory, 'prefix')
   await npm(directory, 'install', '--global', '--prefix', prefix, packed)
   await builds(join(prefix, 'bin'), newProject('elsewhere'))

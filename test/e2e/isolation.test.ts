@@ -35,7 +35,7 @@ const connect = (port: string): string =>
 
 test(
   'isolation: a sandboxed build can access nothing that was not declared',
-  { skip: lacks('cc') || lacksSandbox(), timeout: 120_000 },
+  { skip: lacks('cc') || lacksSandbox() },
   async (t) => {
     process.env['OUTER_SECRET'] = 'the environment of the daemon'
     process.env['ftp_proxy'] = 'proxy.example:3128'

@@ -6,7 +6,6 @@ import { test } from 'node:test'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp } from './meshes.ts'
 
-const timeout = 240_000
 const shell = (script: string, more = {}) => ({ builder: '/bin/sh', args: ['-c', script], ...more })
 const optional = (...names: string[]) =>
   Object.fromEntries(names.map((name) => [`${name}.part`, { output: name, optional: true }]))
@@ -32,7 +31,7 @@ const LARGE = JSON.stringify({ mesh: 1, derivation: { ...padding, ...WITH_FAILUR
 
 test(
   'keep-going: the user gets what was built, and the names of the rest',
-  { timeout, skip: lacks('cc') },
+  { skip: lacks('cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
@@ -49,7 +48,7 @@ test(
 
 test(
   'large graph: it is one request, which outlives its client and its root',
-  { timeout, skip: lacks('cc') },
+  { skip: lacks('cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const options = { name: 'root', role: 'root', listen: tcp(await freePort()), isProcess: true }
@@ -78,31 +77,27 @@ test(
   },
 )
 
-test(
-  'inputs: a placed one has any name that a tree can hold',
-  { timeout, skip: lacks('cc') },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-    await desk.untilReady('one')
-    const placed = ['out', '--', '-n', '~', 'ü ö', 'a\nb', '$(x) "\'`*\\', 'x'.repeat(255)]
-    const inputs = {
-      ...Object.fromEntries(
-        placed.map((name, at) => [name, { path: 'text', placed: true, writable: at === 5 }]),
-      ),
-      'a_1~rc1.dsc': { path: 'text' },
-    }
-    desk.write('text', 'text\n')
-    const list = shell(
-      'for name in *; do grep -q text "./$name" && printf "%s/" "$name"; done >$out',
-      { inputs },
-    )
-    desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { list } }))
-    const { code, stderr } = await desk.mesh('submit', 'g.json')
-    assert.equal(code, 0, stderr)
-    assert.deepEqual(
-      desk.read('result/list').split('/').slice(0, -1).toSorted(),
-      Object.keys(inputs).toSorted(),
-    )
-  },
-)
+test('inputs: a placed one has any name that a tree can hold', { skip: lacks('cc') }, async (t) => {
+  await using mesh = await openMesh(t)
+  const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
+  await desk.untilReady('one')
+  const placed = ['out', '--', '-n', '~', 'ü ö', 'a\nb', '$(x) "\'`*\\', 'x'.repeat(255)]
+  const inputs = {
+    ...Object.fromEntries(
+      placed.map((name, at) => [name, { path: 'text', placed: true, writable: at === 5 }]),
+    ),
+    'a_1~rc1.dsc': { path: 'text' },
+  }
+  desk.write('text', 'text\n')
+  const list = shell(
+    'for name in *; do grep -q text "./$name" && printf "%s/" "$name"; done >$out',
+    { inputs },
+  )
+  desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { list } }))
+  const { code, stderr } = await desk.mesh('submit', 'g.json')
+  assert.equal(code, 0, stderr)
+  assert.deepEqual(
+    desk.read('result/list').split('/').slice(0, -1).toSorted(),
+    Object.keys(inputs).toSorted(),
+  )
+})

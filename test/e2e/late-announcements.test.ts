@@ -23,7 +23,7 @@ args = ["-c", "${script}"]
 sealed = false
 `
 
-test('late announcements: through a relay', { timeout: 180_000 }, async (t) => {
+test('late announcements: through a relay', async (t) => {
   holdAnnouncements(t)
   const root = await startNode(t, 'root', { roles: 'root' })
   const relay = await startChild(t, root, 'relay', { roles: 'relay' })
@@ -80,40 +80,36 @@ test('late announcements: through a relay', { timeout: 180_000 }, async (t) => {
     assert.match(await printed(ben, 'logs', `${request}/job`), /^a word$/m)
   })
 
-  await t.test('an entry of the action cache', { timeout: 60_000 }, async () => {
+  await t.test('an entry of the action cache', async () => {
     const again = await ben.mesh('submit', ben.write('g.mesh.toml', text), '--json')
     assert.deepEqual(submitted(again).jobs, { built: 0, cached: 1, failed: 0, cancelled: 0 })
     assert.equal(ben.read('result/job'), 'made\n')
   })
 })
 
-test(
-  'late announcements: between nodes without listeners, also after a restart of the root',
-  { timeout: 180_000 },
-  async (t) => {
-    holdAnnouncements(t)
-    const ports = ['--listen', tcp(await freePort()), '--http', '127.0.0.1:0']
-    const root = await startNode(t, 'root', { flags: ports })
-    const flags = ['--listen', 'none', '--http', 'none']
-    const annNode = await startChild(t, root, 'ann', { flags })
-    const benNode = await startChild(t, root, 'ben', { flags })
-    using ann = deskAt(annNode)
-    using ben = deskAt(benNode)
-    const put = async (name: string): Promise<string> => {
-      ann.write(`${name}/file`, name)
-      return (await printed(ann, 'put', name)).trim()
-    }
-    const [first, second] = [await put('first'), await put('second')]
-    await printed(ben, 'get', first, '-o', 'first')
-    assert.equal(ben.read('first/file'), 'first')
+test('late announcements: between nodes without listeners, also after a restart of the root', async (t) => {
+  holdAnnouncements(t)
+  const ports = ['--listen', tcp(await freePort()), '--http', '127.0.0.1:0']
+  const root = await startNode(t, 'root', { flags: ports })
+  const flags = ['--listen', 'none', '--http', 'none']
+  const annNode = await startChild(t, root, 'ann', { flags })
+  const benNode = await startChild(t, root, 'ben', { flags })
+  using ann = deskAt(annNode)
+  using ben = deskAt(benNode)
+  const put = async (name: string): Promise<string> => {
+    ann.write(`${name}/file`, name)
+    return (await printed(ann, 'put', name)).trim()
+  }
+  const [first, second] = [await put('first'), await put('second')]
+  await printed(ben, 'get', first, '-o', 'first')
+  assert.equal(ben.read('first/file'), 'first')
 
-    await root.stop()
-    await startNode(t, 'root', {
-      flags: ports,
-      prepare: (directory) => cp(root.directory, directory, { recursive: true }),
-    })
-    await Promise.all([annNode, benNode].map(untilConnected))
-    await printed(ben, 'get', second, '-o', 'second')
-    assert.equal(ben.read('second/file'), 'second')
-  },
-)
+  await root.stop()
+  await startNode(t, 'root', {
+    flags: ports,
+    prepare: (directory) => cp(root.directory, directory, { recursive: true }),
+  })
+  await Promise.all([annNode, benNode].map(untilConnected))
+  await printed(ben, 'get', second, '-o', 'second')
+  assert.equal(ben.read('second/file'), 'second')
+})

@@ -88,7 +88,7 @@ const FAULTS = [
 
 test(
   'lending: a package gets the right bytes, whichever worker is killed or frozen',
-  { timeout: (ROUNDS + 1) * WAIT_MS_MAX, skip },
+  { skip },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
@@ -153,63 +153,59 @@ test(
   },
 )
 
-test(
-  'lending: a waiting job and a returning user get lent CPUs back',
-  { timeout: 3 * WAIT_MS_MAX, skip },
-  async (t) => {
-    using machine = new FakeMachine()
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const desk = mesh.desk(root)
-    const options = { role: 'worker', parents: [root], cpus: 1 }
-    const home = await mesh.start({ ...movingWorker(mesh.directory, 'home'), ...options })
-    makeFakeCompiler(desk.directory)
-    // No compile ends by itself, so only a recall takes one from the lender.
-    const endless = `cp $CC1 cc1; : >a.c; until [ -e next ]; do sleep 0.05; done
+test('lending: a waiting job and a returning user get lent CPUs back', { skip }, async (t) => {
+  using machine = new FakeMachine()
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const desk = mesh.desk(root)
+  const options = { role: 'worker', parents: [root], cpus: 1 }
+  const home = await mesh.start({ ...movingWorker(mesh.directory, 'home'), ...options })
+  makeFakeCompiler(desk.directory)
+  // No compile ends by itself, so only a recall takes one from the lender.
+  const endless = `cp $CC1 cc1; : >a.c; until [ -e next ]; do sleep 0.05; done
       until [ -e stop ]; do gcc -B./ -c a.c || :; done; echo built >$out`
-    const job = new Job(desk, 'package', endless, { ...PACKAGE, inputs: { CC1: { path: 'cc1' } } })
-    await desk.untilJob('package', 'building')
+  const job = new Job(desk, 'package', endless, { ...PACKAGE, inputs: { CC1: { path: 'cc1' } } })
+  await desk.untilJob('package', 'building')
 
-    machine.session('2', { USER: 'ann', TYPE: 'tty', TTY: 'tty2', SEAT: 'seat0' })
-    machine.typed('tty2', Date.now() - 3_600_000)
-    const config = join(mesh.directory, 'mesh.toml')
-    writeFileSync(config, '[worker]\npolicy = "when-idle"\n[worker.owner]\ncpus = 0\n')
-    const args = ['--config', config, '--machine-root', machine.root]
-    const lender = await mesh.start({ name: 'lender', ...options, args, isProcess: true })
-    await desk.untilReady('lender')
-    const [shell] = await until('the builder', async () =>
-      job.processes.filter(({ name }) => name === 'bash').length > 0 ? job.processes : undefined,
-    )
-    const put = (name: string): void => writeFileSync(`/proc/${shell?.pid}/cwd/${name}`, '')
-    put('next')
+  machine.session('2', { USER: 'ann', TYPE: 'tty', TTY: 'tty2', SEAT: 'seat0' })
+  machine.typed('tty2', Date.now() - 3_600_000)
+  const config = join(mesh.directory, 'mesh.toml')
+  writeFileSync(config, '[worker]\npolicy = "when-idle"\n[worker.owner]\ncpus = 0\n')
+  const args = ['--config', config, '--machine-root', machine.root]
+  const lender = await mesh.start({ name: 'lender', ...options, args, isProcess: true })
+  await desk.untilReady('lender')
+  const [shell] = await until('the builder', async () =>
+    job.processes.filter(({ name }) => name === 'bash').length > 0 ? job.processes : undefined,
+  )
+  const put = (name: string): void => writeFileSync(`/proc/${shell?.pid}/cwd/${name}`, '')
+  put('next')
 
-    const runsAtHome = (): boolean =>
-      compilersOn(lender).length === 0 && compilersOn(home)[0]?.state === 'R'
-    /** Ends the compile that runs at home, if there is one. */
-    const untilNextIsAway = (): Promise<true> =>
-      holds('a moved compile', () => {
-        const [compiler] = compilersOn(home)
-        if (compiler?.state === 'R' && compiler.ownTicks > 50) killProcess(compiler.pid)
-        return compilersOn(lender).length > 0
-      })
+  const runsAtHome = (): boolean =>
+    compilersOn(lender).length === 0 && compilersOn(home)[0]?.state === 'R'
+  /** Ends the compile that runs at home, if there is one. */
+  const untilNextIsAway = (): Promise<true> =>
+    holds('a moved compile', () => {
+      const [compiler] = compilersOn(home)
+      if (compiler?.state === 'R' && compiler.ownTicks > 50) killProcess(compiler.pid)
+      return compilersOn(lender).length > 0
+    })
 
-    await untilNextIsAway()
-    const other = new Job(
-      desk,
-      'other',
-      'until [ -e stop ]; do sleep 0.05; done; echo built >$out',
-      {},
-    )
-    assert.equal((await desk.untilJob('other', 'building')).attempts[0]?.node, 'lender')
-    await holds('the return of the compile for a job', runsAtHome)
-    await other.finish()
+  await untilNextIsAway()
+  const other = new Job(
+    desk,
+    'other',
+    'until [ -e stop ]; do sleep 0.05; done; echo built >$out',
+    {},
+  )
+  assert.equal((await desk.untilJob('other', 'building')).attempts[0]?.node, 'lender')
+  await holds('the return of the compile for a job', runsAtHome)
+  await other.finish()
 
-    await untilNextIsAway()
-    machine.typed('tty2', Date.now())
-    await holds('the return of the compile for the user', runsAtHome)
+  await untilNextIsAway()
+  machine.typed('tty2', Date.now())
+  await holds('the return of the compile for the user', runsAtHome)
 
-    for (const name of ['stop', 'go']) put(name)
-    assert.equal(await job.finish(), 'built\n')
-    assert.equal((await desk.job('package')).attempts.length, 1)
-  },
-)
+  for (const name of ['stop', 'go']) put(name)
+  assert.equal(await job.finish(), 'built\n')
+  assert.equal((await desk.job('package')).attempts.length, 1)
+})

@@ -6,7 +6,7 @@ import { lacks } from '../support/needs.ts'
 import { source } from '../worker/lending/two-workers.ts'
 import { openMesh, type Desk } from './meshes.ts'
 
-const OPTIONS = { timeout: 600_000, skip: lacks('g++', 'make') || lacksSandbox() }
+const OPTIONS = { skip: lacks('g++', 'make') || lacksSandbox() }
 const BUILDS_MAX = 5
 const NAMES = Array.from({ length: 16 }, (_, at) => `s${at}`)
 

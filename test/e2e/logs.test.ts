@@ -33,57 +33,53 @@ function readLog(job: string, offset: number): Promise<Buffer> {
   })
 }
 
-test(
-  'logs: a running build on another node is followed line by line',
-  { timeout: 60_000 },
-  async () => {
-    const gate = join(mesh.directory, 'gate')
-    const script = `echo one; echo two >&2; until [ -e ${gate} ]; do sleep 0.05; done; echo three; echo four >&2; echo > $out`
-    desk.write(
-      'graph.mesh.toml',
-      `mesh = 1\n[derivation.talk]\nbuilder = "/bin/sh"\nargs = ["-c", '${script}']\nsealed = false\n`,
-    )
-    const submitting = desk.follow('submit', 'graph.mesh.toml', '--json')
-    const { id } = await desk.untilJob('talk', 'building')
-    const following = desk.follow('logs', '-f', 'talk')
-    await until('the first lines', async () =>
-      following.output.stdout === 'one\ntwo\n' ? true : undefined,
-    )
-    // Without following, a live log returns the output so far, from any offset.
-    const soFar = await readLog(id, 0)
-    assert.deepEqual(
-      new LogDecoder().push(soFar).map(({ stream }) => stream),
-      ['stdout', 'stderr'],
-    )
-    assert.deepEqual(await readLog(id, 13), soFar.subarray(13))
-    assert.equal(submitting.child.exitCode, null)
+test('logs: a running build on another node is followed line by line', async () => {
+  const gate = join(mesh.directory, 'gate')
+  const script = `echo one; echo two >&2; until [ -e ${gate} ]; do sleep 0.05; done; echo three; echo four >&2; echo > $out`
+  desk.write(
+    'graph.mesh.toml',
+    `mesh = 1\n[derivation.talk]\nbuilder = "/bin/sh"\nargs = ["-c", '${script}']\nsealed = false\n`,
+  )
+  const submitting = desk.follow('submit', 'graph.mesh.toml', '--json')
+  const { id } = await desk.untilJob('talk', 'building')
+  const following = desk.follow('logs', '-f', 'talk')
+  await until('the first lines', async () =>
+    following.output.stdout === 'one\ntwo\n' ? true : undefined,
+  )
+  // Without following, a live log returns the output so far, from any offset.
+  const soFar = await readLog(id, 0)
+  assert.deepEqual(
+    new LogDecoder().push(soFar).map(({ stream }) => stream),
+    ['stdout', 'stderr'],
+  )
+  assert.deepEqual(await readLog(id, 13), soFar.subarray(13))
+  assert.equal(submitting.child.exitCode, null)
 
-    writeFileSync(gate, '')
-    const followed = await following.ended
-    assert.deepEqual(
-      [followed.code, followed.stdout],
-      [0, 'one\ntwo\nthree\nfour\n'],
-      followed.stderr,
-    )
-    assert.equal((await submitting.ended).code, 0)
-    const whole = await readLog(id, 0)
-    assert.deepEqual(whole.subarray(0, soFar.byteLength), soFar)
-    assert.deepEqual(await readLog(id, soFar.byteLength), whole.subarray(soFar.byteLength))
-    const records = (await desk.mesh('logs', 'talk', '--json')).stdout.trim().split('\n')
-    assert.deepEqual(
-      records.map((line) => {
-        const { stream, text } = JSON.parse(line)
-        return [stream, text]
-      }),
-      [
-        ['stdout', 'one\n'],
-        ['stderr', 'two\n'],
-        ['stdout', 'three\n'],
-        ['stderr', 'four\n'],
-      ],
-    )
-  },
-)
+  writeFileSync(gate, '')
+  const followed = await following.ended
+  assert.deepEqual(
+    [followed.code, followed.stdout],
+    [0, 'one\ntwo\nthree\nfour\n'],
+    followed.stderr,
+  )
+  assert.equal((await submitting.ended).code, 0)
+  const whole = await readLog(id, 0)
+  assert.deepEqual(whole.subarray(0, soFar.byteLength), soFar)
+  assert.deepEqual(await readLog(id, soFar.byteLength), whole.subarray(soFar.byteLength))
+  const records = (await desk.mesh('logs', 'talk', '--json')).stdout.trim().split('\n')
+  assert.deepEqual(
+    records.map((line) => {
+      const { stream, text } = JSON.parse(line)
+      return [stream, text]
+    }),
+    [
+      ['stdout', 'one\n'],
+      ['stderr', 'two\n'],
+      ['stdout', 'three\n'],
+      ['stderr', 'four\n'],
+    ],
+  )
+})
 
 /** Command, exit code, stdout in latin1, stderr. */
 const COMMANDS: readonly (readonly [
@@ -101,21 +97,17 @@ const COMMANDS: readonly (readonly [
 ]
 
 for (const [command, code, out, err] of COMMANDS)
-  test(
-    `logs: mesh run ${command.join(' ')} behaves as if run locally`,
-    { timeout: 60_000 },
-    async () => {
-      const ran = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
-      assert.deepEqual([ran.code, ran.stdoutBytes.toString('latin1')], [code, out], ran.stderr)
-      if (typeof err === 'string') assert.equal(ran.stderr, err)
-      else assert.match(ran.stderr, err)
-      const again = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
-      assert.deepEqual(again, ran)
-      assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
-    },
-  )
+  test(`logs: mesh run ${command.join(' ')} behaves as if run locally`, async () => {
+    const ran = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
+    assert.deepEqual([ran.code, ran.stdoutBytes.toString('latin1')], [code, out], ran.stderr)
+    if (typeof err === 'string') assert.equal(ran.stderr, err)
+    else assert.match(ran.stderr, err)
+    const again = await desk.mesh('run', '--cache', '--unsealed', '--', ...command)
+    assert.deepEqual(again, ran)
+    assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
+  })
 
-test('logs: mesh run uploads inputs and downloads outputs', { timeout: 60_000 }, async () => {
+test('logs: mesh run uploads inputs and downloads outputs', async () => {
   desk.write('src/a.txt', 'in\n')
   desk.write(
     'tool.sh',

@@ -25,7 +25,7 @@ const untilSaid = (who: string, text: () => string, pattern: RegExp): Promise<bo
 
 test(
   'lost root: every waiting client reports that the root is unreachable',
-  { skip: lacks('gcc'), timeout: 180_000 },
+  { skip: lacks('gcc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const options = { name: 'root', role: 'root', listen: tcp(await freePort()), isProcess: true }
@@ -82,7 +82,7 @@ test(
   },
 )
 
-test('lost root: Nix shows why its build is waiting', { timeout: 120_000 }, async (t) => {
+test('lost root: Nix shows why its build is waiting', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

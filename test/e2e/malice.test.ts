@@ -203,7 +203,7 @@ function claim({ identity, name }: HostileMember, lease: Lease): ActionResult {
   }
 }
 
-test('malice: the mesh withstands a malicious submitter', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious submitter', async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using mallory = await joined(place, 'client')
@@ -259,7 +259,7 @@ test('malice: the mesh withstands a malicious submitter', { timeout: 120_000 }, 
   })
 })
 
-test('malice: the mesh withstands a malicious worker', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious worker', async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using mallory = await joined(place, 'worker')
@@ -293,19 +293,16 @@ test('malice: the mesh withstands a malicious worker', { timeout: 120_000 }, asy
     )
 })
 
-test(
-  'malice: a build succeeds although a worker advertises blobs that it never serves',
-  { timeout: 180_000 },
-  async (t) => {
-    await using place = await openPlace(t)
-    const { mesh, root, desk } = place
-    await using mallory = await joined(place, 'worker')
-    // Any member can see an honest node's environments.
-    const [honest] = await desk.untilReady('w1')
-    const environments = honest?.environments ?? []
-    const worker = await BadWorker.open(mallory, { claimsAll: true, environments })
-    assert.equal((await mesh.mesh(root, ['drain', 'w1'])).code, 0)
-    const user = `
+test('malice: a build succeeds although a worker advertises blobs that it never serves', async (t) => {
+  await using place = await openPlace(t)
+  const { mesh, root, desk } = place
+  await using mallory = await joined(place, 'worker')
+  // Any member can see an honest node's environments.
+  const [honest] = await desk.untilReady('w1')
+  const environments = honest?.environments ?? []
+  const worker = await BadWorker.open(mallory, { claimsAll: true, environments })
+  assert.equal((await mesh.mesh(root, ['drain', 'w1'])).code, 0)
+  const user = `
 [derivation.user]
 builder = "/bin/sh"
 args = ["-c", 'cat $made > $out']
@@ -313,19 +310,18 @@ inputs.made = { output = "made" }
 sealed = false
 needs.features = ["honest"]
 `
-    const file = desk.write('graph.mesh.toml', graph('made', 'lure') + user)
-    const { ended } = desk.start('submit', file, '--json', '-A', 'user')
-    const lease = await worker.lease('made')
-    const result = signResult(claim(mallory, lease), mallory.identity.signer)
-    worker.finish(lease.attempt, { kind: 'built', result })
-    assert.equal((await mesh.mesh(root, ['undrain', 'w1'])).code, 0)
-    const { code, stderr } = await ended
-    assert.equal(code, 0, stderr)
-    assert.equal(desk.read('result/user'), HONEST)
-  },
-)
+  const file = desk.write('graph.mesh.toml', graph('made', 'lure') + user)
+  const { ended } = desk.start('submit', file, '--json', '-A', 'user')
+  const lease = await worker.lease('made')
+  const result = signResult(claim(mallory, lease), mallory.identity.signer)
+  worker.finish(lease.attempt, { kind: 'built', result })
+  assert.equal((await mesh.mesh(root, ['undrain', 'w1'])).code, 0)
+  const { code, stderr } = await ended
+  assert.equal(code, 0, stderr)
+  assert.equal(desk.read('result/user'), HONEST)
+})
 
-test('malice: the mesh withstands a malicious relay', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious relay', async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using bob = await joined(place, 'client')
@@ -384,7 +380,7 @@ test('malice: the mesh withstands a malicious relay', { timeout: 120_000 }, asyn
   )
 })
 
-test('malice: the mesh withstands a malicious mirror', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious mirror', async (t) => {
   await using mesh = await openMesh(t)
   const right = 'the right bytes\n'
   /** The size each mirror advertises, and the bytes it sends. */

@@ -136,159 +136,153 @@ async function answersLikeAMirror(url: string): Promise<void> {
   }
 }
 
-test(
-  'mirror: an exported directory works as a mirror behind stock nginx',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const origin = await mesh.start({ name: 'origin', role: 'root,worker,store' })
-    const desk = mesh.desk(origin)
-    writeTree(desk)
-    const cid = await put(desk, 'tree')
-    const place = join(mesh.directory, 'mirror')
-    const exported = async (...args: readonly string[]) => {
-      const ended = await desk.mesh('mirror', 'export', place, ...args, '--json')
-      assert.equal(ended.code, 0, ended.stdout)
-      return Exported.parse(lastJson(ended))
-    }
+test('mirror: an exported directory works as a mirror behind stock nginx', async (t) => {
+  await using mesh = await openMesh(t)
+  const origin = await mesh.start({ name: 'origin', role: 'root,worker,store' })
+  const desk = mesh.desk(origin)
+  writeTree(desk)
+  const cid = await put(desk, 'tree')
+  const place = join(mesh.directory, 'mirror')
+  const exported = async (...args: readonly string[]) => {
+    const ended = await desk.mesh('mirror', 'export', place, ...args, '--json')
+    assert.equal(ended.code, 0, ended.stdout)
+    return Exported.parse(lastJson(ended))
+  }
 
-    await t.test(
-      'mirror: export writes each blob of a tree once, whole and readable under any umask',
-      async () => {
-        const umask = process.umask(0o077)
-        const { ended } = desk.start('mirror', 'export', place, cid, '--json')
-        process.umask(umask)
-        const first = Exported.parse(lastJson(await ended))
-        // Three directories, `big`, `none`, and one file with two names.
-        assert.deepEqual([first.blobs.written, first.blobs.present], [6, 0])
-        const files = blobsIn(place)
-        assert.equal(files.length, 6)
-        for (const path of files) {
-          assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
-          assert.equal(statSync(path).mode & 0o777, 0o644)
-          for (let above = dirname(path); above.startsWith(place); above = dirname(above))
-            assert.equal(statSync(above).mode & 0o777, 0o755, above)
-        }
-        assert.deepEqual(
-          readdirSync(place).filter((name) => name.startsWith('.')),
-          [],
-        )
-      },
-    )
+  await t.test(
+    'mirror: export writes each blob of a tree once, whole and readable under any umask',
+    async () => {
+      const umask = process.umask(0o077)
+      const { ended } = desk.start('mirror', 'export', place, cid, '--json')
+      process.umask(umask)
+      const first = Exported.parse(lastJson(await ended))
+      // Three directories, `big`, `none`, and one file with two names.
+      assert.deepEqual([first.blobs.written, first.blobs.present], [6, 0])
+      const files = blobsIn(place)
+      assert.equal(files.length, 6)
+      for (const path of files) {
+        assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
+        assert.equal(statSync(path).mode & 0o777, 0o644)
+        for (let above = dirname(path); above.startsWith(place); above = dirname(above))
+          assert.equal(statSync(above).mode & 0o777, 0o755, above)
+      }
+      assert.deepEqual(
+        readdirSync(place).filter((name) => name.startsWith('.')),
+        [],
+      )
+    },
+  )
 
-    await t.test(
-      'mirror: a repeated export skips intact blobs and repairs damaged ones',
-      async () => {
-        const again = await exported(cid)
-        assert.deepEqual([again.blobs.written, again.blobs.present], [0, 6])
-        truncateSync(join(place, sharded(BIG_DIGEST)), 1000)
-        const tree = join(place, sharded((parseCid(cid) ?? assert.fail()).digest))
-        const damaged = readFileSync(tree)
-        damaged[damaged.byteLength - 1] = (damaged.at(-1) ?? 0) ^ 1
-        writeFileSync(tree, damaged)
-        const mended = await exported(cid)
-        assert.deepEqual([mended.blobs.written, mended.blobs.present], [2, 4])
-        for (const path of blobsIn(place))
-          assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
-      },
-    )
-
-    await t.test('mirror: a killed export leaves no partial blobs and can be resumed', async () => {
-      const many = join(desk.directory, 'many')
-      mkdirSync(many)
-      for (let at = 0; at < 300; at++)
-        writeFileSync(join(many, `f${at}`), Buffer.alloc(200_000, `${at} `))
-      const manyCid = await put(desk, 'many')
-      const { child, ended } = desk.start('mirror', 'export', place, manyCid)
-      while (blobsIn(place).length < 10) await new Promise(setImmediate)
-      child.kill('SIGKILL')
-      await ended
-      const before = blobsIn(place).length
+  await t.test(
+    'mirror: a repeated export skips intact blobs and repairs damaged ones',
+    async () => {
+      const again = await exported(cid)
+      assert.deepEqual([again.blobs.written, again.blobs.present], [0, 6])
+      truncateSync(join(place, sharded(BIG_DIGEST)), 1000)
+      const tree = join(place, sharded((parseCid(cid) ?? assert.fail()).digest))
+      const damaged = readFileSync(tree)
+      damaged[damaged.byteLength - 1] = (damaged.at(-1) ?? 0) ^ 1
+      writeFileSync(tree, damaged)
+      const mended = await exported(cid)
+      assert.deepEqual([mended.blobs.written, mended.blobs.present], [2, 4])
       for (const path of blobsIn(place))
         assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
-      const { blobs } = await exported(manyCid)
-      assert.equal(blobs.written + blobs.present, 301)
-      assert.equal(blobsIn(place).length, 307)
-      assert(before < 307, 'it was killed too late to show anything')
-    })
+    },
+  )
 
-    await t.test('mirror: a request is exported with its signed results', async () => {
-      desk.write(
-        'graph.mesh.toml',
-        `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo made > $out']\n`,
+  await t.test('mirror: a killed export leaves no partial blobs and can be resumed', async () => {
+    const many = join(desk.directory, 'many')
+    mkdirSync(many)
+    for (let at = 0; at < 300; at++)
+      writeFileSync(join(many, `f${at}`), Buffer.alloc(200_000, `${at} `))
+    const manyCid = await put(desk, 'many')
+    const { child, ended } = desk.start('mirror', 'export', place, manyCid)
+    while (blobsIn(place).length < 10) await new Promise(setImmediate)
+    child.kill('SIGKILL')
+    await ended
+    const before = blobsIn(place).length
+    for (const path of blobsIn(place))
+      assert.equal(sha256(readFileSync(path)), path.split('/').at(-1))
+    const { blobs } = await exported(manyCid)
+    assert.equal(blobs.written + blobs.present, 301)
+    assert.equal(blobsIn(place).length, 307)
+    assert(before < 307, 'it was killed too late to show anything')
+  })
+
+  await t.test('mirror: a request is exported with its signed results', async () => {
+    desk.write(
+      'graph.mesh.toml',
+      `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo made > $out']\n`,
+    )
+    const ended = await desk.mesh('submit', 'graph.mesh.toml', '--json')
+    assert.equal(ended.code, 0, ended.stderr)
+    const { results } = await exported(Submitted.parse(lastJson(ended)).request)
+    assert.deepEqual(results, { written: 1, absent: 0 })
+    const cached = Submitted.parse(lastJson(await desk.mesh('submit', 'graph.mesh.toml', '--json')))
+    assert.deepEqual((await exported(cached.request)).results, results)
+    const [name = ''] = readdirSync(join(place, 'ac'))
+    const signed = decodeSignedResult(readFileSync(join(place, 'ac', name)))
+    const { action, outputs } = verifySignedResult(signed, { countersigned: true })
+    assert.equal(action, name)
+    const out = outputs['out']
+    assert(out?.kind === 'file' && existsSync(join(place, sharded(out.digest))))
+  })
+
+  await t.test(
+    'mirror: a directory is exported even if a file has the same digest as its listing',
+    async () => {
+      mkdirSync(join(desk.directory, 'twins/inner'), { recursive: true })
+      desk.write('twins/inner/file', 'inside')
+      const listing = await desk.mesh('mirror', 'export', 'first', await put(desk, 'twins/inner'))
+      assert.equal(listing.code, 0, listing.stderr)
+      const inside = sharded(sha256(Buffer.from('inside')))
+      const [bytes = ''] = blobsIn(join(desk.directory, 'first')).filter(
+        (path) => !path.endsWith(inside),
       )
-      const ended = await desk.mesh('submit', 'graph.mesh.toml', '--json')
-      assert.equal(ended.code, 0, ended.stderr)
-      const { results } = await exported(Submitted.parse(lastJson(ended)).request)
-      assert.deepEqual(results, { written: 1, absent: 0 })
-      const cached = Submitted.parse(
-        lastJson(await desk.mesh('submit', 'graph.mesh.toml', '--json')),
-      )
-      assert.deepEqual((await exported(cached.request)).results, results)
+      copyFileSync(bytes, join(desk.directory, 'twins/a-file'))
+      await exported(await put(desk, 'twins'))
+      assert.equal(readFileSync(join(place, inside), 'utf8'), 'inside')
+    },
+  )
+
+  await t.test('mirror: invalid exports fail with the right error codes', async () => {
+    for (const [args, exit, code] of [
+      [['mirror', 'export', place, cidOf(sha256('nowhere'))], 5, 'MESH0601'],
+      [['mirror', 'export', place, 'r-nowhere'], 5, 'MESH0601'],
+      [['mirror', 'export', place], 2, 'MESH0002'],
+      [['mirror', 'export', join(desk.directory, 'tree/big/below'), cid], 2, 'MESH0209'],
+      [['mirror', 'exprot', place, cid], 2, 'MESH0002'],
+    ] as const) {
+      const ended = await desk.mesh(...args, '--json')
+      assert.deepEqual([ended.code, problem(ended).code], [exit, code], args.join(' '))
+    }
+  })
+
+  await t.test(
+    'mirror: stock nginx serves the exported directory',
+    { skip: lacks('nginx') },
+    async (served) => {
+      await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
+        'root /srv/mesh;': `root ${place};`,
+      })
+      await answersLikeAMirror(nginx.url)
+      const absent = await get(`${nginx.url}/cas/${sha256('absent')}`)
+      assert.equal(absent.headers['cache-control'], 'no-store')
       const [name = ''] = readdirSync(join(place, 'ac'))
-      const signed = decodeSignedResult(readFileSync(join(place, 'ac', name)))
-      const { action, outputs } = verifySignedResult(signed, { countersigned: true })
-      assert.equal(action, name)
-      const out = outputs['out']
-      assert(out?.kind === 'file' && existsSync(join(place, sharded(out.digest))))
-    })
-
-    await t.test(
-      'mirror: a directory is exported even if a file has the same digest as its listing',
-      async () => {
-        mkdirSync(join(desk.directory, 'twins/inner'), { recursive: true })
-        desk.write('twins/inner/file', 'inside')
-        const listing = await desk.mesh('mirror', 'export', 'first', await put(desk, 'twins/inner'))
-        assert.equal(listing.code, 0, listing.stderr)
-        const inside = sharded(sha256(Buffer.from('inside')))
-        const [bytes = ''] = blobsIn(join(desk.directory, 'first')).filter(
-          (path) => !path.endsWith(inside),
-        )
-        copyFileSync(bytes, join(desk.directory, 'twins/a-file'))
-        await exported(await put(desk, 'twins'))
-        assert.equal(readFileSync(join(place, inside), 'utf8'), 'inside')
-      },
-    )
-
-    await t.test('mirror: invalid exports fail with the right error codes', async () => {
-      for (const [args, exit, code] of [
-        [['mirror', 'export', place, cidOf(sha256('nowhere'))], 5, 'MESH0601'],
-        [['mirror', 'export', place, 'r-nowhere'], 5, 'MESH0601'],
-        [['mirror', 'export', place], 2, 'MESH0002'],
-        [['mirror', 'export', join(desk.directory, 'tree/big/below'), cid], 2, 'MESH0209'],
-        [['mirror', 'exprot', place, cid], 2, 'MESH0002'],
-      ] as const) {
-        const ended = await desk.mesh(...args, '--json')
-        assert.deepEqual([ended.code, problem(ended).code], [exit, code], args.join(' '))
-      }
-    })
-
-    await t.test(
-      'mirror: stock nginx serves the exported directory',
-      { skip: lacks('nginx') },
-      async (served) => {
-        await using nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
-          'root /srv/mesh;': `root ${place};`,
-        })
-        await answersLikeAMirror(nginx.url)
-        const absent = await get(`${nginx.url}/cas/${sha256('absent')}`)
-        assert.equal(absent.headers['cache-control'], 'no-store')
-        const [name = ''] = readdirSync(join(place, 'ac'))
-        const result = await get(`${nginx.url}/ac/${name}`)
-        assert.deepEqual([result.status, result.headers['content-type']], [200, 'application/cbor'])
-        await origin.stop()
-        await served.test(
-          'mirror: a node fetches the tree from the mirror and reports statistics',
-          () => getsFrom(mesh, nginx.url, cid),
-        )
-      },
-    )
-  },
-)
+      const result = await get(`${nginx.url}/ac/${name}`)
+      assert.deepEqual([result.status, result.headers['content-type']], [200, 'application/cbor'])
+      await origin.stop()
+      await served.test(
+        'mirror: a node fetches the tree from the mirror and reports statistics',
+        () => getsFrom(mesh, nginx.url, cid),
+      )
+    },
+  )
+})
 
 test(
   'mirror: a damaged large file on the only mirror is an error, and an export repairs it',
-  { timeout: 60_000, skip: lacks('nginx') },
+  { skip: lacks('nginx') },
   async (t) => {
     await using mesh = await openMesh(t)
     const origin = mesh.desk(await mesh.start({ name: 'origin', role: 'root,store' }))
@@ -355,7 +349,7 @@ async function getsFrom(mesh: Mesh, url: string, cid: string): Promise<void> {
 
 test(
   'mirror: stock nginx works as a cache in front of a node',
-  { timeout: 120_000, skip: lacks('nginx') },
+  { skip: lacks('nginx') },
   async (t) => {
     await using mesh = await openMesh(t)
     const origin = await mesh.start({ name: 'origin', role: 'root,store', args: ['--http-open'] })
@@ -454,97 +448,87 @@ test('mirror: outcomes are counted per mirror, and an unresponsive mirror does n
   assert.match((await desk.mesh('mirror', 'ls')).stdout, /HITS +WRONG +BROKEN/)
 })
 
-test(
-  'mirror: a node with the mirror role caches and serves blobs',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const origin = await mesh.start({ name: 'origin', role: 'root,store', isProcess: true })
-    const desk = mesh.desk(origin)
-    writeTree(desk)
-    const cid = await put(desk, 'tree')
-    const mirror = await mesh.start({
+test('mirror: a node with the mirror role caches and serves blobs', async (t) => {
+  await using mesh = await openMesh(t)
+  const origin = await mesh.start({ name: 'origin', role: 'root,store', isProcess: true })
+  const desk = mesh.desk(origin)
+  writeTree(desk)
+  const cid = await put(desk, 'tree')
+  const mirror = await mesh.start({
+    name: 'mirror',
+    isProcess: true,
+    role: 'mirror',
+    listen: 'none',
+    args: ['--mirror', origin.file.http],
+  })
+  const url = mirror.file.http
+
+  await t.test('mirror: eight clients at once cost the origin one transfer', async () => {
+    const before = await sentBytes(origin)
+    const all = await Promise.all(Array.from({ length: 8 }, () => get(`${url}/cas/${BIG_DIGEST}`)))
+    for (const { status, bytes } of all) {
+      assert.equal(status, 200)
+      assert(bytes.equals(BIG))
+    }
+    assert.equal((await sentBytes(origin)) - before, BIG.byteLength)
+    assert.equal(await metric(mirror, 'mesh_mirror_bytes_total{direction="in"}'), BIG.byteLength)
+    assert.equal(
+      await metric(mirror, 'mesh_mirror_bytes_total{direction="out"}'),
+      8 * BIG.byteLength,
+    )
+    assert.equal(await metric(mirror, 'mesh_mirror_pulls'), 0)
+  })
+
+  await t.test(
+    'mirror: a mirror node serves a whole tree, and still does after the origin is killed',
+    async () => {
+      const fetch = async (name: string): Promise<void> => {
+        const node = await mesh.start({ name, role: 'root,store', args: ['--mirror', url] })
+        const other = mesh.desk(node)
+        const ended = await other.mesh('get', cid, '-o', 'tree')
+        assert.equal(ended.code, 0, ended.stderr)
+        assert(readFileSync(join(other.directory, 'tree/big')).equals(BIG))
+        await node.stop()
+      }
+      await fetch('first')
+      assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
+      await origin.kill()
+      await fetch('second')
+      assert((await metric(mirror, 'mesh_mirror_reads_total{result="hit"}')) > 0)
+    },
+  )
+
+  await t.test('mirror: a mirror node keeps its blobs across a kill and restart', async () => {
+    await mirror.kill()
+    const again = await mesh.start({
       name: 'mirror',
-      isProcess: true,
       role: 'mirror',
       listen: 'none',
       args: ['--mirror', origin.file.http],
     })
-    const url = mirror.file.http
+    assert((await get(`${again.file.http}/cas/${BIG_DIGEST}`)).bytes.equals(BIG))
+    // The upstream is offline, so the mirror cannot know that a blob is absent, and the upstream is suspended.
+    assert.equal((await get(`${again.file.http}/cas/${sha256('absent')}`)).status, 503)
+    const [view] = (await mesh.desk(again).ask(MirrorView.array(), '/api/mirrors')) ?? []
+    assert.equal(view?.state, 'suspended')
+    assert.match(view.reason ?? '', /ECONNREFUSED/)
+  })
+})
 
-    await t.test('mirror: eight clients at once cost the origin one transfer', async () => {
-      const before = await sentBytes(origin)
-      const all = await Promise.all(
-        Array.from({ length: 8 }, () => get(`${url}/cas/${BIG_DIGEST}`)),
-      )
-      for (const { status, bytes } of all) {
-        assert.equal(status, 200)
-        assert(bytes.equals(BIG))
-      }
-      assert.equal((await sentBytes(origin)) - before, BIG.byteLength)
-      assert.equal(await metric(mirror, 'mesh_mirror_bytes_total{direction="in"}'), BIG.byteLength)
-      assert.equal(
-        await metric(mirror, 'mesh_mirror_bytes_total{direction="out"}'),
-        8 * BIG.byteLength,
-      )
-      assert.equal(await metric(mirror, 'mesh_mirror_pulls'), 0)
-    })
-
-    await t.test(
-      'mirror: a mirror node serves a whole tree, and still does after the origin is killed',
-      async () => {
-        const fetch = async (name: string): Promise<void> => {
-          const node = await mesh.start({ name, role: 'root,store', args: ['--mirror', url] })
-          const other = mesh.desk(node)
-          const ended = await other.mesh('get', cid, '-o', 'tree')
-          assert.equal(ended.code, 0, ended.stderr)
-          assert(readFileSync(join(other.directory, 'tree/big')).equals(BIG))
-          await node.stop()
-        }
-        await fetch('first')
-        assert.equal((await get(`${url}/cas/${sha256('absent')}`)).status, 404)
-        await origin.kill()
-        await fetch('second')
-        assert((await metric(mirror, 'mesh_mirror_reads_total{result="hit"}')) > 0)
-      },
-    )
-
-    await t.test('mirror: a mirror node keeps its blobs across a kill and restart', async () => {
-      await mirror.kill()
-      const again = await mesh.start({
-        name: 'mirror',
-        role: 'mirror',
-        listen: 'none',
-        args: ['--mirror', origin.file.http],
-      })
-      assert((await get(`${again.file.http}/cas/${BIG_DIGEST}`)).bytes.equals(BIG))
-      // The upstream is offline, so the mirror cannot know that a blob is absent, and the upstream is suspended.
-      assert.equal((await get(`${again.file.http}/cas/${sha256('absent')}`)).status, 503)
-      const [view] = (await mesh.desk(again).ask(MirrorView.array(), '/api/mirrors')) ?? []
-      assert.equal(view?.state, 'suspended')
-      assert.match(view.reason ?? '', /ECONNREFUSED/)
-    })
-  },
-)
-
-test(
-  'mirror: a mirror with a parent pulls from the nodes of its mesh',
-  { timeout: 60_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root' })
-    const [shop, mirror] = await Promise.all([
-      // Use HTTP only. With two transports, a slow transfer is hedged and some bytes arrive twice.
-      mesh.start({ name: 'shop', role: 'store', listen: 'none', parents: [root] }),
-      mesh.start({ name: 'mirror', role: 'mirror', listen: 'none', parents: [root] }),
-    ])
-    await mesh.desk(root).untilReady('shop', 'mirror')
-    const desk = mesh.desk(shop)
-    await put(desk, desk.write('big', BIG))
-    const { status, bytes } = await get(`${mirror.file.http}/cas/${BIG_DIGEST}`)
-    assert.equal(status, 200)
-    assert(bytes.equals(BIG))
-    assert.equal(await sentBytes(shop), BIG.byteLength)
-    assert.equal((await get(`${mirror.file.http}/cas/${sha256('absent')}`)).status, 404)
-  },
-)
+test('mirror: a mirror with a parent pulls from the nodes of its mesh', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const [shop, mirror] = await Promise.all([
+    // Use HTTP only. With two transports, a slow transfer is hedged and some bytes arrive twice.
+    mesh.start({ name: 'shop', role: 'store', listen: 'none', parents: [root] }),
+    mesh.start({ name: 'mirror', role: 'mirror', listen: 'none', parents: [root] }),
+  ])
+  await mesh.desk(root).untilReady('shop', 'mirror')
+  const desk = mesh.desk(shop)
+  await put(desk, desk.write('big', BIG))
+  const { status, bytes } = await get(`${mirror.file.http}/cas/${BIG_DIGEST}`)
+  assert.equal(status, 200)
+  assert(bytes.equals(BIG))
+  assert.equal(await sentBytes(shop), BIG.byteLength)
+  assert.equal((await get(`${mirror.file.http}/cas/${sha256('absent')}`)).status, 404)
+})

@@ -11,7 +11,6 @@ const FILE = randomBytes(30 * MIB)
 const SMALL_QUOTA = ['--quota', String(20 * MIB)]
 /** Far more than the output and the log of a job. */
 const LITTLE_BYTES = 10_000
-const options = { timeout: 120_000 }
 
 type Args = readonly string[]
 
@@ -68,7 +67,7 @@ for (const [what, hasMirror, quota] of [
   ['root and worker have the mirror', true, []],
   ["the file exceeds the root's quota", true, SMALL_QUOTA],
 ] as const)
-  test(`mirrored-inputs: the root carries nothing if ${what}`, options, async (t) => {
+  test(`mirrored-inputs: the root carries nothing if ${what}`, async (t) => {
     await using mesh = await openMesh(t)
     const mirror = await startMirror(t, FILE)
     const { root, desk } = await start(mesh, {
@@ -83,7 +82,7 @@ for (const [what, hasMirror, quota] of [
     await carriedNothing(t, root)
   })
 
-test('mirrored-inputs: the root sends only the listing of a composed tree', options, async (t) => {
+test('mirrored-inputs: the root sends only the listing of a composed tree', async (t) => {
   await using mesh = await openMesh(t)
   const mirror = await startMirror(t, FILE)
   const { root, desk } = await start(mesh, { root: mirror.args, workers: [mirror.args] })
@@ -94,7 +93,7 @@ test('mirrored-inputs: the root sends only the listing of a composed tree', opti
   assert((await movedBytes(root)) >= FILE.byteLength)
 })
 
-test('mirrored-inputs: a detached submission needs no copy of the file', options, async (t) => {
+test('mirrored-inputs: a detached submission needs no copy of the file', async (t) => {
   await using mesh = await openMesh(t)
   const { args, asked } = await startMirror(t, FILE)
   const scene = await start(mesh, { root: args, laptop: args, workers: [args] })
@@ -103,74 +102,54 @@ test('mirrored-inputs: a detached submission needs no copy of the file', options
   await carriedNothing(t, scene.root)
 })
 
-test(
-  'mirrored-inputs: a file that only the mirror of a laptop has outlasts it',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { args } = await startMirror(t, FILE)
-    await buildsDetached(mesh, await start(mesh, { laptop: args, workers: [[]] }))
-  },
-)
+test('mirrored-inputs: a file that only the mirror of a laptop has outlasts it', async (t) => {
+  await using mesh = await openMesh(t)
+  const { args } = await startMirror(t, FILE)
+  await buildsDetached(mesh, await start(mesh, { laptop: args, workers: [[]] }))
+})
 
-test(
-  'mirrored-inputs: a composed tree is copied with the files of its mirror',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { args } = await startMirror(t, FILE)
-    const scene = await start(mesh, { laptop: args, workers: [args] })
-    writeSumGraph(scene.desk, `{ files = { big = ${cidInput(FILE)} } }`, '/big')
-    await buildsDetached(mesh, scene)
-  },
-)
+test('mirrored-inputs: a composed tree is copied with the files of its mirror', async (t) => {
+  await using mesh = await openMesh(t)
+  const { args } = await startMirror(t, FILE)
+  const scene = await start(mesh, { laptop: args, workers: [args] })
+  writeSumGraph(scene.desk, `{ files = { big = ${cidInput(FILE)} } }`, '/big')
+  await buildsDetached(mesh, scene)
+})
 
-test(
-  'mirrored-inputs: the root carries a file that only its own mirror has',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { args, asked } = await startMirror(t, FILE)
-    const { desk } = await start(mesh, { root: args, workers: [[]] })
-    await buildsSum(desk, FILE)
-    assert.deepEqual([asked.GET, await attemptCountOf(desk)], [1, 1])
-  },
-)
+test('mirrored-inputs: the root carries a file that only its own mirror has', async (t) => {
+  await using mesh = await openMesh(t)
+  const { args, asked } = await startMirror(t, FILE)
+  const { desk } = await start(mesh, { root: args, workers: [[]] })
+  await buildsSum(desk, FILE)
+  assert.deepEqual([asked.GET, await attemptCountOf(desk)], [1, 1])
+})
 
 for (const isComposed of [false, true])
-  test(
-    `mirrored-inputs: a worker without the mirror gets a ${isComposed ? 'tree' : 'file'} from one with it`,
-    options,
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const { args, asked } = await startMirror(t, FILE)
-      const { root, desk } = await start(mesh, { root: SMALL_QUOTA, workers: [args, []] })
-      if (isComposed) writeSumGraph(desk, `{ files = { big = ${cidInput(FILE)} } }`, '/big')
-      assert.equal((await desk.mesh('drain', 'w1')).code, 0)
-      await mesh.advanceUntil(buildsSum(desk, FILE))
-      assert.deepEqual([asked.GET, await attemptCountOf(desk)], [1, isComposed ? 2 : 1])
-      await carriedNothing(t, root)
-    },
-  )
+  test(`mirrored-inputs: a worker without the mirror gets a ${isComposed ? 'tree' : 'file'} from one with it`, async (t) => {
+    await using mesh = await openMesh(t)
+    const { args, asked } = await startMirror(t, FILE)
+    const { root, desk } = await start(mesh, { root: SMALL_QUOTA, workers: [args, []] })
+    if (isComposed) writeSumGraph(desk, `{ files = { big = ${cidInput(FILE)} } }`, '/big')
+    assert.equal((await desk.mesh('drain', 'w1')).code, 0)
+    await mesh.advanceUntil(buildsSum(desk, FILE))
+    assert.deepEqual([asked.GET, await attemptCountOf(desk)], [1, isComposed ? 2 : 1])
+    await carriedNothing(t, root)
+  })
 
 for (const [what, served] of [
   ['a smaller size', FILE.subarray(1)],
   ['a larger size', Buffer.concat([FILE, Buffer.of(1)])],
   ['other bytes', Buffer.alloc(FILE.byteLength)],
 ] as const)
-  test(
-    `mirrored-inputs: a mirror with ${what} costs no attempt if another is right`,
-    options,
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const [wrong, right] = [await startMirror(t, FILE, served), await startMirror(t, FILE)]
-      const { desk } = await start(mesh, { root: right.args, workers: [wrong.args] })
-      await buildsSum(desk, FILE)
-      assert.equal(await attemptCountOf(desk), 1)
-    },
-  )
+  test(`mirrored-inputs: a mirror with ${what} costs no attempt if another is right`, async (t) => {
+    await using mesh = await openMesh(t)
+    const [wrong, right] = [await startMirror(t, FILE, served), await startMirror(t, FILE)]
+    const { desk } = await start(mesh, { root: right.args, workers: [wrong.args] })
+    await buildsSum(desk, FILE)
+    assert.equal(await attemptCountOf(desk), 1)
+  })
 
-test('mirrored-inputs: a worker decides between the sizes of its mirrors', options, async (t) => {
+test('mirrored-inputs: a worker decides between the sizes of its mirrors', async (t) => {
   await using mesh = await openMesh(t)
   const [wrong, right] = [await startMirror(t, FILE, FILE.subarray(1)), await startMirror(t, FILE)]
   const { root, desk } = await start(mesh, { workers: [[...wrong.args, ...right.args]] })
@@ -178,7 +157,7 @@ test('mirrored-inputs: a worker decides between the sizes of its mirrors', optio
   await carriedNothing(t, root)
 })
 
-test('mirrored-inputs: a given size serves a worker that connects later', options, async (t) => {
+test('mirrored-inputs: a given size serves a worker that connects later', async (t) => {
   await using mesh = await openMesh(t)
   const { args } = await startMirror(t, FILE)
   const { root, desk } = await start(mesh, { workers: [] })
@@ -203,7 +182,7 @@ test('mirrored-inputs: a given size serves a worker that connects later', option
   }
 })
 
-test('mirrored-inputs: an error about space names the input', options, async (t) => {
+test('mirrored-inputs: an error about space names the input', async (t) => {
   await using mesh = await openMesh(t)
   const { args } = await startMirror(t, FILE)
   const { root, desk } = await start(mesh, { root: [...args, ...SMALL_QUOTA], workers: [] })
@@ -219,18 +198,14 @@ test('mirrored-inputs: an error about space names the input', options, async (t)
   assert.match(failures[0].message, /input data of sum/)
 })
 
-test(
-  "mirrored-inputs: a mirror that only the entry node's worker has serves other workers",
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { args } = await startMirror(t, FILE)
-    const { root } = await start(mesh, { workers: [[]] })
-    const entry = await startWorker(mesh, root, 'desktop', args)
-    const [desk, atRoot] = [mesh.desk(entry), mesh.desk(root)]
-    await desk.untilReady('desktop')
-    assert.equal((await atRoot.mesh('drain', 'desktop')).code, 0)
-    writeSumGraph(desk, cidInput(FILE))
-    await buildsDetached(mesh, { root, entry, desk })
-  },
-)
+test("mirrored-inputs: a mirror that only the entry node's worker has serves other workers", async (t) => {
+  await using mesh = await openMesh(t)
+  const { args } = await startMirror(t, FILE)
+  const { root } = await start(mesh, { workers: [[]] })
+  const entry = await startWorker(mesh, root, 'desktop', args)
+  const [desk, atRoot] = [mesh.desk(entry), mesh.desk(root)]
+  await desk.untilReady('desktop')
+  assert.equal((await atRoot.mesh('drain', 'desktop')).code, 0)
+  writeSumGraph(desk, cidInput(FILE))
+  await buildsDetached(mesh, { root, entry, desk })
+})

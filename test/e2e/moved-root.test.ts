@@ -15,7 +15,7 @@ const NEW = '10.213.77.1'
 
 test(
   'moved-root: a member finds the root at its most recently announced address',
-  { skip: lacks('ip'), timeout: 120_000 },
+  { skip: lacks('ip') },
   async (t) => {
     let lan: Lan
     try {

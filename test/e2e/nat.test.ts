@@ -13,7 +13,7 @@ import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lin
 import { lanFor } from '../support/netns.ts'
 
 const MIB = 2 ** 20
-const OPTIONS = { skip: lacks('ip', 'nft'), timeout: 180_000 }
+const OPTIONS = { skip: lacks('ip', 'nft') }
 const MBIT_PER_S = 100
 const AT = { root: 0, middle: 1, holder: 2, reader: 3, old: 4 } as const
 const GRAPH = `mesh = 1

@@ -9,7 +9,7 @@ import { lastBuild, outcomesOf, succeeds } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 import { printed } from './roots/several-roots.ts'
 
-const OPTIONS = { skip: process.geteuid?.() === 0 ? lacks('cc') : 'needs root', timeout: 180_000 }
+const OPTIONS = { skip: process.geteuid?.() === 0 ? lacks('cc') : 'needs root' }
 /** Shows the files of a layer, and then changes them. */
 const graphFor = (feature: string): string => `mesh = 1
 [derivation.look]

@@ -14,7 +14,6 @@ import { openMesh } from './meshes.ts'
 import { startRoot } from '../../scripts/printed-lines.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-const timeout = 600_000
 
 /** Creates a bare machine that is removed when the test ends. */
 function newMachine(t: TestContext): BareMachine {
@@ -25,7 +24,7 @@ function newMachine(t: TestContext): BareMachine {
 
 test(
   'packages: one pasted line makes a bare machine a worker',
-  { skip: lacks('a bare userland'), timeout },
+  { skip: lacks('a bare userland') },
   async (t) => {
     const star = starFor(t, 1)
     if (star === undefined) return
@@ -113,7 +112,7 @@ function withSmallNode(packed: string): string {
 
 test(
   'packages: the Debian package is clean, and can be installed, replaced, removed and purged',
-  { skip: lacks('a bare userland', 'dpkg', 'lintian'), timeout },
+  { skip: lacks('a bare userland', 'dpkg', 'lintian') },
   (t) => {
     const machine = newMachine(t)
     const made = join(machine.directory, 'root')

@@ -15,7 +15,7 @@ const shell = (script: string, more = {}) => ({
 const says = (text: string) => shell(`echo ${text} >$out`)
 const BROKEN = shell('exit 3')
 
-test('partial results', { timeout: 240_000 }, async (t) => {
+test('partial results', async (t) => {
   await using mesh = await openMesh(t)
   const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
   const desk = mesh.desk(node)

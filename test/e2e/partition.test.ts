@@ -8,7 +8,7 @@ import { lacks } from '../support/needs.ts'
 
 test(
   'partition: a partitioned worker loses its job to another, and works again after reconnecting',
-  { skip: lacks('nft'), timeout: 300_000 },
+  { skip: lacks('nft') },
   async (t) => {
     const lan = lanFor(t, { hosts: 3 })
     if (lan === undefined) return

@@ -91,89 +91,78 @@ async function workstation(mesh: Mesh, machine: FakeMachine, parent?: Daemon) {
   }
 }
 
-test(
-  'policy: a running build gets fewer CPUs when the user returns, and more when they leave',
-  { timeout: 120_000 },
-  async (t) => {
-    using machine = new FakeMachine()
-    await using mesh = await openMesh(t)
-    const place = mesh.directory
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const { comesHome, leaves } = await workstation(mesh, machine, root)
-    const desk = mesh.desk(root)
-    await desk.untilReady('desk')
-    const following = desk.follow(
-      'submit',
-      desk.write('one.mesh.toml', graph(place, 'one')),
-      '--json',
-    )
-    await untilJobs(place, 'one', 2)
+test('policy: a running build gets fewer CPUs when the user returns, and more when they leave', async (t) => {
+  using machine = new FakeMachine()
+  await using mesh = await openMesh(t)
+  const place = mesh.directory
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const { comesHome, leaves } = await workstation(mesh, machine, root)
+  const desk = mesh.desk(root)
+  await desk.untilReady('desk')
+  const following = desk.follow(
+    'submit',
+    desk.write('one.mesh.toml', graph(place, 'one')),
+    '--json',
+  )
+  await untilJobs(place, 'one', 2)
 
-    // test/node/machine/policy-controller.test.ts checks the delay, with a manual clock.
-    const homeMs = comesHome()
-    const tookMs = (await untilJobs(place, 'one', 1)).atWallMs - homeMs
-    t.diagnostic(`from the key to fewer jobs: ${tookMs} ms`)
-    await until('the offer to be less', async () => {
-      const nodes = (await desk.ask(z.array(NodeView), '/api/nodes')) ?? []
-      return nodes.find(({ name }) => name === 'desk')?.capacity.cpus === 1 ? true : undefined
-    })
-    const [node] = await desk.untilReady('desk')
-    assert.deepEqual(
-      [node?.policy?.name, node?.policy?.cpus, node?.policy?.of],
-      ['when-idle', 1, 2],
-    )
-    const shown = await desk.mesh('nodes', 'show', 'desk')
-    assert.match(
-      shown.stdout,
-      /policy +when-idle, 1 of 2 cpus: ann is at the machine \(tty2, idle \d+ s\)/,
-    )
-    const listed = await desk.mesh('nodes')
-    assert.match(listed.stdout, /1 of 2 cpus: ann is at the machine/)
-    const top = await desk.ask(TopSnapshot, '/api/top')
-    assert.equal(top?.nodes.find(({ name }) => name === 'desk')?.policy?.cpus, 1)
+  // test/node/machine/policy-controller.test.ts checks the delay, with a manual clock.
+  const homeMs = comesHome()
+  const tookMs = (await untilJobs(place, 'one', 1)).atWallMs - homeMs
+  t.diagnostic(`from the key to fewer jobs: ${tookMs} ms`)
+  await until('the offer to be less', async () => {
+    const nodes = (await desk.ask(z.array(NodeView), '/api/nodes')) ?? []
+    return nodes.find(({ name }) => name === 'desk')?.capacity.cpus === 1 ? true : undefined
+  })
+  const [node] = await desk.untilReady('desk')
+  assert.deepEqual([node?.policy?.name, node?.policy?.cpus, node?.policy?.of], ['when-idle', 1, 2])
+  const shown = await desk.mesh('nodes', 'show', 'desk')
+  assert.match(
+    shown.stdout,
+    /policy +when-idle, 1 of 2 cpus: ann is at the machine \(tty2, idle \d+ s\)/,
+  )
+  const listed = await desk.mesh('nodes')
+  assert.match(listed.stdout, /1 of 2 cpus: ann is at the machine/)
+  const top = await desk.ask(TopSnapshot, '/api/top')
+  assert.equal(top?.nodes.find(({ name }) => name === 'desk')?.policy?.cpus, 1)
 
-    leaves()
-    await untilJobs(place, 'one', 2)
-    writeFileSync(join(place, 'go'), '')
+  leaves()
+  await untilJobs(place, 'one', 2)
+  writeFileSync(join(place, 'go'), '')
+  const ended = await following.ended
+  assert.equal(ended.code, 0, ended.stderr)
+  assert.deepEqual(submitted(ended).jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
+  assert.equal((await desk.job('one')).attempts.length, 1)
+})
+
+test('policy: with fewer CPUs than builds, the newest build is paused and resumes later', async (t) => {
+  using machine = new FakeMachine()
+  await using mesh = await openMesh(t)
+  const place = mesh.directory
+  const { desk, comesHome, leaves } = await workstation(mesh, machine)
+  await desk.untilReady('desk')
+  const one = desk.follow('submit', desk.write('one.mesh.toml', graph(place, 'one')), '--json')
+  await untilJobs(place, 'one', 2)
+  const two = desk.follow('submit', desk.write('two.mesh.toml', graph(place, 'two')), '--json')
+  await untilJobs(place, 'two', 1)
+  await untilJobs(place, 'one', 1)
+
+  comesHome()
+  // The second build may finish its current round. After that, only the first build makes progress.
+  await until('the second build to stand still', async () => {
+    const before = roundsOf(place, 'two').length
+    for (let rounds = 0; rounds < 5; rounds += 1) await untilJobs(place, 'one', 1)
+    return roundsOf(place, 'two').length === before ? true : undefined
+  })
+  for (const name of ['one', 'two'])
+    assert.equal((await desk.job(name)).attempts.at(-1)?.state, 'building', name)
+
+  leaves()
+  await untilJobs(place, 'two', 1)
+  writeFileSync(join(place, 'go'), '')
+  for (const following of [one, two]) {
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
-    assert.deepEqual(submitted(ended).jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
-    assert.equal((await desk.job('one')).attempts.length, 1)
-  },
-)
-
-test(
-  'policy: with fewer CPUs than builds, the newest build is paused and resumes later',
-  { timeout: 120_000 },
-  async (t) => {
-    using machine = new FakeMachine()
-    await using mesh = await openMesh(t)
-    const place = mesh.directory
-    const { desk, comesHome, leaves } = await workstation(mesh, machine)
-    await desk.untilReady('desk')
-    const one = desk.follow('submit', desk.write('one.mesh.toml', graph(place, 'one')), '--json')
-    await untilJobs(place, 'one', 2)
-    const two = desk.follow('submit', desk.write('two.mesh.toml', graph(place, 'two')), '--json')
-    await untilJobs(place, 'two', 1)
-    await untilJobs(place, 'one', 1)
-
-    comesHome()
-    // The second build may finish its current round. After that, only the first build makes progress.
-    await until('the second build to stand still', async () => {
-      const before = roundsOf(place, 'two').length
-      for (let rounds = 0; rounds < 5; rounds += 1) await untilJobs(place, 'one', 1)
-      return roundsOf(place, 'two').length === before ? true : undefined
-    })
-    for (const name of ['one', 'two'])
-      assert.equal((await desk.job(name)).attempts.at(-1)?.state, 'building', name)
-
-    leaves()
-    await untilJobs(place, 'two', 1)
-    writeFileSync(join(place, 'go'), '')
-    for (const following of [one, two]) {
-      const ended = await following.ended
-      assert.equal(ended.code, 0, ended.stderr)
-    }
-    for (const name of ['one', 'two']) assert.equal((await desk.job(name)).attempts.length, 1, name)
-  },
-)
+  }
+  for (const name of ['one', 'two']) assert.equal((await desk.job(name)).attempts.length, 1, name)
+})

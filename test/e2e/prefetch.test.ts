@@ -12,7 +12,6 @@ import { blobPathAt } from '../support/rot.ts'
 import { openMesh, problem, until, type Daemon, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
 
-const options = { timeout: 240_000 }
 const has = (node: Daemon, bytes: Uint8Array): boolean => existsSync(blobPathAt(node, bytes))
 /** Waits until each node has one of the blobs. */
 const untilAt = (nodes: readonly Daemon[], blobs: readonly Uint8Array[]): Promise<unknown> =>
@@ -60,7 +59,7 @@ async function uploadOnly(desk: ReturnType<Mesh['desk']>, jobs: string): Promise
   assert.equal(problem(await desk.mesh('submit', graph, '--json')).code, 'MESH0211')
 }
 
-test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
+test('prefetch: inputs travel ahead of their jobs', async (t) => {
   await using mesh = await openMesh(t)
   const { desk, workers } = await startFarm(mesh, { second: await releasedPrograms() })
 
@@ -82,29 +81,25 @@ test('prefetch: inputs travel ahead of their jobs', options, async (t) => {
   })
 })
 
-test(
-  'prefetch: a source of Nix goes to the workers before the next is hashed',
-  options,
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const { desk, workers } = await startFarm(mesh)
-    const files = writeToolchain(join(nix.directory, 'tools'))
-    writeFileSync(
-      join(nix.directory, 'two.nix'),
-      `with import ./prelude.nix; let first = name: mk name { tools = ./tools; } "echo > $out"; in
+test('prefetch: a source of Nix goes to the workers before the next is hashed', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const { desk, workers } = await startFarm(mesh)
+  const files = writeToolchain(join(nix.directory, 'tools'))
+  writeFileSync(
+    join(nix.directory, 'two.nix'),
+    `with import ./prelude.nix; let first = name: mk name { tools = ./tools; } "echo > $out"; in
      mk "last" { a = first "a"; b = first "b"; late = builtins.toFile "late" "text"; } "echo > $out"`,
-    )
-    const [drv = ''] = await nix.lines('nix-instantiate', 'two.nix')
-    const inputs = await nix.lines('nix-store', '--query', '--references', drv)
-    appendFileSync(nix.root + (inputs.find((path) => path.endsWith('-late')) ?? ''), 'changed')
-    assert.equal(problem(await desk.mesh('submit', nix.root + drv, '--json')).code, 'MESH0502')
-    await untilAt(workers, files)
-  },
-)
+  )
+  const [drv = ''] = await nix.lines('nix-instantiate', 'two.nix')
+  const inputs = await nix.lines('nix-store', '--query', '--references', drv)
+  appendFileSync(nix.root + (inputs.find((path) => path.endsWith('-late')) ?? ''), 'changed')
+  assert.equal(problem(await desk.mesh('submit', nix.root + drv, '--json')).code, 'MESH0502')
+  await untilAt(workers, files)
+})
 
-test('prefetch: a worker gets no input of a job that it may not run', options, async (t) => {
+test('prefetch: a worker gets no input of a job that it may not run', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,worker', cpus: 1 })
   const worker = await mesh.start({ name: 'w1', role: 'worker', cpus: 1, parents: [root] })

@@ -12,7 +12,7 @@ import { MESH_NODE } from '../support/programs.ts'
 import { openMesh, until, type Desk } from './meshes.ts'
 import { printed } from './roots/several-roots.ts'
 
-const OPTIONS = { skip: lacks('ip', 'nft', 'curl'), timeout: 300_000 }
+const OPTIONS = { skip: lacks('ip', 'nft', 'curl') }
 const MB = 1e6
 const [ROOT, ONE, TWO, LAPTOP, STRANGER] = [0, 1, 2, 3, 4]
 

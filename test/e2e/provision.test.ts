@@ -67,7 +67,7 @@ async function whileAlive<T>(step: Promise<T>, console_: string, log: string): P
   return step
 }
 
-test('provision: a bare machine becomes a worker', { skip, timeout: 1_200_000 }, async (t) => {
+test('provision: a bare machine becomes a worker', { skip }, async (t) => {
   const star = starFor(t, 0)
   if (star === undefined) return
   await using mesh = await openMesh(t)

@@ -7,7 +7,7 @@ import { makeFakeCompiler } from '../worker/throttle/fake-compilers.ts'
 import { openMesh, type Desk, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
 
-const OPTIONS = { timeout: 600_000, skip: lacks('cc') || lacksSandbox() }
+const OPTIONS = { skip: lacks('cc') || lacksSandbox() }
 
 async function openFarm(mesh: Mesh): Promise<Desk> {
   const root = await mesh.start({ name: 'one', role: 'root,worker,store', cpus: 1 })

@@ -15,7 +15,7 @@ import { lacksRegistry, LOGIN, Shelf, type Front } from './docker-registry.ts'
 import { freePort, openMesh, problem, tcp, until, type Daemon, type Desk } from './meshes.ts'
 
 const ARCHITECTURE = systemOfKernel() === 'aarch64-linux' ? 'arm64' : 'amd64'
-const options = { timeout: 180_000, skip: lacksRegistry }
+const options = { skip: lacksRegistry }
 
 async function pull(desk: Desk, ...args: readonly string[]): Promise<ImageView> {
   const ended = await desk.mesh('image', 'pull', ...args, '--json')

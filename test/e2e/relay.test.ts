@@ -75,53 +75,45 @@ async function check(
   return { root, store, desk, worker }
 }
 
-test(
-  'relay: nodes without listeners exchange blobs through a store node',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const { root, store, desk, worker } = await check(mesh, {
-      hub: {},
-      outer: (_machine, parent) => ({
-        args: ['--http', 'none'],
-        parents: parent === undefined ? [] : [parent],
-      }),
-    })
-    const relayedAt = async ({ file }: Daemon): Promise<number> => {
-      const metrics = await (await fetch(`${file.http}/metrics`)).text()
-      return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
-    }
-    // The root's pull and the worker's forward request race, and the node that starts the download counts it.
-    const relayed = async (): Promise<number> => (await relayedAt(root)) + (await relayedAt(store))
-    // The replicator may have copied the blobs of the job before anybody asked, which does not count.
-    const before = await relayed()
-    const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))
-    await printed(mesh.desk(worker), 'get', cid.trim(), '-o', 'other')
-    await until('the count', async () => (await relayed()) - before >= BIG_BYTES || undefined)
-    assert((await relayed()) < 4 * BIG_BYTES)
-  },
-)
+test('relay: nodes without listeners exchange blobs through a store node', async (t) => {
+  await using mesh = await openMesh(t)
+  const { root, store, desk, worker } = await check(mesh, {
+    hub: {},
+    outer: (_machine, parent) => ({
+      args: ['--http', 'none'],
+      parents: parent === undefined ? [] : [parent],
+    }),
+  })
+  const relayedAt = async ({ file }: Daemon): Promise<number> => {
+    const metrics = await (await fetch(`${file.http}/metrics`)).text()
+    return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
+  }
+  // The root's pull and the worker's forward request race, and the node that starts the download counts it.
+  const relayed = async (): Promise<number> => (await relayedAt(root)) + (await relayedAt(store))
+  // The replicator may have copied the blobs of the job before anybody asked, which does not count.
+  const before = await relayed()
+  const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))
+  await printed(mesh.desk(worker), 'get', cid.trim(), '-o', 'other')
+  await until('the count', async () => (await relayed()) - before >= BIG_BYTES || undefined)
+  assert((await relayed()) < 4 * BIG_BYTES)
+})
 
-test(
-  'relay: nodes in separate networks exchange blobs through a store node',
-  { timeout: 120_000 },
-  async (t) => {
-    const star = starFor(t, 2)
-    if (star === undefined) return
-    await using mesh = await openMesh(t)
-    await check(mesh, {
-      hub: {
-        within: star.atHub,
-        listen: '/ip4/0.0.0.0/tcp/0',
-        args: ['--allow', 'any', '--http', '0.0.0.0:0'],
-      },
-      outer: (machine, root) => {
-        const [, port = ''] = /\/tcp\/(\d+)/.exec(root?.file.listen[0] ?? '') ?? []
-        return {
-          within: star.at(machine),
-          args: ['--allow', 'any', '--parent', `/ip4/${star.hubAddress(machine)}/tcp/${port}`],
-        }
-      },
-    })
-  },
-)
+test('relay: nodes in separate networks exchange blobs through a store node', async (t) => {
+  const star = starFor(t, 2)
+  if (star === undefined) return
+  await using mesh = await openMesh(t)
+  await check(mesh, {
+    hub: {
+      within: star.atHub,
+      listen: '/ip4/0.0.0.0/tcp/0',
+      args: ['--allow', 'any', '--http', '0.0.0.0:0'],
+    },
+    outer: (machine, root) => {
+      const [, port = ''] = /\/tcp\/(\d+)/.exec(root?.file.listen[0] ?? '') ?? []
+      return {
+        within: star.at(machine),
+        args: ['--allow', 'any', '--parent', `/ip4/${star.hubAddress(machine)}/tcp/${port}`],
+      }
+    },
+  })
+})

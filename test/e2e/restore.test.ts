@@ -43,7 +43,7 @@ for (const [title, rootPrograms, workerPrograms] of [
   ['a root gets its running worker of an older release back', PROGRAMS, released],
   ['a root of an older release gets its running worker back', released, PROGRAMS],
 ] as const)
-  test(`restore: after a restore from backup, ${title}`, { timeout: 120_000 }, async (t) => {
+  test(`restore: after a restore from backup, ${title}`, async (t) => {
     await using mesh = await openMesh(t)
     const options = { name: 'root', role: 'root', listen: tcp(await freePort()) }
     const start = (): Promise<Daemon> => mesh.start({ ...options, programs: rootPrograms })
@@ -59,7 +59,7 @@ for (const [title, rootPrograms, workerPrograms] of [
     assert.equal(await build(mesh.desk(await start()), 'after'), 'w1')
   })
 
-test('restore: a worker reports that it rejects a stale root', { timeout: 120_000 }, async (t) => {
+test('restore: a worker reports that it rejects a stale root', async (t) => {
   await using mesh = await openMesh(t)
   const first = await mesh.start({ name: 'root', role: 'root' })
   await first.stop()
@@ -89,7 +89,7 @@ test('restore: a worker reports that it rejects a stale root', { timeout: 120_00
   assert.equal(await refusal(), undefined)
 })
 
-test('restore: a restored root recovers its revocations', { timeout: 120_000 }, async (t) => {
+test('restore: a restored root recovers its revocations', async (t) => {
   await using mesh = await openMesh(t)
   const options = { name: 'root', role: 'root', listen: tcp(await freePort()) }
   let root = await mesh.start(options)

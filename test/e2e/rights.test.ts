@@ -30,7 +30,7 @@ const SERVICES = [
 
 test(
   "rights: every listener denies non-members and other members access to a user's request",
-  { skip: lacksSandbox(), timeout: 120_000 },
+  { skip: lacksSandbox() },
   async (t) => {
     const root = await startNode(t, 'root', { roles: 'root,store,worker' })
     const url = root.ready.http

@@ -112,40 +112,36 @@ for (const [supplier, fileBytes] of [
   ['the client', 2_000_000],
   ['another node', 1_000],
 ] as const)
-  test(
-    `bit rot: ten files of ${fileBytes} bytes that rot after their upload come from ${supplier}`,
-    { timeout: 120_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const root = await mesh.start({ name: 'root', role: 'root,store' })
-      const desk = mesh.desk(root)
-      const files = Array.from({ length: 30 }, () => randomBytes(fileBytes))
-      for (const [at, bytes] of files.entries()) desk.write(`tree/${100 + at}`, bytes)
-      desk.write(
-        'graph.mesh.toml',
-        `mesh = 1
+  test(`bit rot: ten files of ${fileBytes} bytes that rot after their upload come from ${supplier}`, async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const desk = mesh.desk(root)
+    const files = Array.from({ length: 30 }, () => randomBytes(fileBytes))
+    for (const [at, bytes] of files.entries()) desk.write(`tree/${100 + at}`, bytes)
+    desk.write(
+      'graph.mesh.toml',
+      `mesh = 1
 [derivation.sum]
 builder = "/bin/sh"
 args = ["-c", "cat $tree/* | sha256sum | head -c 64 > $out"]
 inputs.tree = { path = "tree" }
 sealed = false
 `,
-      )
-      const isDetached = supplier !== 'the client'
-      if (isDetached) {
-        const other = await mesh.start({ name: 'other', role: 'client', parents: [root] })
-        assert.equal((await mesh.desk(other).mesh('put', join(desk.directory, 'tree'))).code, 0)
-      }
-      let { ended } = desk.start('submit', 'graph.mesh.toml', ...(isDetached ? ['--detach'] : []))
-      await desk.untilRequest('accepted', () => true)
-      if (isDetached) ended = desk.start('wait', (await ended).stdout.trim(), '-o', 'result').ended
-      for (const bytes of files.slice(10, 20)) rotAt(root, bytes)
-      await mesh.start({ name: 'w1', role: 'worker', parents: [root] })
-      const { code, stderr } = await mesh.advanceUntil(ended)
-      assert.equal(code, 0, stderr)
-      assert.equal(desk.read('result/sum'), sha256(Buffer.concat(files)))
-      const { attempts } = await desk.job('sum')
-      assert(attempts.length <= 2, JSON.stringify(attempts))
-      await desk.untilReady('w1')
-    },
-  )
+    )
+    const isDetached = supplier !== 'the client'
+    if (isDetached) {
+      const other = await mesh.start({ name: 'other', role: 'client', parents: [root] })
+      assert.equal((await mesh.desk(other).mesh('put', join(desk.directory, 'tree'))).code, 0)
+    }
+    let { ended } = desk.start('submit', 'graph.mesh.toml', ...(isDetached ? ['--detach'] : []))
+    await desk.untilRequest('accepted', () => true)
+    if (isDetached) ended = desk.start('wait', (await ended).stdout.trim(), '-o', 'result').ended
+    for (const bytes of files.slice(10, 20)) rotAt(root, bytes)
+    await mesh.start({ name: 'w1', role: 'worker', parents: [root] })
+    const { code, stderr } = await mesh.advanceUntil(ended)
+    assert.equal(code, 0, stderr)
+    assert.equal(desk.read('result/sum'), sha256(Buffer.concat(files)))
+    const { attempts } = await desk.job('sum')
+    assert(attempts.length <= 2, JSON.stringify(attempts))
+    await desk.untilReady('w1')
+  })

@@ -53,7 +53,7 @@ b"; echo >d/x; chmod 4750 d/x; chmod 550 d/e d'; umask 27; run -o f -- touch f; 
 }
 const RANDOM = ['--unsealed', '--', 'od', '-N16', '-x', '/dev/urandom']
 
-test('mesh run', { timeout: 480_000 }, async (t) => {
+test('mesh run', async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,worker,store' }))
   await desk.untilReady('root')

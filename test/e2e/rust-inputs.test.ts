@@ -31,7 +31,7 @@ const macrosWithExamples = (uses: Readonly<Record<string, string>>) => ({
   ),
 })
 
-test('rust: inputs', { skip, timeout: 900_000 }, async (t) => {
+test('rust: inputs', { skip }, async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))
   await desk.untilReady('solo')

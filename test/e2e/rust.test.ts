@@ -61,7 +61,7 @@ const PATH_READERS = {
   ),
 }
 
-test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, async (t) => {
+test('rust: crates on a mesh', { skip }, async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))
   await desk.untilReady('solo')

@@ -51,32 +51,28 @@ test(
   },
 )
 
-test(
-  'service: a worker returns to its preferred parent, and keeps its job',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const ofRelay = { name: 'relay', role: 'relay', parents: [root], listen: tcp(await freePort()) }
-    const relay = await mesh.start(ofRelay)
-    await relay.stop()
-    const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [relay, root] })
-    const desk = mesh.desk(root)
-    await desk.untilReady('w1')
-    const running = desk.follow('run', '--', 'sh', '-c', 'echo started; exec sleep 600')
-    await until('the job', async () => running.output.stdout.includes('started') || undefined)
-    await mesh.start(ofRelay)
-    await until(
-      'the relay as the parent',
-      async () =>
-        (await mesh.desk(worker).ask(Status, '/api/status'))?.parents[0]?.connected || undefined,
-      120_000,
-    )
-    await desk.untilReady('w1')
-    const [job] = await desk.jobs()
-    assert.deepEqual([job?.state, job?.attempts.length], ['running', 1])
-  },
-)
+test('service: a worker returns to its preferred parent, and keeps its job', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  const ofRelay = { name: 'relay', role: 'relay', parents: [root], listen: tcp(await freePort()) }
+  const relay = await mesh.start(ofRelay)
+  await relay.stop()
+  const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [relay, root] })
+  const desk = mesh.desk(root)
+  await desk.untilReady('w1')
+  const running = desk.follow('run', '--', 'sh', '-c', 'echo started; exec sleep 600')
+  await until('the job', async () => running.output.stdout.includes('started') || undefined)
+  await mesh.start(ofRelay)
+  await until(
+    'the relay as the parent',
+    async () =>
+      (await mesh.desk(worker).ask(Status, '/api/status'))?.parents[0]?.connected || undefined,
+    120_000,
+  )
+  await desk.untilReady('w1')
+  const [job] = await desk.jobs()
+  assert.deepEqual([job?.state, job?.attempts.length], ['running', 1])
+})
 
 test('uninstall: deletes all that a node has written', async (t) => {
   await using mesh = await openMesh(t)

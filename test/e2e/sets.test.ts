@@ -29,7 +29,7 @@ const namesOf = (changes: Record<string, { name: string; blocks: number }[]>): s
     (changes[kind] ?? assert.fail(kind)).map(({ name, blocks }) => `${name}:${blocks}`).join(),
   )
 
-test('sets: runs say what has changed, and last', { timeout: 240_000 }, async (t) => {
+test('sets: runs say what has changed, and last', async (t) => {
   await using mesh = await openMesh(t)
   const roots = new SeveralRoots(mesh)
   const root = await roots.start('root')
@@ -201,7 +201,7 @@ test('sets: runs say what has changed, and last', { timeout: 240_000 }, async (t
   })
 })
 
-test('sets: partial, late and resumed requests', { timeout: 240_000 }, async (t) => {
+test('sets: partial, late and resumed requests', async (t) => {
   await using mesh = await openMesh(t)
   const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,store,worker', cpus: 2 }))
   await desk.untilReady('root')

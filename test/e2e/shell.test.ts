@@ -28,7 +28,7 @@ args = ["-c", 'echo x > $out']
 
 test(
   'shell: provides the inputs, environment and builder of a failed job',
-  { skip: lacks('cc'), timeout: 120_000 },
+  { skip: lacks('cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
@@ -70,7 +70,7 @@ test(
 
 test(
   'shell: a client that is killed leaves nothing behind',
-  { skip: lacks('ps', 'cc'), timeout: 120_000 },
+  { skip: lacks('ps', 'cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
@@ -107,7 +107,7 @@ test(
 
 test(
   "shell: the shell takes over the user's terminal and restores it on exit",
-  { skip: lacks('script', 'cc'), timeout: 120_000 },
+  { skip: lacks('script', 'cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
@@ -165,7 +165,7 @@ args = ["-c", 'echo half >made; echo installed >/opt/new; rm /opt/word; exit 3']
 
 test(
   'shell: an image is a whole system, and a failed job is entered where it stopped',
-  { skip: lacks('cc'), timeout: 180_000 },
+  { skip: lacks('cc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))

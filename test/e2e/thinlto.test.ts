@@ -13,10 +13,7 @@ import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from './compiles.ts'
 import { openMesh, startPair } from './meshes.ts'
 
-const options = {
-  skip: lacks('bash', 'python3', 'clang-22', 'ld.lld-22', 'llvm-bcanalyzer-22'),
-  timeout: 300_000,
-}
+const options = { skip: lacks('bash', 'python3', 'clang-22', 'ld.lld-22', 'llvm-bcanalyzer-22') }
 const CLANG = 'clang-22 -O2 -g -flto=thin'
 const LINK = `${CLANG} -fuse-ld=lld main.o libx.a`
 const BY_MESH = `-fthinlto-distributor=${MESH} -Xthinlto-distributor=thinlto`

@@ -84,7 +84,7 @@ const Built = z.object({ outputs: z.record(z.string(), z.unknown()) })
 
 test(
   'tree-network: outputs match an undisturbed run despite killed nodes and a partition',
-  { skip: lacks('ip', 'nft'), timeout: 600_000 },
+  { skip: lacks('ip', 'nft') },
   async (t) => {
     const lan = lanFor(t, { hosts: Object.keys(AT).length })
     if (lan === undefined) return

@@ -9,7 +9,7 @@ import { openMesh, until } from './meshes.ts'
 
 test(
   'fallbacks: the root counts them when workers are missing, full or offline',
-  { skip: lacks('bash', 'gcc', 'make'), timeout: 180_000 },
+  { skip: lacks('bash', 'gcc', 'make') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

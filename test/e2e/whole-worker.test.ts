@@ -18,7 +18,7 @@ import {
 import { openMesh, submitted, until, type Desk, type Mesh } from './meshes.ts'
 import { openNix } from './nix/nix.ts'
 
-const OPTIONS = { timeout: 600_000, skip: lacks('cc') }
+const OPTIONS = { skip: lacks('cc') }
 const WHOLE = { max: 64, jobs: 'max' }
 
 const jobOf = (script: string, needs: object = { cpus: WHOLE }, more: object = {}): object => ({

@@ -65,7 +65,6 @@ test(
       'gpg',
       '/usr/lib/python3/dist-packages/apt',
     ),
-    timeout: 1_800_000,
   },
   async (context) => {
     await using cluster = await openCluster('mesh-debian', { programs: PROGRAMS })

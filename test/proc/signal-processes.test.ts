@@ -66,56 +66,44 @@ async function startTree(): Promise<{ pid: number; all: number[]; end: () => voi
   return { pid, all, end: () => process.kill(-pid, 'SIGKILL') }
 }
 
-test(
-  'signalTree: stops and resumes every process of a build',
-  { skip: SKIP, timeout: 3 * TIMEOUT_MS },
-  async () => {
-    const { pid, all, end } = await startTree()
-    try {
-      assert.equal(all.length, 3)
-      const count = signalTree(pid, 'SIGSTOP', { isRootIncluded: true })
-      assert.ok(count >= 3, `${count} were stopped`)
-      await until(
-        () => all.every((one) => stateOf(one) === 'T'),
-        () => statesOf(all),
-      )
-      signalTree(pid, 'SIGCONT', { isRootIncluded: true })
-      await until(
-        () => all.every((one) => stateOf(one) !== 'T'),
-        () => statesOf(all),
-      )
-    } finally {
-      end()
-    }
-  },
-)
+test('signalTree: stops and resumes every process of a build', { skip: SKIP }, async () => {
+  const { pid, all, end } = await startTree()
+  try {
+    assert.equal(all.length, 3)
+    const count = signalTree(pid, 'SIGSTOP', { isRootIncluded: true })
+    assert.ok(count >= 3, `${count} were stopped`)
+    await until(
+      () => all.every((one) => stateOf(one) === 'T'),
+      () => statesOf(all),
+    )
+    signalTree(pid, 'SIGCONT', { isRootIncluded: true })
+    await until(
+      () => all.every((one) => stateOf(one) !== 'T'),
+      () => statesOf(all),
+    )
+  } finally {
+    end()
+  }
+})
 
-test(
-  'signalTree: the root process keeps running if it is excluded',
-  { skip: SKIP, timeout: 3 * TIMEOUT_MS },
-  async () => {
-    const { pid, end } = await startTree()
-    try {
-      assert.ok(signalTree(pid, 'SIGSTOP', { isRootIncluded: false }) >= 2)
-      // One of the children may be exiting.
-      await until(
-        () => childrenOf(pid).some((one) => stateOf(one) === 'T'),
-        () => statesOf([pid, ...childrenOf(pid)]),
-      )
-      assert.notEqual(stateOf(pid), 'T')
-    } finally {
-      end()
-    }
-  },
-)
+test('signalTree: the root process keeps running if it is excluded', { skip: SKIP }, async () => {
+  const { pid, end } = await startTree()
+  try {
+    assert.ok(signalTree(pid, 'SIGSTOP', { isRootIncluded: false }) >= 2)
+    // One of the children may be exiting.
+    await until(
+      () => childrenOf(pid).some((one) => stateOf(one) === 'T'),
+      () => statesOf([pid, ...childrenOf(pid)]),
+    )
+    assert.notEqual(stateOf(pid), 'T')
+  } finally {
+    end()
+  }
+})
 
-test(
-  'signalTree: signals nothing if the process has exited',
-  { skip: SKIP, timeout: 3 * TIMEOUT_MS },
-  async () => {
-    const child = spawn('true', { stdio: 'ignore' })
-    await once(child, 'close')
-    assert.ok(child.pid !== undefined)
-    assert.equal(signalTree(child.pid, 'SIGSTOP', { isRootIncluded: false }), 0)
-  },
-)
+test('signalTree: signals nothing if the process has exited', { skip: SKIP }, async () => {
+  const child = spawn('true', { stdio: 'ignore' })
+  await once(child, 'close')
+  assert.ok(child.pid !== undefined)
+  assert.equal(signalTree(child.pid, 'SIGSTOP', { isRootIncluded: false }), 0)
+})

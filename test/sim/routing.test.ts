@@ -124,132 +124,124 @@ const at = <T>(items: readonly T[], index: number): T => {
   return item
 }
 
-test(
-  'routing: the index locates blobs among 300 nodes with few messages',
-  { timeout: 120_000 },
-  async (t) => {
-    const world = new World()
-    const { dice, nodes } = world
-    const blobs = nodes.flatMap((owner) =>
-      Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
-        owner,
-        ref: { digest: sha256(`${owner.name} ${blob}`), size: BIG },
-      })),
-    )
-    for (const { owner, ref } of blobs) world.give(owner, ref)
+test('routing: the index locates blobs among 300 nodes with few messages', async (t) => {
+  const world = new World()
+  const { dice, nodes } = world
+  const blobs = nodes.flatMap((owner) =>
+    Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
+      owner,
+      ref: { digest: sha256(`${owner.name} ${blob}`), size: BIG },
+    })),
+  )
+  for (const { owner, ref } of blobs) world.give(owner, ref)
 
-    await t.test(
-      'each blob location reaches the index, with two messages for each node',
-      async () => {
-        await world.pass(5_000)
-        const { announcements, announced } = world.reset()
-        for (const { owner, ref } of blobs)
-          assert.deepEqual(world.table.of(ref.digest, world.clock.nowMs()), [owner.name])
-        assert.equal(announced, blobs.length)
-        assert.equal(announcements, 2 * NODES)
-      },
-    )
-
-    await t.test('locating a blob takes one message', async () => {
-      for (let time = 0; time < 600; time++) {
-        const { owner, ref } = dice.pick(blobs)
-        assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-      }
-      assert.deepEqual(world.reset(), {
-        announcements: 0,
-        announced: 0,
-        questions: 600,
-        wasted: 0,
-      })
-    })
-
-    await t.test('an index that lost its table is refilled within half an hour', async () => {
-      world.table = new ProviderTable()
-      await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
+  await t.test(
+    'each blob location reaches the index, with two messages for each node',
+    async () => {
+      await world.pass(5_000)
+      const { announcements, announced } = world.reset()
       for (const { owner, ref } of blobs)
         assert.deepEqual(world.table.of(ref.digest, world.clock.nowMs()), [owner.name])
-    })
+      assert.equal(announced, blobs.length)
+      assert.equal(announcements, 2 * NODES)
+    },
+  )
 
-    await t.test(
-      'blob locations are renewed in batches, and expire when their node leaves',
-      async () => {
-        const gone = at(nodes, 150)
-        gone.announcer[Symbol.dispose]()
-        world.reset()
-        await world.pass(ANNOUNCEMENT_TTL_MS)
-        const { announcements, announced } = world.reset()
-        assert.equal(announced, 0)
-        // Four renewals per lease, plus one that may fall on the boundary.
-        assert(announcements <= 5 * NODES, `${announcements} messages`)
-        for (const { owner, ref } of blobs.slice(1_400, 1_600))
-          assert.equal(
-            await world.fetch(dice.pick(nodes), ref),
-            owner === gone ? undefined : owner.name,
-          )
-        world.reset()
-      },
-    )
-
-    await t.test(
-      'a stale blob location costs one wasted request, and is then removed',
-      async () => {
-        const stale = blobs.slice(0, 200)
-        for (const { owner, ref } of stale) {
-          owner.blobs.delete(ref.digest)
-          assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
-        }
-        assert.equal(world.reset().wasted, stale.length)
-        await world.pass(5_000)
-        assert(world.reset().questions <= stale.length)
-        for (const { ref } of stale)
-          assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
-        assert.equal(world.reset().wasted, 0)
-      },
-    )
-
-    await t.test('a tree of 10,000 files costs at most 0.05 look-ups per blob', async () => {
-      const owner = at(nodes, 200)
-      const root = { digest: sha256('tree'), size: 10_000 }
-      const files = Array.from({ length: 10_000 }, (_, file) => ({
-        digest: sha256(`file ${file}`),
-        size: file % 10 === 0 ? BIG : 4_096,
-      }))
-      world.give(owner, root)
-      for (const file of files) world.give(owner, file, 'nested')
-      await world.pass(5_000)
-      const { announcements } = world.reset()
-      assert(announcements <= 2, `${announcements} announcements`)
-      const asker = at(nodes, 100)
-      const { peers, providers } = await asker.blobLookups.locate(files, {
-        within: root,
-        signal: never,
-      })
-      assert.equal(providers.length, files.length)
-      for (const [, indexes] of providers)
-        assert.deepEqual(
-          indexes.map((index) => peers[index]?.name),
-          [owner.name],
-        )
-      const { questions } = world.reset()
-      assert(questions / files.length <= 0.05, `${questions} questions`)
-    })
-
-    await t.test(
-      'repeated lookups of a nonexistent digest cost a bounded number of messages',
-      async () => {
-        const nothing = { digest: sha256('nothing'), size: BIG }
-        for (let second = 0; second < 600; second++) {
-          assert.deepEqual(await world.named(at(nodes, 1), nothing), [])
-          await world.pass(1_000)
-        }
-        const { questions } = world.reset()
-        assert(questions <= 15, `${questions} questions in ten minutes`)
-      },
-    )
-
-    for (const { announcer, blobLookups } of nodes) {
-      announcer[Symbol.dispose]()
-      blobLookups[Symbol.dispose]()
+  await t.test('locating a blob takes one message', async () => {
+    for (let time = 0; time < 600; time++) {
+      const { owner, ref } = dice.pick(blobs)
+      assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
     }
-  },
-)
+    assert.deepEqual(world.reset(), {
+      announcements: 0,
+      announced: 0,
+      questions: 600,
+      wasted: 0,
+    })
+  })
+
+  await t.test('an index that lost its table is refilled within half an hour', async () => {
+    world.table = new ProviderTable()
+    await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
+    for (const { owner, ref } of blobs)
+      assert.deepEqual(world.table.of(ref.digest, world.clock.nowMs()), [owner.name])
+  })
+
+  await t.test(
+    'blob locations are renewed in batches, and expire when their node leaves',
+    async () => {
+      const gone = at(nodes, 150)
+      gone.announcer[Symbol.dispose]()
+      world.reset()
+      await world.pass(ANNOUNCEMENT_TTL_MS)
+      const { announcements, announced } = world.reset()
+      assert.equal(announced, 0)
+      // Four renewals per lease, plus one that may fall on the boundary.
+      assert(announcements <= 5 * NODES, `${announcements} messages`)
+      for (const { owner, ref } of blobs.slice(1_400, 1_600))
+        assert.equal(
+          await world.fetch(dice.pick(nodes), ref),
+          owner === gone ? undefined : owner.name,
+        )
+      world.reset()
+    },
+  )
+
+  await t.test('a stale blob location costs one wasted request, and is then removed', async () => {
+    const stale = blobs.slice(0, 200)
+    for (const { owner, ref } of stale) {
+      owner.blobs.delete(ref.digest)
+      assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
+    }
+    assert.equal(world.reset().wasted, stale.length)
+    await world.pass(5_000)
+    assert(world.reset().questions <= stale.length)
+    for (const { ref } of stale) assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
+    assert.equal(world.reset().wasted, 0)
+  })
+
+  await t.test('a tree of 10,000 files costs at most 0.05 look-ups per blob', async () => {
+    const owner = at(nodes, 200)
+    const root = { digest: sha256('tree'), size: 10_000 }
+    const files = Array.from({ length: 10_000 }, (_, file) => ({
+      digest: sha256(`file ${file}`),
+      size: file % 10 === 0 ? BIG : 4_096,
+    }))
+    world.give(owner, root)
+    for (const file of files) world.give(owner, file, 'nested')
+    await world.pass(5_000)
+    const { announcements } = world.reset()
+    assert(announcements <= 2, `${announcements} announcements`)
+    const asker = at(nodes, 100)
+    const { peers, providers } = await asker.blobLookups.locate(files, {
+      within: root,
+      signal: never,
+    })
+    assert.equal(providers.length, files.length)
+    for (const [, indexes] of providers)
+      assert.deepEqual(
+        indexes.map((index) => peers[index]?.name),
+        [owner.name],
+      )
+    const { questions } = world.reset()
+    assert(questions / files.length <= 0.05, `${questions} questions`)
+  })
+
+  await t.test(
+    'repeated lookups of a nonexistent digest cost a bounded number of messages',
+    async () => {
+      const nothing = { digest: sha256('nothing'), size: BIG }
+      for (let second = 0; second < 600; second++) {
+        assert.deepEqual(await world.named(at(nodes, 1), nothing), [])
+        await world.pass(1_000)
+      }
+      const { questions } = world.reset()
+      assert(questions <= 15, `${questions} questions in ten minutes`)
+    },
+  )
+
+  for (const { announcer, blobLookups } of nodes) {
+    announcer[Symbol.dispose]()
+    blobLookups[Symbol.dispose]()
+  }
+})

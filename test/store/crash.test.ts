@@ -114,29 +114,25 @@ async function check(directory: string, lines: readonly string[], where: string)
   while (readdirSync(join(directory, 'trash')).length > 0) await turnOver()
 }
 
-test(
-  'fs-blob-store: a kill at any step loses no acknowledged blob and exposes no corrupt data',
-  { timeout: 600_000 },
-  async () => {
-    using directory = temporaryDirectory()
-    const whole = join(directory.path, 'whole')
-    const killed = join(directory.path, 'killed')
-    let count = 0
-    const lines = await runSteps(whole, STRIDE, 0, async (step, said) => {
-      count++
-      // The directory does not exist before the first step.
-      if (existsSync(whole)) cpSync(whole, killed, { recursive: true, preserveTimestamps: true })
-      await check(killed, said, `killed at step ${step}`)
-      // The recovered store must be usable.
-      if (STRIDE === 1)
-        await check(killed, await runSteps(killed, 0, step, () => {}), `after step ${step}`)
-      rmSync(killed, { recursive: true })
-    })
-    const [word, steps] = lines.at(-1)?.split(' ') ?? []
-    assert.equal(word, 'end')
-    assert(Number(steps) > 100)
-    // Some steps may come after the last line.
-    assert(count >= Math.floor(Number(steps) / STRIDE))
-    await check(whole, lines, 'not killed')
-  },
-)
+test('fs-blob-store: a kill at any step loses no acknowledged blob and exposes no corrupt data', async () => {
+  using directory = temporaryDirectory()
+  const whole = join(directory.path, 'whole')
+  const killed = join(directory.path, 'killed')
+  let count = 0
+  const lines = await runSteps(whole, STRIDE, 0, async (step, said) => {
+    count++
+    // The directory does not exist before the first step.
+    if (existsSync(whole)) cpSync(whole, killed, { recursive: true, preserveTimestamps: true })
+    await check(killed, said, `killed at step ${step}`)
+    // The recovered store must be usable.
+    if (STRIDE === 1)
+      await check(killed, await runSteps(killed, 0, step, () => {}), `after step ${step}`)
+    rmSync(killed, { recursive: true })
+  })
+  const [word, steps] = lines.at(-1)?.split(' ') ?? []
+  assert.equal(word, 'end')
+  assert(Number(steps) > 100)
+  // Some steps may come after the last line.
+  assert(count >= Math.floor(Number(steps) / STRIDE))
+  await check(whole, lines, 'not killed')
+})

@@ -303,45 +303,41 @@ async function listWhole(store: FsBlobStore): Promise<BlobRef[]> {
   return refs
 }
 
-test(
-  'fs-blob-store: a process killed at any moment leaves whole blobs only',
-  { timeout: 60_000 },
-  async () => {
-    using directory = temporaryDirectory()
-    using programs = temporaryDirectory()
-    const writer = await bundledProgram('endless-writer', programs.path)
-    const stored = new Map<string, number>()
-    for (let round = 0; round < 4; round++) {
-      const child = spawn(process.execPath, [writer, directory.path, String(round * 1000)], {
-        stdio: ['ignore', 'pipe', 'inherit'],
-      })
-      let output = ''
-      let lines = 0
-      child.stdout.setEncoding('utf8')
-      for await (const piece of child.stdout) {
-        output += String(piece)
-        lines = output.split('\n').length - 1
-        if (lines > 5 + round * 15) child.kill('SIGKILL')
-      }
-      if (child.exitCode === null && child.signalCode === null) await once(child, 'exit')
-      assert.equal(child.signalCode, 'SIGKILL')
-      for (const line of output.split('\n').slice(0, lines)) {
-        const [digest = '', size] = line.split(' ')
-        stored.set(digest, Number(size))
-      }
-      await using store = await open(directory.path)
-      for (const { digest } of await listWhole(store)) stored.delete(digest)
-      // Every acknowledged blob is present; only a power cut may lose one.
-      assert.deepEqual([...stored], [])
-      // Recovery finds files that were renamed into place but not yet indexed.
-      await store.recovered
-      const refs = await listWhole(store)
-      const bytes = refs.reduce((sum, { size }) => sum + size, 0)
-      assert.deepEqual(store.stats(), { count: refs.length, bytes })
-      assert.deepEqual(readdirSync(join(directory.path, 'tmp')), [])
+test('fs-blob-store: a process killed at any moment leaves whole blobs only', async () => {
+  using directory = temporaryDirectory()
+  using programs = temporaryDirectory()
+  const writer = await bundledProgram('endless-writer', programs.path)
+  const stored = new Map<string, number>()
+  for (let round = 0; round < 4; round++) {
+    const child = spawn(process.execPath, [writer, directory.path, String(round * 1000)], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
+    let output = ''
+    let lines = 0
+    child.stdout.setEncoding('utf8')
+    for await (const piece of child.stdout) {
+      output += String(piece)
+      lines = output.split('\n').length - 1
+      if (lines > 5 + round * 15) child.kill('SIGKILL')
     }
-  },
-)
+    if (child.exitCode === null && child.signalCode === null) await once(child, 'exit')
+    assert.equal(child.signalCode, 'SIGKILL')
+    for (const line of output.split('\n').slice(0, lines)) {
+      const [digest = '', size] = line.split(' ')
+      stored.set(digest, Number(size))
+    }
+    await using store = await open(directory.path)
+    for (const { digest } of await listWhole(store)) stored.delete(digest)
+    // Every acknowledged blob is present; only a power cut may lose one.
+    assert.deepEqual([...stored], [])
+    // Recovery finds files that were renamed into place but not yet indexed.
+    await store.recovered
+    const refs = await listWhole(store)
+    const bytes = refs.reduce((sum, { size }) => sum + size, 0)
+    assert.deepEqual(store.stats(), { count: refs.length, bytes })
+    assert.deepEqual(readdirSync(join(directory.path, 'tmp')), [])
+  }
+})
 
 test('fs-blob-store: a foreign file among the blobs is left alone', async () => {
   using directory = temporaryDirectory()

@@ -18,55 +18,47 @@ const BLOB = bytesOf(9 * 1024 * 1024, 1)
 const REF = refOf(BLOB)
 const hangs = <T>(): Promise<T> => new Promise(() => undefined)
 
-test(
-  'keep-alives: a download leaves a bulk connection that sends nothing else',
-  { timeout: 180_000 },
-  async () => {
-    await using mesh = new SwarmMesh()
-    const origin = await mesh.add('origin', { bulk: 'reachable' })
-    const reader = await mesh.add('reader', { bulk: 'reachable' })
-    await origin.store.put(BLOB)
-    // A transfer waits only a second for the connection, which a busy machine exceeds.
-    const link = await origin.peer(reader).link(never)
-    await until(async () => (await link.bulk()) !== undefined)
-    let askCount = 0
-    origin.swarms.fileOf = () => {
-      askCount += 1
-      return hangs()
-    }
-    await reader.fetcher.fetch(REF, { hints: origin.hints(reader), signal: never })
-    assert(askCount > 0)
-    assert.deepEqual(refOf(await bytesIn(reader, REF)), REF)
-  },
-)
+test('keep-alives: a download leaves a bulk connection that sends nothing else', async () => {
+  await using mesh = new SwarmMesh()
+  const origin = await mesh.add('origin', { bulk: 'reachable' })
+  const reader = await mesh.add('reader', { bulk: 'reachable' })
+  await origin.store.put(BLOB)
+  // A transfer waits only a second for the connection, which a busy machine exceeds.
+  const link = await origin.peer(reader).link(never)
+  await until(async () => (await link.bulk()) !== undefined)
+  let askCount = 0
+  origin.swarms.fileOf = () => {
+    askCount += 1
+    return hangs()
+  }
+  await reader.fetcher.fetch(REF, { hints: origin.hints(reader), signal: never })
+  assert(askCount > 0)
+  assert.deepEqual(refOf(await bytesIn(reader, REF)), REF)
+})
 
-test(
-  'keep-alives: a download over libp2p fails if its only holder reads a byte a second',
-  { timeout: 180_000 },
-  async () => {
-    await using mesh = new SwarmMesh()
-    const clock = new StepClock()
-    const [origin, reader] = [
-      await mesh.add('origin', { clock }),
-      await mesh.add('reader', { clock }),
-    ]
-    await origin.store.put(BLOB)
-    origin.store.open = async (_, { offsetBytes = 0 } = {}) => ({
-      sizeBytes: REF.size,
-      async *[Symbol.asyncIterator]() {
-        for (let at = offsetBytes; ; at++) {
-          await sleep(clock, 1_000)
-          yield BLOB.subarray(at, at + 1)
-        }
-      },
-      [Symbol.asyncDispose]: async () => undefined,
-    })
-    const fetched = reader.fetcher.fetch(REF, { hints: origin.hints(reader), signal: never })
-    await assert.rejects(clock.run(Promise.race([fetched, sleep(clock, 600_000)]), 250), {
-      code: 'MESH0501',
-    })
-  },
-)
+test('keep-alives: a download over libp2p fails if its only holder reads a byte a second', async () => {
+  await using mesh = new SwarmMesh()
+  const clock = new StepClock()
+  const [origin, reader] = [
+    await mesh.add('origin', { clock }),
+    await mesh.add('reader', { clock }),
+  ]
+  await origin.store.put(BLOB)
+  origin.store.open = async (_, { offsetBytes = 0 } = {}) => ({
+    sizeBytes: REF.size,
+    async *[Symbol.asyncIterator]() {
+      for (let at = offsetBytes; ; at++) {
+        await sleep(clock, 1_000)
+        yield BLOB.subarray(at, at + 1)
+      }
+    },
+    [Symbol.asyncDispose]: async () => undefined,
+  })
+  const fetched = reader.fetcher.fetch(REF, { hints: origin.hints(reader), signal: never })
+  await assert.rejects(clock.run(Promise.race([fetched, sleep(clock, 600_000)]), 250), {
+    code: 'MESH0501',
+  })
+})
 
 test('keep-alives: a response over HTTP that has a byte a second counts as stalled', async (t) => {
   const clock = new StepClock()

@@ -23,7 +23,6 @@ const UNITS = {
 const TRANSPORTS = ['HTTP', 'a CAS link', 'a bulk connection'] as const
 type Transport = (typeof TRANSPORTS)[number]
 const HELD_BYTES = 100
-const OPTIONS = { timeout: 60_000 }
 
 /** Polls without spinning, since a bulk thread sends its keep-alives by the real clock. */
 async function until({ signal }: TestContext, isSo: () => boolean): Promise<void> {
@@ -147,47 +146,33 @@ async function startHeld(t: TestContext, transport: Transport, blobs: readonly U
 
 for (const transport of TRANSPORTS) {
   for (const [unit, blobs] of Object.entries(UNITS))
-    test(
-      `stall rule, ${unit} over ${transport}: 5 s of silence are a stall`,
-      OPTIONS,
-      async (t) => {
-        const download = await startHeld(t, transport, blobs)
-        // The headers of this response are held too, and HTTP gets 2 s more to connect.
-        const isUnanswered = unit === 'batch' && transport === 'HTTP'
-        download.clock.step(isUnanswered ? 7_000 : 5_000)
-        await download.assertStalled(
-          isUnanswered ? 'did not answer for 7 s' : 'sent nothing for 5 s',
-        )
-      },
-    )
+    test(`stall rule, ${unit} over ${transport}: 5 s of silence are a stall`, async (t) => {
+      const download = await startHeld(t, transport, blobs)
+      // The headers of this response are held too, and HTTP gets 2 s more to connect.
+      const isUnanswered = unit === 'batch' && transport === 'HTTP'
+      download.clock.step(isUnanswered ? 7_000 : 5_000)
+      await download.assertStalled(isUnanswered ? 'did not answer for 7 s' : 'sent nothing for 5 s')
+    })
 
   // Small blobs are hashed at once, so a batch has no keep-alives.
-  test(`stall rule, batch over ${transport}: a shorter pause is no stall`, OPTIONS, async (t) => {
+  test(`stall rule, batch over ${transport}: a shorter pause is no stall`, async (t) => {
     const download = await startHeld(t, transport, UNITS.batch)
     download.clock.step(4_999)
     await download.assertCompletes()
   })
 
   for (const unit of ['whole blob', 'chunks'] as const) {
-    test(
-      `stall rule, ${unit} over ${transport}: keep-alives excuse a holder that hashes`,
-      OPTIONS,
-      async (t) => {
-        const download = await startHeld(t, transport, UNITS[unit])
-        await download.keepAlive(4_999, 4_999)
-        download.clock.step(4_999)
-        await download.assertCompletes()
-      },
-    )
+    test(`stall rule, ${unit} over ${transport}: keep-alives excuse a holder that hashes`, async (t) => {
+      const download = await startHeld(t, transport, UNITS[unit])
+      await download.keepAlive(4_999, 4_999)
+      download.clock.step(4_999)
+      await download.assertCompletes()
+    })
 
-    test(
-      `stall rule, ${unit} over ${transport}: 16 s of keep-alives are a stall`,
-      OPTIONS,
-      async (t) => {
-        const download = await startHeld(t, transport, UNITS[unit])
-        await download.keepAlive(0, 4_999, 4_999, 4_999, 1_003)
-        await download.assertStalled('sent only keep-alives for 15 s')
-      },
-    )
+    test(`stall rule, ${unit} over ${transport}: 16 s of keep-alives are a stall`, async (t) => {
+      const download = await startHeld(t, transport, UNITS[unit])
+      await download.keepAlive(0, 4_999, 4_999, 4_999, 1_003)
+      await download.assertStalled('sent only keep-alives for 15 s')
+    })
   }
 }

@@ -66,20 +66,16 @@ test('uploads: a stalled upload can be taken over, but an active upload cannot',
   assert.equal(await store.sizeOf(REF.digest), REF.size)
 })
 
-test(
-  'uploads: a second client waits only until the first one has finished or broken off',
-  { timeout: 20_000 },
-  async () => {
-    await using node = await opened()
-    const { uploads } = node
-    const lost = assert.rejects(uploads.receive(REF, Readable.from(broken(200_000)), 0), /broke/)
-    assert.equal(await uploads.resumeAt(REF), 200_000)
-    await lost
-    const rest = uploads.receive(REF, Readable.from([BYTES.subarray(200_000)]), 200_000)
-    assert.equal(await uploads.resumeAt(REF), 0)
-    await rest
-  },
-)
+test('uploads: a second client waits only until the first one has finished or broken off', async () => {
+  await using node = await opened()
+  const { uploads } = node
+  const lost = assert.rejects(uploads.receive(REF, Readable.from(broken(200_000)), 0), /broke/)
+  assert.equal(await uploads.resumeAt(REF), 200_000)
+  await lost
+  const rest = uploads.receive(REF, Readable.from([BYTES.subarray(200_000)]), 200_000)
+  assert.equal(await uploads.resumeAt(REF), 0)
+  await rest
+})
 
 test('uploads: the body of a blob that is already stored is drained, so its connection stays usable', async () => {
   await using node = await opened()

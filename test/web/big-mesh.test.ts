@@ -14,7 +14,7 @@ const ELEMENTS_MAX = 5_000
 
 test(
   'big-mesh: pages stay small and update live',
-  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium') },
   async () => {
     await using mesh = await openBigMesh()
     const { owner } = mesh.bench

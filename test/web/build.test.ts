@@ -14,7 +14,7 @@ import { lacks } from '../support/needs.ts'
 import { openBigMesh, type BigMesh } from './big-mesh.ts'
 import { barriers, COLOUR_RULES, openTab } from './browser.ts'
 
-const OPTIONS = { skip: lacks('/usr/bin/chromium'), timeout: 240_000 }
+const OPTIONS = { skip: lacks('/usr/bin/chromium') }
 const ID = requestId('build')
 const BOB = { user: 'bob', roles: ['client'], tags: [] } as const
 const MARKUP = '<img src=x onerror=alert(1)>'

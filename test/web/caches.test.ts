@@ -9,7 +9,7 @@ import { barriers, COLOUR_RULES, openTab, WIDER } from './browser.ts'
 
 test(
   'dashboard: the cache pages show setup steps, then the hit rate',
-  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

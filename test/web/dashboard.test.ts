@@ -55,7 +55,7 @@ const Link = z.object({ url: z.string() })
 
 test(
   'dashboard: works at the root of a mesh with one worker',
-  { skip: lacks('/usr/bin/chromium'), timeout: 600_000 },
+  { skip: lacks('/usr/bin/chromium') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store', isProcess: true })

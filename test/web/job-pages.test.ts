@@ -50,7 +50,7 @@ async function untilSeen(page: Page, line: number, isMarked = false): Promise<vo
 
 test(
   'job pages: logs, waits and actions work behind a proxy, and through a fail-over',
-  { skip: lacks('/usr/bin/chromium', 'nginx', 'openssl', 'etcd', 'etcdctl'), timeout: 600_000 },
+  { skip: lacks('/usr/bin/chromium', 'nginx', 'openssl', 'etcd', 'etcdctl') },
   async (t) => {
     await using mesh = await openMesh(t)
     await using etcd = await startEtcd(mesh.directory, { count: 1 })

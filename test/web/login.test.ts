@@ -29,7 +29,7 @@ const post = ({ file }: Daemon, path: string, body: object, headers = {}) =>
 
 test(
   'login: visitors reach a linked build, with the access of their rule or token',
-  { timeout: 600_000, skip: lacks('/usr/bin/chromium', 'openssl', 'nginx') },
+  { skip: lacks('/usr/bin/chromium', 'openssl', 'nginx') },
   async (t) => {
     let config = ''
     const { mesh, root, a, b, origin, ca, pass, startWorker, clientAt } = await openTwoEndpoints(

@@ -25,7 +25,7 @@ sealed = false
 
 test(
   'dashboard: works behind a reverse proxy with its own host name and certificate',
-  { skip: lacks('/usr/bin/chromium', 'nginx'), timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium', 'nginx') },
   async (t) => {
     await using mesh = await openMesh(t)
     const port = await freePort()

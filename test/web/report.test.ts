@@ -25,7 +25,7 @@ sealed = false
 
 test(
   'report: a single HTML file shows the failures and the reasons for cache misses',
-  { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
+  { skip: lacks('/usr/bin/chromium') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })

@@ -22,7 +22,7 @@ function graphOf(broken: readonly string[]): string {
   return JSON.stringify({ mesh: 1, derivation: Object.fromEntries(jobs) })
 }
 
-test('dashboard: sets', { skip: lacks('/usr/bin/chromium'), timeout: 240_000 }, async (t) => {
+test('dashboard: sets', { skip: lacks('/usr/bin/chromium') }, async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store,worker', cpus: 2 })
   const desk = mesh.desk(root)

@@ -28,7 +28,7 @@ const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
 
 test(
   'visits: the dashboard handles many tabs, lost connections, shared links and navigation',
-  { skip: lacks('/usr/bin/chromium'), timeout: 300_000 },
+  { skip: lacks('/usr/bin/chromium') },
   async (t) => {
     await using mesh = await openBigMesh(readLog)
     const { bench } = mesh

@@ -403,7 +403,7 @@ test('submit: ^C cancels the request and exits with 8', async () => {
   assert.equal([...daemon.requests.values()][0]?.view.state, 'cancelled')
 })
 
-test('run: ^C does not wait for the command to end', { timeout: 60_000 }, async () => {
+test('run: ^C does not wait for the command to end', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   daemon.endsLater = true
@@ -425,7 +425,7 @@ test('submit: reconnects after losing the connection to the daemon', async () =>
   assert.equal(ended.stderr.match(/✔ done {3}hello/g)?.length, 1)
 })
 
-test('submit: waits for a restarting daemon', { timeout: 60_000 }, async () => {
+test('submit: waits for a restarting daemon', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -448,7 +448,7 @@ test('submit: waits for a restarting daemon', { timeout: 60_000 }, async () => {
 
 test(
   'submit: a terminal shows live progress, and the d key detaches @tools',
-  { timeout: 60_000, skip: lacks(PTY_TOOL) },
+  { skip: lacks(PTY_TOOL) },
   async () => {
     await using daemon = await FakeDaemon.start()
     using place = helloPlace()

@@ -11,10 +11,7 @@ import { Workplace } from '../mesh-process.ts'
 
 /** script(1) from util-linux, which runs a command on a pseudo-terminal. */
 const PTY_TOOL = 'script'
-const options = {
-  timeout: 60_000,
-  skip: lacks(PTY_TOOL, 'bash'),
-}
+const options = { skip: lacks(PTY_TOOL, 'bash') }
 
 /** Timeout for a terminal session. */
 const SCREEN_MS = 20_000

@@ -214,7 +214,7 @@ test('bars: a bar is empty only for a zero value', () => {
 
 test(
   'top: uses the full screen, follows resizes and restores the terminal @tools',
-  { timeout: 60_000, skip: lacks(PTY_TOOL) },
+  { skip: lacks(PTY_TOOL) },
   async () => {
     for (const end of ['q', '\x03', 'SIGTERM', 'SIGHUP'] as const) {
       await using daemon = await FakeDaemon.start()

@@ -10,7 +10,7 @@ import { lacks } from '../../support/needs.ts'
 import { warmPidsIn } from '../../support/warm-process.ts'
 import { until } from '../../worker/builds.ts'
 
-const options = { skip: lacks('bash', 'gcc', 'make'), timeout: 120_000 }
+const options = { skip: lacks('bash', 'gcc', 'make') }
 const pidsOf = ({ place }: ReturnType<typeof openPlace>): number[] =>
   warmPidsIn(place.env['XDG_RUNTIME_DIR'] ?? '')
 

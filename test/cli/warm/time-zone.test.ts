@@ -37,7 +37,6 @@ for (const CHANGE of ['ln -sfn', 'mount --bind'])
         process.geteuid?.() === 0
           ? lacks('bash', 'gcc', 'unshare', '/usr/share/zoneinfo/Etc/GMT+12')
           : 'only root mounts over /etc',
-      timeout: 120_000,
     },
     async () => {
       using opened = openPlace({ 'day.c': 'char day[] = __DATE__;\n', 'zones.sh': SCRIPT })

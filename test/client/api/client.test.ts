@@ -149,30 +149,26 @@ for (const [title, status, answer, outcome] of [
     'MESH0503',
   ],
 ] as const)
-  test(
-    `client: an upload frees its connection and its file if the daemon ${title} and answers early`,
-    { timeout: 20_000 },
-    async (t) => {
-      const { client } = await clientOf(t, ({ headers }, response) =>
-        headers['content-range']?.includes('*') === true
-          ? response.end('{"stored":0,"received":0}')
-          : response.writeHead(status).end(JSON.stringify(answer)),
+  test(`client: an upload frees its connection and its file if the daemon ${title} and answers early`, async (t) => {
+    const { client } = await clientOf(t, ({ headers }, response) =>
+      headers['content-range']?.includes('*') === true
+        ? response.end('{"stored":0,"received":0}')
+        : response.writeHead(status).end(JSON.stringify(answer)),
+    )
+    const closings: Promise<void>[] = []
+    async function* openFile(): AsyncGenerator<Uint8Array> {
+      const { promise, resolve } = Promise.withResolvers<void>()
+      closings.push(promise)
+      using _ = { [Symbol.dispose]: resolve }
+      yield* open()
+    }
+    for (let count = 0; count <= SOCKETS_MAX; count++)
+      assert.equal(
+        await uploadBlob(client, REF, openFile).catch(({ code }: MeshError) => code),
+        outcome,
       )
-      const closings: Promise<void>[] = []
-      async function* openFile(): AsyncGenerator<Uint8Array> {
-        const { promise, resolve } = Promise.withResolvers<void>()
-        closings.push(promise)
-        using _ = { [Symbol.dispose]: resolve }
-        yield* open()
-      }
-      for (let count = 0; count <= SOCKETS_MAX; count++)
-        assert.equal(
-          await uploadBlob(client, REF, openFile).catch(({ code }: MeshError) => code),
-          outcome,
-        )
-      assert.equal((await Promise.all(closings)).length, SOCKETS_MAX + 1)
-    },
-  )
+    assert.equal((await Promise.all(closings)).length, SOCKETS_MAX + 1)
+  })
 
 test('client: complete uploads share one connection', async (t) => {
   const sockets = new Set<unknown>()

@@ -19,7 +19,6 @@ import { Workplace } from '../../cli/mesh-process.ts'
 
 const needs = (...more: readonly ('cmake' | 'a newer Rust')[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
-  timeout: 120_000,
 })
 const LOCAL = { MESH_CC_LOCAL: '1' }
 const CPUS = availableParallelism()

@@ -117,12 +117,12 @@ const buildsWith =
 
 test(
   'bazel: builds on the mesh and gets cache hits from other machines',
-  { skip: lacks('bazel'), timeout: 180_000 },
+  { skip: lacks('bazel') },
   buildsWith('bazel'),
 )
 
 test(
   'bazel: a newer Bazel also builds on the mesh and gets cache hits',
-  { skip: lacks('a newer Bazel'), timeout: 180_000 },
+  { skip: lacks('a newer Bazel') },
   buildsWith(NEWER_BAZEL),
 )

@@ -24,7 +24,7 @@ const outputOf = ({ result, message }: Executed): Message =>
 const has = ({ directory }: Daemon, digest: Message): boolean =>
   globSync(`${directory}/*/blob/*/${digest.get(proto.DIGEST.hash)}`).length > 0
 
-test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) => {
+test('reapi: outputs that only a worker has', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const startDev = (): Promise<Daemon> =>

@@ -13,7 +13,6 @@ import { ownClient } from '../../node/nodes-here.ts'
 import { freePort, openMesh, tcp, until, type Daemon } from '../meshes.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-const options = { timeout: 120_000 }
 const RANDOM = 'cat /proc/sys/kernel/random/uuid > o'
 
 function clientOf(t: TestContext, { file }: Daemon, invocation: string): RemoteClient {
@@ -48,7 +47,7 @@ async function start(t: TestContext, { isProcess = false } = {}) {
   return { mesh, root, rootOptions, dev, devOptions, api, requestsOf, untilOnly }
 }
 
-test('reapi: an invocation is one request, which closes with a report', options, async (t) => {
+test('reapi: an invocation is one request, which closes with a report', async (t) => {
   const { mesh, dev, api, requestsOf, untilOnly } = await start(t)
   const uuid = '3f2b8c1e-7a4d-4e0f-9b6a-5c1d2e3f4a5b'
   await checkActions(clientOf(t, dev, uuid))
@@ -114,7 +113,7 @@ test('reapi: an invocation is one request, which closes with a report', options,
   )
 })
 
-test('reapi: a single action or a whole invocation can be cancelled', options, async (t) => {
+test('reapi: a single action or a whole invocation can be cancelled', async (t) => {
   const { dev, api, untilOnly } = await start(t)
   const client = clientOf(t, dev, 'left')
   const [one, other] = await Promise.all(
@@ -140,7 +139,7 @@ test('reapi: a single action or a whole invocation can be cancelled', options, a
     assert.match(message, /^MESH0304: somebody has cancelled/)
 })
 
-test('reapi: an invocation survives restarts of its node and of the root', options, async (t) => {
+test('reapi: an invocation survives restarts of its node and of the root', async (t) => {
   const { mesh, root, rootOptions, dev, devOptions, api, untilOnly } = await start(t, {
     isProcess: true,
   })

@@ -19,7 +19,7 @@ import { openMesh, until, type Daemon, type Mesh } from '../meshes.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-const options = { skip: lacksSandbox(), timeout: 300_000 }
+const options = { skip: lacksSandbox() }
 const RANDOM = 'cat /proc/sys/kernel/random/uuid > o'
 const BLAKE3 = 9
 

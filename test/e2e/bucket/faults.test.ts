@@ -18,7 +18,7 @@ sealed = false
 
 test(
   'bucket: faults delay no build, and lose nothing that a node still has',
-  { timeout: 240_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('faults')

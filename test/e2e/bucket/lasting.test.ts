@@ -40,7 +40,7 @@ async function build(desk: Desk, graph: string): Promise<{ built: number; files:
 
 test(
   'bucket: a mesh outlives all of its workers and store nodes',
-  { timeout: 240_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('lasting')

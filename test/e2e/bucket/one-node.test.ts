@@ -17,7 +17,7 @@ sealed = false
 
 test(
   'bucket: earlier results are saved to a new bucket and survive the loss of the store',
-  { timeout: 120_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('single')

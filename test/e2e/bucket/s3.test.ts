@@ -14,7 +14,7 @@ import { keysIn, openObjects, startS3Server } from '../../support/s3-server.ts'
 
 test(
   'bucket: the S3 client works against a real server',
-  { timeout: 120_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     const { signal } = t
     await using server = await startS3Server()

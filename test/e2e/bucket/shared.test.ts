@@ -19,7 +19,7 @@ sealed = false
 
 test(
   'bucket: several store nodes can share one bucket',
-  { timeout: 240_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('shared')

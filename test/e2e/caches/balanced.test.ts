@@ -22,7 +22,7 @@ import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 test(
   'endpoints: Bazel executes and caches through nginx',
-  { timeout: 300_000, skip: lacks('openssl', 'nginx', 'a newer Bazel') },
+  { skip: lacks('openssl', 'nginx', 'a newer Bazel') },
   async (t) => {
     const { mesh, root, a, b, origin, tls, ca, pass, requests, startWorker } =
       await openTwoEndpoints(t)
@@ -125,7 +125,7 @@ genrule(name = "sum", srcs = [":n%d" % n for n in range(12)], outs = ["sum.txt"]
 
 test(
   'endpoints: Nix uploads through nginx keep their signatures, and outlive an endpoint and the root',
-  { timeout: 120_000, skip: lacks('openssl', 'nginx') },
+  { skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { mesh, root, a, b, origin, tls, ca, pass } = await openTwoEndpoints(t)
     const netrc = join(mesh.directory, 'netrc')
@@ -198,7 +198,7 @@ test(
 
 test(
   'endpoints: a login is valid at every endpoint until logout or revocation',
-  { timeout: 120_000, skip: lacks('openssl', 'nginx') },
+  { skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { mesh, root, a, b, origin, ca, startEndpoint } = await openTwoEndpoints(t)
     const post = (url: string, body: string, headers = {}) =>
@@ -243,7 +243,7 @@ test(
 
 test(
   "endpoints: an invocation's operations and outputs are available at every endpoint",
-  { timeout: 120_000, skip: lacks('openssl', 'nginx') },
+  { skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { a, b, requests, startWorker, clientAt } = await openTwoEndpoints(t)
     await startWorker()
@@ -285,7 +285,7 @@ test(
 
 test(
   'endpoints: an executed result is a hit for cache readers until it is replaced or revoked',
-  { timeout: 120_000, skip: lacks('openssl', 'nginx') },
+  { skip: lacks('openssl', 'nginx') },
   async (t) => {
     const { mesh, root, a, b, pass, startWorker, clientAt } = await openTwoEndpoints(t)
     await startWorker()

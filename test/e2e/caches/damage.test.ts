@@ -61,107 +61,95 @@ function grpcDownloads(grpc: GrpcClient): Record<string, Download> {
   }
 }
 
-test(
-  'damage: corrupt data is never served as a successful download',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    await joinRoot(mesh, root, { name: 'a', role: 'store' })
-    const a = await mesh.start({ name: 'a', args: ['--endpoint'] })
-    await order(root, 'caches/main', {})
-    await untilReplicas(root, 'a', 'root')
-    const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
-    const { pass } = CreateBearerTokenResponse.parse(
-      await order(root, 'passes', { ttlMs: 600_000 }),
-    )
-    const client = new CacheClient(a.file.http, { token })
-    await using grpc = connectTo(a.file.http ?? '', { authorization: `Bearer ${token}` })
-    const keyOf = (value: Buffer): string => `cas/${sha256(value)}`
-    const downloads: Record<string, Download> = {
-      ...grpcDownloads(grpc),
-      async HTTP(value) {
-        const answer = await client.send('GET', keyOf(value)).catch(() => undefined)
-        return answer?.status === 200 ? answer.body : undefined
-      },
-      async 'an HTTP range'(value) {
-        const headers = { authorization: `Bearer ${pass}`, range: `bytes=${SKIPPED}-` }
-        const answer = await send(`${a.file.http}/${keyOf(value)}`, { headers }).catch(
-          () => undefined,
-        )
-        if (answer?.status !== 206) return undefined
-        return Buffer.concat([value.subarray(0, SKIPPED), answer.body])
-      },
-    }
-    const stored = async (sizeBytes: number): Promise<Buffer> => {
-      const value = randomBytes(sizeBytes)
-      assert.equal(await client.put(keyOf(value), value), 200)
-      await until('the second copy', async () => existsSync(blobPathAt(root, value)) || undefined)
-      return value
-    }
-
-    for (const [name, download] of Object.entries(downloads))
-      await t.test(
-        `${name} is served from an intact replica when one copy is corrupt`,
-        async () => {
-          for (const value of [await stored(300_000), await stored(2_000_000)])
-            // The second time, the damage of the large value is met in the middle of the download.
-            for (let round = 0; round < 2; round++) {
-              rotAt(a, value)
-              assert.equal(sha256((await download(value)) ?? 'failed'), sha256(value))
-              assert(readFileSync(blobPathAt(a, value)).equals(value))
-            }
-        },
+test('damage: corrupt data is never served as a successful download', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root,store' })
+  await joinRoot(mesh, root, { name: 'a', role: 'store' })
+  const a = await mesh.start({ name: 'a', args: ['--endpoint'] })
+  await order(root, 'caches/main', {})
+  await untilReplicas(root, 'a', 'root')
+  const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
+  const { pass } = CreateBearerTokenResponse.parse(await order(root, 'passes', { ttlMs: 600_000 }))
+  const client = new CacheClient(a.file.http, { token })
+  await using grpc = connectTo(a.file.http ?? '', { authorization: `Bearer ${token}` })
+  const keyOf = (value: Buffer): string => `cas/${sha256(value)}`
+  const downloads: Record<string, Download> = {
+    ...grpcDownloads(grpc),
+    async HTTP(value) {
+      const answer = await client.send('GET', keyOf(value)).catch(() => undefined)
+      return answer?.status === 200 ? answer.body : undefined
+    },
+    async 'an HTTP range'(value) {
+      const headers = { authorization: `Bearer ${pass}`, range: `bytes=${SKIPPED}-` }
+      const answer = await send(`${a.file.http}/${keyOf(value)}`, { headers }).catch(
+        () => undefined,
       )
+      if (answer?.status !== 206) return undefined
+      return Buffer.concat([value.subarray(0, SKIPPED), answer.body])
+    },
+  }
+  const stored = async (sizeBytes: number): Promise<Buffer> => {
+    const value = randomBytes(sizeBytes)
+    assert.equal(await client.put(keyOf(value), value), 200)
+    await until('the second copy', async () => existsSync(blobPathAt(root, value)) || undefined)
+    return value
+  }
 
-    await t.test(
-      'Nix substitutes from an intact replica, and uploads a lost object again',
-      async (inner) => {
-        const netrc = join(mesh.directory, 'netrc')
-        const nix = openNix(inner, join(mesh.directory, 'nix'), {
-          'netrc-file': netrc,
-          'narinfo-cache-positive-ttl': '0',
-          'narinfo-cache-negative-ttl': '0',
-        })
-        if (nix === undefined) return
-        writeFileSync(netrc, `machine 127.0.0.1 login mesh password ${pass}\n`)
-        const value = randomBytes(300_000)
-        writeFileSync(join(nix.directory, 'value'), value)
-        const [path = ''] = await nix.lines('nix-store', '--add', 'value')
-        const cache = `${a.file.http}/nix?compression=none`
-        const verify = [
-          'store',
-          'verify',
-          '--no-trust',
-          '--download-attempts',
-          '1',
-          '--store',
-          cache,
-          path,
-        ]
-        await nix.lines('nix', 'copy', '--to', cache, path)
-        rotAt(a, value)
-        await nix.lines('nix', ...verify)
-        for (const node of [a, root]) rotAt(node, value)
-        const { code, stderr } = await nix.run('nix', verify)
-        assert.notEqual(code, 0)
-        assert.doesNotMatch(stderr, /was modified/)
-        await nix.lines('nix', 'copy', '--to', cache, path)
-        await nix.lines('nix', ...verify)
-      },
-    )
-
-    for (const [name, download] of Object.entries(downloads))
-      await t.test(
-        `${name} fails without an intact copy, until the value is uploaded`,
-        async () => {
-          const value = await stored(2_000_000)
-          await download(value)
-          for (const node of [a, root]) rotAt(node, value)
-          assert.equal((await download(value))?.byteLength, undefined)
-          assert.equal(await client.put(keyOf(value), value), 200)
+  for (const [name, download] of Object.entries(downloads))
+    await t.test(`${name} is served from an intact replica when one copy is corrupt`, async () => {
+      for (const value of [await stored(300_000), await stored(2_000_000)])
+        // The second time, the damage of the large value is met in the middle of the download.
+        for (let round = 0; round < 2; round++) {
+          rotAt(a, value)
           assert.equal(sha256((await download(value)) ?? 'failed'), sha256(value))
-        },
-      )
-  },
-)
+          assert(readFileSync(blobPathAt(a, value)).equals(value))
+        }
+    })
+
+  await t.test(
+    'Nix substitutes from an intact replica, and uploads a lost object again',
+    async (inner) => {
+      const netrc = join(mesh.directory, 'netrc')
+      const nix = openNix(inner, join(mesh.directory, 'nix'), {
+        'netrc-file': netrc,
+        'narinfo-cache-positive-ttl': '0',
+        'narinfo-cache-negative-ttl': '0',
+      })
+      if (nix === undefined) return
+      writeFileSync(netrc, `machine 127.0.0.1 login mesh password ${pass}\n`)
+      const value = randomBytes(300_000)
+      writeFileSync(join(nix.directory, 'value'), value)
+      const [path = ''] = await nix.lines('nix-store', '--add', 'value')
+      const cache = `${a.file.http}/nix?compression=none`
+      const verify = [
+        'store',
+        'verify',
+        '--no-trust',
+        '--download-attempts',
+        '1',
+        '--store',
+        cache,
+        path,
+      ]
+      await nix.lines('nix', 'copy', '--to', cache, path)
+      rotAt(a, value)
+      await nix.lines('nix', ...verify)
+      for (const node of [a, root]) rotAt(node, value)
+      const { code, stderr } = await nix.run('nix', verify)
+      assert.notEqual(code, 0)
+      assert.doesNotMatch(stderr, /was modified/)
+      await nix.lines('nix', 'copy', '--to', cache, path)
+      await nix.lines('nix', ...verify)
+    },
+  )
+
+  for (const [name, download] of Object.entries(downloads))
+    await t.test(`${name} fails without an intact copy, until the value is uploaded`, async () => {
+      const value = await stored(2_000_000)
+      await download(value)
+      for (const node of [a, root]) rotAt(node, value)
+      assert.equal((await download(value))?.byteLength, undefined)
+      assert.equal(await client.put(keyOf(value), value), 200)
+      assert.equal(sha256((await download(value)) ?? 'failed'), sha256(value))
+    })
+})

@@ -30,7 +30,7 @@ async function passOf(root: Daemon): Promise<string> {
 
 test(
   'endpoint: one port serves members and ordinary clients',
-  { timeout: 240_000, skip: lacks('openssl', 'curl') },
+  { skip: lacks('openssl', 'curl') },
   async (t) => {
     await using mesh = await openMesh(t)
     const tls = certify(mesh.directory, '127.0.0.1')

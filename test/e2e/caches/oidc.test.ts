@@ -70,107 +70,100 @@ async function startIssuer(port: number) {
   }
 }
 
-test(
-  'oidc: tokens of the main branch can write, those of pull requests only read, and other repositories are denied',
-  { timeout: 180_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const port = await freePort()
-    using issuer = await startIssuer(port)
-    const config = join(mesh.directory, 'root.toml')
-    const rule = (name: string, ref: string, rights: string): string =>
-      `[[trust.oidc]]\nname = "${name}"\nissuer = "${issuer.url}/"\naudience = "${AUDIENCE}"\nclaims = { repository = "org/app", ref = "${ref}" }\n${rights}\n`
-    const pulls = rule('pulls', 'refs/pull/*', 'read = ["main", "mesh.nix"]')
-    const forks = rule('forks', 'refs/fork/*', 'submit = true\nisolation = "vm"')
-    writeFileSync(
-      config,
-      rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') +
-        pulls +
-        forks +
-        rule('brief', 'refs/brief', 'read = "main"\nmax-age = "0s"'),
-    )
-    const ofRoot = {
-      name: 'root',
-      role: 'root,worker',
-      cpus: 1,
-      isProcess: true,
-      listen: tcp(await freePort()),
-      args: ['--config', config],
-    }
-    let root = await mesh.start(ofRoot)
-    await joinRoot(mesh, root, { name: 'edge', role: 'store' })
-    const edge = await mesh.start({ name: 'edge', args: ['--endpoint'] })
-    await order(root, 'caches/main', {})
-    await untilReplicas(root, 'edge')
-    const holder = (token: string) => new CacheClient(edge.file.http, { token })
-    const remote = (token: string) =>
-      new RemoteClient(edge.file.http ?? '', { authorization: `Bearer ${token}` })
-    const main = await issuer.token('org/app', 'refs/heads/main')
-    const pull = await issuer.token('org/app', 'refs/pull/7/merge')
+test('oidc: tokens of the main branch can write, those of pull requests only read, and other repositories are denied', async (t) => {
+  await using mesh = await openMesh(t)
+  const port = await freePort()
+  using issuer = await startIssuer(port)
+  const config = join(mesh.directory, 'root.toml')
+  const rule = (name: string, ref: string, rights: string): string =>
+    `[[trust.oidc]]\nname = "${name}"\nissuer = "${issuer.url}/"\naudience = "${AUDIENCE}"\nclaims = { repository = "org/app", ref = "${ref}" }\n${rights}\n`
+  const pulls = rule('pulls', 'refs/pull/*', 'read = ["main", "mesh.nix"]')
+  const forks = rule('forks', 'refs/fork/*', 'submit = true\nisolation = "vm"')
+  writeFileSync(
+    config,
+    rule('main', 'refs/heads/main', 'write = "main"\nsubmit = true') +
+      pulls +
+      forks +
+      rule('brief', 'refs/brief', 'read = "main"\nmax-age = "0s"'),
+  )
+  const ofRoot = {
+    name: 'root',
+    role: 'root,worker',
+    cpus: 1,
+    isProcess: true,
+    listen: tcp(await freePort()),
+    args: ['--config', config],
+  }
+  let root = await mesh.start(ofRoot)
+  await joinRoot(mesh, root, { name: 'edge', role: 'store' })
+  const edge = await mesh.start({ name: 'edge', args: ['--endpoint'] })
+  await order(root, 'caches/main', {})
+  await untilReplicas(root, 'edge')
+  const holder = (token: string) => new CacheClient(edge.file.http, { token })
+  const remote = (token: string) =>
+    new RemoteClient(edge.file.http ?? '', { authorization: `Bearer ${token}` })
+  const main = await issuer.token('org/app', 'refs/heads/main')
+  const pull = await issuer.token('org/app', 'refs/pull/7/merge')
 
-    assert.deepEqual(
-      [await holder(main).put('k', 'v'), await holder(pull).put('k', 'w')],
-      [200, 403],
-    )
-    assert.equal(await holder(pull).get('k'), 'v')
-    assert.match(String(await holder(pull).get('../../nix/nix-cache-info')), /^StoreDir/)
-    await untilCache(root, 'the writer', ({ writers }) => writers[0]?.writer === 'oidc:main/job')
-    {
-      await using allowed = remote(main)
-      const { stdout, message } = await allowed.run('echo built')
-      assert.equal(stdout, 'built\n', message)
-      await using refused = remote(pull)
-      await assert.rejects(refused.run('echo built'), /may not read|only for caches/)
-      await using confined = remote(await issuer.token('org/app', 'refs/fork/1'))
-      const begun = await confined.begin(await confined.action('echo forked'))
-      await until(
-        'a job that waits for a virtual machine',
-        async () =>
-          JSON.stringify(await mesh.desk(root).jobs()).includes('isolation vm asked') || undefined,
-      )
-      await begun.giveUp()
-    }
-
-    const [head, claims] = main.split('.')
-    const unsigned = Buffer.from('{"alg":"none"}').toString('base64url')
-    for (const [token, reason] of [
-      [await issuer.token('stranger/app', 'refs/heads/main'), /repository is "stranger\/app"/],
-      [await issuer.token('org/app', 'refs/heads/main', 'https://other.example'), /aud is/],
-      [await issuer.token('org/app', 'refs/brief'), /has expired/],
-      [`${head}.${claims}.${pull.split('.')[2]}`, /signature verification failed/],
-      [`${unsigned}.${claims}.`, /not valid/],
-    ] as const) {
-      const { status, body } = await holder(token).send('GET', 'k')
-      assert.equal(status, 401)
-      assert.match(String(body), reason)
-    }
-
-    issuer[Symbol.dispose]()
-    using rotated = await startIssuer(port)
-    assert.equal(
-      await holder(await rotated.token('org/app', 'refs/pull/8/merge')).get('k'),
-      'v',
-      'a new key counts at once',
-    )
-
-    const unseen = await rotated.token('org/app', 'refs/pull/9/merge')
-    rotated[Symbol.dispose]()
-    await root.kill()
-    assert.equal(await holder(main).put('root-down', 'v'), 200)
-    writeFileSync(config, pulls)
-    root = await mesh.start(ofRoot)
+  assert.deepEqual([await holder(main).put('k', 'v'), await holder(pull).put('k', 'w')], [200, 403])
+  assert.equal(await holder(pull).get('k'), 'v')
+  assert.match(String(await holder(pull).get('../../nix/nix-cache-info')), /^StoreDir/)
+  await untilCache(root, 'the writer', ({ writers }) => writers[0]?.writer === 'oidc:main/job')
+  {
+    await using allowed = remote(main)
+    const { stdout, message } = await allowed.run('echo built')
+    assert.equal(stdout, 'built\n', message)
+    await using refused = remote(pull)
+    await assert.rejects(refused.run('echo built'), /may not read|only for caches/)
+    await using confined = remote(await issuer.token('org/app', 'refs/fork/1'))
+    const begun = await confined.begin(await confined.action('echo forked'))
     await until(
-      'the end of the removed rule',
-      async () => (await holder(main).put('k', 'v')) === 401 || undefined,
+      'a job that waits for a virtual machine',
+      async () =>
+        JSON.stringify(await mesh.desk(root).jobs()).includes('isolation vm asked') || undefined,
     )
-    assert.equal(
-      await holder(pull).untilHit('k'),
-      'v',
-      'the root knows this token without its issuer',
-    )
-    assert.equal(await holder(unseen).get('k'), 404, 'an issuer that is down makes a miss')
-  },
-)
+    await begun.giveUp()
+  }
+
+  const [head, claims] = main.split('.')
+  const unsigned = Buffer.from('{"alg":"none"}').toString('base64url')
+  for (const [token, reason] of [
+    [await issuer.token('stranger/app', 'refs/heads/main'), /repository is "stranger\/app"/],
+    [await issuer.token('org/app', 'refs/heads/main', 'https://other.example'), /aud is/],
+    [await issuer.token('org/app', 'refs/brief'), /has expired/],
+    [`${head}.${claims}.${pull.split('.')[2]}`, /signature verification failed/],
+    [`${unsigned}.${claims}.`, /not valid/],
+  ] as const) {
+    const { status, body } = await holder(token).send('GET', 'k')
+    assert.equal(status, 401)
+    assert.match(String(body), reason)
+  }
+
+  issuer[Symbol.dispose]()
+  using rotated = await startIssuer(port)
+  assert.equal(
+    await holder(await rotated.token('org/app', 'refs/pull/8/merge')).get('k'),
+    'v',
+    'a new key counts at once',
+  )
+
+  const unseen = await rotated.token('org/app', 'refs/pull/9/merge')
+  rotated[Symbol.dispose]()
+  await root.kill()
+  assert.equal(await holder(main).put('root-down', 'v'), 200)
+  writeFileSync(config, pulls)
+  root = await mesh.start(ofRoot)
+  await until(
+    'the end of the removed rule',
+    async () => (await holder(main).put('k', 'v')) === 401 || undefined,
+  )
+  assert.equal(
+    await holder(pull).untilHit('k'),
+    'v',
+    'the root knows this token without its issuer',
+  )
+  assert.equal(await holder(unseen).get('k'), 404, 'an issuer that is down makes a miss')
+})
 
 test('oidc: a cached signing key past its max-age is used only while the issuer is down', async () => {
   const port = await freePort()

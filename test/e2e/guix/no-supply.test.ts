@@ -11,7 +11,7 @@ import { instantiate, setUp } from './hook.ts'
 
 test(
   'guix: the local outputs of a member who may not supply are private',
-  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 300_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const { laptop, operator } = await startFarm(mesh)

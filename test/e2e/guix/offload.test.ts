@@ -21,7 +21,7 @@ const DESCRIBE = `(use-modules (guix store) (guix derivations))
 
 test(
   'guix: the daemon offloads its builds to the mesh',
-  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 600_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'farm', role: 'root,worker,store', isProcess: true })
@@ -189,7 +189,7 @@ test(
 
 test(
   'guix: the hook waits for a root that was just lost, and declines after a minute',
-  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 300_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })

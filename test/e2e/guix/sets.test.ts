@@ -11,7 +11,7 @@ import { instantiate, setUp } from './hook.ts'
 
 test(
   'guix: a set follows a package across versions and a restart of the root',
-  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 300_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const { root, ofRoot, ci } = await startFarm(mesh)

@@ -10,7 +10,7 @@ import { grantSocket, instantiate, moved, setUp } from './hook.ts'
 
 test(
   'guix: a daemon that is not root offloads, and its local builds have no further group',
-  { skip: lacks('a userland with Guix', '/bin/busybox', 'setfacl'), timeout: 300_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox', 'setfacl') },
   async (t) => {
     await using mesh = await openMesh(t)
     chmodSync(mesh.directory, 0o755)

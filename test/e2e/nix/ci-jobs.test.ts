@@ -26,7 +26,7 @@ const FLAKE = `{ inputs.word = { url = "path:/no/such/input"; flake = false; };
     defaultPackage.${thisSystem()} = packages.${thisSystem()}.default;
   }; }`
 
-test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
+test('nix: a CI job ends as under Nix', async (t) => {
   await using mesh = await openMesh(t)
   const features = 'nix-command flakes ca-derivations'
   const settings = { 'experimental-features': features, 'flake-registry': '' }
@@ -169,7 +169,7 @@ test('nix: a CI job ends as under Nix', { timeout: 240_000 }, async (t) => {
     })
 })
 
-test('nix: a log follows its job to another worker', { timeout: 120_000 }, async (t) => {
+test('nix: a log follows its job to another worker', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, join(mesh.directory, 'client'))
   if (nix === undefined) return
@@ -198,59 +198,51 @@ test('nix: a log follows its job to another worker', { timeout: 120_000 }, async
   assert.match(following.output.stderr, restart)
 })
 
-test(
-  'nix: a laptop waits for a root that was just lost, and then builds locally',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, join(mesh.directory, 'client'))
-    if (nix === undefined) return
-    const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
-    const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
-    await mesh.desk(laptop).untilReady('farm')
-    const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}%20--decline-offline ${thisSystem()} - 100`
-    const build = (name: string) => {
-      const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
-      const env = { MESH_SOCKET: laptop.file.socket }
-      return nix.run('nix-build', ['-E', expression, '--builders', builders], env)
-    }
-    assert.match((await build('near')).stderr, /building '\S+-near\.drv' on 'ssh-ng/)
-    await root.stop()
-    const waiting = build('away')
-    await advanceBy(mesh, 61_000)
-    for (const { code, stderr } of [await waiting, await build('later')]) {
-      assert.equal(code, 0, stderr)
-      assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
-    }
-  },
-)
+test('nix: a laptop waits for a root that was just lost, and then builds locally', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, join(mesh.directory, 'client'))
+  if (nix === undefined) return
+  const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
+  const laptop = await mesh.start({ name: 'laptop', role: 'client', parents: [root] })
+  await mesh.desk(laptop).untilReady('farm')
+  const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}%20--decline-offline ${thisSystem()} - 100`
+  const build = (name: string) => {
+    const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
+    const env = { MESH_SOCKET: laptop.file.socket }
+    return nix.run('nix-build', ['-E', expression, '--builders', builders], env)
+  }
+  assert.match((await build('near')).stderr, /building '\S+-near\.drv' on 'ssh-ng/)
+  await root.stop()
+  const waiting = build('away')
+  await advanceBy(mesh, 61_000)
+  for (const { code, stderr } of [await waiting, await build('later')]) {
+    assert.equal(code, 0, stderr)
+    assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
+  }
+})
 
-test(
-  'nix: mesh-serve --no-lending forbids lending for the builds of Nix',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, join(mesh.directory, 'client'))
-    if (nix === undefined) return
-    const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
-    const desk = mesh.desk(root)
-    await desk.untilReady('farm')
-    for (const [name, option] of [
-      ['lent', ''],
-      ['alone', '%20--no-lending'],
-    ] as const) {
-      const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}${option} ${thisSystem()} - 100`
-      const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
-      const env = { MESH_SOCKET: root.file.socket }
-      const { code, stderr } = await nix.run(
-        'nix-build',
-        ['-E', expression, '--builders', builders],
-        env,
-      )
-      assert.equal(code, 0, stderr)
-      const { request } = (await desk.jobs()).find((job) => job.name.includes(name)) ?? {}
-      const graph = await desk.ask(GraphJson, `/api/requests/${request}/graph`)
-      assert.deepEqual(new Set(graph?.derivations.map(forbidsLending)), new Set([option !== '']))
-    }
-  },
-)
+test('nix: mesh-serve --no-lending forbids lending for the builds of Nix', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, join(mesh.directory, 'client'))
+  if (nix === undefined) return
+  const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
+  const desk = mesh.desk(root)
+  await desk.untilReady('farm')
+  for (const [name, option] of [
+    ['lent', ''],
+    ['alone', '%20--no-lending'],
+  ] as const) {
+    const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}${option} ${thisSystem()} - 100`
+    const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
+    const env = { MESH_SOCKET: root.file.socket }
+    const { code, stderr } = await nix.run(
+      'nix-build',
+      ['-E', expression, '--builders', builders],
+      env,
+    )
+    assert.equal(code, 0, stderr)
+    const { request } = (await desk.jobs()).find((job) => job.name.includes(name)) ?? {}
+    const graph = await desk.ask(GraphJson, `/api/requests/${request}/graph`)
+    assert.deepEqual(new Set(graph?.derivations.map(forbidsLending)), new Set([option !== '']))
+  }
+})

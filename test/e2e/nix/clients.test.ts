@@ -23,83 +23,70 @@ const buildBy = (nix: Nix, socket: string, ...args: readonly string[]): ReturnTy
     MESH_SOCKET: socket,
   })
 
-test(
-  'nix: nix-build builds on the mesh without resending objects the mesh already has',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
-    if (nix === undefined) return
-    const shared = join(mesh.directory, 'shared.sock')
-    const root = await mesh.start({
-      name: 'root',
-      role: 'root,store',
-      args: ['--shared-socket', shared],
-    })
-    const [node] = await Promise.all([
-      mesh.start({ name: 'dev', role: 'client', parents: [root] }),
-      mesh.start({ name: 'worker', role: 'worker', parents: [root] }),
-    ])
-    await mesh.desk(node).untilReady('worker')
-    const { socket } = node.file
-    await nix.instantiate('graph.nix')
-    const built = await buildBy(nix, socket, 'graph.nix', '-A', 'top')
-    assert.equal(built.code, 0, built.stderr)
-    const top = built.stdout.trim()
-    // Equal to what Nix makes itself.
-    assert.equal((await nix.run('nix-store', ['-r', '--check', top])).code, 0)
-    assert.equal((await mesh.desk(root).mesh('nodes', 'allow-supply', 'root')).code, 0)
-    const refused = await nix.instantiate('refused.nix')
-    const failed = await buildBy(nix, shared, 'refused.nix', '-A', 'exits')
-    assert.equal(failed.code, 1)
-    assert.match(failed.stderr, /this goes wrong/)
-    assert.match(failed.stderr, /MESH0401: exit 3/)
-    const logUrl = `${root.file.http}/nix/log/${basename(refused.get('exits') ?? '')}`
-    await until('the log of what failed', async () => {
-      const answer = await fetch(logUrl)
-      return answer.ok && (await answer.text()) === 'this goes wrong\n' ? true : undefined
-    })
-    // The root's own user is an operator. The log is open to the client that asked for the build, and to no other.
-    assert.equal((await ask(logUrl, { socketPath: shared })).status, 200)
-    const login = await memberOf(t, { ready: root.file }, 'bob', 'client')
-    using bob = await SignedHttpsTransport.open(contextOf(), login, new URL(login.url))
-    const headers = { authorization: `Bearer ${bob.pass(60_000, null)}` }
-    assert.equal((await ask(logUrl, { headers })).status, 403)
-    const curl = [
-      '--reuid=65534',
-      '--clear-groups',
-      'curl',
-      '-so/dev/null',
-      '-w%{http_code}',
-      logUrl,
-    ]
-    if (process.geteuid?.() === 0 && !lacks('setpriv', 'curl'))
-      assert.equal((await run('setpriv', curl)).stdout, '403')
+test('nix: nix-build builds on the mesh without resending objects the mesh already has', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
+  if (nix === undefined) return
+  const shared = join(mesh.directory, 'shared.sock')
+  const root = await mesh.start({
+    name: 'root',
+    role: 'root,store',
+    args: ['--shared-socket', shared],
+  })
+  const [node] = await Promise.all([
+    mesh.start({ name: 'dev', role: 'client', parents: [root] }),
+    mesh.start({ name: 'worker', role: 'worker', parents: [root] }),
+  ])
+  await mesh.desk(node).untilReady('worker')
+  const { socket } = node.file
+  await nix.instantiate('graph.nix')
+  const built = await buildBy(nix, socket, 'graph.nix', '-A', 'top')
+  assert.equal(built.code, 0, built.stderr)
+  const top = built.stdout.trim()
+  // Equal to what Nix makes itself.
+  assert.equal((await nix.run('nix-store', ['-r', '--check', top])).code, 0)
+  assert.equal((await mesh.desk(root).mesh('nodes', 'allow-supply', 'root')).code, 0)
+  const refused = await nix.instantiate('refused.nix')
+  const failed = await buildBy(nix, shared, 'refused.nix', '-A', 'exits')
+  assert.equal(failed.code, 1)
+  assert.match(failed.stderr, /this goes wrong/)
+  assert.match(failed.stderr, /MESH0401: exit 3/)
+  const logUrl = `${root.file.http}/nix/log/${basename(refused.get('exits') ?? '')}`
+  await until('the log of what failed', async () => {
+    const answer = await fetch(logUrl)
+    return answer.ok && (await answer.text()) === 'this goes wrong\n' ? true : undefined
+  })
+  // The root's own user is an operator. The log is open to the client that asked for the build, and to no other.
+  assert.equal((await ask(logUrl, { socketPath: shared })).status, 200)
+  const login = await memberOf(t, { ready: root.file }, 'bob', 'client')
+  using bob = await SignedHttpsTransport.open(contextOf(), login, new URL(login.url))
+  const headers = { authorization: `Bearer ${bob.pass(60_000, null)}` }
+  assert.equal((await ask(logUrl, { headers })).status, 403)
+  const curl = ['--reuid=65534', '--clear-groups', 'curl', '-so/dev/null', '-w%{http_code}', logUrl]
+  if (process.geteuid?.() === 0 && !lacks('setpriv', 'curl'))
+    assert.equal((await run('setpriv', curl)).stdout, '403')
 
-    // Another machine with the same derivations, which has none of the objects.
-    const other = openNix(t, `${mesh.directory}/other`, {
-      substitute: 'true',
-      substituters: `${node.file.http}/nix`,
-      'trusted-public-keys': (
-        await (await fetch(`${node.file.http}/nix/public-key`)).text()
-      ).trim(),
-    })
-    assert(other)
-    const derivation = (await other.instantiate('graph.nix')).get('top') ?? ''
-    const fetched = await other.run('nix-build', ['--no-out-link', '-j0', 'graph.nix', '-A', 'top'])
-    assert.equal(fetched.code, 0, fetched.stderr)
-    assert.equal(fetched.stdout.trim(), top)
-    assert.deepEqual(await other.known(top), await nix.known(top))
-    // Another node queries the coordinator and fetches the log from the node that has it.
-    const logged = await other.run('nix', ['log', derivation], {
-      NIX_CONFIG: `experimental-features = nix-command\nsubstituters = ${root.file.http}/nix`,
-    })
-    assert.match(logged.stdout, /made the top/, logged.stderr)
-    const unsigned = openNix(t, `${mesh.directory}/third`)
-    const copied = await unsigned?.run('nix', ['copy', '--from', `${node.file.http}/nix`, top])
-    assert.match(copied?.stderr ?? '', /lacks a valid signature/)
-  },
-)
+  // Another machine with the same derivations, which has none of the objects.
+  const other = openNix(t, `${mesh.directory}/other`, {
+    substitute: 'true',
+    substituters: `${node.file.http}/nix`,
+    'trusted-public-keys': (await (await fetch(`${node.file.http}/nix/public-key`)).text()).trim(),
+  })
+  assert(other)
+  const derivation = (await other.instantiate('graph.nix')).get('top') ?? ''
+  const fetched = await other.run('nix-build', ['--no-out-link', '-j0', 'graph.nix', '-A', 'top'])
+  assert.equal(fetched.code, 0, fetched.stderr)
+  assert.equal(fetched.stdout.trim(), top)
+  assert.deepEqual(await other.known(top), await nix.known(top))
+  // Another node queries the coordinator and fetches the log from the node that has it.
+  const logged = await other.run('nix', ['log', derivation], {
+    NIX_CONFIG: `experimental-features = nix-command\nsubstituters = ${root.file.http}/nix`,
+  })
+  assert.match(logged.stdout, /made the top/, logged.stderr)
+  const unsigned = openNix(t, `${mesh.directory}/third`)
+  const copied = await unsigned?.run('nix', ['copy', '--from', `${node.file.http}/nix`, top])
+  assert.match(copied?.stderr ?? '', /lacks a valid signature/)
+})
 
 test('nix: objects the mesh has lost are uploaded again, and a closure can be copied from the mesh', async (t) => {
   await using mesh = await openMesh(t)
@@ -125,7 +112,7 @@ test('nix: objects the mesh has lost are uploaded again, and a closure can be co
   assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
 })
 
-test('nix: a build is cancelled when its client is killed', { timeout: 60_000 }, async (t) => {
+test('nix: a build is cancelled when its client is killed', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
   if (nix === undefined) return
@@ -188,30 +175,26 @@ const processesOf = (socket: string, commandLine: RegExp): number[] =>
       )
     })
 
-test(
-  'nix: clients of the same derivation share one build, and each gets the full log, even after it ends',
-  { timeout: 60_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, join(mesh.directory, 'a'), { 'require-sigs': 'false' })
-    const other = openNix(t, join(mesh.directory, 'b'), { 'require-sigs': 'false' })
-    if (nix === undefined || other === undefined) return
-    const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-    const desk = mesh.desk(node)
-    const first = buildBy(nix, node.file.socket, 'shared.nix')
-    await desk.untilJob('shared', 'building')
-    const both = await Promise.all([first, buildBy(other, node.file.socket, 'shared.nix')])
-    for (const { code, stderr } of both) {
-      assert.equal(code, 0, stderr)
-      assert.match(stderr, /first words\n(?:.*\n)*last words/)
-    }
-    const later = openNix(t, join(mesh.directory, 'c'), { 'require-sigs': 'false' })
-    assert(later)
-    const derivation = await later.lines('nix-instantiate', 'shared.nix')
-    assert.equal((await buildBy(later, node.file.socket, 'shared.nix')).code, 0)
-    const { stdout } = await later.run('nix', ['log', ...derivation])
-    assert.equal(stdout, 'first words\nlast words\n')
-    const attempts = (await desk.jobs()).flatMap((job) => job.attempts.map(({ id }) => id))
-    assert.equal(new Set(attempts).size, 1)
-  },
-)
+test('nix: clients of the same derivation share one build, and each gets the full log, even after it ends', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, join(mesh.directory, 'a'), { 'require-sigs': 'false' })
+  const other = openNix(t, join(mesh.directory, 'b'), { 'require-sigs': 'false' })
+  if (nix === undefined || other === undefined) return
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  const desk = mesh.desk(node)
+  const first = buildBy(nix, node.file.socket, 'shared.nix')
+  await desk.untilJob('shared', 'building')
+  const both = await Promise.all([first, buildBy(other, node.file.socket, 'shared.nix')])
+  for (const { code, stderr } of both) {
+    assert.equal(code, 0, stderr)
+    assert.match(stderr, /first words\n(?:.*\n)*last words/)
+  }
+  const later = openNix(t, join(mesh.directory, 'c'), { 'require-sigs': 'false' })
+  assert(later)
+  const derivation = await later.lines('nix-instantiate', 'shared.nix')
+  assert.equal((await buildBy(later, node.file.socket, 'shared.nix')).code, 0)
+  const { stdout } = await later.run('nix', ['log', ...derivation])
+  assert.equal(stdout, 'first words\nlast words\n')
+  const attempts = (await desk.jobs()).flatMap((job) => job.attempts.map(({ id }) => id))
+  assert.equal(new Set(attempts).size, 1)
+})

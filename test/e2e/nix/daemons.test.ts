@@ -151,7 +151,7 @@ function assertDifferences(
 
 test(
   'nix: builders see what their own daemon shows them',
-  { timeout: 300_000, skip: lacks('a userland with Guix', '/bin/busybox') },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const directory = join(mesh.directory, 'sources')

@@ -10,7 +10,7 @@ import { printed } from '../roots/several-roots.ts'
 import { Contents, servedBy } from './contents.ts'
 import { openNix } from './nix.ts'
 
-test('nix: a drop follows local builds, or names them', { timeout: 120_000 }, async (t) => {
+test('nix: a drop follows local builds, or names them', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, join(mesh.directory, 'own'), { 'require-sigs': 'false' })
   if (nix === undefined) return

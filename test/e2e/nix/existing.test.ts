@@ -11,7 +11,7 @@ import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { openMesh, problem, submitted } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
-test('nix: existing outputs', { timeout: 180_000 }, async (t) => {
+test('nix: existing outputs', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

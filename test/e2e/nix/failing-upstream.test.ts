@@ -19,7 +19,7 @@ for (const [version, prefix, skip] of [
   ["Debian's Nix", '', false],
   ['the newest Nix', `${NEWER_NIX}:`, lacks('a newer Nix')],
 ] as const)
-  test(`nix: a failing upstream with ${version}`, { skip, timeout: 600_000 }, async (t) => {
+  test(`nix: a failing upstream with ${version}`, { skip }, async (t) => {
     await using mesh = await openMesh(t)
     const local = openNix(t, join(mesh.directory, 'local'))
     if (local === undefined) return

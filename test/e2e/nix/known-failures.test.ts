@@ -6,7 +6,7 @@ import { printed } from '../roots/several-roots.ts'
 import { Contents } from './contents.ts'
 import { openNix } from './nix.ts'
 
-test('nix: known failures', { timeout: 240_000 }, async (t) => {
+test('nix: known failures', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

@@ -17,7 +17,7 @@ const REMOTE_COUNT = 12
 for (const scheme of ['ssh-ng', 'ssh'])
   test(
     `nix: local steps, a profile and an import from a derivation are built once over ${scheme}://`,
-    { skip: lacks('a newer Nix'), timeout: 200_000 },
+    { skip: lacks('a newer Nix') },
     async (t) => {
       await using mesh = await openMesh(t)
       const own = openNix(t, join(mesh.directory, 'own'), LAYERS_SETTINGS)

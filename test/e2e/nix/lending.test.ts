@@ -37,7 +37,7 @@ const filesIn = (directory: string): [string, string][] =>
 
 test(
   'nix: moved compiles give the outputs and the coloured warnings of Nix, without root',
-  { timeout: 600_000, skip: lacks('g++', 'clang', 'setpriv') },
+  { skip: lacks('g++', 'clang', 'setpriv') },
   async (t) => {
     await using mesh = await openMesh(t)
     const nix = openNix(t, mesh.directory)

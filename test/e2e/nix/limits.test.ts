@@ -11,7 +11,7 @@ import { openNix } from './nix.ts'
 const HOUR_MS = 3600_000
 const LONGEST_MS = 30 * 24 * HOUR_MS
 
-test('nix: options and packages set the limits of builds', { timeout: 120_000 }, async (t) => {
+test('nix: options and packages set the limits of builds', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

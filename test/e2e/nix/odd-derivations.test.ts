@@ -25,7 +25,7 @@ async function instantiate(nix: Nix, expression: string): Promise<string | undef
 const outputsOf = (nix: Nix, drv: string): readonly { name: string; path: string }[] =>
   parseDerivation(readFileSync(nix.root + drv, 'latin1'), drv).outputs
 
-test('nix: odd derivations are built as by Nix, or fail alone', { timeout: 300_000 }, async (t) => {
+test('nix: odd derivations are built as by Nix, or fail alone', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

@@ -15,7 +15,7 @@ import { Nix, openNix } from './nix.ts'
 
 const distinct = (lines: readonly string[]): string[] => [...new Set(lines)]
 
-test('nix: one content for each store path', { timeout: 300_000 }, async (t) => {
+test('nix: one content for each store path', async (t) => {
   await using mesh = await openMesh(t)
   const ann = openNix(t, join(mesh.directory, 'ann'))
   if (ann === undefined) return
@@ -124,7 +124,7 @@ test('nix: one content for each store path', { timeout: 300_000 }, async (t) => 
 
 test(
   'nix: a path keeps its content in a fail-over that loses the index',
-  { timeout: 240_000, skip: lacks('etcd') },
+  { skip: lacks('etcd') },
   async (t) => {
     await using mesh = await openMesh(t)
     const ann = openNix(t, join(mesh.directory, 'ann'))
@@ -157,34 +157,30 @@ test(
   },
 )
 
-test(
-  'nix: a drop holds for running requests, and after kill -9',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const options = { name: 'one', role: 'root,worker,store', isProcess: true }
-    let node = await mesh.start(options)
-    const desk = mesh.desk(node)
-    const dropDuring = async (tag: string) => {
-      const own = new Contents(nix, tag)
-      const path = await own.path('random')
-      await own.submit(desk, 'late', '--detach')
-      const bad = await until('the first build', () => servedBy(node, path))
-      await printed(desk, 'drop', path)
-      return { own, path, bad }
-    }
-    const restarted = await dropDuring('restarted')
-    await node.kill()
-    node = await mesh.start(options)
-    const running = await dropDuring('running')
-    await mesh.start({ name: 'w2', role: 'worker', parents: [node], args: ['--feature', 'gate'] })
-    for (const { own, path, bad } of [restarted, running]) {
-      const late = await own.path('late')
-      await until('the dependent', () => servedBy(node, late))
-      assert.notEqual((await servedBy(node, path)) ?? bad, bad)
-      assert.deepEqual(await own.lines(desk, 'late'), await own.lines(desk, 'random'))
-    }
-  },
-)
+test('nix: a drop holds for running requests, and after kill -9', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const options = { name: 'one', role: 'root,worker,store', isProcess: true }
+  let node = await mesh.start(options)
+  const desk = mesh.desk(node)
+  const dropDuring = async (tag: string) => {
+    const own = new Contents(nix, tag)
+    const path = await own.path('random')
+    await own.submit(desk, 'late', '--detach')
+    const bad = await until('the first build', () => servedBy(node, path))
+    await printed(desk, 'drop', path)
+    return { own, path, bad }
+  }
+  const restarted = await dropDuring('restarted')
+  await node.kill()
+  node = await mesh.start(options)
+  const running = await dropDuring('running')
+  await mesh.start({ name: 'w2', role: 'worker', parents: [node], args: ['--feature', 'gate'] })
+  for (const { own, path, bad } of [restarted, running]) {
+    const late = await own.path('late')
+    await until('the dependent', () => servedBy(node, late))
+    assert.notEqual((await servedBy(node, path)) ?? bad, bad)
+    assert.deepEqual(await own.lines(desk, 'late'), await own.lines(desk, 'random'))
+  }
+})

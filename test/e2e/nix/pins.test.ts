@@ -30,39 +30,35 @@ import {
 } from './pins.ts'
 
 for (const holder of ['root', 'w1'])
-  test(
-    `nix: a path keeps its content while ${holder} has its files`,
-    { timeout: 240_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const ann = openNix(t, join(mesh.directory, 'ann'))
-      if (ann === undefined) return
-      const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
-      const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
-      const desk = mesh.desk(root)
-      await desk.untilReady('w1')
-      const own = new Contents(ann, 'files')
-      const other = new Contents(new Nix(join(mesh.directory, 'bob')), 'files')
-      const [, built] = await own.lines(desk, 'release1')
-      const [, random] = await own.lines(desk, 'left')
-      // These closures have the files of `library` and `random`, but are not the ones that their decisions name.
-      for (const name of ['release1', 'left'])
-        await pinOnNode(holder === 'root' ? root : worker, await outputCid(own, desk, name))
-      for (const node of [root, worker]) await fill(mesh.desk(node))
+  test(`nix: a path keeps its content while ${holder} has its files`, async (t) => {
+    await using mesh = await openMesh(t)
+    const ann = openNix(t, join(mesh.directory, 'ann'))
+    if (ann === undefined) return
+    const root = await mesh.start({ name: 'root', role: 'root,store', args: QUOTA })
+    const worker = await mesh.start({ name: 'w1', role: 'worker', parents: [root], args: QUOTA })
+    const desk = mesh.desk(root)
+    await desk.untilReady('w1')
+    const own = new Contents(ann, 'files')
+    const other = new Contents(new Nix(join(mesh.directory, 'bob')), 'files')
+    const [, built] = await own.lines(desk, 'release1')
+    const [, random] = await own.lines(desk, 'left')
+    // These closures have the files of `library` and `random`, but are not the ones that their decisions name.
+    for (const name of ['release1', 'left'])
+      await pinOnNode(holder === 'root' ? root : worker, await outputCid(own, desk, name))
+    for (const node of [root, worker]) await fill(mesh.desk(node))
 
-      // A new node has not read those closures.
-      const dev = await mesh.start({ name: 'dev', role: 'client', parents: [root] })
-      assert.notEqual(await servedBy(dev, await own.path('library')), undefined)
-      assert.equal((await own.lines(mesh.desk(dev), 'release2'))[1], built)
-      const release = await own.path('release1')
-      assert.deepEqual(await copied(dev, join(mesh.directory, 'first'), release), [built, built])
-      // This store has built another content for the path.
-      await other.build('random')
-      assert.equal((await other.lines(mesh.desk(dev), 'right'))[1], random)
-    },
-  )
+    // A new node has not read those closures.
+    const dev = await mesh.start({ name: 'dev', role: 'client', parents: [root] })
+    assert.notEqual(await servedBy(dev, await own.path('library')), undefined)
+    assert.equal((await own.lines(mesh.desk(dev), 'release2'))[1], built)
+    const release = await own.path('release1')
+    assert.deepEqual(await copied(dev, join(mesh.directory, 'first'), release), [built, built])
+    // This store has built another content for the path.
+    await other.build('random')
+    assert.equal((await other.lines(mesh.desk(dev), 'right'))[1], random)
+  })
 
-test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
+test('nix: an operator pins releases', async (t) => {
   await using mesh = await openMesh(t)
   const ann = openNix(t, join(mesh.directory, 'ann'))
   if (ann === undefined) return
@@ -154,7 +150,7 @@ test('nix: an operator pins releases', { timeout: 300_000 }, async (t) => {
   })
 })
 
-test('nix: a pin covers a dropped content that returns', { timeout: 120_000 }, async (t) => {
+test('nix: a pin covers a dropped content that returns', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const desk = mesh.desk(root)
@@ -169,44 +165,40 @@ test('nix: a pin covers a dropped content that returns', { timeout: 120_000 }, a
   )
 })
 
-test(
-  'nix: a pin follows a path that is dropped and built again',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const ann = openNix(t, join(mesh.directory, 'ann'))
-    if (ann === undefined) return
-    const root = await mesh.start({ name: 'root', role: 'root,worker,store', args: QUOTA })
-    const desk = mesh.desk(root)
-    const own = new Contents(ann, 'again')
-    const [release, library] = [await own.path('release1'), await own.path('library')]
-    await own.lines(desk, 'release1')
-    await pin(desk, release, '--label', 'prod')
-    const old = await servedBy(root, library)
-    const rebuild = async (expected: RegExp): Promise<string | undefined> => {
-      const [before] = await pins(desk)
-      await printed(desk, 'drop', library)
-      assert.equal((await own.submit(desk, 'library')).code, 0)
-      await until('the renewed pin', async () =>
-        (await pins(desk)).find(
-          (now) => now.digest !== before?.digest && expected.test(now.problem ?? ''),
-        ),
-      )
-      return servedBy(root, library)
-    }
+test('nix: a pin follows a path that is dropped and built again', async (t) => {
+  await using mesh = await openMesh(t)
+  const ann = openNix(t, join(mesh.directory, 'ann'))
+  if (ann === undefined) return
+  const root = await mesh.start({ name: 'root', role: 'root,worker,store', args: QUOTA })
+  const desk = mesh.desk(root)
+  const own = new Contents(ann, 'again')
+  const [release, library] = [await own.path('release1'), await own.path('library')]
+  await own.lines(desk, 'release1')
+  await pin(desk, release, '--label', 'prod')
+  const old = await servedBy(root, library)
+  const rebuild = async (expected: RegExp): Promise<string | undefined> => {
+    const [before] = await pins(desk)
+    await printed(desk, 'drop', library)
+    assert.equal((await own.submit(desk, 'library')).code, 0)
+    await until('the renewed pin', async () =>
+      (await pins(desk)).find(
+        (now) => now.digest !== before?.digest && expected.test(now.problem ?? ''),
+      ),
+    )
+    return servedBy(root, library)
+  }
 
-    const rebuilt = await rebuild(/^$/)
-    assert.notEqual(rebuilt, old)
-    await fill(desk)
-    await copied(root, join(mesh.directory, 'prod'), release)
-    assert.equal(await servedBy(root, library), rebuilt)
+  const rebuilt = await rebuild(/^$/)
+  assert.notEqual(rebuilt, old)
+  await fill(desk)
+  await copied(root, join(mesh.directory, 'prod'), release)
+  assert.equal(await servedBy(root, library), rebuilt)
 
-    await printed(desk, 'drop', release)
-    assert.notEqual(await rebuild(/dropped the pinned content of \S+-release1;/), rebuilt)
-  },
-)
+  await printed(desk, 'drop', release)
+  assert.notEqual(await rebuild(/dropped the pinned content of \S+-release1;/), rebuilt)
+})
 
-test('nix: a slow pin undoes no later command for its label', { timeout: 120_000 }, async (t) => {
+test('nix: a slow pin undoes no later command for its label', async (t) => {
   await using mesh = await openMesh(t)
   using upstream = await openUpstream([])
   const root = await mesh.start(upstream.options)
@@ -228,83 +220,75 @@ test('nix: a slow pin undoes no later command for its label', { timeout: 120_000
   assert.deepEqual(await overtake('unpin'), [])
 })
 
-test(
-  'nix: a pinned content wins although its pin exceeds the root',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const ann = openNix(t, join(mesh.directory, 'ann'))
-    if (ann === undefined) return
-    const root = await mesh.start({ name: 'root', role: 'root', args: QUOTA })
-    const parents = [root]
-    const store = await mesh.start({ name: 's1', role: 'store,worker,client', parents })
-    const desk = mesh.desk(store)
-    await desk.untilReady('s1')
-    const own = new Contents(ann, 'race')
-    const other = new Contents(new Nix(join(mesh.directory, 'bob')), 'race')
-    const waiting = own.lines(desk, 'left')
-    await desk.untilRequest('the first', ({ name }) => name === 'race-left')
-    const imported = (await other.build('random')).trimEnd()
-    await other.lines(desk, 'right')
-    const paths = [await own.path('random')]
-    for (let count = 0; count < 4; count++) {
-      const large = await make('none', 2_000_000)
-      assert.equal(await upload(store, large), 201)
-      paths.push(large.info.path)
-    }
-    await pin(mesh.desk(root), ...paths, '--label', 'system')
-    await mesh.start({ name: 'w2', role: 'worker', parents, args: ['--feature', 'gate'] })
-    assert.equal((await waiting)[1], imported)
-  },
-)
+test('nix: a pinned content wins although its pin exceeds the root', async (t) => {
+  await using mesh = await openMesh(t)
+  const ann = openNix(t, join(mesh.directory, 'ann'))
+  if (ann === undefined) return
+  const root = await mesh.start({ name: 'root', role: 'root', args: QUOTA })
+  const parents = [root]
+  const store = await mesh.start({ name: 's1', role: 'store,worker,client', parents })
+  const desk = mesh.desk(store)
+  await desk.untilReady('s1')
+  const own = new Contents(ann, 'race')
+  const other = new Contents(new Nix(join(mesh.directory, 'bob')), 'race')
+  const waiting = own.lines(desk, 'left')
+  await desk.untilRequest('the first', ({ name }) => name === 'race-left')
+  const imported = (await other.build('random')).trimEnd()
+  await other.lines(desk, 'right')
+  const paths = [await own.path('random')]
+  for (let count = 0; count < 4; count++) {
+    const large = await make('none', 2_000_000)
+    assert.equal(await upload(store, large), 201)
+    paths.push(large.info.path)
+  }
+  await pin(mesh.desk(root), ...paths, '--label', 'system')
+  await mesh.start({ name: 'w2', role: 'worker', parents, args: ['--feature', 'gate'] })
+  assert.equal((await waiting)[1], imported)
+})
 
-test(
-  'guix: a pin joins uploads and the paths of an upstream, and needs room',
-  { timeout: 240_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const pathOf = (name: string): string => `/gnu/store/${encodeNix32(randomBytes(20))}-${name}`
-    const libc = signedForGuix(await make('gzip', 200_000, pathOf('libc')))
-    const library = await make('zstd', 200_000, pathOf('library'), [libc.info.path])
-    const release = await make('zstd', 200_000, pathOf('release'), [library.info.path])
-    const large = await make('zstd', 2_000_000, pathOf('large'))
-    using upstream = await openUpstream([libc])
-    const ofRoot = { ...upstream.options, role: 'root', listen: tcp(await freePort()) }
-    const root = await mesh.start(ofRoot)
-    const quota = ['--quota', '3MiB']
-    const store = await mesh.start({ name: 's1', role: 'store', parents: [root], args: quota })
-    const desk = mesh.desk(root)
-    await untilStores(desk, 's1')
-    for (const one of [library, release, large]) assert.equal(await upload(root, one), 201)
-    const made = await pin(desk, release.info.path, '--label', 'system')
-    assert.deepEqual([made.pathCount, made.stores], [3, ['s1']])
-    const refused = problem(await desk.mesh('pin', '--json', large.info.path, '--label', 'system'))
-    assert.match(refused.message, /^no store node has room for the closure:\n[^\n]*s1[^\n]*$/)
-    assert.equal(refused.code, 'MESH0503')
-    assert.match(
-      (await desk.mesh('pin', release.info.path, '--label', 'system')).stderr,
-      /^warning: only one store node/,
-    )
+test('guix: a pin joins uploads and the paths of an upstream, and needs room', async (t) => {
+  await using mesh = await openMesh(t)
+  const pathOf = (name: string): string => `/gnu/store/${encodeNix32(randomBytes(20))}-${name}`
+  const libc = signedForGuix(await make('gzip', 200_000, pathOf('libc')))
+  const library = await make('zstd', 200_000, pathOf('library'), [libc.info.path])
+  const release = await make('zstd', 200_000, pathOf('release'), [library.info.path])
+  const large = await make('zstd', 2_000_000, pathOf('large'))
+  using upstream = await openUpstream([libc])
+  const ofRoot = { ...upstream.options, role: 'root', listen: tcp(await freePort()) }
+  const root = await mesh.start(ofRoot)
+  const quota = ['--quota', '3MiB']
+  const store = await mesh.start({ name: 's1', role: 'store', parents: [root], args: quota })
+  const desk = mesh.desk(root)
+  await untilStores(desk, 's1')
+  for (const one of [library, release, large]) assert.equal(await upload(root, one), 201)
+  const made = await pin(desk, release.info.path, '--label', 'system')
+  assert.deepEqual([made.pathCount, made.stores], [3, ['s1']])
+  const refused = problem(await desk.mesh('pin', '--json', large.info.path, '--label', 'system'))
+  assert.match(refused.message, /^no store node has room for the closure:\n[^\n]*s1[^\n]*$/)
+  assert.equal(refused.code, 'MESH0503')
+  assert.match(
+    (await desk.mesh('pin', release.info.path, '--label', 'system')).stderr,
+    /^warning: only one store node/,
+  )
 
-    upstream.state.objects = []
-    await root.stop()
-    rmSync(join(root.directory, 'store'), { recursive: true })
-    rmSync(join(root.directory, 'archives'), { recursive: true, force: true })
-    const again = await mesh.start(ofRoot)
-    await untilKept(mesh.desk(again), 's1')
-    await fill(mesh.desk(store), 256 * 1024)
-    for (const { info, nar } of [libc, library, release]) {
-      const cache = `${again.file.http}/guix`
-      const text = await (await fetch(`${cache}/${hashPartOfPath(info.path)}.narinfo`)).text()
-      const url = [...text.matchAll(/^URL: (.*\.nar)$/gm)].at(-1)?.[1]
-      assert(nar.equals(await (await fetch(`${cache}/${url}`)).bytes()), text)
-    }
-  },
-)
+  upstream.state.objects = []
+  await root.stop()
+  rmSync(join(root.directory, 'store'), { recursive: true })
+  rmSync(join(root.directory, 'archives'), { recursive: true, force: true })
+  const again = await mesh.start(ofRoot)
+  await untilKept(mesh.desk(again), 's1')
+  await fill(mesh.desk(store), 256 * 1024)
+  for (const { info, nar } of [libc, library, release]) {
+    const cache = `${again.file.http}/guix`
+    const text = await (await fetch(`${cache}/${hashPartOfPath(info.path)}.narinfo`)).text()
+    const url = [...text.matchAll(/^URL: (.*\.nar)$/gm)].at(-1)?.[1]
+    assert(nar.equals(await (await fetch(`${cache}/${url}`)).bytes()), text)
+  }
+})
 
 test(
   'nix: a pinned closure survives a fail-over and the replacement of both store nodes',
-  { timeout: 300_000, skip: lacks('etcd') },
+  { skip: lacks('etcd') },
   async (t) => {
     await using mesh = await openMesh(t)
     const ann = openNix(t, join(mesh.directory, 'ann'))

@@ -56,7 +56,7 @@ async function setSecrets(desk: Desk): Promise<void> {
   }
 }
 
-test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) => {
+test('nix: downloads get secrets and mirrors', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -199,7 +199,7 @@ test('nix: downloads get secrets and mirrors', { timeout: 180_000 }, async (t) =
 
 test(
   'guix: downloads get passwords, and the mirrors that Guix computes',
-  { timeout: 180_000, skip: lacks('a userland with Guix') },
+  { skip: lacks('a userland with Guix') },
   async (t) => {
     await using mesh = await openMesh(t)
     await using servers = await startServers()

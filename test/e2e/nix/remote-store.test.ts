@@ -32,7 +32,7 @@ for (const [version, prefix, skip] of [
   ["Debian's Nix", '', false],
   ['the newest Nix', `${NEWER_NIX}:`, lacks('a newer Nix')],
 ] as const)
-  test(`nix: ssh-ng with ${version}`, { skip, timeout: 240_000 }, async (t) => {
+  test(`nix: ssh-ng with ${version}`, { skip }, async (t) => {
     await using mesh = await openMesh(t)
     const settings = { 'experimental-features': 'nix-command flakes', 'flake-registry': '' }
     const local = openNix(t, join(mesh.directory, 'local'), settings)

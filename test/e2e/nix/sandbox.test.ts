@@ -10,7 +10,7 @@ import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { openMesh, problem, submitted } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
-test('nix: special builders', { timeout: 120_000 }, async (t) => {
+test('nix: special builders', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

@@ -11,7 +11,7 @@ import { MESH } from '../../support/programs.ts'
 import { openMesh, problem } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
-test('nix: references of sources', { timeout: 180_000 }, async (t) => {
+test('nix: references of sources', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -112,7 +112,7 @@ test('nix: references of sources', { timeout: 180_000 }, async (t) => {
 
 test(
   'guix: a script that names an input does not bring the local copy of it',
-  { skip: lacks('a userland with Guix', '/bin/busybox'), timeout: 180_000 },
+  { skip: lacks('a userland with Guix', '/bin/busybox') },
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })

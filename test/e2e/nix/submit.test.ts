@@ -9,53 +9,49 @@ import { test } from 'node:test'
 import { openMesh, problem, submitted } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
-test(
-  'nix: outputs have the hashes and references that Nix finds',
-  { timeout: 120_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    // Match upstream Nix. Debian's Nix gives builds no /bin/sh.
-    const nix = openNix(t, mesh.directory, { 'sandbox-paths': '/bin/sh=/bin/busybox' })
-    if (nix === undefined) return
-    const derivations = await nix.instantiate('graph.nix')
-    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-    const files = [...derivations.values()].map((path) => nix.root + path)
-    const told = submitted(await desk.mesh('submit', ...files, '--json', '--progress', 'quiet'))
-    assert.equal(told.jobs.failed, 0)
-    await nix.lines('nix-store', '-r', ...derivations.values())
-    let count = 0
-    for (const outputs of Object.values(told.outputs))
-      for (const { cid } of Object.values(outputs)) {
-        const listed = (await desk.mesh('cat', `${cid}/registration`)).stdout.split('\n')
-        while (listed.length > 1) {
-          const [path = '', hash, , , references] = listed.splice(0, 5)
-          const found = listed.splice(0, Number(references))
-          // Nix answers for the output of a derivation. The output of `recipes` has the references of one.
-          if (path.endsWith('.drv')) continue
-          const known = await nix.known(path)
-          assert.deepEqual(
-            { path, hash, found },
-            { path, hash: known.hash, found: known.references.toSorted() },
-          )
-          count++
-        }
+test('nix: outputs have the hashes and references that Nix finds', async (t) => {
+  await using mesh = await openMesh(t)
+  // Match upstream Nix. Debian's Nix gives builds no /bin/sh.
+  const nix = openNix(t, mesh.directory, { 'sandbox-paths': '/bin/sh=/bin/busybox' })
+  if (nix === undefined) return
+  const derivations = await nix.instantiate('graph.nix')
+  const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
+  const files = [...derivations.values()].map((path) => nix.root + path)
+  const told = submitted(await desk.mesh('submit', ...files, '--json', '--progress', 'quiet'))
+  assert.equal(told.jobs.failed, 0)
+  await nix.lines('nix-store', '-r', ...derivations.values())
+  let count = 0
+  for (const outputs of Object.values(told.outputs))
+    for (const { cid } of Object.values(outputs)) {
+      const listed = (await desk.mesh('cat', `${cid}/registration`)).stdout.split('\n')
+      while (listed.length > 1) {
+        const [path = '', hash, , , references] = listed.splice(0, 5)
+        const found = listed.splice(0, Number(references))
+        // Nix answers for the output of a derivation. The output of `recipes` has the references of one.
+        if (path.endsWith('.drv')) continue
+        const known = await nix.known(path)
+        assert.deepEqual(
+          { path, hash, found },
+          { path, hash: known.hash, found: known.references.toSorted() },
+        )
+        count++
       }
-    assert(count > 15, `${count} objects were compared`)
-    // The result directory contains the store object itself.
-    assert.equal(readFileSync(join(desk.directory, 'result/flat.txt'), 'utf8'), 'hello world\n')
-    assert.match(
-      readFileSync(join(desk.directory, 'result/lib-1.0.dev/h'), 'utf8'),
-      /^see \/nix\/store\//,
-    )
-    // An existing output is looked up instead of built, so its inputs are not needed.
-    const again = submitted(
-      await desk.mesh('submit', files.at(-1) ?? '', '--json', '--progress', 'quiet'),
-    )
-    assert.deepEqual(again.jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
-  },
-)
+    }
+  assert(count > 15, `${count} objects were compared`)
+  // The result directory contains the store object itself.
+  assert.equal(readFileSync(join(desk.directory, 'result/flat.txt'), 'utf8'), 'hello world\n')
+  assert.match(
+    readFileSync(join(desk.directory, 'result/lib-1.0.dev/h'), 'utf8'),
+    /^see \/nix\/store\//,
+  )
+  // An existing output is looked up instead of built, so its inputs are not needed.
+  const again = submitted(
+    await desk.mesh('submit', files.at(-1) ?? '', '--json', '--progress', 'quiet'),
+  )
+  assert.deepEqual(again.jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
+})
 
-test('nix: builds that Nix refuses fail for the same reasons', { timeout: 120_000 }, async (t) => {
+test('nix: builds that Nix refuses fail for the same reasons', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -90,26 +86,22 @@ test('nix: builds that Nix refuses fail for the same reasons', { timeout: 120_00
     assert.notEqual((await nix.run('nix-store', ['-r', path])).code, 0, path)
 })
 
-test(
-  'nix: a derivation that was changed is refused before anything is built',
-  { timeout: 60_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const path = nix.root + ((await nix.instantiate('refused.nix')).get('builder') ?? '')
-    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-    // A copy outside the store also works, and its output paths are verified too.
-    const copy = desk.write('copy.drv', readFileSync(path))
-    assert.equal((await desk.mesh('submit', copy, '--progress', 'quiet')).code, 1)
-    writeFileSync(copy, readFileSync(path, 'utf8').replace('/no/such', '/bin/true'))
-    const refused = problem(await desk.mesh('submit', copy, '--json', '--progress', 'quiet'))
-    assert.equal(refused.code, 'MESH0203')
-    assert.match(refused.message, /its output "out" would be/)
-  },
-)
+test('nix: a derivation that was changed is refused before anything is built', async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const path = nix.root + ((await nix.instantiate('refused.nix')).get('builder') ?? '')
+  const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
+  // A copy outside the store also works, and its output paths are verified too.
+  const copy = desk.write('copy.drv', readFileSync(path))
+  assert.equal((await desk.mesh('submit', copy, '--progress', 'quiet')).code, 1)
+  writeFileSync(copy, readFileSync(path, 'utf8').replace('/no/such', '/bin/true'))
+  const refused = problem(await desk.mesh('submit', copy, '--json', '--progress', 'quiet'))
+  assert.equal(refused.code, 'MESH0203')
+  assert.match(refused.message, /its output "out" would be/)
+})
 
-test('nix: workers run download-only derivations', { timeout: 60_000 }, async (t) => {
+test('nix: workers run download-only derivations', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -144,24 +136,20 @@ test('nix: workers run download-only derivations', { timeout: 60_000 }, async (t
   assert.equal(statSync(join(desk.directory, 'result/tool')).mode & 0o111, 0o111)
 })
 
-test(
-  "nix: differences between two nodes' outputs are reported per file",
-  { timeout: 60_000 },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const nix = openNix(t, mesh.directory)
-    if (nix === undefined) return
-    const [derivation = ''] = await nix.lines('nix-instantiate', 'random.nix')
-    // An existing output is no reason to skip the comparison.
-    await nix.lines('nix-store', '-r', derivation)
-    const root = await mesh.start({ name: 'one', role: 'root,worker,store' })
-    await mesh.start({ name: 'two', role: 'worker,store', parents: [root] })
-    const desk = mesh.desk(root)
-    await desk.untilReady('one', 'two')
-    const args = ['submit', '--verify', '2', nix.root + derivation, '--progress', 'quiet']
-    const { code, stderr } = await desk.mesh(...args)
-    assert.equal(code, 3, stderr)
-    const { stdout } = await desk.mesh('diff', 'random')
-    assert.match(stdout, /-random\/bytes/)
-  },
-)
+test("nix: differences between two nodes' outputs are reported per file", async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const [derivation = ''] = await nix.lines('nix-instantiate', 'random.nix')
+  // An existing output is no reason to skip the comparison.
+  await nix.lines('nix-store', '-r', derivation)
+  const root = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  await mesh.start({ name: 'two', role: 'worker,store', parents: [root] })
+  const desk = mesh.desk(root)
+  await desk.untilReady('one', 'two')
+  const args = ['submit', '--verify', '2', nix.root + derivation, '--progress', 'quiet']
+  const { code, stderr } = await desk.mesh(...args)
+  assert.equal(code, 3, stderr)
+  const { stdout } = await desk.mesh('diff', 'random')
+  assert.match(stdout, /-random\/bytes/)
+})

@@ -8,7 +8,7 @@ import { Contents } from './contents.ts'
 import { openNix } from './nix.ts'
 import { fileObject, Liar, logIn, startFarm } from './supply.ts'
 
-test('nix: only operators and members with a grant supply', { timeout: 120_000 }, async (t) => {
+test('nix: only operators and members with a grant supply', async (t) => {
   await using mesh = await openMesh(t)
   const { root, ofRoot, ci, laptop, operator } = await startFarm(mesh, ['--no-supply', 'root'])
   let count = 0
@@ -34,7 +34,7 @@ test('nix: only operators and members with a grant supply', { timeout: 120_000 }
   )
 })
 
-test("nix: a member's signatures displace nobody's", { timeout: 120_000 }, async (t) => {
+test("nix: a member's signatures displace nobody's", async (t) => {
   await using mesh = await openMesh(t)
   const netrc = join(mesh.directory, 'netrc')
   const nix = openNix(t, join(mesh.directory, 'own'), { 'netrc-file': netrc })
@@ -61,7 +61,7 @@ test("nix: a member's signatures displace nobody's", { timeout: 120_000 }, async
   })
 })
 
-test('nix: a refusal names the command that grants the right', { timeout: 120_000 }, async (t) => {
+test('nix: a refusal names the command that grants the right', async (t) => {
   await using mesh = await openMesh(t)
   const netrc = join(mesh.directory, 'netrc')
   const nix = openNix(t, join(mesh.directory, 'own'), { 'netrc-file': netrc })

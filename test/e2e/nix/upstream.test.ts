@@ -47,63 +47,59 @@ async function openCache(
 }
 
 for (const compression of ['xz', 'zstd'])
-  test(
-    `nix: objects in an upstream cache are not built (${compression})`,
-    { timeout: 300_000 },
-    async (t) => {
-      await using mesh = await openMesh(t)
-      const nix = openNix(t, mesh.directory)
-      if (nix === undefined) return
-      const derivations = await nix.instantiate('graph.nix')
-      const top = derivations.get('top') ?? ''
-      const made = await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
-      await using cache = await openCache(mesh, nix, made, compression)
-      const node = await mesh.start({
-        name: 'one',
-        role: 'root,worker,store',
-        args: ['--upstream', cache.url, '--upstream-key', cache.key],
-      })
-      const desk = mesh.desk(node)
-      const told = submitted(
-        await desk.mesh('submit', nix.root + top, '--json', '--progress', 'quiet'),
-      )
-      assert.equal(told.jobs.failed, 0)
-      const names = (await desk.jobs()).map(({ name }) => name)
-      assert.deepEqual(names.toSorted(), ['flat.txt', 'lib-1.0', 'lib-1.0-dev', 'top', 'tree'])
-      const log = await desk.mesh('logs', 'lib-1.0-dev')
-      assert.match(log.stdout + log.stderr, /fetching http.*\.nar\.(?:xz|zst)/)
-      const [out = ''] = await nix.lines('nix-store', '-r', top)
-      const listed = await desk.mesh('cat', `${told.outputs['top']?.['out']?.cid}/registration`)
-      assert(listed.stdout.includes((await nix.known(out)).hash))
+  test(`nix: objects in an upstream cache are not built (${compression})`, async (t) => {
+    await using mesh = await openMesh(t)
+    const nix = openNix(t, mesh.directory)
+    if (nix === undefined) return
+    const derivations = await nix.instantiate('graph.nix')
+    const top = derivations.get('top') ?? ''
+    const made = await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
+    await using cache = await openCache(mesh, nix, made, compression)
+    const node = await mesh.start({
+      name: 'one',
+      role: 'root,worker,store',
+      args: ['--upstream', cache.url, '--upstream-key', cache.key],
+    })
+    const desk = mesh.desk(node)
+    const told = submitted(
+      await desk.mesh('submit', nix.root + top, '--json', '--progress', 'quiet'),
+    )
+    assert.equal(told.jobs.failed, 0)
+    const names = (await desk.jobs()).map(({ name }) => name)
+    assert.deepEqual(names.toSorted(), ['flat.txt', 'lib-1.0', 'lib-1.0-dev', 'top', 'tree'])
+    const log = await desk.mesh('logs', 'lib-1.0-dev')
+    assert.match(log.stdout + log.stderr, /fetching http.*\.nar\.(?:xz|zst)/)
+    const [out = ''] = await nix.lines('nix-store', '-r', top)
+    const listed = await desk.mesh('cat', `${told.outputs['top']?.['out']?.cid}/registration`)
+    assert(listed.stdout.includes((await nix.known(out)).hash))
 
-      // Another node proxies objects it never built, with the upstream cache's signature.
-      const mirror = await mesh.start({
-        name: 'mirror',
-        role: 'root,store',
-        args: ['--upstream', cache.url, '--upstream-key', cache.key],
-      })
-      const other = openNix(t, join(mesh.directory, 'other'), { 'trusted-public-keys': cache.key })
-      assert(other)
-      const copy = ['copy', '--from', `${mirror.file.http}/nix`, ...made]
-      assert.equal((await other.run('nix', copy)).code, 0)
-      await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
-      for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
+    // Another node proxies objects it never built, with the upstream cache's signature.
+    const mirror = await mesh.start({
+      name: 'mirror',
+      role: 'root,store',
+      args: ['--upstream', cache.url, '--upstream-key', cache.key],
+    })
+    const other = openNix(t, join(mesh.directory, 'other'), { 'trusted-public-keys': cache.key })
+    assert(other)
+    const copy = ['copy', '--from', `${mirror.file.http}/nix`, ...made]
+    assert.equal((await other.run('nix', copy)).code, 0)
+    await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
+    for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
 
-      // A worker unpacks the archives that the node has kept.
-      rmSync(join(cache.directory, 'nar'), { recursive: true })
-      await mesh.start({ name: 'worker', role: 'worker', parents: [mirror] })
-      const later = mesh.desk(mirror)
-      await later.untilReady('worker')
-      await nix.lines('nix-store', '--delete', out)
-      const again = await later.mesh('submit', nix.root + top, '--json', '--progress', 'quiet')
-      assert.deepEqual(submitted(again).outputs['top'], told.outputs['top'])
-      const unpacking = await later.mesh('logs', 'lib-1.0-dev')
-      assert.match(unpacking.stdout + unpacking.stderr, /unpacking the mesh's archive/)
-      assert.doesNotMatch(unpacking.stdout + unpacking.stderr, /fetching/)
-    },
-  )
+    // A worker unpacks the archives that the node has kept.
+    rmSync(join(cache.directory, 'nar'), { recursive: true })
+    await mesh.start({ name: 'worker', role: 'worker', parents: [mirror] })
+    const later = mesh.desk(mirror)
+    await later.untilReady('worker')
+    await nix.lines('nix-store', '--delete', out)
+    const again = await later.mesh('submit', nix.root + top, '--json', '--progress', 'quiet')
+    assert.deepEqual(submitted(again).outputs['top'], told.outputs['top'])
+    const unpacking = await later.mesh('logs', 'lib-1.0-dev')
+    assert.match(unpacking.stdout + unpacking.stderr, /unpacking the mesh's archive/)
+    assert.doesNotMatch(unpacking.stdout + unpacking.stderr, /fetching/)
+  })
 
-test('nix: a corrupt or failing upstream cache is reported', { timeout: 300_000 }, async (t) => {
+test('nix: a corrupt or failing upstream cache is reported', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return
@@ -160,7 +156,7 @@ test('nix: a corrupt or failing upstream cache is reported', { timeout: 300_000 
   assert.deepEqual(gone.jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
 })
 
-test('nix: the password of an upstream stays on its node', { timeout: 300_000 }, async (t) => {
+test('nix: the password of an upstream stays on its node', async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

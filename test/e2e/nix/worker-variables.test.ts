@@ -18,7 +18,7 @@ const SCRIPT = `''
   \${bb} env | \${bb} grep -E 'SSL|GOPROXY|MIRRORS|TOKEN' | \${bb} grep -v impure | \${bb} sort
   exit 1''`
 
-test("nix: downloads get the worker's CA and mirrors", { timeout: 120_000 }, async (t) => {
+test("nix: downloads get the worker's CA and mirrors", async (t) => {
   await using mesh = await openMesh(t)
   const nix = openNix(t, mesh.directory)
   if (nix === undefined) return

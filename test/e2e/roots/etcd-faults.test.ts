@@ -13,7 +13,7 @@ import { order, send } from '../caches/cache-client.ts'
 import { openMesh, until, type Daemon } from '../meshes.ts'
 import { printed, SeveralRoots, untilRootProblem, untilRoots } from './several-roots.ts'
 
-const options = { timeout: 300_000, skip: lacks('a newer etcd') }
+const options = { skip: lacks('a newer etcd') }
 const LEASE = ['--etcd-lease', '6s']
 const setSecret = (root: Daemon, name: string) =>
   order(root, `secrets/${name}`, { tag: 'ci', value: 'YQ==', users: [] })

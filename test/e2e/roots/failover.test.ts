@@ -18,7 +18,7 @@ import { joinRoot } from '../join-root.ts'
 import { openMesh, problem, submitted, until } from '../meshes.ts'
 import { printed, SeveralRoots, untilRoots } from './several-roots.ts'
 
-const options = { timeout: 600_000, skip: lacks('etcd', 'etcdctl', 'openssl') }
+const options = { skip: lacks('etcd', 'etcdctl', 'openssl') }
 /** A busy test machine must not end a term by itself. */
 const LEASE = ['--etcd-lease', '6s']
 

@@ -13,11 +13,9 @@ import { joinRoot } from '../join-root.ts'
 import { openMesh, problem, submitted, until } from '../meshes.ts'
 import { printed, SeveralRoots } from './several-roots.ts'
 
-const timeout = 240_000
-
 test(
   'restore: restoring an older backup does not undo revocations or cache clears',
-  { timeout, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('restored')
@@ -104,28 +102,24 @@ test(
   },
 )
 
-test(
-  "names: a member does not get the requests of its name's former holder",
-  { timeout },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,worker,store', cpus: 1 }))
-    const logIn = async (): Promise<Workplace> => {
-      const ann = new Workplace({})
-      const token = await printed(desk, 'token', 'create', '-q', '--role', 'client')
-      await ann.mesh('login', '--name', 'ann', token.trim())
-      assert.match((await ann.mesh('whoami', '--json')).stdout, /"user":"ann"/)
-      return ann
-    }
-    using former = await logIn()
-    const graph = `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo private; echo > $out']\nsealed = false\n`
-    const { request } = submitted(
-      await former.mesh('submit', '--json', former.write('a.mesh.toml', graph)),
-    )
-    assert.match((await former.mesh('logs', request)).stdout, /private/)
-    for (const verb of ['revoke', 'forget']) await printed(desk, 'nodes', verb, 'ann')
-    using next = await logIn()
-    for (const verb of ['logs', 'cancel'])
-      assert.equal(problem(await next.mesh(verb, '--json', request)).code, 'MESH0603')
-  },
-)
+test("names: a member does not get the requests of its name's former holder", async (t) => {
+  await using mesh = await openMesh(t)
+  const desk = mesh.desk(await mesh.start({ name: 'root', role: 'root,worker,store', cpus: 1 }))
+  const logIn = async (): Promise<Workplace> => {
+    const ann = new Workplace({})
+    const token = await printed(desk, 'token', 'create', '-q', '--role', 'client')
+    await ann.mesh('login', '--name', 'ann', token.trim())
+    assert.match((await ann.mesh('whoami', '--json')).stdout, /"user":"ann"/)
+    return ann
+  }
+  using former = await logIn()
+  const graph = `mesh = 1\n[derivation.a]\nbuilder = "/bin/sh"\nargs = ["-c", 'echo private; echo > $out']\nsealed = false\n`
+  const { request } = submitted(
+    await former.mesh('submit', '--json', former.write('a.mesh.toml', graph)),
+  )
+  assert.match((await former.mesh('logs', request)).stdout, /private/)
+  for (const verb of ['revoke', 'forget']) await printed(desk, 'nodes', verb, 'ann')
+  using next = await logIn()
+  for (const verb of ['logs', 'cancel'])
+    assert.equal(problem(await next.mesh(verb, '--json', request)).code, 'MESH0603')
+})

@@ -28,7 +28,7 @@ const draw = (desk: Desk, name: string, ...flags: string[]) =>
 
 test(
   'results: a new leader has all cached results, and a replaced result stays replaced when the old leader returns',
-  { timeout: 240_000, skip: lacks('etcd') },
+  { skip: lacks('etcd') },
   async (t) => {
     await using mesh = await openMesh(t)
     await using etcd = await startEtcd(mesh.directory, { count: 1 })
@@ -56,7 +56,7 @@ test(
 
 test(
   'results: a backup plus the bucket restore all cached results, including those newer than the backup',
-  { timeout: 240_000, skip: lacks('an S3 server') },
+  { skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
     await using bucket = await server.createBucket('results')
@@ -90,7 +90,7 @@ test(
 
 test(
   'results: while the root is offline, mesh cc gets its hits from a keeper',
-  { timeout: 240_000, skip: lacks('gcc') },
+  { skip: lacks('gcc') },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })

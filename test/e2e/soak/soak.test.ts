@@ -26,7 +26,7 @@ const BYTES = DISK_BYTES / 36
 const ROUNDS = Math.ceil((PASSES * DISK_BYTES) / (3 * BYTES))
 const COMPILES = IS_LONG ? 10 : 4
 const WORKING_SET = { seed: 0, count: 24, bytes: (DISK_BYTES * STORE_SHARE) / 2 }
-const options = { skip: lacks('bash', 'gcc', 'make', 'bazel'), timeout: ROUNDS * 60_000 }
+const options = { skip: lacks('bash', 'gcc', 'make', 'bazel') }
 
 const sumOf = (values: readonly number[]) => values.reduce((sum, value) => sum + value, 0)
 

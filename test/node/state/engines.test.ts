@@ -51,7 +51,7 @@ suite('durable state: the Level and etcd storage engines', () => {
 
   for (const [engine, openEngine] of Object.entries(engines)) {
     const tag = engine === 'etcd' ? ' @tools' : ''
-    const options = { skip: engine === 'etcd' && NO_ETCD, timeout: 120_000 }
+    const options = { skip: engine === 'etcd' && NO_ETCD }
     const open = async (name: string) => {
       const opened = new AsyncDisposableStack()
       const { state } = opened.use(await openEngine(name))
@@ -168,7 +168,7 @@ suite('durable state: the Level and etcd storage engines', () => {
     })
   }
 
-  const options = { skip: NO_ETCD, timeout: 120_000 }
+  const options = { skip: NO_ETCD }
   const stored = async (prefix: string): Promise<string> =>
     (await etcd.control('get', '--prefix', prefix)).stdout
 

@@ -320,48 +320,44 @@ test("chunk-index: a blob's chunk list is served over HTTP at DIGEST.chunks", as
   assert.equal((await get(`/cas/${digest}.chunks`, { method: 'PUT' })).status, 405)
 })
 
-test(
-  'chunk-index: on a full disk, lists are still computed but not saved @root',
-  { timeout: 60_000 },
-  async (context) => {
-    using directory = temporaryDirectory()
-    const options = ['-t', 'tmpfs', '-o', 'size=12m,mode=755', 'none', directory.path]
-    if (spawnSync('mount', options).status !== 0) {
-      context.skip('mount of a tmpfs is not possible here')
-      return
-    }
-    try {
-      await using store = openMemoryBlobStore()
-      const { digest } = await store.put(BIG)
-      const open = (): Promise<ChunkIndex> =>
-        openChunkIndex(
-          { store, workers: inlineFileWorkers(), log },
-          { directory: join(directory.path, 'chunks') },
-        )
-      const first = chunkListOf(BIG).chunks[0]?.digest ?? digest
-      const filler = join(directory.path, 'filler')
-      {
-        await using index = await open()
-        assert.throws(() => writeFileSync(filler, bytesOf(13_000_000)), { code: 'ENOSPC' })
-        assert.deepEqual(await index.listOf(digest), chunkListOf(BIG))
-        assert.equal(await index.locate(first), undefined)
-        for (const seed of [31, 32, 33]) {
-          const bytes = bytesOf(CHUNKED_BYTES_MIN + 1, seed)
-          assert.deepEqual(await index.listOf((await store.put(bytes)).digest), chunkListOf(bytes))
-        }
-        rmSync(filler)
-        index.add({ digest, size: BIG.byteLength })
-        await until(async () => (await index.locate(first)) !== undefined)
-      }
-      // Entries written after the failure survive a restart.
+test('chunk-index: on a full disk, lists are still computed but not saved @root', async (context) => {
+  using directory = temporaryDirectory()
+  const options = ['-t', 'tmpfs', '-o', 'size=12m,mode=755', 'none', directory.path]
+  if (spawnSync('mount', options).status !== 0) {
+    context.skip('mount of a tmpfs is not possible here')
+    return
+  }
+  try {
+    await using store = openMemoryBlobStore()
+    const { digest } = await store.put(BIG)
+    const open = (): Promise<ChunkIndex> =>
+      openChunkIndex(
+        { store, workers: inlineFileWorkers(), log },
+        { directory: join(directory.path, 'chunks') },
+      )
+    const first = chunkListOf(BIG).chunks[0]?.digest ?? digest
+    const filler = join(directory.path, 'filler')
+    {
       await using index = await open()
+      assert.throws(() => writeFileSync(filler, bytesOf(13_000_000)), { code: 'ENOSPC' })
       assert.deepEqual(await index.listOf(digest), chunkListOf(BIG))
-      assert.equal((await index.locate(first))?.blob, digest)
-    } finally {
-      assert.equal(spawnSync('umount', [directory.path]).status, 0)
+      assert.equal(await index.locate(first), undefined)
+      for (const seed of [31, 32, 33]) {
+        const bytes = bytesOf(CHUNKED_BYTES_MIN + 1, seed)
+        assert.deepEqual(await index.listOf((await store.put(bytes)).digest), chunkListOf(bytes))
+      }
+      rmSync(filler)
+      index.add({ digest, size: BIG.byteLength })
+      await until(async () => (await index.locate(first)) !== undefined)
     }
-  },
-)
+    // Entries written after the failure survive a restart.
+    await using index = await open()
+    assert.deepEqual(await index.listOf(digest), chunkListOf(BIG))
+    assert.equal((await index.locate(first))?.blob, digest)
+  } finally {
+    assert.equal(spawnSync('umount', [directory.path]).status, 0)
+  }
+})
 
 test('chunk-index: a skipped blob gets its list only on demand', async () => {
   await using lab = await openLab()

@@ -389,67 +389,59 @@ for (const [at, [chunk, { offset, length }]] of missing.entries()) {
 }
 `
 
-test(
-  'partial-blobs: a process killed while writing loses only its most recent chunks',
-  { timeout: 120_000 },
-  async () => {
-    using directory = temporaryDirectory()
-    const whole = bytesOf(40 * MIB, 8)
-    const list = chunkListOf(whole)
-    const file = join(directory.path, 'whole')
-    writeFileSync(file, whole)
-    const parts = join(directory.path, 'store', 'part')
-    mkdirSync(parts, { recursive: true })
-    let doneBytes = 0
-    for (const count of ['90', '30']) {
-      const child = spawn(
-        process.execPath,
-        ['--conditions=source', '--input-type=module', '-e', WRITER, parts, file, count],
-        { stdio: ['ignore', 'pipe', 'inherit'] },
-      )
-      const [output] = await Promise.all([text(child.stdout), once(child, 'exit')])
-      assert.equal(child.signalCode, 'SIGKILL')
-      for (const line of output.split('\n').slice(0, -1))
-        doneBytes += list.chunks[Number(line)]?.length ?? 0
-    }
-    await using lab = await openLab(join(directory.path, 'store'))
-    await using part = await open(lab.blobs, list)
-    const keptBytes = lab.blobs.stats().bytes
-    // Each of the two kills loses at most the data written between two map saves.
-    assert(keptBytes > 0 && doneBytes - keptBytes < 2 * 17 * MIB, `${keptBytes} of ${doneBytes}`)
-    for (const [chunk, { offset, length }] of list.chunks.entries())
-      if (part.has(chunk))
-        assert.deepEqual(await part.read(offset, length), chunkBytes(list, whole, chunk))
-    await putAll(part, whole)
-    await part.finish()
-    assert.deepEqual(await readAll(await lab.store.open(list.digest)), whole)
-    assert.deepEqual(readdirSync(lab.path), [])
-  },
-)
+test('partial-blobs: a process killed while writing loses only its most recent chunks', async () => {
+  using directory = temporaryDirectory()
+  const whole = bytesOf(40 * MIB, 8)
+  const list = chunkListOf(whole)
+  const file = join(directory.path, 'whole')
+  writeFileSync(file, whole)
+  const parts = join(directory.path, 'store', 'part')
+  mkdirSync(parts, { recursive: true })
+  let doneBytes = 0
+  for (const count of ['90', '30']) {
+    const child = spawn(
+      process.execPath,
+      ['--conditions=source', '--input-type=module', '-e', WRITER, parts, file, count],
+      { stdio: ['ignore', 'pipe', 'inherit'] },
+    )
+    const [output] = await Promise.all([text(child.stdout), once(child, 'exit')])
+    assert.equal(child.signalCode, 'SIGKILL')
+    for (const line of output.split('\n').slice(0, -1))
+      doneBytes += list.chunks[Number(line)]?.length ?? 0
+  }
+  await using lab = await openLab(join(directory.path, 'store'))
+  await using part = await open(lab.blobs, list)
+  const keptBytes = lab.blobs.stats().bytes
+  // Each of the two kills loses at most the data written between two map saves.
+  assert(keptBytes > 0 && doneBytes - keptBytes < 2 * 17 * MIB, `${keptBytes} of ${doneBytes}`)
+  for (const [chunk, { offset, length }] of list.chunks.entries())
+    if (part.has(chunk))
+      assert.deepEqual(await part.read(offset, length), chunkBytes(list, whole, chunk))
+  await putAll(part, whole)
+  await part.finish()
+  assert.deepEqual(await readAll(await lab.store.open(list.digest)), whole)
+  assert.deepEqual(readdirSync(lab.path), [])
+})
 
-test(
-  'partial-blobs: the chunk bitmap is saved one second after a chunk arrives, or immediately after many chunks',
-  { timeout: 60_000 },
-  async () => {
-    using directory = temporaryDirectory()
-    const clock = new StepClock()
-    await using lab = await openLab(directory.path, { clock })
-    await using part = await open(lab.blobs, LIST)
-    const map = join(lab.path, `${LIST.digest}.map`)
-    await put(part, WHOLE, 0)
-    clock.step(999)
-    await put(part, WHOLE, 1)
-    assert.equal(existsSync(map), false)
-    clock.step(1)
-    await until(() => existsSync(map))
+test('partial-blobs: the chunk bitmap is saved one second after a chunk arrives, or immediately after many chunks', async () => {
+  using directory = temporaryDirectory()
+  const clock = new StepClock()
+  await using lab = await openLab(directory.path, { clock })
+  await using part = await open(lab.blobs, LIST)
+  const map = join(lab.path, `${LIST.digest}.map`)
+  await put(part, WHOLE, 0)
+  clock.step(999)
+  await put(part, WHOLE, 1)
+  assert.equal(existsSync(map), false)
+  clock.step(1)
+  await until(() => existsSync(map))
 
-    const whole = bytesOf(24 * MIB, 6)
-    const list = chunkListOf(whole)
-    await using bigger = await open(lab.blobs, list)
-    await putAll(bigger, whole)
-    await until(() => existsSync(join(lab.path, `${list.digest}.map`)))
-  },
-)
+  const whole = bytesOf(24 * MIB, 6)
+  const list = chunkListOf(whole)
+  await using bigger = await open(lab.blobs, list)
+  await putAll(bigger, whole)
+  await until(() => existsSync(join(lab.path, `${list.digest}.map`)))
+})
 
 test('partial-blobs: a write to a full disk fails, keeps existing chunks, and can be retried @root', async (context) => {
   using directory = temporaryDirectory()

@@ -13,7 +13,7 @@ import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { read, source, TwoWorkers } from './two-workers.ts'
 
-const OPTIONS = { timeout: 600_000, skip: lacks('g++') || lacksSandbox() }
+const OPTIONS = { skip: lacks('g++') || lacksSandbox() }
 const SEED = Number(process.env['MESH_SEED'] ?? 1)
 
 /** Each gives one of the three macros the value `$N`. They keep sizes and times, which a check must not rely on. */

@@ -91,7 +91,7 @@ const COMPILERS = [
 for (const { compiler, needs, cases } of COMPILERS)
   test(
     `moved compiles: ${compiler} @tools`,
-    { timeout: 900_000, skip: lacks(needs) || lacksSandbox() },
+    { skip: lacks(needs) || lacksSandbox() },
     async (t) => {
       await using workers = await TwoWorkers.open()
       const isNewer = compiler.startsWith('/')

@@ -101,31 +101,27 @@ const commandOf = (pid: number): string | undefined =>
   readUnlessExited(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))
 
 for (const isolation of ['host', 'namespace'] as const)
-  test(
-    `pause: a paused ${isolation} build does not time out, and resumes`,
-    { timeout: 60_000 },
-    async (t) => {
-      const result = await trial(isolation, async (one) => {
-        const { build, clock, directory } = one
-        await untilGrown(one)
-        build.freeze(true)
-        await untilStopped()
-        clock.aheadMs += 10 * MINUTES_10
-        build.freeze(false)
-        await untilGrown(one)
-        await writeFile(join(directory, 'work', 'go'), '')
-        const { end, usage } = await build.outcome
-        assert.deepEqual(end, { kind: 'exited', code: 0 })
-        assert.ok(usage.wallMs < MINUTES_10, `${usage.wallMs} ms`)
-        const notes = (await readRun(await build.outcome, directory)).notes
-        assert.match(notes, /^note: it stands still, .*\nnote: it goes on\n$/)
-      })
-      if (result === 'no sandbox') t.skip(lacks('cc') || lacksSandbox() || 'no sandbox works')
-    },
-  )
+  test(`pause: a paused ${isolation} build does not time out, and resumes`, async (t) => {
+    const result = await trial(isolation, async (one) => {
+      const { build, clock, directory } = one
+      await untilGrown(one)
+      build.freeze(true)
+      await untilStopped()
+      clock.aheadMs += 10 * MINUTES_10
+      build.freeze(false)
+      await untilGrown(one)
+      await writeFile(join(directory, 'work', 'go'), '')
+      const { end, usage } = await build.outcome
+      assert.deepEqual(end, { kind: 'exited', code: 0 })
+      assert.ok(usage.wallMs < MINUTES_10, `${usage.wallMs} ms`)
+      const notes = (await readRun(await build.outcome, directory)).notes
+      assert.match(notes, /^note: it stands still, .*\nnote: it goes on\n$/)
+    })
+    if (result === 'no sandbox') t.skip(lacks('cc') || lacksSandbox() || 'no sandbox works')
+  })
 
 for (const isolation of ['host', 'namespace'] as const)
-  test(`pause: a paused ${isolation} build can be cancelled`, { timeout: 60_000 }, async (t) => {
+  test(`pause: a paused ${isolation} build can be cancelled`, async (t) => {
     const result = await trial(isolation, async (one) => {
       await untilGrown(one)
       one.build.freeze(true)

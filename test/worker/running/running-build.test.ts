@@ -26,39 +26,35 @@ const noGroups: ExecutorCgroups = {
   close() {},
 }
 
-test(
-  'running-build: an unsandboxed build fails immediately if its process cannot be recorded on disk',
-  { timeout: 60_000 },
-  async () => {
-    const data = await mkdtemp(join(tmpdir(), 'mesh-running-'))
-    try {
-      placeHelper(data)
-      await using walls = await openWalls(data, { allowsSandbox: false })
-      const directory = join(data, ATTEMPT)
-      await mkdir(directory)
-      const dataDirectory = join(data, 'file')
-      await writeFile(dataDirectory, 'records cannot be made below it')
-      const build = new RunningBuild(
-        { ...walls, executorCgroups: noGroups, dataDirectory },
-        {
-          attempt: ATTEMPT,
-          isolation: 'host',
-          directory,
-          argv: ['/bin/sleep', '50'],
-          env: { PATH: '/usr/bin:/bin' },
-          cwd: '/build/work',
-          inputs: [],
-          network: false,
-          limits: { timeoutMs: 600_000, maxSilentMs: 600_000, maxLogBytes: 1024 },
-        },
-        () => {},
-      )
-      const { end, usage } = await build.outcome
-      assert(end.kind === 'infrastructure', JSON.stringify(end))
-      assert.match(end.message, /^starting the build: .*ENOTDIR/)
-      assert(usage.wallMs < 40_000, `${usage.wallMs} ms`)
-    } finally {
-      await removeTree(data)
-    }
-  },
-)
+test('running-build: an unsandboxed build fails immediately if its process cannot be recorded on disk', async () => {
+  const data = await mkdtemp(join(tmpdir(), 'mesh-running-'))
+  try {
+    placeHelper(data)
+    await using walls = await openWalls(data, { allowsSandbox: false })
+    const directory = join(data, ATTEMPT)
+    await mkdir(directory)
+    const dataDirectory = join(data, 'file')
+    await writeFile(dataDirectory, 'records cannot be made below it')
+    const build = new RunningBuild(
+      { ...walls, executorCgroups: noGroups, dataDirectory },
+      {
+        attempt: ATTEMPT,
+        isolation: 'host',
+        directory,
+        argv: ['/bin/sleep', '50'],
+        env: { PATH: '/usr/bin:/bin' },
+        cwd: '/build/work',
+        inputs: [],
+        network: false,
+        limits: { timeoutMs: 600_000, maxSilentMs: 600_000, maxLogBytes: 1024 },
+      },
+      () => {},
+    )
+    const { end, usage } = await build.outcome
+    assert(end.kind === 'infrastructure', JSON.stringify(end))
+    assert.match(end.message, /^starting the build: .*ENOTDIR/)
+    assert(usage.wallMs < 40_000, `${usage.wallMs} ms`)
+  } finally {
+    await removeTree(data)
+  }
+})

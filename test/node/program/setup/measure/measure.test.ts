@@ -22,40 +22,36 @@ const optionsFor = (directory: string, signal: AbortSignal) => ({
   signal,
 })
 
-test(
-  'measure: measures this machine and leaves no files behind',
-  { timeout: 180_000 },
-  async () => {
-    using place = emptyDirectory()
-    const steps: string[] = []
-    const { machine, measured } = await takeMeasurements(
-      { clock },
-      {
-        ...optionsFor(place.directory, new AbortController().signal),
-        onStep: (step) => {
-          steps.push(step)
-          assert.equal(readdirSync(place.directory).length, 1, 'all is in one directory')
-        },
+test('measure: measures this machine and leaves no files behind', async () => {
+  using place = emptyDirectory()
+  const steps: string[] = []
+  const { machine, measured } = await takeMeasurements(
+    { clock },
+    {
+      ...optionsFor(place.directory, new AbortController().signal),
+      onStep: (step) => {
+        steps.push(step)
+        assert.equal(readdirSync(place.directory).length, 1, 'all is in one directory')
       },
-    )
-    assert.deepEqual(readdirSync(place.directory), [])
-    assert(steps.length >= 6, steps.join())
-    assert(machine.cpus >= 1 && machine.cpus <= availableParallelism())
-    assert(machine.disk.freeBytes <= machine.disk.totalBytes)
-    assert.deepEqual(measured.scaling[0], { threads: 1, times: 1 })
-    assert.equal(measured.scaling.at(-1)?.threads, machine.cpus)
-    assert(measured.speed > 0 && measured.busyCpus >= 0)
-    const { writeBytesPerS, readBytesPerS, filesPerS, syncMs } = measured.disk
-    for (const figure of [writeBytesPerS, readBytesPerS, filesPerS]) assert(figure > 0)
-    assert(syncMs >= 0)
-    const isolations = measured.starts.map(({ isolation }) => isolation)
-    assert.deepEqual(isolations, machine.walls.method === 'none' ? ['host'] : ['host', 'namespace'])
-    for (const { error, ms } of measured.starts)
-      assert(error === undefined && ms !== undefined, error)
-  },
-)
+    },
+  )
+  assert.deepEqual(readdirSync(place.directory), [])
+  assert(steps.length >= 6, steps.join())
+  assert(machine.cpus >= 1 && machine.cpus <= availableParallelism())
+  assert(machine.disk.freeBytes <= machine.disk.totalBytes)
+  assert.deepEqual(measured.scaling[0], { threads: 1, times: 1 })
+  assert.equal(measured.scaling.at(-1)?.threads, machine.cpus)
+  assert(measured.speed > 0 && measured.busyCpus >= 0)
+  const { writeBytesPerS, readBytesPerS, filesPerS, syncMs } = measured.disk
+  for (const figure of [writeBytesPerS, readBytesPerS, filesPerS]) assert(figure > 0)
+  assert(syncMs >= 0)
+  const isolations = measured.starts.map(({ isolation }) => isolation)
+  assert.deepEqual(isolations, machine.walls.method === 'none' ? ['host'] : ['host', 'namespace'])
+  for (const { error, ms } of measured.starts)
+    assert(error === undefined && ms !== undefined, error)
+})
 
-test('measure: aborting at any step leaves no files behind', { timeout: 180_000 }, async () => {
+test('measure: aborting at any step leaves no files behind', async () => {
   for (const at of ['the load', 'the disk']) {
     using place = emptyDirectory()
     const ending = new AbortController()
@@ -72,7 +68,7 @@ test('measure: aborting at any step leaves no files behind', { timeout: 180_000 
   }
 })
 
-test('measure: aborting stops running threads', { timeout: 180_000 }, async () => {
+test('measure: aborting stops running threads', async () => {
   const ending = new AbortController()
   const reason = new Error('enough')
   const measuring = measureScaling(2, {
