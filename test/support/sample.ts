@@ -1,6 +1,6 @@
-/** Lets `npm test` run a sample of a test's generated cases. Every other run has all of them. */
+/** Chooses the generated cases of a run: CI has a fixed tenth of them, and the release run has all, with new seeds. */
 
-/** The runner sets this variable for the core. */
+/** The runner sets this variable for the core and for CI. */
 export const SAMPLE_ENV = 'MESH_TEST_SAMPLE'
 /** A sample is too small for a check that rare events have occurred. */
 export const IS_SAMPLE: boolean = process.env[SAMPLE_ENV] === '1'
@@ -8,3 +8,10 @@ const ONE_IN = 10
 
 /** Returns how many of `count` seeds or rounds to run. */
 export const sampleOf = (count: number): number => (IS_SAMPLE ? Math.ceil(count / ONE_IN) : count)
+
+/** `.ci/release` sets this variable to a new number below 2 ** 30. */
+export const SEED_ENV = 'MESH_TEST_SEED'
+/** A test adds this to each of its seeds. The runner gives it to fast-check. */
+export const FIRST_SEED: number = Number(process.env[SEED_ENV] ?? 0)
+if (!Number.isSafeInteger(FIRST_SEED))
+  throw new Error(`${SEED_ENV} must be an integer; it is ${process.env[SEED_ENV]}`)
