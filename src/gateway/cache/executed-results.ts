@@ -11,7 +11,6 @@ import { jobKey, type Derivation } from '../../wire/jobs/derivation.ts'
 import { resolveDerivation } from '../../wire/jobs/derivation-fields.ts'
 import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { ClientEncoding } from '../reapi/client-encoding.ts'
 import { findResultBlobs, putResult } from './bazel-results.ts'
 import type { NamedCacheHandle } from './open-cache.ts'
 import { inVirtualMachine } from '../../wire/jobs/field-guards.ts'
@@ -29,6 +28,7 @@ const Stored = z.object({
   /** Hash of the workers' host files and kernels at the time that the root returned the result. */
   hosts: z.string(),
   traits: z.object({
+    /** See `textTraitOf`. */
     text: z.string(),
     hasHostKernel: z.boolean(),
     hasMovableImage: z.boolean(),
@@ -39,13 +39,20 @@ const Stored = z.object({
 type Stored = z.infer<typeof Stored>
 export type ResultProvenance = Omit<Stored, 'hosts'>
 
+/** A client that takes only ASCII shares no entries with the others. */
+const textTraitOf = (isAsciiOnly: boolean): string => (isAsciiOnly ? 'latin' : 'unicode')
+
 export function resultProvenanceOf(
   {
     derivation,
     hasMovableImage,
-  }: { readonly derivation: Derivation; readonly hasMovableImage: boolean },
+    isAsciiOnly,
+  }: {
+    readonly derivation: Derivation
+    readonly hasMovableImage: boolean
+    readonly isAsciiOnly: boolean
+  },
   output: BlobRef,
-  encoding: ClientEncoding,
 ): ResultProvenance {
   const { vm } = derivation
   const forms =
@@ -54,7 +61,7 @@ export function resultProvenanceOf(
     jobs: forms.flatMap((form) => resolveDerivation(form, () => undefined) ?? []).map(jobKey),
     output: sha256(output.digest),
     traits: {
-      text: encoding.name,
+      text: textTraitOf(isAsciiOnly),
       hasHostKernel: vm !== undefined && vm.kernel === undefined,
       hasMovableImage,
     },
@@ -78,8 +85,8 @@ interface FoundResult extends BlobRef {
 }
 
 interface Reader {
-  /** The client's text encoding; unknown for HTTP clients. */
-  readonly encoding?: ClientEncoding
+  /** Unknown for HTTP clients. */
+  readonly isAsciiOnly?: boolean
   readonly mayExecute: boolean
 }
 
@@ -145,14 +152,15 @@ export class ExecutionResultCache {
   async #find(
     cache: NamedCacheHandle,
     action: Digest,
-    { encoding, mayExecute }: Reader,
+    { isAsciiOnly, mayExecute }: Reader,
   ): Promise<FoundResult | undefined> {
     const [value] = await cache.find([executionResultKey(action)], { isRead: true })
     if (value?.headers === undefined) return undefined
     const stored = Stored.parse(
       Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
     )
-    if (encoding !== undefined && encoding.name !== stored.traits.text) return undefined
+    if (isAsciiOnly !== undefined && textTraitOf(isAsciiOnly) !== stored.traits.text)
+      return undefined
     // The name may now refer to another image. Report a miss, so that the client's Execute call resolves it again.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined

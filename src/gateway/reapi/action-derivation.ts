@@ -20,6 +20,7 @@ import {
   MANY_OUTPUTS_SCRIPT,
   outputArguments,
 } from './action-script.ts'
+import { checkAscii } from './ascii-only.ts'
 import type { CasBackend } from './blob-methods.ts'
 import { MissingBlobsError, type InputRootConverter } from './input-roots.ts'
 import { parseRef, blobRefOfDigest } from './messages.ts'
@@ -46,13 +47,10 @@ const TIMEOUT_MS = 24 * 60 * 60_000
 
 /** Source location shown for an action. It omits the digest, which would expose the inputs to `mesh why` users. */
 const WHERE = 'exec_properties of the action'
-/** Prefix of the source location in older derivations, where the action's digest follows it. */
-const OLDER_WHERE = 'exec_properties of action '
 
 /** Returns the action that a derivation came from, to resume its operation after a restart. */
-export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
-  const older = where.startsWith(OLDER_WHERE) ? where.slice(OLDER_WHERE.length) : undefined
-  const [hash, size] = (env[ACTION_DIGEST_ENV_VAR] ?? older)?.split('/') ?? []
+export function actionOf({ env }: Derivation): BlobRef | undefined {
+  const [hash, size] = env[ACTION_DIGEST_ENV_VAR]?.split('/') ?? []
   return hash === undefined ? undefined : parseRef(hash, Number(size))
 }
 
@@ -80,12 +78,14 @@ export async function derivationOf(
     name,
     isFresh,
     hasDirectories,
+    isAsciiOnly,
     imageNamed,
   }: {
     readonly name: string
     readonly isFresh: boolean
     /** Whether output directories are created before the action starts. */
     readonly hasDirectories: boolean
+    readonly isAsciiOnly: boolean
     /** Resolves an image name, choosing the platform for `system`. Throws MESH0210 if there is no such image. */
     readonly imageNamed: (
       name: string,
@@ -96,17 +96,16 @@ export async function derivationOf(
   const { roots, system } = deps
   const action = await readMessage(deps, ref)
   const command = await readMessage(deps, blobRefOfDigest(action.get(proto.ACTION.commandDigest)))
-  const read = (text: string): string => roots.encoding.read(text)
-  const directory = segmentsOf(read(command.get(proto.COMMAND.workingDirectory))).join('/')
+  const directory = segmentsOf(command.get(proto.COMMAND.workingDirectory)).join('/')
   const paths = command.get(proto.COMMAND.outputPaths)
   const isTyped = paths.length === 0
-  const directories = command.get(proto.COMMAND.outputDirectories).map(read)
-  const typed = [...command.get(proto.COMMAND.outputFiles).map(read), ...directories]
-  const outputs = [...new Set(isTyped ? typed : paths.map(read))].toSorted()
+  const directories = command.get(proto.COMMAND.outputDirectories)
+  const typed = [...command.get(proto.COMMAND.outputFiles), ...directories]
+  const outputs = [...new Set(isTyped ? typed : paths)].toSorted()
   checkCommand(command)
   const inputRoot = blobRefOfDigest(action.get(proto.ACTION.inputRootDigest))
   const [root, deferred] = await Promise.all([
-    roots.entryOf(inputRoot),
+    roots.entryOf(inputRoot, { isAsciiOnly }),
     roots.deferredIn(inputRoot),
   ])
   const inputs = await workingTree(roots, root, {
@@ -121,6 +120,8 @@ export async function derivationOf(
       (variable) =>
         `${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.name)}=${variable.get(proto.COMMAND_ENVIRONMENT_VARIABLE.value)}`,
     )
+  const commandWords = command.get(proto.COMMAND.arguments)
+  if (isAsciiOnly) checkAscii([directory, ...outputs, ...environment, ...commandWords])
   // Before API version 2.2, the platform is in the command.
   const platform = [action.get(proto.ACTION.platform), command.get(proto.COMMAND.platform)].find(
     (one) => one !== undefined && one.encoded.byteLength > 0,
@@ -132,7 +133,8 @@ export async function derivationOf(
       : await imageNamed(imageName, platformRequirements(platform, system).system)
   const words = [
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
-    ...[...environment, ...escapeForEnvCommand(command.get(proto.COMMAND.arguments))].map(read),
+    ...environment,
+    ...escapeForEnvCommand(commandWords),
   ]
   const script = await scriptCallOf(deps, directory, kept, words)
   const isForAny = image === undefined || image.system === 'any'
@@ -156,6 +158,7 @@ export async function derivationOf(
     directory,
     outputs,
     isTyped,
+    isAsciiOnly,
     arePrograms: environment.includes(OF_PROGRAMS),
     inputs: root,
     derivation: {

@@ -4,6 +4,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { OUTPUT_STREAM_FILES, INPUT_ROOT_PATH } from './action-script.ts'
+import { checkAscii, textsOf } from './ascii-only.ts'
 import type { DirEntry, InputRootConverter } from './input-roots.ts'
 import { digestMessage } from './messages.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
@@ -34,6 +35,8 @@ export interface DeclaredOutputs {
   readonly directory: string
   readonly outputs: readonly string[]
   readonly isTyped: boolean
+  /** Whether a result with any other name or link target is refused. */
+  readonly isAsciiOnly: boolean
   /** Whether all output files are reported as executable, regardless of their modes. */
   readonly arePrograms: boolean
   /** Whether each output directory is stored as a separate blob, in addition to the `Tree`. */
@@ -58,7 +61,7 @@ export class ActionResultBuilder {
     { exitCode, left, work, logTail = '', metadata }: FinishedAction,
   ): Promise<EncodedActionResult> {
     const refs: BlobRef[] = []
-    const write = (text: string): string => this.#roots.encoding.write(text)
+    const { isAsciiOnly } = wanted
     const found = left === undefined ? [] : await this.#listing(left)
     const kept = await this.#keptOutputs(found, wanted)
     const top = work ?? this.#unpacked(kept)
@@ -74,15 +77,16 @@ export class ActionResultBuilder {
       const entry = await this.#led(kept.get(segments.join('/')) ?? (await find(segments)), roots)
       if (entry?.kind === 'file') {
         const executable = entry.executable || wanted.arePrograms
-        files.push(fileOf(write(path), { ...entry, executable }))
+        files.push(fileOf(path, { ...entry, executable }))
         refs.push(entry)
       }
       if (entry?.kind === 'dir')
-        directories.push(await this.#directoryOf(path, entry, { refs, roots }, wanted))
+        directories.push(await this.#directoryOf(path, entry, { refs, roots, isAsciiOnly }, wanted))
       if (entry?.kind !== 'symlink') continue
+      if (isAsciiOnly) checkAscii([entry.target])
       const link = encode(
-        set(proto.OUTPUT_SYMLINK.path, write(path)),
-        set(proto.OUTPUT_SYMLINK.target, write(entry.target)),
+        set(proto.OUTPUT_SYMLINK.path, path),
+        set(proto.OUTPUT_SYMLINK.target, entry.target),
       )
       const to = [...segments.slice(0, -1), ...entry.target.split('/')]
       const isToDirectory = (await this.#follow(roots, resolved(to), LINKS_MAX))?.kind === 'dir'
@@ -231,7 +235,7 @@ export class ActionResultBuilder {
     if (hasDirectoryBlobs)
       for (const bytes of [root, ...children.values()]) to.refs.push(await this.#store.put(bytes))
     return encode(
-      set(proto.OUTPUT_DIRECTORY.path, this.#roots.encoding.write(path)),
+      set(proto.OUTPUT_DIRECTORY.path, path),
       set(proto.OUTPUT_DIRECTORY.treeDigest, digestMessage(ref)),
       set(
         proto.OUTPUT_DIRECTORY.rootDirectoryDigest,
@@ -246,21 +250,17 @@ export class ActionResultBuilder {
     to: Described,
   ): Promise<Uint8Array> {
     const [files, directories, symlinks]: [Uint8Array[], Uint8Array[], Uint8Array[]] = [[], [], []]
-    const { encoding } = this.#roots
-    for (const { name: real, entry: made } of await this.#listing(entry)) {
-      const name = encoding.write(real)
+    for (const { name, entry: made } of await this.#listing(entry)) {
       const led = await this.#led(made, to.roots)
       // Resolve only links to files: a link to a directory could form a cycle.
       const child = led?.kind === 'file' ? led : made
+      if (to.isAsciiOnly) checkAscii(textsOf({ name, entry: child }))
       if (child.kind === 'file') {
         files.push(nodeOf(name, child))
         to.refs.push(child)
       } else if (child.kind === 'symlink')
         symlinks.push(
-          encode(
-            set(proto.SYMLINK_NODE.name, name),
-            set(proto.SYMLINK_NODE.target, encoding.write(child.target)),
-          ),
+          encode(set(proto.SYMLINK_NODE.name, name), set(proto.SYMLINK_NODE.target, child.target)),
         )
       else {
         const bytes = await this.#describe(child, children, to)
@@ -306,6 +306,7 @@ interface Described {
   /** Collects the blobs that the result refers to. */
   readonly refs: BlobRef[]
   readonly roots: Roots
+  readonly isAsciiOnly: boolean
 }
 
 /** Maximum length of a symlink chain, as in Linux. */

@@ -5,7 +5,6 @@
  * An operation is named by its request ID or, in an invocation's shared request, by `PART/JOB`. The prefix `CACHE:`
  * names the cache that gets the result, since WaitExecution has no instance name.
  */
-import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -27,11 +26,6 @@ import { type GatewayRequestApi, askJsonOf } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
 import { ActionImageResolver } from './action-images.ts'
 import { ActionResultBuilder } from './action-result.ts'
-import {
-  LEGACY_BAZEL_ENCODING,
-  UTF8_CLIENT_ENCODING,
-  type ClientEncoding,
-} from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRootConverter, MissingBlobsError, type DirEntry } from './input-roots.ts'
 import type { InvocationTracker, ReapiConnection, Invocation } from './invocations.ts'
@@ -97,7 +91,6 @@ export interface ReapiClient {
 }
 
 interface Operation {
-  readonly speaker: Speaker
   /** The operation's name. It is final, and sent to the client, only once the job has been submitted. */
   name: string
   readonly caller: ClientMetadata
@@ -127,16 +120,10 @@ interface Finished {
   readonly client: ReapiClient
 }
 
-/** The input and result converters for clients that use one text encoding. */
-interface Speaker {
-  readonly encoding: ClientEncoding
-  readonly roots: InputRootConverter
-  readonly results: ActionResultBuilder
-}
-
 export class ExecutionService {
   readonly #deps: ExecutionDeps
-  readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
+  readonly #roots: InputRootConverter
+  readonly #results: ActionResultBuilder
   readonly resultCache: LocalResultCache
   readonly deferred: DeferredOutputs
   readonly #reruns = new WeakMap<Producer, Operation>()
@@ -149,21 +136,15 @@ export class ExecutionService {
   constructor(deps: ExecutionDeps) {
     this.#deps = deps
     this.deferred = new DeferredOutputs(deps)
-    this.#speakers = new Map(
-      [UTF8_CLIENT_ENCODING, LEGACY_BAZEL_ENCODING].map((encoding) => {
-        const roots = new InputRootConverter(deps.store, encoding, (absent) =>
-          this.deferred.among(absent),
-        )
-        return [encoding, { encoding, roots, results: new ActionResultBuilder(deps.store, roots) }]
-      }),
-    )
+    this.#roots = new InputRootConverter(deps.store, (absent) => this.deferred.among(absent))
+    this.#results = new ActionResultBuilder(deps.store, this.#roots)
     this.resultCache = new LocalResultCache(deps)
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
   /** To be called when blobs have left the store, since converted input roots may refer to them. */
   forgetConversions(): void {
-    for (const { roots } of this.#speakers.values()) roots.forget()
+    this.#roots.forget()
   }
 
   /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
@@ -331,7 +312,6 @@ export class ExecutionService {
       throw new GrpcError(STATUS.resourceExhausted, `${OPERATIONS_MAX} actions are under way`)
     const operation: Operation = {
       ...given,
-      speaker: this.#speakerOf(given.caller),
       stage: proto.EXECUTION_STAGE.unknown,
       response: undefined,
       watchers: 0,
@@ -373,23 +353,18 @@ export class ExecutionService {
     for (const listener of operation.listeners) listener()
   }
 
-  #speakerOf({ encoding }: ClientMetadata): Speaker {
-    const speaker = this.#speakers.get(encoding)
-    assert(speaker !== undefined)
-    return speaker
-  }
-
   /** Converts the action to a derivation. Inputs at other endpoints are fetched one directory level per round. */
   async #derive(
-    { action, speaker, caller, user, abort }: Operation,
+    { action, caller, user, abort }: Operation,
     requests: GatewayRequestApi,
     options: { readonly name: string; readonly isFresh: boolean },
   ): Promise<ActionDerivation> {
     for (let round = 0; ; round++)
       try {
-        return await derivationOf({ ...this.#deps, roots: speaker.roots }, action, {
+        return await derivationOf({ ...this.#deps, roots: this.#roots }, action, {
           ...options,
           hasDirectories: caller.makesDirectories,
+          isAsciiOnly: caller.isAsciiOnly,
           imageNamed: (name, system) =>
             raceWithAbort(
               this.#images.obtain({ user, requests }, name, { system, build: caller.invocation }),
@@ -502,7 +477,7 @@ export class ExecutionService {
   }
 
   async #respond(operation: Operation, finished: Finished): Promise<Uint8Array> {
-    const { speaker, name, cache, repeats, caller, user } = operation
+    const { name, cache, repeats, caller, user } = operation
     const { signal } = operation.abort
     const { action, ending, client } = finished
     // A named cache needs the files, and the next call of an endpoint's client may go to another endpoint.
@@ -516,7 +491,7 @@ export class ExecutionService {
     if (ending.failure?.code === 'MESH0501' || cache !== undefined)
       await this.deferred.download(action.deferred, this.#rerunFor(operation, client), signal)
     const { bytes, result } = await responseOf(
-      { ...this.#deps, ...speaker, receive },
+      { ...this.#deps, roots: this.#roots, results: this.#results, receive },
       { ...finished, name },
       signal,
     )
@@ -527,21 +502,21 @@ export class ExecutionService {
   }
 
   async #remember(
-    { action, user, cache, speaker: { encoding } }: Operation,
+    { action, user, cache }: Operation,
     { action: derived, ending, isDerivedHere }: Finished,
     built: EncodedActionResult,
   ): Promise<void> {
-    const { derivation, isCacheable } = derived
+    const { derivation, isCacheable, isAsciiOnly } = derived
     const output = ending.outputs?.['out']
     if (!isCacheable || output?.kind !== 'dir') return
-    const result = { ...built, origin: resultProvenanceOf(derived, output, encoding) }
+    const result = { ...built, origin: resultProvenanceOf(derived, output) }
     await this.#deps.executed.add(cache, action.digest, result)
     // Do not remember results of named images by action digest: the name may later refer to another image.
     if (!isDerivedHere || derivation.image !== undefined || derivation.vm?.kernel !== undefined)
       return
     if (derivation.run.cache === false) this.resultCache.expireStamp()
-    this.resultCache.forgetUploaded(action.digest, { encoding, user })
-    this.resultCache.add(action.digest, result, { encoding })
+    this.resultCache.forgetUploaded(action.digest, { isAsciiOnly, user })
+    this.resultCache.add(action.digest, result, { isAsciiOnly })
   }
 }
 

@@ -14,7 +14,7 @@ import {
   type TreeEntry,
 } from '../../wire/core/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { UTF8_CLIENT_ENCODING, type ClientEncoding } from './client-encoding.ts'
+import { checkAscii, isNotAscii, textsOf } from './ascii-only.ts'
 import { blobRefOfDigest } from './messages.ts'
 import { DIRECTORY_BYTES_MAX, findMissingBlobs, readStoredMessage } from './stored-blobs.ts'
 import { checkNodeProperties } from './node-properties.ts'
@@ -58,6 +58,8 @@ interface Made {
   readonly missing: readonly BlobRef[]
   /** The files that only other nodes had during the conversion. */
   readonly deferred: readonly BlobRef[]
+  /** One of the names and link targets below the directory that are not ASCII. */
+  readonly notAscii?: string | undefined
 }
 
 /** Selects the absent files that clients need not upload. */
@@ -65,20 +67,19 @@ type FindDeferred = (absent: readonly BlobRef[]) => Promise<ReadonlySet<BlobRef>
 
 export class InputRootConverter {
   readonly #store: BlobStore
-  readonly encoding: ClientEncoding
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
   readonly #findDeferred: FindDeferred | undefined
 
-  constructor(store: BlobStore, encoding = UTF8_CLIENT_ENCODING, findDeferred?: FindDeferred) {
+  constructor(store: BlobStore, findDeferred?: FindDeferred) {
     this.#findDeferred = findDeferred
     this.#store = store
-    this.encoding = encoding
   }
 
   /** Converts a directory recursively. Throws MissingBlobsError with all missing blobs, or MESH0210. */
-  async entryOf(root: BlobRef): Promise<DirEntry> {
-    const { entry, missing } = await this.#make(root)
+  async entryOf(root: BlobRef, { isAsciiOnly = false } = {}): Promise<DirEntry> {
+    const { entry, missing, notAscii = '' } = await this.#make(root)
     if (missing.length > 0) throw new MissingBlobsError(missing)
+    if (isAsciiOnly) checkAscii([notAscii])
     return entry
   }
 
@@ -131,11 +132,10 @@ export class InputRootConverter {
       mode: 0o755,
     })
     const missing: BlobRef[] = []
-    const { encoding } = this
     const files = directory.get(proto.DIRECTORY.files).map((node): TreeEntry => {
       const executable = node.get(proto.FILE_NODE.isExecutable)
       const file = blobRefOfDigest(node.get(proto.FILE_NODE.digest))
-      const name = encoding.read(node.get(proto.FILE_NODE.name))
+      const name = node.get(proto.FILE_NODE.name)
       checkNodeProperties(node.get(proto.FILE_NODE.nodeProperties), {
         name,
         mode: executable ? 0o755 : 0o644,
@@ -143,8 +143,8 @@ export class InputRootConverter {
       return { name, entry: { kind: 'file', ...file, executable } }
     })
     const symlinks = directory.get(proto.DIRECTORY.symlinks).map((node): TreeEntry => {
-      const target = encoding.read(node.get(proto.SYMLINK_NODE.target))
-      const name = encoding.read(node.get(proto.SYMLINK_NODE.name))
+      const target = node.get(proto.SYMLINK_NODE.target)
+      const name = node.get(proto.SYMLINK_NODE.name)
       checkNodeProperties(node.get(proto.SYMLINK_NODE.nodeProperties), { name, mode: 0o777 })
       return { name, entry: { kind: 'symlink', target } }
     })
@@ -155,6 +155,7 @@ export class InputRootConverter {
       missing.push({ digest, size })
     if (files.some(({ entry }) => entry.kind === 'file' && entry.digest === EMPTY_DIGEST))
       await this.#putEmpty()
+    let notAscii: string | undefined
     const directories = await mapLimited(
       directory.get(proto.DIRECTORY.directories),
       AT_ONCE,
@@ -162,14 +163,13 @@ export class InputRootConverter {
         const made = await this.#make(blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)))
         for (const one of made.missing) missing.push(one)
         for (const one of made.deferred) deferred.add(one)
-        return { name: encoding.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
+        notAscii ??= made.notAscii
+        return { name: node.get(proto.DIRECTORY_NODE.name), entry: made.entry }
       },
     )
     if (missing.length > 0) return { entry: { kind: 'dir', ...ref }, missing, deferred: [] }
-    return {
-      entry: await this.put([...files, ...symlinks, ...directories]),
-      missing,
-      deferred: [...deferred],
-    }
+    const tree = [...files, ...symlinks, ...directories]
+    notAscii ??= tree.flatMap(textsOf).find(isNotAscii)
+    return { entry: await this.put(tree), missing, deferred: [...deferred], notAscii }
   }
 }

@@ -6,7 +6,6 @@
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import type { ClientEncoding } from './client-encoding.ts'
 import { findMissingBlobs } from './stored-blobs.ts'
 import type { ResultProvenance } from '../cache/executed-results.ts'
 
@@ -27,8 +26,8 @@ export interface EncodedActionResult {
 }
 
 interface Teller {
-  /** The text encoding of the names in the result. */
-  readonly encoding: ClientEncoding
+  /** Such clients get only the results that were checked for them. */
+  readonly isAsciiOnly: boolean
   /** The user who uploaded the result. Absent if the mesh built it. */
   readonly user?: string | undefined
 }
@@ -63,9 +62,9 @@ export class LocalResultCache {
   }
 
   /** Caches a result with the root's current cache version. Lookups of it wait until that version has been fetched. */
-  add(action: Digest, result: EncodedActionResult, { encoding, user }: Teller): void {
+  add(action: Digest, result: EncodedActionResult, { isAsciiOnly, user }: Teller): void {
     const stamp = this.#stamp()
-    const key = keyOf(action, { encoding, user })
+    const key = keyOf(action, { isAsciiOnly, user })
     this.#forget(key)
     this.#results.set(key, { ...result, stamp })
     this.#bytes += bytesOf(result)
@@ -77,12 +76,12 @@ export class LocalResultCache {
 
   async find(
     action: Digest,
-    { encoding, user }: Teller,
+    { isAsciiOnly, user }: Teller,
     areHeld?: AreHeld,
   ): Promise<EncodedActionResult | undefined> {
     return (
-      (await this.#find(keyOf(action, { encoding, user }), areHeld)) ??
-      (await this.#find(keyOf(action, { encoding }), areHeld))
+      (await this.#find(keyOf(action, { isAsciiOnly, user }), areHeld)) ??
+      (await this.#find(keyOf(action, { isAsciiOnly }), areHeld))
     )
   }
 
@@ -116,8 +115,8 @@ export class LocalResultCache {
   }
 }
 
-const keyOf = (action: Digest, { encoding, user = '' }: Teller): string =>
-  `${action} ${encoding.name} ${user}`
+const keyOf = (action: Digest, { isAsciiOnly, user = '' }: Teller): string =>
+  `${action} ${isAsciiOnly} ${user}`
 
 const bytesOf = ({ bytes, refs }: EncodedActionResult): number =>
   RESULT_OVERHEAD_BYTES + bytes.byteLength + refs.length * REF_BYTES

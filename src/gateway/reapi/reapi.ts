@@ -40,7 +40,6 @@ import { CACHE_METHODS, METHOD_RIGHTS } from './method-rights.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import { putResult } from '../cache/bazel-results.ts'
 import { readStoredMessage } from './stored-blobs.ts'
-import type { ClientEncoding } from './client-encoding.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import * as proto from './fields.ts'
 
@@ -138,10 +137,10 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE_NAME_FIELD)).catch(unlessDenied)
         const countHit = client && executions.lookedUp(client)
-        const { encoding } = parseClientMetadata(call.headers)
+        const { isAsciiOnly } = parseClientMetadata(call.headers)
         const built = await builtResult(deps, executions, digest, {
           cache,
-          encoding,
+          isAsciiOnly,
           user: client?.user,
           signal: call.signal,
         })
@@ -183,7 +182,10 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           executions.resultCache.add(
             digest,
             { bytes, refs },
-            { encoding: parseClientMetadata(call.headers).encoding, user: clientOf(call).user },
+            {
+              isAsciiOnly: parseClientMetadata(call.headers).isAsciiOnly,
+              user: clientOf(call).user,
+            },
           )
         return bytes
       }),
@@ -259,13 +261,13 @@ async function builtResult(
   action: Digest,
   {
     cache,
-    encoding,
+    isAsciiOnly,
     user,
     signal,
   }: {
     readonly signal: AbortSignal
     readonly cache: NamedCacheHandle | undefined
-    readonly encoding: ClientEncoding
+    readonly isAsciiOnly: boolean
     readonly user: string | undefined
   },
 ): Promise<EncodedActionResult | undefined> {
@@ -274,12 +276,14 @@ async function builtResult(
     cache?.mayWrite !== true && deferred.areHeld(refs, signal)
   const remembered = async (): Promise<EncodedActionResult | undefined> => {
     const result =
-      user === undefined ? undefined : await resultCache.find(action, { encoding, user }, areHeld)
+      user === undefined
+        ? undefined
+        : await resultCache.find(action, { isAsciiOnly, user }, areHeld)
     if (result !== undefined) await executed.add(cache, action, result)
     return result
   }
   const blob =
-    cache && (await executed.find(cache, action, { encoding, mayExecute: user !== undefined }))
+    cache && (await executed.find(cache, action, { isAsciiOnly, mayExecute: user !== undefined }))
   const bytes = blob && (await readStoredMessage(store, blob))
   return (blob && bytes && { bytes, refs: blob.refs }) ?? (await remembered())
 }

@@ -2,7 +2,7 @@
 import type { IncomingHttpHeaders } from 'node:http2'
 import { DerivationName } from '../../wire/core/names.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { clientEncodingOf, type ClientEncoding } from './client-encoding.ts'
+import { isAsciiOnlyClient } from './ascii-only.ts'
 import { REAPI_PACKAGE } from './messages.ts'
 import * as proto from './fields.ts'
 
@@ -29,7 +29,8 @@ export interface ClientMetadata {
   readonly job: string
   /** The name of the invocation's request: tool and invocation ID. Undefined if each action gets its own request. */
   readonly invocation: string | undefined
-  readonly encoding: ClientEncoding
+  /** Whether the client garbles other text. */
+  readonly isAsciiOnly: boolean
   /** Whether output directories must exist before the action runs, as Bazel's rules expect. */
   readonly makesDirectories: boolean
   /** Whether the client cancels explicitly, as the BuildBox tools do. Other clients just disconnect. */
@@ -37,11 +38,9 @@ export interface ClientMetadata {
 }
 
 export function parseClientMetadata(headers: IncomingHttpHeaders): ClientMetadata {
-  const { tool, version, mnemonic, target, invocation } = metadataIn(headers)
-  const writing = clientEncodingOf({ tool, version })
+  const { tool, version, mnemonic, target: label, invocation } = metadataIn(headers)
   const kind = DerivationName.safeParse(mnemonic).data
   const derivation = kind ?? 'action'
-  const label = writing.read(target)
   const request = label === '' ? derivation : kind === undefined ? label : `${label} (${kind})`
   const place = label.replaceAll(/[^\w.+-]+/g, '_')
   // Keep the end of a long label, which is its most specific part.
@@ -52,7 +51,7 @@ export function parseClientMetadata(headers: IncomingHttpHeaders): ClientMetadat
     request: asName(request),
     job: job || 'action',
     invocation: isGrouped ? asName(`${tool.slice(0, 64)} ${invocation}`.trim()) : undefined,
-    encoding: writing,
+    isAsciiOnly: isAsciiOnlyClient(tool, version),
     makesDirectories: tool === 'bazel',
     cancelsByCall: BUILDBOX.test(tool),
   }

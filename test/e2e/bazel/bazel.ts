@@ -53,9 +53,11 @@ genrule(name = "counted", srcs = ["empty.txt"], outs = ["counted.txt"], cmd = "w
 genrule(
     name = "longer",
     srcs = ["name.txt"],
-    outs = ["länger.txt"],
-    cmd = "cp $< $@ && echo 'größer' >> $@",
+    outs = ["longer.txt"],
+    cmd = "cp $< $@ && echo more >> $@",
 )
+
+genrule(name = "umlauts", outs = ["länger.txt"], cmd = "echo 'größer' > $@")
 
 genrule(name = "wrong", outs = ["wrong.txt"], cmd = "echo went wrong >&2; exit 3")
 
@@ -83,8 +85,10 @@ const WITHOUT_MODULES = ['--noenable_bzlmod', '--enable_workspace']
 
 export class Bazel implements AsyncDisposable {
   readonly directory: string
-  /** A file name for a tree artifact. Non-ASCII, except on Bazel 7, which loses such files. */
+  /** A file name for a tree artifact. Non-ASCII, except if that is refused, and on Bazel 7, which loses such files. */
   readonly oddName: string
+  /** Whether mesh refuses its actions if they have other text. */
+  readonly isAsciiOnly: boolean
   readonly #program: string
   readonly #flags: readonly string[]
 
@@ -92,7 +96,8 @@ export class Bazel implements AsyncDisposable {
     this.directory = directory
     // Debian's Bazel reports no version.
     const version = versionOf(program) || 0
-    this.oddName = version === 7 ? 'u' : 'ü'
+    this.isAsciiOnly = version < 5
+    this.oddName = version === 7 || this.isAsciiOnly ? 'u' : 'ü'
     this.#program = program
     this.#flags = [executorAt(daemon), ...(version < WITH_MODULES ? [] : WITHOUT_MODULES)]
     for (const [path, text] of Object.entries(FILES))

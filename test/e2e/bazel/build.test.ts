@@ -48,7 +48,7 @@ const buildsWith =
     assert.equal(made('listed.copied/sub/b'), 'b\n')
 
     // An action can write to its copy of a read-only input.
-    assert.equal(made('länger.txt'), 'world\ngrößer\n')
+    assert.equal(made('longer.txt'), 'world\nmore\n')
 
     // Each invocation is one request, which closes when Bazel has disconnected.
     const api = await ownClient(t, { ready: dev.file })
@@ -60,6 +60,11 @@ const buildsWith =
       requests.map(({ counts }) => counts.built),
       [6, 1],
     )
+
+    const umlauts = await bazel.build('//app:umlauts')
+    if (bazel.isAsciiOnly) assert.match(umlauts.text, /text that is not ASCII.*upgrade Bazel/)
+    else assert.equal(made('länger.txt'), 'größer\n')
+    assert.equal(umlauts.code === 0, !bazel.isAsciiOnly, umlauts.text)
 
     const failed = await bazel.build('//app:wrong')
     assert.equal(failed.code, 1, failed.text)

@@ -7,10 +7,6 @@ import {
   resultProvenanceOf,
 } from '../../../src/gateway/cache/executed-results.ts'
 import type { NamedCacheHandle } from '../../../src/gateway/cache/open-cache.ts'
-import {
-  LEGACY_BAZEL_ENCODING,
-  UTF8_CLIENT_ENCODING,
-} from '../../../src/gateway/reapi/client-encoding.ts'
 import type { CacheValue } from '../../../src/wire/caches/cache-messages.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { derivation } from '../../scheduler/samples.ts'
@@ -34,9 +30,8 @@ test('a remotely executed action is a cache hit only if its signed result exists
     count: () => undefined,
   }
   const origin = resultProvenanceOf(
-    { derivation: derivation('a'), hasMovableImage: true },
+    { derivation: derivation('a'), hasMovableImage: true, isAsciiOnly: false },
     { digest: sha256('out'), size: 77 },
-    UTF8_CLIENT_ENCODING,
   )
   const [jobKey = assert.fail()] = origin.jobs
   const hostFiles = sha256('gcc 12')
@@ -52,13 +47,13 @@ test('a remotely executed action is a cache hit only if its signed result exists
   await written.promise
   const isHit = async (reader = {}): Promise<boolean> =>
     (await executed.find(cache, RESULT.action, {
-      encoding: UTF8_CLIENT_ENCODING,
+      isAsciiOnly: false,
       mayExecute: false,
       ...reader,
     })) !== undefined
 
   assert.equal(await isHit(), true)
-  assert.equal(await isHit({ encoding: LEGACY_BAZEL_ENCODING }), false)
+  assert.equal(await isHit({ isAsciiOnly: true }), false)
   assert.equal(await isHit({ mayExecute: true }), false, 'Execute resolves the image again')
   hosts = [sha256('gcc 13')]
   assert.equal(await isHit(), false)
@@ -67,7 +62,7 @@ test('a remotely executed action is a cache hit only if its signed result exists
 
   const builder = { ...RESULT.builder, isolation: 'image' as const }
   signed.set(jobKey, [{ result: { ...RESULT, jobKey, hostFiles, builder, userland: null } }])
-  assert.equal(await isHit(), true, 'an older root reports no sandboxes')
+  assert.equal(await isHit(), true, 'no worker has reported a sandbox')
   hosts = ['mesh-sandbox-1', 'mesh-sandbox-2']
   assert.equal(await isHit(), false, "the result's sandbox is unknown")
   written = Promise.withResolvers<void>()

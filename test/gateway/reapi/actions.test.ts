@@ -156,7 +156,11 @@ async function statusAfter(
   }
 }
 
-const derive = (client: Client, action: Uint8Array, { hasDirectories = false } = {}) =>
+const derive = (
+  client: Client,
+  action: Uint8Array,
+  { hasDirectories = false, isAsciiOnly = false } = {},
+) =>
   derivationOf(
     { store: client.store, roots: client.roots, system: 'x86_64-linux' },
     refOfBytes(action),
@@ -164,6 +168,7 @@ const derive = (client: Client, action: Uint8Array, { hasDirectories = false } =
       name: 'CppCompile',
       isFresh: false,
       hasDirectories,
+      isAsciiOnly,
       imageNamed: (name) =>
         name === 'debian-12'
           ? Promise.resolve({
@@ -579,6 +584,7 @@ test('reapi: an output symlink to an input resolves to its content, even for a k
       directory: '',
       outputs,
       isTyped: false,
+      isAsciiOnly: false,
       arePrograms: false,
       hasDirectoryBlobs: false,
       inputs,
@@ -633,4 +639,44 @@ test('reapi: outputs of a binary target of the Please build system are executabl
   )
   const [file] = new Message(bytes).get(proto.ACTION_RESULT.outputFiles)
   assert.equal(file?.get(proto.OUTPUT_FILE.isExecutable), true)
+})
+
+test('reapi: text that is not ASCII is refused only for a client that garbles it', async () => {
+  await using here = await openStore()
+  const client = new Client(here)
+  const { store, roots } = client
+  const file = { kind: 'file', ...(await store.put(Buffer.from('x'))), executable: false } as const
+  /** Converts an action and its result, with `ü` in one place. */
+  const convert = async (place: string, isAsciiOnly: boolean): Promise<void> => {
+    const at = (one: string): string => (one === place ? 'ü' : 'u')
+    const variable = encode(
+      set(proto.COMMAND_ENVIRONMENT_VARIABLE.name, 'A'),
+      set(proto.COMMAND_ENVIRONMENT_VARIABLE.value, at('variable')),
+    )
+    const command = encode(
+      set(proto.COMMAND.arguments, ['echo', at('argument')]),
+      set(proto.COMMAND.environmentVariables, [variable]),
+      set(proto.COMMAND.outputPaths, ['link', 'tree', at('output')]),
+    )
+    const files = set(proto.DIRECTORY.files, [await client.file(at('input'), 'x')])
+    const inputs = encode(set(proto.DIRECTORY.directories, [await client.directory('in', files)]))
+    const action = encode(
+      set(proto.ACTION.commandDigest, await client.put(command)),
+      set(proto.ACTION.inputRootDigest, await client.put(inputs)),
+    )
+    await client.put(action)
+    const work = await roots.put([
+      { name: 'link', entry: { kind: 'symlink', target: at('link') } },
+      { name: 'tree', entry: await roots.put([{ name: at('name in a tree'), entry: file }]) },
+    ])
+    await new ActionResultBuilder(store, roots).resultOf(
+      await derive(client, action, { isAsciiOnly }),
+      { exitCode: 0, left: undefined, work, metadata: encode() },
+    )
+  }
+  await convert('nowhere', true)
+  for (const place of ['argument', 'variable', 'input', 'output', 'link', 'name in a tree']) {
+    await convert(place, false)
+    await assert.rejects(convert(place, true), { code: 'MESH0210', message: /not ASCII/ }, place)
+  }
 })

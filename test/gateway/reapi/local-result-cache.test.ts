@@ -1,16 +1,12 @@
 /** When an entry of the node's memory cache of results is still valid. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import {
-  LEGACY_BAZEL_ENCODING,
-  UTF8_CLIENT_ENCODING,
-} from '../../../src/gateway/reapi/client-encoding.ts'
 import { LocalResultCache } from '../../../src/gateway/reapi/local-result-cache.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { openStore } from './real-store.ts'
 
-const MESH = { encoding: UTF8_CLIENT_ENCODING }
+const MESH = { isAsciiOnly: false }
 const ANN = { ...MESH, user: 'ann' }
 
 test("reapi: a locally cached result is valid until the root's invalidation state changes or its blobs are lost", async () => {
@@ -27,13 +23,13 @@ test("reapi: a locally cached result is valid until the root's invalidation stat
   const bytes = Buffer.from('result')
   const ref = await here.store.put(Buffer.from('output'))
   resultCache.add(action, { bytes, refs: [ref] }, MESH)
-  const isKnown = async (encoding = UTF8_CLIENT_ENCODING): Promise<boolean> => {
+  const isKnown = async (isAsciiOnly = false): Promise<boolean> => {
     clock.step(10_000)
-    return (await resultCache.find(action, { ...ANN, encoding })) !== undefined
+    return (await resultCache.find(action, { ...ANN, isAsciiOnly })) !== undefined
   }
   assert.equal(await isKnown(), true)
-  // A client with another text encoding misses.
-  assert.equal(await isKnown(LEGACY_BAZEL_ENCODING), false)
+  // A client that takes only ASCII misses.
+  assert.equal(await isKnown(true), false)
   machines = 'debian-13'
   assert.equal(await isKnown(), false)
   machines = undefined

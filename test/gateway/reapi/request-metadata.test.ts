@@ -10,19 +10,22 @@ const callerIn = (metadata: Uint8Array) =>
     [`${REAPI_PACKAGE}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64'),
   })
 
-test('reapi: an action is named by its label and mnemonic, decoded for the Bazel version', () => {
+test('reapi: an action is named by its label and mnemonic, and only Bazel before 5.2 is limited to ASCII', () => {
   const named = (version: string) =>
     callerIn(
       encode(
         set(submessage(1), encode(set(text(1), 'bazel'), set(text(2), version))),
         set(text(5), 'CppCompile'),
-        set(text(6), '//Ã¼:a'),
+        set(text(6), '//ü:a'),
       ),
     )
   const { request, derivation, makesDirectories, cancelsByCall } = named('4.2.3')
   assert.deepEqual([request, derivation], ['//ü:a (CppCompile)', 'CppCompile'])
   assert.deepEqual([makesDirectories, cancelsByCall], [true, false])
-  assert.equal(named('7.7.1').request, '//Ã¼:a (CppCompile)')
+  assert.deepEqual(
+    ['', '4.2.3', '5.1.1', '5.2.0', '6.0.0', '10.0.0'].map((one) => named(one).isAsciiOnly),
+    [true, true, true, false, false, false],
+  )
 })
 
 test('reapi: a label in action_id, as the Please build system sends it, names the request', () => {
