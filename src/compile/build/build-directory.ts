@@ -19,7 +19,6 @@ const NINJA_OPTIONS = Array.from('Cdfjkltw', (letter): ValueOption => ({
   names: [letter],
   takesNext: ANY_WORD,
 }))
-const RECORDED_LAUNCHER = /^set\(CMAKE_\w+_COMPILER "([^"]*\/launchers)\/path-/m
 /** Matches a launcher list that has mesh, or ccache, which calls mesh. */
 const REACHES_MESH = /(?:^|[;/ ])(?:ccache|mesh|mesh-cc)(?:[; ]|$)/
 /** The options with which cmake does something else than to configure. */
@@ -34,8 +33,6 @@ export interface BuildDirectory {
   readonly usesCmake: boolean
   /** The build directory, if cmake has configured it. */
   readonly cmakeDirectory?: string | undefined
-  /** The launchers that cmake has recorded as compilers, as it did under version 0.2. */
-  readonly launchers?: string | undefined
   /** The make or ninja that `cmake --build` starts. */
   readonly makeProgram?: string | undefined
   /** Why no compile of the command can reach mesh, and what to do about it. */
@@ -92,16 +89,7 @@ function inspectCmakeDirectory(
   if (cache === '') return undefined
   const valueIn = (name: string): string | undefined =>
     new RegExp(`^${name}:\\w+=(.+)$`, 'm').exec(cache)?.[1]
-  const files = join(directory, 'CMakeFiles')
-  const versions = readdirOrEmptySync(files).filter((one) => /^\d+\.\d/.test(one))
-  const compilersOf = (...languages: string[]): string =>
-    versions
-      .flatMap((version) =>
-        languages.map((one) => readOrEmptySync(files, version, `CMake${one}Compiler.cmake`)),
-      )
-      .join('')
-  const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
-  const found = { usesCmake: true, cmakeDirectory: directory, launchers }
+  const found = { usesCmake: true, cmakeDirectory: directory }
   if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build')) return found
 
   const hasHook = [LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY].every((name) =>
@@ -114,7 +102,6 @@ function inspectCmakeDirectory(
     return launcher === undefined ? [] : [{ variable, launcher }]
   })
   const reachesMesh =
-    launchers !== undefined ||
     given.some(({ launcher }) => REACHES_MESH.test(launcher)) ||
     // Without the hook's list: a project may have found ccache, and may set it as its launcher without the cache.
     (used === undefined
@@ -131,18 +118,24 @@ function inspectCmakeDirectory(
     Number(valueIn(`CMAKE_CACHE_${level}_VERSION`)),
   )
   const canTakeHook =
-    (major - CMAKE_HOOK_VERSION[0] || minor - CMAKE_HOOK_VERSION[1]) >= 0 &&
-    !hasHook &&
-    (launchers ?? valueIn('CMAKE_ASM_COMPILE_OBJECT')) === undefined
+    (major - CMAKE_HOOK_VERSION[0] || minor - CMAKE_HOOK_VERSION[1]) >= 0 && !hasHook
   return {
     ...found,
     makeProgram: valueIn('CMAKE_MAKE_PROGRAM'),
     obstacle: reachesMesh ? undefined : obstacle,
     advice:
-      reachesMesh && canTakeHook && compilersOf('ASM') !== ''
+      reachesMesh && canTakeHook && hasAssembler(directory)
         ? `assembly is compiled on this machine; ${setUp}`
         : undefined,
   }
+}
+
+function hasAssembler(directory: string): boolean {
+  const files = join(directory, 'CMakeFiles')
+  return readdirOrEmptySync(files).some(
+    (version) =>
+      /^\d+\.\d/.test(version) && readOrEmptySync(files, version, 'CMakeASMCompiler.cmake') !== '',
+  )
 }
 
 function obstacleOfWaf(words: readonly string[], cwd: string): string | undefined {

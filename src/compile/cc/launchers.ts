@@ -62,7 +62,7 @@ export function installLaunchers(
   build: LaunchedBuild,
 ): { readonly env: Context['env']; readonly problem?: string } {
   let problem = ''
-  for (const home of homesOf(context.env, settings, build))
+  for (const home of homesOf(context.env, settings))
     try {
       return { env: installAt(context, home, build) }
     } catch (error) {
@@ -74,17 +74,11 @@ export function installLaunchers(
   })
 }
 
-function* homesOf(
-  env: Context['env'],
-  { directory }: CompileSettings,
-  build: BuildDirectory,
-): Iterable<string> {
+function* homesOf(env: Context['env'], { directory }: CompileSettings): Iterable<string> {
   const { HOME = '', XDG_STATE_HOME = '' } = env
-  const inCache = join(directory, LAUNCHERS)
-  if (build.launchers === inCache) yield inCache
   const state = XDG_STATE_HOME.startsWith('/') ? XDG_STATE_HOME : join(HOME, '.local/state')
   if (state.startsWith('/')) yield join(state, 'mesh', process.arch, LAUNCHERS)
-  yield inCache
+  yield join(directory, LAUNCHERS)
   const spare = spareDirectory(env)
   if (spare !== undefined) yield join(spare, LAUNCHERS)
 }
@@ -98,21 +92,16 @@ function installAt(context: Context, home: string, build: LaunchedBuild): Contex
   const prefix = writer.forCompiler(join(home, PREFIX))
   // Fails on a file system that is mounted `noexec`.
   accessSync(prefix, constants.X_OK)
-  // cmake deletes its cache if PATH leads to another compiler than the one that it has recorded.
-  const isRecorded = build.launchers !== undefined
-  // The name of a recorded directory must stay, and it was derived from the compilers alone.
-  const wanted = isRecorded ? programs.filter(([name]) => isCompiler(name)) : programs
-  const ofCompilers = writeForPath(writer, home, wanted)
-  const places = build.usesCmake && !isRecorded ? [] : [...ofCompilers]
+  const ofCompilers = writeForPath(writer, home, programs)
+  const places = build.usesCmake ? [] : [...ofCompilers]
   // ccache splits its variable at spaces.
   const prefixed = [
-    ...(isRecorded ? [] : CMAKE_LAUNCHER_VARIABLES),
+    ...CMAKE_LAUNCHER_VARIABLES,
     ...(/\s/.test(prefix) || hasCcachePrefix(context) ? [] : ['CCACHE_PREFIX']),
   ]
   // cmake would record the launcher of make, unless its own launcher hides that.
   const isBareCmake = configuresWithCmake(words) && words[0]?.includes('/') === true
-  if (!isRecorded && !isBareCmake && hasClient())
-    places.push(writeToolLaunchers(writer, home, programs))
+  if (!isBareCmake && hasClient()) places.push(writeToolLaunchers(writer, home, programs))
   return {
     ...writeToolHooks(writer, prefix, { cwd, env, words }),
     [LAUNCHERS_ENV]: ofCompilers.join(':'),

@@ -65,14 +65,13 @@ export const launcherHomeOf = ({ [CMAKE_CACHE_ENV]: path }: Env): string | undef
 export function withCmakeHooks(
   words: readonly string[],
   env: Env,
-  { launchers, makeProgram = '' }: BuildDirectory,
+  { makeProgram = '' }: BuildDirectory,
 ): { readonly words: readonly string[]; readonly env: Env } {
   const [program = '', ...rest] = words
   const { PATH = '', [CMAKE_CACHE_ENV]: initialCache } = env
   // The user's own options come later and win.
   if (
     configuresWithCmake(words) &&
-    launchers === undefined &&
     initialCache !== undefined &&
     rest.length > 0 &&
     !program.endsWith('-gui')

@@ -37,9 +37,9 @@ if(EXISTS "@{system}")
     file(APPEND "@{system}" "@{line}\\n")
   endif()
 endif()
-# Earlier runs may have taken these from the environment, and version 0.4 of mesh has set the rule for assembly.
-foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')} CMAKE_ASM_COMPILE_OBJECT)
-  if("$CACHE{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc($|\\")")
+# Earlier runs may have taken these from the environment.
+foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')})
+  if("$CACHE{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc$")
     unset(@{name} CACHE)
   endif()
 endforeach()
