@@ -1,4 +1,4 @@
 /** The commit of the last release, against which compatibility is tested. */
-export const RELEASED_COMMIT = '65c75e855b7d76ca0c050e1d092185ee61273b10'
+export const RELEASED_COMMIT = 'a0dba95b156a0d6308b9ddd68e5063c6b06c4963'
 /** The newest protocol of that release. */
-export const RELEASED_PROTOCOL = 1
+export const RELEASED_PROTOCOL = 2

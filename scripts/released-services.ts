@@ -1,6 +1,6 @@
-/** Uses a released version to create fixtures: named caches, a bucket, a VM policy, backups and etcd state. */
+/** Uses a released version to create fixtures: named caches, a bucket, a VM policy, a set, saved sources, backups and etcd state. */
 import assert from 'node:assert/strict'
-import { mkdirSync, renameSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import type { BucketClient } from '../src/store/bucket/bucket-client.ts'
@@ -24,6 +24,33 @@ builder = "/bin/sh"
 args = ["-c", "echo in the bucket > $out"]
 sealed = false
 `,
+  source: 'only the store has this source\n',
+  'waiting.mesh.toml': `mesh = 1
+[derivation.waiting]
+builder = "/bin/sh"
+args = ["-c", "cat $in > $out"]
+inputs.in = { path = "source" }
+sealed = false
+needs.features = ["gate"]
+`,
+  'run-1.mesh.toml': setGraph('1', 'echo > $out'),
+  'run-2.mesh.toml': setGraph('2', 'exit 3'),
+}
+
+function setGraph(version: string, script: string): string {
+  return `mesh = 1
+[derivation.lib]
+version = "${version}"
+builder = "/bin/sh"
+args = ["-c", "${script}"]
+sealed = false
+
+[derivation.app]
+builder = "/bin/sh"
+args = ["-c", "cat $lib > $out"]
+inputs.lib = { output = "lib" }
+sealed = false
+`
 }
 
 /** Returns the paths below the cluster's directory that `test/compat/services.test.ts` needs. */
@@ -64,6 +91,16 @@ export async function leaveServices(cluster: Cluster, programs: string): Promise
   await untilReplicas(root, 's1')
   assert.equal(await new CacheClient(store.file.http, { token }).put('key', 'value'), 200)
   assert.equal(await new CacheClient(store.file.http, { token: cleared }).put('poison', 'x'), 200)
+  await mesh(root, 'submit run-1.mesh.toml --set nightly')
+  const breaking = ['submit', at('run-2.mesh.toml'), '--set', 'nightly']
+  assert.equal((await cluster.mesh(root, breaking, { cwd: cluster.directory })).code, 1)
+  const history: unknown = JSON.parse(await mesh(root, 'sets history nightly lib --json'))
+  const packages: unknown = JSON.parse(await mesh(root, 'sets packages nightly --json'))
+  const waiting = await mesh(store, 'submit waiting.mesh.toml --detach --wait-limit 30d')
+  await until('the store to save its sources', async () => {
+    const path = at('s1/store/sources.json')
+    return (existsSync(path) && readFileSync(path, 'utf8').includes('"digest"')) || undefined
+  })
   const built: unknown = JSON.parse(await mesh(root, 'submit graph.mesh.toml --json'))
   const pinned = await mesh(store, 'put pinned')
   await mesh(store, `pin ${pinned} --label kept`)
@@ -88,7 +125,10 @@ export async function leaveServices(cluster: Cluster, programs: string): Promise
   await leader.stop()
   assert.equal((await etcd.control('snapshot', 'save', at('etcd.snapshot'))).code, 0)
   renameSync(at('root'), at('root-in-etcd'))
-  writeFileSync(at('told.json'), JSON.stringify({ token, built, pinned, image }))
+  writeFileSync(
+    at('told.json'),
+    JSON.stringify({ token, built, pinned, image, set: { history, packages }, waiting }),
+  )
   return [
     ...['told.json', 'root.toml', 'passphrase', 'graph.mesh.toml', 'bucket', 'etcd.snapshot'],
     ...['plain.backup', 'encrypted.backup', 'root-alone', 'root-in-etcd', 's1', 'pr-1'],

@@ -36,7 +36,7 @@ async function succeed(program: string, ...args: readonly string[]): Promise<str
   return stdout.trim()
 }
 
-/** The laptop joins with a plain token, which has the right to supply only in the last release. */
+/** The laptop's token has the right to supply only in the last release. */
 async function runSide(scheme: string, programs: string): Promise<Cost> {
   using accounts = new CpuAccounts(ACCOUNTS)
   await using mesh = await openMesh()
@@ -53,6 +53,7 @@ async function runSide(scheme: string, programs: string): Promise<Cost> {
     'env',
     ...[`MESH_SOCKET=${root.file.socket}`, 'MESH_WARM=0', join(programs, 'mesh')],
     ...['token', 'create', '--quiet', '--role', 'client'],
+    ...(programs === PROGRAMS ? [] : ['--supply']),
   )
   const data = join(mesh.directory, 'laptop')
   await succeed(join(programs, 'mesh-node'), 'join', '--data', data, '--name', 'laptop', token)

@@ -34,8 +34,6 @@ const security =
   (env['MIRROR'] === undefined ? machineMirror('Debian-Security') : undefined) ??
   new URL('debian-security', mirror).href
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
-/** dpkg cannot install into the read-only images of a worker of mesh 0.3. */
-const features = ['writable-images']
 /** A set has one row for all the jobs that make roots. No package of Debian has an underscore in its name. */
 const ROOT_PACKAGE = 'root_file_system'
 
@@ -195,7 +193,7 @@ export default defineGraph(
           rebuilt.length > 0
             ? { rebuilt: rebuilt.join(' ') }
             : { essential: roots.essential.map((one) => `${one}.deb`).join(' ') },
-        needs: { features, image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
+        needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
       })
       return { output: name }
     }
@@ -235,7 +233,6 @@ export default defineGraph(
             .join('\n'),
         },
         needs: {
-          features,
           image: imageOf(root, !early.has(name)),
           cpus: cpus ?? { min: 1, max: Math.min(parallel, 64), jobs: 'max' },
           ...(memory !== undefined && { memory }),
@@ -260,13 +257,13 @@ export default defineGraph(
           ...inputsFor(packages).map(([file, deb]) => [file, { ...deb, optional: true }] as const),
         ]),
         env: { name, MESH_NOTE_WITHOUT_rebuilt: `built against the archive's version of ${name}` },
-        needs: { features, image },
+        needs: { image },
       })
     const built = [...builds.keys()].map(
       (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )
     addRepository(graph, built, {
-      needs: { features, image },
+      needs: { image },
       indexer,
       release,
       published: PUBLISHED,

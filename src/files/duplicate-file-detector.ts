@@ -5,16 +5,6 @@
 import { KeySet } from './key-set.ts'
 import type { FileEntry } from './threads/materialize-job.ts'
 
-/** Workers of 0.7 copy only duplicates up to this size, and up to this total in one tree. */
-const TWIN_BYTES_MAX = 1024 * 1024
-const TWINS_BYTES_MAX = 64 * 1024 * 1024
-
-/** Returns whether each of these identical files of one tree gets its own inode, also on a worker of 0.7. */
-export const allGetSeparateInodes = (files: readonly Pick<FileEntry, 'size'>[]): boolean =>
-  files.every(
-    ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
-  )
-
 /**
  * Identifies the file that a hard link leads to by 30 bits of its digest, since there are millions. Two files that agree
  * in those bits by chance cost one needless copy.

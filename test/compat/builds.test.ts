@@ -58,9 +58,8 @@ test(
       headers: { cookie },
     })
     assert.equal(String(page.body), 'of Bazel')
-    // The release's sandbox has dropped setuid bits, and linked equal inputs.
-    assert.equal(submitted(await desk.mesh('submit', 'graph.mesh.toml', '--json')).jobs.cached, 0)
-    assert.notEqual(desk.read('result/drawn'), drawn)
+    assert.equal(submitted(await desk.mesh('submit', 'graph.mesh.toml', '--json')).jobs.cached, 1)
+    assert.equal(desk.read('result/drawn'), drawn)
     assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 1 })
     await succeeds(desk, 'mesh make a.o && cmp a.o old.o && rm a.o')
     assert.deepEqual(outcomesOf(await lastBuild(desk)), { localHit: 1 })

@@ -15,7 +15,10 @@ const RELEASE_0_6 = '66434d9'
 for (const release of releasesWith('builds'))
   test(`compat: the store paths and builds of ${release} outlast an upgrade`, async (t) => {
     await using mesh = await openMesh(t)
-    const { built, uploaded, invocation, requests } = unpackBuilds(release, mesh.directory)
+    const { built, uploaded, privately, invocation, requests } = unpackBuilds(
+      release,
+      mesh.directory,
+    )
     const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
     const desk = mesh.desk(node)
     assert.partialDeepStrictEqual(lastJson(await desk.mesh('requests', '--json')), requests)
@@ -29,6 +32,17 @@ for (const release of releasesWith('builds'))
       await servedBy(node, built.path),
       WITH_WRONG_BUILDS.has(release) ? undefined : built.hash,
     )
+    if (privately !== undefined) {
+      const laptop = mesh.desk(
+        await mesh.start({ name: 'laptop', listen: 'none', parents: [node] }),
+      )
+      await laptop.untilReady('one')
+      for (const told of privately) {
+        assert.partialDeepStrictEqual(await whyOf(laptop, told.path), { ...told, isPrivate: true })
+        assert.equal(await whyOf(desk, told.path), undefined)
+        assert.equal(await servedBy(node, told.path), undefined)
+      }
+    }
     if (release !== RELEASE_0_6) return
 
     // That release did not record where a path is from.

@@ -1,10 +1,11 @@
-/** Lending in a mesh with workers, a relay and a client of the last release, which know nothing of it. */
+/** Workers of the last release and of this version run each other's compiles. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { succeeds } from '../e2e/compiles.ts'
-import { openMesh, submitted, type Daemon } from '../e2e/meshes.ts'
+import { openMesh, submitted } from '../e2e/meshes.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
+import { PROGRAMS } from '../support/programs.ts'
 import { source } from '../worker/lending/two-workers.ts'
 import { releasedPrograms } from './released.ts'
 
@@ -18,45 +19,31 @@ const GRAPH = JSON.stringify({
   },
 })
 
-test(
-  'compat: only workers and relays of this version lend, and the last release uses the result',
-  { skip: lacks('g++', 'make') || lacksSandbox() },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const old = { programs: await releasedPrograms(), isProcess: true }
-    const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const start = (name: string, parent: Daemon, more: object = {}): Promise<Daemon> =>
-      mesh.start({ name, role: 'worker', parents: [parent], cpus: 1, ...more })
-    const [relay, oldRelay] = [
-      await start('relay', root, { role: 'relay' }),
-      await start('old-relay', root, { role: 'relay', ...old }),
-    ]
-    await start('home', root)
-    await start('lender', relay)
-    await start('behind-old', oldRelay)
-    await start('old', root, old)
-    const desk = mesh.desk(root)
-    await desk.untilReady('home', 'lender', 'behind-old', 'old')
-    const others = ['lender', 'behind-old', 'old']
-    for (const name of others) await succeeds(desk, `mesh drain ${name}`)
+for (const old of ['home', 'lender'])
+  test(
+    `compat: compiles move through a relay, with a ${old} worker of the last release`,
+    { skip: lacks('g++', 'make') || lacksSandbox() },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const released = await releasedPrograms()
+      const root = await mesh.start({ name: 'root', role: 'root,store' })
+      const relay = await mesh.start({ name: 'relay', role: 'relay', parents: [root] })
+      for (const [name, parent] of Object.entries({ home: root, lender: relay })) {
+        const programs = name === old ? released : PROGRAMS
+        await mesh.start({ name, role: 'worker', parents: [parent], cpus: 1, programs })
+      }
+      const desk = mesh.desk(root)
+      await desk.untilReady('home', 'lender')
+      await succeeds(desk, 'mesh drain lender')
 
-    const building = desk.mesh('submit', desk.write('g.json', GRAPH), '--json')
-    await desk.untilJob('lib', 'building')
-    for (const name of others) await succeeds(desk, `mesh undrain ${name}`)
-    const { lending } = submitted(await building)
-    assert.deepEqual(
-      lending?.lenders.map(({ name, movedCount }) => [name, movedCount > 0]),
-      [['lender', true]],
-    )
-    assert.equal((await desk.job('lib')).attempts.length, 1)
-
-    const oldDesk = mesh.desk(oldRelay)
-    oldDesk.write('g.json', GRAPH)
-    await succeeds(oldDesk, `${old.programs}/mesh submit g.json && ${old.programs}/mesh jobs`)
-    assert.equal(oldDesk.read('result/lib'), desk.read('result/lib'))
-    assert.deepEqual(
-      new Set((await desk.jobs()).map(({ cached }) => cached)),
-      new Set([false, true]),
-    )
-  },
-)
+      const building = desk.mesh('submit', desk.write('g.json', GRAPH), '--json')
+      await desk.untilJob('lib', 'building')
+      await succeeds(desk, 'mesh undrain lender')
+      const { lending } = submitted(await building)
+      assert.deepEqual(
+        lending?.lenders.map(({ name, movedCount }) => [name, movedCount > 0]),
+        [['lender', true]],
+      )
+      assert.equal((await desk.job('lib')).attempts.length, 1)
+    },
+  )

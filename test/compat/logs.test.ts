@@ -1,4 +1,4 @@
-/** The search for old logs names a worker of the last release, and finds that worker's logs after its upgrade. */
+/** The search for old logs finds those of a worker of the last release, before and after its upgrade. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LogLocation } from '../../src/wire/logs/log-messages.ts'
@@ -21,14 +21,17 @@ test('compat: logs of the last release are searched', async (t) => {
   await desk.untilReady('w1')
   desk.write('graph.mesh.toml', GRAPH)
   assert.equal((await desk.mesh('submit', 'graph.mesh.toml')).code, 0)
-  assert.match((await desk.mesh('logs', 'other')).stderr, /of an older version: w1/)
-  assert.equal((await desk.mesh('logs', 'talk')).stdout, 'old\n')
+  const { id, request } = await desk.job('talk')
+  const assertFound = async (): Promise<void> => {
+    // The scheduler does not resolve REQUEST/NAME, so this route asks the workers.
+    const found = await desk.ask(LogLocation, `/api/jobs/${request}%2Ftalk/log-target`)
+    assert.deepEqual([found?.kept?.job, found?.kept?.node], [id, 'w1'])
+    assert.equal((await desk.mesh('logs', 'talk')).stdout, 'old\n')
+  }
+  await assertFound()
 
   await old.stop()
   await mesh.start(options)
   await desk.untilReady('w1')
-  // The scheduler does not resolve REQUEST/NAME, so this route asks the workers.
-  const { id, request } = await desk.job('talk')
-  const found = await desk.ask(LogLocation, `/api/jobs/${request}%2Ftalk/log-target`)
-  assert.deepEqual([found?.kept?.job, found?.kept?.node], [id, 'w1'])
+  await assertFound()
 })

@@ -3,29 +3,35 @@ import assert from 'node:assert/strict'
 import { cpSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
+import { run } from '../../scripts/cluster.ts'
 import { RELEASED_PROTOCOL } from '../../scripts/released-commit.ts'
 import { Status } from '../../src/wire/api/api.ts'
-import { PROTOCOL_VERSIONS } from '../../src/wire/trust/protocol-version.ts'
+import { OLDEST_PROGRAM, PROTOCOL_VERSIONS } from '../../src/wire/trust/protocol-version.ts'
 import { openMesh, until } from '../e2e/meshes.ts'
 import { installation } from '../support/programs.ts'
-import { releasedPrograms } from './released.ts'
+import { LAST_RELEASE, releasedPrograms } from './released.ts'
 
 const released = await releasedPrograms()
-/** All releases up to 0.7 make the same handshake, apart from their version. */
-const outdated = await installation('released-as-0.6', (directory) => {
+/** The last release, with the version and the protocol of the one before it. */
+const outdated = await installation(`before-${LAST_RELEASE}`, (directory) => {
   cpSync(dirname(released), directory, { recursive: true, verbatimSymlinks: true })
-  const path = join(directory, 'package.json')
-  writeFileSync(
-    path,
-    JSON.stringify({ ...JSON.parse(readFileSync(path, 'utf8')), version: '0.6.0' }),
-  )
+  const replace = (file: string, pattern: RegExp, text: string): void => {
+    const before = readFileSync(join(directory, file), 'utf8')
+    assert(pattern.test(before), `${file} lacks ${pattern}`)
+    writeFileSync(join(directory, file), before.replace(pattern, text))
+  }
+  replace('package.json', /"version": "[^"]+"/, '"version": "0.7.0"')
+  for (const file of ['dist/node/main.cjs', 'dist/cli/main.cjs'])
+    replace(file, /(?<=PROTOCOL_VERSIONS=)\{.*?\}/, `{min:1,max:${RELEASED_PROTOCOL - 1}}`)
 })
 
 test('compat: this version has the protocol after that of the last release, and speaks both', () => {
   assert.deepEqual(PROTOCOL_VERSIONS, { min: RELEASED_PROTOCOL, max: RELEASED_PROTOCOL + 1 })
+  const { version } = JSON.parse(readFileSync(join(released, '../package.json'), 'utf8'))
+  assert.equal(OLDEST_PROGRAM, version)
 })
 
-test('compat: the status names a node of 0.6 at the root, and below relays of both versions', async (t) => {
+test('compat: the status names an outdated node at the root, and below relays of both versions', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root' })
   const [relay, oldRelay] = await Promise.all([
@@ -46,7 +52,7 @@ test('compat: the status names a node of 0.6 at the root, and below relays of bo
   })
   // A node without a certificate has no name before it is admitted.
   const told = (name: string, at: string): string =>
-    `${name} has mesh 0.6.0, which is too old for mesh on ${at}: upgrade ${name}`
+    `${name} has mesh 0.7.0, which is too old for mesh on ${at}: upgrade ${name}`
   assert.deepEqual(
     problems.map((text) => text.replace(/for mesh \S+/, 'for mesh')).toSorted(),
     [
@@ -55,5 +61,6 @@ test('compat: the status names a node of 0.6 at the root, and below relays of bo
       told('c', 'root'),
     ].toSorted(),
   )
-  assert.match((await mesh.desk(direct).mesh('status')).stdout, /too old for mesh/)
+  const status = await run(join(outdated, 'bin/mesh'), ['status'], { env: mesh.desk(direct).env })
+  assert.match(status.stdout, /too old for mesh/)
 })

@@ -66,10 +66,15 @@ const Services = z.object({
   built: z.object({ request: z.string() }),
   pinned: z.string(),
   image: z.string(),
+  /** Since 0.8: what the client has printed about the set `nightly`. */
+  set: z.object({ history: z.unknown(), packages: z.unknown() }).optional(),
+  /** Since 0.8: a request whose source only the store has. */
+  waiting: z.string().optional(),
 })
+export type Services = z.infer<typeof Services>
 
 /** Unpacks the files of `scripts/released-services.ts`, and returns the cache token and the ids of the stored objects. */
-export function unpackServices(release: string, directory: string): z.infer<typeof Services> {
+export function unpackServices(release: string, directory: string): Services {
   unpack(readFileSync(join(FIXTURES, `services-${release}.tar.br`)), directory)
   return Services.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))
 }
@@ -78,11 +83,13 @@ const StorePath = z.object({ path: z.string(), hash: z.string() })
 const Builds = z.object({
   built: StorePath,
   uploaded: StorePath,
+  /** Since 0.8: what `mesh why` has told the member `laptop` about its private paths. */
+  privately: z.array(z.looseObject({ path: z.string() })).optional(),
   invocation: z.string(),
   requests: z.array(z.object({ id: z.string(), name: z.string(), state: z.string(), counts: Row })),
 })
 
-/** Unpacks the node `one` of `freeze.ts`, and returns what it had served and listed. */
+/** Unpacks the nodes of `freeze.ts`, and returns what they had served and listed. */
 export function unpackBuilds(release: string, directory: string): z.infer<typeof Builds> {
   unpack(readFileSync(join(FIXTURES, `builds-${release}.tar.br`)), directory)
   return Builds.parse(JSON.parse(readFileSync(join(directory, 'told.json'), 'utf8')))

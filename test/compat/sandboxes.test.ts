@@ -1,4 +1,4 @@
-/** Workers whose sandboxes differ share no results. That of 0.7 drops setuid bits. */
+/** Workers of the last release and of this version show a job the same sandbox, and share their results. */
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { test } from 'node:test'
@@ -28,7 +28,7 @@ test('compat: workers of two versions run image jobs', { skip: lacks('cc') }, as
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const relay = await mesh.start({ name: 'relay', role: 'relay,client', parents: [root] })
   const programs = await releasedPrograms()
-  const [old, now] = await Promise.all([worker('old', relay, programs), worker('now', root)])
+  const [, now] = await Promise.all([worker('old', relay, programs), worker('now', root)])
   const desk = mesh.desk(root)
   await desk.untilReady('old', 'now')
   desk.write('extra/opt/word', 'word\n')
@@ -49,8 +49,8 @@ test('compat: workers of two versions run image jobs', { skip: lacks('cc') }, as
       return nodes?.every((node) => node.name !== name || node.state === 'lost') || undefined
     })
   }
-  const modeOn = (features: string[], salt = ''): Promise<string> =>
-    build(`${SETUID} # ${salt}`, { image: ['extra', 'base'], features })
+  const modeOn = (features: string[]): Promise<string> =>
+    build(SETUID, { image: ['extra', 'base'], features })
   /** Bazel's actions run in slots, where the worker computes the action's digest. */
   const assertActionIsCached = async (): Promise<void> => {
     const property = encode(
@@ -68,9 +68,8 @@ test('compat: workers of two versions run image jobs', { skip: lacks('cc') }, as
     }
   }
 
-  await t.test('a result is a hit only for the sandbox that made it', async () => {
-    assert.equal(await modeOn(['old']), '755 built')
-    assert.equal(await modeOn(['now']), '4755 built')
+  await t.test('a result of one is a hit for the other', async () => {
+    assert.equal(await modeOn(['old']), '4755 built')
     assert.equal(await modeOn(['now']), '4755 cached')
   })
 
@@ -83,15 +82,6 @@ test('compat: workers of two versions run image jobs', { skip: lacks('cc') }, as
 
   await t.test("Bazel's actions are cached if the old worker runs them", async () => {
     await stop('now', now)
-    await assertActionIsCached()
-  })
-
-  await t.test('the results of a sandbox end with its last worker', async () => {
-    assert.equal(await modeOn([], 'last'), '755 built')
-    await stop('old', old)
-    await worker('now', root)
-    await desk.untilReady('now')
-    assert.equal(await modeOn([], 'last'), '4755 built')
     await assertActionIsCached()
   })
 })

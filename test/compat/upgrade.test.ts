@@ -3,27 +3,28 @@ import assert from 'node:assert/strict'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openMesh, submitted, tcp, freePort, type Daemon } from '../e2e/meshes.ts'
+import { openMesh, submitted, tcp, freePort, type Daemon, type Desk } from '../e2e/meshes.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { releasedPrograms } from './released.ts'
 
-/** Number of job chains. The last job of each waits until the upgrades are over. */
-const ROWS = 4
-const LENGTH = 10
+/** The steps that each get a job in the chain. A job waits for the file of its step. */
+const STEPS = ['begun', 'worker', 'root'] as const
 
-function graph(title: string, over: string): string {
-  const lines = ['mesh = 1']
-  for (let row = 0; row < ROWS; row++)
-    for (let at = 0; at < LENGTH; at++) {
-      const before = at === 0 ? '' : `inputs.before = { output = "${title}-${row}-${at - 1}" }\n`
-      const from = at === 0 ? '' : 'cat $before; '
-      const wait = at === LENGTH - 1 ? `until [ -e '${over}' ]; do sleep 0.5; done` : 'sleep 0.8'
-      lines.push(`[derivation.${title}-${row}-${at}]
+const gateOf = (desk: Desk, title: string, step: string): string =>
+  join(desk.directory, `${title}-${step}`)
+
+function graph(desk: Desk, title: string): string {
+  const jobs = STEPS.map((step, at) => {
+    const before = at === 0 ? '' : `inputs.before = { output = "${title}-${STEPS[at - 1]}" }`
+    const wait = `until [ -e '${gateOf(desk, title, step)}' ]; do sleep 0.2; done`
+    return `[derivation.${title}-${step}]
 builder = "/bin/sh"
-args = ["-c", "${wait}; { ${from}echo ${title} ${at}; } > $out"]
-${before}sealed = false`)
-    }
-  return `${lines.join('\n')}\n`
+args = ["-c", "${wait}; { cat \${before:-/dev/null}; echo ${title} ${step}; } > $out"]
+sealed = false
+${before}
+`
+  })
+  return `mesh = 1\n${jobs.join('')}`
 }
 
 test('compat: builds continue during a rolling upgrade from the last release and a rollback', async (t) => {
@@ -34,7 +35,6 @@ test('compat: builds continue during a rolling upgrade from the last release and
     mesh.start({
       name,
       programs,
-      isProcess: true,
       ...(root === undefined
         ? { role: 'root', listen: tcp(port) }
         : {
@@ -54,24 +54,29 @@ test('compat: builds continue during a rolling upgrade from the last release and
     ['up', PROGRAMS],
     ['back', released],
   ] as const) {
-    const over = join(desk.directory, `${title} is over`)
-    desk.write('graph.mesh.toml', graph(title, over))
+    const release = (step: (typeof STEPS)[number]): void =>
+      writeFileSync(gateOf(desk, title, step), '')
+    desk.write('graph.mesh.toml', graph(desk, title))
     const { ended } = desk.follow('submit', 'graph.mesh.toml', '--json')
-    await desk.untilRequest(
-      'begun',
-      ({ counts }) => counts.total > 0 && counts.built > 0 && counts.built < counts.total,
-    )
-    await worker?.stop()
+    release('begun')
+    await desk.untilJob(`${title}-worker`, 'building')
+    // A worker that stops lets its job finish.
+    const stopping = worker?.stop()
+    release('worker')
+    await stopping
     worker = await start('w1', programs, root)
     await desk.untilReady('w1', 'w2')
+    await desk.untilJob(`${title}-root`, 'building')
     await root.stop()
     root = await start('root', programs)
     await desk.untilReady('w1', 'w2')
     assert.equal((await desk.request())?.state, 'running')
-    writeFileSync(over, '')
+    release('root')
     const { state, jobs } = submitted(await ended)
-    assert.deepEqual([state, jobs.failed, jobs.built], ['done', 0, ROWS * LENGTH])
-    const last = Array.from({ length: LENGTH }, (_, at) => `${title} ${at}\n`).join('')
-    assert.equal(desk.read(`result/${title}-0-${LENGTH - 1}`), last)
+    assert.deepEqual([state, jobs.failed, jobs.built], ['done', 0, STEPS.length])
+    assert.equal(
+      desk.read(`result/${title}-root`),
+      STEPS.map((step) => `${title} ${step}\n`).join(''),
+    )
   }
 })

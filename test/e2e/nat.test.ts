@@ -25,7 +25,7 @@ run.retries = 0
 `
 
 const LAN = { hosts: Object.keys(AT).length, mbitPerS: MBIT_PER_S }
-/** A version that opens no port by joining. */
+/** The last release, with its listeners set by hand. */
 const OLD = { programs: await releasedPrograms(), args: ['--listen', ':7421', '--http', ':7420'] }
 
 /** Starts the root, and returns it with a function that adds a host. */

@@ -29,8 +29,6 @@ class World implements Disposable {
   readonly questions: { readonly question: LocateBlobsRequest }[] = []
   readonly haves: { readonly store: string; readonly count: number }[] = []
   readonly watched = new Set<Digest>()
-  /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
-  isOld = false
   hasIndex = true
   readonly blobLookups = new BlobLookups({
     clock: this.clock,
@@ -52,7 +50,7 @@ class World implements Disposable {
     const names = [...new Set([...this.stores.keys(), ...[...this.providers.values()].flat()])]
     const at = (some: readonly string[]): number[] => some.map((name) => names.indexOf(name))
     const stores = at([...this.stores.keys()])
-    const apart = asksStores === true && !this.isOld
+    const apart = asksStores === true
     const providers = refs.flatMap(({ digest }): [Digest, number[]][] => {
       const known = at(this.providers.get(digest) ?? [])
       const named = known.length > 0 || apart ? known : stores
@@ -193,14 +191,6 @@ test('blob lookups: an index timeout is not cached as a miss', async () => {
   assert.deepEqual(await world.locate([ref('a')]), [[]])
   world.silent.clear()
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
-})
-
-test('blob lookups: responses of an older index node are accepted', async () => {
-  using world = new World()
-  world.isOld = true
-  world.stores.set('s', new Set())
-  assert.deepEqual(await world.locate([ref('a')]), [['s']])
-  assert.equal(world.haves.length, 0)
 })
 
 /** Looks a blob up every second for an hour, and returns the number of queries. */

@@ -78,7 +78,7 @@ test('raised counts: only a package whose last build was mostly compiles gets on
   )
   assert.equal(raiseAfter('tests', ran({ compileCpuMs: MINUTE_MS })), undefined)
   assert.equal(raiseAfter('small', ran({ compileCpuMs: 2_000 }, { cpuMs: 2_500 })), undefined)
-  // A worker of 0.7 does not measure the compiles.
+  // The worker has not measured the compiles.
   assert.equal(raiseAfter('unknown', ran({})), undefined)
   assert.deepEqual(build(wholePackage('llvm-1.2'), ran({})), RAISE)
   assert.deepEqual(build(wholePackage('llvm-1.3'), ran({ compileCpuMs: 0 })), RAISE)

@@ -88,8 +88,6 @@ export interface TreeNodeOptions {
   readonly cpus?: number
   readonly environment?: Environment
   readonly speed?: number
-  /** The node drops the fields of lending from its messages, as one of 0.7 does. */
-  readonly isOld?: boolean
 }
 
 interface Link {
@@ -338,7 +336,6 @@ export class TreeNode {
     const up = this.#up
     const message = up?.session.sync(this.world.nowMs)
     if (up === undefined || message === undefined) return
-    if (this.#options.isOld === true) delete message.lending
     if (!this.isSilent && !up.parent.isSilent) up.parent.#hear(this.peerId, message)
     const below = up.session.below()
     if (below === undefined) return
@@ -370,9 +367,7 @@ export class TreeNode {
   }
 
   #obey(message: DesiredStateMessage): void {
-    const { mirrors: _mirrors, lenders: _lenders, seeksLenders: _seeks, ...old } = message
-    const known = this.#options.isOld === true ? old : message
-    const heard = this.#up?.session.take(known, this.world.nowMs)
+    const heard = this.#up?.session.take(message, this.world.nowMs)
     if (heard?.kind === 'orders') this.apply(heard.event)
   }
 

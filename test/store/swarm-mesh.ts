@@ -45,7 +45,7 @@ export interface MeshNode {
 }
 
 export interface MeshNodeOptions {
-  /** Whether to act as an older node without swarm support. */
+  /** Whether its links lack the optional features, such as swarms. */
   readonly isOld?: boolean
   readonly bulk?: BulkKind
   readonly clock?: Clock

@@ -15,7 +15,7 @@ const BEFORE_REVOCATION_MS = 500
 const AFTER_DRAIN_MS = 5_000
 const NODES_AT_ONCE = 16
 
-/** Returns `absent` if the root knows no such node or call, and `unknown` for a node that is offline, silent or of 0.7. */
+/** Returns `absent` if the root knows no such node, and `unknown` for a node that is offline or silent. */
 async function ask(
   client: Client,
   body: { readonly name: string; readonly handsOver: boolean },

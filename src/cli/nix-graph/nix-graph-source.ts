@@ -1,6 +1,5 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
-import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Client } from '../../client/api/client.ts'
@@ -16,7 +15,6 @@ import {
 } from '../../nix/derivations/download-options.ts'
 import { outputVariableOf } from '../../nix/derivations/job-names.ts'
 import { isRefusal } from '../../nix/derivations/refusals.ts'
-import { NodeView } from '../../wire/api/api.ts'
 import type { GraphSource, LeftOutTargets } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
@@ -185,7 +183,6 @@ export function openDrvGraphSource(
           nixStore,
           reader,
           find: finder.find,
-          listNodes: () => client.call('GET /api/nodes', z.array(NodeView)),
           rebuilds,
           onPlanned,
           prover: isDryRun === true ? undefined : { rights, call },

@@ -1,5 +1,5 @@
 /** The options by which `mesh submit` records a run of a set, or compares a request with one. */
-import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
+import { EXIT, MeshError } from '../../base/errors.ts'
 import type { Client } from '../../client/api/client.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -50,15 +50,10 @@ export async function linkRequest(
   leftOut?: LeftOut,
 ): Promise<void> {
   const { name: id, isBaseline } = set
-  try {
-    await client.call('POST /api/sets/{id}/requests', SetView, {
-      id,
-      body: { request, isBaseline, leftOut },
-    })
-  } catch (error) {
-    if (isBaseline || !hasCode(error, 'MESH0601')) throw error
-    throw new MeshError('MESH0121', 'the root is too old for sets', { hints: ['upgrade the root'] })
-  }
+  await client.call('POST /api/sets/{id}/requests', SetView, {
+    id,
+    body: { request, isBaseline, leftOut },
+  })
 }
 
 /** Returns undefined for a request without a set, unless `baseline` names one. */

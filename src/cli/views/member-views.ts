@@ -124,7 +124,6 @@ export function memberLines(members: readonly MemberView[], options: ViewOptions
 }
 
 function returnText({ canReturnUntil, notRenewed }: MemberView, options: ViewOptions): string {
-  if (canReturnUntil === undefined) return ''
   const why = notRenewed === undefined ? '' : `: ${notRenewed}`
   if (canReturnUntil === null) return `no${why}`
   return `for ${formatDuration(Date.parse(canReturnUntil) - options.nowWallMs)}${why}`

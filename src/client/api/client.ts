@@ -372,10 +372,7 @@ export async function openClient(
   return new Client(context, await selectDaemonTransport(context, args), options)
 }
 
-/** The client has connected before. Under a unit that 0.6 has written, a restarted node's socket gets its group late. */
-const isDisconnection = (error: unknown): boolean =>
-  hasCode(error, ...LOST) ||
-  (hasCode(error, 'EACCES') && Reflect.get(Object(error), 'syscall') === 'connect')
+const isDisconnection = (error: unknown): boolean => hasCode(error, ...LOST)
 
 /** Returns whether the error is retryable: a broken connection, or a daemon that is stopping or overloaded. */
 function isLost(error: unknown): boolean {

@@ -28,7 +28,7 @@ export const GUIX_COMMAND = { offer: 100, obtain: 101, build: 102 } as const
 const POSTPONED = 'for now, '
 /** Accepts an offer, and asks for the `.drv` file with its closure. */
 const WITH_DERIVATIONS = 'send the derivations'
-/** The minor version of the protocol that the hook of 0.7 and later announces. */
+/** The minor version of the protocol that the hook announces. An installed hook outlasts mesh's upgrades. */
 const HOOK_MINOR = 6
 /** After this long, the root is checked. The hook gives up after 15 s. */
 const OFFER_MS = 2_000
@@ -58,7 +58,7 @@ export class GuixCommands {
     const text = await this.#reader.text()
     if (this.#minor < HOOK_MINOR)
       return this.#send(
-        `this hook is of mesh 0.6 or earlier, and its node has ${packageVersion()}: install the output of mesh guix-offload again`,
+        `this hook is too old for mesh ${packageVersion()} on its node: install the output of mesh guix-offload again`,
       )
     const refusing = this.#refusalOf(path, text).catch(messageOf)
     const late = { limitMs: OFFER_MS, late: undefined }

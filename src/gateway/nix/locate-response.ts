@@ -11,7 +11,6 @@ export async function locateResponseOf(
 ): Promise<NixPathQueryResponse> {
   const found = await objects.locate(paths, signal, { fallback })
   return {
-    isDecided: true,
     objects: [...found.values()].map((object) =>
       object.kind === 'cache'
         ? { path: object.path, info: printNarInfo(object.info) }

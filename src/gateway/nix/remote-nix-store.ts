@@ -230,7 +230,6 @@ export class RemoteNixStore {
           for (const path of found.keys()) located.add(path)
           return found
         },
-        listNodes: this.#deps.listNodes,
         onRefused,
         onPlanned: (toBuild) => {
           const warning = unconfirmed.warningFor(toBuild)

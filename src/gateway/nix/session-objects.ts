@@ -27,8 +27,7 @@ export class SessionObjects implements ObjectsOfSession {
     const { objects } = await callRoute(this.#deps.ask, 'POST /api/objects', ObjectLocations, {
       body: { hashes: [...hashes], arePrivate: true },
     })
-    // A root of 0.7 ignores `arePrivate`, and answers with drops and logs too.
-    const found = byHashPart(objects.filter(({ content, isDropped }) => content && !isDropped))
+    const found = byHashPart(objects)
     return hashes.map((hash) => found.get(hash)?.closure)
   })
 

@@ -1,6 +1,4 @@
 /** Asks the root what the user of a Nix or Guix session may supply, and passes that user's proofs on. */
-import * as z from 'zod'
-import { NodeView } from '../../wire/api/api.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
@@ -25,7 +23,7 @@ interface Session {
   readonly notice: ((text: string) => void) | undefined
 }
 
-interface Rights extends Pick<ServeDeps, 'rights' | 'prove' | 'listNodes'> {
+interface Rights extends Pick<ServeDeps, 'rights' | 'prove'> {
   /** Tells the user that a path is private. */
   readonly onPrivate: (path: string) => void
 }
@@ -57,7 +55,6 @@ export class SessionRights {
         withTimeoutFallback(this.#clock, askOnce(), { limitMs: ANSWER_MS, late: undefined }).then(
           known,
         ),
-      listNodes: () => callRoute(ask, 'GET /api/nodes', z.array(NodeView), {}),
       prove: async (body) => {
         // Without its proofs, the build would be private. It waits for the root until its client leaves.
         for (;;) {

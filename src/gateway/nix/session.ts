@@ -1,5 +1,4 @@
 /** The interfaces that both of Nix's remote protocols use. */
-import type { ListNodes } from '../../nix/paths/wide-jobs.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { DryRun, RequestView } from '../../wire/api/api.ts'
@@ -41,7 +40,6 @@ export interface ServeDeps {
   readonly announce: UploadReporter
   /** Asks the root once for each session. */
   readonly rights: () => Promise<PathRights>
-  readonly listNodes: ListNodes
   readonly prove: (
     body: ProveDerivationsRequest,
   ) => Promise<{ readonly unknown: readonly string[] }>

@@ -11,7 +11,6 @@ import {
 import { NixObjectFetchPlan } from '../../nix/graphs/object-plan.ts'
 import { rootsOf } from '../../nix/paths/path-dependents.ts'
 import { hashPartOfPath, parseNixPath } from '../../nix/encoding/store-path.ts'
-import { wideJobCheckOf } from '../../nix/paths/wide-jobs.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import type { CommandField } from './command-reader.ts'
@@ -116,8 +115,6 @@ async function prepare(
   signal: AbortSignal,
 ): Promise<Graph> {
   const { store, objects } = deps
-  const tooWide = await wideJobCheckOf(deps.listNodes)(path, derivation.outputs.length)
-  if (tooWide !== undefined) throw tooWide
   const recipe = drvTextForWorker(derivation, derivation.inputSources)
   const ref = refOfBytes(recipe)
   await store.put(recipe, ref)

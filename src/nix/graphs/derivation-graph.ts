@@ -12,7 +12,6 @@ import {
 } from './mesh-derivation.ts'
 import { outputVariableOf } from '../derivations/job-names.ts'
 import { isRefusal, refusalOf, refusalOfOutputs } from '../derivations/refusals.ts'
-import { wideJobCheckOf, type ListNodes } from '../paths/wide-jobs.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { NixObjectFetchPlan, type LocateNixObjects } from './object-plan.ts'
 import { hashPartOfPath } from '../encoding/store-path.ts'
@@ -53,7 +52,6 @@ export interface GraphPlanDeps {
   /** Receives the blobs that the graph refers to. */
   readonly upload: BlobCollector
   readonly find: LocateNixObjects
-  readonly listNodes: ListNodes
   readonly read: (path: string) => NixDerivation | Promise<NixDerivation>
   /** Returns the inputs that provide a derivation's sources. */
   readonly inputsFor: (
@@ -79,14 +77,12 @@ export async function planDerivationGraph(
 ): Promise<Graph> {
   const { upload, find, read, inputsFor, rebuilds = false } = deps
   const { onRefused = throwRefusal } = deps
-  const checkWideJob = wideJobCheckOf(deps.listNodes)
   /** The derivations whose outputs no job can have. Others may still use those that exist. */
   const unfit = new Map<string, Error>()
   const taken = new Set(wanted.values())
   const beside = new Map<string, readonly string[]>()
   for (const [where, { outputs }] of known) {
-    const refusal =
-      refusalOfOutputs([...outputs.keys()], where) ?? (await checkWideJob(where, outputs.size))
+    const refusal = refusalOfOutputs([...outputs.keys()], where)
     if (refusal !== undefined) unfit.set(where, refusal)
     const paths = outputs.size > 1 && refusal === undefined ? [...outputs.values()] : []
     for (const path of paths) beside.set(path, paths)

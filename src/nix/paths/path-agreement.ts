@@ -3,7 +3,7 @@
  * takes the place of any other in every closure. path-origin.ts says which it accepts. This module is pure. Its caller
  * reads closures, gathers evidence and stores decisions.
  */
-import { siblingsOf } from './wide-jobs.ts'
+import { OUTPUTS_MAX } from '../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PathRefusal } from '../../wire/jobs/nix-object-messages.ts'
 import {
@@ -297,4 +297,16 @@ function droppedPathIn(offer: Offer, choices: PathChoices): string | undefined {
       if (isUsed && isDropped && !isAddressed(object)) return path
     }
   return undefined
+}
+
+const RING_SIBLINGS = 8
+
+/**
+ * Returns the other outputs that the decision about `path` lists. Above `OUTPUTS_MAX` it lists only the next few, in a
+ * ring: complete lists would take quadratic space.
+ */
+function siblingsOf(path: string, outputs: readonly string[]): string[] {
+  if (outputs.length <= OUTPUTS_MAX) return outputs.filter((other) => other !== path)
+  const next = outputs.indexOf(path) + 1
+  return [...outputs, ...outputs].slice(next, next + RING_SIBLINGS)
 }

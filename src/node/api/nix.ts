@@ -56,7 +56,7 @@ export function addNixRoutes(
     request: FastifyRequest,
     signal: AbortSignal,
     notice?: (text: string) => void,
-  ): Pick<ServeDeps, 'objects' | 'rights' | 'prove' | 'listNodes'> => {
+  ): Pick<ServeDeps, 'objects' | 'rights' | 'prove'> => {
     const { clock, objects } = endpoint()
     const ask = askJsonOf(requestsOf(request))
     const credential = request.headers.authorization ?? ''
@@ -136,7 +136,7 @@ export function addNixRoutes(
     }
     const { clock, random, store, promised, sign } = endpoint()
     const requests = requestsOf(request)
-    const { objects, rights, prove, listNodes } = sessionOf(request, gone, (text) =>
+    const { objects, rights, prove } = sessionOf(request, gone, (text) =>
       tell(Buffer.from(`mesh: ${text}\n`)),
     )
     const blobs = promised.open()
@@ -181,7 +181,6 @@ export function addNixRoutes(
           rootAbsence,
           rights,
           prove,
-          listNodes,
         },
         client,
       )

@@ -94,7 +94,6 @@ export class BucketWorkPoller {
     const turn: BucketPollRequest = {
       ...report(),
       node: selfId,
-      keepsLost: true,
       ...(this.batch && { wantsBatch: false, batch: this.batch.id }),
       ...(done && { done }),
     }

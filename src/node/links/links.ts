@@ -13,9 +13,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import {
   CACHE_PROTOCOL,
   CAS_PROTOCOL,
-  LINK_FEATURES,
   LOG_PROTOCOL,
-  WIDE_JOBS_PROTOCOL,
   WORK_PROTOCOL,
   type HelloMessage,
 } from '../../wire/work/work-messages.ts'
@@ -28,7 +26,8 @@ export const PROTOCOLS = [
   LOG_PROTOCOL,
   CACHE_PROTOCOL,
   JOB_PROTOCOL,
-  WIDE_JOBS_PROTOCOL,
+  // No stream: 0.8 submits a job with over 64 outputs only if all nodes list this.
+  '/mesh/wide-jobs/1',
 ]
 /** Maximum number of streams that one peer may open per protocol. */
 const WORK_STREAMS_MAX = 4
@@ -72,7 +71,7 @@ export class Links {
     const startedAtMs = deps.clock.nowMs()
     this.#hello = () => ({
       type: 'hello',
-      features: LINK_FEATURES,
+      features: [],
       mesh: own.mesh,
       protocols: PROTOCOLS,
       record: own.record(),

@@ -160,7 +160,7 @@ export class Leadership implements RootCluster {
       CALL_MS,
       () => new MeshError('MESH0117', 'etcd has not stored the removal yet'),
     )
-    // Flag the root's entry, which roots of 0.7 read too, and add it to the removal list, which survives reuse of its name.
+    // The entry's flag outlasts the bounded removal list, and that list survives reuse of the root's name.
     const removal = {
       put: REMOVED_ROOTS_KEY,
       value: encodeRemovedRoots([...election.state.removed, root.instance]),

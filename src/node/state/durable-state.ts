@@ -42,7 +42,7 @@ export interface SetRows extends AsyncDisposable {
   write(changes: RowChanges): Promise<void>
 }
 
-/** Begins the names of the rows of sets in a snapshot's `files`, and their keys in etcd. 0.7 ignores both. */
+/** Begins the names of the rows of sets in a snapshot's `files`, and their keys in etcd. */
 export const SET_ROWS_PREFIX = 'sets/'
 
 /** Separates the rows of sets, without their prefix, from the others. */

@@ -42,8 +42,7 @@ function whyNotLentOf(
     wantedCpus > 0
       ? lenders.has(home.peerId)
       : context.nodes.get(attempt.node.peerId)?.lending !== undefined
-  if (!takesPart)
-    return `${home.name} has worker.lending = false, or it or a relay above it runs mesh 0.7`
+  if (!takesPart) return `${home.name} has worker.lending = false`
   const own = mirrors.mirrorsOf(attempt)
   const lentCpus = own.reduce((sum, { cpus }) => sum + cpus, 0)
   if (wantedCpus <= lentCpus) return undefined
@@ -53,7 +52,7 @@ function whyNotLentOf(
     if (node.lending === undefined && node.state === 'ready' && busy < total)
       objections.push({
         name: node.record.name,
-        reason: 'it has worker.lending = false, or runs mesh 0.7',
+        reason: 'it has worker.lending = false',
       })
   }
   const refused = [...Map.groupBy(objections, ({ reason }) => reason)].map(

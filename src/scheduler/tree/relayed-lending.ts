@@ -1,8 +1,7 @@
 /**
  * Passes the parent's mirrors and lists of lenders down, and the state of those mirrors and the idle CPUs up.
  *
- * Only the parent's last message is kept. So the mirrors end with the connection, and a child of 0.7, which drops
- * these fields, never sees one.
+ * Only the parent's last message is kept. So the mirrors end with the connection.
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {

@@ -131,8 +131,8 @@ export const MemberView = z.object({
   ...rights,
   joinedAt: iso,
   expiresAt: iso,
-  /** Until when the member can connect without a new token; null if it cannot. Absent up to 0.5. */
-  canReturnUntil: iso.nullable().optional(),
+  /** Until when the member can connect without a new token; null if it cannot. */
+  canReturnUntil: iso.nullable(),
   /** Why the certificate is not renewed after its expiry. */
   notRenewed: z.string().optional(),
   revoked: z.object({ by: z.string(), reason: z.string(), at: iso, since: iso }).optional(),

@@ -47,8 +47,6 @@ export const BucketPollRequest = z.object({
   /** Whether the node is ready for a new batch of outputs to upload. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
-  /** A root of 0.7 names the images during a restore only to a node that sets this. */
-  keepsLost: z.literal(true).optional(),
   /** Bytes that the node has written since its start. */
   writtenBytes: count,
   /** Changes each time that the node finds packs lost, so that the root offers all outputs again. */

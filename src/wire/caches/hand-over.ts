@@ -150,7 +150,6 @@ export type EncodedHandOverResponse = z.infer<typeof EncodedHandOverResponse>
 /** The calls that the root makes to a node during a data hand-over. */
 export const HandOverCall = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('check'), handsOver: z.boolean() }),
-  /** Nodes up to 0.7 refuse this call. */
   z.object({ kind: z.literal('pins'), handsOver: z.boolean() }),
   z.object({ kind: z.literal('offer'), from: PeerRecord, offer: HandOverOffer }),
   z.object({ kind: z.literal('bucket') }),
@@ -158,7 +157,7 @@ export const HandOverCall = z.discriminatedUnion('kind', [
 export type HandOverCall = z.infer<typeof HandOverCall>
 
 export const HandOverResponse = RemovalCheckProgress.extend({
-  /** A root of 0.7 trusts `check` only if this is set. */
+  /** Set with each `check`, which a root of 0.8 trusts only then. */
   isVerified: z.boolean().optional(),
   lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),

@@ -59,7 +59,7 @@ const PER_JOB: SlotRule = {}
 /** Each member may choose the value of a proven job. */
 const freeChoice = (): null => null
 
-/** Nodes of 0.7 compute the kind of a slot too, so the rows with `shares` keep their order, and new ones come last. */
+/** Nodes of other versions compute the kind of a slot too, so the rows with `shares` keep their order, and new ones come last. */
 const FIELDS: { readonly [K in KeyName]: KeyField<K> } & {
   readonly [K in OtherName]: OtherField<K>
 } = {

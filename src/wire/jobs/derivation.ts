@@ -30,7 +30,6 @@ export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
 /** A job of Nix or Guix may have this many outputs. Above `OUTPUTS_MAX` it needs `WIDE_JOBS_FEATURE`. */
 export const NIX_OUTPUTS_MAX = 384
-/** Offered by workers since 0.8. */
 export const WIDE_JOBS_FEATURE = 'store-builds-wide'
 export const VARIANTS_MAX = 64
 export const FEATURES_MAX = 64

@@ -51,11 +51,7 @@ export const NixPathIndexEntry = PathDecision.partial({ content: true }).extend(
   users: z.array(z.string()).readonly().optional(),
 })
 
-/** A node or client of 0.7 uses an answer only if it has this field. */
-const IsDecided = z.literal(true).optional()
-
 export const ObjectLocations = z.object({
-  isDecided: IsDecided,
   objects: z
     .array(
       z.object({
@@ -112,7 +108,6 @@ export type RegisterNixObjectsResponse = z.infer<typeof RegisterNixObjectsRespon
 
 /** Response to `NixPathQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
 export const NixPathQueryResponse = z.object({
-  isDecided: IsDecided,
   objects: z
     .array(
       z.union([

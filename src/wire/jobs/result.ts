@@ -92,7 +92,7 @@ export type ActionResult = z.infer<typeof ActionResultWire> & {
   readonly hostFiles?: Digest | undefined
 }
 
-/** The optional extension that has the peer ids of a result's lenders. A node of 0.7 keeps it without knowing it. */
+/** The optional extension that has the peer ids of a result's lenders. */
 const LENDERS_EXTENSION = 'lenders'
 const NO_LENDERS: readonly string[] = []
 

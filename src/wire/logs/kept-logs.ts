@@ -32,7 +32,7 @@ export const KeptLogQuery = z.object({
 })
 export type KeptLogQuery = z.infer<typeof KeptLogQuery>
 
-/** A log under one of its owners. If it has none, as with a lease of 0.7, `request` and `user` are empty. */
+/** A log under one of its owners. If it has none, as with one that 0.7 has stored, `request` and `user` are empty. */
 export const KeptLog = LogOwner.extend({
   request: RequestId.or(z.literal('')),
   job: JobId.or(z.literal('')),

@@ -23,7 +23,7 @@ export const CLOCK_SKEW_MS_MAX = 5 * 60_000
 const who = {
   /** Range of supported protocol versions. */
   versions: z.object({ min: z.int().min(0), max: z.int().min(0) }),
-  /** The version of the program, such as `0.7.0`. */
+  /** The version of the program, such as `0.8.0`. */
   program: text(64),
   wallMs: WallMs,
   /** Identifies the process run, to detect two machines that share a key. `place` is HOST:DIRECTORY, for display. */

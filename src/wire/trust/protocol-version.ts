@@ -2,24 +2,29 @@
 import { MeshError } from '../../base/errors.ts'
 
 /** Each release raises `max` by one, and has the `max` of the release before it as its `min`. */
-export const PROTOCOL_VERSIONS = { min: 1, max: 2 } as const
+export const PROTOCOL_VERSIONS = { min: 2, max: 3 } as const
 
 export interface VersionedPeer {
   readonly name: string
-  /** The version of its program, such as `0.7.0`. */
+  /** The version of its program, such as `0.8.0`. */
   readonly program: string
   readonly versions: { readonly min: number; readonly max: number }
 }
 
-/** All releases up to 0.7 have the protocol 1, so only the program's version tells them apart. */
-export const isOutdatedProgram = (program: string): boolean => /^0\.[0-6]\./.test(program)
+/** The first version whose newest protocol is `PROTOCOL_VERSIONS.min`. */
+export const OLDEST_PROGRAM = '0.8.0'
+
+/** Judges a node by its version alone, since a relay does not report the protocols of the nodes below it. */
+export const isOutdatedProgram = (program: string): boolean =>
+  Number.parseInt(program) >= 0 &&
+  program.localeCompare(OLDEST_PROGRAM, 'en', { numeric: true }) < 0
 
 export const UPGRADE_STEP =
   'a version works only with the one before it, so go by way of each release, or stop the mesh and upgrade all nodes'
 
 /** Throws MESH0121, with both versions, unless `peer` works with this program. */
 export function checkProtocol(peer: VersionedPeer, own: Omit<VersionedPeer, 'versions'>): void {
-  const isOlder = peer.versions.max < PROTOCOL_VERSIONS.min || isOutdatedProgram(peer.program)
+  const isOlder = peer.versions.max < PROTOCOL_VERSIONS.min
   if (!isOlder && peer.versions.min <= PROTOCOL_VERSIONS.max) return
   const [older, newer] = isOlder ? [peer, own] : [own, peer]
   throw new MeshError('MESH0121', tooOldText(older, newer), { hints: [UPGRADE_STEP] })

@@ -15,5 +15,3 @@ export function ephemeralMsOf(tags: readonly string[]): number | undefined {
 
 /** The tag of a member whose token grants the right to supply the contents of Nix and Guix store paths. */
 export const SUPPLY_TAG = 'may-supply'
-/** Tokens and certificates of 0.7 may have this tag. It keeps even an operator from supplying. */
-export const NO_SUPPLY_TAG = 'no-supply'

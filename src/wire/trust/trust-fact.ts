@@ -99,7 +99,7 @@ export const SUPPLY_GRANTS_MAX = 60
 
 /**
  * Members to whom an operator has given the right to supply, or from whom one has taken it, whatever their certificates
- * say; the newest applies. Nodes of 0.7 ignore it.
+ * say; the newest applies.
  */
 const SupplyGrants = z.object({
   ...head,

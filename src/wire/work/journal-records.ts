@@ -163,7 +163,7 @@ export const RUNS_PER_ESTIMATE_MAX = 32
 /**
  * A package's runs are one list of numbers. Each run has those of `OutcomeWire`, with the index of its outcome, and then
  * the ms that its compilers waited, its job count and the memory per job. 0 means unknown. A key that begins with `c`
- * has the numbers of `CompileHistory` instead, which 0.7 drops.
+ * has the numbers of `CompileHistory` instead.
  */
 export const PACKAGE_RUN_NUMBERS = 8
 export const PACKAGE_RUNS_MAX = 4
@@ -328,7 +328,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
     /** Decisions about Nix store paths, new ones or a snapshot. */
     paths: z.array(PathDecision).max(STATISTICS_PER_RECORD_MAX).optional(),
-    /** Decisions that hold for one user. A root of 0.7 skips them, since they are not in `paths`. */
+    /** Decisions that hold for one user. */
     privatePaths: z
       .object({
         owner: Supplier,

@@ -1,8 +1,8 @@
 /**
  * The signature of a request (ADR 71). Pure.
  *
- * The proof's subject is a digest of a fixed set of fields, and its nonce is a digest of all submitted bytes. Nodes of 0.7
- * check both, so neither can change yet.
+ * The proof's subject is a digest of a fixed set of fields, and its nonce is a digest of all submitted bytes. Each
+ * node that takes a request checks both, so neither can change within one release.
  */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
@@ -37,7 +37,7 @@ const SubjectDerivation = DerivationWire.pick({
   lines: true,
 } as const)
 
-/** The fields in the subject. Nodes of 0.7 compute it too, so none is ever added, here or in a nested object. */
+/** The fields in the subject. Nodes of other versions compute it too, so none is ever added, here or in a nested object. */
 const Subject = RequestWire.pick({
   id: true,
   priority: true,

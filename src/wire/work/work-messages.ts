@@ -57,23 +57,6 @@ export const WORK_PROTOCOL = '/mesh/work/1'
 export const CAS_PROTOCOL = '/mesh/cas/1'
 export const LOG_PROTOCOL = '/mesh/log/1'
 export const CACHE_PROTOCOL = '/mesh/cache/1'
-/** Not a stream of its own: a node lists it to say that it reads jobs with up to `NIX_OUTPUTS_MAX` outputs. */
-export const WIDE_JOBS_PROTOCOL = '/mesh/wide-jobs/1'
-/** A node of 0.7 uses these abilities of a peer only if its hello lists them. Every node has them all. */
-export const LINK_FEATURES = [
-  'token',
-  'pieces',
-  'announce',
-  'keep',
-  'tree',
-  'refuse',
-  'images',
-  'vm',
-  'call-back',
-  'slots',
-  'search',
-  'extensions',
-]
 
 /** Lease duration from the last exchange, measured on each side's monotonic clock. */
 export const LEASE_MS = 20_000
@@ -227,7 +210,6 @@ export const Lease = z.object({
 })
 export type Lease = z.infer<typeof Lease>
 
-/** Mirrors are not among the grants, where a node of 0.7 would take them for builds. */
 const MirrorOrder = z.object({
   attempt: AttemptId,
   lender: PeerId,
@@ -374,6 +356,7 @@ export type RunningAttempt = z.infer<typeof RunningAttempt>
 /** The handshake, which both sides send as their first message. */
 const Hello = z.object({
   type: z.literal('hello'),
+  /** The sender's abilities that some supported versions lack. */
   features: z.array(text(64)).max(64),
   /** Program version, for display. */
   mesh: text(64),

@@ -289,7 +289,7 @@ when = [{ host = "riscv64-linux", env = { CC = '${value}' } }]
   )
 })
 
-test('submit: inputs linked into the working directory work on older nodes, and must agree across variants', async () => {
+test('submit: inputs linked into the working directory need no tools, and must agree across variants', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('Makefile', '')

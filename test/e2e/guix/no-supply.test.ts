@@ -45,15 +45,12 @@ test(
       assert.equal(JSON.parse((await operator.mesh('audit', 'paths', '--json')).stdout).count, 0)
     })
 
-    await t.test('the hook of 0.6 declines, and says why', async () => {
+    await t.test('a hook with an older protocol declines, and says why', async () => {
       const hook = join(guix.root, 'etc/guix/extensions/offload.scm')
       writeFileSync(hook, readFileSync(hook, 'utf8').replace('#x206', '#x205'))
       const { code, stderr } = await guix.run('guix build $last', env)
       assert.equal(code, 0, stderr)
-      assert.match(
-        stderr,
-        /not offloading: this hook is of mesh 0\.6 or earlier, and its node has \d/,
-      )
+      assert.match(stderr, /not offloading: this hook is too old for mesh \d/)
     })
   },
 )

@@ -243,7 +243,7 @@ test('nix: a member who may not supply', { skip: lacks('a newer Nix') }, async (
     )
     assert.equal(await whyOf(team, await mine.path('reader')), undefined)
     const log = await liar.call('POST', '/api/objects', { hashes: [hashPartOfPath(drv)] })
-    assert.deepEqual(JSON.parse(log.text), { isDecided: true, objects: [] })
+    assert.deepEqual(JSON.parse(log.text), { objects: [] })
     assert.deepEqual(await mine.lines(desk, 'reader'), ['api'])
 
     const imported = await liar.downloadOf(path, await fileObject(path, 'poison\n'))

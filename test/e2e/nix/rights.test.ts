@@ -63,7 +63,7 @@ test('nix: a cache token is read-only, and an upload cannot replace an existing 
   assert.deepEqual(await upload(reader, fresh), [403, 403])
   assert.deepEqual(await upload(member, fresh), [201, 201])
   assert.deepEqual(await upload(member, path), [201, 200])
-  // An older node reports an upload without checking it.
+  // A node may report an upload without checking it.
   const objects = [{ path, closure: refOfBytes(ARCHIVE) }]
   assert.deepEqual(await order(root, 'object-places', { objects, node: edge.file.peerId }), {
     discarded: [path],

@@ -38,7 +38,6 @@ test('derivation-graph: too many inputs refuse only the targets that need the jo
     {
       upload: { addBytes: () => undefined },
       find: async () => new Map(),
-      listNodes: async () => [],
       read: (path) => all.get(path) ?? assert.fail(path),
       inputsFor: async (sources) => Object.fromEntries(sources.map((name) => [name, SOURCE])),
       onRefused(path, error) {

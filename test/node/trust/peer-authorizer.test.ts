@@ -233,16 +233,16 @@ test('handshake: the reason for rejecting a known member is kept until it is adm
 
 test('handshake: on a protocol mismatch, both sides name the node to upgrade', async () => {
   const [root, member] = [rootOf(), memberOf()]
-  const { max } = PROTOCOL_VERSIONS
-  const ofProtocolOne = (program: string) =>
-    member.greeting({ versions: { min: 1, max: 1 }, program })
-  const text = 'arm-1 has mesh 0.6.0, which is too old for mesh 0.8.0 on root: upgrade arm-1'
+  const { min, max } = PROTOCOL_VERSIONS
+  const upTo = (newest: number) =>
+    member.greeting({ versions: { min: 1, max: newest }, program: '0.1.0' })
+  const text = 'arm-1 has mesh 0.1.0, which is too old for mesh 0.8.0 on root: upgrade arm-1'
   assert.deepEqual(
-    await root.keeper.answer(ofProtocolOne('0.6.0'), member.end),
+    await root.keeper.answer(upTo(min - 1), member.end),
     refused('MESH0121', text, UPGRADE_STEP),
   )
   assert.deepEqual(root.keeper.outdated.problems(), [text])
-  assert.equal((await root.keeper.answer(ofProtocolOne('0.7.0'), member.end)).type, 'welcome')
+  assert.equal((await root.keeper.answer(upTo(min), member.end)).type, 'welcome')
   assert.deepEqual(root.keeper.outdated.problems(), [])
   const newer = { versions: { min: max + 1, max: max + 2 }, program: '9.0.0' }
   await assert.rejects(

@@ -67,13 +67,13 @@ test('lending view: mesh why says why each idle worker does not lend', () => {
     cpus: 4,
     environment: environment({ system: 'aarch64-linux' }),
   })
-  world.node('old', { parent: root, cpus: 4, isOld: true })
+  world.node('off', { parent: root, cpus: 4 }).mirrors.isEnabled = false
   const cut = world.node('cut', { parent: root, cpus: 4 })
   home.want(9)
   world.pass(600)
   cut.finish({ kind: 'infrastructure', code: 'MESH0505', message: 'home is out of reach' })
   assert.deepEqual(why(), [
-    'Its paused compilers wait for its own worker: no idle worker can take them (slow: it is less than half as fast; arm: it could not build the package itself; cut: it is tried again later, because home is out of reach; old: it has worker.lending = false, or runs mesh 0.7).',
+    'Its paused compilers wait for its own worker: no idle worker can take them (slow: it is less than half as fast; arm: it could not build the package itself; cut: it is tried again later, because home is out of reach; off: it has worker.lending = false).',
   ])
 })
 

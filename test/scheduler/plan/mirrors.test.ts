@@ -106,7 +106,6 @@ test('mirrors: only a worker that could build the package itself, and is fast en
   worker('emulating', { environment: environment({ ...own, machine: 'aarch64-linux' }) })
   worker('unsandboxed', { environment: environment({ ...own, isolation: 'host' }) })
   worker('slow', { speed: 0.4 })
-  worker('old', { isOld: true })
   worker('off').mirrors.isEnabled = false
   worker('drained')
   const order = { selector: 'drained', reason: '', deadlineMs: null }
@@ -191,7 +190,7 @@ test('mirrors: a lender that loses its parent ends its mirror', () => {
   assert.deepEqual([lender.lent, home.lenders], [{}, []])
 })
 
-test('mirrors: workers below different relays lend to each other, but none below a relay of 0.7', () => {
+test('mirrors: workers below different relays lend to each other', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const left = world.node('left', { parent: root })
@@ -199,15 +198,14 @@ test('mirrors: workers below different relays lend to each other, but none below
   root.submit('r', [wholePackage('llvm')])
   const right = world.node('right', { parent: root, cpus: 2 })
   const deep = world.node('deep', { parent: right })
-  const old = world.node('old', { parent: root, isOld: true })
-  const workers = [left, deep, old].map((parent) =>
+  const workers = [left, deep].map((parent) =>
     world.node(`below-${parent.name}`, { parent, cpus: 4 }),
   )
   home.want(60)
   world.pass(SOON_MS)
   assert.deepEqual(
     [right, ...workers].map(({ lent }) => lent),
-    [{ llvm: 2 }, { llvm: 4 }, { llvm: 4 }, {}],
+    [{ llvm: 2 }, { llvm: 4 }, { llvm: 4 }],
   )
   assert.deepEqual(home.lenders.toSorted(), ['below-deep', 'below-left', 'right'])
   home.finish()

@@ -101,7 +101,7 @@ test('swarm: the origin may leave once every chunk is on some peer', async () =>
   for (const node of nodes) assert.deepEqual(refOf(await bytesIn(node, REF)), REF)
 })
 
-test('swarm: peers of an older version are ordinary sources', async () => {
+test('swarm: peers without swarms are ordinary sources', async () => {
   await using mesh = new SwarmMesh()
   const old = await mesh.add('old', { isOld: true })
   await old.store.put(WHOLE)

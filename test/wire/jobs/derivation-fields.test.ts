@@ -40,7 +40,7 @@ test('fields: jobs have the keys, actions, slots and signatures that 0.5 gave th
   assert.deepEqual(Object.fromEntries(digests), JSON.parse(readFileSync(golden, 'utf8')))
 })
 
-test('fields: the objects in a derivation have the fields of 0.5, since its nodes verify their signature', () => {
+test('fields: the objects in a derivation have the fields of 0.5, which the subject of a signature covers', () => {
   const { needs, run, vm, variants, fetch } = DerivationWire.shape
   assert.deepEqual(
     [needs, run, vm.unwrap(), variants.element, fetch.unwrap()].map(({ shape }) =>

@@ -3,7 +3,6 @@
  * inputs. The trace has what the compile really read and looked for, and each line of it must hold here.
  */
 import { basename, dirname } from 'node:path'
-import { allGetSeparateInodes } from '../../../files/duplicate-file-detector.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
@@ -170,9 +169,9 @@ export function identityMismatchOf(
   return undefined
 }
 
-/** Whether equal files act as distinct on a worker. Empty ones share an inode, which affects only dependency files. */
+/** The action cache has results of sandboxes in which empty files shared an inode, which affects only dependency files. */
 const haveOwnInodes = ({ dependencyFile }: Identities, files: readonly FileNode[]): boolean =>
-  files[0]?.size === 0 ? dependencyFile === undefined : allGetSeparateInodes(files)
+  files[0]?.size !== 0 || dependencyFile === undefined
 
 const mayBeIncludedOnce = ({ inputs, index }: Identities, files: readonly FileNode[]): boolean =>
   inputs.marksOthersOnce || files.some((file) => directivesOf(index, file).mayBeOnce)

@@ -355,7 +355,7 @@ export class MembersApi {
   #memberView(member: StoredMember): MemberView {
     const { holder, name, roles, tags, joinedAtWallMs, notAfterWallMs } = member
     const revocation = this.#deps.trust.trustState?.revocationOf(holder)
-    const view: MemberView = {
+    const view: Omit<MemberView, 'canReturnUntil'> = {
       name,
       peerId: holder,
       roles,

@@ -186,15 +186,13 @@ export class NodeShutdownTracker {
     }
     const peerId = this.#connectedPeerOf(name)
     using limit = this.#limit(CALL_MS)
-    const { check, progress, isVerified } = await descendantRpc.handOver(
+    const { check, progress } = await descendantRpc.handOver(
       peerId,
       { kind: 'check', handsOver },
       limit.signal,
     )
     if (check === undefined) return progress ? { progress } : {}
-    const named = { ...check, node: root?.name ?? check.node }
-    const problem = `${name} has not verified its copies; upgrade it, and check again`
-    return { check: isVerified === true ? named : markUnsafeToRemove(named, problem) }
+    return { check: { ...check, node: root?.name ?? check.node } }
   }
 
   /** Throws as `check` does, and MESH0604 for a node that cannot tell. */

@@ -103,7 +103,6 @@ export class NixPathIndex {
       isOpen(one) ? 'open' : 'withheld',
     )
     return {
-      isDecided: true,
       objects: open.map(({ path, closure, upload, content, deriver, isDropped }) => ({
         path,
         closure,
@@ -120,7 +119,6 @@ export class NixPathIndex {
   findPrivate({ hashes }: NixHashQuery, owner: Submitter): ObjectLocations {
     const found = hashes.flatMap((hash) => this.#deps.decisions.findPrivate(owner, hash) ?? [])
     return {
-      isDecided: true,
       objects: found.map(({ path, closure, content }) => ({ path, closure, content })),
     }
   }

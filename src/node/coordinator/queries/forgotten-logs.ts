@@ -109,7 +109,7 @@ function notKeptError(what: string, unsearched: readonly string[]): MeshError {
     return new MeshError('MESH0601', `${what}, and no node keeps a log of it`, { hints })
   return new MeshError(
     'MESH0601',
-    `${what}; its log may be on a node that is offline, silent or of an older version: ${unsearched.join(', ')}`,
+    `${what}; its log may be on a node that is offline or silent: ${unsearched.join(', ')}`,
     { hints: ['see the nodes: mesh nodes', ...hints] },
   )
 }
