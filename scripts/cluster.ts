@@ -4,7 +4,7 @@
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, openSync, closeSync, readFileSync, watch } from 'node:fs'
+import { mkdirSync, openSync, closeSync, readFileSync } from 'node:fs'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -15,13 +15,13 @@ import { NODE_FILE, DaemonInfoFile } from '../src/wire/machines/node-file.ts'
 /** The programs of this checkout. */
 const BIN = join(import.meta.dirname, '../bin')
 
-/** Startup timeout, long enough for a busy machine. */
-const READY_MS_MAX = 60_000
+/** Only a hang makes a wait this long. It is shorter than the limit of a test, so that the error names the wait. */
+const HANG_MS = 5 * 60_000
 /** Grace period between SIGTERM and SIGKILL. */
 const STOP_MS_MAX = 10_000
 const LOG_LINES_SHOWN = 20
 /** Initial polling interval. */
-const POLL_MS = 50
+const POLL_MS = 20
 /** Maximum polling interval. Polling backs off because each query costs the daemon CPU time. */
 const POLL_MS_MAX = 250
 
@@ -110,7 +110,7 @@ export async function openCluster(
       signal?.throwIfAborted()
       const child = spawnDaemon(directory, { programs, ...options })
       children.push(child)
-      const file = await untilReady(child, options.readyMs ?? READY_MS_MAX, signal)
+      const file = await untilReady(child, options.readyMs ?? HANG_MS, signal)
       return {
         name: options.name,
         directory: child.directory,
@@ -190,39 +190,22 @@ function spawnDaemon(base: string, options: DaemonOptions & { readonly programs:
 }
 
 /** Waits for `node.json` of this very process; a stale one has another pid. */
-function untilReady(child: Child, limitMs: number, signal?: AbortSignal): Promise<DaemonInfoFile> {
-  return new Promise((resolve, reject) => {
-    let isOver = false
-    const end = (settle: () => void): void => {
-      if (isOver) return
-      isOver = true
-      watcher.close()
-      clearTimeout(timer)
-      signal?.removeEventListener('abort', onAbort)
-      settle()
-    }
-    const fail = (what: string): void =>
-      end(() => {
-        const lines = lastLines(child.log)
-        reject(new Error(`node ${child.name} ${what}; its last log lines:\n${lines}`))
-      })
-    const look = (): void => {
-      try {
-        const file = readNodeFile(child.directory)
-        if (file?.pid === child.process.pid && file !== undefined) end(() => resolve(file))
-      } catch (error) {
-        end(() => reject(error))
-      }
-    }
-    const onAbort = (): void => end(() => reject(signal?.reason))
-    const watcher = watch(child.directory, look)
-    const timer = setTimeout(() => fail(`was not ready in ${limitMs / 1000} s`), limitMs)
-    signal?.addEventListener('abort', onAbort, { once: true })
-    void child.exited.then(() =>
-      fail(`ended with ${child.process.exitCode ?? child.process.signalCode} before it was ready`),
-    )
-    look()
-  })
+async function untilReady(
+  child: Child,
+  limitMs: number,
+  signal?: AbortSignal,
+): Promise<DaemonInfoFile> {
+  const end = performance.now() + limitMs
+  const failure = (what: string): Error =>
+    new Error(`node ${child.name} ${what}; its last log lines:\n${lastLines(child.log)}`)
+  for (; performance.now() < end; await delay(POLL_MS)) {
+    signal?.throwIfAborted()
+    const file = readNodeFile(child.directory)
+    if (file !== undefined && file.pid === child.process.pid) return file
+    const status = child.process.exitCode ?? child.process.signalCode
+    if (status !== null) throw failure(`ended with ${status} before it was ready`)
+  }
+  throw failure(`was not ready in ${limitMs / 1000} s`)
 }
 
 function readNodeFile(directory: string): DaemonInfoFile | undefined {
@@ -286,8 +269,8 @@ export function lastJson({ code, stdout, stderr }: Finished): unknown {
 /** Polls until `probe` returns a value other than false. Throws after `limitMs`, naming `what`. */
 export async function until<T>(
   what: string,
-  probe: () => Promise<T | false | undefined>,
-  limitMs = READY_MS_MAX,
+  probe: () => Promise<T | false | undefined> | T | false | undefined,
+  limitMs = HANG_MS,
 ): Promise<T> {
   const end = performance.now() + limitMs
   for (let pauseMs = POLL_MS; ; pauseMs = Math.min(pauseMs * 1.2, POLL_MS_MAX)) {

@@ -21,7 +21,6 @@ import { openMesh, until, type Daemon, type Desk } from './meshes.ts'
 
 const SEED = Number(process.env['MESH_STORM_SEED'] ?? 1)
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 4)
-const WAIT_MS_MAX = 180_000
 const skip = lacks('g++', 'make') || lacksSandbox()
 
 const treeOf = ({ pid }: Daemon): ProcessStat[] => statsOfTree(pid, 1_000)
@@ -30,7 +29,7 @@ const compilersOn = (worker: Daemon): ProcessStat[] =>
 const isLive = ({ pid, startTicks }: ProcessStat): boolean =>
   liveStatOf(pid)?.startTicks === startTicks
 const holds = (what: string, is: () => boolean): Promise<true> =>
-  until(what, async () => is() || undefined, WAIT_MS_MAX)
+  until(what, async () => is() || undefined)
 
 /** A job whose script runs until `finish` puts a file `stop` into its directory. */
 class Job {

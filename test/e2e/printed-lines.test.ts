@@ -156,12 +156,8 @@ test('printed lines: the status names closed ports and firewalls', OPTIONS, asyn
     /^laptop and one could not connect .+ ago, so inputs and outputs cross the root "hub": open the firewall or NAT in front of one \(10\.232\.0\.2, TCP 7421 and 7420\)$/,
   )
   lan.unhide(ONE)
-  await until(
-    'a build to find the open route',
-    async () => {
-      await build(desk, randomBytes(100_000))
-      return (await statusOf(desk)).notices?.length === 0 || undefined
-    },
-    120_000,
-  )
+  await until('a build to find the open route', async () => {
+    await build(desk, randomBytes(100_000))
+    return (await statusOf(desk)).notices?.length === 0 || undefined
+  })
 })

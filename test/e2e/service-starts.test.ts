@@ -67,7 +67,6 @@ test('service: a worker returns to its preferred parent, and keeps its job', asy
     'the relay as the parent',
     async () =>
       (await mesh.desk(worker).ask(Status, '/api/status'))?.parents[0]?.connected || undefined,
-    120_000,
   )
   await desk.untilReady('w1')
   const [job] = await desk.jobs()

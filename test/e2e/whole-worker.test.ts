@@ -11,7 +11,6 @@ import { lacks } from '../support/needs.ts'
 import {
   makeFakeCompiler,
   startAll,
-  TURNS_MS_MAX,
   uniqueMark,
   untilCompilers,
 } from '../worker/throttle/fake-compilers.ts'
@@ -136,16 +135,12 @@ test(
     await compilers.until('a b (c) (d) (e)')
     const { id } = await desk.job('large')
     const whyOnce = (waitsFor: string): Promise<string> =>
-      until(
-        `compilers that wait for ${waitsFor}`,
-        async () => {
-          const why = await desk.ask(JobWaitExplanation, `/api/jobs/${id}/why`)
-          if (why?.load?.waitsFor !== waitsFor) return undefined
-          const text = (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
-          return text.includes('paused') ? text : undefined
-        },
-        TURNS_MS_MAX,
-      )
+      until(`compilers that wait for ${waitsFor}`, async () => {
+        const why = await desk.ask(JobWaitExplanation, `/api/jobs/${id}/why`)
+        if (why?.load?.waitsFor !== waitsFor) return undefined
+        const text = (await desk.mesh('why', id)).stdout.replaceAll(/\s+/g, ' ')
+        return text.includes('paused') ? text : undefined
+      })
     assert.match(
       await whyOnce('cpus'),
       /It uses \d\.\d CPUs and .* with a job count of 2; [2-4] compilers run, and [1-3] (is|are) paused because the other CPUs/,

@@ -8,9 +8,9 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
 import { promisify } from 'node:util'
+import { until } from '../../scripts/cluster.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { CLIENTS_MAX, JobCountSocket, makeToken } from '../../src/jobserver/count-socket.ts'
-import { until } from '../worker/builds.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 const TOKEN = makeToken(systemRandom())

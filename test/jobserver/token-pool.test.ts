@@ -7,10 +7,10 @@ import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
+import { until } from '../../scripts/cluster.ts'
 import { systemClock } from '../../src/base/clock.ts'
 import { TokenFifo } from '../../src/jobserver/token-fifo.ts'
 import { TokenPool } from '../../src/jobserver/token-pool.ts'
-import { until } from '../worker/builds.ts'
 
 class Pools implements AsyncDisposable {
   readonly pool: TokenPool

@@ -4,11 +4,10 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { test } from 'node:test'
-import { setTimeout as delay } from 'node:timers/promises'
+import { until } from '../../scripts/cluster.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { signalTree } from '../../src/proc/signal-processes.ts'
 
-const TIMEOUT_MS = 20_000
 const SKIP = process.platform === 'linux' ? false : 'needs /proc of Linux'
 
 /** Returns the process state from /proc, or '' if the process has exited. */
@@ -16,15 +15,6 @@ function stateOf(pid: number): string {
   if (!existsSync(`/proc/${pid}/stat`)) return ''
   const text = readFileSync(`/proc/${pid}/stat`, 'latin1')
   return text.slice(text.lastIndexOf(')') + 2)[0] ?? ''
-}
-
-/** Polls until the condition holds, because signals are delivered asynchronously. */
-async function until(holds: () => boolean, told: () => string): Promise<void> {
-  const deadline = performance.now() + TIMEOUT_MS
-  while (!holds()) {
-    assert(performance.now() < deadline, `it never came true: ${told()}`)
-    await delay(1)
-  }
 }
 
 const statesOf = (pids: readonly number[]): string =>
@@ -58,10 +48,7 @@ async function startTree(): Promise<{ pid: number; all: number[]; end: () => voi
     text += String(piece)
   }
   // A shell that is stopped during vfork never reaches state T, so wait for all commands to start.
-  await until(
-    () => sleepsOf(pid) === 3,
-    () => `${sleepsOf(pid)} of them sleep`,
-  )
+  await until('three sleeps', () => sleepsOf(pid) === 3)
   const all = [...new Set([pid, ...text.trim().split('\n').map(Number)])]
   return { pid, all, end: () => process.kill(-pid, 'SIGKILL') }
 }
@@ -72,15 +59,9 @@ test('signalTree: stops and resumes every process of a build', { skip: SKIP }, a
     assert.equal(all.length, 3)
     const count = signalTree(pid, 'SIGSTOP', { isRootIncluded: true })
     assert.ok(count >= 3, `${count} were stopped`)
-    await until(
-      () => all.every((one) => stateOf(one) === 'T'),
-      () => statesOf(all),
-    )
+    await until('all to stop', () => all.every((one) => stateOf(one) === 'T'))
     signalTree(pid, 'SIGCONT', { isRootIncluded: true })
-    await until(
-      () => all.every((one) => stateOf(one) !== 'T'),
-      () => statesOf(all),
-    )
+    await until('all to continue', () => all.every((one) => stateOf(one) !== 'T'))
   } finally {
     end()
   }
@@ -91,10 +72,7 @@ test('signalTree: the root process keeps running if it is excluded', { skip: SKI
   try {
     assert.ok(signalTree(pid, 'SIGSTOP', { isRootIncluded: false }) >= 2)
     // One of the children may be exiting.
-    await until(
-      () => childrenOf(pid).some((one) => stateOf(one) === 'T'),
-      () => statesOf([pid, ...childrenOf(pid)]),
-    )
+    await until('a child to stop', () => childrenOf(pid).some((one) => stateOf(one) === 'T'))
     assert.notEqual(stateOf(pid), 'T')
   } finally {
     end()

@@ -4,7 +4,6 @@ import { existsSync, readlinkSync } from 'node:fs'
 import { mkdir, mkdtemp, readdir, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import { systemClock } from '../../src/base/clock.ts'
 import { openExecutor } from '../../src/worker/executor/open-executor.ts'
 import type {
@@ -132,20 +131,6 @@ export async function readRun(outcome: BuildOutcome, directory: string): Promise
     stdout: text('stdout'),
     stderr: text('stderr'),
     notes: text('mesh'),
-  }
-}
-
-/** Waits for a condition, at most `limitMs`. */
-export async function until(
-  what: string,
-  condition: () => Promise<boolean> | boolean,
-  limitMs = 60_000,
-): Promise<void> {
-  const deadline = performance.now() + limitMs
-  // Back off, since some conditions scan all processes.
-  for (let pauseMs = 10; !(await condition()); pauseMs = Math.min(pauseMs * 1.2, 100)) {
-    assert(performance.now() < deadline, `never came true: ${what}`)
-    await delay(pauseMs)
   }
 }
 

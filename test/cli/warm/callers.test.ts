@@ -4,11 +4,11 @@ import { execFileSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { openPlace } from '../../compile/local-place.ts'
 import { shell, succeeds } from '../../e2e/compiles.ts'
 import { lacks } from '../../support/needs.ts'
 import { warmPidsIn } from '../../support/warm-process.ts'
-import { until } from '../../worker/builds.ts'
 
 const options = { skip: lacks('bash', 'gcc', 'make') }
 const pidsOf = ({ place }: ReturnType<typeof openPlace>): number[] =>

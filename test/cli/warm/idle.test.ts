@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { cpSync, existsSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { IDLE_MS, IdlePeriods, PAUSE_MS } from '../../../src/cli/warm/idle-periods.ts'
 import { openPlace } from '../../compile/local-place.ts'
 import { succeeds } from '../../e2e/compiles.ts'
@@ -10,7 +11,6 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { lacks } from '../../support/needs.ts'
 import { PROGRAMS } from '../../support/programs.ts'
 import { warmPidsIn } from '../../support/warm-process.ts'
-import { until } from '../../worker/builds.ts'
 
 const skip = lacks('bash', 'gcc')
 /** SIGUSR2 steps the clock of the resident process to its pause. With NODE_DEBUG, one of the few variables that it gets, it has too much memory. */

@@ -14,7 +14,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { until } from '../../worker/builds.ts'
+import { until } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH } from '../../support/programs.ts'
 import { FakeDaemon } from '../fake-daemon.ts'

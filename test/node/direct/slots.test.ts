@@ -1,6 +1,7 @@
 /** Jobs in the slots of a real worker, sent over a job stream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import type { OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
 import {
   DEFAULT_LIMITS,
@@ -11,7 +12,6 @@ import {
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { verifySignedResult } from '../../../src/wire/jobs/result.ts'
 import { LEASE_MS } from '../../../src/wire/work/work-messages.ts'
-import { until } from '../../worker/builds.ts'
 import { never } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { CALLER, job } from './samples.ts'

@@ -6,13 +6,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { Attempt } from '../../../src/worker/attempt/attempt.ts'
 import { watchEarlyOutput } from '../../../src/worker/attempt/early-output.ts'
 import { EARLY_OUTPUT_BYTES_MAX } from '../../../src/wire/jobs/compile-action.ts'
 import { job, slotLease } from '../../node/direct/samples.ts'
 import { openScene } from '../../node/direct/scene.ts'
-import { until } from '../builds.ts'
 
 test('a sandboxed job sends its early output', async () => {
   await using scene = await openScene()

@@ -6,6 +6,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import {
   kernelControlFiles,
@@ -21,7 +22,6 @@ import {
 } from '../../../src/worker/cgroups/parent-cgroups.ts'
 import { findHierarchies } from '../../../src/io/fs/cgroup-hierarchies.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
-import { until } from '../builds.ts'
 import { FakeCgroups } from '../fake-cgroups.ts'
 import { makeRoot } from '../probe/roots.ts'
 

@@ -4,13 +4,14 @@ import { randomBytes } from 'node:crypto'
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import type { BuildSpec } from '../../../src/worker/executor/executor.ts'
 import { CREDENTIALS_DIRECTORY } from '../../../src/worker/executor/executor-protocol.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { filesWith } from '../../support/files-with.ts'
-import { Builds, processesWith, readRun, uniqueSleep, until, whyNot } from '../builds.ts'
+import { Builds, processesWith, readRun, uniqueSleep, whyNot } from '../builds.ts'
 
 const TOKEN = `npm_${randomBytes(18).toString('hex')}`
 const KEY = `-----BEGIN KEY-----\n${randomBytes(48).toString('base64')}\n-----END KEY-----\n`

@@ -7,6 +7,7 @@ import { mkdir, mkdtemp, mkdtempDisposable, readFile, writeFile } from 'node:fs/
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { openExecutor } from '../../../src/worker/executor/open-executor.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
@@ -20,7 +21,6 @@ import {
   readRun,
   spawnerOf,
   uniqueSleep,
-  until,
   whyNot,
 } from '../builds.ts'
 

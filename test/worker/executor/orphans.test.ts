@@ -6,13 +6,14 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { readBuildRecords, writeBuildRecord } from '../../../src/worker/executor/build-records.ts'
 import { openExecutor } from '../../../src/worker/executor/open-executor.ts'
 import { killAllOrphans } from '../../../src/worker/executor/orphans.ts'
 import { liveStatOf } from '../../../src/proc/process-stat.ts'
 import { killProcess } from '../../../src/proc/signal-processes.ts'
-import { processesWith, spawnerOf, uniqueSleep, until } from '../builds.ts'
+import { processesWith, spawnerOf, uniqueSleep } from '../builds.ts'
 
 const clock = systemClock()
 

@@ -13,6 +13,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { AttemptDirectories } from '../../../src/worker/attempt/directories.ts'
 import { attemptStartCtimeMs, readDiskUse } from '../../../src/worker/running/disk-use.ts'
 import { ReusableResourcePool } from '../../../src/worker/executor/reusable-resource-pool.ts'
@@ -21,7 +22,7 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
 import { sweeperOf } from '../../support/sweeper.ts'
-import { Builds, firstProcessesOf, spawnerOf, until, whyNot } from '../builds.ts'
+import { Builds, firstProcessesOf, spawnerOf, whyNot } from '../builds.ts'
 
 const MIB = 1024 * 1024
 

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import {
   acceptanceChecks,
   parseCheckOutput,
@@ -16,7 +17,7 @@ import { jobKey } from '../../../src/wire/jobs/derivation.ts'
 import { resolveDerivation } from '../../../src/wire/jobs/derivation-fields.ts'
 import { REFUSAL_MS_MAX, type Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
-import { Builds, processesWith, uniqueSleep, until } from '../builds.ts'
+import { Builds, processesWith, uniqueSleep } from '../builds.ts'
 
 let builds: Builds
 before(async () => {

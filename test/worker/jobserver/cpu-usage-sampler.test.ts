@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { BuildCgroup } from '../../../src/worker/cgroups/build-group.ts'
 import { kernelControlFiles, type ControlFiles } from '../../../src/worker/cgroups/control-files.ts'
@@ -9,7 +10,6 @@ import { CpuUsageSampler } from '../../../src/worker/jobserver/cpu-usage-sampler
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { killProcess } from '../../../src/proc/signal-processes.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
-import { until } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
 import { openByReading } from '../fake-cgroups.ts'
 

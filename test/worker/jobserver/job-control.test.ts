@@ -4,8 +4,9 @@ import { existsSync, readdirSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
-import { Builds, readRun, until, whyNot } from '../builds.ts'
+import { Builds, readRun, whyNot } from '../builds.ts'
 import { startedByThreads } from '../threaded-program.ts'
 import {
   count,

@@ -1,8 +1,9 @@
 /** Build limits other than time, output and memory. Exceeding one kills the whole build and names the limit. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { describeExceededLimit, diskLimitOf } from '../../../src/worker/executor/limit-failure.ts'
-import { Builds, processesWith, uniqueSleep, until } from '../builds.ts'
+import { Builds, processesWith, uniqueSleep } from '../builds.ts'
 
 const MIB = 2 ** 20
 const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }

@@ -3,8 +3,9 @@ import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { LogDecoder } from '../../../src/wire/logs/log-record.ts'
-import { Builds, until } from '../builds.ts'
+import { Builds } from '../builds.ts'
 
 let builds: Builds
 before(async () => {

@@ -15,8 +15,9 @@ import {
 import { createServer, type Server } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { childrenOf } from '../../../src/proc/process-tree.ts'
-import { Builds, processesWith, spawnerOf, uniqueSleep, until, whyNot } from '../builds.ts'
+import { Builds, processesWith, spawnerOf, uniqueSleep, whyNot } from '../builds.ts'
 
 describe('a build cannot escape from the sandbox', () => {
   let builds: Builds

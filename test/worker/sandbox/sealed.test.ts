@@ -5,9 +5,10 @@ import { chmod, lstat, mkdir, readFile, symlink, writeFile } from 'node:fs/promi
 import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { after, before, describe, test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { lacks } from '../../support/needs.ts'
-import { Builds, processesWith, readRun, spawnerOf, uniqueSleep, until, whyNot } from '../builds.ts'
+import { Builds, processesWith, readRun, spawnerOf, uniqueSleep, whyNot } from '../builds.ts'
 
 describe('builds are hermetic in the sandbox', () => {
   let builds: Builds

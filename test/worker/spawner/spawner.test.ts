@@ -4,6 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { statOf } from '../../../src/proc/process-stat.ts'
 import { findSandboxHelper } from '../../../src/worker/sandbox/helper-program.ts'
@@ -12,7 +13,6 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { compileNoNamespaces } from '../../support/namespaces.ts'
 import { placeHelper } from '../../support/programs.ts'
-import { until } from '../builds.ts'
 
 async function place() {
   const directory = directoryWith({})

@@ -2,8 +2,8 @@
 import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { until } from '../../../scripts/cluster.ts'
 import { allProcesses, readUnlessExited, statOf } from '../../../src/proc/process-stat.ts'
-import { until } from '../builds.ts'
 
 /** Compiles fake-compiler.c, and returns the program's path. It is static, so that it runs in any sandbox. */
 export function makeFakeCompiler(directory: string): string {
@@ -36,9 +36,6 @@ export function compilersOf(mark: string): string {
     .join(' ')
 }
 
-/** A turn ends only after its CPU time, and on a busy machine each of a build's compilers gets a few percent of a CPU. */
-export const TURNS_MS_MAX = 180_000
-
 /**
  * Waits until the compilers without parentheses run, and each of the others has been seen paused meanwhile. Those take
  * turns, and so may never be paused all at once.
@@ -54,7 +51,7 @@ export async function untilCompilers(mark: string, expected: string): Promise<vo
     return words.every((word) => seen.has(word))
   }
   try {
-    await until(`the compilers are "${expected}"`, isSeen, TURNS_MS_MAX)
+    await until(`the compilers are "${expected}"`, isSeen)
   } catch (error) {
     throw new Error(`the compilers are "${compilersOf(mark)}", not "${expected}"`, { cause: error })
   }

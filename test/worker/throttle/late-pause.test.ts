@@ -4,6 +4,7 @@ import { spawn } from 'node:child_process'
 import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { statOf, TICK_MS } from '../../../src/proc/process-stat.ts'
 import type { PauseListener } from '../../../src/worker/spawner/spawner.ts'
@@ -12,7 +13,6 @@ import {
   mayTraceSandboxes,
 } from '../../../src/worker/throttle/compiler-throttle.ts'
 import { directoryWith } from '../../support/directory-with.ts'
-import { until } from '../builds.ts'
 
 /** Runs the script, in which `./ld` is a shell, as a build with one CPU. */
 function throttled(t: TestContext, script: string, clock: Clock) {

@@ -3,18 +3,13 @@ import assert from 'node:assert/strict'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import type { BuildSpec } from '../../../src/worker/executor/executor.ts'
 import type { MeasuredLoad } from '../../../src/worker/throttle/load-meter.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
-import { Builds, readRun, spawnerOf, until } from '../builds.ts'
-import {
-  TURNS_MS_MAX,
-  makeFakeCompiler,
-  startAll,
-  uniqueMark,
-  untilCompilers,
-} from './fake-compilers.ts'
+import { Builds, readRun, spawnerOf } from '../builds.ts'
+import { makeFakeCompiler, startAll, uniqueMark, untilCompilers } from './fake-compilers.ts'
 
 const [MIB, GIB] = [2 ** 20, 2 ** 30]
 const skip = lacks('cc') || lacksSandbox()
@@ -42,7 +37,7 @@ async function openMachine(cpus: number, { memoryBytes = 4 * GIB } = {}) {
       /** Waits for a load that was measured after this call, and that satisfies `is`. */
       async untilLoad(is: (load: MeasuredLoad) => boolean): Promise<void> {
         const from = loads.length + 1
-        await until(`the load is ${String(is)}`, () => loads.slice(from).some(is), TURNS_MS_MAX)
+        await until(`the load is ${String(is)}`, () => loads.slice(from).some(is))
       },
       async succeed() {
         release()

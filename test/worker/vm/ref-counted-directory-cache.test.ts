@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import { test } from 'node:test'
+import { until } from '../../../scripts/cluster.ts'
 import { RefCountedDirectoryCache } from '../../../src/worker/vm/ref-counted-directory-cache.ts'
 import { directoryWith } from '../../support/directory-with.ts'
-import { until } from '../builds.ts'
 
 const { signal: never } = new AbortController()
 
