@@ -5,7 +5,6 @@ import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { get } from 'node:http'
 import { join } from 'node:path'
 import type { TestContext } from 'node:test'
-import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
 import {
   argumentsOf,
@@ -31,9 +30,11 @@ import {
 import { Changes } from '../../src/wire/api/sets.ts'
 import { RequestLending, RequestUtilization } from '../../src/wire/api/utilization.ts'
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
-import { advanceClock, startNode, stopNode } from '../support/hosted-programs.ts'
+import { CLOCK_ENV } from '../support/clock/clock-file.ts'
+import { ClockControl } from '../support/clock/clock-control.ts'
+import { startNode, stopNode } from '../support/hosted-programs.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
-import { PROGRAMS } from '../support/programs.ts'
+import { INJECTED_PROGRAMS, PROGRAMS } from '../support/programs.ts'
 
 export { freePort, until, type Daemon }
 
@@ -242,35 +243,16 @@ export interface Mesh extends Cluster {
   start(options: NodeOptions): Promise<Daemon>
   desk(daemon: Pick<Daemon, 'file'>): Desk
   /**
-   * Advances the clock of the daemons until `waiting` settles, for a wait that only their timers can end. A daemon in
-   * its own process keeps the real clock, so none may be running.
+   * Runs the daemons' clock fast until `waiting` settles, for a wait that only their timers can end. Builds, clients,
+   * etcd and old releases keep the real clock.
    */
   advanceUntil<T>(waiting: Promise<T>): Promise<T>
-}
-
-/**
- * A step is far shorter than a heartbeat, and the daemons run between two steps. So nodes that are alive keep their
- * links and leases, and a busy machine slows the clock down.
- */
-const STEP = { ms: 250, pauseMs: 20 }
-/** The rest of a wait passes in real time, so that a slow client or build meets none of the longer timeouts. */
-const ADVANCE_MS_MAX = 30_000
-
-/** Advances the clock of a mesh whose daemons have no link left that could time out. */
-export const advanceBy = ({ directory }: Mesh, ms: number): Promise<unknown> =>
-  advanceClock(directory, ms)
-
-async function stepUntil<T>(mesh: string, waiting: Promise<T>): Promise<T> {
-  const settled = Promise.allSettled([waiting])
-  for (let ms = 0; ms < ADVANCE_MS_MAX; ms += STEP.ms) {
-    if ((await Promise.race([settled, delay(STEP.pauseMs)])) !== undefined) break
-    await advanceClock(mesh, STEP.ms)
-  }
-  return waiting
+  /** Advances the clock in one jump, for daemons that have no link left that could time out. */
+  advanceBy(ms: number): Promise<void>
 }
 
 /** Starts a daemon in the process shared by all daemons of the test file. */
-async function startHosted(base: string, options: DaemonOptions): Promise<Daemon> {
+async function startHosted(base: string, clock: string, options: DaemonOptions): Promise<Daemon> {
   const { name } = options
   const directory = join(base, name)
   const log = `${directory}.log`
@@ -278,7 +260,7 @@ async function startHosted(base: string, options: DaemonOptions): Promise<Daemon
     argv: argumentsOf(directory, options),
     env: cleanEnv(),
     log,
-    mesh: base,
+    clock,
   })
   if ('code' in file)
     throw new Error(
@@ -300,11 +282,13 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
     programs: PROGRAMS,
     ...(t === undefined ? {} : { signal: t.signal }),
   })
+  const clock = new ClockControl(join(cluster.directory, '.clock'))
   const desks: Desk[] = []
   const hosted: Daemon[] = []
-  const processes: Daemon[] = []
+  const oldDaemons: Daemon[] = []
   const dispose = async (): Promise<void> => {
     for (const desk of desks) desk[Symbol.dispose]()
+    await clock[Symbol.asyncDispose]()
     await Promise.all(hosted.map((daemon) => daemon.stop()))
     await cluster[Symbol.asyncDispose]()
   }
@@ -316,14 +300,19 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       // Without a sandbox, a worker would take only the jobs that were submitted at its own socket.
       const open = lacksSandbox() && !args.includes('--isolation') ? ['--isolation', 'host'] : []
       const all = { ...options, args: [...systems, ...open, ...args] }
-      // Programs of another version cannot run in the process of the test.
       const isOwn = (options.programs ?? PROGRAMS) === PROGRAMS
-      if (isProcess || !isOwn || options.within !== undefined) {
+      // These peers count real time, so a clock that waits would let their leases end.
+      if (!isOwn || args.includes('--etcd')) clock.stopWaiting()
+      if (!isOwn) {
         const daemon = await cluster.start(all)
-        processes.push(daemon)
+        oldDaemons.push(daemon)
         return daemon
       }
-      const daemon = await startHosted(cluster.directory, all)
+      if (isProcess || options.within !== undefined) {
+        const within = ['env', `${CLOCK_ENV}=${clock.path}`, ...(options.within ?? [])]
+        return cluster.start({ ...all, within, programs: INJECTED_PROGRAMS })
+      }
+      const daemon = await startHosted(cluster.directory, clock.path, all)
       hosted.push(daemon)
       return daemon
     },
@@ -333,10 +322,11 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       return desk
     },
     advanceUntil(waiting) {
-      const running = processes.find(({ pid }) => existsSync(`/proc/${pid}`))
-      assert(running === undefined, `${running?.name} is a process, whose clock cannot be advanced`)
-      return stepUntil(cluster.directory, waiting)
+      const old = oldDaemons.find(({ pid }) => existsSync(`/proc/${pid}`))
+      assert(old === undefined, `${old?.name} is another program, whose clock cannot be advanced`)
+      return clock.advanceUntil(waiting)
     },
+    advanceBy: (ms) => clock.advanceBy(ms),
     [Symbol.asyncDispose]: dispose,
   }
 }

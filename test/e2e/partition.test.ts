@@ -1,7 +1,10 @@
 /** A worker that is cut off and comes back: its lease ends, its job goes elsewhere, its late result harms nothing. */
 import assert from 'node:assert/strict'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { lanFor } from '../support/netns.ts'
+import { endSleep, uniqueSleep } from '../worker/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { lacks } from '../support/needs.ts'
@@ -19,14 +22,22 @@ test(
     const desk = mesh.desk(root)
     await desk.untilReady('far', 'near')
     assert.equal((await desk.mesh('drain', 'near')).code, 0)
+    const mark = uniqueSleep()
     desk.write(
       'graph.mesh.toml',
-      `mesh = 1\n[derivation.nap]\nbuilder = "/bin/sh"\nargs = ["-c", 'sleep 12; date +%s%N > $out']\n`,
+      `mesh = 1\n[derivation.nap]\nbuilder = "/bin/sh"\nargs = ["-c", 'sleep ${mark}; date +%s%N > $out']\n`,
     )
     const following = desk.follow('submit', 'graph.mesh.toml', '--json')
-    await desk.untilJob('nap', 'building')
+    const { attempts } = await desk.untilJob('nap', 'building')
     lan.part([1], [0, 2])
+    await endSleep(mark)
+    const spool = join(mesh.directory, 'far', 'build', attempts[0]?.id ?? '')
+    await until('the build to end', () => !existsSync(spool))
     assert.equal((await desk.mesh('undrain', 'near')).code, 0)
+    await mesh.advanceUntil(
+      until('another attempt', async () => (await desk.job('nap')).attempts[1]),
+    )
+    await endSleep(mark)
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
     assert.deepEqual(
@@ -38,7 +49,7 @@ test(
     )
     const made = submitted(ended).outputs
     lan.join()
-    await desk.untilReady('far', 'near')
+    await mesh.advanceUntil(desk.untilReady('far', 'near'))
     await until('its late result to be told', async () =>
       (await desk.request())?.notices.join().includes('not reproducible') === true
         ? true

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { test } from 'node:test'
 import { childrenOf } from '../../src/proc/process-tree.ts'
-import { processesWith } from '../worker/builds.ts'
+import { endSleep, processesWith, uniqueSleep } from '../worker/builds.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 
@@ -36,7 +36,7 @@ test("survive-worker: a killed worker's jobs run elsewhere, and it gets jobs aga
   const desk = mesh.desk(dev)
   await desk.untilReady('w1', 'w2')
   // A duration that no other process on the machine has, to find the build by.
-  const sleeps = Array.from({ length: 4 }, (_, at) => `60.0${process.pid}${at}`)
+  const sleeps = Array.from({ length: 4 }, (_, at) => `600.0${process.pid}${at}`)
   const following = desk.follow('submit', desk.write('graph.mesh.toml', graph(sleeps)), '--json')
   const victim = await until('a part to build on w1', async () =>
     (await desk.jobs()).find(
@@ -52,7 +52,7 @@ test("survive-worker: a killed worker's jobs run elsewhere, and it gets jobs aga
   await until('its build to be gone', async () =>
     (await processesWith(mark)).length === 0 ? true : undefined,
   )
-  const ended = await following.ended
+  const ended = await mesh.advanceUntil(following.ended)
   assert.equal(ended.code, 0, ended.stderr)
   assert.deepEqual(submitted(ended).jobs, { built: 5, cached: 0, failed: 0, cancelled: 0 })
   assert.equal(desk.read('result/whole'), '0\n1\n2\n3\n')
@@ -68,10 +68,7 @@ test("survive-worker: a killed worker's jobs run elsewhere, and it gets jobs aga
 
   await mesh.start({ name: 'w1', ...worker })
   await desk.untilReady('w1')
-  const again = desk.write(
-    'again.mesh.toml',
-    graph(sleeps.map((seconds) => `0${seconds.slice(1)}`)),
-  )
+  const again = desk.write('again.mesh.toml', graph(sleeps.map((seconds) => seconds.slice(2))))
   const second = await desk.mesh('submit', again, '--json', '-o', 'again')
   assert.equal(second.code, 0, second.stderr)
   const nodes = (await desk.jobs()).slice(0, 5).map((job) => job.attempts[0]?.node)
@@ -101,7 +98,7 @@ for (const isolation of ['auto', 'host'])
       }
       const alone = await mesh.start({ ...options, isProcess: true })
       const desk = mesh.desk(alone)
-      const mark = `6.${isolation.length}${process.pid}`
+      const mark = uniqueSleep()
       desk.write(
         'graph.mesh.toml',
         `mesh = 1
@@ -132,6 +129,9 @@ sealed = ${isolation === 'auto'}
           return nap?.attempts[2]
         }),
       )
+      await desk.untilJob('nap', 'building')
+      await until('both sleeps of the third attempt', running)
+      await endSleep(mark)
       const ended = await following.ended
       assert.equal(ended.code, 0, ended.stderr)
       assert.equal(desk.read('result/nap'), 'slept\n')

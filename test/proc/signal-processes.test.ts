@@ -17,9 +17,6 @@ function stateOf(pid: number): string {
   return text.slice(text.lastIndexOf(')') + 2)[0] ?? ''
 }
 
-const statesOf = (pids: readonly number[]): string =>
-  pids.map((pid) => `${pid} ${stateOf(pid)}`).join(', ')
-
 /** How many processes of the session have become `sleep`. */
 function sleepsOf(session: number): number {
   const stats = readdirSync('/proc').flatMap((pid) => {

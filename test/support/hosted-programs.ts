@@ -58,11 +58,6 @@ export async function stopNode({ socket }: DaemonInfoFile): Promise<void> {
   await ask({ do: 'stop', socket })
 }
 
-/** Advances the clock of a mesh's nodes, unless they wait for the disk. */
-export async function advanceClock(mesh: string, ms: number): Promise<void> {
-  await ask({ do: 'advance', mesh, ms })
-}
-
 export async function runClient(line: ClientLine): Promise<Printed> {
   const printed = await ask({ do: 'run', line })
   if (printed === undefined || !('stdout' in printed)) throw new Error('a client printed nothing')

@@ -18,7 +18,7 @@ import type { Signal } from '../../src/node/program/node-system.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
 import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { SILENT } from '../cli/silent-output.ts'
-import { AdvancingClock } from './advancing-clock.ts'
+import { MeshClock } from './clock/mesh-clock.ts'
 import { recordCpuTime } from './cpu-time.ts'
 
 export interface NodeLine {
@@ -26,8 +26,8 @@ export interface NodeLine {
   readonly env: Env
   /** Path of the file that receives the node's output. */
   readonly log: string
-  /** Names the node's mesh, whose nodes share a clock. */
-  readonly mesh: string
+  /** Path of the clock file of the node's mesh. */
+  readonly clock: string
 }
 
 export interface ClientLine {
@@ -45,7 +45,6 @@ export interface Printed {
 export type Order =
   | { readonly do: 'start'; readonly line: NodeLine }
   | { readonly do: 'stop'; readonly socket: string }
-  | { readonly do: 'advance'; readonly mesh: string; readonly ms: number }
   | { readonly do: 'run'; readonly line: ClientLine }
 
 /** A request to the host process. */
@@ -59,26 +58,18 @@ export interface Answer {
 /** Running nodes by socket path. */
 const nodes = new Map<string, { stop(): Promise<unknown> }>()
 
-const clocks = new Map<string, AdvancingClock>()
-
-function clockOf(mesh: string): AdvancingClock {
-  const clock = clocks.get(mesh) ?? new AdvancingClock()
-  clocks.set(mesh, clock)
-  return clock
-}
-
-const isDiskBusy = (): boolean =>
-  process.getActiveResourcesInfo().some((name) => name.startsWith('FSReq'))
+/** Clocks by the path of their file. */
+const clocks = new Map<string, MeshClock>()
 
 /** Starts a daemon, and resolves when it is ready or has exited. */
-function start({ argv, env, log, mesh }: NodeLine): Promise<DaemonInfoFile | Printed> {
+function start({ argv, env, log, clock }: NodeLine): Promise<DaemonInfoFile | Printed> {
   const ready = Promise.withResolvers<DaemonInfoFile | Printed>()
   const listeners: ((signal: Signal) => void)[] = []
   const write = (text: string): void => appendFileSync(log, text)
   const ended = runNode(argv, {
     env,
     io: systemConfigIo(env, { isTty: false }),
-    clock: clockOf(mesh),
+    clock: clocks.getOrInsertComputed(clock, () => new MeshClock(clock)),
     random: systemRandom(),
     pid: process.pid,
     out: write,
@@ -148,10 +139,6 @@ async function answer(order: Order): Promise<Answer['value']> {
       return start(order.line)
     case 'run':
       return run(order.line)
-    case 'advance':
-      // A slow disk must not look like a silent node.
-      if (!isDiskBusy()) clockOf(order.mesh).advance(order.ms)
-      return undefined
     case 'stop':
       await nodes.get(order.socket)?.stop()
       return undefined

@@ -14,15 +14,21 @@ import { hasCode } from '../../src/base/errors.ts'
 const ROOT = join(import.meta.dirname, '../..')
 /** Located under `node_modules`, so that unbundled packages resolve. */
 const INSTALLATIONS = join(ROOT, 'node_modules/.cache/mesh')
-const HOST = 'test/support/program-host.ts'
+/** The tests' own entry points, by their names in `dist`. */
+const ENTRIES = {
+  'program-host': join(ROOT, 'test/support/program-host.ts'),
+  'node-main': join(ROOT, 'test/support/node-main.ts'),
+  'clock-thread': join(ROOT, 'test/support/clock/clock-thread.ts'),
+}
+/** The directory of a second installation, whose `mesh-node` starts at node-main.ts. */
+const INJECTED = 'injected'
 const SOURCES = [
   'src/**',
   'bin/*',
   'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
-  HOST,
-  'test/support/programs.ts',
-  'test/support/{advancing-clock,cpu-time}.ts',
+  'test/support/{programs,program-host,node-main,cpu-time}.ts',
+  'test/support/clock/{clock-file,clock-thread,mesh-clock}.ts',
   'test/cli/silent-output.ts',
   'package.json',
   'package-lock.json',
@@ -80,7 +86,7 @@ function digestOfSources(): string {
 async function bundleInto(directory: string): Promise<void> {
   // The bundler is loaded only when there is something to bundle.
   const { bundle } = await import('../../scripts/bundle.ts')
-  await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
+  await bundle(ROOT, directory, ENTRIES)
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { SANDBOX_HELPER } = await import('../../src/worker/sandbox/helper-program.ts')
   const { TRACERS } = await import('../../src/install/tracers.ts')
@@ -96,7 +102,12 @@ async function bundleInto(directory: string): Promise<void> {
     })
     compileSmallParts(join(directory, 'dist'), process.arch, compiler)
   }
-  symlinkSync(realpathSync(join(ROOT, 'node_modules')), join(directory, 'node_modules'))
+  const injected = join(directory, INJECTED)
+  cpSync(join(directory, 'bin/mesh-node'), join(injected, 'bin/mesh-node'))
+  mkdirSync(join(injected, 'dist/node'), { recursive: true })
+  symlinkSync('../../../dist/node-main.js', join(injected, 'dist/node/main.js'))
+  for (const home of [directory, injected])
+    symlinkSync(realpathSync(join(ROOT, 'node_modules')), join(home, 'node_modules'))
 }
 
 /** Names a changed copy of the installation, for tests to run instead. */
@@ -118,3 +129,6 @@ export function placeHelper(dataDirectory: string): void {
   cpSync(join(current, SANITIZED), join(dataDirectory, 'sandbox'), options)
 }
 export const PROGRAM_HOST = join(current, 'dist/program-host.js')
+export const CLOCK_THREAD = join(current, 'dist/clock-thread.js')
+/** The directory of a `mesh-node` that takes its clock from the test. */
+export const INJECTED_PROGRAMS = join(current, INJECTED, 'bin')

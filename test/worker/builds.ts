@@ -4,7 +4,9 @@ import { existsSync, readlinkSync } from 'node:fs'
 import { mkdir, mkdtemp, readdir, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { until } from '../../scripts/cluster.ts'
 import { systemClock } from '../../src/base/clock.ts'
+import { statOf } from '../../src/proc/process-stat.ts'
 import { openExecutor } from '../../src/worker/executor/open-executor.ts'
 import type {
   Build,
@@ -164,3 +166,13 @@ export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
 /** Returns the skip reason for a test that needs the sandbox. */
 export const whyNot = ({ sandbox }: Pick<Builds, 'sandbox'>): string =>
   lacksSandbox() || `this machine has no sandbox: ${sandbox.reasons.join('; ')}`
+
+/** Waits for a build's `sleep MARK` that has not left its session, and ends it. So a build takes as long as a test needs. */
+export async function endSleep(mark: string): Promise<void> {
+  const sleep = await until(`sleep ${mark}`, async () =>
+    (await processesWith(mark))
+      .map((pid) => statOf(pid))
+      .find((stat) => stat?.name === 'sleep' && stat.session !== stat.pid),
+  )
+  process.kill(sleep.pid, 'SIGKILL')
+}

@@ -8,7 +8,7 @@ import { test } from 'node:test'
 import type { GuixMachine } from '../../support/guix.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_SERVE } from '../../support/programs.ts'
-import { advanceBy, openMesh, until } from '../meshes.ts'
+import { openMesh, until } from '../meshes.ts'
 import { grantSocket, instantiate, moved, setUp } from './hook.ts'
 
 const DESCRIBE = `(use-modules (guix store) (guix derivations))
@@ -204,7 +204,7 @@ test(
       'the wait',
       async () => /mesh: waiting: .*root cannot be reached/.exec(await log())?.[0],
     )
-    await advanceBy(mesh, 61_000)
+    await mesh.advanceBy(61_000)
     assert.equal((await building).code, 0)
     assert.match(await log(), /not offloading: the root cannot be reached/)
   },

@@ -8,7 +8,7 @@ import { thisSystem } from '../../../src/client/submit/submission.ts'
 import { forbidsLending, GraphJson } from '../../../src/wire/jobs/derivation.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
-import { advanceBy, openMesh, until } from '../meshes.ts'
+import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
 const TARGETS = `with import ./prelude.nix; rec {
@@ -214,7 +214,7 @@ test('nix: a laptop waits for a root that was just lost, and then builds locally
   assert.match((await build('near')).stderr, /building '\S+-near\.drv' on 'ssh-ng/)
   await root.stop()
   const waiting = build('away')
-  await advanceBy(mesh, 61_000)
+  await mesh.advanceBy(61_000)
   for (const { code, stderr } of [await waiting, await build('later')]) {
     assert.equal(code, 0, stderr)
     assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)

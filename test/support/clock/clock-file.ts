@@ -1,0 +1,53 @@
+/**
+ * The file through which the daemons of a test share a clock (docs/adr/0072). It starts with the clock's setting, which
+ * only clock-thread.ts changes. Each process that uses the clock appends its pid.
+ */
+import { chmodSync, readSync, writeFileSync, writeSync } from 'node:fs'
+
+/** Gives node-main.ts the path of the file. */
+export const CLOCK_ENV = 'TEST_CLOCK_FILE'
+/** Tells a process that the clock has skipped ahead. A process without a handler ignores this signal. */
+export const SKIP_SIGNAL = 'SIGURG'
+
+export interface Setting {
+  /** The monotonic clock is this far ahead of the machine's. Waits lower it, and skips raise it. */
+  readonly offsetMs: number
+  /** The monotonic clock stops at this time. */
+  readonly limitMs: number
+  /** The wall clock is this far ahead of the machine's. It never waits, since files and certificates have real times. */
+  readonly skippedMs: number
+}
+
+export const REAL_TIME: Setting = { offsetMs: 0, limitMs: Infinity, skippedMs: 0 }
+
+/** The machine's monotonic time, which is the same in all processes. */
+export const machineMs = (): number => Number(process.hrtime.bigint()) / 1e6
+
+export const timeOf = ({ offsetMs, limitMs }: Setting, atMs: number = machineMs()): number =>
+  Math.min(atMs + offsetMs, limitMs)
+
+/** A setting is stored twice, so that a reader notices a write that is half done. */
+const recordOf = ({ offsetMs, limitMs, skippedMs }: Setting): Float64Array =>
+  Float64Array.of(offsetMs, limitMs, skippedMs, offsetMs, limitMs, skippedMs)
+
+const record = recordOf(REAL_TIME)
+export const SETTING_BYTES = record.byteLength
+
+export function createClockFile(path: string): void {
+  writeFileSync(path, recordOf(REAL_TIME))
+  // A daemon may run as another user.
+  chmodSync(path, 0o666)
+}
+
+export function writeSetting(fd: number, setting: Setting): void {
+  writeSync(fd, recordOf(setting), 0, SETTING_BYTES, 0)
+}
+
+export function readSetting(fd: number): Setting {
+  for (;;) {
+    readSync(fd, record, 0, SETTING_BYTES, 0)
+    const [offsetMs = 0, limitMs = 0, skippedMs = 0] = record
+    if (offsetMs === record[3] && limitMs === record[4] && skippedMs === record[5])
+      return { offsetMs, limitMs, skippedMs }
+  }
+}
