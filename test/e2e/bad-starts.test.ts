@@ -26,7 +26,7 @@ const argvOf = (directory: string, ...more: readonly string[]): string[] => [
 async function refuse(directory: string, ...more: readonly string[]): Promise<Refusal> {
   const log = `${directory}.refusal-${randomUUID()}`
   const argv = argvOf(directory, ...more)
-  const ended = await startNode({ argv, env: cleanEnv(), log, mesh: directory })
+  const ended = await startNode({ argv, env: cleanEnv(), log })
   assert('code' in ended, 'it started')
   return { code: ended.code, stderr: Buffer.from(ended.stderr).toString() }
 }

@@ -364,7 +364,7 @@ test('eviction: a graph whose own outputs fill the only online worker fails, als
   await closed.stop()
   const graph = manyOutputs(12).replaceAll(`-c ${MB} `, `-c ${0.91 * MB} `)
   const file = desk.write('g.mesh.toml', graph)
-  const { code, stdout, stderr } = await desk.mesh('submit', '--no-wait', file)
+  const { code, stdout, stderr } = await mesh.advanceUntil(desk.mesh('submit', '--no-wait', file))
   assert.equal(code, 73, stderr)
   // The root may not have claimed the newest outputs yet.
   assert.match(

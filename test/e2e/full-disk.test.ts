@@ -36,7 +36,7 @@ args = ["-c", 'echo fits > $out']
 `,
     )
   writeGraph(2)
-  const alone = await desk.mesh('submit', 'graph.mesh.toml', '-k', '--json')
+  const alone = await mesh.advanceUntil(desk.mesh('submit', 'graph.mesh.toml', '-k', '--json'))
   const { failures, jobs } = submitted(alone)
   assert.deepEqual([alone.code, failures[0]?.code, jobs.built], [73, 'MESH0503', 1], alone.stdout)
   assert.match(failures[0]?.message ?? '', /3 attempts failed.*the disk of w1 is full/)
@@ -54,7 +54,7 @@ args = ["-c", 'echo fits > $out']
     )
   })
   assert.equal((await desk.mesh('undrain', 'w2')).code, 0)
-  const ended = await following.ended
+  const ended = await mesh.advanceUntil(following.ended)
   assert.equal(ended.code, 0, ended.stderr)
   const { attempts } = await desk.job('big')
   assert.deepEqual(
@@ -92,17 +92,23 @@ test('full-disk: a coordinator with a full disk waits for free space', async (t)
   const following = desk.follow('submit', 'graph.mesh.toml', '--json')
   const status = await until('the owner to tell', async () => {
     const now = await desk.ask(Status, '/api/status')
-    return now !== undefined && now.problems.length > 0 ? now : undefined
+    return now?.problems.some((text) => text.includes('journal')) === true && now
   })
   assert.match(status.problems.join(), /journal.*no space|journal.*ENOSPC/i)
   const refused = await desk.mesh('nodes', 'revoke', 'stolen', '--json')
   assert.deepEqual([refused.code, problem(refused).code], [73, 'MESH0503'])
   assert.match(problem(refused).message, /^stolen is revoked .* root could not store that: ENOSPC/)
   rmSync(filler)
-  const ended = await following.ended
+  const ended = await mesh.advanceUntil(following.ended)
   assert.equal(ended.code, 0, ended.stderr)
   assert.equal((await desk.mesh('nodes', 'revoke', 'stolen')).code, 0)
-  assert.deepEqual((await desk.ask(Status, '/api/status'))?.problems, [])
+  // The node measures its disk only now and then.
+  await mesh.advanceUntil(
+    until(
+      'all problems to end',
+      async () => (await desk.ask(Status, '/api/status'))?.problems.length === 0,
+    ),
+  )
 })
 
 test('full-disk: a node starts on a full disk using the space that it set aside, and reports an error if it has none', async (t) => {
@@ -179,6 +185,6 @@ test('full-disk: a node reports a full disk and takes no jobs until space is fre
   assert.match((await there.mesh('du')).stdout, /full: .*on its disk; .*free disk space/)
   assert.deepEqual(waiting.attempts, [])
   rmSync(filler)
-  const ended = await following.ended
+  const ended = await mesh.advanceUntil(following.ended)
   assert.equal(ended.code, 0, ended.stderr)
 })

@@ -69,7 +69,7 @@ async function openPlace(t: TestContext): Promise<Place & AsyncDisposable> {
 async function joined({ mesh, root }: Place, ...roles: readonly string[]): Promise<HostileMember> {
   const made = await mesh.mesh(root, ['token', 'create', '--role', roles.join(','), '--json'])
   const { token } = z.looseObject({ token: z.string() }).parse(lastJson(made))
-  return HostileMember.join(token)
+  return HostileMember.join(token, mesh.openClock())
 }
 
 type Question = readonly [verb: 'GET' | 'POST', path: string, body?: string]
@@ -316,7 +316,7 @@ needs.features = ["honest"]
   const result = signResult(claim(mallory, lease), mallory.identity.signer)
   worker.finish(lease.attempt, { kind: 'built', result })
   assert.equal((await mesh.mesh(root, ['undrain', 'w1'])).code, 0)
-  const { code, stderr } = await ended
+  const { code, stderr } = await mesh.advanceUntil(ended)
   assert.equal(code, 0, stderr)
   assert.equal(desk.read('result/user'), HONEST)
 })

@@ -18,6 +18,7 @@ import {
   type Finished,
 } from '../../scripts/cluster.ts'
 import { freePort } from '../../scripts/free-port.ts'
+import type { Clock } from '../../src/base/clock.ts'
 import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import {
   BytesByOrigin,
@@ -32,6 +33,7 @@ import { RequestLending, RequestUtilization } from '../../src/wire/api/utilizati
 import { Workplace, type Ended } from '../cli/mesh-process.ts'
 import { CLOCK_ENV } from '../support/clock/clock-file.ts'
 import { ClockControl } from '../support/clock/clock-control.ts'
+import { MeshClock } from '../support/clock/mesh-clock.ts'
 import { startNode, stopNode } from '../support/hosted-programs.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { INJECTED_PROGRAMS, PROGRAMS } from '../support/programs.ts'
@@ -249,6 +251,8 @@ export interface Mesh extends Cluster {
   advanceUntil<T>(waiting: Promise<T>): Promise<T>
   /** Advances the clock in one jump, for daemons that have no link left that could time out. */
   advanceBy(ms: number): Promise<void>
+  /** Returns the daemons' clock, for a peer that the test plays itself. */
+  openClock(): Clock
 }
 
 /** Starts a daemon in the process shared by all daemons of the test file. */
@@ -300,7 +304,7 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       // Without a sandbox, a worker would take only the jobs that were submitted at its own socket.
       const open = lacksSandbox() && !args.includes('--isolation') ? ['--isolation', 'host'] : []
       const all = { ...options, args: [...systems, ...open, ...args] }
-      const isOwn = (options.programs ?? PROGRAMS) === PROGRAMS
+      const isOwn = [PROGRAMS, INJECTED_PROGRAMS].includes(options.programs ?? PROGRAMS)
       // These peers count real time, so a clock that waits would let their leases end.
       if (!isOwn || args.includes('--etcd')) clock.stopWaiting()
       if (!isOwn) {
@@ -327,6 +331,7 @@ export async function openMesh(t?: TestContext): Promise<Mesh> {
       return clock.advanceUntil(waiting)
     },
     advanceBy: (ms) => clock.advanceBy(ms),
+    openClock: () => new MeshClock(clock.path),
     [Symbol.asyncDispose]: dispose,
   }
 }

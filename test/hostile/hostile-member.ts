@@ -8,7 +8,7 @@ import { yamux } from '@libp2p/yamux'
 import { multiaddr } from '@multiformats/multiaddr'
 import { createLibp2p, type Libp2p } from 'libp2p'
 import { pino } from 'pino'
-import { systemClock } from '../../src/base/clock.ts'
+import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { randomId, systemRandom } from '../../src/base/random.ts'
 import { joinMesh } from '../../src/node/program/join/join-mesh.ts'
 import { frameStream } from '../../src/node/links/frame-stream.ts'
@@ -62,6 +62,7 @@ export class HostileMember implements AsyncDisposable {
   readonly address: string
   readonly identity: Identity
   readonly #certificate: Certificate
+  readonly #clock: Clock
   readonly #node: Libp2p
   readonly #stranger: Libp2p
 
@@ -71,6 +72,7 @@ export class HostileMember implements AsyncDisposable {
       readonly name: string
       readonly address: string
       readonly certificate: Certificate
+      readonly clock: Clock
       readonly node: Libp2p
       readonly stranger: Libp2p
     },
@@ -80,12 +82,13 @@ export class HostileMember implements AsyncDisposable {
     this.address = has.address
     this.identity = identity
     this.#certificate = has.certificate
+    this.#clock = has.clock
     this.#node = has.node
     this.#stranger = has.stranger
   }
 
   /** Joins with a token from `mesh token create`, retrying while an earlier flood has the address blocked. */
-  static async join(token: string): Promise<HostileMember> {
+  static async join(token: string, clock: Clock = systemClock()): Promise<HostileMember> {
     const identity = newIdentity()
     const signal = AbortSignal.timeout(JOIN_MS)
     const options = {
@@ -96,7 +99,7 @@ export class HostileMember implements AsyncDisposable {
       signal,
     }
     const join = (): ReturnType<typeof joinMesh> =>
-      joinMesh({ clock: systemClock(), log }, options).catch((error: unknown) => {
+      joinMesh({ clock, log }, options).catch((error: unknown) => {
         if (signal.aborted) throw error
         return join()
       })
@@ -105,6 +108,7 @@ export class HostileMember implements AsyncDisposable {
       name: certificate.name,
       address: membership.parents[0] ?? '',
       certificate: membership.certificate,
+      clock,
       node: await dialer(identity, membership.certificate),
       stranger: await dialer(newIdentity()),
     })
@@ -156,7 +160,7 @@ export class HostileMember implements AsyncDisposable {
     readonly onDesired?: (message: DesiredStateMessage) => void
   } = {}): Promise<PeerLink> {
     return openPeerLink(
-      { channel: await this.openChannel(WORK_PROTOCOL), clock: systemClock(), log },
+      { channel: await this.openChannel(WORK_PROTOCOL), clock: this.#clock, log },
       {
         hello: this.#helloAs(roles),
         handlers: () => ({ onDesired, onCall: (call) => answerCall(call, claimsAll) }),

@@ -40,7 +40,7 @@ class Tool {
     this.socket.write(text, 'latin1')
     return this
   }
-  hears(text: string): Promise<void> {
+  hears(text: string): Promise<true> {
     return until(`a client hears ${JSON.stringify(text)}`, () => this.heard === text)
   }
   async isRefused(): Promise<void> {

@@ -26,8 +26,8 @@ export interface NodeLine {
   readonly env: Env
   /** Path of the file that receives the node's output. */
   readonly log: string
-  /** Path of the clock file of the node's mesh. */
-  readonly clock: string
+  /** Path of the clock file of the node's mesh. Without it, the node has the real clock. */
+  readonly clock?: string
 }
 
 export interface ClientLine {
@@ -69,7 +69,10 @@ function start({ argv, env, log, clock }: NodeLine): Promise<DaemonInfoFile | Pr
   const ended = runNode(argv, {
     env,
     io: systemConfigIo(env, { isTty: false }),
-    clock: clocks.getOrInsertComputed(clock, () => new MeshClock(clock)),
+    clock:
+      clock === undefined
+        ? systemClock()
+        : clocks.getOrInsertComputed(clock, () => new MeshClock(clock)),
     random: systemRandom(),
     pid: process.pid,
     out: write,

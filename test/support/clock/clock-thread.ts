@@ -5,7 +5,8 @@
  *
  * This is a thread, because a test may block its own while a command needs the daemons' timers.
  */
-import { openSync, readdirSync, readSync } from 'node:fs'
+import { openSync, readdirSync, readlinkSync, readSync } from 'node:fs'
+import { basename } from 'node:path'
 import { parentPort, workerData } from 'node:worker_threads'
 import { liveStatOf, readUnlessExited, statOf } from '../../../src/proc/process-stat.ts'
 import {
@@ -35,6 +36,8 @@ const LOOK_MS = 15
 
 const { path }: { path: string } = workerData
 const fd = openSync(path, 'r+')
+/** The test's own process may use the clock too. */
+const ownId = basename(readlinkSync('/proc/thread-self'))
 let setting = REAL_TIME
 let leadMs = LEAD_MS
 let hurryMs = 0
@@ -59,7 +62,7 @@ function isBusy(pid: number): boolean {
   const threads = `/proc/${pid}/task`
   return (readUnlessExited(() => readdirSync(threads)) ?? []).some((id) => {
     const state = statOf(Number(id), threads)?.state
-    return state === 'R' || state === 'D'
+    return id !== ownId && (state === 'R' || state === 'D')
   })
 }
 

@@ -29,7 +29,7 @@ const MIB = 1024 * 1024
 /** Prints `shared` in a build with a shared root. */
 const IS_SHARED = '[ "$(stat -c %d /)" != "$(stat -c %d /build)" ] && echo shared; '
 
-const untilShared = (builds: Builds, more = {}): Promise<void> =>
+const untilShared = (builds: Builds, more = {}): Promise<true> =>
   until(
     'a build has a shared root',
     async () => (await builds.output(`${IS_SHARED}:`, more)) !== '',
