@@ -45,12 +45,15 @@ const SCRIPT_BANNER = `(function (require, $url, $import) {
 const $dist = new URL('..', $url)
 ${PLACE}`
 
-/** Bundles the checkout `root` into `out`, replacing its contents. `more` maps names in `dist/` to extra entry points. */
-export async function bundle(
-  root: string,
-  out: string,
-  more: Readonly<Record<string, string>> = {},
-): Promise<Metafile[]> {
+/** Further entry points, by their names in `dist/`. */
+interface Extras {
+  readonly modules?: Readonly<Record<string, string>>
+  /** For kept-code.ts. Each must be one folder below `dist/`. */
+  readonly scripts?: Readonly<Record<string, string>>
+}
+
+/** Bundles the checkout `root` into `out`, replacing its contents. */
+export async function bundle(root: string, out: string, more: Extras = {}): Promise<Metafile[]> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
   const modules = await build({
@@ -58,7 +61,7 @@ export async function bundle(
     entryPoints: {
       ...Object.fromEntries(startedFiles(src).map((path) => [path.slice(0, -3), join(src, path)])),
       'cli/api': join(src, 'cli/api.ts'),
-      ...more,
+      ...more.modules,
     },
     outdir: join(out, 'dist'),
     chunkNames: '[name]-[hash]',
@@ -69,12 +72,11 @@ export async function bundle(
     plugins: [levelBinding, placesOfModules(src)],
   })
   const metafiles = [modules.metafile]
+  const plugins = [levelBinding, placesOfModules(src, importsOfScript)]
+  for (const [script, main] of Object.entries(more.scripts ?? {}))
+    await bundleScript(main, join(out, 'dist', script), plugins)
   for (const { main, script, start } of SCRIPTS) {
-    const metafile = await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
-      levelBinding,
-      placesOfModules(src, importsOfScript),
-    ])
-    metafiles.push(metafile)
+    metafiles.push(await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), plugins))
     await build({
       ...FOR_NODE,
       entryPoints: [join(root, 'scripts', start)],

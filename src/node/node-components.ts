@@ -19,6 +19,7 @@ import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import type { Signer } from '../wire/core/signature.ts'
 import { NODE_LOCATION_CHARS_MAX } from '../wire/trust/handshake.ts'
 import { hasPermission } from '../wire/trust/roles.ts'
+import type { HolderIndex } from './blobs/blob-index-client.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
 import { openBlobServices, type BlobServices } from './blobs/open-blobs.ts'
 import { isLocalConnection } from './trust/local-peer.ts'
@@ -59,6 +60,7 @@ import { StoreSpaceMonitor } from './machine/store-space-monitor.ts'
 import { EndpointLinks } from './caches/endpoint-links.ts'
 import { binaryCacheBlobSources } from './api/object-sources.ts'
 import { encodeCall } from '../wire/routes/route-call.ts'
+import type { LendingPolicy } from '../worker/lending/lending-policy.ts'
 
 /** Search path for power control programs. */
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
@@ -78,6 +80,8 @@ export interface StartupContext {
   readonly random: Random
   readonly log: Logger
   readonly tasks: BackgroundTasks
+  readonly lendingPolicy?: LendingPolicy | undefined
+  readonly wrapHolderIndex?: ((index: HolderIndex) => HolderIndex) | undefined
   readonly config: Config
   readonly state: DurableState
   /** The root cluster; set only on the leader of several roots. */
@@ -115,7 +119,15 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
       ...encodeCall('POST /api/detours', { body: { node: self.signer.peerId, peer, isBlocked } }),
     )
   const blobs = await openBlobServices(
-    { ...startup, ...base, peers, index, isKeeper, onRoute, self: () => record() },
+    {
+      ...startup,
+      ...base,
+      peers,
+      index: startup.wrapHolderIndex?.(index) ?? index,
+      isKeeper,
+      onRoute,
+      self: () => record(),
+    },
     config,
     stack,
   )
@@ -453,6 +465,7 @@ async function openWork(
         chunks,
         workers,
         executor: await machine.executor,
+        lendingPolicy: startup.lendingPolicy,
         initialProbe: machine.initialProbe,
         signer,
         credentials: secretsFetcher((path, body) => coordinatorProxy.ask(path, body)),

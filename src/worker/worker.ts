@@ -61,6 +61,7 @@ import { withoutSecrets } from './credentials/secret-filter.ts'
 import { diskLimitOf, LIMIT_NAMES, type BuildDiskSpace } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/divide-cpus.ts'
 import { Lending, type LenderLists } from './lending/lending.ts'
+import type { LendingPolicy } from './lending/lending-policy.ts'
 import { runMirror } from './lending/mirror-job.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
@@ -92,6 +93,8 @@ export interface WorkerDeps extends LogArchiverDeps {
   readonly executor: IsolationBackend
   /** If absent, no builder gets a job count above its allotment. */
   readonly throttle?: ThrottleControl
+  /** Default: compiles move while that pays. */
+  readonly lendingPolicy?: LendingPolicy | undefined
   /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: InputDownloader

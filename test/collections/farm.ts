@@ -53,7 +53,7 @@ export class Farm {
   async #startWorker(name: 'near' | 'hidden', parents: readonly Daemon[] = []): Promise<void> {
     const { directory } = this.#mesh
     const within = [...this.#lan.at(HOSTS[name]), ...(IS_AS_USER ? asUser(directory, name) : [])]
-    const options = { ...movingWorker(directory, name, within), role: 'worker', parents }
+    const options = { ...movingWorker(name, 'impatient', within), role: 'worker', parents }
     this.#workers.set(name, await joinHost(this.#mesh, this.#root, options))
   }
 

@@ -10,7 +10,7 @@ import { NodeView, RequestView } from '../../src/wire/api/api.ts'
 import { LogLocation } from '../../src/wire/logs/log-messages.ts'
 import * as events from '../gateway/bes/events.ts'
 import { connectTo } from '../gateway/reapi/grpc-client.ts'
-import { get, holdAnnouncements, startChild, untilConnected } from '../node/blobs/unannounced.ts'
+import { get, startChild, untilConnected, UNANNOUNCED } from '../node/blobs/unannounced.ts'
 import { startNode, type NodeHere } from '../node/nodes-here.ts'
 import { Desk, freePort, submitted, tcp } from './meshes.ts'
 import { printed } from './roots/several-roots.ts'
@@ -24,11 +24,10 @@ sealed = false
 `
 
 test('late announcements: through a relay', async (t) => {
-  holdAnnouncements(t)
-  const root = await startNode(t, 'root', { roles: 'root' })
-  const relay = await startChild(t, root, 'relay', { roles: 'relay' })
-  const annNode = await startChild(t, relay, 'ann')
-  const benNode = await startChild(t, root, 'ben')
+  const root = await startNode(t, 'root', { ...UNANNOUNCED, roles: 'root' })
+  const relay = await startChild(t, root, 'relay', { ...UNANNOUNCED, roles: 'relay' })
+  const annNode = await startChild(t, relay, 'ann', UNANNOUNCED)
+  const benNode = await startChild(t, root, 'ben', UNANNOUNCED)
   const flags = [
     '--system',
     systemOfKernel(),
@@ -37,7 +36,7 @@ test('late announcements: through a relay', async (t) => {
     '--ignore-changes',
     '/usr,/var/lib/dpkg',
   ]
-  const w1 = await startChild(t, root, 'w1', { roles: 'worker', flags })
+  const w1 = await startChild(t, root, 'w1', { ...UNANNOUNCED, roles: 'worker', flags })
   using ann = deskAt(annNode)
   using ben = deskAt(benNode)
   await ben.untilReady('w1')
@@ -88,12 +87,11 @@ test('late announcements: through a relay', async (t) => {
 })
 
 test('late announcements: between nodes without listeners, also after a restart of the root', async (t) => {
-  holdAnnouncements(t)
   const ports = ['--listen', tcp(await freePort()), '--http', '127.0.0.1:0']
-  const root = await startNode(t, 'root', { flags: ports })
+  const root = await startNode(t, 'root', { ...UNANNOUNCED, flags: ports })
   const flags = ['--listen', 'none', '--http', 'none']
-  const annNode = await startChild(t, root, 'ann', { flags })
-  const benNode = await startChild(t, root, 'ben', { flags })
+  const annNode = await startChild(t, root, 'ann', { ...UNANNOUNCED, flags })
+  const benNode = await startChild(t, root, 'ben', { ...UNANNOUNCED, flags })
   using ann = deskAt(annNode)
   using ben = deskAt(benNode)
   const put = async (name: string): Promise<string> => {
@@ -106,6 +104,7 @@ test('late announcements: between nodes without listeners, also after a restart 
 
   await root.stop()
   await startNode(t, 'root', {
+    ...UNANNOUNCED,
     flags: ports,
     prepare: (directory) => cp(root.directory, directory, { recursive: true }),
   })

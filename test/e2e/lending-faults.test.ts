@@ -158,7 +158,7 @@ test('lending: a waiting job and a returning user get lent CPUs back', { skip },
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const desk = mesh.desk(root)
   const options = { role: 'worker', parents: [root], cpus: 1 }
-  const home = await mesh.start({ ...movingWorker(mesh.directory, 'home'), ...options })
+  const home = await mesh.start({ ...movingWorker('home', 'patient'), ...options })
   makeFakeCompiler(desk.directory)
   // No compile ends by itself, so only a recall takes one from the lender.
   const endless = `cp $CC1 cc1; : >a.c; until [ -e next ]; do sleep 0.05; done

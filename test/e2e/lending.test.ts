@@ -1,14 +1,14 @@
 /** Real daemons: an idle worker runs the waiting compiles of another worker's build. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { movingWorker } from '../support/moving-worker.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
 import { source } from '../worker/lending/two-workers.ts'
 import { openMesh, type Desk } from './meshes.ts'
 
 const OPTIONS = { skip: lacks('g++', 'make') || lacksSandbox() }
-const BUILDS_MAX = 5
-const NAMES = Array.from({ length: 16 }, (_, at) => `s${at}`)
+const NAMES = Array.from({ length: 6 }, (_, at) => `s${at}`)
 
 async function build(desk: Desk, name: string, ...options: readonly string[]) {
   const script = `${NAMES.map((each) => source(each)).join('\n')}
@@ -25,7 +25,7 @@ async function build(desk: Desk, name: string, ...options: readonly string[]) {
   assert.equal(code, 0, stderr)
   const { attempts } = await desk.job(name)
   assert.equal(attempts.length, 1)
-  return { stderr, lending: attempts[0]?.measured?.lending, sums: desk.read(`result/${name}`) }
+  return { lending: attempts[0]?.measured?.lending, sums: desk.read(`result/${name}`) }
 }
 
 test(
@@ -34,21 +34,17 @@ test(
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
-    for (const name of ['one', 'two'])
-      await mesh.start({ name, role: 'worker', parents: [root], cpus: 1, listen: 'none' })
+    const worker = { role: 'worker', parents: [root], cpus: 1, listen: 'none' }
+    await Promise.all(
+      ['one', 'two'].map((name) => mesh.start({ ...movingWorker(name, 'patient'), ...worker })),
+    )
     const desk = mesh.desk(root)
     await desk.untilReady('one', 'two')
 
     const alone = await build(desk, 'alone', '--no-lending')
     assert.equal(alone.lending, undefined)
-    // On a busy machine, a lender may be late with each compile of a build, which then runs at home.
-    for (let round = 1; ; round++) {
-      const lent = await build(desk, `lent${round}`)
-      t.diagnostic(JSON.stringify(lent))
-      assert.equal(lent.sums, alone.sums)
-      if ((lent.lending?.lenders[0]?.movedCount ?? 0) > 0) break
-      const wasLate = (lent.lending?.stayed['lender-lost'] ?? 0) > 0
-      assert(wasLate && round < BUILDS_MAX, JSON.stringify(lent.lending))
-    }
+    const lent = await build(desk, 'lent')
+    assert.equal(lent.sums, alone.sums)
+    assert((lent.lending?.lenders[0]?.movedCount ?? 0) > 0, JSON.stringify(lent.lending))
   },
 )

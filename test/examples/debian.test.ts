@@ -19,7 +19,7 @@ import { lastJson, openCluster, until } from '../../scripts/cluster.ts'
 import { Submitted } from '../../scripts/small-mesh.ts'
 import { Changes } from '../../src/wire/api/sets.ts'
 import { Desk } from '../e2e/meshes.ts'
-import { movedWorkOf, movingWorker, PATIENT } from '../support/moving-worker.ts'
+import { movedWorkOf, movingWorker } from '../support/moving-worker.ts'
 import { DEBIAN_MIRROR, lacks } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { source } from '../worker/lending/two-workers.ts'
@@ -314,7 +314,7 @@ install:\n\tinstall -D -t $(DESTDIR)/usr/share/lent a.o b.o c.o d.o\n`,
       const expected = await debOf('first')
       await node.stop()
       node = await cluster.start({
-        ...movingWorker(cwd, 'alone', PATIENT),
+        ...movingWorker('alone', 'patient'),
         role: 'root,worker,store',
         cpus: 2,
       })

@@ -22,7 +22,7 @@ import { SignedHttpsTransport } from '../../src/client/remote/signed-https-trans
 import { UnixSocketTransport } from '../../src/client/remote/transport.ts'
 import { loadConfig } from './load-config.ts'
 import { startDaemon } from '../../src/node/daemon.ts'
-import type { Daemon } from '../../src/node/program/node-system.ts'
+import type { Daemon, DaemonDeps } from '../../src/node/program/node-system.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
 import type { CreateTokenRequest } from '../../src/wire/api/members.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
@@ -45,6 +45,7 @@ export async function startNode(
     readonly roles?: string
     readonly flags?: readonly string[]
     readonly clock?: Clock
+    readonly wrapHolderIndex?: DaemonDeps['wrapHolderIndex']
     /** Populates the data directory before the node starts. */
     readonly prepare?: (directory: string) => Promise<void>
   } = {},
@@ -52,7 +53,7 @@ export async function startNode(
   const temporary = temporaryDirectory()
   const directory = join(temporary.path, 'data')
   await options.prepare?.(directory)
-  const { roles = 'root,store', flags = [], clock = systemClock() } = options
+  const { roles = 'root,store', flags = [], clock = systemClock(), wrapHolderIndex } = options
   const ports = flags.includes('--listen') ? [] : LOOPBACK
   // A worker would otherwise compile its sandbox helper.
   if (roles.includes('worker')) (await import('../support/programs.ts')).placeHelper(directory)
@@ -67,7 +68,7 @@ export async function startNode(
   }
   const config = loadConfig(argv, {}, io)
   const daemon = await startDaemon(
-    { clock, random: systemRandom(), log: pino({ level: 'silent' }) },
+    { clock, random: systemRandom(), log: pino({ level: 'silent' }), wrapHolderIndex },
     config,
   )
   t.after(async () => {

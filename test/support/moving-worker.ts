@@ -1,8 +1,8 @@
 /** Options for a worker that moves each compile that it can, and sums of what such workers report. */
-import { join } from 'node:path'
 import type { DaemonOptions } from '../../scripts/cluster.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
-import { placeHelper } from './programs.ts'
+import { POLICY_ENV, type POLICIES } from './lending-policies.ts'
+import { INJECTED_PROGRAMS } from './programs.ts'
 
 const NOBODY = 65534
 
@@ -15,23 +15,16 @@ export const asUser = (directory: string, name: string): string[] => [
   directory,
 ]
 
-/** A command prefix for a worker whose lender may be slow to start or to answer (moving-hook.ts). */
-export const PATIENT = ['env', 'MESH_TEST_PATIENT=1']
-
-/** `directory` is that of the cluster, and `within` is the rest of the command prefix. */
-export function movingWorker(
-  directory: string,
+/** `within` is the rest of the command prefix. */
+export const movingWorker = (
   name: string,
+  policy: keyof typeof POLICIES,
   within: readonly string[] = [],
-): Required<Pick<DaemonOptions, 'name' | 'programs' | 'within'>> {
-  placeHelper(join(directory, name))
-  const hook = join(import.meta.dirname, 'moving-hook.ts')
-  return {
-    name,
-    programs: join(import.meta.dirname, '../../bin'),
-    within: [...within, 'env', `NODE_OPTIONS=--import=${hook}`],
-  }
-}
+): Required<Pick<DaemonOptions, 'name' | 'programs' | 'within'>> => ({
+  name,
+  programs: INJECTED_PROGRAMS,
+  within: [...within, 'env', `${POLICY_ENV}=${policy}`],
+})
 
 export interface MovedWork {
   readonly movedCount: number

@@ -16,9 +16,12 @@ const ROOT = join(import.meta.dirname, '../..')
 const INSTALLATIONS = join(ROOT, 'node_modules/.cache/mesh')
 /** The tests' own entry points, by their names in `dist`. */
 const ENTRIES = {
-  'program-host': join(ROOT, 'test/support/program-host.ts'),
-  'node-main': join(ROOT, 'test/support/node-main.ts'),
-  'clock-thread': join(ROOT, 'test/support/clock/clock-thread.ts'),
+  modules: {
+    'program-host': join(ROOT, 'test/support/program-host.ts'),
+    'start-injected': join(ROOT, 'test/support/start-injected.ts'),
+    'clock-thread': join(ROOT, 'test/support/clock/clock-thread.ts'),
+  },
+  scripts: { 'node/injected.cjs': join(ROOT, 'test/support/node-main.ts') },
 }
 /** The directory of a second installation, whose `mesh-node` starts at node-main.ts. */
 const INJECTED = 'injected'
@@ -27,7 +30,7 @@ const SOURCES = [
   'bin/*',
   'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
-  'test/support/{programs,program-host,node-main,cpu-time}.ts',
+  'test/support/{programs,program-host,node-main,start-injected,cpu-time,lending-policies}.ts',
   'test/support/clock/{clock-file,clock-thread,mesh-clock}.ts',
   'test/cli/silent-output.ts',
   'package.json',
@@ -105,7 +108,7 @@ async function bundleInto(directory: string): Promise<void> {
   const injected = join(directory, INJECTED)
   cpSync(join(directory, 'bin/mesh-node'), join(injected, 'bin/mesh-node'))
   mkdirSync(join(injected, 'dist/node'), { recursive: true })
-  symlinkSync('../../../dist/node-main.js', join(injected, 'dist/node/main.js'))
+  symlinkSync('../../../dist/start-injected.js', join(injected, 'dist/node/main.js'))
   for (const home of [directory, injected])
     symlinkSync(realpathSync(join(ROOT, 'node_modules')), join(home, 'node_modules'))
 }
@@ -130,5 +133,5 @@ export function placeHelper(dataDirectory: string): void {
 }
 export const PROGRAM_HOST = join(current, 'dist/program-host.js')
 export const CLOCK_THREAD = join(current, 'dist/clock-thread.js')
-/** The directory of a `mesh-node` that takes its clock from the test. */
+/** The directory of a `mesh-node` that takes its clock and its policy of lending from the test. */
 export const INJECTED_PROGRAMS = join(current, INJECTED, 'bin')

@@ -61,6 +61,7 @@ import { buildUserIds } from '../../worker/sandbox/sandbox-layout.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
+import type { LendingPolicy } from '../../worker/lending/lending-policy.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -71,6 +72,7 @@ export interface NodeWorkerDeps {
   readonly chunks: ChunkIndex
   readonly workers: FileWorkers
   readonly executor: Executor
+  readonly lendingPolicy?: LendingPolicy | undefined
   readonly initialProbe: InitialProbe
   readonly signer: Signer
   readonly credentials: CredentialProvider
@@ -231,6 +233,7 @@ export class NodeWorker implements AsyncDisposable {
         workers,
         executor: vms,
         throttle: executor.throttle,
+        lendingPolicy: deps.lendingPolicy,
         obtain,
         copyFromHost,
         announce: (tree) => deps.blobs.index.announcer.publish([tree]),

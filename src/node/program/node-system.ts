@@ -4,6 +4,8 @@ import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { ConfigIo, Env } from '../config/config-io.ts'
 import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
+import type { LendingPolicy } from '../../worker/lending/lending-policy.ts'
+import type { HolderIndex } from '../blobs/blob-index-client.ts'
 import type { Config } from '../config/config.ts'
 import type { ActiveRequests } from '../process/command-holds.ts'
 import type { Terminal } from './setup/terminal.ts'
@@ -12,6 +14,10 @@ export interface DaemonDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  /** Default: compiles move while that pays. */
+  readonly lendingPolicy?: LendingPolicy | undefined
+  /** Stands between the node and the index of who has which blob. */
+  readonly wrapHolderIndex?: ((index: HolderIndex) => HolderIndex) | undefined
   /** Re-executes the process with the same settings. */
   readonly restart?: (() => void) | undefined
 }

@@ -52,6 +52,8 @@ export interface Build {
 export interface MovableBuild {
   /** Sets the listener that gets the paused compilers after each scan, oldest first, without those that are away. */
   onWaiting(listener: (paused: readonly BuildProcess[]) => void): void
+  /** Sets which compilers are paused even if there is a CPU for them. */
+  hold(isHeld: (compiler: BuildProcess) => boolean): void
   spawner(): Pick<Spawner, 'take' | 'release' | 'tidy' | 'replace' | 'resume'>
   /** Kills the build for a fault of this machine, so that it is repeated. */
   fail(message: string): void

@@ -17,7 +17,7 @@ import { hasPendingSignal } from '../throttle/build-compilers.ts'
 import type { BuildProcess } from '../throttle/process-table.ts'
 import { BuildFiles } from './build-files.ts'
 import { LenderLink } from './lender-link.ts'
-import { BuildGain, LenderSpeed } from './lending-gain.ts'
+import type { BuildJudge, LenderJudge, LendingPolicy } from './lending-policy.ts'
 import {
   applyResult,
   isAlive,
@@ -36,6 +36,7 @@ const RUNS_MAX = 3
 export interface CompileMoverDeps {
   readonly clock: Clock
   readonly log: StreamLog & { debug(fields: object, message: string): void }
+  readonly policy: LendingPolicy
   readonly build: MovableBuild
   /** Called when the root should hear the report soon. */
   readonly onNews: () => void
@@ -43,7 +44,7 @@ export interface CompileMoverDeps {
 
 interface Lender {
   readonly work: LenderWork
-  readonly speed: LenderSpeed
+  readonly speed: LenderJudge
   stream: { readonly link: LenderLink; readonly channel: FrameChannel } | undefined
 }
 
@@ -51,7 +52,7 @@ export class CompileMover implements Disposable {
   readonly #deps: CompileMoverDeps
   readonly #store: BuildSpec['store']
   readonly #startedAtMs: number
-  readonly #gain = new BuildGain()
+  readonly #gain: BuildJudge
   /** All lenders that the build has had, by peer ID. */
   readonly #lenders = new Map<string, Lender>()
   /** Whether a compile that has waited may still move. */
@@ -70,7 +71,16 @@ export class CompileMover implements Disposable {
     this.#deps = deps
     this.#store = store
     this.#startedAtMs = deps.clock.nowMs()
+    this.#gain = deps.policy.judgeBuild()
     deps.build.onWaiting((waiting) => this.#consider(waiting))
+    const { awaitsLender } = this.#gain
+    if (awaitsLender === undefined) return
+    deps.build.hold(
+      (compiler) =>
+        this.#fates.get(compiler) !== 'decided' &&
+        whyNotMovable(compiler) === undefined &&
+        awaitsLender(compiler, deps.clock.nowMs()),
+    )
   }
 
   /** Undefined until a compiler has waited. */
@@ -105,11 +115,11 @@ export class CompileMover implements Disposable {
     channel: FrameChannel,
     onMessage: (sizeBytes: number) => void,
   ): Promise<void> {
-    const { clock, log } = this.#deps
+    const { clock, log, policy } = this.#deps
     const work = { ...node, running: 0, movedCount: 0, cpuMs: 0, fromMs: 0, untilMs: 0 }
     const lender = this.#lenders.get(node.peerId) ?? {
       work,
-      speed: new LenderSpeed(clock.nowMs()),
+      speed: policy.judgeLender(clock.nowMs()),
       stream: undefined,
     }
     const isFull = !this.#lenders.has(node.peerId) && this.#lenders.size >= LENDERS_MAX
@@ -119,6 +129,7 @@ export class CompileMover implements Disposable {
     const stream = new MessageStream({ clock, log, channel, isBusy: () => true })
     const link = new LenderLink({
       clock,
+      delayMsMax: policy.delayMsMax,
       stream,
       answer: (question) => this.#answer(question),
       receivedBytes: () =>

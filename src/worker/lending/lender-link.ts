@@ -12,11 +12,10 @@ import {
   type FileAnswer,
   type FileQuestion,
 } from '../../wire/work/moved-compiles.ts'
+import type { LendingPolicy } from './lending-policy.ts'
 import type { MovedResult } from './paused-compile.ts'
 import { StayError, stayOf } from './stay.ts'
 
-/** A compile is taken back once it has spent this long on anything but running. */
-const DELAY_MS_MAX = 4_000
 /** Maximum size of the answers that wait for a lender that does not read them. */
 const UNSENT_BYTES_MAX = 256 * 1024 * 1024
 /** What even an empty piece counts, so that their number is bounded too. */
@@ -25,7 +24,7 @@ const QUESTIONS_MAX = 1_024
 /** Maximum size of the outputs that have arrived for the unfinished compiles of one build. */
 const RECEIVED_BYTES_MAX = 2 * COMPILE_OUTPUT_BYTES_MAX
 
-export interface LenderLinkDeps {
+export interface LenderLinkDeps extends Pick<LendingPolicy, 'delayMsMax'> {
   readonly clock: Clock
   readonly stream: Pick<MessageStream, 'send' | 'unsentBytes'>
   readonly answer: (question: FileQuestion) => Promise<FileAnswer>
@@ -96,12 +95,13 @@ export class LenderLink {
 
   /** Takes back the compiles that are late. Returns whether there was one. */
   takeBackLate(): boolean {
-    const nowMs = this.#deps.clock.nowMs()
-    const late = [...this.#sent].filter(([, it]) => nowMs - it.sentAtMs - it.runMs > DELAY_MS_MAX)
+    const { clock, delayMsMax } = this.#deps
+    const nowMs = clock.nowMs()
+    const late = [...this.#sent].filter(([, it]) => nowMs - it.sentAtMs - it.runMs > delayMsMax)
     // A frozen lender gets no further compile before its next report.
     if (late.length > 0) this.cpus = 0
     for (const [id] of late)
-      this.#takeBack(id, new StayError('lender-lost', `it was ${DELAY_MS_MAX / 1000} s late`))
+      this.#takeBack(id, new StayError('lender-lost', `it was ${delayMsMax / 1000} s late`))
     return late.length > 0
   }
 

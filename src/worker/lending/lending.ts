@@ -9,6 +9,7 @@ import { LenderHello } from '../../wire/work/moved-compiles.ts'
 import type { DesiredStateMessage, Lease } from '../../wire/work/work-messages.ts'
 import type { BuildSpec, IsolationBackend, MovableBuild } from '../executor/executor.ts'
 import { CompileMover, type CompileMoverDeps } from './compile-mover.ts'
+import { WHILE_IT_PAYS, type LendingPolicy } from './lending-policy.ts'
 import { Mirror, type MirrorOptions } from './mirror.ts'
 
 const HELLO_MS_MAX = 5_000
@@ -20,6 +21,7 @@ export type LenderLists = NonNullable<DesiredStateMessage['lenders']>
 interface LendingDeps extends Pick<CompileMoverDeps, 'log'> {
   readonly clock: Clock
   readonly executor: IsolationBackend
+  readonly lendingPolicy?: LendingPolicy | undefined
 }
 
 export class Lending {
@@ -40,8 +42,8 @@ export class Lending {
     build: MovableBuild,
     onNews: () => void,
   ): Disposable & { readonly mover: CompileMover } {
-    const { clock, log } = this.#deps
-    const mover = new CompileMover({ clock, log, build, onNews }, { store })
+    const { clock, log, lendingPolicy: policy = WHILE_IT_PAYS } = this.#deps
+    const mover = new CompileMover({ clock, log, policy, build, onNews }, { store })
     this.#movers.set(attempt, mover)
     return {
       mover,

@@ -82,6 +82,7 @@ export class RunningBuild implements MovableBuild {
   #isOver = false
   #onLoad: ((load: MeasuredLoad) => void) | undefined
   #onWaiting: ((paused: readonly ScannedProcess[]) => void) | undefined
+  #isHeld: ((compiler: ScannedProcess) => boolean) | undefined
   #leaveThrottle: (() => ParallelWork | undefined) | undefined
   #parallel: ParallelWork | undefined
 
@@ -125,6 +126,10 @@ export class RunningBuild implements MovableBuild {
 
   onWaiting(listener: (paused: readonly ScannedProcess[]) => void): void {
     this.#onWaiting = listener
+  }
+
+  hold(isHeld: (compiler: ScannedProcess) => boolean): void {
+    this.#isHeld = isHeld
   }
 
   spawner(): Spawner {
@@ -292,6 +297,7 @@ export class RunningBuild implements MovableBuild {
       share: () => ({ ...allocation.share, isFrozen: this.#isFrozen }),
       onLoad: (load) => this.#onLoad?.(load),
       onWaiting: (paused) => this.#onWaiting?.(paused),
+      isHeld: this.#isHeld,
       onPaused: (longestCompileMs) => this.#time.excuseSilence(longestCompileMs),
     })
   }

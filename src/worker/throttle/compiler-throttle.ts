@@ -17,6 +17,8 @@ const BUSY_SCAN_MS = 50
 const BUSY_FOR_MS = 2_000
 /** Interval between scans otherwise. A shorter build is rarely scanned. */
 const CALM_SCAN_MS = 200
+/** Interval between scans while a build holds compilers, which must be found before they get far. */
+const HOLD_SCAN_MS = 25
 /** Maximum fraction of the time that this thread spends on scans. */
 const SCAN_SHARE = 0.1
 const SCAN_GAP_MS_MAX = 2_000
@@ -91,7 +93,7 @@ export class CompilerThrottle {
       onLost: (process) => this.#setPaused(process, false),
     })
     this.#builds.add(build)
-    this.#timer ??= clock.setTimer(CALM_SCAN_MS, () => this.#scan())
+    this.#timer ??= clock.setTimer(target.isHeld ? HOLD_SCAN_MS : CALM_SCAN_MS, () => this.#scan())
     return () => {
       this.#builds.delete(build)
       for (const process of build.tree.processes) this.#setPaused(process, false)
@@ -126,7 +128,12 @@ export class CompilerThrottle {
     for (const build of this.#builds) build.reportPauses()
     const restMs = Math.min(SCAN_GAP_MS_MAX, (threadCpuMs() - beganAtCpuMs) / SCAN_SHARE)
     this.#restUntilMs = nowMs + restMs
-    this.#arm(Math.max(restMs, nowMs < this.#busyUntilMs ? BUSY_SCAN_MS : CALM_SCAN_MS))
+    this.#arm(Math.max(restMs, this.#scanMsAt(nowMs)))
+  }
+
+  #scanMsAt(nowMs: number): number {
+    if (this.#builds.values().some(({ target }) => target.isHeld)) return HOLD_SCAN_MS
+    return nowMs < this.#busyUntilMs ? BUSY_SCAN_MS : CALM_SCAN_MS
   }
 
   #throttle(nowMs: number): void {
@@ -153,6 +160,7 @@ export class CompilerThrottle {
       const surplus = read.compilers
         .filter((_, index) => !runsIn(plan, index))
         .map(({ process }) => process)
+        .concat(read.held)
       if (build.target.share().isFrozen) build.meter.skip(nowMs)
       else this.#pauseOnly(build, surplus)
       build.target.onWaiting?.(surplus)

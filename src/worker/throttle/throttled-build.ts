@@ -25,7 +25,9 @@ export interface ThrottleTarget {
     readonly isFrozen: boolean
   }
   onLoad(load: MeasuredLoad): void
-  /** Called after each scan with the compilers that are paused for lack of a CPU or memory. */
+  /** Whether a compiler is paused even if there is a CPU for it. */
+  readonly isHeld?: ((compiler: BuildProcess) => boolean) | undefined
+  /** Called after each scan with the compilers that are held, or paused for lack of a CPU or memory. */
   onWaiting?(paused: readonly BuildProcess[]): void
   /**
    * Called after each scan while a compiler is paused, with the longest time for which one of the present compilers has
@@ -36,6 +38,8 @@ export interface ThrottleTarget {
 
 export interface ScannedBuild extends PlannedBuild {
   readonly compilers: readonly BuildCompiler[]
+  /** These are not among `compilers`, since they want no CPU. */
+  readonly held: readonly BuildProcess[]
   readonly cpuMs: number
   readonly compileCpuMs: number
   readonly width: number
@@ -70,7 +74,11 @@ export class ThrottledBuild {
   /** Call once after each scan. */
   read(nowMs: number): ScannedBuild {
     const { allotted, isHard, isFrozen } = this.target.share()
-    const compilers = isFrozen ? [] : this.compilers.list(nowMs)
+    const { compilers = [], held = [] } = Object.groupBy(
+      isFrozen ? [] : this.compilers.list(nowMs),
+      ({ process, mustRun }) =>
+        mustRun !== true && this.target.isHeld?.(process) === true ? 'held' : 'compilers',
+    )
     let compileTicks = this.#endedCompileTicks
     let [cpus, allBytes, forkedBytes, cpuTicks, width] = [0, 0, 0, 0, 0]
     for (const process of this.tree.processes) {
@@ -91,6 +99,7 @@ export class ThrottledBuild {
       allotted,
       isHard,
       compilers,
+      held: held.map(({ process }) => process),
       memoryBytes,
       width,
       otherCpus: this.#otherCpus,

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { copyFileSync, cpSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { test } from 'node:test'
-import { asUser, movedWorkOf, movingWorker, PATIENT } from '../../support/moving-worker.ts'
+import { asUser, movedWorkOf, movingWorker } from '../../support/moving-worker.ts'
 import { lacks } from '../../support/needs.ts'
 import { openMesh } from '../meshes.ts'
 import { openNix } from './nix.ts'
@@ -51,7 +51,7 @@ test(
       ['one', 'two'].map((name) => {
         const options = { role: 'worker', parents: [root], cpus: 1 }
         return mesh.start({
-          ...movingWorker(mesh.directory, name, [...user(name), ...PATIENT]),
+          ...movingWorker(name, 'patient', user(name)),
           ...options,
         })
       }),
@@ -66,8 +66,8 @@ test(
         const job = (await desk.jobs()).find((it) => it.name.startsWith(name)) ?? assert.fail()
         const work = movedWorkOf([job])
         t.diagnostic(`${name}: ${JSON.stringify(work)}`)
-        // On a busy machine, a compile may get far before its pause, or its lender may have no memory to spare.
-        const { 'under-way': _, 'lender-lost': __, 'no-lender': ___, ...others } = work.stayed
+        // A compile may get far before a scan finds it.
+        const { 'under-way': _, ...others } = work.stayed
         assert.deepEqual(others, {}, work.details.join())
         assert(work.movedCount > 0)
 

@@ -4,19 +4,17 @@ import { randomUUID } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { HolderSearch } from '../../../src/gossip/holder-search.ts'
 import { RequestView } from '../../../src/wire/api/api.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { finished, printed, publish, streamOf } from '../../gateway/bes/events.ts'
 import { connectTo } from '../../gateway/reapi/grpc-client.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { mesh, startNode } from '../nodes-here.ts'
-import { get, holdAnnouncements, startChild } from './unannounced.ts'
+import { get, startChild, UNANNOUNCED } from './unannounced.ts'
 
 test('late announcements: uploads and build events are read from another node at once', async (t) => {
-  holdAnnouncements(t)
-  const root = await startNode(t, 'root', { roles: 'root' })
-  const dev = await startChild(t, root, 'dev')
+  const root = await startNode(t, 'root', { ...UNANNOUNCED, roles: 'root' })
+  const dev = await startChild(t, root, 'dev', UNANNOUNCED)
   using files = temporaryDirectory()
 
   // The first lookup leaves a cached miss behind.
@@ -37,8 +35,16 @@ test('late announcements: uploads and build events are read from another node at
   assert.equal((await get(root, `/api/requests/${build?.id}/console`)).text, 'said\n')
 
   // The index keeps what a search has found, and only a download that would fail searches.
-  const searches = t.mock.method(HolderSearch.prototype, 'find')
-  const ann = await startChild(t, root, 'ann')
+  let searchCount = 0
+  const ann = await startChild(t, root, 'ann', {
+    wrapHolderIndex: (index) => ({
+      ...UNANNOUNCED.wrapHolderIndex(index),
+      locate(question, signal) {
+        if (question.isSearch === true) searchCount += 1
+        return index.locate(question, signal)
+      },
+    }),
+  })
   assert.equal((await get(ann, `/cas/${sha256('sized')}?fetch=1`)).text, 'sized')
-  assert.equal(searches.mock.callCount(), 0)
+  assert.equal(searchCount, 0)
 })

@@ -1,19 +1,16 @@
 /** In-process meshes whose index never receives an announcement. */
 import type { TestContext } from 'node:test'
-import { raceWithAbort } from '../../../src/base/or-aborted.ts'
-import { Announcer } from '../../../src/gossip/announcer.ts'
-import { CoordinatorProxy } from '../../../src/node/coordinator/calls/coordinator-proxy.ts'
+import type { HolderIndex } from '../../../src/node/blobs/blob-index-client.ts'
 import { NodeView } from '../../../src/wire/api/api.ts'
 import { until } from '../../../scripts/cluster.ts'
 import { ask, startNode, type Answer, type NodeHere } from '../nodes-here.ts'
 
-/** Holds back the announcements of all nodes in this process until the test ends. */
-export function holdAnnouncements(t: TestContext): void {
-  t.mock.method(CoordinatorProxy.prototype, 'announce', (_: unknown, signal: AbortSignal) =>
-    raceWithAbort(Promise.withResolvers<never>().promise, signal),
-  )
-  // Skip the wait for the acknowledgement, which could only time out.
-  t.mock.method(Announcer.prototype, 'known', async () => undefined)
+/** Options of a node whose announcements are confirmed, and never arrive. */
+export const UNANNOUNCED = {
+  wrapHolderIndex: (index: HolderIndex): HolderIndex => ({
+    locate: (question, signal) => index.locate(question, signal),
+    announce: ({ to }) => Promise.resolve({ held: to }),
+  }),
 }
 
 export const get = ({ ready }: NodeHere, path: string): Promise<Answer> =>
@@ -24,10 +21,10 @@ export async function startChild(
   t: TestContext,
   parent: NodeHere,
   name: string,
-  { roles = 'client', flags = [] }: { readonly roles?: string; readonly flags?: string[] } = {},
+  { roles = 'client', flags = [], ...more }: Parameters<typeof startNode>[2] = {},
 ): Promise<NodeHere> {
   const parents = parent.ready.listen.flatMap((address) => ['--parent', address])
-  const node = await startNode(t, name, { roles, flags: [...parents, ...flags] })
+  const node = await startNode(t, name, { ...more, roles, flags: [...parents, ...flags] })
   await untilConnected(node)
   return node
 }

@@ -1,6 +1,8 @@
 /** Files change and lenders fail while compiles are away, and no object is stale. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { test } from 'node:test'
 import { ifAccessible } from '../../../src/io/fs/if-accessible.ts'
 import { statOf } from '../../../src/proc/process-stat.ts'
@@ -60,7 +62,7 @@ test(
         cwd: work,
         env: { ...process.env, N: `${N}` },
       }).toString()
-    const { seen } = await workers.lentUntil(() => checked.length >= CHANGES.length, script, {
+    const { seen } = await workers.lent(script, {
       beforeCheck(work) {
         const at = Number(read(work, '.round') || Number.NaN)
         if (!changed.has(at)) run(work, rounds[at]?.change ?? ':', 10 + at)
@@ -80,6 +82,7 @@ test(
       },
     })
     assert.match(seen, /^status 0$/m)
+    assert(checked.length >= CHANGES.length, checked.join('\n'))
     assert.deepEqual(checked, expected)
     assert(new Set(checked).size > 2, checked.join('\n'))
   },
@@ -110,10 +113,11 @@ for (const [what, fail] of Object.entries({
   test(`lending: a compile runs on if its lender ${what} @tools`, OPTIONS, async () => {
     await using workers = await TwoWorkers.open()
     const script = `${source('a')}; g++ -g -pipe -c a.cc`
-    const { seen, movedCount } = await workers.lentUntil(
-      ({ report }) => report?.stayed['lender-lost'] === 1,
-      ...[script, { lenderEnd: failing(fail), hasDeadline: true }],
-    )
+    const { seen, movedCount, report } = await workers.lent(script, {
+      lenderEnd: failing(fail),
+      hasDeadline: true,
+    })
+    assert.deepEqual(report?.stayed, { 'lender-lost': 1 })
     assert.deepEqual([seen, movedCount], [await workers.plain(script), 0])
   })
 
@@ -129,10 +133,8 @@ test(
           ifAccessible(() => process.kill(pid, 'SIGSTOP'), 'ESRCH')
     }, 10)
     using _ = { [Symbol.dispose]: () => clearInterval(freezing) }
-    const { seen } = await workers.lentUntil(
-      ({ report }) => report?.stayed['lender-lost'] === 1,
-      ...[script, { hasDeadline: true }],
-    )
+    const { seen, report } = await workers.lent(script, { hasDeadline: true })
+    assert.deepEqual(report?.stayed, { 'lender-lost': 1 })
     clearInterval(freezing)
     assert.equal(seen, await workers.plain(script))
   },
@@ -145,7 +147,8 @@ test(
     await using workers = await TwoWorkers.open()
     // To the worker, this looks like a file that clang has opened and not yet noted for deletion.
     const script = `${source('a')}; clang++ -c a.cc 9>a-0123abcd.o.tmp`
-    const { seen } = await workers.lentUntil(({ movedCount }) => movedCount > 0, script)
+    const { seen, movedCount } = await workers.lent(script)
+    assert.equal(movedCount, 1)
     assert.match(seen, /^status 0\n\.\/a\.cc .*\n.*\n\.\/a\.o .*\n.*\n$/)
   },
 )
@@ -154,12 +157,13 @@ test('lending: a signal reaches a compile that is away @tools', OPTIONS, async (
   await using workers = await TwoWorkers.open()
   const endless = `constexpr long f() { long s = 0; for (long i = 0; i < 200000; i++) for (long j = 0; j < 200000; j++) s += j; return s; }
     constexpr long x = f();`
-  const script = `${source('a', endless)}; timeout 3 g++ -fconstexpr-ops-limit=99999999999 -c a.cc
+  const script = `${source('a', endless)}; timeout 1h g++ -fconstexpr-ops-limit=99999999999 -c a.cc &
+    until [ -e .away ]; do sleep 0.02; done; kill -ALRM $!; wait $!
     echo "ended with $?"; while grep -qs cc1plus /proc/[0-9]*/comm; do sleep 0.05; done`
-  const { seen } = await workers.lentUntil(
-    ({ report }) => report?.stayed['under-way'] === 1,
-    script,
-  )
+  const { seen, report } = await workers.lent(script, {
+    whenAway: (work) => writeFileSync(join(work, '.away'), ''),
+  })
+  assert.deepEqual(report?.stayed, { 'under-way': 1 })
   assert.match(seen, /^ended with 124\nstatus 0\n\.\/a\.cc .*\n\d+ \d+\n$/)
 })
 
@@ -177,11 +181,8 @@ test(
       while (pids.some((pid) => liveStatOf(pid) !== undefined)) continue
       count += pids.length
     }
-    const { report } = await workers.lentUntil(
-      () => count > 0,
-      `${source('ended')}; g++ -c ended.cc`,
-      { beforeCheck },
-    )
+    const { report } = await workers.lent(`${source('ended')}; g++ -c ended.cc`, { beforeCheck })
+    assert(count > 0)
     assert.deepEqual([report?.stayed['under-way'], report?.detail], [1, undefined])
   },
 )

@@ -1,7 +1,10 @@
 /** Real compiles of gcc and clang run on a lender, or stay, and the builder sees what it sees without mesh. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { fieldIn } from '../../../src/proc/proc-fields.ts'
+import { readShortFile } from '../../../src/proc/process-stat.ts'
 import type { StayReason } from '../../../src/wire/jobs/lending.ts'
+import type { BuildProcess } from '../../../src/worker/throttle/process-table.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks, NEWER_COMPILERS } from '../../support/needs.ts'
 import { NEWER_AT, source, TwoWorkers } from './two-workers.ts'
@@ -9,6 +12,9 @@ import { NEWER_AT, source, TwoWorkers } from './two-workers.ts'
 const A = source('a')
 const WARNS = source('a', 'int unused() { int never; return 0; }')
 const WRAPPER = `printf '%s\\n' '#!/bin/bash' 'name=$(echo $CXX)' 'exec $name "$@"' >wrapper; chmod +x wrapper`
+
+const hasWritten = ({ stat }: BuildProcess): boolean =>
+  fieldIn(readShortFile(`/proc/${stat.pid}/io`), 'syscw') !== '0'
 
 type Fate = StayReason | 'moved'
 /** The possible fates of clang are given if they differ. */
@@ -105,12 +111,13 @@ for (const { compiler, needs, cases } of COMPILERS)
         await t.test(name, async () => {
           const [script = '', ofGcc, ...ofClang] = CASES[name] ?? []
           const fates = compiler.includes('clang') && ofClang.length > 0 ? ofClang : [ofGcc]
-          const { seen } = await workers.lentUntil(
-            ({ movedCount, report }) =>
-              fates.some((fate) =>
-                fate === 'moved' ? movedCount > 0 : `${fate}` in (report?.stayed ?? {}),
-              ),
-            ...[script, {}, more],
+          const hooks = name === 'an early warning' ? { isDue: hasWritten } : {}
+          const { seen, movedCount, report } = await workers.lent(script, hooks, more)
+          assert(
+            fates.some((fate) =>
+              fate === 'moved' ? movedCount > 0 : `${fate}` in (report?.stayed ?? {}),
+            ),
+            `${JSON.stringify(report)}\n${seen}`,
           )
           assert.equal(seen, await workers.plain(script, more))
         })

@@ -1,8 +1,7 @@
-/** A home and a lender with real sandboxes in one process, on which each compile of a script waits for a CPU. */
+/** A home and a lender with real sandboxes in one process, on which each compile of a script waits for the lender. */
 import assert from 'node:assert/strict'
 import { createReadStream, mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { mock } from 'node:test'
 import { until } from '../../../scripts/cluster.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { descendantsOf } from '../../../src/proc/process-tree.ts'
@@ -10,12 +9,13 @@ import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
 import type { BuildSpec, MovableBuild } from '../../../src/worker/executor/executor.ts'
 import { CompileMover } from '../../../src/worker/lending/compile-mover.ts'
-import { LenderLink } from '../../../src/worker/lending/lender-link.ts'
+import { WHILE_IT_PAYS } from '../../../src/worker/lending/lending-policy.ts'
 import { Mirror } from '../../../src/worker/lending/mirror.ts'
+import type { BuildProcess } from '../../../src/worker/throttle/process-table.ts'
+import { patientPolicy } from '../../support/lending-policies.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
 import { NEWER_COMPILERS } from '../../support/needs.ts'
 import { Builds, readRun, spawnerOf } from '../builds.ts'
-import { makeFakeCompiler } from '../throttle/fake-compilers.ts'
 
 const log = { debug() {}, info() {}, warn() {} }
 /** Where a build sees the newer compilers. */
@@ -26,6 +26,12 @@ const LENDER = { peerId: 'lender', name: 'lender' }
 const LISTING = `find . /tmp /build/out -mindepth 1 ! -path './.*' | sort | while read -r path; do
   stat -c '%n %A %h' "$path"; if [ -f "$path" ]; then cksum <"$path"; fi; done`
 
+const commandOf = (script: string): string[] => [
+  '/bin/bash',
+  '-c',
+  `(${script}\n); echo "status $?"; ${LISTING}`,
+]
+
 export interface Hooks {
   /** Runs when a lender has returned a success, before the check. It gets the build's directory on the host. */
   readonly beforeCheck?: (work: string) => void
@@ -35,6 +41,10 @@ export interface Hooks {
   readonly lenderEnd?: (channel: FrameChannel) => FrameChannel
   /** Lets the home take back a compile that is late. Otherwise it waits, since a busy machine fills a mirror slowly. */
   readonly hasDeadline?: boolean
+  /** Whether a compiler has come far enough to be paused. Default: at once. */
+  readonly isDue?: (compiler: BuildProcess) => boolean
+  /** Runs once the lender has got a compile. */
+  readonly whenAway?: (work: string) => void
 }
 
 export interface Compiled {
@@ -58,7 +68,6 @@ export class TwoWorkers implements AsyncDisposable {
   static async open(): Promise<TwoWorkers> {
     const [home, lender] = await Promise.all([Builds.open(), Builds.open()])
     home.executor.throttle.setCapacity({ cpus: 1, memoryBytes: 2 ** 33 })
-    makeFakeCompiler(home.directory)
     return new TwoWorkers(home, lender)
   }
 
@@ -68,43 +77,25 @@ export class TwoWorkers implements AsyncDisposable {
 
   /** Runs the script with no lender and no pause. */
   async plain(script: string, more: Partial<BuildSpec> = {}): Promise<string> {
-    const { stdout, stderr } = await this.#lender.run(
-      ['/bin/bash', '-c', `(${script}\n); echo "status $?"; ${LISTING}`],
-      more,
-    )
+    const { stdout, stderr } = await this.#lender.run(commandOf(script), more)
     return stdout + stderr
   }
 
-  /** An older compiler keeps the only CPU, so that all others are paused. */
+  /** Runs the script with a lender for which each compile waits. */
   async lent(script: string, hooks: Hooks = {}, more: Partial<BuildSpec> = {}): Promise<Compiled> {
     const clock = systemClock()
-    using patience = new DisposableStack()
-    if (hooks.hasDeadline !== true)
-      patience.adopt(
-        mock.method(LenderLink.prototype, 'takeBackLate', () => false),
-        (method) => method.mock.restore(),
-      )
-    const hostPath = join(this.#home.directory, 'cc1')
-    const { build, directory } = await this.#home.start(
-      [
-        ...['/bin/bash', '-c'],
-        `for at in a b; do CPU_MS=600000 nice -n 19 /build/cc1 .$at >/dev/null & done 2>/dev/null
-        until [ -e .go ]; do sleep 0.02; done; kill $!; wait $! 2>/dev/null
-        (${script}\n); echo "status $?"; ${LISTING}`,
-      ],
-      {
-        jobs: 1,
-        limits: { timeoutMs: 500_000, maxSilentMs: 500_000, maxLogBytes: 2 ** 20 },
-        ...more,
-        inputs: [
-          { path: '/build/cc1', source: { kind: 'file', hostPath } },
-          ...(more.inputs ?? []),
-        ],
-      },
-    )
+    const policy = {
+      ...patientPolicy(hooks.isDue),
+      ...(hooks.hasDeadline === true && { delayMsMax: WHILE_IT_PAYS.delayMsMax }),
+    }
+    const { build, directory } = await this.#home.start(commandOf(script), {
+      jobs: 1,
+      limits: { timeoutMs: 500_000, maxSilentMs: 500_000, maxLogBytes: 2 ** 20 },
+      ...more,
+    })
     const work = join(directory, 'work')
     const movable = hooked(build.movable ?? assert.fail(), hooks, work)
-    using mover = new CompileMover({ clock, log, build: movable, onNews() {} }, {})
+    using mover = new CompileMover({ clock, log, policy, build: movable, onNews() {} }, {})
     const [near, far] = memoryChannels()
     const served = mover.serve(LENDER, near, () => undefined)
     await far.receive()
@@ -126,26 +117,16 @@ export class TwoWorkers implements AsyncDisposable {
         },
       },
     ).serve()
-    await until('the first pause', () => mover.report !== undefined)
-    mkdirSync(join(work, '.go'))
+    if (hooks.whenAway !== undefined) {
+      await until('a compile on the lender', () => mover.report?.lenders[0]?.running === 1)
+      hooks.whenAway(work)
+    }
     const { stdout, stderr, outcome } = await readRun(await build.outcome, directory)
     near.close()
     await Promise.all([served, mirrored])
     assert.deepEqual(outcome.end, { kind: 'exited', code: 0 }, stdout + stderr)
     const { report } = mover
     return { seen: stdout + stderr, work, report, movedCount: report?.lenders[0]?.movedCount ?? 0 }
-  }
-
-  /** Repeats `lent` if a busy machine has let a compile run at home that the test needs elsewhere. */
-  async lentUntil(
-    isAsNeeded: (compiled: Compiled) => boolean,
-    ...args: Parameters<TwoWorkers['lent']>
-  ): Promise<Compiled> {
-    for (let count = 1; ; count++) {
-      const compiled = await this.lent(...args)
-      if (isAsNeeded(compiled)) return compiled
-      assert(count < 5, `${JSON.stringify(compiled.report)}\n${compiled.seen}`)
-    }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -157,6 +138,7 @@ function hooked(build: MovableBuild, hooks: Hooks, work: string): MovableBuild {
   const spawner = build.spawner()
   return {
     onWaiting: (listener) => build.onWaiting(listener),
+    hold: (isHeld) => build.hold(isHeld),
     fail: (message) => build.fail(message),
     spawner: () => ({
       take: (...args) => (hooks.beforeCheck?.(work), spawner.take(...args)),

@@ -1,0 +1,41 @@
+/** When the home takes a compile back from its lender. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { encodeObject } from '../../../src/wire/codec/cbor.ts'
+import { LenderMessage } from '../../../src/wire/work/moved-compiles.ts'
+import { LenderLink } from '../../../src/worker/lending/lender-link.ts'
+import { WHILE_IT_PAYS } from '../../../src/worker/lending/lending-policy.ts'
+import { stayOf } from '../../../src/worker/lending/stay.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
+
+const COMMAND = { program: '/cc', argv: ['cc'], env: [], cwd: '/', umask: 0, isTerminal: false }
+
+for (const [awayMs, runMs, isLate] of [
+  [4_000, 0, false],
+  [4_001, 0, true],
+  [64_000, 60_000, false],
+  [64_001, 60_000, true],
+] as const)
+  test(`lender link: a compile that has run for ${runMs} of ${awayMs} ms ${isLate ? 'is taken back' : 'stays away'}`, async (t) => {
+    const clock = new ManualClock()
+    const link = new LenderLink({
+      clock,
+      delayMsMax: WHILE_IT_PAYS.delayMsMax,
+      stream: { send: () => Promise.resolve(), unsentBytes: 0 },
+      answer: () => assert.fail('nothing is asked'),
+      receivedBytes: () => 0,
+      onState() {},
+    })
+    const stay = link.run(COMMAND, t.signal).catch(stayOf)
+    clock.step(awayMs)
+    link.hear(encodeObject(LenderMessage, { type: 'state', cpus: 2, runs: [[0, runMs]] }))
+    assert.deepEqual(
+      [link.takeBackLate(), link.runningCount, link.cpus],
+      isLate ? [true, 0, 0] : [false, 1, 2],
+    )
+    link.close()
+    assert.deepEqual(await stay, {
+      reason: 'lender-lost',
+      detail: isLate ? 'it was 4 s late' : 'the stream has ended',
+    })
+  })
