@@ -36,7 +36,8 @@ args = ["-c", 'echo fits > $out']
 `,
     )
   writeGraph(2)
-  const alone = await mesh.advanceUntil(desk.mesh('submit', 'graph.mesh.toml', '-k', '--json'))
+  // With a fast clock, the worker would measure the build and stop it before the disk is full.
+  const alone = await desk.mesh('submit', 'graph.mesh.toml', '-k', '--json')
   const { failures, jobs } = submitted(alone)
   assert.deepEqual([alone.code, failures[0]?.code, jobs.built], [73, 'MESH0503', 1], alone.stdout)
   assert.match(failures[0]?.message ?? '', /3 attempts failed.*the disk of w1 is full/)
@@ -54,7 +55,7 @@ args = ["-c", 'echo fits > $out']
     )
   })
   assert.equal((await desk.mesh('undrain', 'w2')).code, 0)
-  const ended = await mesh.advanceUntil(following.ended)
+  const ended = await following.ended
   assert.equal(ended.code, 0, ended.stderr)
   const { attempts } = await desk.job('big')
   assert.deepEqual(

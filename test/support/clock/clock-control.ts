@@ -53,7 +53,7 @@ export class ClockControl implements AsyncDisposable {
   #order(order: ClockOrder): Promise<void> {
     if (this.#ended !== undefined) return this.#ended
     this.#thread.ref()
-    this.#thread.postMessage(order)
+    this.#thread.postMessage(order, [])
     return new Promise((resolve) => void this.#unanswered.push(resolve))
   }
 }

@@ -97,7 +97,7 @@ parentPort?.on('message', (order: ClockOrder) => {
     leadMs = Infinity
     move(0)
   }
-  parentPort?.postMessage('done')
+  parentPort?.postMessage('done', [])
   if (order.do === 'end') parentPort?.close()
   else look()
 })
