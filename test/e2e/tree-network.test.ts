@@ -9,17 +9,21 @@ import { z } from 'zod'
 import { leveldbSteps, sourcesDirectory } from '../../examples/leveldb/steps.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import type { Lan } from '../../scripts/lan.ts'
+import { sleep } from '../../src/base/clock.ts'
 import { lacks } from '../support/needs.ts'
+import { endSleep, processesWith, uniqueSleep } from '../worker/builds.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
 import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 import { lanFor } from '../support/netns.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/leveldb/graph.ts')
-/** A job that outlasts its lease, so that the root gives up on it during the partition. */
+const MARK = uniqueSleep()
+/** The partition lasts for two of these, which is longer than a lease. */
+const PARTED_MS = 22_500
 const ALONE = `mesh = 1
 [derivation.alone]
 builder = "/bin/sh"
-args = ["-c", 'sleep 45; echo built while parted > $out']
+args = ["-c", 'sleep ${MARK}; echo built while parted > $out']
 `
 
 /** Hosts of the network. */
@@ -110,7 +114,7 @@ test(
     await network.middle(again, 'east')
     await untilDone(8)
     lan.part([AT.west, AT.open, AT.dev], [AT.root, AT.east, AT.hidden])
-    const alone = await mesh.mesh(
+    const submitting = mesh.mesh(
       dev,
       [
         'submit',
@@ -121,6 +125,13 @@ test(
       ],
       {},
     )
+    await mesh.advanceUntil(
+      until('the parted build', async () => (await processesWith(MARK)).length > 0),
+    )
+    const clock = mesh.openClock()
+    for (let half = 0; half < 2; half++) await mesh.advanceUntil(sleep(clock, PARTED_MS))
+    await endSleep(MARK)
+    const alone = await submitting
     assert.equal(alone.code, 0, alone.stderr)
     lan.join()
 
