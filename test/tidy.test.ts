@@ -403,7 +403,7 @@ test('tidy: folders import only lower layers, and only their packages', () => {
 })
 
 test('tidy: there are no import cycles', () => {
-  assert.deepEqual(circlesAmong(src), [])
+  assert.deepEqual(circlesAmong([...src, ...sources('bench')]), [])
 })
 
 test('tidy: rooms import only rooms below them', () => {

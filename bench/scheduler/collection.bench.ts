@@ -31,7 +31,7 @@ import {
   type PackageGraph,
   type Worker,
 } from './collection/packages.ts'
-import type { LendingCosts } from './collection/simulated-lending.ts'
+import type { LendingCosts } from './collection/simulated-build.ts'
 
 const MINUTE_MS = 60_000
 const HISTORY_COUNT = sized(20_000, 10)

@@ -32,9 +32,10 @@ import {
   memoryOf,
   SimulatedBuild,
   STEP_MS,
+  type LendingCosts,
   type SimulatedProcess,
 } from './simulated-build.ts'
-import { SimulatedLender, type LendingCosts } from './simulated-lending.ts'
+import { SimulatedLender } from './simulated-lending.ts'
 
 const WEEK_MS = 7 * 24 * 3_600_000
 /** The range of a derivation of Nix does not bound its raised job count, so that of its stand-in must not either. */

@@ -1,6 +1,5 @@
 /** One run of a simulated package: it configures, compiles, links and tests, with the job count that it got at its start. */
 import { MIB, type Package } from './packages.ts'
-import type { LendingCosts } from './simulated-lending.ts'
 
 export const STEP_MS = 1_000
 /** The CPU time of one compile or test. A small package has shorter ones, down to a step, so that it has about this many. */
@@ -12,6 +11,18 @@ const CONFIGURE_BYTES = 50 * MIB
 const TEST_BYTES = 100 * MIB
 /** A compile with more CPU time stays on its worker. */
 const MOVED_MS_MAX = 1_000
+
+export interface LendingCosts {
+  /** The CPU time that the package's worker spends on a moved compile: before its pause, and to check its result. */
+  readonly lostMs: number
+  /** The share by which a compile takes longer on a lender. */
+  readonly overhead: number
+  /** The time from the grant of a mirror to its first compile. */
+  readonly mirrorStartMs: number
+  /** The share of the parallel work that is compiles of gcc or clang, in a package of C++ and in any other. */
+  readonly bigCompileShare: number
+  readonly compileShare: number
+}
 
 export interface SimulatedProcess {
   readonly isCompiler: boolean

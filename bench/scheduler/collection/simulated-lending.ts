@@ -1,19 +1,7 @@
 /** The workers' side of lending in the simulated collection. The production scheduler grants and resizes the mirrors. */
 import type { DesiredLending } from '../../../src/scheduler/state/events.ts'
 import type { MirrorReport } from '../../../src/wire/work/lending-messages.ts'
-import type { SimulatedBuild, SimulatedProcess } from './simulated-build.ts'
-
-export interface LendingCosts {
-  /** The CPU time that the package's worker spends on a moved compile: before its pause, and to check its result. */
-  readonly lostMs: number
-  /** The share by which a compile takes longer on a lender. */
-  readonly overhead: number
-  /** The time from the grant of a mirror to its first compile. */
-  readonly mirrorStartMs: number
-  /** The share of the parallel work that is compiles of gcc or clang, in a package of C++ and in any other. */
-  readonly bigCompileShare: number
-  readonly compileShare: number
-}
+import type { LendingCosts, SimulatedBuild, SimulatedProcess } from './simulated-build.ts'
 
 interface Mirror {
   readonly build: SimulatedBuild
