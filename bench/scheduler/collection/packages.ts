@@ -128,8 +128,8 @@ export function copiesOf({ credit, packages }: PackageGraph, count: number): Pac
 }
 
 /** Version 2 of each package has the graph's durations, and version 1 takes about a tenth more or less. */
-export function versionOf({ packages }: PackageGraph, version: 1 | 2): Package[] {
-  const [dice, drift] = [new Dice(SEED), new Dice(SEED + 1)]
+export function versionOf({ packages }: PackageGraph, version: 1 | 2, seed = SEED): Package[] {
+  const [dice, drift] = [new Dice(seed), new Dice(seed + 1)]
   return packages.map(({ name, after, serialMs, compileMs, testMs }): Package => {
     const factor = version === 2 ? 1 : lognormal(drift, 1, 0.1)
     const isBig = serialMs + compileMs + testMs >= BIG_MS

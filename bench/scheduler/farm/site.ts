@@ -35,6 +35,8 @@ export class Site {
   /** Time at which each machine's uplink and downlink become free. */
   readonly #outFreeAtMs = new Map<number, number>()
   readonly #inFreeAtMs = new Map<number, number>()
+  /** The factor by which each machine is slower than it reports. */
+  readonly slowdowns = new Map<number, number>()
 
   constructor(clock: SimClock, machines: readonly Machine[]) {
     this.#clock = clock
@@ -62,7 +64,7 @@ export class Site {
       const { name, outputBytes } = graph.tasks[before] ?? task
       readyAtMs = Math.max(readyAtMs, this.#fetch(at, name, outputBytes))
     }
-    const buildMs = task.ms / machine.speed
+    const buildMs = (task.ms * (this.slowdowns.get(at) ?? 1)) / machine.speed
     // The clocks of the mesh count whole milliseconds.
     const endMs = Math.ceil(readyAtMs + buildMs)
     const timer: Timer = this.#clock.setTimer(endMs - now, () => {

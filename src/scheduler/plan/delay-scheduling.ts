@@ -1,6 +1,7 @@
 /**
  * Delay scheduling: a job declines a free node to wait for a busy one that would finish it sooner, or briefly for one
- * that has its inputs. The wait is bounded by the expected gain.
+ * that has its inputs. The wait is bounded by the expected gain. docs/internals.md has the measured gain of each kind
+ * of waiting.
  */
 import type { JobDeferral, QueueItem } from '../queue/classes.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
@@ -61,19 +62,15 @@ export class DelayScheduling {
 
   /** Returns the node that the job should wait for, or undefined if it should take the free node. */
   decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
-    const larger = getsWholeWorker(item.job) ? this.#holdForLarger(item, free, barred) : undefined
+    const larger = getsWholeWorker(item.job) ? this.holdForLarger(item, free, barred) : undefined
     if (larger !== undefined) return larger
     // Without a measured duration, take the free node: by waiting, the job could end up on a worse one.
     if (item.estimate.sampleCount === 0) return undefined
-    return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
+    return this.holdForFaster(item, free, barred) ?? this.waitForInputs(item, free, barred)
   }
 
   /** Defers a job that can use a whole worker for a larger one, whose builds have all its CPUs but can give some up. */
-  #holdForLarger(
-    item: QueueItem,
-    free: Free,
-    barred: ReadonlySet<string>,
-  ): JobDeferral | undefined {
+  holdForLarger(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
     const { requirement } = item.jobClass
     const { nowMs } = this.#context.eventTime
     const sinceMs = item.heldSinceMs ?? nowMs
@@ -98,7 +95,7 @@ export class DelayScheduling {
   }
 
   /** Defers the job for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
-  #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
+  holdForFaster(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
     const { jobClass } = item
     const { nowMs } = this.#context.eventTime
     const need = requiredResourcesOf(jobClass.requirement)
@@ -167,11 +164,7 @@ export class DelayScheduling {
   }
 
   /** Defers the job for a busy node that has the job's inputs, while the wait is worthwhile. */
-  #waitForInputs(
-    item: QueueItem,
-    free: Free,
-    barred: ReadonlySet<string>,
-  ): JobDeferral | undefined {
+  waitForInputs(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
     const { inputs, jobClass } = item
     if (inputs === undefined || free.transferMs === 0) return undefined
     const { nowMs } = this.#context.eventTime
