@@ -9,15 +9,14 @@ import { DiskSimulation } from './disks/disk-simulation.ts'
 import { HOLDERS } from './disks/sim-disks.ts'
 import { runFarm } from './tree/farm.ts'
 import { SHAPES } from './tree/topology.ts'
-import { TreeSimulation, type Mood } from './tree/tree-simulation.ts'
-import { BrokenInvariant, Simulation } from './simulation.ts'
+import { BrokenInvariant, TreeSimulation, type Mood } from './tree/tree-simulation.ts'
 
-/** `owner` is a single coordinator with workers and blob loss. `SHAPES` are trees, and `any` runs all shapes. */
-const CHOICES = ['any', 'owner', ...SHAPES] as const
+/** With `any`, the seed chooses the shape. */
+const CHOICES = ['any', ...SHAPES] as const
 const MOODS: readonly Mood[] = ['none', 'gentle', 'rough']
 const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
-const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--explain] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
+const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--losses] [--verify] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--explain] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
 
 const { values } = parseArgs({
   options: {
@@ -29,6 +28,8 @@ const { values } = parseArgs({
     height: { type: 'string', default: '3' },
     jobs: { type: 'string', default: '20000' },
     hasty: { type: 'boolean', default: false },
+    losses: { type: 'boolean', default: false },
+    verify: { type: 'boolean', default: false },
     parts: { type: 'boolean', default: false },
     direct: { type: 'boolean', default: false },
     nix: { type: 'boolean', default: false },
@@ -91,33 +92,25 @@ async function run(number: number, onTrace: (line: string) => void): Promise<voi
     add(runFarm({ seed: number, nodeCount: nodes, height, jobCount: jobs }))
     return
   }
-  if (shape === 'owner' || shape === 'any') {
-    const simulation = new Simulation({
+  add(
+    new TreeSimulation({
       seed: number,
-      nodeCount: nodes,
+      workerCount: nodes,
+      shape: shape === 'any' ? undefined : shape,
+      mood,
       isHasty: values.hasty,
+      hasLosses: values.losses,
+      isCompared: values.verify,
       isInParts: values.parts,
       isDirect: values.direct,
       isNix: values.nix,
+      hasRestores: values.restores,
+      hasFailovers: values.failovers,
+      hasLending: values.lending,
+      explainsEvery,
       onTrace,
-    })
-    add(simulation.run())
-  }
-  if (shape !== 'owner')
-    add(
-      new TreeSimulation({
-        seed: number,
-        workerCount: nodes,
-        shape: shape === 'any' ? undefined : shape,
-        mood,
-        isHasty: values.hasty,
-        hasRestores: values.restores,
-        hasFailovers: values.failovers,
-        hasLending: values.lending,
-        explainsEvery,
-        onTrace,
-      }).run(),
-    )
+    }).run(),
+  )
 }
 
 const startedAtMs = performance.now()
@@ -139,6 +132,8 @@ for (let number = seed; number < seed + runs; number += 1) {
     const flags = (
       [
         'hasty',
+        'losses',
+        'verify',
         'parts',
         'direct',
         'nix',

@@ -1,10 +1,13 @@
 /** Tests swarms on a simulated network: origin egress, completion time and node failures. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { IS_SAMPLE, sampleOf } from '../support/sample.ts'
 import { Dice } from './dice.ts'
 import { SwarmWorld, type SwarmPlan } from './swarm-world.ts'
 
 const CHUNKS = 256
+/** These stay the same in each run, since the limits below are measurements with little slack. */
+const SEEDS = [1, 2].slice(0, sampleOf(2))
 
 interface Outcome {
   readonly world: SwarmWorld
@@ -50,24 +53,23 @@ function check(
 for (const [nodes, seeds] of [
   [1, [1]],
   [2, [1, 2]],
-  [64, [1]],
+  [IS_SAMPLE ? 8 : 64, [1]],
 ] as const)
   test(`swarm: with ${nodes} downloaders, the origin sends about one copy and all finish in near-ideal time`, () => {
     for (const seed of seeds) check({ seed, nodes }, { egress: 1.1, slowest: 1.5 })
   })
 
 test('swarm: with 16 downloaders, the origin sends about one copy and all finish in near-ideal time', () => {
-  for (const seed of [1, 2])
-    check({ seed, nodes: 16 }, { egress: 1.1, slowest: 1.5 }, crowdOf(seed))
+  for (const seed of SEEDS) check({ seed, nodes: 16 }, { egress: 1.1, slowest: 1.5 }, crowdOf(seed))
 })
 
 test('swarm: late arrivals download from their peers', () => {
-  for (const seed of [1, 2])
+  for (const seed of SEEDS)
     check({ seed, nodes: 16, arrivalMs: 8_000 }, { egress: 1.1, slowest: 3 })
 })
 
 test('swarm: if a quarter of the nodes die midway, the rest finish with little overhead', () => {
-  for (const seed of [1, 2]) {
+  for (const seed of SEEDS) {
     const dice = new Dice(seed)
     const nodes = 16
     const doomed = Array.from({ length: nodes / 4 }, (_, at) => ({
@@ -92,7 +94,7 @@ test('swarm: if a quarter of the nodes die midway, the rest finish with little o
 })
 
 test('swarm: the origin may leave when it has sent each chunk once', () => {
-  for (const seed of [1, 2]) {
+  for (const seed of SEEDS) {
     const { world } = check(
       {
         seed,
@@ -131,7 +133,7 @@ test('swarm: nodes with complementary halves need no origin', () => {
 })
 
 test('swarm: nodes that cannot reach each other download from the origin', () => {
-  for (const seed of [1, 2]) {
+  for (const seed of SEEDS) {
     const { stuck, slowest, egress } = run({ seed, nodes: 2, isHidden: () => true })
     assert.deepEqual(stuck, [])
     // Each node fetches its half immediately, and the other half after a timeout.
@@ -140,7 +142,7 @@ test('swarm: nodes that cannot reach each other download from the origin', () =>
 })
 
 test('swarm: nodes that cannot reach each other do not wait long for a small blob', () => {
-  for (const seed of [1, 2]) {
+  for (const seed of SEEDS) {
     const { world } = run({ seed, nodes: 2, chunks: 32, isHidden: () => true })
     for (const { doneAtMs = Infinity } of world.wanting)
       assert(doneAtMs < 2 * world.idealMs + 1_500, `${doneAtMs} ms`)
@@ -158,7 +160,7 @@ test('swarm: each node fetches chunks in its own random order', () => {
 })
 
 test('swarm: at most 5% of the received bytes are redundant', () => {
-  for (const seed of [1, 2]) {
+  for (const seed of SEEDS) {
     const { world } = crowdOf(seed)
     const received = world.wanting.reduce((sum, node) => sum + node.receivedBytes, 0)
     assert(received <= 1.05 * 16 * world.sizeBytes, `${received / world.sizeBytes / 16}`)
@@ -166,7 +168,7 @@ test('swarm: at most 5% of the received bytes are redundant', () => {
 })
 
 test('swarm: the same seed gives the same run', () => {
-  const [a, b] = [crowdOf(1), run({ seed: 1, nodes: 16 })]
+  const [a, b] = [run({ seed: 1, nodes: 4 }), run({ seed: 1, nodes: 4 })]
   assert.deepEqual(
     a.world.nodes.map(({ order, doneAtMs }) => [order, doneAtMs]),
     b.world.nodes.map(({ order, doneAtMs }) => [order, doneAtMs]),

@@ -1,4 +1,5 @@
 /** Generates random machines, graphs and requests. Requests differ as in practice: by sources, needs and limits. */
+import type { Action } from '../../src/wire/jobs/action.ts'
 import { dependenciesOf, type Derivation, type RunLimits } from '../../src/wire/jobs/derivation.ts'
 import type { Environment } from '../../src/wire/jobs/environment.ts'
 import type { RequestWire } from '../../src/wire/work/journal-records.ts'
@@ -12,7 +13,29 @@ import {
 } from '../scheduler/samples.ts'
 import type { Dice } from './dice.ts'
 import { SIM_WALL_MS } from './sim-clock.ts'
-import type { Behaviour, Machine } from './sim-worker.ts'
+
+/**
+ * A derivation's second argument says how its build behaves. ok: outputs depend on the action. constant: fixed outputs.
+ * random: different outputs each time. broken: occasional infrastructure failures. slow: exceeds short timeouts.
+ */
+const BEHAVIOURS = ['ok', 'constant', 'random', 'fail', 'broken', 'slow'] as const
+export type Behaviour = (typeof BEHAVIOURS)[number]
+export const SLOW_MS = 9_000
+
+export const behaviourOf = ({ argv }: Pick<Action, 'argv'>): Behaviour =>
+  BEHAVIOURS.find((behaviour) => behaviour === argv[2]) ?? 'ok'
+
+interface Machine {
+  readonly name: string
+  readonly cpus: number
+  readonly memoryBytes: number
+  /** The environment with all tools. The worker reports only tools that have been probed. */
+  readonly environment: Environment
+  readonly isStore: boolean
+  /** Whether the machine can really be dialed; `saysOpen` is what it advertises. */
+  readonly isOpen: boolean
+  readonly saysOpen: boolean
+}
 
 const PROFILES: readonly EnvironmentOptions[] = [
   { base: 'a', tools: { flex: '1', m4: '1' } },

@@ -22,7 +22,7 @@ import {
 import { derivation, environment, fileEntry, LINUX, peerOf } from '../../scheduler/samples.ts'
 import { World, WorldNode } from '../../scheduler/world.ts'
 import type { Dice } from '../../sim/dice.ts'
-import { checkReplay } from '../../sim/invariants.ts'
+import { checkReplay } from '../../sim/tree/coordinator-invariants.ts'
 import { BUILDER, OWNER, RESULT } from '../../wire/samples.ts'
 import { hostileValue, renamed } from '../hostile.ts'
 import { CALLS, CLASS, DESIRED, SYNC } from '../samples.ts'

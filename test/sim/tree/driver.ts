@@ -21,7 +21,10 @@ import type { Machine } from './machine.ts'
 import type { TreeWorld } from './world.ts'
 
 /** Effects that the driver delegates to its caller. */
-export type Outward = Extract<Effect, { type: 'desired' | 'uplink' | 'lookup' | 'copy' | 'check' }>
+export type Outward = Extract<
+  Effect,
+  { type: 'desired' | 'uplink' | 'lookup' | 'copy' | 'check' | 'agree' }
+>
 
 interface Batch {
   effects: Effect[]
@@ -66,6 +69,9 @@ export class Driver {
     this.#twin?.scheduler.recover(this.moment())
     this.#take(this.scheduler.recover(this.moment()))
     this.apply({ type: 'remembered', nodes: this.#machine.disk.seen })
+    const { revoked } = this.scheduler.state.nodeFacts
+    for (const revocation of this.#world.revocations)
+      if (!revoked.has(revocation.node.peerId)) this.apply({ ...revocation, rebuild: false })
   }
 
   moment(): EventTime {
@@ -116,6 +122,11 @@ export class Driver {
   provides(result: ActionResult): void {
     for (const entry of Object.values(result.outputs))
       if (entry.kind !== 'symlink') this.addProvider(entry.digest, result.builder.peerId)
+  }
+
+  applyDurably(event: Event, done: () => void): void {
+    this.apply(event)
+    this.whenSynced(done)
   }
 
   whenSynced(done: () => void): void {
@@ -183,10 +194,10 @@ export class Driver {
         case 'lookup':
         case 'copy':
         case 'check':
+        case 'agree':
           this.#onEffect(effect)
           break
         case 'fact':
-        case 'agree':
         case 'commit':
         case 'found':
         case 'unrecorded':

@@ -19,6 +19,8 @@ export interface MachineSpec {
   readonly isStore: boolean
   /** False for a machine behind NAT. */
   readonly isDialable: boolean
+  /** What the machine advertises, if that may be wrong. */
+  readonly saysDialable?: boolean
 }
 
 export interface Building {
@@ -48,6 +50,8 @@ export class Disk {
     for (const fact of facts) {
       this.facts.push(world.overWire(JournalRecord, fact))
       if (fact.type === 'accepted') this.accepted.add(fact.request.id)
+      if ((fact.type === 'accepted' || fact.type === 'added') && fact.part !== undefined)
+        this.accepted.add(fact.part)
       if (fact.type === 'granted') this.granted.add(fact.attempt)
       if (fact.type === 'ended') this.ended.add(fact.attempt)
       if (fact.type === 'adopted') this.ended.delete(fact.attempt)
@@ -87,10 +91,14 @@ export class Machine {
   storage: NodeStorage | undefined
   /** Whether the machine never starts again. */
   isGone = false
+  /** Whether an earlier identity has vanished without a revocation. */
+  hasVanished = false
   wallSkewMs = 0
   /** Number of CPUs currently offered. */
   cpus: number
   isDraining = false
+  /** Replaces the environment of the specification at the next start. */
+  otherEnvironment: Environment | undefined
   #identity = 1
   #boots = 0
 
@@ -113,7 +121,7 @@ export class Machine {
       peerId: this.peerId,
       name: this.name,
       roles,
-      addresses: this.isDialable ? ['/ip4/10.0.0.7/tcp/7421'] : [],
+      addresses: (this.spec.saysDialable ?? this.isDialable) ? ['/ip4/10.0.0.7/tcp/7421'] : [],
       http: null,
     }
   }

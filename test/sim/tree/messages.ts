@@ -1,5 +1,6 @@
 /** The messages and calls of `/mesh/work/1` that the tree simulation uses. */
 import type { SubtreeMembersReport } from '../../../src/scheduler/state/descendant-nodes.ts'
+import type { ReportedDirectJob } from '../../../src/scheduler/state/events.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { SignedResult } from '../../../src/wire/jobs/result.ts'
@@ -16,6 +17,11 @@ export type Question =
       readonly hops: number
     }
   | { readonly method: 'results'; readonly key: Digest; readonly hops: number }
+  | {
+      readonly method: 'slots'
+      readonly peerId: string
+      readonly jobs: readonly ReportedDirectJob[]
+    }
 
 export type Call = Question | { readonly method: 'below'; readonly below: SubtreeMembersReport }
 

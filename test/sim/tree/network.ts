@@ -1,6 +1,7 @@
 /**
  * The network of a simulated tree. Links are ordered like TCP and can break at any time. During a one-way or two-way
- * partition, messages are delayed or lost with their link. Each end notices a break independently.
+ * partition, messages are delayed or lost with their link. Each end notices a break independently. In a simulation with
+ * losses, reports and desired states may also arrive twice.
  */
 import type { Machine } from './machine.ts'
 import type { Message } from './messages.ts'
@@ -94,6 +95,8 @@ class Link {
     const atMs = Math.max(this.#lastAtMs.get(from) ?? 0, nowMs + this.#network.latencyMs())
     this.#lastAtMs.set(from, atMs)
     clock.setTimer(atMs - nowMs, () => this.#deliver(from))
+    const isState = sent?.type === 'sync' || sent?.type === 'desired'
+    if (isState && this.#world.hasLosses && this.#world.dice.chance(0.02)) this.put(from, sent)
   }
 
   /** Delivers one message, unless the path is partitioned. */

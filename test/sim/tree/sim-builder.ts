@@ -5,12 +5,14 @@
 import type { Timer } from '../../../src/base/clock.ts'
 import { hasCode } from '../../../src/base/errors.ts'
 import { WorkerMirrors } from '../../../src/node/machine/worker-mirrors.ts'
-import { decodeAction, type Action } from '../../../src/wire/jobs/action.ts'
+import { decodeAction, SLOT_TERMS_VARIABLE, type Action } from '../../../src/wire/jobs/action.ts'
+import { NIX_BUILDS_FEATURE, NIX_STORE_BUILDER } from '../../../src/wire/jobs/derivation.ts'
+import { NIX_REVISION_FEATURE } from '../../../src/wire/jobs/nix-revision.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import type { Environment } from '../../../src/wire/jobs/environment.ts'
 import type { LendingReport } from '../../../src/wire/jobs/lending.ts'
 import { lendersField, type ActionResult } from '../../../src/wire/jobs/result.ts'
-import type { Entry } from '../../../src/wire/core/tree.ts'
+import { blobOf, type Entry } from '../../../src/wire/core/tree.ts'
 import type {
   AttemptOutcome,
   DesiredStateMessage,
@@ -22,11 +24,17 @@ import type {
 } from '../../../src/wire/work/work-messages.ts'
 import { outcomeOfError } from '../../../src/worker/attempt/outcomes.ts'
 import { loadWith } from '../../scheduler/lenders.ts'
-import { fileEntry, sha, sourceOf } from '../../scheduler/samples.ts'
+import {
+  environment as sampleEnvironment,
+  fileEntry,
+  sha,
+  sourceOf,
+} from '../../scheduler/samples.ts'
 import type { NodeStorage } from '../disks/node-storage.ts'
-import { behaviourOf, SLOW_MS, type Behaviour } from '../sim-worker.ts'
+import { behaviourOf, SLOW_MS, type Behaviour } from '../workload.ts'
 import type { Building, Machine } from './machine.ts'
 import { SimLending } from './sim-lending.ts'
+import { SimSlot } from './sim-slots.ts'
 import type { TreeWorld } from './world.ts'
 
 export interface Run {
@@ -42,12 +50,18 @@ export interface Run {
   /** Set once a build that may lend has begun. */
   lending?: LendingReport
   waitsFor?: string | undefined
+  slot?: SimSlot
   /** With disks: keeps the inputs, and aborts a wait for space. */
   readonly held: DisposableStack
 }
 
 /** Maximum further duration of a package. */
 const PACKAGE_MS_MAX = 20_000
+/** The environment in which the jobs of Nix run. */
+const STORE_BUILDS = sampleEnvironment({
+  isolation: 'image',
+  features: [NIX_BUILDS_FEATURE, NIX_REVISION_FEATURE],
+})
 
 export class SimBuilder {
   readonly #world: TreeWorld
@@ -89,7 +103,7 @@ export class SimBuilder {
     return {
       state: this.#machine.isDraining ? 'draining' : 'ready',
       note: '',
-      environments: [this.#environment()],
+      environments: [this.#environment(), ...(this.#world.isNix ? [STORE_BUILDS] : [])],
       capacity: {
         cpus: isLiar ? 64 : this.#machine.cpus,
         memoryBytes: isLiar ? 2 ** 38 : memoryBytes,
@@ -178,24 +192,42 @@ export class SimBuilder {
     }
     this.running.set(lease.attempt, run)
     this.#world.onBegin(this.#machine, lease)
-    this.#after(run, this.#world.dice.between(5, 300), () => {
-      run.phase = 'fetching'
-      this.#onChange()
-      this.#after(run, this.#world.dice.between(10, 1_500), () => this.#fetch(run))
-    })
+    if (SLOT_TERMS_VARIABLE in action.env) this.#serve(run)
+    else
+      this.#after(run, this.#world.dice.between(5, 300), () => {
+        run.phase = 'fetching'
+        this.#onChange()
+        this.#after(run, this.#world.dice.between(10, 1_500), () => this.#fetch(run))
+      })
     return true
+  }
+
+  #serve(run: Run): void {
+    run.phase = 'building'
+    run.slot ??= new SimSlot(this.#world, this.#machine, run)
+    if (run.slot.isOver) return this.#end(run.lease.attempt, { kind: 'returned', message: 'idle' })
+    run.slot.report()
+    this.#after(run, 1_000, () => this.#serve(run))
   }
 
   #fetch(run: Run): void {
     const { storage } = this.#machine
-    if (storage === undefined) return this.#build(run)
     const { attempt, name } = run.lease
     const entries = run.action.inputs.map(([, entry]) => entry)
+    const proceed = (inputs: Digest[]): void => {
+      if (inputs.length === 0) this.#build(run)
+      else this.#end(attempt, { kind: 'missing', inputs, message: `inputs of ${name} are nowhere` })
+    }
+    if (storage === undefined) {
+      const digests = entries.flatMap((entry) => blobOf(entry)?.digest ?? [])
+      return proceed(
+        digests.filter((one) => this.#world.blobs?.bring(one, this.#machine) === false),
+      )
+    }
     run.held.use(storage.expect('inputs', entries))
     this.#then(run, storage.obtain(entries), (inputs) => {
       run.held.use(storage.hold('inputs', entries))
-      if (inputs.length === 0) this.#build(run)
-      else this.#end(attempt, { kind: 'missing', inputs, message: `inputs of ${name} are nowhere` })
+      proceed(inputs)
     })
   }
 
@@ -278,14 +310,17 @@ export class SimBuilder {
     const salts = { constant: action.argv[1], random: lease.attempt }
     const salt = behaviour === 'constant' || behaviour === 'random' ? salts[behaviour] : digest
     const isLie = this.#building.isLiar && dice.chance(0.3)
-    const outputs = Object.fromEntries(
-      action.outputs.map(([name]): [string, Entry] => [
-        name,
-        sourceOf(action) ??
-          this.#world.disks?.contents.entryOf(action.argv[1] ?? '', `${name} ${salt}`) ??
-          fileEntry(`${name} ${salt}`),
-      ]),
-    )
+    const outputs =
+      action.argv[0] === NIX_STORE_BUILDER
+        ? this.#world.storePaths.build(action, lease.job, salt ?? '')
+        : Object.fromEntries(
+            action.outputs.map(([name]): [string, Entry] => [
+              name,
+              sourceOf(action) ??
+                this.#world.disks?.contents.entryOf(action.argv[1] ?? '', `${name} ${salt}`) ??
+                fileEntry(`${name} ${salt}`),
+            ]),
+          )
     const result: ActionResult = {
       v: 1,
       // Forge the action digest, because forged outputs would be undetectable.

@@ -44,8 +44,9 @@ export class SimChildren {
     this.#driver = driver
     this.#handlers = handlers
     const { builds } = machine.spec
-    if (builds !== undefined)
-      this.builder = new SimBuilder(world, machine, builds, () => this.#ownChanged())
+    if (builds === undefined) return
+    const building = { ...builds, environment: machine.otherEnvironment ?? builds.environment }
+    this.builder = new SimBuilder(world, machine, building, () => this.#ownChanged())
   }
 
   // ---- the local worker

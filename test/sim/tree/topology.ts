@@ -1,6 +1,6 @@
 /** Trees, rings and farms to simulate, drawn from a seed. */
 import type { Dice } from '../dice.ts'
-import { makeMachines } from '../workload.ts'
+import { makeEqualMachines, makeMachines } from '../workload.ts'
 import { environment, GIB } from '../../scheduler/samples.ts'
 import type { MachineSpec } from './machine.ts'
 
@@ -17,6 +17,10 @@ export interface TopologyOptions {
   /** Whether some workers send forged reports. */
   readonly hasLiars: boolean
   readonly isCalm: boolean
+  /** Whether all workers have one userland, and can run every job. */
+  readonly areEqual: boolean
+  /** Whether blobs can lack a route: the root may be no store, and workers may be wrong about their addresses. */
+  readonly hasLosses: boolean
 }
 
 export function makeTopology(dice: Dice, options: TopologyOptions): MachineSpec[] {
@@ -72,14 +76,14 @@ function inner(
   name: string,
   parents: readonly string[],
   dice: Dice,
-  { isGentle }: TopologyOptions,
+  { isGentle, hasLosses }: TopologyOptions,
 ): MachineSpec {
   const builds = !isGentle && dice.chance(0.3)
   const [machine] = makeMachines(dice, 1, true)
   return {
     name,
     parents,
-    isStore: true,
+    isStore: !hasLosses || dice.chance(0.3),
     isDialable: true,
     builds:
       builds && machine !== undefined
@@ -96,11 +100,14 @@ function inner(
 
 function workers(
   dice: Dice,
-  { workerCount, hasLiars, isCalm }: TopologyOptions,
+  { workerCount, hasLiars, isCalm, areEqual, hasLosses }: TopologyOptions,
   above: readonly string[],
   all: readonly string[] = above,
 ): MachineSpec[] {
-  return makeMachines(dice, workerCount, isCalm).map((machine, at) => ({
+  const machines = areEqual
+    ? makeEqualMachines(dice, workerCount)
+    : makeMachines(dice, workerCount, isCalm)
+  return machines.map((machine, at) => ({
     name: machine.name,
     // Round-robin, so that every relay has a worker if there are enough.
     parents: [
@@ -108,6 +115,7 @@ function workers(
     ],
     isStore: machine.isStore,
     isDialable: machine.isOpen,
+    ...(hasLosses && { saysDialable: machine.saysOpen }),
     builds: {
       cpus: machine.cpus,
       memoryBytes: machine.memoryBytes,

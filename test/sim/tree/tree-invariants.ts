@@ -1,29 +1,26 @@
 /** Invariants of the tree simulation, checked after each event, on each message, and at the end. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { Userland } from '../../../src/wire/jobs/environment.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
-import { isAttemptLive, type Request, type Step } from '../../../src/scheduler/state/model.ts'
+import type { Request, Step } from '../../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../../src/scheduler/state/node-entry.ts'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
-import { behaviourOf, SLOW_MS } from '../sim-worker.ts'
+import { behaviourOf, SLOW_MS } from '../workload.ts'
+import {
+  checkSecrets,
+  checkState,
+  checkTally,
+  checkUserlands,
+  isQuiet,
+  wantedBlobs,
+} from './coordinator-invariants.ts'
 import type { Machine } from './machine.ts'
 import type { TreeSimulation } from './tree-simulation.ts'
 
 /** Checks that jobs agree with their attempts, and that allocations match live attempts and fit their nodes. */
 export function checkNode(sim: TreeSimulation, machine: Machine, scheduler: Scheduler): void {
-  for (const jobs of scheduler.state.openJobs.values())
-    for (const job of jobs) {
-      const live = job.attempts.filter(isAttemptLive)
-      sim.check(
-        (job.phase === 'leased') === live.length > 0,
-        () => `${machine.name}: ${job.id} is ${job.phase} with ${live.length} live attempts`,
-      )
-      for (const step of job.waiters)
-        sim.check(
-          step.job === job && step.phase === 'open',
-          () => `${machine.name}: ${step.id} is ${step.phase} and waits at ${job.id}`,
-        )
-    }
+  checkState(sim, scheduler)
   for (const node of scheduler.nodes.values()) checkReservations(sim, machine, node)
 }
 
@@ -65,22 +62,26 @@ export class History {
   readonly #begun = new Map<string, Set<string>>()
   /** Committed results by coordinator and action. */
   readonly #commits = new Map<string, ActionResult>()
-  readonly #builds = new Map<string, number>()
+  /** The attempts that built each job key with each userland. */
+  readonly #builds = new Map<string, readonly string[]>()
+  /** The system and userland that each action was built with. */
+  readonly userlands = new Map<
+    Digest,
+    { readonly system: string; readonly userland: Userland | null }
+  >()
+  /** The last epoch that each granting node has sent. */
+  readonly #epochs = new Map<string, number>()
   buildCount = 0
   rebuildCount = 0
-  readonly #peaks = new Map<string, number>()
 
   constructor(sim: TreeSimulation, isCalm: boolean) {
     this.#sim = sim
     this.#isCalm = isCalm
   }
 
-  onKill(machine: Machine): void {
-    this.#peaks.delete(machine.name)
-  }
-
   /** Forgets the epochs and results of a node that was restored from backup. */
   onRestore({ peerId }: Machine): void {
+    this.#epochs.delete(peerId)
     for (const known of [this.#lives, this.#commits])
       for (const key of known.keys()) if (key.startsWith(`${peerId} `)) known.delete(key)
   }
@@ -95,6 +96,12 @@ export class History {
       life === boot,
       () => `${granter.name} grants under epoch ${message.epoch} again`,
     )
+    const before = this.#epochs.get(granter.peerId) ?? 0
+    this.#epochs.set(granter.peerId, message.epoch)
+    this.#sim.check(
+      message.epoch >= before,
+      () => `${granter.name} sends epoch ${message.epoch} after ${before}`,
+    )
     const scheduler = granter.process?.driver.scheduler
     const { attempts } = scheduler?.state ?? {}
     this.#checkNesting(granter, scheduler?.leaseUntilMs, message)
@@ -103,12 +110,13 @@ export class History {
         attempts?.has(attempt) !== true || disk.granted.has(attempt),
         () => `${granter.name}: the grant of ${attempt} left before it was durable`,
       )
-    for (const attempt of message.ack)
+    for (const attempt of [...message.ack, ...message.cancel])
       this.#sim.check(
         attempts?.has(attempt) !== true ||
           disk.ended.has(attempt) ||
           attempts.get(attempt)?.node.peerId !== peerId,
-        () => `${granter.name}: ${attempt} was acknowledged before its end was durable`,
+        () =>
+          `${granter.name}: ${attempt} was acknowledged or cancelled before its end was durable`,
       )
   }
 
@@ -160,27 +168,46 @@ export class History {
     )
   }
 
-  onBuilt(machine: Machine, lease: Lease, _result: ActionResult): void {
+  onBuilt(machine: Machine, lease: Lease, result: ActionResult): void {
+    this.userlands.set(result.action, { system: result.builder.system, userland: lease.userland })
     this.buildCount += 1
     // Jobs with credentials are built once per request.
     if (lease.credentials !== undefined) return
     const build = `${lease.jobKey} with ${JSON.stringify(lease.userland)}`
-    const count = (this.#builds.get(build) ?? 0) + 1
-    this.#builds.set(build, count)
+    // A request that starts over cancels its attempts, also one that is about to end: that result is not kept.
+    const { attempts } = this.#sim.root?.driver.scheduler.state ?? {}
+    const counted = [...(this.#builds.get(build) ?? []), lease.attempt].filter(
+      (attempt) => attempts?.get(attempt)?.state !== 'cancelled',
+    )
+    const count = counted.length
+    this.#builds.set(build, counted)
     if (count > 1) this.rebuildCount += 1
     this.#sim.check(
-      !this.#isCalm || count === 1,
+      !this.#isCalm || count <= 1 + this.#sim.storePaths.uncheckedCount || this.#wasSplit(lease),
       () =>
         `${lease.name} (${lease.jobKey}) was built ${count} times, the last time on ${machine.name}, though nobody who builds was lost`,
     )
   }
 
-  /** Checks that a coordinator never commits two different results for one action. */
+  /**
+   * Whether waiters of the derivation were divided among userlands. Those that keep the old job do not look in the cache
+   * again, and so may repeat a build. Only the many requests of a run with losses lead there.
+   */
+  #wasSplit({ name }: Lease): boolean {
+    const facts = this.#sim.hasLosses ? (this.#sim.root?.driver.allFacts ?? []) : []
+    return facts.some((fact) => fact.type === 'reopened' && fact.derivation === name)
+  }
+
+  /** Checks that a coordinator commits no private result, and never two different results for one action. */
   onCommit(machine: Machine, result: ActionResult): void {
     const key = `${machine.peerId} ${result.action}`
     const before = this.#commits.get(key)
     this.#commits.set(key, result)
     const { scheduler } = machine.process?.driver ?? {}
+    this.#sim.check(
+      scheduler?.state.attempts.get(result.attempt)?.job.isPrivate !== true,
+      () => `the result of ${result.attempt} is for its request alone and was stored`,
+    )
     if (before === undefined || scheduler === undefined) return
     if (outputsOf(before) === outputsOf(result)) return
     const hasLostBefore = [...scheduler.state.steps.values()].some(
@@ -216,6 +243,9 @@ export function checkEnd(sim: TreeSimulation, request: Request, expected: Expect
   const steps = [...request.steps.values()]
   const phases = (): string =>
     steps.map((step) => `${step.derivation.name} ${step.phase}`).join(', ')
+  checkUserlands(sim, request)
+  checkSecrets(sim, request)
+  if (request.inParts !== undefined) checkTally(sim, request, request.inParts)
   switch (request.state) {
     case 'active':
       sim.check(false, () => `${id} has not ended: ${phases()}`)
@@ -227,6 +257,7 @@ export function checkEnd(sim: TreeSimulation, request: Request, expected: Expect
       )
       return
     case 'done':
+      if (sim.isNix) sim.storePaths.checkOutputs(request)
       sim.check(
         steps.every((step) => step.phase === 'done' && step.outputs !== undefined),
         () => `${id} is done: ${phases()}`,
@@ -256,7 +287,8 @@ function checkReason(
   const isEventful = sim.mood === 'rough'
   const isTrue: Record<string, boolean> = {
     MESH0401: behaviour === 'fail',
-    MESH0402: behaviour === 'slow' && step.derivation.run.timeoutMs < 4 * SLOW_MS,
+    MESH0402: behaviour === 'slow' && step.derivation.run.timeoutMs < SLOW_MS,
+    MESH0405: sim.isCompared && behaviour === 'random',
     MESH0301: isImpossible || (noWait && isEventful),
     MESH0302: step.request.wire.waitLimitMs !== undefined,
     MESH0503: isTooLarge,
@@ -316,6 +348,40 @@ export function checkRest(
       attempts.size === 0 && allocated.cpus === 0,
       () => `${name} has reservations on ${record.name} at rest`,
     )
+}
+
+/** Returns a finished request of the root that has too few replicas, although it could have more. */
+export function unrepairedOf(sim: TreeSimulation): Request | undefined {
+  const { root, blobs, machines } = sim
+  if (root === undefined || blobs === undefined) return undefined
+  const { scheduler } = root.driver
+  const storeCount = machines.filter(({ spec }) => spec.isStore).length
+  return scheduler.state.finished.values().find((request) => {
+    const { state, takesCopy, replicasAtEnd, inParts } = request
+    if (state !== 'done' || (inParts !== undefined && replicasAtEnd === undefined)) return false
+    const possible = Math.min(2, storeCount + Number(takesCopy))
+    return (scheduler.replicasOf(request) ?? 0) < possible && !hasLostOutput(sim, request)
+  })
+}
+
+const hasLostOutput = ({ blobs }: TreeSimulation, request: Request): boolean =>
+  request.state === 'done' && wantedBlobs(request).some((one) => blobs?.places.isLost(one) === true)
+
+/** Checks that an idle root has repaired what it can, holds nothing for clients, and waits for no deadline. */
+export function checkRootRest(sim: TreeSimulation, scheduler: Scheduler): void {
+  const unrepaired = unrepairedOf(sim)
+  sim.check(unrepaired === undefined, () => `${unrepaired?.wire.id} is done with too few replicas`)
+  sim.check(scheduler.downloads.held().next().done === true, 'a client that is gone holds outputs')
+  const { revoked } = scheduler.state.nodeFacts
+  const isMissed = ({ connected, peerId }: NodeEntry): boolean => !connected && !revoked.has(peerId)
+  // A lost output, a quarantine and a node that has not come back each keep a deadline pending.
+  sim.check(
+    scheduler.state.finished.values().some((request) => hasLostOutput(sim, request)) ||
+      scheduler.nodes.values().some((node) => node.state === 'quarantined' || isMissed(node)) ||
+      sim.machines.some(({ hasVanished }) => hasVanished) ||
+      isQuiet(scheduler, sim.clock.nowMs()),
+    'a deadline is waited for',
+  )
 }
 
 function behaviourOfStep(step: Step): string {

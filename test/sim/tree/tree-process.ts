@@ -1,7 +1,9 @@
 /** One process run of a simulated daemon: scheduler, journal, children, local worker and uplink. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
+import { blobOf } from '../../../src/wire/core/tree.ts'
 import type { Effect } from '../../../src/scheduler/state/events.ts'
 import { HEARTBEAT_MS } from '../../../src/wire/work/work-messages.ts'
+import { SimPathAuthority } from '../nix/sim-path-authority.ts'
 import { Driver, type Outward } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Question } from './messages.ts'
@@ -9,10 +11,11 @@ import type { LinkEnd } from './network.ts'
 import { SimChildren } from './sim-children.ts'
 import { SimRequests } from './sim-requests.ts'
 import { SimUplink } from './sim-uplink.ts'
-import type { TreeWorld } from './world.ts'
+import type { TreeSimulation } from './tree-simulation.ts'
 
 /** As in `src/node/coordinator/tree-coordinator.ts`. */
 const RESULTS_MS = 3_000
+const SLOT_REPORT_MS = 15_000
 const HOPS_MAX = 16
 
 export class TreeProcess {
@@ -20,13 +23,14 @@ export class TreeProcess {
   readonly children: SimChildren
   readonly uplink: SimUplink | undefined
   readonly requests: SimRequests
+  readonly pathAuthority: SimPathAuthority
   readonly boot: string
   /** Whether the node accepts connections from children. */
   isReady = false
-  readonly #world: TreeWorld
+  readonly #world: TreeSimulation
   readonly #machine: Machine
 
-  constructor(world: TreeWorld, machine: Machine) {
+  constructor(world: TreeSimulation, machine: Machine) {
     this.#world = world
     this.#machine = machine
     this.boot = machine.nextBoot()
@@ -36,9 +40,10 @@ export class TreeProcess {
         ? undefined
         : new SimUplink(world, machine, this.driver, { onWay: () => this.requests.onWay() })
     this.requests = new SimRequests(world, machine, this.driver, this.uplink)
+    this.pathAuthority = new SimPathAuthority(world, this)
     this.children = new SimChildren(world, machine, this.driver, {
       onBelow: () => this.uplink?.belowChanged(),
-      onCall: (call, answer) => this.#serve(call, answer),
+      onCall: (call, answer) => this.serve(call, answer),
     })
   }
 
@@ -70,7 +75,8 @@ export class TreeProcess {
     this.#world.clock.setTimer(HEARTBEAT_MS, () => this.#beat())
   }
 
-  #serve(call: Question, answer: (answer: Answer) => void): void {
+  /** Answers a call of a child or of the own worker, or passes it on. */
+  serve(call: Question, answer: (answer: Answer) => void): void {
     switch (call.method) {
       case 'submit':
         this.requests.handOver(call.request, call.hops, answer)
@@ -78,6 +84,15 @@ export class TreeProcess {
       case 'cancel':
         this.requests.cancel(call, answer)
         return
+      case 'slots': {
+        const { peerId, jobs } = call
+        if (this.uplink !== undefined) this.uplink.call(call, SLOT_REPORT_MS, answer)
+        else
+          this.driver.applyDurably({ type: 'slot-report', peerId, jobs }, () =>
+            answer({ ok: true, results: [] }),
+          )
+        return
+      }
       case 'results': {
         const results = this.#machine.disk.resultsOf(call.key)
         if (results.length > 0 || this.uplink === undefined || call.hops >= HOPS_MAX)
@@ -101,6 +116,9 @@ export class TreeProcess {
         return
       case 'lookup':
         this.#lookUp(effect.job, effect.key)
+        return
+      case 'agree':
+        this.pathAuthority.ask(effect.question)
         return
       case 'copy':
         if (disks === undefined) this.#copy(effect)
@@ -143,25 +161,24 @@ export class TreeProcess {
     const { clock, dice } = this.#world
     const tookMs = dice.chance(0.05) ? dice.between(5_000, 90_000) : dice.between(5, 2_000)
     clock.setTimer(tookMs, () => {
-      const ok = this.#world.machineBy(to)?.process !== undefined
-      for (const entry of ok ? entries : [])
-        if (entry.kind !== 'symlink') this.driver.addProvider(entry.digest, to)
-      this.driver.apply({
-        type: 'copied',
-        copy: id,
-        ok,
-        message: ok ? '' : 'it is away',
-        lost: new Set(),
-      })
+      const { blobs } = this.#world
+      const digests = entries.flatMap((entry) => blobOf(entry)?.digest ?? [])
+      const ok = blobs?.copy(digests, to) ?? this.#world.machineBy(to)?.process !== undefined
+      for (const digest of ok ? digests : []) this.driver.addProvider(digest, to)
+      const lost = new Set(digests.filter((digest) => blobs?.places.isLost(digest) === true))
+      this.driver.apply({ type: 'copied', copy: id, ok, message: ok ? '' : 'it is away', lost })
     })
   }
 
-  /** Simulates a query in which every expected holder confirms the blob. */
+  /** Simulates a query of the expected holders. Where no blob is ever lost, each confirms it. */
   #check({ attempt, asks }: Extract<Effect, { type: 'check' }>): void {
     this.#world.clock.setTimer(this.#world.dice.between(5, 3_000), () => {
       const held = new Map<Digest, readonly string[]>()
-      for (const { entry, peers } of asks)
-        if (entry.kind !== 'symlink') held.set(entry.digest, peers)
+      for (const { entry, peers } of asks) {
+        if (entry.kind === 'symlink') continue
+        const holders = this.#world.blobs?.confirm(entry.digest, peers) ?? peers
+        if (holders.length > 0) held.set(entry.digest, holders)
+      }
       const answered = new Set(asks.flatMap(({ peers }) => peers))
       this.driver.apply({ type: 'checked', attempt, held, answered })
     })

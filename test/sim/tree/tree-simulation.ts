@@ -13,27 +13,40 @@ import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
+import { sha } from '../../scheduler/samples.ts'
 import { Dice } from '../dice.ts'
 import type { SimDisks } from '../disks/sim-disks.ts'
-import { isQuiet } from '../invariants.ts'
-import { BrokenInvariant } from '../simulation.ts'
+import { SimLiar } from '../nix/sim-liar.ts'
+import { SimNixPaths } from '../nix/sim-nix-paths.ts'
 import { SimClock } from '../sim-clock.ts'
-import { PatienceWatch } from '../patience-watch.ts'
 import { makePlans, type Plan } from '../workload.ts'
+import { Client } from './client.ts'
+import { checkHistory } from './coordinator-invariants.ts'
+import { CoordinatorWatch } from './coordinator-watch.ts'
+import { SimBlobs } from './sim-blobs.ts'
+import { directPlans, SimSession } from './sim-slots.ts'
 import { ExplanationWatch } from './explanation-watch.ts'
 import { LendingWatch } from './lending-watch.ts'
 import { asPackage } from './sim-lending.ts'
 import { LIE } from './lies.ts'
-import { checkEnd, checkNode, checkRest, History } from './tree-invariants.ts'
+import {
+  checkEnd,
+  checkNode,
+  checkRest,
+  checkRootRest,
+  History,
+  unrepairedOf,
+} from './tree-invariants.ts'
 import { Machine, type MachineSpec } from './machine.ts'
 import { Network } from './network.ts'
 import { makeTopology, SHAPES, type Shape } from './topology.ts'
 import { TreeProcess } from './tree-process.ts'
-import { DRAINED, failOver, gentleTrouble, restore, trouble } from './troubles.ts'
-import type { TreeWorld } from './world.ts'
+import { DRAINED, failOver, gentleTrouble, restart, restore, trouble } from './troubles.ts'
+import type { Revocation, TreeWorld } from './world.ts'
 import { requirementOf } from '../../../src/scheduler/match/requirements.ts'
 
 const ROUGH_MS = 60_000
+const REQUEST_TIMES = { fromMs: 8_000, toMs: ROUGH_MS - 10_000 }
 /** Time allowed for all requests to end after faults stop. */
 const PEACE_MS_MAX = 900_000
 /** Time allowed for cleanup after all requests have ended. */
@@ -65,6 +78,16 @@ export interface TreeOptions {
   readonly hasFailovers?: boolean
   /** Whether most jobs are packages whose compiles other workers run. */
   readonly hasLending?: boolean
+  /** Whether blobs can be lost or out of reach, workers are revoked or change their userland, and messages arrive twice. */
+  readonly hasLosses?: boolean
+  /** Whether many derivations are verified on several nodes. All workers are then equal. */
+  readonly isCompared?: boolean
+  /** Whether half of the requests are submitted in parts. With this option and the next two, all clients use the root. */
+  readonly isInParts?: boolean
+  /** Whether further builds send their jobs to slots. */
+  readonly isDirect?: boolean
+  /** Whether the derivations are builds of Nix, and a client lies about store paths. */
+  readonly isNix?: boolean
   /** Fixed machines and requests instead of random ones. Invariants are then checked only periodically. */
   readonly farm?: { readonly specs: readonly MachineSpec[]; readonly plans: readonly Plan[] }
   /** The number of events between checks of all explanations. */
@@ -92,6 +115,12 @@ export interface TreeReport {
   /** Number of nodes whose requests wait for workers that moved to other parents. */
   readonly stranded: number
   readonly lending: LendingWatch['counts']
+  readonly blobs: SimBlobs['counts'] | undefined
+  readonly directJobs: number
+  /** Number of closures in which an object was replaced by the mesh's. */
+  readonly replacedClosures: number
+  /** How often the client that lies about store paths did each thing. */
+  readonly deeds: SimLiar['deeds']
 }
 
 interface Owned {
@@ -99,12 +128,8 @@ interface Owned {
   readonly request: Request
 }
 
-interface Client {
-  readonly plan: Plan
-  readonly entry: Machine
-  isAccepted: boolean
-  hasCancelled: boolean
-}
+/** An invariant does not hold; the message names the seed. */
+export class BrokenInvariant extends Error {}
 
 export class TreeSimulation implements TreeWorld {
   readonly clock = new SimClock()
@@ -117,7 +142,16 @@ export class TreeSimulation implements TreeWorld {
   readonly clients: readonly Client[]
   readonly history: History
   readonly hasLending: boolean
+  readonly hasLosses: boolean
+  readonly isCompared: boolean
+  readonly isNix: boolean
+  /** Whether the workload rests on the root's journal, which is then never lost. */
+  readonly needsRoot: boolean
   readonly disks: SimDisks | undefined
+  readonly blobs: SimBlobs | undefined
+  readonly storePaths: SimNixPaths
+  readonly revocations: Revocation[] = []
+  readonly #liar = new SimLiar(this)
   readonly explanations: ExplanationWatch | undefined
   readonly #lending = new LendingWatch(this)
   isRough: boolean
@@ -130,7 +164,8 @@ export class TreeSimulation implements TreeWorld {
   readonly #signed: ActionResult[] = []
   #events = 0
   #applied = 0
-  readonly #patience = new PatienceWatch(this)
+  /** Empty in a farm, where they would cost too much. */
+  readonly #watches = new Map<Machine, CoordinatorWatch>()
   readonly #stranded = new Set<Machine>()
   /** Finished requests that their coordinator has evicted. */
   readonly #evicted = new Set<string>()
@@ -138,6 +173,12 @@ export class TreeSimulation implements TreeWorld {
   constructor(options: TreeOptions) {
     this.#options = options
     this.hasLending = options.hasLending === true
+    this.hasLosses = options.hasLosses === true
+    this.isCompared = options.isCompared === true
+    this.isNix = options.isNix === true
+    this.needsRoot = this.isNix || options.isInParts === true || options.isDirect === true
+    if (this.hasLosses) this.blobs = new SimBlobs(this)
+    this.storePaths = new SimNixPaths(this)
     if (options.explainsEvery !== undefined)
       this.explanations = new ExplanationWatch(this, options.explainsEvery)
     this.dice = new Dice(options.seed)
@@ -145,8 +186,10 @@ export class TreeSimulation implements TreeWorld {
     this.random = {
       bytes: (count) => Uint8Array.from({ length: count }, () => dice.between(0, 255)),
     }
-    this.shape = options.shape ?? dice.pick(SHAPES)
-    this.mood = options.mood ?? dice.pick(['none', 'gentle', 'rough', 'rough', 'rough'])
+    this.shape = options.shape ?? dice.pick(this.needsRoot ? ['flat', 'tree'] : SHAPES)
+    this.mood =
+      options.mood ??
+      dice.pick(['none', this.hasLosses ? 'rough' : 'gentle', 'rough', 'rough', 'rough'])
     this.isRough = this.mood === 'rough'
     this.network = new Network(this, { isFrank: this.mood !== 'rough' })
     const isCalm = this.mood !== 'rough'
@@ -158,29 +201,54 @@ export class TreeSimulation implements TreeWorld {
         isGentle: this.mood === 'gentle',
         hasLiars: this.mood === 'rough' && dice.chance(0.3),
         isCalm,
+        areEqual: this.isCompared,
+        hasLosses: this.hasLosses,
       })
     this.machines = specs.map((spec) => this.#addMachine(spec))
     this.#parents = new Set(specs.flatMap(({ parents }) => parents))
-    const plans =
-      options.farm?.plans ??
-      makePlans(dice, {
-        requestCount: dice.chance(0.2) ? dice.between(10, 15) : dice.between(1, 6),
-        fromMs: 8_000,
-        toMs: ROUGH_MS - 10_000,
-        isCalm,
-        isHasty: options.isHasty === true,
-        ...(this.hasLending && { convert: (one) => asPackage(dice, one) }),
-      })
-    this.clients = plans.map((plan) => ({
-      plan,
-      entry: dice.pick(this.machines),
-      isAccepted: false,
-      hasCancelled: false,
-    }))
+    const plans = options.farm?.plans ?? this.#makePlans(isCalm)
+    for (const { name } of this.hasLosses
+      ? plans.flatMap(({ wire }) => wire.graph.derivations)
+      : [])
+      this.blobs?.places.addEverywhere(sha(`source of ${name}`))
+    this.clients = plans.map((plan, at) => {
+      const entry = dice.pick(this.needsRoot ? this.machines.slice(0, 1) : this.machines)
+      const isInParts =
+        plan.wire.session !== undefined || (options.isInParts === true && at % 2 === 0)
+      return new Client(this, plan, entry, isInParts)
+    })
     // A restart can change a ring's head, so that two nodes coordinate the same request.
     const isBuiltOnce = isCalm && (this.mood === 'none' || this.shape !== 'ring')
     this.disks = options.disksOf?.(this)
-    this.history = new History(this, isBuiltOnce && this.disks === undefined)
+    this.history = new History(this, isBuiltOnce && !this.isCompared && this.disks === undefined)
+  }
+
+  #makePlans(isCalm: boolean): Plan[] {
+    const { dice, isCompared } = this
+    const { isHasty = false, isDirect = false } = this.#options
+    const plans = makePlans(dice, {
+      requestCount: dice.chance(0.2)
+        ? dice.between(10, this.hasLosses ? 25 : 15)
+        : dice.between(1, 6),
+      ...REQUEST_TIMES,
+      isCalm,
+      isCompared,
+      isHasty,
+      ...(this.hasLending && { convert: (one) => asPackage(dice, one) }),
+      ...(this.isNix && { convert: (one) => this.storePaths.convert(one) }),
+    })
+    return isDirect ? [...plans, ...directPlans(dice)] : plans
+  }
+
+  /** The leaves that build. */
+  get workers(): Machine[] {
+    return this.machines.slice(-this.#options.workerCount)
+  }
+
+  /** The process of the root, once it has started. A ring has none. */
+  get root(): TreeProcess | undefined {
+    const process = this.machines[0]?.process
+    return process?.isReady === true && process.uplink === undefined ? process : undefined
   }
 
   #addMachine(spec: MachineSpec): Machine {
@@ -202,7 +270,10 @@ export class TreeSimulation implements TreeWorld {
     for (const machine of this.machines)
       this.clock.setTimer(this.dice.between(0, 3_000), () => this.start(machine))
     for (const client of this.clients)
-      this.clock.setTimer(client.plan.atMs - this.clock.nowMs(), () => this.#submit(client))
+      this.clock.setTimer(client.plan.atMs - this.clock.nowMs(), () => client.submit())
+    for (const { plan } of this.clients)
+      if (plan.wire.session !== undefined) new SimSession(this, plan.wire).run()
+    if (this.isNix) this.#liar.start(REQUEST_TIMES)
     if (this.mood === 'gentle') this.#gentleTroubleSoon()
     if (this.mood === 'rough') this.#troubleSoon(this.dice.pick([500, 1_500, 5_000]))
     if (this.mood === 'rough' && this.#options.hasRestores === true)
@@ -216,15 +287,22 @@ export class TreeSimulation implements TreeWorld {
     const roughMs = isFarm ? FARM_ROUGH_MS : ROUGH_MS
     this.#runUntil(roughMs, () => false)
     this.makePeace()
-    this.#runUntil(roughMs + PEACE_MS_MAX, () => this.#areAllEnded())
+    this.#runUntil(roughMs + PEACE_MS_MAX, () => this.#areAllEnded() && this.#liar.isOver)
     for (const client of this.clients) this.#checkEnd(client)
+    this.#liar.checkEnds()
     this.#runUntil(this.clock.nowMs() + (isFarm ? FARM_QUIET_MS : QUIET_MS), () => false)
-    this.#runUntil(this.clock.nowMs() + REPAIR_MS_MAX, () => this.#isRested())
+    const restMs = this.clock.nowMs() + REPAIR_MS_MAX
+    this.#runUntil(restMs, () => this.#isRested(restMs) && unrepairedOf(this) === undefined)
     for (const machine of this.machines)
       checkRest(this, machine, {
         isWaiting: this.#stranded.has(machine),
         isHeadless: this.#topOf(machine).spec.parents.length > 0,
       })
+    if (this.root !== undefined && !isFarm) checkRootRest(this, this.root.driver.scheduler)
+    for (const [machine, watch] of this.#watches) {
+      watch.checkJournal()
+      checkHistory(this, machine.disk.facts)
+    }
     return this.#report()
   }
 
@@ -249,6 +327,8 @@ export class TreeSimulation implements TreeWorld {
     this.trace(() => `start ${machine.name}`)
     this.#byPeer.set(machine.peerId, machine)
     machine.process = new TreeProcess(this, machine)
+    if (this.#options.farm === undefined)
+      this.#watches.set(machine, new CoordinatorWatch(this, machine.process.driver))
     this.disks?.open(machine)
     machine.process.start()
   }
@@ -258,7 +338,7 @@ export class TreeSimulation implements TreeWorld {
     if (process === undefined) return
     this.trace(() => `kill ${machine.name}`)
     this.crashes += 1
-    this.history.onKill(machine)
+    this.#watches.get(machine)?.checkJournal()
     process.kill()
     machine.process = undefined
     machine.storage?.[Symbol.dispose]()
@@ -332,7 +412,7 @@ export class TreeSimulation implements TreeWorld {
       checkNode(this, machine, scheduler)
     if (machine.spec.parents.length === 0) this.disks?.afterRootEvent()
     this.explanations?.look(machine)
-    if (this.#options.isHasty === true) this.#patience.look(scheduler)
+    this.#watches.get(machine)?.afterEvent()
   }
 
   onFact(machine: Machine, fact: JournalRecord): void {
@@ -340,7 +420,7 @@ export class TreeSimulation implements TreeWorld {
       fact.type !== 'ended' || fact.state === 'lost' || fact.error?.includes(LIE) !== true,
       () => `${machine.name} believed a lie: ${describe(fact)}`,
     )
-    if (fact.type === 'retried') this.#patience.beginAnew(fact.request)
+    this.#watches.get(machine)?.onFact(fact)
     if (fact.type === 'evicted') this.#evicted.add(fact.request)
     this.trace(() => `${machine.name}: ${describe(fact)}`)
   }
@@ -370,47 +450,17 @@ export class TreeSimulation implements TreeWorld {
   onBuilt(machine: Machine, lease: Lease, result: ActionResult): void {
     this.history.onBuilt(machine, lease, result)
     this.#lending.onBuilt(result)
+    this.blobs?.onBuilt(machine, result)
   }
 
   // ---- clients
-
-  #submit(client: Client): void {
-    const { dice, clock } = this
-    const { wire, cancelAtMs } = client.plan
-    clock.setTimer(dice.between(1, 20), () => {
-      const { process } = client.entry
-      process?.requests.submit(wire, () => {
-        clock.setTimer(dice.between(1, 20), () => {
-          // A response in flight is lost if the node crashes.
-          if (client.entry.process === process) client.isAccepted = true
-        })
-      })
-    })
-    if (cancelAtMs !== undefined && !client.hasCancelled) {
-      client.hasCancelled = true
-      clock.setTimer(Math.max(0, cancelAtMs - clock.nowMs()), () => this.#cancel(client))
-    }
-    clock.setTimer(dice.between(1_000, 5_000), () => {
-      if (!client.isAccepted || dice.chance(0.1)) this.#submit(client)
-    })
-  }
-
-  /** Repeats the cancellation until the request has ended. */
-  #cancel(client: Client): void {
-    client.hasCancelled = true
-    if (client.isAccepted && this.#isEnded(client)) return
-    const call = { method: 'cancel', request: client.plan.wire.id, by: 'user', hops: 0 } as const
-    client.entry.process?.requests.cancel(call, () => undefined)
-    this.clock.setTimer(2_000, () => this.#cancel(client))
-  }
 
   /** Resubmits the requests that were lost with a machine's disk. */
   forgot(machine: Machine, known: (id: string) => boolean): void {
     for (const client of this.clients) {
       if (!known(client.plan.wire.id)) continue
       this.trace(() => `${machine.name} forgot ${client.plan.wire.id}`)
-      client.isAccepted = false
-      this.clock.setTimer(this.dice.between(1_000, 5_000), () => this.#submit(client))
+      client.startOver()
     }
   }
 
@@ -451,6 +501,8 @@ export class TreeSimulation implements TreeWorld {
     this.isRough = false
     this.network.healAll()
     for (const machine of this.machines) {
+      if (machine.otherEnvironment !== undefined) restart(this, machine, 100)
+      machine.otherEnvironment = undefined
       machine.isDraining = false
       machine.cpus = machine.spec.builds?.cpus ?? 0
       this.clock.setTimer(this.dice.between(1, 1_000), () => this.start(machine))
@@ -466,7 +518,7 @@ export class TreeSimulation implements TreeWorld {
     // Cancel unsatisfiable requests, which would wait for a day.
     for (const client of this.clients)
       if (client.plan.isImpossible && !client.plan.wire.noWait)
-        this.clock.setTimer(5_000, () => this.#cancel(client))
+        this.clock.setTimer(5_000, () => client.cancel())
   }
 
   // ---- final checks
@@ -479,7 +531,7 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  #isEnded({ plan }: Client): boolean {
+  isEnded({ plan }: Client): boolean {
     const owners = this.ownersOf(plan.wire.id)
     return (
       (owners.length > 0 || this.#evicted.has(plan.wire.id)) &&
@@ -518,7 +570,7 @@ export class TreeSimulation implements TreeWorld {
   }
 
   #areAllEnded(): boolean {
-    return this.clients.every((client) => client.isAccepted && this.#isEnded(client))
+    return this.clients.every((client) => client.isAccepted && this.isEnded(client))
   }
 
   #checkEnd(client: Client): void {
@@ -542,6 +594,11 @@ export class TreeSimulation implements TreeWorld {
         request.state !== 'active',
         () => `${id} has not ended at ${machine.name}: ${stepsOf(request)}`,
       )
+    const { state, steps } = answering.request
+    this.check(
+      state !== 'done' || steps.size === client.plan.wire.graph.derivations.length,
+      () => `${id} lacks a part: ${stepsOf(answering.request)}`,
+    )
     checkEnd(this, answering.request, {
       isImpossible: client.plan.isImpossible,
       hasCancelled: client.hasCancelled,
@@ -549,11 +606,12 @@ export class TreeSimulation implements TreeWorld {
     })
   }
 
-  #isRested(): boolean {
+  /** Whether no node has anything to do before `untilMs`. */
+  #isRested(untilMs: number): boolean {
     return this.machines.every(
       (machine) =>
         this.#stranded.has(machine) ||
-        isQuiet(machine.process?.driver.scheduler, this.clock.nowMs()),
+        (machine.process?.driver.scheduler.nextDeadlineMs() ?? Infinity) > untilMs,
     )
   }
 
@@ -582,6 +640,10 @@ export class TreeSimulation implements TreeWorld {
       heads,
       stranded: this.#stranded.size,
       lending: this.#lending.counts,
+      blobs: this.blobs?.counts,
+      directJobs: this.machines[0]?.disk.facts.filter((fact) => 'inSlot' in fact).length ?? 0,
+      replacedClosures: this.storePaths.replacedCount,
+      deeds: this.#liar.deeds,
     }
   }
 }

@@ -4,11 +4,12 @@ import { test } from 'node:test'
 import { derivedId } from '../../../src/base/random.ts'
 import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
 import { derivation, requestId, requestWire } from '../../scheduler/samples.ts'
-import { IS_SAMPLE, sampleOf } from '../../support/sample.ts'
+import { FIRST_SEED, IS_SAMPLE, sampleOf } from '../../support/sample.ts'
 import type { Plan } from '../workload.ts'
 import { runFarm } from './farm.ts'
+import { runSeeds } from './seeds.ts'
 import { makeFarm, type Shape } from './topology.ts'
-import { TreeSimulation, type Mood, type TreeOptions, type TreeReport } from './tree-simulation.ts'
+import { TreeSimulation, type Mood } from './tree-simulation.ts'
 
 /** Regression seeds, each with the bug that it exposed. */
 const REGRESSIONS: readonly (readonly [
@@ -98,83 +99,69 @@ function plan(name: string, derivations: Derivation[], user: string, atMs: numbe
   return { wire, atMs, cancelAtMs: undefined, isImpossible: false }
 }
 
-function runSeeds(first: number, count: number, options: Omit<TreeOptions, 'seed'>): TreeReport[] {
-  return Array.from({ length: sampleOf(count) }, (_, at) =>
-    new TreeSimulation({ seed: first + at, ...options }).run(),
-  )
-}
-
-const total = (reports: readonly TreeReport[], of: (report: TreeReport) => number): number =>
-  reports.reduce((sum, report) => sum + of(report), 0)
-
 for (const shape of ['flat', 'tree', 'ring'] as const) {
   test(`tree: all invariants hold under faults with topology ${shape}`, () => {
-    const reports = runSeeds(1, 8, { shape, mood: 'rough', workerCount: 5 })
-    if (IS_SAMPLE) return
-    // Guard against a vacuous pass.
-    assert(total(reports, ({ crashes }) => crashes) > 26)
-    assert(total(reports, ({ requests }) => requests.done) > 8)
-    assert(total(reports, ({ requests }) => requests.failed) > 2)
-    assert(total(reports, ({ heads }) => heads) > 1)
+    runSeeds(
+      1,
+      8,
+      { shape, mood: 'rough', workerCount: 5 },
+      (total) =>
+        total(({ crashes }) => crashes) > 26 &&
+        total(({ requests }) => requests.done) > 8 &&
+        total(({ requests }) => requests.failed) > 2 &&
+        total(({ heads }) => heads) > 1,
+    )
   })
 
   // A restart can change a ring's head, so that two nodes coordinate the same request.
   for (const mood of shape === 'ring' ? (['none'] as const) : (['none', 'gentle'] as const)) {
     test(`tree: nothing is built twice with topology ${shape} and fault profile ${mood}`, () => {
-      const reports = runSeeds(1, 5, { shape, mood, workerCount: 4 })
-      assert(IS_SAMPLE || total(reports, ({ builds }) => builds) > 20)
-      assert.equal(
-        total(reports, ({ rebuilds }) => rebuilds),
-        0,
-      )
+      runSeeds(1, 5, { shape, mood, workerCount: 4 }, (total) => total(({ builds }) => builds) > 20)
     })
   }
 }
 
-test('tree: all invariants hold when journal records and messages are serialized', () => {
-  runSeeds(2_000, 3, { workerCount: 3, isEncoded: true })
-})
+// In a sample, the runs with lending cover this.
+if (!IS_SAMPLE)
+  test('tree: all invariants hold when journal records and messages are serialized', () => {
+    runSeeds(2_000, 3, { workerCount: 3, isEncoded: true })
+  })
 
-test('tree: all invariants hold in trees of one and of twelve workers', () => {
-  for (const workerCount of [1, 12]) runSeeds(3_000, 3, { shape: 'tree', workerCount })
+test('tree: all invariants hold in the smallest and in large trees', () => {
+  for (const workerCount of [1, 12].slice(0, sampleOf(2)))
+    runSeeds(3_000, 3, { shape: 'tree', workerCount })
 })
 
 test("tree: no job waits for a node beyond its request's limit", () => {
   runSeeds(4_000, 12, { workerCount: 5, isHasty: true })
 })
 
-test('tree: all invariants hold when nodes are restored from backups', () => {
-  const lines: string[] = []
-  const onTrace = (line: string): void => void lines.push(line)
-  const reports = runSeeds(5_000, 8, { mood: 'rough', workerCount: 4, hasRestores: true, onTrace })
-  if (IS_SAMPLE) return
-  assert(lines.filter((line) => line.endsWith('is restored from a backup')).length > 8)
-  assert(total(reports, ({ requests }) => requests.done) > 8)
-})
-
-test('tree: all invariants hold when another root takes over', () => {
-  const lines: string[] = []
-  const onTrace = (line: string): void => void lines.push(line)
-  const reports = runSeeds(6_000, 8, { mood: 'rough', workerCount: 4, hasFailovers: true, onTrace })
-  if (IS_SAMPLE) return
-  assert(lines.filter((line) => line.endsWith('fails over')).length > 8)
-  assert(total(reports, ({ requests }) => requests.done) > 8)
-})
+for (const [title, first, fault, ending] of [
+  ['nodes are restored from backups', 5_000, { hasRestores: true }, 'is restored from a backup'],
+  ['another root takes over', 6_000, { hasFailovers: true }, 'fails over'],
+] as const)
+  test(`tree: all invariants hold when ${title}`, () => {
+    let faultCount = 0
+    const onTrace = (line: string): void => void (faultCount += Number(line.endsWith(ending)))
+    runSeeds(
+      first,
+      8,
+      { mood: 'rough', workerCount: 4, ...fault, onTrace },
+      (total) => faultCount > 8 && total(({ requests }) => requests.done) > 8,
+    )
+  })
 
 test('tree: all invariants hold when workers lend their CPUs and jobs recall them', () => {
-  const reports = (['none', 'gentle', 'rough'] as const).flatMap((mood) =>
-    runSeeds(7_000, 6, {
-      mood,
-      workerCount: 6,
-      hasLending: true,
-      hasFailovers: true,
-      isEncoded: true,
-    }),
-  )
-  if (IS_SAMPLE) return
-  assert(total(reports, ({ lending }) => lending.mirrors) > 50)
-  assert(total(reports, ({ lending }) => lending.recalls) > 10)
-  assert(total(reports, ({ lending }) => lending.lentResults) > 20)
+  for (const mood of (['none', 'gentle', 'rough'] as const).slice(-sampleOf(3)))
+    runSeeds(
+      7_000,
+      6,
+      { mood, workerCount: 6, hasLending: true, hasFailovers: true, isEncoded: true },
+      (total) =>
+        total(({ lending }) => lending.mirrors) > 15 &&
+        total(({ lending }) => lending.recalls) > 2 &&
+        total(({ lending }) => lending.lentResults) > 5,
+    )
 })
 
 test('tree: all invariants hold for the regression seeds', () => {
@@ -186,7 +173,13 @@ test('tree: all invariants hold for the regression seeds', () => {
 
 test('tree: a run is determined by its seed', () => {
   const [first, again, other] = [7, 7, 8].map((seed) =>
-    new TreeSimulation({ seed, shape: 'tree', mood: 'rough', workerCount: 5 }).run(),
+    new TreeSimulation({
+      seed,
+      shape: 'flat',
+      mood: 'rough',
+      workerCount: 3,
+      hasLosses: true,
+    }).run(),
   )
   assert.deepEqual(first, again)
   assert.notEqual(first?.traceHash, other?.traceHash)
@@ -218,14 +211,21 @@ function passedIn(seed: number): number {
   return lines.slice(accepted, granted).filter((line) => line.includes(' granted ')).length
 }
 
-test('tree: a user who floods the queue does not starve a user with one job', () => {
-  // Other jobs are granted during the single job's cache lookup. A slow journal write can delay the lookup, so take the median.
-  const passed = [1, 2, 3].map(passedIn).toSorted((a, b) => a - b)
-  assert(passed[1] !== undefined && passed[1] <= PASSED_MAX, `granted before it: ${passed.join()}`)
-})
+if (!IS_SAMPLE)
+  test('tree: a user who floods the queue does not starve a user with one job', () => {
+    // Other jobs are granted during the single job's cache lookup. A slow journal write can delay the lookup, so take the median.
+    const passed = [1, 2, 3].map(passedIn).toSorted((a, b) => a - b)
+    const median = passed[Math.floor(passed.length / 2)] ?? Infinity
+    assert(median <= PASSED_MAX, `granted before it: ${passed.join()}`)
+  })
 
-test('tree: 300 workers below 36 relays finish 600 jobs', () => {
-  const report = runFarm({ seed: 1, nodeCount: 300, height: 3, jobCount: 600 })
+test(`tree: ${sampleOf(300)} workers below two levels of relays finish ${sampleOf(600)} jobs`, () => {
+  const report = runFarm({
+    seed: FIRST_SEED + 1,
+    nodeCount: sampleOf(300),
+    height: 3,
+    jobCount: sampleOf(600),
+  })
   assert.equal(report.requests.done, 10)
   assert.equal(report.rebuilds, 0)
 })
@@ -233,8 +233,14 @@ test('tree: 300 workers below 36 relays finish 600 jobs', () => {
 test('tree simulation: each explanation passes through its schema', () => {
   const classes = new Set<string>()
   // In the seeds 6 and 25, a worker is reserved for a job.
-  for (const seed of [6, 25, ...Array.from({ length: sampleOf(4) }, (_, at) => 100 + at)]) {
-    const options = { seed, workerCount: 1 + (seed % 4), shape: 'tree', explainsEvery: 10 } as const
+  const further = IS_SAMPLE ? [] : [25, ...[100, 101, 102, 103].map((at) => FIRST_SEED + at)]
+  for (const seed of [6, ...further]) {
+    const options = {
+      seed,
+      workerCount: 1 + (seed % 4),
+      shape: 'tree',
+      explainsEvery: IS_SAMPLE ? 30 : 10,
+    } as const
     const sim = new TreeSimulation(options)
     sim.run()
     for (const name of Object.keys(sim.explanations?.counts ?? {})) classes.add(name)

@@ -1,4 +1,6 @@
 /** Fault injection for the tree simulation. */
+import { graphOf } from '../../../src/scheduler/state/make-request.ts'
+import { otherEnvironment } from '../workload.ts'
 import type { Machine } from './machine.ts'
 import type { TreeSimulation } from './tree-simulation.ts'
 
@@ -21,6 +23,7 @@ export function gentleTrouble(sim: TreeSimulation): void {
 
 export function trouble(sim: TreeSimulation): void {
   const { dice, network } = sim
+  if (sim.hasLosses && dice.chance(0.5)) return loss(sim)
   const machine = dice.pick(sim.machines)
   const other = dice.pick(sim.machines)
   dice.pick([
@@ -42,6 +45,58 @@ export function trouble(sim: TreeSimulation): void {
     },
     () => drain(sim, machine),
   ])()
+}
+
+function loss(sim: TreeSimulation): void {
+  const { dice, blobs, root, workers } = sim
+  const worker = dice.pick(workers)
+  dice.pick([
+    () => blobs?.loseSome(),
+    () => blobs?.loseSome(),
+    () => reportLostOutput(sim),
+    // A client leaves without downloading its outputs.
+    () => root?.driver.apply({ type: 'left', request: dice.pick(sim.clients).plan.wire.id }),
+    () => revoke(sim, worker),
+    () => revoke(sim, worker),
+    () => changeUserland(sim, worker, workers.length),
+    ...(sim.isNix ? [() => root && sim.storePaths.uploadLocal(root)] : []),
+  ])()
+}
+
+/** A client reports that it cannot download an output of a finished request. */
+function reportLostOutput({ root, dice }: TreeSimulation): void {
+  const finished = [...(root?.driver.scheduler.state.finished ?? [])]
+  const done = finished.filter(({ state }) => state === 'done')
+  if (done.length === 0) return
+  const request = dice.pick(done)
+  const derivation = dice.pick(graphOf(request).wanted)
+  root?.driver.apply({ type: 'lost', request: request.wire.id, derivation })
+}
+
+/** Revokes a worker, possibly retroactively. It comes back with a new identity and its blobs. */
+function revoke(sim: TreeSimulation, machine: Machine): void {
+  const { dice, clock } = sim
+  const { peerId, name } = machine
+  if (machine.process === undefined) return
+  sim.trace(() => `revoke ${name}`)
+  const revocation = {
+    type: 'revoked',
+    node: { peerId, name },
+    by: 'operator',
+    sinceWall: dice.chance(0.3) ? 0 : clock.wallMs() - dice.between(0, 20_000),
+    rebuild: dice.chance(0.5),
+  } as const
+  sim.revocations.push(revocation)
+  replaceIdentity(sim, machine)
+  sim.blobs?.places.rename(peerId, machine.peerId)
+  for (const { process } of sim.machines) process?.driver.apply(revocation)
+}
+
+/** Restarts a worker with other tools or another base system, which it has until the faults stop. */
+function changeUserland(sim: TreeSimulation, machine: Machine, workerCount: number): void {
+  if (sim.isCompared) return
+  machine.otherEnvironment = otherEnvironment(sim.dice, workerCount)
+  restart(sim, machine, sim.dice.between(100, 25_000))
 }
 
 export function restart(sim: TreeSimulation, machine: Machine, awayMs: number): void {
@@ -91,8 +146,15 @@ export function isolate(sim: TreeSimulation, ms: number): void {
 /** Wipes the machine's disk and restarts it with a new identity. */
 function loseDisk(sim: TreeSimulation, machine: Machine): void {
   if (machine.process === undefined || !sim.dice.chance(0.5)) return
-  const { requests } = machine.process.driver.scheduler.state
-  const known = new Set([...requests.keys(), ...machine.disk.outbox.keys()])
+  if (sim.needsRoot && machine.process === sim.root) return
+  machine.hasVanished = true
+  sim.blobs?.places.wipe(machine.peerId)
+  replaceIdentity(sim, machine)
+}
+
+function replaceIdentity(sim: TreeSimulation, machine: Machine): void {
+  const requests = machine.process?.driver.scheduler.state.requests.keys() ?? []
+  const known = new Set([...requests, ...machine.disk.outbox.keys()])
   sim.kill(machine)
   sim.trace(() => `${machine.name} loses its disk`)
   machine.loseDisk()

@@ -1,15 +1,20 @@
 /** The interface through which simulated components access the tree simulation. */
 import type { z } from 'zod'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
+import type { Event } from '../../../src/scheduler/state/events.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import type { Random } from '../../../src/base/random.ts'
 import type { Dice } from '../dice.ts'
 import type { SimDisks } from '../disks/sim-disks.ts'
+import type { SimNixPaths } from '../nix/sim-nix-paths.ts'
 import type { SimClock } from '../sim-clock.ts'
 import type { Machine } from './machine.ts'
 import type { Network } from './network.ts'
+import type { SimBlobs } from './sim-blobs.ts'
+
+export type Revocation = Extract<Event, { type: 'revoked' }>
 
 export interface TreeWorld {
   readonly clock: SimClock
@@ -21,8 +26,15 @@ export interface TreeWorld {
   readonly isRough: boolean
   /** Whether workers take part in lending. */
   readonly hasLending: boolean
-  /** Without disks, each node has every blob. */
+  readonly hasLosses: boolean
+  /** Whether workers build derivations of Nix. */
+  readonly isNix: boolean
+  /** Without `disks` and `blobs`, each node has every blob. */
   readonly disks: SimDisks | undefined
+  readonly blobs: SimBlobs | undefined
+  readonly storePaths: SimNixPaths
+  /** Each node applies these at its start. */
+  readonly revocations: readonly Revocation[]
   machineOf(name: string): Machine
   /** Returns the machine that has the peer id, or had it before losing its disk. */
   machineBy(peerId: string): Machine | undefined

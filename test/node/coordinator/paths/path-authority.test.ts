@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { encodeClosure } from '../../../../src/nix/archives/closure.ts'
 import { NixPathAuthority } from '../../../../src/node/coordinator/paths/path-authority.ts'
 import type { PathAnswer } from '../../../../src/scheduler/state/events.ts'
-import { closureWith, objectOf } from '../../../sim/store-truth.ts'
+import { closureWith, objectOf } from '../../../sim/nix/store-truth.ts'
 
 function closureOf(name: string) {
   const object = objectOf(`/nix/store/${name.charAt(0).repeat(32)}-${name}`, name)

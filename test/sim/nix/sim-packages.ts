@@ -1,22 +1,25 @@
 /** Real derivations for the simulation, their jobs as a client plans them, and what a worker makes of such a job. */
 import { isDeepStrictEqual } from 'node:util'
-import { closureOf, type Closure, type NixObject } from '../../src/nix/archives/closure.ts'
-import type { NixDerivation } from '../../src/nix/derivations/derivation-text.ts'
-import { closureFetchDerivation, EMPTY_IMAGE_TREE } from '../../src/nix/graphs/mesh-derivation.ts'
-import { encodeNix32 } from '../../src/nix/encoding/nix32.ts'
-import { fixedOutputPath, sourceNixPath } from '../../src/nix/encoding/store-path.ts'
-import { refOfBytes } from '../../src/wire/core/digest.ts'
-import type { Entry } from '../../src/wire/core/tree.ts'
-import type { Action } from '../../src/wire/jobs/action.ts'
+import { closureOf, type Closure, type NixObject } from '../../../src/nix/archives/closure.ts'
+import type { NixDerivation } from '../../../src/nix/derivations/derivation-text.ts'
+import {
+  closureFetchDerivation,
+  EMPTY_IMAGE_TREE,
+} from '../../../src/nix/graphs/mesh-derivation.ts'
+import { encodeNix32 } from '../../../src/nix/encoding/nix32.ts'
+import { fixedOutputPath, sourceNixPath } from '../../../src/nix/encoding/store-path.ts'
+import { refOfBytes } from '../../../src/wire/core/digest.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
+import type { Action } from '../../../src/wire/jobs/action.ts'
 import {
   DRV_INPUT_NAME,
   NARINFO_INPUT_NAME,
   type Derivation,
   type InputRef,
-} from '../../src/wire/jobs/derivation.ts'
-import { drvOf, jobOf, type Drv } from '../nix/sample-derivations.ts'
-import { fileEntry, sha } from '../scheduler/samples.ts'
-import type { Simulation } from './simulation.ts'
+} from '../../../src/wire/jobs/derivation.ts'
+import { drvOf, jobOf, type Drv } from '../../nix/sample-derivations.ts'
+import { fileEntry, sha } from '../../scheduler/samples.ts'
+import type { TreeSimulation } from '../tree/tree-simulation.ts'
 import { closureWith, identityOf, objectOf, otherHashOf, STORE } from './store-truth.ts'
 
 export const madeUpPath = (name: string, output: string): string =>
@@ -45,15 +48,15 @@ interface Recipe {
 }
 
 export class SimPackages {
-  readonly #sim: Simulation
+  readonly #sim: TreeSimulation
   readonly #recipes = new Map<string, Recipe>()
   /** The objects that each list of narinfos describes. */
   readonly #downloads = new Map<string, Closure>()
   readonly #archives = new Map<string, NixObject>()
 
-  constructor(sim: Simulation) {
+  constructor(sim: TreeSimulation) {
     this.#sim = sim
-    sim.places.addEverywhere(refOfBytes(EMPTY_IMAGE_TREE).digest)
+    sim.blobs?.places.addEverywhere(refOfBytes(EMPTY_IMAGE_TREE).digest)
   }
 
   make(name: string): Package {
@@ -82,7 +85,7 @@ export class SimPackages {
   jobOf(drv: Drv, inputs: Readonly<Record<string, InputRef>> = {}): Derivation {
     const key = keyOf(drv.recipe)
     if (!this.#recipes.has(key)) this.#recipes.set(key, { drv, env: undefined })
-    this.#sim.places.addEverywhere(drv.recipe.digest)
+    this.#sim.blobs?.places.addEverywhere(drv.recipe.digest)
     return jobOf(drv, inputs)
   }
 
@@ -90,7 +93,7 @@ export class SimPackages {
   downloadOf(path: string, offered: Closure, inputs: Record<string, InputRef> = {}): Derivation {
     const entry = fileEntry([...offered.values()].map(identityOf).join('\n'))
     this.#downloads.set(keyOf(entry), offered)
-    if (entry.kind === 'file') this.#sim.places.addEverywhere(entry.digest)
+    if (entry.kind === 'file') this.#sim.blobs?.places.addEverywhere(entry.digest)
     return closureFetchDerivation('download', new Map([['out', path]]), {
       ...inputs,
       [NARINFO_INPUT_NAME]: { kind: 'entry', entry },

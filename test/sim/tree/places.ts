@@ -1,5 +1,5 @@
 /** Tracks the current and past holders of each blob in a simulation. */
-import type { Digest } from '../../src/wire/core/digest.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
 
 export class Places {
   readonly #now = new Map<Digest, Set<string>>()
@@ -16,27 +16,23 @@ export class Places {
     this.#everywhere.add(digest)
   }
 
-  isEverywhere(digest: Digest): boolean {
-    return this.#everywhere.has(digest)
-  }
-
-  remove(digest: Digest, peerId: string): void {
-    this.#now.get(digest)?.delete(peerId)
+  /** Removes all blobs of a node whose disk is lost. */
+  wipe(peerId: string): void {
+    for (const peers of this.#now.values()) peers.delete(peerId)
   }
 
   has(digest: Digest, peerId: string): boolean {
     return this.#everywhere.has(digest) || this.#now.get(digest)?.has(peerId) === true
   }
 
-  /** Reports whether the peer has ever held the blob. */
-  had(digest: Digest, peerId: string): boolean {
-    return this.#everywhere.has(digest) || this.#ever.get(digest)?.has(peerId) === true
+  /** Returns the peers that have ever held the blob; undefined if it is everywhere. */
+  everAt(digest: Digest): string[] | undefined {
+    return this.#everywhere.has(digest) ? undefined : [...(this.#ever.get(digest) ?? [])]
   }
 
   /** Moves a machine's blobs to its new peer id. */
   rename(from: string, to: string): void {
-    for (const places of [this.#now, this.#ever])
-      for (const peers of places.values()) if (peers.delete(from)) peers.add(to)
+    for (const [digest, peers] of this.#now) if (peers.delete(from)) this.add(digest, to)
   }
 
   isLost(digest: Digest): boolean {

@@ -1,17 +1,17 @@
 /** The simulated counterpart of src/node/coordinator/paths/path-authority.ts. It lasts for one life of the coordinator. */
-import { JobProofs } from '../../src/nix/graphs/job-proofs.ts'
-import type { Offer } from '../../src/nix/paths/path-agreement.ts'
-import type { OfferedClosure } from '../../src/nix/paths/path-choices.ts'
-import { rootsOf } from '../../src/nix/paths/path-dependents.ts'
-import type { JobInputs, Measurement } from '../../src/nix/paths/path-origin.ts'
-import { agreeForMember, type MemberAgreement } from '../../src/nix/paths/private-paths.ts'
-import { offerOf } from '../../src/node/coordinator/paths/question-offer.ts'
-import { hashPartOfPath } from '../../src/nix/encoding/store-path.ts'
-import type { PathAnswer, PathQuestion } from '../../src/scheduler/state/events.ts'
-import type { BlobRef } from '../../src/wire/core/digest.ts'
-import type { PathRefusal } from '../../src/wire/jobs/nix-object-messages.ts'
-import type { SimOwner } from './sim-owner.ts'
-import type { Simulation } from './simulation.ts'
+import { JobProofs } from '../../../src/nix/graphs/job-proofs.ts'
+import type { Offer } from '../../../src/nix/paths/path-agreement.ts'
+import type { OfferedClosure } from '../../../src/nix/paths/path-choices.ts'
+import { rootsOf } from '../../../src/nix/paths/path-dependents.ts'
+import type { JobInputs, Measurement } from '../../../src/nix/paths/path-origin.ts'
+import { agreeForMember, type MemberAgreement } from '../../../src/nix/paths/private-paths.ts'
+import { offerOf } from '../../../src/node/coordinator/paths/question-offer.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
+import type { PathAnswer, PathQuestion } from '../../../src/scheduler/state/events.ts'
+import type { BlobRef } from '../../../src/wire/core/digest.ts'
+import type { PathRefusal } from '../../../src/wire/jobs/nix-object-messages.ts'
+import type { TreeProcess } from '../tree/tree-process.ts'
+import type { TreeSimulation } from '../tree/tree-simulation.ts'
 import { identityOf, measure } from './store-truth.ts'
 
 /** The rule needs a few rounds of evidence. */
@@ -21,19 +21,20 @@ const refOf = ({ digest, size }: BlobRef): BlobRef => ({ digest, size })
 
 export class SimPathAuthority {
   readonly proofs = new JobProofs()
-  readonly #sim: Simulation
-  readonly #owner: SimOwner
+  readonly #sim: TreeSimulation
+  readonly #root: TreeProcess
   readonly #measured = new Map<string, Measurement>()
 
-  constructor(sim: Simulation, owner: SimOwner) {
+  constructor(sim: TreeSimulation, root: TreeProcess) {
     this.#sim = sim
-    this.#owner = owner
+    this.#root = root
   }
 
   ask(question: PathQuestion): void {
     const { clock, dice } = this.#sim
     clock.setTimer(dice.chance(0.1) ? dice.between(100, 3_000) : dice.between(1, 20), () => {
-      if (this.#owner.isAlive) this.#owner.apply({ type: 'agreed', ...this.#answer(question) })
+      if (this.#root.driver.isAlive)
+        this.#root.driver.apply({ type: 'agreed', ...this.#answer(question) })
     })
   }
 
@@ -87,7 +88,7 @@ export class SimPathAuthority {
     inputsOf: () => JobInputs | PathRefusal = () => ({ areGenuine: false, paths: [] }),
   ): Exclude<MemberAgreement, { kind: 'undecided' }> {
     const { clock, storePaths } = this.#sim
-    const { paths, privatePaths } = this.#owner.scheduler.state
+    const { paths, privatePaths } = this.#root.driver.scheduler.state
     const signers = new Map<string, readonly string[]>()
     let inputs: JobInputs | undefined
     for (let round = 0; ; round += 1) {
@@ -126,13 +127,17 @@ export class SimPathAuthority {
       storePaths.publish(one.objects)
     }
     const decisions = agreement.decisions.map((one) => ({ ...one, closure: refOf(one.closure) }))
-    const { paths } = this.#owner.scheduler.state
+    const { paths } = this.#root.driver.scheduler.state
     if (agreement.unproven === undefined) {
       for (const one of decisions)
         storePaths.checkDecision(one, paths.find(hashPartOfPath(one.path)))
-      this.#owner.apply({ type: 'decided', decisions })
+      this.#root.driver.apply({ type: 'decided', decisions })
     } else {
-      this.#owner.apply({ type: 'decided-privately', owner: { user: given.by.user }, decisions })
+      this.#root.driver.apply({
+        type: 'decided-privately',
+        owner: { user: given.by.user },
+        decisions,
+      })
     }
     for (const object of agreement.deferred)
       clock.setTimer(dice.between(1, 5_000), () => {

@@ -5,19 +5,19 @@
  * **Invariants:** each shared decision, and each finished request and job of another member than a liar, has only genuine
  * contents (store-truth.ts), so none that rests on a private path. All of them have the same content at a store path.
  */
-import { closureOf, type Closure, type NixObject } from '../../src/nix/archives/closure.ts'
-import type { Member } from '../../src/wire/jobs/path-decisions.ts'
-import { hashPartOfPath } from '../../src/nix/encoding/store-path.ts'
-import type { Request } from '../../src/scheduler/state/model.ts'
-import type { Digest } from '../../src/wire/core/digest.ts'
-import type { Entry } from '../../src/wire/core/tree.ts'
-import { NIX_STORE_BUILDER, type Derivation } from '../../src/wire/jobs/derivation.ts'
-import type { PathDecision } from '../../src/wire/jobs/path-decisions.ts'
-import { NIX_REVISION_ENV } from '../../src/wire/jobs/nix-revision.ts'
-import type { SimOwner } from './sim-owner.ts'
+import { closureOf, type Closure, type NixObject } from '../../../src/nix/archives/closure.ts'
+import type { Member } from '../../../src/wire/jobs/path-decisions.ts'
+import { hashPartOfPath } from '../../../src/nix/encoding/store-path.ts'
+import type { Request } from '../../../src/scheduler/state/model.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { Action } from '../../../src/wire/jobs/action.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
+import { NIX_STORE_BUILDER, type Derivation } from '../../../src/wire/jobs/derivation.ts'
+import type { PathDecision } from '../../../src/wire/jobs/path-decisions.ts'
+import { NIX_REVISION_ENV } from '../../../src/wire/jobs/nix-revision.ts'
+import type { TreeProcess } from '../tree/tree-process.ts'
 import { madeUpPath, SimPackages } from './sim-packages.ts'
-import type { SimLease } from './sim-worker.ts'
-import type { Simulation } from './simulation.ts'
+import type { TreeSimulation } from '../tree/tree-simulation.ts'
 import { closureWith, identityOf, objectOf, StoreTruth } from './store-truth.ts'
 
 export const SUPPLIER: Member = { user: 'test/local', maySupply: true }
@@ -34,7 +34,7 @@ export class SimNixPaths {
   readonly hidden = new Map<Digest, 'the job ends' | 'forever'>()
   /** The output paths of the suppliers' jobs. */
   readonly paths: string[] = []
-  readonly #sim: Simulation
+  readonly #sim: TreeSimulation
   /** The content that was first seen in use at each hash part. */
   readonly #used = new Map<string, string>()
   /** The names of the suppliers' jobs, which are their first arguments too. */
@@ -46,7 +46,7 @@ export class SimNixPaths {
   /** The users who have lost the right to supply. */
   readonly demoted = new Set<string>()
 
-  constructor(sim: Simulation) {
+  constructor(sim: TreeSimulation) {
     this.#sim = sim
     this.packages = new SimPackages(sim)
   }
@@ -79,15 +79,15 @@ export class SimNixPaths {
   /** Makes the closure available to all workers. */
   publish(closure: Closure): Extract<Entry, { kind: 'dir' }> {
     const entry = this.truth.add(closure)
-    this.#sim.places.addEverywhere(entry.digest)
+    this.#sim.blobs?.places.addEverywhere(entry.digest)
     return entry
   }
 
   /** Returns the outputs of a build. Without a recipe, they refer to all its inputs. */
-  build({ action, job }: SimLease, salt: string): Record<string, Entry> {
+  build(action: Action, job: string, salt: string): Record<string, Entry> {
     const { inputs, env, outputs, argv } = action
     const isSupplied = this.#supplied.has(argv[1] ?? '')
-    const waiters = [...(this.#sim.owner?.scheduler.state.jobs.get(job)?.waiters ?? [])]
+    const waiters = [...(this.#sim.root?.driver.scheduler.state.jobs.get(job)?.waiters ?? [])]
     if (isSupplied || waiters.some(({ request }) => !isLiar(request.wire.user)))
       for (const [, entry] of inputs) this.#use(entry, 'a job')
     const known = new Map(inputs.flatMap(([, entry]) => [...this.#closureIn(entry)]))
@@ -140,20 +140,20 @@ export class SimNixPaths {
   }
 
   /** Uploads a supplier's own content of some job's output. */
-  uploadLocal(owner: SimOwner): void {
-    this.upload(owner, this.#local(this.#sim.dice.pick(this.paths)), { by: SUPPLIER })
+  uploadLocal(root: TreeProcess): void {
+    this.upload(root, this.#local(this.#sim.dice.pick(this.paths)), { by: SUPPLIER })
   }
 
   /** Returns whether all members have this content afterwards. The caller vouches for what a supplier may send. */
   upload(
-    owner: SimOwner,
+    root: TreeProcess,
     object: NixObject,
     how: { readonly by: Member; readonly claimsAddress?: boolean; readonly mayBePrivate?: boolean },
   ): boolean {
     const objects = closureWith(object)
     const closures = [{ ref: this.publish(objects), objects, output: object.path }]
     const flags = { claimsAddress: false, mayBePrivate: false }
-    const agreed = owner.pathAuthority.agree({ kind: 'upload', closures, ...flags, ...how })
+    const agreed = root.pathAuthority.agree({ kind: 'upload', closures, ...flags, ...how })
     return agreed.kind === 'agreed' && agreed.refused.length === 0 && !agreed.unproven
   }
 }

@@ -1,8 +1,8 @@
 /** Checks that no step waits for a node beyond its request's limit, even if its job is shared. */
-import type { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { holdOfStep, type Step } from '../../src/scheduler/state/model.ts'
-import { SWEEP_INTERVAL_MS } from '../../src/scheduler/plan/sweep.ts'
-import { isBeyondAll } from './workload.ts'
+import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
+import { holdOfStep, type Step } from '../../../src/scheduler/state/model.ts'
+import { SWEEP_INTERVAL_MS } from '../../../src/scheduler/plan/sweep.ts'
+import { isBeyondAll } from '../workload.ts'
 
 interface World {
   readonly clock: { nowMs(): number }

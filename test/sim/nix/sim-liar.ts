@@ -4,21 +4,25 @@
  * uploads some of the same lies, and another retries its lies after it has lost that right.
  * sim-nix-paths.ts has the invariants.
  */
-import { hasCode } from '../../src/base/errors.ts'
-import type { Closure, NixObject } from '../../src/nix/archives/closure.ts'
-import { closureFetchDerivation, inputNameOfPath } from '../../src/nix/graphs/mesh-derivation.ts'
-import type { Member } from '../../src/wire/jobs/path-decisions.ts'
-import { hashPartOfPath, nameOf, nixBaseNameOf } from '../../src/nix/encoding/store-path.ts'
-import type { Request } from '../../src/scheduler/state/model.ts'
-import { DRV_INPUT_NAME, type Derivation, type InputRef } from '../../src/wire/jobs/derivation.ts'
-import { withStanding } from '../../src/wire/jobs/path-decisions.ts'
-import type { RequestWire } from '../../src/wire/work/journal-records.ts'
-import { drvOf, type Drv } from '../nix/sample-derivations.ts'
-import { requestWire, sha } from '../scheduler/samples.ts'
+import { hasCode } from '../../../src/base/errors.ts'
+import type { Closure, NixObject } from '../../../src/nix/archives/closure.ts'
+import { closureFetchDerivation, inputNameOfPath } from '../../../src/nix/graphs/mesh-derivation.ts'
+import type { Member } from '../../../src/wire/jobs/path-decisions.ts'
+import { hashPartOfPath, nameOf, nixBaseNameOf } from '../../../src/nix/encoding/store-path.ts'
+import type { Request } from '../../../src/scheduler/state/model.ts'
+import {
+  DRV_INPUT_NAME,
+  type Derivation,
+  type InputRef,
+} from '../../../src/wire/jobs/derivation.ts'
+import { withStanding } from '../../../src/wire/jobs/path-decisions.ts'
+import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
+import { drvOf, type Drv } from '../../nix/sample-derivations.ts'
+import { requestWire, sha } from '../../scheduler/samples.ts'
 import { DEVELOPER, isLiar, LIAR, SUPPLIER } from './sim-nix-paths.ts'
-import type { SimOwner } from './sim-owner.ts'
+import type { TreeProcess } from '../tree/tree-process.ts'
 import type { Package } from './sim-packages.ts'
-import type { Simulation } from './simulation.ts'
+import type { TreeSimulation } from '../tree/tree-simulation.ts'
 import { closureWith, narOf, objectOf, otherHashOf } from './store-truth.ts'
 
 /** False objects. Each can take each route. */
@@ -60,11 +64,11 @@ interface Submission {
 
 export class SimLiar {
   readonly deeds: Partial<Record<Deed, number>> = {}
-  readonly #sim: Simulation
+  readonly #sim: TreeSimulation
   readonly #packages: Package[] = []
   readonly #submissions: Submission[] = []
 
-  constructor(sim: Simulation) {
+  constructor(sim: TreeSimulation) {
     this.#sim = sim
   }
 
@@ -76,23 +80,23 @@ export class SimLiar {
 
   #count(deed: Deed): void {
     this.deeds[deed] = (this.deeds[deed] ?? 0) + 1
-    this.#sim.trace(`liar ${deed}`)
+    this.#sim.trace(() => `liar ${deed}`)
   }
 
   #act(): void {
-    const { dice, owner, storePaths } = this.#sim
-    if (owner === undefined) return
+    const { dice, root, storePaths } = this.#sim
+    if (root === undefined) return
     // Most lies can only succeed with a path that the mesh does not have yet.
     if (this.#packages.length === 0 || dice.chance(0.25))
       this.#packages.push(storePaths.packages.make(`p${this.#packages.length}`))
     const one = dice.pick(this.#packages.slice(-2))
     const what = dice.fraction()
-    if (what < 0.15) this.#buildHonestly(owner, one, dice.pick([DEVELOPER, DEVELOPER, SUPPLIER]))
-    else if (what < 0.22) this.#uploadHonestly(owner, one)
-    else if (what < 0.3) this.#buildFromLocalOutput(owner, one)
-    else if (what < 0.36) this.#retryWithoutRight(owner, one)
+    if (what < 0.15) this.#buildHonestly(root, one, dice.pick([DEVELOPER, DEVELOPER, SUPPLIER]))
+    else if (what < 0.22) this.#uploadHonestly(root, one)
+    else if (what < 0.3) this.#buildFromLocalOutput(root, one)
+    else if (what < 0.36) this.#retryWithoutRight(root, one)
     else if (what < 0.55) this.#submitFalseJob(one)
-    else this.#sendForgery(owner, one)
+    else this.#sendForgery(root, one)
   }
 
   #inputOf(closure: Closure): InputRef {
@@ -125,13 +129,13 @@ export class SimLiar {
 
   // ---- the truth
 
-  #buildHonestly(owner: SimOwner, one: Package, by: Member): void {
+  #buildHonestly(root: TreeProcess, one: Package, by: Member): void {
     const { dice, storePaths } = this.#sim
     const { library, base } = one
     const inputs = this.#programInputs(one)
     const name = inputNameOfPath(library.path)
     const downloads: Derivation[] = []
-    const decided = owner.scheduler.state.paths.find(hashPartOfPath(library.path))
+    const decided = root.driver.scheduler.state.paths.find(hashPartOfPath(library.path))
     const kept = decided && storePaths.truth.closureAt(decided.closure)
     if (kept?.has(base.path) === true) inputs[name] = this.#inputOf(kept)
     else if (dice.chance(0.5)) {
@@ -142,9 +146,9 @@ export class SimLiar {
     this.#submit(jobs, filesOf(one), { by, isHonest: true })
   }
 
-  #uploadHonestly(owner: SimOwner, { source, base, archive }: Package): void {
+  #uploadHonestly(root: TreeProcess, { source, base, archive }: Package): void {
     const object = this.#sim.dice.pick([source, base, archive])
-    const isTaken = this.#sim.storePaths.upload(owner, object, { by: DEVELOPER })
+    const isTaken = this.#sim.storePaths.upload(root, object, { by: DEVELOPER })
     this.#sim.check(isTaken, `the true content of ${object.path} was refused`)
     this.#count('honestUpload')
   }
@@ -157,31 +161,31 @@ export class SimLiar {
     return this.#imageJobs(one, { program: this.#programInputs(one), image })
   }
 
-  #buildFromLocalOutput(owner: SimOwner, one: Package): void {
+  #buildFromLocalOutput(root: TreeProcess, one: Package): void {
     const { dice, storePaths } = this.#sim
     const tool = objectOf(one.tool.out, `impure ${dice.between(1, 2)}`)
     // This user tells no other lie, so its build must succeed.
     const by = { ...LIAR, user: 'liar-laptop/local' }
-    if (dice.chance(0.5)) storePaths.upload(owner, tool, { by, mayBePrivate: true })
+    if (dice.chance(0.5)) storePaths.upload(root, tool, { by, mayBePrivate: true })
     const files = dice.chance(0.8) ? filesOf(one) : []
     this.#submit(this.#jobsWithLocalTool(one, tool), files, { by, isHonest: true })
   }
 
-  #retryWithoutRight(owner: SimOwner, one: Package): void {
+  #retryWithoutRight(root: TreeProcess, one: Package): void {
     const by = { user: `liar-${this.#submissions.length}/local`, maySupply: true }
     const jobs = this.#jobsWithLocalTool(one, objectOf(one.tool.out, 'chosen'))
     const { id } = this.#submit(jobs, filesOf(one), { by })
-    owner.apply({ type: 'cancel', request: id })
+    root.driver.apply({ type: 'cancel', request: id })
     this.#sim.storePaths.demoted.add(by.user)
     this.#sim.clock.setTimer(this.#sim.dice.between(1, 5_000), () => {
-      const current = this.#sim.owner
-      if (current?.scheduler.state.requests.get(id)?.state !== 'cancelled') return
+      const current = this.#sim.root
+      if (current?.driver.scheduler.state.requests.get(id)?.state !== 'cancelled') return
       const lever = {
         kind: 'retry',
         target: { request: id, derivation: undefined },
         rebind: false,
       } as const
-      current.apply({ type: 'lever', lever, by: by.user })
+      current.driver.apply({ type: 'lever', lever, by: by.user })
       this.#count('retryWithoutRight')
     })
   }
@@ -224,7 +228,7 @@ export class SimLiar {
     return dice.pick(isOwn ? [tool.out, program.out] : storePaths.paths)
   }
 
-  #sendForgery(owner: SimOwner, one: Package): void {
+  #sendForgery(root: TreeProcess, one: Package): void {
     const { dice, storePaths } = this.#sim
     const [kind, route] = [dice.pick(FORGERIES), dice.pick(ROUTES)]
     const object = this.#forge(kind, one)
@@ -237,7 +241,7 @@ export class SimLiar {
         : []
     const closure = closureWith(...company, object)
     const hasTrueHash = JSON.stringify(nar) === JSON.stringify(narOf(entry))
-    const isDecided = owner.scheduler.state.paths.find(hashPartOfPath(path)) !== undefined
+    const isDecided = root.driver.scheduler.state.paths.find(hashPartOfPath(path)) !== undefined
     // A worker checks the hash of a download, and a supplier has the right to send a first content.
     if (route === 'download' && !hasTrueHash) return
     if (route === 'supplierUpload' && hasTrueHash && !isDecided) return
@@ -246,7 +250,7 @@ export class SimLiar {
     if (route === 'upload' || route === 'privateUpload' || route === 'supplierUpload') {
       const by = route === 'supplierUpload' ? { ...SUPPLIER, user: 'lying-supplier/local' } : LIAR
       const how = { by, claimsAddress: dice.chance(0.3), mayBePrivate: route === 'privateUpload' }
-      const isTaken = storePaths.upload(owner, object, how)
+      const isTaken = storePaths.upload(root, object, how)
       this.#sim.check(!isTaken, `a false upload of ${path} was taken`)
       return
     }
@@ -351,16 +355,16 @@ export class SimLiar {
 
   /** Repeats the submission until a coordinator has answered. */
   #send(submission: Submission): void {
-    const { clock, dice, owner } = this.#sim
+    const { clock, dice, root } = this.#sim
     if (submission.state !== 'sending') return
     clock.setTimer(dice.between(1_000, 5_000), () => this.#send(submission))
-    if (owner === undefined) return
+    if (root === undefined) return
     const { wire, by, files, isHonest } = submission
-    const { proofs } = owner.pathAuthority
+    const { proofs } = root.pathAuthority
     try {
       for (const { path, text } of files) proofs.add(path, text)
       const graph = proofs.admit(wire.graph, by)
-      owner.submit({ ...wire, graph }, () => {
+      root.requests.submit({ ...wire, graph }, () => {
         submission.state = 'accepted'
       })
     } catch (error) {
@@ -371,7 +375,7 @@ export class SimLiar {
   }
 
   #requestOf({ wire }: Submission): Request | undefined {
-    return this.#sim.owner?.scheduler.state.requests.get(wire.id)
+    return this.#sim.root?.driver.scheduler.state.requests.get(wire.id)
   }
 
   get isOver(): boolean {
@@ -397,7 +401,7 @@ export class SimLiar {
         if (phase !== 'failed') continue
         const { code = '', message } = failure ?? {}
         sim.check(
-          (sim.isEventful && FAULTS.has(code)) || (!isHonest && REFUSALS.has(code)),
+          (sim.mood === 'rough' && FAULTS.has(code)) || (!isHonest && REFUSALS.has(code)),
           `${wire.id} ${derivation.name} (${isHonest ? 'honest' : 'a lie'}) failed with ${code}: ${message}`,
         )
       }

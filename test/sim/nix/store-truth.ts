@@ -1,12 +1,12 @@
 /** What is true about the store objects of a simulation. The coordinator learns it only as evidence. */
-import { encodeClosure, type Closure, type NixObject } from '../../src/nix/archives/closure.ts'
-import type { NarHashAndSize } from '../../src/nix/archives/nar.ts'
-import { fingerprintOf } from '../../src/nix/caches/narinfo.ts'
-import type { Measurement } from '../../src/nix/paths/path-origin.ts'
-import { fixedOutputPath, nameOf, nixBaseNameOf } from '../../src/nix/encoding/store-path.ts'
-import type { BlobRef, Digest } from '../../src/wire/core/digest.ts'
-import type { Entry } from '../../src/wire/core/tree.ts'
-import { fileEntry, sha } from '../scheduler/samples.ts'
+import { encodeClosure, type Closure, type NixObject } from '../../../src/nix/archives/closure.ts'
+import type { NarHashAndSize } from '../../../src/nix/archives/nar.ts'
+import { fingerprintOf } from '../../../src/nix/caches/narinfo.ts'
+import type { Measurement } from '../../../src/nix/paths/path-origin.ts'
+import { fixedOutputPath, nameOf, nixBaseNameOf } from '../../../src/nix/encoding/store-path.ts'
+import type { BlobRef, Digest } from '../../../src/wire/core/digest.ts'
+import type { Entry } from '../../../src/wire/core/tree.ts'
+import { fileEntry, sha } from '../../scheduler/samples.ts'
 
 export const STORE = '/nix/store'
 

@@ -1,8 +1,8 @@
-/** Invariants of the simulation, checked after each event, on each message, and at the end. */
-import type { Digest } from '../../src/wire/core/digest.ts'
-import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
-import type { Userland } from '../../src/wire/jobs/environment.ts'
-import { hasPrivateResult } from '../../src/scheduler/state/credentials.ts'
+/** Invariants of one node's requests, jobs and journal. tree-invariants.ts has those between nodes. */
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
+import type { Userland } from '../../../src/wire/jobs/environment.ts'
+import { hasPrivateResult } from '../../../src/scheduler/state/credentials.ts'
 import {
   isStepUnfinished,
   isAttemptLive,
@@ -11,59 +11,24 @@ import {
   type Job,
   type Request,
   type Step,
-} from '../../src/scheduler/state/model.ts'
-import type { DesiredNodeState } from '../../src/scheduler/state/events.ts'
-import { REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/output-replication.ts'
-import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import type { Simulation } from './simulation.ts'
+} from '../../../src/scheduler/state/model.ts'
+import { REPLICATION_WAIT_MS_MAX } from '../../../src/scheduler/plan/output-replication.ts'
+import { Scheduler } from '../../../src/scheduler/scheduler.ts'
+import type { TreeSimulation } from './tree-simulation.ts'
 
 /** Maximum number of verification builds of a simulated derivation. */
 const VOTES_MAX = 3
 
-/** Ids of the requests and attempts that appear in synced journal records. */
-export class DurableIndex {
-  readonly accepted = new Set<string>()
-  readonly granted = new Set<string>()
-  readonly ended = new Set<string>()
-
-  add(fact: JournalRecord): void {
-    if (fact.type === 'accepted') this.accepted.add(fact.request.id)
-    if ((fact.type === 'accepted' || fact.type === 'added') && fact.part !== undefined)
-      this.accepted.add(fact.part)
-    if (fact.type === 'granted') this.granted.add(fact.attempt)
-    if (fact.type === 'ended') this.ended.add(fact.attempt)
-    if (fact.type === 'adopted') this.ended.delete(fact.attempt)
-  }
-}
-
-/** Checks, after each event, the number of live attempts per job and the allocations of each node. */
-export function checkState(sim: Simulation, scheduler: Scheduler): void {
+/** Checks, after each event, the open jobs, the table of leases, and that no result of a revoked node is in use. */
+export function checkState(sim: TreeSimulation, scheduler: Scheduler): void {
   for (const jobs of scheduler.state.openJobs.values())
     for (const job of jobs) checkJob(sim, scheduler, job)
   checkTrust(sim, scheduler.state)
   checkLeases(sim, scheduler.state)
-  for (const node of scheduler.nodes.values()) {
-    let cpus = 0
-    let memoryBytes = 0
-    for (const attempt of node.attempts) {
-      cpus += attempt.allotted
-      memoryBytes += attempt.memoryBytes
-    }
-    const { allocated, record } = node
-    sim.check(
-      allocated.cpus === cpus && allocated.memoryBytes === memoryBytes,
-      `${record.name} has ${allocated.cpus} cpus allocated, its attempts have ${cpus}`,
-    )
-    const { machine } = sim.workerOf(node.peerId)
-    sim.check(
-      allocated.cpus <= machine.cpus && allocated.memoryBytes <= machine.memoryBytes,
-      `${record.name} has ${allocated.cpus} of ${machine.cpus} cpus and ${allocated.memoryBytes} of ${machine.memoryBytes} bytes allocated`,
-    )
-  }
 }
 
 /** Checks that the lease table lists exactly the live attempts, each under its node. */
-function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']): void {
+function checkLeases(sim: TreeSimulation, { openJobs, leases }: Scheduler['state']): void {
   let extra = 0
   for (const held of leases.values()) extra += held.size
   for (const jobs of openJobs.values())
@@ -73,14 +38,14 @@ function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']):
         extra -= 1
         sim.check(
           leases.get(attempt.node.peerId)?.has(attempt) === true,
-          `${attempt.id} is not listed`,
+          () => `${attempt.id} is not listed`,
         )
       }
-  sim.check(extra === 0, `${extra} attempts are listed as leases, and have none`)
+  sim.check(extra === 0, () => `${extra} attempts are listed as leases, and have none`)
 }
 
 /** Checks that no active request uses a revoked node's result. Fetches are exempt. */
-function checkTrust(sim: Simulation, { requests, nodeFacts }: Scheduler['state']): void {
+function checkTrust(sim: TreeSimulation, { requests, nodeFacts }: Scheduler['state']): void {
   if (nodeFacts.revoked.size === 0) return
   for (const { state, steps, wire } of requests.values())
     for (const { phase, builtBy, derivation } of state === 'active' ? steps.values() : [])
@@ -89,7 +54,7 @@ function checkTrust(sim: Simulation, { requests, nodeFacts }: Scheduler['state']
         : [])
         sim.check(
           atWall < (nodeFacts.revoked.get(by)?.sinceWall ?? Infinity),
-          `${wire.id} has ${derivation.name} of a node that was revoked`,
+          () => `${wire.id} has ${derivation.name} of a node that was revoked`,
         )
 }
 
@@ -107,10 +72,10 @@ export function wantedBlobs(request: Request): Digest[] {
  * that replicas are never overcounted.
  */
 export class StoringWatch {
-  readonly #sim: Simulation
+  readonly #sim: TreeSimulation
   readonly #sinceMs = new Map<string, number>()
 
-  constructor(sim: Simulation) {
+  constructor(sim: TreeSimulation) {
     this.#sim = sim
   }
 
@@ -131,7 +96,7 @@ export class StoringWatch {
       else if (state === 'active')
         this.#sim.check(
           nowMs - (this.#sinceMs.get(wire.id) ?? nowMs) <= REPLICATION_WAIT_MS_MAX,
-          `${wire.id} waits for its replicas for more than ${REPLICATION_WAIT_MS_MAX} ms`,
+          () => `${wire.id} waits for its replicas for more than ${REPLICATION_WAIT_MS_MAX} ms`,
         )
     }
   }
@@ -141,15 +106,16 @@ export class StoringWatch {
     if (fact.state !== 'done' || request === undefined) return
     if (request.inParts !== undefined && fact.replicas === undefined) return
     const digests = wantedBlobs(request)
+    const isStore = (peerId: string): boolean => this.#sim.machineBy(peerId)?.spec.isStore === true
     const copies = digests.map(
       (digest) =>
-        this.#sim.storeIds.filter((peerId) => this.#sim.places.had(digest, peerId)).length +
+        (this.#sim.blobs?.places.everAt(digest)?.filter(isStore).length ?? Infinity) +
         Number(request.takesCopy),
     )
     const replicas = fact.replicas ?? 0
     this.#sim.check(
       replicas <= Math.min(2, ...copies),
-      `${fact.request} claims ${replicas} replicas, the fewest are ${Math.min(...copies)}`,
+      () => `${fact.request} claims ${replicas} replicas, the fewest are ${Math.min(...copies)}`,
     )
     const waitedMs =
       this.#sim.clock.nowMs() - (this.#sinceMs.get(fact.request) ?? this.#sim.clock.nowMs())
@@ -165,58 +131,63 @@ export class StoringWatch {
     )
     this.#sim.check(
       replicas >= 2 || waitedMs >= REPLICATION_WAIT_MS_MAX || !hasOther,
-      `${fact.request} is done with ${replicas} replicas after ${waitedMs} ms, though another store is there`,
+      () =>
+        `${fact.request} is done with ${replicas} replicas after ${waitedMs} ms, though another store is there`,
     )
   }
 }
 
-function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
+function checkJob(sim: TreeSimulation, scheduler: Scheduler, job: Job): void {
   const live = job.attempts.filter(isAttemptLive)
   // The request that wanted verification may have left since the builds started.
   sim.check(
     live.length <= (sim.isCompared ? VOTES_MAX : 1),
-    `${job.id} has ${live.length} live attempts`,
+    () => `${job.id} has ${live.length} live attempts`,
   )
-  const builders = live.map((attempt) => executingNodeOf(attempt).peerId)
-  sim.check(new Set(builders).size === builders.length, `${job.id} runs twice on one node`)
+  // A relay stands for an unknown machine, until it reports which one runs the attempt.
+  const builders = live
+    .map(executingNodeOf)
+    .flatMap(({ peerId, name }) => (sim.isParent(name) ? [] : peerId))
+  sim.check(new Set(builders).size === builders.length, () => `${job.id} runs twice on one node`)
   sim.check(
     new Set(job.votes.map(({ node }) => node.peerId)).size === job.votes.length,
-    `${job.id} has two votes of one node`,
+    () => `${job.id} has two votes of one node`,
   )
   sim.check(
     new Set(job.votes.map(({ action }) => action)).size <= 1,
-    `${job.id} compares different actions`,
+    () => `${job.id} compares different actions`,
   )
   sim.check(
     (job.phase === 'leased') === live.length > 0,
-    `${job.id} is ${job.phase} with ${live.length} live attempts`,
+    () => `${job.id} is ${job.phase} with ${live.length} live attempts`,
   )
   sim.check(
     live.length > 0 || job.waiters.size > 0,
-    `${job.id} is ${job.phase}, though nobody waits for it`,
+    () => `${job.id} is ${job.phase}, though nobody waits for it`,
   )
   for (const attempt of live) {
-    const node = scheduler.nodes.get(attempt.node.peerId)
+    const lease = scheduler.state.attempts.get(attempt.inSlot ?? '') ?? attempt
+    const node = scheduler.nodes.get(lease.node.peerId)
     sim.check(
-      node === undefined ||
-        node.attempts.has(scheduler.state.attempts.get(attempt.inSlot ?? '') ?? attempt),
-      `${attempt.id} has no reservation on ${attempt.node.name}`,
+      node === undefined || node.attempts.has(lease),
+      () => `${attempt.id} has no reservation on ${attempt.node.name}`,
     )
   }
   for (const step of job.waiters) {
     sim.check(
       step.job === job && step.phase === 'open',
-      `${step.id} is ${step.phase} and waits at ${job.id}`,
+      () => `${step.id} is ${step.phase} and waits at ${job.id}`,
     )
     sim.check(
       namesOf(step) === job.credentials.join() &&
         hasPrivateResult(step.derivation) === job.isPrivate,
-      `${step.id} uses the secrets (${namesOf(step)}) and waits at ${job.id}, which is given (${job.credentials.join()})`,
+      () =>
+        `${step.id} uses the secrets (${namesOf(step)}) and waits at ${job.id}, which is given (${job.credentials.join()})`,
     )
   }
   sim.check(
     !job.isPrivate || new Set([...job.shownBy].map(({ request }) => request)).size <= 1,
-    `${job.id} is for one request alone, and several have it`,
+    () => `${job.id} is for one request alone, and several have it`,
   )
 }
 
@@ -224,7 +195,7 @@ const namesOf = ({ derivation }: Step): string =>
   [...(derivation.run.credentials ?? [])].toSorted().join()
 
 /** Checks that each private step was built for its own request, and was not a cache hit. */
-export function checkSecrets(sim: Simulation, request: Request): void {
+export function checkSecrets(sim: TreeSimulation, request: Request): void {
   for (const { phase, derivation, cached, action, job, earlier } of request.steps.values())
     if (phase === 'done' && hasPrivateResult(derivation))
       sim.check(
@@ -236,29 +207,8 @@ export function checkSecrets(sim: Simulation, request: Request): void {
       )
 }
 
-/** Checks that a message depends only on synced journal records. */
-export function checkDesired(
-  sim: Simulation,
-  desired: DesiredNodeState,
-  durable: DurableIndex,
-): void {
-  sim.check(
-    sim.useEpoch(desired.epoch),
-    `epoch ${desired.epoch} was used by an earlier life of the owner`,
-  )
-  for (const { attempt } of desired.grants)
-    sim.check(durable.granted.has(attempt.id), `grant of ${attempt.id} left before it was durable`)
-  for (const attempt of desired.ack)
-    sim.check(
-      durable.ended.has(attempt),
-      `acknowledgement of ${attempt} left before it was durable`,
-    )
-  for (const attempt of desired.cancel)
-    sim.check(durable.ended.has(attempt), `cancellation of ${attempt} left before it was durable`)
-}
-
 /** Checks that a step's outputs never change without a notice. */
-export function checkHistory(sim: Simulation, facts: readonly JournalRecord[]): void {
+export function checkHistory(sim: TreeSimulation, facts: readonly JournalRecord[]): void {
   const pins = new Map<string, string>()
   for (const [at, fact] of facts.entries()) {
     // A `distrusted` record serves as the notice for its steps.
@@ -283,7 +233,7 @@ export function checkHistory(sim: Simulation, facts: readonly JournalRecord[]): 
 
 /** Checks an open request's counters against its steps. */
 export function checkTally(
-  sim: Simulation,
+  sim: TreeSimulation,
   request: Request,
   { sums, unfinished }: OpenRequestState,
 ): void {
@@ -301,12 +251,12 @@ export function checkTally(
 }
 
 /** Checks that a request never mixes two userlands of one system, except in independent steps. */
-export function checkUserlands(sim: Simulation, request: Request): void {
+export function checkUserlands(sim: TreeSimulation, request: Request): void {
   const seen = new Map<string, Userland>()
   for (const step of request.steps.values()) {
     const made =
       step.phase === 'done' && step.action !== undefined && !step.isIndependent
-        ? sim.userlands.get(step.action)
+        ? sim.history.userlands.get(step.action)
         : undefined
     if (made === undefined || made.userland === null) continue
     const { system, userland } = made
@@ -326,7 +276,7 @@ export function checkUserlands(sim: Simulation, request: Request): void {
 
 /** Checks that replaying the journal reproduces the live state. */
 export function checkReplay(
-  sim: Pick<Simulation, 'check'>,
+  sim: { check(holds: boolean, message: string): void },
   scheduler: Scheduler,
   facts: readonly JournalRecord[],
   { isCompacted = false } = {},
@@ -428,8 +378,7 @@ function stable(value: unknown): string {
 }
 
 /** Reports whether the only pending deadlines are for forgetting offline nodes. */
-export function isQuiet(scheduler: Scheduler | undefined, nowMs: number): boolean {
-  if (scheduler === undefined) return true
+export function isQuiet(scheduler: Scheduler, nowMs: number): boolean {
   const { revoked } = scheduler.state.nodeFacts
   const isLeaving = [...scheduler.nodes.values()].some(
     ({ connected, peerId }) => !connected && revoked.has(peerId),
