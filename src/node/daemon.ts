@@ -499,7 +499,7 @@ async function publish(
 
 function daemonOf(
   { clock, tasks, config, stack, roots }: StartupContext,
-  { directory, members, worker, localWorker, power, store }: NodeComponents,
+  { directory, members, worker, localWorker, power, store, blobs }: NodeComponents,
   { local, finder, broadcaster }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: DaemonInfoFile; readonly handOver: HandOver },
 ): Daemon {
@@ -533,6 +533,7 @@ function daemonOf(
           .map(({ wire }) => wire.id),
       cancel: (request) => local.driver.applyDurably({ type: 'cancel', request }),
     },
+    blobs,
     trimStore: () => store.trim(),
     async reload(next) {
       await members.trust.reload()

@@ -59,6 +59,10 @@ export interface MatchingCost {
   readonly classes: number
   /** Number of node index entries visited. */
   readonly nodes: number
+  /** Number of times that a job's place in the queues was computed. */
+  readonly queued: number
+  /** Number of job classes compared with every node, to see whether they wait for space. */
+  readonly shortages: number
 }
 
 interface Timed {
@@ -115,11 +119,13 @@ export class Scheduler {
     return this.#components.reservations
   }
   get matchingCost(): MatchingCost {
-    const { matcher, placement, placementIndex } = this.#components
+    const { matcher, placement, placementIndex, queues, waiting } = this.#components
     return {
       choices: placement.choiceCount,
       classes: matcher.visitCount,
       nodes: placementIndex.visitCount,
+      queued: queues.putCount,
+      shortages: waiting.shortageVisitCount,
     }
   }
   /** End of the grace period in which nodes may reconnect after a restart. */

@@ -188,7 +188,7 @@ export async function openFsBlobStore(
   }
 }
 
-class FileStore implements FsBlobStore {
+export class FileStore implements FsBlobStore {
   readonly hot: BlobMemory
   readonly #components: BlobStoreComponents
   readonly #files: BlobFiles

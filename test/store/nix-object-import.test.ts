@@ -1,7 +1,7 @@
 /** Tests the single pass that stores an output of Nix or Guix. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
-import { hash, randomBytes } from 'node:crypto'
+import { Hash, hash, randomBytes } from 'node:crypto'
 import { linkSync, mkdirSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
@@ -18,7 +18,7 @@ import { PIECE_BYTES } from '../../src/io/fs/file-io.ts'
 import { encodeNix32 } from '../../src/nix/encoding/nix32.ts'
 import { openChunkIndex } from '../../src/store/chunks/chunk-index.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { Hasher, sha256 } from '../../src/wire/core/digest.ts'
+import { sha256 } from '../../src/wire/core/digest.ts'
 import { lacks } from '../support/needs.ts'
 import { log, temporaryDirectory } from './support.ts'
 
@@ -150,7 +150,7 @@ test('store objects: a thread reads each file once, and the chunk index gets its
   const chunker = new Chunker()
   chunker.add(bytes)
   const expected = { digest: sha256(bytes), size: bytes.byteLength, chunks: chunker.finish() }
-  const hashedHere = context.mock.method(Hasher.prototype, 'update')
+  const hashedHere = context.mock.method(Hash.prototype, 'update')
   await put({}, { move: true })
   assert.deepEqual(await chunks.listOf(expected.digest), expected)
   assert.deepEqual([jobs, hashedHere.mock.callCount()], [['take-store-object'], 0])

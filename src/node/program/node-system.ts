@@ -6,6 +6,7 @@ import type { ConfigIo, Env } from '../config/config-io.ts'
 import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import type { LendingPolicy } from '../../worker/lending/lending-policy.ts'
 import type { HolderIndex } from '../blobs/blob-index-client.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { Config } from '../config/config.ts'
 import type { ActiveRequests } from '../process/command-holds.ts'
 import type { Terminal } from './setup/terminal.ts'
@@ -32,6 +33,8 @@ export interface Daemon {
   readonly failed?: Promise<unknown>
   /** The unfinished requests that this node coordinates. Absent for a root that is elected. */
   readonly requests?: ActiveRequests
+  /** Fetches and locates blobs as this node. Absent for a root that is elected. */
+  readonly blobs?: Pick<BlobTransfers, 'obtain' | 'index'>
   /** Evicts down to the default quota of a private node. Absent for a root that is elected. */
   readonly trimStore?: () => Promise<void>
   /** Applies the settings that can change at run time, and probes the machine again. */

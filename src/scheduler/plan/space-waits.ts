@@ -34,6 +34,8 @@ export class SpaceWaits {
   /** Since when each class has had only workers that are full and idle. */
   #sinceMs = new Map<JobClass, number>()
   #releasedAtMs = Number.NEGATIVE_INFINITY
+  /** Number of classes compared with every node so far. Tests use it to measure cost. */
+  visitCount = 0
 
   constructor(
     context: SchedulerContext,
@@ -86,6 +88,7 @@ export class SpaceWaits {
     for (const jobClass of this.#queues.all) {
       const { requirement, cut } = jobClass
       if (!short.some((node) => mayEverStart(requirement, node))) continue
+      this.visitCount += 1
       const allowed = nodes.values().filter(({ peerId }) => !cut.has(peerId))
       const key = jobClassIdOf(requirement)
       const classId = this.#announcer.has(key) ? key : undefined

@@ -79,6 +79,10 @@ export class WaitingJobs {
     this.#spaceWaits = new SpaceWaits(context, deps.queues, deps.requests, deps.waitingClasses)
   }
 
+  get shortageVisitCount(): number {
+    return this.#spaceWaits.visitCount
+  }
+
   get nextDeadlineMs(): number {
     return Math.min(this.#delayed.nextMs, this.#abandoned.nextMs, this.#hopeless.nextMs)
   }

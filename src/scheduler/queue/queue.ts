@@ -47,6 +47,8 @@ export class JobClassQueues {
   #soonestEndMs = Number.POSITIVE_INFINITY
   readonly #fairClocks = new FairQueueClocks()
   classesMade = 0
+  /** Number of calls of `put` so far. Tests use it to measure cost. */
+  putCount = 0
   #swept: Iterator<QueueItem> | undefined
   #outdatedCount = 0
   /** The classes by the tools that they name. */
@@ -76,6 +78,7 @@ export class JobClassQueues {
 
   /** Queues the job, or moves it to its correct class and position. `asked` is its waiters' requirement. */
   put(job: Job, asked = requirementOf(job.waiters)): void {
+    this.putCount += 1
     const estimate = this.estimateOf(job)
     const requirement = this.#requirementOf(job, asked, estimate.memoryBytes)
     const barred = barredNodesOf(job)

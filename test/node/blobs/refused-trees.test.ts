@@ -3,16 +3,14 @@ import assert from 'node:assert/strict'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { BlobTransfers } from '../../../src/node/blobs/blobs.ts'
 import { copyToStoreNode } from '../../../src/node/coordinator/blobs/blob-copier.ts'
 import { ANNOUNCE_BYTES_MIN } from '../../../src/wire/core/announcement.ts'
-import { sha256 } from '../../../src/wire/core/digest.ts'
 import { encodeTree } from '../../../src/wire/core/tree.ts'
 import { bytesOf, refOf } from '../../contract/blob-store.ts'
 import { fileEntry } from '../../scheduler/samples.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { mesh, startNode } from '../nodes-here.ts'
-import { get, startChild } from './unannounced.ts'
+import { startChild } from './unannounced.ts'
 
 test('refused trees: a node that has only the listing is no holder', async (t) => {
   const root = await startNode(t, 'root', { roles: 'root' })
@@ -30,11 +28,8 @@ test('refused trees: a node that has only the listing is no holder', async (t) =
   )
   assert(listing.byteLength >= ANNOUNCE_BYTES_MIN)
   await mesh({ MESH_DATA: root.directory }, 'put', join(files.path, 'tree'))
-  const spy = t.mock.method(BlobTransfers.prototype, 'obtainBlob')
-  await get(small, `/cas/${sha256('none')}?fetch=1`)
-  await get(await startChild(t, root, 'other'), `/cas/${sha256('none')}?fetch=1`)
-  const [blobs, other] = new Set(spy.mock.calls.map((call) => call.this))
-  assert(blobs instanceof BlobTransfers && other instanceof BlobTransfers)
+  const blobs = small.blobs ?? assert.fail()
+  const other = (await startChild(t, root, 'other')).blobs ?? assert.fail()
 
   const tree = { kind: 'dir', ...refOf(listing) } as const
   const options = { peers: [], optional: { earlierBytes: 0 }, signal: t.signal }

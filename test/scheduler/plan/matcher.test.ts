@@ -1,8 +1,6 @@
 /** Tests the cost of incremental matching, and recovery from missed change notifications. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { NodePlacementIndex } from '../../../src/scheduler/nodes/node-placement-index.ts'
-import { JobClassQueues } from '../../../src/scheduler/queue/queue.ts'
 import { derivation, environment, type DerivationOptions } from '../samples.ts'
 import { World } from '../world.ts'
 
@@ -12,7 +10,7 @@ test('matcher: if all change notifications are lost, a periodic scan starts the 
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
   node.take()
   // Drop all further notifications of node changes.
-  context.mock.method(NodePlacementIndex.prototype, 'takeNews', () => new Map())
+  context.mock.method(world.scheduler.placementIndex, 'takeNews', () => new Map())
   node.build()
   node.take()
   assert.deepEqual(node.names, [])
@@ -82,7 +80,7 @@ test('matcher: no nodes are examined if nothing has changed', () => {
   assert.deepEqual([nodes - before.nodes, choices - before.choices], [0, 0])
 })
 
-test('matcher: jobs with different needs cost linear work when they arrive, and none while nothing happens', (context) => {
+test('matcher: jobs with different needs cost linear work when they arrive, and none while nothing happens', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   const jobs = Array.from({ length: 2_000 }, (_, at) =>
@@ -93,9 +91,9 @@ test('matcher: jobs with different needs cost linear work when they arrive, and 
   assert(classes <= 2 * 2_000 && choices <= 2 * 2_000, `${classes} classes, ${choices} choices`)
   world.pass(10_000)
   const before = world.scheduler.matchingCost
-  const put = context.mock.method(JobClassQueues.prototype, 'put')
+  assert(before.queued >= 2_000, `${before.queued} jobs were queued`)
   world.pass(120_000)
-  assert.deepEqual([world.scheduler.matchingCost, put.mock.callCount()], [before, 0])
+  assert.deepEqual(world.scheduler.matchingCost, before)
   const able = world.node('n2', { cpus: 1, environments: [environment({ features: ['gpu'] })] })
   able.take()
   assert.deepEqual([node.names.length, able.names.length], [0, 1])

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { waitExplanationView } from '../../../src/scheduler/explain/views.ts'
-import { JobClassAnnouncer } from '../../../src/scheduler/tree/job-class-announcer.ts'
 import { ANNOUNCED_JOB_CLASSES_MAX, SPACE_WAIT_MS } from '../../../src/wire/work/work-messages.ts'
 import { derivation } from '../samples.ts'
 import { TreeWorld, type TreeNode } from '../tree-world.ts'
@@ -134,13 +133,15 @@ test("space waits: outputs that are too large for a relay's own store go to a wo
   assert.deepEqual(large.names, ['a'])
 })
 
-test('space waits: jobs that no full worker could run are not compared with each node again and again', (context) => {
+test('space waits: jobs that no full worker could run are not compared with each node again and again', () => {
   const { world, fill } = openWorld()
   fill()
   world.submit('r', [derivation('a', { features: ['gpu'] })])
-  const has = context.mock.method(JobClassAnnouncer.prototype, 'has')
   world.pass(60_000)
-  assert.equal(has.mock.callCount(), 0)
+  assert.equal(world.scheduler.matchingCost.shortages, 0)
+  world.submit('other', [derivation('b')])
+  world.pass(MARGIN_MS)
+  assert.notEqual(world.scheduler.matchingCost.shortages, 0)
 })
 
 test('space waits: the explanation names a full worker below a relay, and what to do', () => {

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import * as fc from 'fast-check'
 import { encodeNarString } from '../../../src/nix/archives/nar.ts'
-import { BlobIndex } from '../../../src/store/blob-index.ts'
 import { CACHE_DB_OPTIONS, openLevel } from '../../../src/store/open-level.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { bytesOf, inPieces } from '../../contract/blob-store.ts'
@@ -157,8 +156,8 @@ test('eviction: it looks only at the blobs that it evicts', async (t) => {
   await Promise.all(Array.from({ length: 3_000 }, () => lab.put()))
   await lab.store.usage()
   const [find, scan] = [
-    t.mock.method(BlobIndex.prototype, 'find'),
-    t.mock.method(BlobIndex.prototype, 'scan'),
+    t.mock.method(lab.components.index, 'find'),
+    t.mock.method(lab.components.index, 'scan'),
   ]
   lab.clock.step(1)
   lab.disk.availableBytes = 5_000 * SIZE

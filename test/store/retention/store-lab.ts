@@ -2,7 +2,8 @@
 import { BackgroundTasks } from '../../../src/base/background-tasks.ts'
 import { BLOCK_BYTES } from '../../../src/base/blocks.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { FileStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { openBlobStoreComponents } from '../../../src/store/fs/store-components.ts'
 import type { SpaceLimits } from '../../../src/store/retention/space-plan.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { bytesOf } from '../../contract/blob-store.ts'
@@ -42,10 +43,11 @@ export async function openStore(limits: SpaceLimits & { readonly directory?: str
     totalBytes: disk.totalBytes,
     freeBytes: Math.max(0, disk.availableBytes - (opened[0]?.stats().bytes ?? 0)),
   })
-  const store = await openFsBlobStore(
+  const components = await openBlobStoreComponents(
     { clock, log, tasks, measureDisk },
     { floorBytes: 0, ...limits, directory },
   )
+  const store: FsBlobStore = new FileStore(components)
   opened.push(store)
   let seed = 0
   /** Waits until the eviction task is idle. */
@@ -60,6 +62,8 @@ export async function openStore(limits: SpaceLimits & { readonly directory?: str
   }
   return {
     store,
+    /** What the store was given, for tests that count its work. */
+    components,
     clock,
     directory,
     disk,

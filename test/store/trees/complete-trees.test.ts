@@ -4,9 +4,8 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { diskBytesOfAll } from '../../../src/base/blocks.ts'
 import { LackingCopies } from '../../../src/node/caches/lacking-copies.ts'
-import { BlobIndex } from '../../../src/store/blob-index.ts'
 import { openFetcher } from '../../../src/store/fetcher.ts'
-import { BlobFiles, type BlobRemoval } from '../../../src/store/fs/blob-files.ts'
+import type { BlobRemoval } from '../../../src/store/fs/blob-files.ts'
 import { findIncompleteEntries } from '../../../src/store/incomplete-entries.ts'
 import { LastAccessClock } from '../../../src/store/retention/last-access-clock.ts'
 import { CompleteTrees } from '../../../src/store/trees/complete-trees.ts'
@@ -52,9 +51,9 @@ const fetch = ({ store, clock }: Lab, entry: Entry): Promise<unknown> =>
     complete: store.completeTrees,
   }).fetchTrees([entry], { signal: never })
 
-async function costOf(t: TestContext, { store }: Lab, work: () => Promise<unknown>) {
-  const lookups = t.mock.method(BlobIndex.prototype, 'find')
-  const reads = [t.mock.method(store, 'read'), t.mock.method(BlobFiles.prototype, 'readQuietly')]
+async function costOf(t: TestContext, { store, components }: Lab, work: () => Promise<unknown>) {
+  const lookups = t.mock.method(components.index, 'find')
+  const reads = [t.mock.method(store, 'read'), t.mock.method(components.files, 'readQuietly')]
   await work()
   const cost = {
     listings: reads.reduce((sum, { mock }) => sum + mock.callCount(), 0),
