@@ -29,13 +29,13 @@ const padding = Object.fromEntries(
 const SMALL = JSON.stringify({ mesh: 1, derivation: WITH_FAILURE })
 const LARGE = JSON.stringify({ mesh: 1, derivation: { ...padding, ...WITH_FAILURE } })
 
-test(
-  'keep-going: the user gets what was built, and the names of the rest',
-  { skip: lacks('cc') },
-  async (t) => {
-    await using mesh = await openMesh(t)
-    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-    await desk.untilReady('one')
+test('small graphs on one node', { skip: lacks('cc') }, async (t) => {
+  await using mesh = await openMesh(t)
+  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
+  await mesh.desk(node).untilReady('one')
+
+  await t.test('keep-going: the user gets what was built, and the names of the rest', async () => {
+    const desk = mesh.desk(node)
     desk.write('g.json', SMALL)
     const { code, stderr } = await desk.mesh('submit', 'g.json', '--keep-going')
     assert.deepEqual([code, desk.read('result/all')], [1, 'good\nlacks 2\n'], stderr)
@@ -43,8 +43,31 @@ test(
     assert.match(stderr, /^ {2}note +has a gap: all$/m)
     const got = await desk.mesh('get', 'g.json', '-o', 'got')
     assert.deepEqual([got.code, /all is incomplete/.test(got.stderr)], [1, true])
-  },
-)
+  })
+
+  await t.test('inputs: a placed one has any name that a tree can hold', async () => {
+    const desk = mesh.desk(node)
+    const placed = ['out', '--', '-n', '~', 'ü ö', 'a\nb', '$(x) "\'`*\\', 'x'.repeat(255)]
+    const inputs = {
+      ...Object.fromEntries(
+        placed.map((name, at) => [name, { path: 'text', placed: true, writable: at === 5 }]),
+      ),
+      'a_1~rc1.dsc': { path: 'text' },
+    }
+    desk.write('text', 'text\n')
+    const list = shell(
+      'for name in *; do grep -q text "./$name" && printf "%s/" "$name"; done >$out',
+      { inputs },
+    )
+    desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { list } }))
+    const { code, stderr } = await desk.mesh('submit', 'g.json')
+    assert.equal(code, 0, stderr)
+    assert.deepEqual(
+      desk.read('result/list').split('/').slice(0, -1).toSorted(),
+      Object.keys(inputs).toSorted(),
+    )
+  })
+})
 
 test(
   'large graph: it is one request, which outlives its client and its root',
@@ -76,28 +99,3 @@ test(
     assert.equal(readdirSync(join(desk.directory, 'got')).length, 141)
   },
 )
-
-test('inputs: a placed one has any name that a tree can hold', { skip: lacks('cc') }, async (t) => {
-  await using mesh = await openMesh(t)
-  const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
-  await desk.untilReady('one')
-  const placed = ['out', '--', '-n', '~', 'ü ö', 'a\nb', '$(x) "\'`*\\', 'x'.repeat(255)]
-  const inputs = {
-    ...Object.fromEntries(
-      placed.map((name, at) => [name, { path: 'text', placed: true, writable: at === 5 }]),
-    ),
-    'a_1~rc1.dsc': { path: 'text' },
-  }
-  desk.write('text', 'text\n')
-  const list = shell(
-    'for name in *; do grep -q text "./$name" && printf "%s/" "$name"; done >$out',
-    { inputs },
-  )
-  desk.write('g.json', JSON.stringify({ mesh: 1, derivation: { list } }))
-  const { code, stderr } = await desk.mesh('submit', 'g.json')
-  assert.equal(code, 0, stderr)
-  assert.deepEqual(
-    desk.read('result/list').split('/').slice(0, -1).toSorted(),
-    Object.keys(inputs).toSorted(),
-  )
-})

@@ -80,16 +80,50 @@ test(
   },
 )
 
-test('archives: a narinfo has the hash of its archive, also if the upstream gives none', async (t) => {
+test('archives: one node with an upstream', async (t) => {
   await using mesh = await openMesh(t)
-  const made = await make('zstd', 9_000)
-  using upstream = await openUpstream([{ ...made, info: { ...made.info, file: undefined } }])
+  using upstream = await openUpstream([])
   const node = await mesh.start(upstream.options)
-  for (const bytes of [made.nar, made.archive]) {
-    const { url, file } = (await infoAt(node, made)) ?? assert.fail()
-    assert.deepEqual([file, await outcomeOf(get(node, url))], [fileOf(bytes), sha256(bytes)])
-  }
-  assert.equal(upstream.downloadsOf(made), 1)
+
+  await t.test(
+    'archives: a narinfo has the hash of its archive, also if the upstream gives none',
+    async () => {
+      const made = await make('zstd', 9_000)
+      upstream.state.objects = [{ ...made, info: { ...made.info, file: undefined } }]
+      for (const bytes of [made.nar, made.archive]) {
+        const { url, file } = (await infoAt(node, made)) ?? assert.fail()
+        assert.deepEqual([file, await outcomeOf(get(node, url))], [fileOf(bytes), sha256(bytes)])
+      }
+      assert.equal(upstream.downloadsOf(made), 1)
+    },
+  )
+
+  await t.test(
+    'archives: one for which xz needs 4 GiB is refused, from an upstream and in an upload',
+    { skip: lacks('xz') },
+    async () => {
+      const makeWith = async (log2Bytes: number): Promise<Made> => {
+        const made = await make('xz', 1_000)
+        const archive = xzWithDictionary(made.nar, log2Bytes)
+        const file = fileOf(archive)
+        return {
+          ...made,
+          archive,
+          info: { ...made.info, file, url: `nar/${nixHash(file)}.nar.xz` },
+        }
+      }
+      const [usual, huge] = [await makeWith(26), await makeWith(32)]
+      upstream.state.objects = [usual, huge]
+      assert.equal(await outcomeOf(get(node, await urlAt(node, usual))), sha256(usual.archive))
+      assert.equal(await outcomeOf(get(node, await urlAt(node, huge))), 404)
+      assert(!has(node, huge.archive))
+
+      assert.equal(await upload(node, await makeWith(26)), 201)
+      const uploaded = await makeWith(32)
+      assert.equal(await upload(node, uploaded), 500)
+      assert.equal(await infoAt(node, uploaded), undefined)
+    },
+  )
 })
 
 test('archives: a condition applies only to the bytes that it names', async (t) => {
@@ -207,31 +241,6 @@ test('archives: a wrong archive of an upstream is neither sent whole nor kept', 
   }
   assert(!existsSync(join(node.directory, 'archives')))
 })
-
-test(
-  'archives: one for which xz needs 4 GiB is refused, from an upstream and in an upload',
-  { skip: lacks('xz') },
-  async (t) => {
-    const makeWith = async (log2Bytes: number): Promise<Made> => {
-      const made = await make('xz', 1_000)
-      const archive = xzWithDictionary(made.nar, log2Bytes)
-      const file = fileOf(archive)
-      return { ...made, archive, info: { ...made.info, file, url: `nar/${nixHash(file)}.nar.xz` } }
-    }
-    const [usual, huge] = [await makeWith(26), await makeWith(32)]
-    await using mesh = await openMesh(t)
-    using upstream = await openUpstream([usual, huge])
-    const node = await mesh.start(upstream.options)
-    assert.equal(await outcomeOf(get(node, await urlAt(node, usual))), sha256(usual.archive))
-    assert.equal(await outcomeOf(get(node, await urlAt(node, huge))), 404)
-    assert(!has(node, huge.archive))
-
-    assert.equal(await upload(node, await makeWith(26)), 201)
-    const uploaded = await makeWith(32)
-    assert.equal(await upload(node, uploaded), 500)
-    assert.equal(await infoAt(node, uploaded), undefined)
-  },
-)
 
 test('archives: another upstream replaces a wrong archive', async (t) => {
   await using mesh = await openMesh(t)

@@ -167,6 +167,26 @@ test('nix: a CI job ends as under Nix', async (t) => {
         `${version[0]} second\n`,
       )
     })
+
+  await t.test('mesh-serve --no-lending forbids lending for the builds of Nix', async () => {
+    const desk = mesh.desk(node)
+    for (const [name, option] of [
+      ['lent', ''],
+      ['alone', '%20--no-lending'],
+    ] as const) {
+      const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}${option} ${thisSystem()} - 100`
+      const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
+      const { code, stderr } = await nix.run(
+        'nix-build',
+        ['-E', expression, '--builders', builders],
+        { MESH_SOCKET: node.file.socket },
+      )
+      assert.equal(code, 0, stderr)
+      const { request } = (await desk.jobs()).find((job) => job.name.includes(name)) ?? {}
+      const graph = await desk.ask(GraphJson, `/api/requests/${request}/graph`)
+      assert.deepEqual(new Set(graph?.derivations.map(forbidsLending)), new Set([option !== '']))
+    }
+  })
 })
 
 test('nix: a log follows its job to another worker', async (t) => {
@@ -218,31 +238,5 @@ test('nix: a laptop waits for a root that was just lost, and then builds locally
   for (const { code, stderr } of [await waiting, await build('later')]) {
     assert.equal(code, 0, stderr)
     assert.match(stderr, /MESH0120: the root cannot be reached.*^building '\S+'\.\.\.$/ms)
-  }
-})
-
-test('nix: mesh-serve --no-lending forbids lending for the builds of Nix', async (t) => {
-  await using mesh = await openMesh(t)
-  const nix = openNix(t, join(mesh.directory, 'client'))
-  if (nix === undefined) return
-  const root = await mesh.start({ name: 'farm', role: 'root,worker,store' })
-  const desk = mesh.desk(root)
-  await desk.untilReady('farm')
-  for (const [name, option] of [
-    ['lent', ''],
-    ['alone', '%20--no-lending'],
-  ] as const) {
-    const builders = `ssh-ng://localhost?remote-program=${MESH_SERVE}${option} ${thisSystem()} - 100`
-    const expression = `with import ./prelude.nix; mk "${name}" { } "echo > $out"`
-    const env = { MESH_SOCKET: root.file.socket }
-    const { code, stderr } = await nix.run(
-      'nix-build',
-      ['-E', expression, '--builders', builders],
-      env,
-    )
-    assert.equal(code, 0, stderr)
-    const { request } = (await desk.jobs()).find((job) => job.name.includes(name)) ?? {}
-    const graph = await desk.ask(GraphJson, `/api/requests/${request}/graph`)
-    assert.deepEqual(new Set(graph?.derivations.map(forbidsLending)), new Set([option !== '']))
   }
 })

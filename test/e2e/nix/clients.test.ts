@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, until } from '../meshes.ts'
-import { openNix, type Nix } from './nix.ts'
+import { lacksNix, openNix, type Nix } from './nix.ts'
 import { run } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
 import { SignedHttpsTransport } from '../../../src/client/remote/signed-https-transport.ts'
@@ -22,6 +22,23 @@ const buildBy = (nix: Nix, socket: string, ...args: readonly string[]): ReturnTy
   nix.run('nix-build', ['--no-out-link', '-j0', '--builders', builders(MESH_SERVE), ...args], {
     MESH_SOCKET: socket,
   })
+
+/** Processes with such a command line that use this daemon. */
+const processesOf = (socket: string, commandLine: RegExp): number[] =>
+  readdirSync('/proc')
+    .map(Number)
+    .filter((pid) => {
+      const read = (name: string): string => {
+        try {
+          return readFileSync(`/proc/${pid}/${name}`, 'latin1')
+        } catch {
+          return '' // exited, or not a process
+        }
+      }
+      return (
+        commandLine.test(read('cmdline')) && read('environ').includes(`MESH_SOCKET=${socket}\0`)
+      )
+    })
 
 test('nix: nix-build builds on the mesh without resending objects the mesh already has', async (t) => {
   await using mesh = await openMesh(t)
@@ -88,49 +105,84 @@ test('nix: nix-build builds on the mesh without resending objects the mesh alrea
   assert.match(copied?.stderr ?? '', /lacks a valid signature/)
 })
 
-test('nix: objects the mesh has lost are uploaded again, and a closure can be copied from the mesh', async (t) => {
+test('nix: clients of one node', { skip: lacksNix() }, async (t) => {
   await using mesh = await openMesh(t)
-  const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
-  if (nix === undefined) return
   const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-  const { socket } = node.file
-  const reading = (name: string): string[] => [
-    '-E',
-    `with import ./prelude.nix; let it = builtins.toFile "it" "soon lost"; in mk "${name}" { } "\${bb} cat \${it}; echo \${it} > $out"`,
-  ]
-  const store = `ssh://localhost?remote-program=${MESH_SERVE}`
-  const env = { MESH_SOCKET: socket }
-  await uploadSource(nix, 'soon lost', store, env)
-  const digest = sha256('soon lost')
-  rmSync(join(node.directory, 'store/blob', digest.slice(0, 2), digest))
-  const failed = await buildBy(nix, socket, ...reading('second'))
-  assert.match(failed.stderr, /the mesh has lost \S+-it: run the same command again/)
-  const built = await buildBy(nix, socket, ...reading('second'))
-  assert.equal(built.code, 0, built.stderr)
 
-  const closure = await nix.run('nix-store', ['--store', store, '-qR', built.stdout.trim()], env)
-  assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
-})
+  await t.test(
+    'nix: objects the mesh has lost are uploaded again, and a closure can be copied from the mesh',
+    async (sub) => {
+      const nix = openNix(sub, join(mesh.directory, 'lost'), { 'require-sigs': 'false' })
+      if (nix === undefined) return
+      const { socket } = node.file
+      const reading = (name: string): string[] => [
+        '-E',
+        `with import ./prelude.nix; let it = builtins.toFile "it" "soon lost"; in mk "${name}" { } "\${bb} cat \${it}; echo \${it} > $out"`,
+      ]
+      const store = `ssh://localhost?remote-program=${MESH_SERVE}`
+      const env = { MESH_SOCKET: socket }
+      await uploadSource(nix, 'soon lost', store, env)
+      const digest = sha256('soon lost')
+      rmSync(join(node.directory, 'store/blob', digest.slice(0, 2), digest))
+      const failed = await buildBy(nix, socket, ...reading('second'))
+      assert.match(failed.stderr, /the mesh has lost \S+-it: run the same command again/)
+      const built = await buildBy(nix, socket, ...reading('second'))
+      assert.equal(built.code, 0, built.stderr)
 
-test('nix: a build is cancelled when its client is killed', async (t) => {
-  await using mesh = await openMesh(t)
-  const nix = openNix(t, mesh.directory, { 'require-sigs': 'false' })
-  if (nix === undefined) return
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-  const { socket } = node.file
-  const desk = mesh.desk(node)
-  // Kill the proxy or Nix itself with SIGKILL, so that neither can notify the daemon.
-  for (const [program, victim] of [
-    [MESH_SERVE, /^\S*mesh-serve-\w+\0/],
-    [MESH_SERVE, /^nix-build\0/],
-    [`${MESH}%20nix-serve`, /^nix-build\0/],
-  ] as const) {
-    const waiting = buildBy(nix, socket, '--builders', builders(program), 'slow.nix')
-    await desk.untilJob('slow', 'building')
-    for (const pid of processesOf(socket, victim)) killProcess(pid)
-    await desk.untilJob('slow', 'cancelled')
-    assert.notEqual((await waiting).code, 0)
-  }
+      const closure = await nix.run(
+        'nix-store',
+        ['--store', store, '-qR', built.stdout.trim()],
+        env,
+      )
+      assert.match(closure.stdout, /^\S+-it\n\S+-second\n$/, closure.stderr)
+    },
+  )
+
+  await t.test('nix: a build is cancelled when its client is killed', async (sub) => {
+    const nix = openNix(sub, join(mesh.directory, 'killed'), { 'require-sigs': 'false' })
+    if (nix === undefined) return
+    const { socket } = node.file
+    const desk = mesh.desk(node)
+    // Kill the proxy or Nix itself with SIGKILL, so that neither can notify the daemon.
+    for (const [program, victim] of [
+      [MESH_SERVE, /^\S*mesh-serve-\w+\0/],
+      [MESH_SERVE, /^nix-build\0/],
+      [`${MESH}%20nix-serve`, /^nix-build\0/],
+    ] as const) {
+      const waiting = buildBy(nix, socket, '--builders', builders(program), 'slow.nix')
+      await desk.untilJob('slow', 'building')
+      for (const pid of processesOf(socket, victim)) killProcess(pid)
+      await desk.untilJob('slow', 'cancelled')
+      assert.notEqual((await waiting).code, 0)
+    }
+  })
+
+  await t.test(
+    'nix: clients of the same derivation share one build, and each gets the full log, even after it ends',
+    async (sub) => {
+      const nix = openNix(sub, join(mesh.directory, 'a'), { 'require-sigs': 'false' })
+      const other = openNix(sub, join(mesh.directory, 'b'), { 'require-sigs': 'false' })
+      if (nix === undefined || other === undefined) return
+      const desk = mesh.desk(node)
+      const earlier = new Set((await desk.jobs()).map(({ id }) => id))
+      const first = buildBy(nix, node.file.socket, 'shared.nix')
+      await desk.untilJob('shared', 'building')
+      const both = await Promise.all([first, buildBy(other, node.file.socket, 'shared.nix')])
+      for (const { code, stderr } of both) {
+        assert.equal(code, 0, stderr)
+        assert.match(stderr, /first words\n(?:.*\n)*last words/)
+      }
+      const later = openNix(sub, join(mesh.directory, 'c'), { 'require-sigs': 'false' })
+      assert(later)
+      const derivation = await later.lines('nix-instantiate', 'shared.nix')
+      assert.equal((await buildBy(later, node.file.socket, 'shared.nix')).code, 0)
+      const { stdout } = await later.run('nix', ['log', ...derivation])
+      assert.equal(stdout, 'first words\nlast words\n')
+      const jobs = (await desk.jobs()).filter(({ id }) => !earlier.has(id))
+      const attempts = jobs.flatMap((job) => job.attempts.map(({ id }) => id))
+      assert.equal(new Set(attempts).size, 1)
+    },
+  )
 })
 
 test('nix: the client shows why its build is waiting, and reports a lost daemon', async (t) => {
@@ -156,45 +208,4 @@ test('nix: the client shows why its build is waiting, and reports a lost daemon'
   await desk.untilJob('slow', 'building')
   await node.kill()
   assert.match((await building).stderr, /^mesh-serve: the mesh daemon has hung up: .*mesh status/m)
-})
-
-/** Processes with such a command line that use this daemon. */
-const processesOf = (socket: string, commandLine: RegExp): number[] =>
-  readdirSync('/proc')
-    .map(Number)
-    .filter((pid) => {
-      const read = (name: string): string => {
-        try {
-          return readFileSync(`/proc/${pid}/${name}`, 'latin1')
-        } catch {
-          return '' // exited, or not a process
-        }
-      }
-      return (
-        commandLine.test(read('cmdline')) && read('environ').includes(`MESH_SOCKET=${socket}\0`)
-      )
-    })
-
-test('nix: clients of the same derivation share one build, and each gets the full log, even after it ends', async (t) => {
-  await using mesh = await openMesh(t)
-  const nix = openNix(t, join(mesh.directory, 'a'), { 'require-sigs': 'false' })
-  const other = openNix(t, join(mesh.directory, 'b'), { 'require-sigs': 'false' })
-  if (nix === undefined || other === undefined) return
-  const node = await mesh.start({ name: 'one', role: 'root,worker,store' })
-  const desk = mesh.desk(node)
-  const first = buildBy(nix, node.file.socket, 'shared.nix')
-  await desk.untilJob('shared', 'building')
-  const both = await Promise.all([first, buildBy(other, node.file.socket, 'shared.nix')])
-  for (const { code, stderr } of both) {
-    assert.equal(code, 0, stderr)
-    assert.match(stderr, /first words\n(?:.*\n)*last words/)
-  }
-  const later = openNix(t, join(mesh.directory, 'c'), { 'require-sigs': 'false' })
-  assert(later)
-  const derivation = await later.lines('nix-instantiate', 'shared.nix')
-  assert.equal((await buildBy(later, node.file.socket, 'shared.nix')).code, 0)
-  const { stdout } = await later.run('nix', ['log', ...derivation])
-  assert.equal(stdout, 'first words\nlast words\n')
-  const attempts = (await desk.jobs()).flatMap((job) => job.attempts.map(({ id }) => id))
-  assert.equal(new Set(attempts).size, 1)
 })

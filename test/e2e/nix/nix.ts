@@ -112,12 +112,18 @@ export function openNix(
   directory: string,
   settings?: Readonly<Record<string, string>>,
 ): Nix | undefined {
-  const reason =
-    lacks('nix-build', '/bin/busybox', 'xz', 'unshare', 'the build users of Nix') ||
-    (spawnSync('unshare', ['-m', 'true']).status !== 0 && 'no mount namespace can be made here')
+  const reason = lacksNix()
   if (reason === false) return new Nix(directory, settings)
   t.skip(reason)
   return undefined
+}
+
+/** Returns why Nix cannot build here, or false if it can. */
+export function lacksNix(): string | false {
+  return (
+    lacks('nix-build', '/bin/busybox', 'xz', 'unshare', 'the build users of Nix') ||
+    (spawnSync('unshare', ['-m', 'true']).status !== 0 && 'no mount namespace can be made here')
+  )
 }
 
 /** Sends SIGINT until Nix exits. Nix can miss a signal that arrives just before it starts to wait for its builders. */
