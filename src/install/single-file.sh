@@ -25,7 +25,7 @@ esac
 
 _mesh_why='no directory may be written'
 # bin/mesh takes that of the machine where the one in this file does not run.
-has_node() { node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null; }
+has_node() { node -e 'process.exit(process.versions.node.localeCompare("26.15", "en", { numeric: true }) < 0 ? 1 : 0)' 2>/dev/null; }
 # Only what this user has made is run, and only where programs may run.
 is_ours() { [ -d "$1" ] && [ ! -h "$1" ] && [ -O "$1" ]; }
 # What the superuser has unpacked, and nobody else can write, is good for all users.
@@ -69,7 +69,7 @@ case $_mesh_why in
   *libstdc++*) _mesh_hint='install the package libstdc++6' ;;
   *"format error"* | *"Syntax error"*) _mesh_hint="this file is for @PLATFORM@; get the one for $(uname -m)" ;;
   # So a shell says that there is no loader for the program.
-  *"not found"*) _mesh_hint='its Node needs glibc 2.28; elsewhere, as on Alpine and NixOS, install Node 26 or newer first' ;;
+  *"not found"*) _mesh_hint='its Node needs glibc 2.28; elsewhere, as on Alpine and NixOS, install Node 26.15 or newer first' ;;
   *) _mesh_hint='name a directory with 200 MB of room, where programs may run, in MESH_PROGRAMS' ;;
 esac
 echo "$_mesh_name: cannot start from $_mesh_file: $_mesh_why" >&2

@@ -61,7 +61,7 @@ test('launcher: without any Node, the error says what to install', () => {
   const mesh = join(place.directory, 'bin/mesh')
   const refused = spawnSync(mesh, { env: { PATH: place.directory }, encoding: 'utf8' })
   assert.equal(refused.status, 69)
-  assert.match(refused.stderr, /^mesh: needs Node\.js 26 or newer, .*nodejs\.org\n$/)
+  assert.match(refused.stderr, /^mesh: needs Node\.js 26\.15 or newer, .*nodejs\.org\n$/)
 })
 
 test('launcher: under nohup a hangup ends neither mesh nor its command', () => {

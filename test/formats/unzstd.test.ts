@@ -36,7 +36,8 @@ test('unzstd: corrupt or truncated input and oversized windows are rejected', as
   await assert.rejects(read(Buffer.concat([frame, frame.subarray(0, 5)])), { code: 'Z_BUF_ERROR' })
   await assert.rejects(read(Buffer.alloc(0)), { code: 'Z_BUF_ERROR' })
   const followed = Buffer.concat([frame, Buffer.from('no frame')])
-  await assert.rejects(read(followed), { code: 'ZSTD_error_prefix_unknown' })
+  for (const pieceBytes of [followed.byteLength, frame.byteLength, 1])
+    await assert.rejects(read(followed, pieceBytes), { code: 'ERR_TRAILING_JUNK_AFTER_STREAM_END' })
   const wide = zstdCompressSync(Buffer.alloc(3_000_000), {
     params: { [constants.ZSTD_c_windowLog]: 22 },
   })

@@ -29,7 +29,7 @@ export class ZstdBlobCodec {
       yield* unzstd(bounded(source, blob), { windowBytesMax: WINDOW_BYTES_MAX })
     } catch (error) {
       const code = error instanceof Error && 'code' in error ? String(error.code) : ''
-      if (!(error instanceof Error) || !/^Z(?:STD)?_/.test(code)) throw error
+      if (!(error instanceof Error) || !/^(?:Z_|ZSTD_|ERR_TRAILING_JUNK_)/.test(code)) throw error
       throw new GrpcError(
         STATUS.invalidArgument,
         `the blob ${nameOf(blob)} cannot be decompressed: ${error.message} (${code}); frames of zstd may need windows of ${WINDOW_BYTES_MAX} bytes`,
