@@ -34,7 +34,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   io: { folders: ['wire', 'base'], packages: ['node:*', 'undici'] },
   formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml', 'tar-stream'] },
-  files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
+  files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod', 'minimatch'] },
   install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
   proc: { folders: ['base'], packages: ['node:*'] },
   jobserver: { folders: ['wire', 'base'], packages: ['node:*'] },

@@ -1,10 +1,9 @@
-/** The globs of `include` and `exclude`, where `/` means what it does in a `.gitignore`. */
-import { basename, matchesGlob } from 'node:path'
+/** The globs of `include` and `exclude`, where `/` and `\` mean what they do in a `.gitignore`. */
+import { basename } from 'node:path'
+import { minimatch, type MinimatchOptions } from 'minimatch'
 
-/** Stands for a dot, at which Node's wildcards stop. It is a punctuation mark too. */
-const PLAIN_DOT = '\u2E3C'
-/** Matches a character after a backslash, a range of braces such as `{1..9}`, and any other dot. */
-const SPECIAL = /\\([^/])|\{-?\w+\.\.-?\w+(?:\.\.-?\d+)?\}|\./g
+/** A leading `!` or `#` is part of the name. */
+const PLAIN_START = { nonegate: true, nocomment: true }
 
 type Matcher = (globs: readonly string[], relative: string, isDirectory: () => boolean) => boolean
 
@@ -13,29 +12,18 @@ type Matcher = (globs: readonly string[], relative: string, isDirectory: () => b
  * name at any depth.
  */
 const matcherOf =
-  (matches: (path: string, glob: string) => boolean): Matcher =>
+  (options: MinimatchOptions): Matcher =>
   (globs, relative, isDirectory) =>
     globs.some((glob) => {
       const bare = glob.replace(/\/+$/, '')
       const isMatch = bare.includes('/')
-        ? matches(relative, bare.replace(/^(?:\.?\/)+/, ''))
-        : matches(basename(relative), bare)
+        ? minimatch(relative, bare.replace(/^(?:\.?\/)+/, ''), options)
+        : minimatch(basename(relative), bare, options)
       return isMatch && (bare === glob || isDirectory())
     })
 
 /** As in a shell, a wildcard does not match the dot of a hidden file, so that `*` uploads no `.env`. */
-export const isIncluded = matcherOf(matchesGlob)
+export const isIncluded = matcherOf(PLAIN_START)
 
-/** As in git, wildcards match hidden files too, and a backslash escapes the next character. */
-export const isExcluded = matcherOf(
-  (path, glob) =>
-    matchesGlob(path, glob) ||
-    matchesGlob(
-      path.replaceAll('.', PLAIN_DOT),
-      glob.replaceAll(SPECIAL, (text, escaped: string | undefined) => {
-        if ((escaped ?? text) === '.') return PLAIN_DOT
-        if (escaped === undefined) return text
-        return '*?['.includes(escaped) ? `[${escaped}]` : escaped
-      }),
-    ),
-)
+/** As in git, wildcards match hidden files too. */
+export const isExcluded = matcherOf({ ...PLAIN_START, dot: true })
