@@ -39,7 +39,10 @@ function stepsOf(page: string): Step[] {
 }
 
 const patternOf = (line: string): string =>
-  line.replaceAll(/[$()*+.?[\\\]^{|}]/g, '\\$&').replaceAll('…', '.*')
+  line
+    .split('…')
+    .map((part) => RegExp.escape(part))
+    .join('.*')
 
 function firstMissing(shown: readonly string[], output: string): string | undefined {
   let rest = output.split('\n')

@@ -184,7 +184,7 @@ function moved(plan: Delivery, result: Result, place: 'here' | 'shared'): Result
     return undefined
   // Rewrite project paths in the file access trace, except reads whose absolute path must come from a source file.
   const movable = new RegExp(
-    `(?<=^${isAbsolute ? '.' : '[^r]'})${latin1(from).replaceAll(/[$()*+.?[\\\]^{|}]/g, '\\$&')}(?=/|$)`,
+    `(?<=^${isAbsolute ? '.' : '[^r]'})${RegExp.escape(latin1(from))}(?=/|$)`,
     'gm',
   )
   const trace = place === 'shared' ? replaced(result.trace, movable, to) : result.trace
