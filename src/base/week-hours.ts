@@ -10,7 +10,8 @@ export type Weekday = 0 | 1 | 2 | 3 | 4 | 5 | 6
 export const WEEKDAYS = ['mon', 'tue', 'wed', 'thu', 'fri', 'sat', 'sun'] as const
 export const MINUTES_PER_DAY = 24 * 60
 const MINUTE_MS = 60_000
-const DAY_MS = MINUTES_PER_DAY * MINUTE_MS
+/** Two weeks, since a window may lie in the hour that daylight saving skips. */
+const LOOK_AHEAD_MS = 15 * MINUTES_PER_DAY * MINUTE_MS
 
 /** A time range that starts on each of `days`. It crosses midnight if `to` is not after `from`. */
 export interface TimeWindow {
@@ -31,28 +32,8 @@ export interface LocalTime {
 /** Converts ms since the Unix epoch to local time. */
 export type LocalTimeConverter = (wallMs: number) => LocalTime
 
-/** Returns a converter for `timeZone`, by default the process's time zone. */
-export function localTimeConverter(timeZone?: string): LocalTimeConverter {
-  // Avoid Intl.DateTimeFormat where possible: creating one takes 25 ms.
-  if (timeZone === undefined) return localTime
-  const format = new Intl.DateTimeFormat('en-GB', {
-    timeZone,
-    weekday: 'short',
-    hour: '2-digit',
-    minute: '2-digit',
-    hourCycle: 'h23',
-  })
-  return (wallMs) => {
-    const fields = new Map(format.formatToParts(wallMs).map(({ type, value }) => [type, value]))
-    const name = fields.get('weekday')?.toLowerCase()
-    return {
-      day: weekdayAt(WEEKDAYS.findIndex((day) => day === name)),
-      minute: Number(fields.get('hour')) * 60 + Number(fields.get('minute')),
-    }
-  }
-}
-
-function localTime(wallMs: number): LocalTime {
+/** Uses the process's time zone. `Temporal` would take UTC for a value of `TZ` such as `JST-9`. */
+export function localTime(wallMs: number): LocalTime {
   const date = new Date(wallMs)
   return { day: weekdayAt(date.getDay() - 1), minute: date.getHours() * 60 + date.getMinutes() }
 }
@@ -77,34 +58,17 @@ export function windowAt(windows: readonly TimeWindow[], time: LocalTime): numbe
   return at === -1 ? undefined : at
 }
 
-/**
- * Returns when the active window next changes, or undefined if it never does. For display only: it may be wrong within
- * an hour of a daylight saving change.
- */
+/** Returns when the active window next changes, or undefined if it never does. */
 export function nextWindowChangeMs(
   windows: readonly TimeWindow[],
   wallMs: number,
   localTimeOf: LocalTimeConverter,
 ): number | undefined {
-  const now = localTimeOf(wallMs)
-  const current = windowAt(windows, now)
-  const edges = new Set(windows.flatMap(({ from, to }) => [from, to % MINUTES_PER_DAY]))
-  const thisMinuteMs = wallMs - (wallMs % MINUTE_MS)
-  const moments: number[] = []
-  for (const edge of edges) {
-    const inMinutes = (edge - now.minute + MINUTES_PER_DAY) % MINUTES_PER_DAY
-    for (let day = 0; day <= 7; day++) {
-      const guess = thisMinuteMs + inMinutes * MINUTE_MS + day * DAY_MS
-      // Correct for a daylight saving change between now and then.
-      const off = (edge - localTimeOf(guess).minute + MINUTES_PER_DAY) % MINUTES_PER_DAY
-      const shift = off > MINUTES_PER_DAY / 2 ? off - MINUTES_PER_DAY : off
-      moments.push(guess + shift * MINUTE_MS)
-    }
-  }
-  return moments
-    .filter((atMs) => atMs > wallMs)
-    .toSorted((a, b) => a - b)
-    .find((atMs) => windowAt(windows, localTimeOf(atMs)) !== current)
+  const current = windowAt(windows, localTimeOf(wallMs))
+  const nextMinuteMs = wallMs - (wallMs % MINUTE_MS) + MINUTE_MS
+  for (let atMs = nextMinuteMs; atMs < wallMs + LOOK_AHEAD_MS; atMs += MINUTE_MS)
+    if (windowAt(windows, localTimeOf(atMs)) !== current) return atMs
+  return undefined
 }
 
 /** Lower-cases the text and rewrites "weekdays", "weekends" and "every day" to canonical forms. */

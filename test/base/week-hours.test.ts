@@ -5,16 +5,17 @@ import * as fc from 'fast-check'
 import {
   windowContains,
   formatTimeWindow,
-  localTimeConverter,
+  localTime,
   nextWindowChangeMs,
   parseTimeWindow,
   windowAt,
   type TimeWindow,
 } from '../../src/base/week-hours.ts'
+import { localTimeIn } from './local-time.ts'
 
 const OFFICE: TimeWindow = { days: [0, 1, 2, 3, 4], from: 540, to: 1080 }
 const NIGHT: TimeWindow = { days: [4], from: 1320, to: 360 }
-const berlin = localTimeConverter('Europe/Berlin')
+const berlin = localTimeIn('Europe/Berlin')
 const at = (iso: string): number => Date.parse(iso)
 
 test('windows: a window includes its start minute and excludes its end minute', () => {
@@ -73,6 +74,12 @@ test('windows: a window in the skipped DST hour never applies, and lasts two hou
   assert.equal(minutesIn('2026-03-29'), 0)
   assert.equal(minutesIn('2026-10-25'), 120)
   assert.equal(minutesIn('2026-11-01'), 60)
+  const endOf = (now: string, window: TimeWindow) => nextWindowChangeMs([window], at(now), berlin)
+  assert.equal(endOf('2026-03-22T12:00:00Z', early), at('2026-04-05T00:00:00Z'))
+  // The clock jumps over 02:30, and into the window again when it goes back.
+  const untilHalfPast: TimeWindow = { days: [6], from: 0, to: 150 }
+  assert.equal(endOf('2026-03-29T00:10:00Z', untilHalfPast), at('2026-03-29T01:00:00Z'))
+  assert.equal(endOf('2026-10-25T00:40:00Z', untilHalfPast), at('2026-10-25T01:00:00Z'))
 })
 
 test('windows: the first matching window wins, and an all-week window never ends', () => {
@@ -92,29 +99,26 @@ test('windows: the active window changes exactly at nextWindowChangeMs', async (
     }),
     { minLength: 1, maxLength: 3 },
   )
-  // In UTC, where no clock is changed.
-  const utc = localTimeConverter('UTC')
   await fc.assert(
     fc.property(windows, fc.nat(7 * 24 * 60), (some, minute) => {
-      const now = at('2026-01-05T00:00:30Z') + minute * 60_000
-      const held = windowAt(some, utc(now))
-      const change = nextWindowChangeMs(some, now, utc)
+      const now = at('2026-03-23T00:00:30Z') + minute * 60_000
+      const held = windowAt(some, berlin(now))
+      const change = nextWindowChangeMs(some, now, berlin)
       if (change === undefined) return
-      assert.notEqual(windowAt(some, utc(change)), held)
+      assert.notEqual(windowAt(some, berlin(change)), held)
       for (let one = now; one < change; one += Math.max(60_000, (change - now) / 200))
-        assert.equal(windowAt(some, utc(one)), held, new Date(one).toISOString())
+        assert.equal(windowAt(some, berlin(one)), held, new Date(one).toISOString())
     }),
     { numRuns: 50 },
   )
 })
 
 test('windows: the default time zone is that of the process', () => {
-  const here = localTimeConverter()
-  const named = localTimeConverter(Intl.DateTimeFormat().resolvedOptions().timeZone)
+  const named = localTimeIn(Intl.DateTimeFormat().resolvedOptions().timeZone)
   const hourMs = 3_600_000
   const from = at('2026-10-01T00:00:30Z')
   for (let wallMs = from; wallMs < from + 60 * 24 * hourMs; wallMs += 7 * hourMs + 60_000)
-    assert.deepEqual(here(wallMs), named(wallMs))
+    assert.deepEqual(localTime(wallMs), named(wallMs))
 })
 
 test('hours: common spellings are parsed and normalized', () => {

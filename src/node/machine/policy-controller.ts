@@ -18,7 +18,7 @@ import {
 import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../config/machine-load-sample.ts'
 import type { ReadSensors } from './sensors/sensors.ts'
 import {
-  localTimeConverter,
+  localTime,
   nextWindowChangeMs,
   windowAt,
   WEEKDAYS,
@@ -57,7 +57,7 @@ export class PolicyController implements Disposable {
 
   constructor(deps: PolicyControllerDeps, settings: PolicySettings) {
     this.#deps = deps
-    this.#localTimeOf = deps.localTimeOf ?? localTimeConverter()
+    this.#localTimeOf = deps.localTimeOf ?? localTime
     this.#settings = settings
     // With no load sample yet, load-based policies start at their minimum.
     this.#decision = this.#step()

@@ -8,7 +8,7 @@ import {
   EMPTY_LOAD_SAMPLE,
   type MachineLoadSample,
 } from '../../../src/node/config/machine-load-sample.ts'
-import { localTimeConverter } from '../../../src/base/week-hours.ts'
+import { localTimeIn } from '../../base/local-time.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 const DEDICATED: PolicySettings = {
@@ -42,7 +42,7 @@ class Kept implements Disposable {
           return Promise.resolve(this.reading)
         },
         machine: () => ({ cpus: this.cpusOfMachine, memoryBytes: 1024 }),
-        localTimeOf: localTimeConverter('UTC'),
+        localTimeOf: localTimeIn('UTC'),
         onChange: () => (this.changes += 1),
       },
       settings,

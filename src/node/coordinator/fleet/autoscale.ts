@@ -1,6 +1,6 @@
 /** Autoscaling: powers machines on when waiting jobs need them, and off when they have been idle. */
 import { messageOf } from '../../../base/errors.ts'
-import { localTimeConverter } from '../../../base/week-hours.ts'
+import { localTime } from '../../../base/week-hours.ts'
 import type { ClassBacklog } from '../../../scheduler/explain/class-backlogs.ts'
 import { isSelected, tryParseSelector } from '../../../scheduler/match/selector.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
@@ -38,7 +38,6 @@ type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
 export class Autoscaler {
   readonly #deps: AutoscalerDeps
-  readonly #localTimeOf = localTimeConverter()
   readonly #scaler = new Scaler()
   /** Machines whose outputs are being copied elsewhere before a power-off. `#checked` holds the results. */
   readonly #saving = new Set<string>()
@@ -76,7 +75,7 @@ export class Autoscaler {
     }
     const isAsked = scaled.some(({ state }) => state === 'off')
     const pressures = known ?? (isAsked ? scheduler.explainer.pressures(nowMs) : [])
-    const { rule } = scaleRuleAt(machineRegistry.scale, this.#localTimeOf(wallMs))
+    const { rule } = scaleRuleAt(machineRegistry.scale, localTime(wallMs))
     return [...this.#scaler.look(scaled, pressures, rule, nowMs), ...unseen]
   }
 
@@ -105,7 +104,7 @@ export class Autoscaler {
     for (const { cpus } of pressures) wantedCpus += cpus
     return {
       ...machineRegistry.scale,
-      holds: scaleRuleAt(machineRegistry.scale, this.#localTimeOf(wallMs)).holds,
+      holds: scaleRuleAt(machineRegistry.scale, localTime(wallMs)).holds,
       machines: this.decide(machineRegistry, nodeOn, pressures).map(
         ({ machine: name, action, why }) => {
           const machine = machineRegistry.find(name)
