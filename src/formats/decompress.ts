@@ -1,10 +1,11 @@
 /** Decompresses a stream, in this process or by a program with bounded memory. */
 import type { ChildProcessWithoutNullStreams } from 'node:child_process'
-import { pipeline, type Readable, type Transform } from 'node:stream'
+import { pipeline, type Readable } from 'node:stream'
 import { createBrotliDecompress, createGunzip } from 'node:zlib'
 import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { spawnPiped } from '../io/process/spawn-piped.ts'
 import type { BuiltInName, KnownCompression } from './compressions.ts'
+import { throughCodec } from './through-codec.ts'
 import { unzstd } from './unzstd.ts'
 
 /** An xz header may ask for 4 GiB, although xz itself writes at most 1.5 GiB. Every other format needs less. */
@@ -17,8 +18,8 @@ export class MissingDecompressorError extends MeshError {}
 const DECODERS: Readonly<Record<BuiltInName, (body: Readable) => AsyncIterable<Uint8Array>>> = {
   none: (body) => body,
   zstd: (body) => unzstd(body),
-  gzip: (body) => through(body, createGunzip()),
-  br: (body) => through(body, createBrotliDecompress()),
+  gzip: (body) => throughCodec(body, createGunzip()),
+  br: (body) => throughCodec(body, createBrotliDecompress()),
 }
 
 /** The reader gets zlib's errors as they are. The failure or absence of a program is a MeshError with `code`. */
@@ -30,12 +31,6 @@ export function decompress(
   return compression.package === undefined
     ? DECODERS[compression.name](body)
     : byProgram(body, { program: compression.name, debianPackage: compression.package }, code)
-}
-
-function through(body: Readable, decoder: Transform): Transform {
-  // A pipeline error destroys the decoder, so its reader gets the error.
-  pipeline(body, decoder, () => undefined)
-  return decoder
 }
 
 function byProgram(

@@ -3,6 +3,7 @@ import { Readable } from 'node:stream'
 import { MeshError } from '../base/errors.ts'
 import { COMPRESSIONS, MAGIC_BYTES } from './compressions.ts'
 import { decompress } from './decompress.ts'
+import { isDecoderError } from './through-codec.ts'
 
 export interface ArchiveOptions {
   /** Whether to reject formats that need an external decompressor (xz, bzip2). */
@@ -35,16 +36,12 @@ export async function* openArchive(
   try {
     yield* decompressed(magic.toString('hex'), all, options)
   } catch (error) {
-    if (error instanceof MeshError || !isDamaged(error)) throw error
+    if (error instanceof MeshError || !isDecoderError(error)) throw error
     throw new MeshError('MESH0207', 'the archive cannot be read: its compression is damaged', {
       cause: error,
     })
   }
 }
-
-/** Returns whether the error is a zlib or zstd decoding error. */
-const isDamaged = (error: unknown): boolean =>
-  error instanceof Error && 'code' in error && /^(?:Z|ZSTD)_/.test(String(error.code))
 
 function decompressed(
   magic: string,

@@ -1,6 +1,6 @@
 /** Decompresses zstd streams. */
-import { pipeline } from 'node:stream'
 import { constants, createZstdDecompress } from 'node:zlib'
+import { throughCodec } from './through-codec.ts'
 
 /** Each piece of output costs a round trip to the thread pool. This is the size of a zstd block; Node's default is 16 KiB. */
 const OUTPUT_PIECE_BYTES = 128 * 1024
@@ -10,7 +10,7 @@ export interface UnzstdOptions {
   readonly windowBytesMax?: number
 }
 
-/** Decompresses a zstd stream. Throws zlib's errors, whose codes begin with `Z_`, `ZSTD_` or `ERR_TRAILING_JUNK_`. */
+/** Decompresses a zstd stream. `isDecoderError` recognizes its own errors. */
 export function unzstd(
   source: AsyncIterable<Uint8Array>,
   { windowBytesMax = 128 * 1024 ** 2 }: UnzstdOptions = {},
@@ -20,6 +20,5 @@ export function unzstd(
     rejectGarbageAfterEnd: true,
     params: { [constants.ZSTD_d_windowLogMax]: Math.floor(Math.log2(windowBytesMax)) },
   })
-  // A pipeline error destroys the decoder, so its reader gets the error.
-  return pipeline(source, decoder, () => undefined)
+  return throughCodec(source, decoder)
 }

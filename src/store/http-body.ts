@@ -1,6 +1,7 @@
 /** Helpers for HTTP response bodies: decoding, length checks and batch parsing. */
 import { createBrotliDecompress, createGunzip, createInflate } from 'node:zlib'
-import { pipeline, type Readable } from 'node:stream'
+import type { Readable, Transform } from 'node:stream'
+import { throughCodec } from '../formats/through-codec.ts'
 import { unzstd } from '../formats/unzstd.ts'
 import { BATCH_HEAD_BYTES, BatchParser, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
@@ -13,7 +14,7 @@ export function decodeContentEncoding(
 ): AsyncIterable<Uint8Array> {
   if (encoding === undefined) return body
   if (encoding === 'zstd') return unzstd(body)
-  const decoders: Record<string, () => NodeJS.ReadWriteStream & Readable> = {
+  const decoders: Record<string, () => Transform> = {
     gzip: createGunzip,
     'x-gzip': createGunzip,
     deflate: createInflate,
@@ -27,10 +28,7 @@ export function decodeContentEncoding(
       `sent the unknown encoding ${JSON.stringify(encoding.slice(0, 40))}`,
     )
   }
-  const decoder = create()
-  // A pipeline error destroys the decoder, so its reader gets the error.
-  pipeline(body, decoder, () => undefined)
-  return decoder
+  return throughCodec(body, create())
 }
 
 /** Skips `skipBytes` and yields the rest. Throws SourceError unless that is exactly `lengthBytes`. */

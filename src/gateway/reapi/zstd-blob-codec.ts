@@ -2,6 +2,7 @@
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { constants, createZstdCompress } from 'node:zlib'
+import { isDecoderError } from '../../formats/through-codec.ts'
 import { unzstd } from '../../formats/unzstd.ts'
 import { WeightedSemaphore } from '../../store/weighted-semaphore.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -28,11 +29,10 @@ export class ZstdBlobCodec {
     try {
       yield* unzstd(bounded(source, blob), { windowBytesMax: WINDOW_BYTES_MAX })
     } catch (error) {
-      const code = error instanceof Error && 'code' in error ? String(error.code) : ''
-      if (!(error instanceof Error) || !/^(?:Z_|ZSTD_|ERR_TRAILING_JUNK_)/.test(code)) throw error
+      if (!isDecoderError(error)) throw error
       throw new GrpcError(
         STATUS.invalidArgument,
-        `the blob ${nameOf(blob)} cannot be decompressed: ${error.message} (${code}); frames of zstd may need windows of ${WINDOW_BYTES_MAX} bytes`,
+        `the blob ${nameOf(blob)} cannot be decompressed: ${error.message} (${String(error.code)}); frames of zstd may need windows of ${WINDOW_BYTES_MAX} bytes`,
       )
     } finally {
       this.#semaphore.release(1)

@@ -3,10 +3,10 @@
  * kind (1 byte), name length (2), value length (4), name and value. The header comes first, then files, members and
  * journal records.
  */
-import { pipeline, type Transform } from 'node:stream'
 import { createGunzip, createGzip } from 'node:zlib'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
+import { throughCodec } from '../../formats/through-codec.ts'
 import type { Snapshot } from './durable-state.ts'
 
 const FIRST_LINE = Buffer.from('mesh backup 1\n')
@@ -38,12 +38,8 @@ export async function* encodeBackup(
     for await (const value of facts) yield recordOf(KIND.fact, '', value)
   }
   yield FIRST_LINE
-  yield* through(records(), createGzip())
+  yield* throughCodec(records(), createGzip())
 }
-
-/** Pipes `source` through `codec`. Errors of either reach the consumer. */
-const through = (source: AsyncIterable<Uint8Array>, codec: Transform): AsyncIterable<Uint8Array> =>
-  pipeline(source, codec, () => undefined)
 
 function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
   const head = Buffer.of(kind, 0, 0, 0, 0, 0, 0)
@@ -56,7 +52,7 @@ function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
 export async function readBackup(
   source: AsyncIterable<Uint8Array>,
 ): Promise<{ head: BackupHeader; snapshot: Snapshot }> {
-  const records = recordsIn(through(afterFirstLine(source), createGunzip()))
+  const records = recordsIn(throughCodec(afterFirstLine(source), createGunzip()))
   const [files, members] = [new Map<string, Uint8Array>(), new Map<string, Uint8Array>()]
   const first = await records.next()
   if (first.value?.kind !== KIND.head) throw damaged('it has no head')
