@@ -1,9 +1,9 @@
-/** The globs of `include` and `exclude`, where `/` and `\` mean what they do in a `.gitignore`. */
-import { basename } from 'node:path'
-import { minimatch, type MinimatchOptions } from 'minimatch'
+/** The globs of `include` and `exclude`, where `/` means what it does in a `.gitignore`. */
+import { basename, matchesGlob } from 'node:path'
+import { minimatch } from 'minimatch'
 
-/** A leading `!` or `#` is part of the name. */
-const PLAIN_START = { nonegate: true, nocomment: true }
+/** A leading `!` or `#` is part of the name, and `/./` is `/`. */
+const LIKE_GIT = { dot: true, nonegate: true, nocomment: true, optimizationLevel: 2 }
 
 type Matcher = (globs: readonly string[], relative: string, isDirectory: () => boolean) => boolean
 
@@ -12,18 +12,23 @@ type Matcher = (globs: readonly string[], relative: string, isDirectory: () => b
  * name at any depth.
  */
 const matcherOf =
-  (options: MinimatchOptions): Matcher =>
+  (matches: (path: string, glob: string) => boolean): Matcher =>
   (globs, relative, isDirectory) =>
     globs.some((glob) => {
       const bare = glob.replace(/\/+$/, '')
       const isMatch = bare.includes('/')
-        ? minimatch(relative, bare.replace(/^(?:\.?\/)+/, ''), options)
-        : minimatch(basename(relative), bare, options)
+        ? matches(relative, bare.replace(/^(?:\.?\/)+/, ''))
+        : matches(basename(relative), bare)
       return isMatch && (bare === glob || isDirectory())
     })
 
 /** As in a shell, a wildcard does not match the dot of a hidden file, so that `*` uploads no `.env`. */
-export const isIncluded = matcherOf(PLAIN_START)
+export const isIncluded = matcherOf(matchesGlob)
 
-/** As in git, wildcards match hidden files too. */
-export const isExcluded = matcherOf({ ...PLAIN_START, dot: true })
+/**
+ * As in git, wildcards match hidden files too, and a backslash escapes the next character. A glob also excludes all that
+ * it would include, where a backslash separates names.
+ */
+export const isExcluded = matcherOf(
+  (path, glob) => minimatch(path, glob, LIKE_GIT) || matchesGlob(path, glob),
+)

@@ -5,7 +5,7 @@ import { mkdtempDisposableSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { isExcluded } from '../../src/files/path-globs.ts'
+import { isExcluded, isIncluded } from '../../src/files/path-globs.ts'
 import { lacks } from '../support/needs.ts'
 
 const NAMES = ['a', '.a', '..a', 'a.env', '.env', '.prod.env', '#a#', '*', 'a b', '[a]', '...']
@@ -49,4 +49,18 @@ test('path-globs: braces match hidden files too', () => {
       isExcluded([glob], '.ssh/.id2.key', () => false),
       glob,
     )
+})
+
+test('path-globs: other spellings of a path match in both lists', () => {
+  for (const [glob, path] of [
+    ['config/./a.key', 'config/a.key'],
+    [String.raw`config/sub\a.key`, 'config/sub/a.key'],
+    ['[.]clang-format', '.clang-format'],
+  ] as const)
+    for (const matches of [isExcluded, isIncluded])
+      assert(
+        matches([glob], path, () => false),
+        glob,
+      )
+  assert(isExcluded(['config/./*.key'], 'config/.a.key', () => false))
 })
